@@ -9,8 +9,9 @@ use hyper::{Method, StatusCode};
 use raft_rpc::{Hello, Port, Refusal, Refused, handshake, tcp_io};
 use tokio::{
     runtime::{Handle, Runtime},
-    sync::watch,
+    sync::{Notify, watch},
     task::{JoinHandle, JoinSet},
+    time::timeout,
 };
 
 use crate::{
@@ -105,7 +106,14 @@ async fn answer(
         first = handshake::first_bytes(&mut io).await?;
     }
     if http::begins(first) {
+        let asked = Notify::new();
+        let end = async {
+            end.await;
+            // A connection whose request has not been read yet counts as idle, and would be closed without an answer.
+            drop(timeout(http::HEAD_TIME, asked.notified()).await);
+        };
         let answer = |request: hyper::Request<_>| {
+            asked.notify_one();
             let is_post = request.method() == Method::POST;
             let refused = refuse_method(request.method()).filter(|_| !is_post);
             std::future::ready(match (refused, request.uri().path()) {
@@ -146,17 +154,20 @@ mod tests {
         listener.set_nonblocking(true).unwrap();
         let opening = Opening::begin(&runtime, &listener, None, Arc::default()).unwrap();
         let connect = || TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (mut slow, mut quick) = (connect(), connect());
-        slow.write_all(b"GET /li").unwrap();
+        // Several, as chance decides whether the end or the request is noticed first.
+        let (slow, mut quick) = ([(); 16].map(|()| connect()), connect());
         quick.write_all(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n").unwrap();
-        let mut answers = [String::new(), String::new()];
-        quick.read_to_string(&mut answers[0]).unwrap();
-        // By now both were accepted.
-        drop(opening);
-        slow.write_all(b"vez HTTP/1.1\r\n\r\n").unwrap();
-        slow.read_to_string(&mut answers[1]).unwrap();
-        for answer in answers {
+        let is_answered = |mut stream: TcpStream| {
+            let mut answer = String::new();
+            stream.read_to_string(&mut answer).unwrap();
             assert!(answer.ends_with("\r\n\r\nok\n"), "{answer}");
+        };
+        is_answered(quick);
+        // By now all were accepted.
+        drop(opening);
+        for mut stream in &slow {
+            stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
         }
+        slow.into_iter().for_each(is_answered);
     }
 }
