@@ -389,17 +389,32 @@ impl StateReader {
                 Some(mut changes) => {
                     changes.sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
                     changes.dedup_by(|a, b| (a.revision, &a.key) == (b.revision, &b.key));
-                    let mut bytes = 0;
-                    for change in changes.iter_mut().filter(|_| request.previous) {
-                        change.previous = self.get_at(&change.key, change.revision - 1)?;
-                        bytes += change.previous.as_ref().map_or(0, |item| item.value.len());
-                        self.check_revision(bytes)?;
+                    if request.previous {
+                        upto = self.add_previous(&mut changes)?.unwrap_or(upto);
                     }
                     return Ok((changes, upto));
                 }
                 None => upto = after + (upto - after) / 2,
             }
         }
+    }
+
+    /// Adds to changes what was there before. If that fills a page, later revisions are left out, and the last one that is
+    /// told is returned.
+    fn add_previous(&self, changes: &mut Vec<Change>) -> Result<Option<u64>, WireError> {
+        let first = changes.first().map(|change| change.revision);
+        let mut bytes = 0;
+        for change in &mut *changes {
+            let revision = change.revision;
+            change.previous = self.get_at(&change.key, revision - 1)?;
+            bytes += change.previous.as_ref().map_or(0, |item| item.value.len());
+            if bytes > self.page_bytes_max && Some(revision) != first {
+                changes.retain(|change| change.revision < revision);
+                return Ok(Some(revision - 1));
+            }
+            self.check_revision(bytes)?;
+        }
+        Ok(None)
     }
 
     /// All changes after a revision that a view shows; `None` if that is too much, unless `all` are wanted.

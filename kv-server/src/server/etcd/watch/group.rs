@@ -14,7 +14,7 @@ use raft_rpc::{
 };
 use tokio::sync::watch;
 
-use super::{Answer, Answers, Caller, Gone, compacted, errors, send, signed};
+use super::{Answer, Answers, Caller, Gone, compacted, errors, progress::Target, signed};
 
 /// The pause after the node could not read what has changed.
 const PAUSE: Duration = Duration::from_millis(100);
@@ -59,8 +59,7 @@ impl Member {
 
     fn wants(&self, event: &Event) -> bool {
         let is_told = if event.kind == 0 { self.tells_puts } else { self.tells_deletes };
-        let revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-        is_told && revision > signed(self.after)
+        is_told && revision_of(event) > signed(self.after)
     }
 }
 
@@ -77,20 +76,24 @@ pub(super) struct Group {
 struct Members {
     /// Up to which revision they have been told everything, or are about to be.
     after: u64,
-    /// By their ids; none: the group has ended.
+    /// By their ids.
     list: BTreeMap<i64, Member>,
+    /// Those that are left are only told why.
+    has_ended: bool,
 }
 
 impl Group {
-    /// Begins with one that wants what comes after a revision.
+    /// Begins with one that wants what comes after a revision. The group is never ahead of `now`, whatever that one waits for:
+    /// those who join begin where it is.
     pub(super) fn new(
         (caller, answers): (Caller, Answers),
         keys: Keys,
         member: Member,
-        after: u64,
+        (after, now): (u64, u64),
     ) -> Arc<Self> {
         let list = BTreeMap::from([(member.id, Member { after, ..member })]);
-        let members = Mutex::new(Members { after, list });
+        let after = after.min(now);
+        let members = Mutex::new(Members { after, list, has_ended: false });
         Arc::new(Self { caller, answers, keys, members, told: watch::Sender::new(after) })
     }
 
@@ -105,7 +108,7 @@ impl Group {
         let mut members = self.members.lock();
         let now = now.max(members.after);
         let after = after.unwrap_or(now);
-        if members.list.is_empty() || after < members.after {
+        if members.has_ended || after < members.after {
             return false;
         }
         created(now);
@@ -113,11 +116,23 @@ impl Group {
         true
     }
 
-    /// Whether nobody is left without this one.
-    pub(super) fn leave(&self, id: i64) -> bool {
-        let mut members = self.members.lock();
-        members.list.remove(&id);
-        members.list.is_empty()
+    pub(super) fn leave(&self, id: i64) {
+        self.members.lock().list.remove(&id);
+    }
+
+    /// Whether this one has yet to be told that it has ended.
+    pub(super) fn has(&self, id: i64) -> bool {
+        self.members.lock().list.contains_key(&id)
+    }
+
+    /// Whether it still looks for changes, though nobody is left to tell them.
+    pub(super) fn is_deserted(&self) -> bool {
+        let members = self.members.lock();
+        members.list.is_empty() && !members.has_ended
+    }
+
+    pub(super) fn has_ended(&self) -> bool {
+        self.members.lock().has_ended
     }
 
     pub(super) fn told(&self) -> watch::Receiver<u64> {
@@ -125,35 +140,42 @@ impl Group {
     }
 
     /// Tells all changes, until there is nobody to tell them or nothing more to tell; says whose watches end with that.
-    /// Whoever waits until a revision is told sets it as `target`.
-    pub(super) async fn run(self: Arc<Self>, mut target: watch::Receiver<u64>) -> Vec<i64> {
+    pub(super) async fn run(self: Arc<Self>, mut target: watch::Receiver<Target>) -> Vec<i64> {
         let end = self.tell(&mut target).await;
-        let ended = std::mem::take(&mut self.members.lock().list);
-        for id in ended.keys() {
-            let last = match &end {
-                End::Compacted(oldest) => compacted(*id, *oldest),
+        self.members.lock().has_ended = true;
+        let mut ended = Vec::new();
+        // One at a time: the client may cancel some while others have yet to learn of it.
+        while let Ok(room) = self.answers.reserve().await {
+            let mut members = self.members.lock();
+            let Some((id, _member)) = members.list.pop_first() else { break };
+            ended.push(id);
+            room.send(Answer::One(match &end {
+                End::Compacted(oldest) => compacted(id, *oldest),
                 End::Refused(reason) => WatchResponse {
                     header: self.caller.header(self.caller.revision()),
-                    watch_id: *id,
+                    watch_id: id,
                     canceled: true,
                     cancel_reason: reason.clone(),
                     ..WatchResponse::default()
                 },
-                End::Gone => break,
-            };
-            if send(&self.answers, Answer::One(last)).await.is_err() {
-                break;
-            }
+                End::Gone => continue,
+            }));
         }
-        ended.into_keys().collect()
+        ended
     }
 
-    async fn tell(&self, target: &mut watch::Receiver<u64>) -> End {
+    async fn tell(&self, target: &mut watch::Receiver<Target>) -> End {
         let Caller { gateway, pass, .. } = &self.caller;
         let mut after = self.members.lock().after;
         loop {
+            let released = target.wait_for(|target| after < target.limit()).await;
+            let Ok(wanted) = released.map(|target| target.revision) else { return End::Gone };
             let silence = gateway.shared.operations.load().etcd_progress;
-            let patience = if *target.borrow_and_update() > after { CATCH_UP } else { silence };
+            let patience = match wanted {
+                wanted if wanted <= after => silence,
+                wanted if wanted <= gateway.shared.gate.applied().revision => Duration::ZERO,
+                _ => CATCH_UP,
+            };
             let asks = raft_rpc::WatchRequest {
                 ranges: vec![self.keys.range.clone()],
                 after,
@@ -172,28 +194,40 @@ impl Group {
                 Err(error @ (WireError::Denied { .. } | WireError::LoginRefused { .. })) => {
                     return End::Refused(errors::reason(&self.caller.refusal(&error)));
                 }
+                Err(error @ WireError::TooLarge { .. }) => return End::Refused(error.to_string()),
                 Err(_passing) => {
                     tokio::time::sleep(PAUSE).await;
                     continue;
                 }
             };
             let events = changes.into_iter().map(event).collect();
-            after = revision.max(after);
-            if self.pass_on(events, after, silence).await.is_err() {
-                return End::Gone;
+            match self.pass_on((events, revision.max(after)), target, silence).await {
+                Ok(told) => after = told,
+                Err(Gone) => return End::Gone,
             }
             self.told.send_replace(after);
         }
     }
 
-    /// Tells everybody who wants to know; who has heard nothing for long learns that there was nothing.
-    async fn pass_on(&self, events: Vec<Event>, after: u64, silence: Duration) -> Result<(), Gone> {
+    /// Tells everybody who wants to know; who has heard nothing for long learns that there was nothing. Returns up to which
+    /// revision: what lies beyond the target's limit has to be asked for again.
+    async fn pass_on(
+        &self,
+        (mut events, upto): (Vec<Event>, u64),
+        target: &watch::Receiver<Target>,
+        silence: Duration,
+    ) -> Result<u64, Gone> {
         // With room for it, nothing comes between a look at who is there and what they are told.
         let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
+        // Borrowed until the header is made, so that no later limit lies below it.
+        let target = target.borrow();
+        let upto = upto.min(target.limit());
+        events.retain(|event| revision_of(event) <= signed(upto));
+        let header = self.caller.header(upto);
         let mut members = self.members.lock();
-        members.after = after;
+        members.after = upto;
         let mut to = Vec::new();
-        for member in members.list.values_mut() {
+        for member in members.list.values_mut().filter(|member| member.after <= upto) {
             let is_silent = member.tells_progress && member.last.elapsed() >= silence;
             if is_silent || events.iter().any(|event| member.wants(event)) {
                 member.last = Instant::now();
@@ -201,12 +235,9 @@ impl Group {
             }
         }
         if !to.is_empty() {
-            // A client may have asked for what comes after a revision that does not exist yet.
-            let revision =
-                if events.is_empty() { after.min(self.caller.revision()) } else { after };
-            room.send(Answer::News(News { header: self.caller.header(revision), events, to }));
+            room.send(Answer::News(News { header, events, to }));
         }
-        Ok(())
+        Ok(upto)
     }
 }
 
@@ -227,6 +258,10 @@ fn event(change: Change) -> Event {
         None => KeyValue { key, mod_revision: signed(revision), ..KeyValue::default() },
     };
     Event { kind, kv: Some(kv), prev_kv: previous.map(Into::into) }
+}
+
+fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// The same for several watches.

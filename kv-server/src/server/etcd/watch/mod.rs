@@ -4,6 +4,7 @@
 //! channel, so what a watch has sent is there before anything that depends on it.
 
 mod group;
+mod progress;
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -17,11 +18,14 @@ use raft_rpc::{
     etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc, watch},
+    sync::{OwnedSemaphorePermit, mpsc},
     task::{AbortHandle, JoinSet},
 };
 
-use self::group::{Group, Member, News};
+use self::{
+    group::{Group, Member, News},
+    progress::Progress,
+};
 use super::{Caller, Outcome, errors, find::Keys, signed};
 use crate::state_machine::access::{self, Need};
 
@@ -59,7 +63,7 @@ pub(super) fn watch(
         running: BTreeMap::new(),
         live: HashMap::new(),
         next_id: 0,
-        target: watch::Sender::new(0),
+        progress: Progress::new(),
     };
     // It ends when the receiver is dropped.
     drop(tokio::spawn(watches.run(requests)));
@@ -84,12 +88,13 @@ struct Watches {
     /// Groups that new watches can join.
     live: HashMap<group::Keys, Served>,
     next_id: i64,
-    /// Up to which revision all have to have told everything, for somebody waits for that.
-    target: watch::Sender<u64>,
+    progress: Progress,
 }
 
 struct Running {
     served: Served,
+    /// It is told what comes after this revision.
+    after: u64,
     _place: OwnedSemaphorePermit,
 }
 
@@ -121,10 +126,14 @@ impl Watches {
                 }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                     for id in ended.unwrap_or_default() {
-                        self.forget(id);
+                        self.forget_if_ended(id);
                     }
                     continue;
                 }
+                _revision = &mut self.progress.caught_up => match self.tell_progress().await {
+                    Ok(()) => continue,
+                    Err(Gone) => return,
+                },
                 request = requests.next(), if is_open => request,
             };
             let answer = match request {
@@ -135,7 +144,7 @@ impl Watches {
                     self.cancel(cancel.watch_id).await
                 }
                 Some(Ok(WatchRequest { request: Some(Watching::Progress(_)) })) => {
-                    self.tell_progress();
+                    self.note_progress_request();
                     Ok(())
                 }
                 Some(Ok(WatchRequest { request: None })) => Ok(()),
@@ -189,8 +198,9 @@ impl Watches {
                 }
                 let after = after.unwrap_or(now);
                 let parts = (self.caller.clone(), self.answers.clone());
-                let group = Group::new(parts, keys.clone(), member, after);
-                let task = self.tasks.spawn(Arc::clone(&group).run(self.target.subscribe()));
+                let group = Group::new(parts, keys.clone(), member, (after, now));
+                let target = self.progress.target.subscribe();
+                let task = self.tasks.spawn(Arc::clone(&group).run(target));
                 let served = Served { group, task };
                 if after >= now {
                     self.live.insert(keys, served.clone());
@@ -198,11 +208,11 @@ impl Watches {
                 served
             }
         };
-        self.running.insert(id, Running { served, _place: place });
+        self.running.insert(id, Running { served, after: after.unwrap_or(now), _place: place });
         Ok(())
     }
 
-    async fn refuse(&self, reason: &str) -> Result<(), Gone> {
+    async fn refuse(&mut self, reason: &str) -> Result<(), Gone> {
         let refused = WatchResponse {
             header: self.caller.header(self.caller.revision()),
             watch_id: NO_WATCH,
@@ -225,6 +235,7 @@ impl Watches {
             Ok(keys @ (Keys::One(_) | Keys::Range(_))) => keys.range(),
             Ok(Keys::None) | Err(_) => return Err("mvcc: watcher range is empty"),
         };
+        self.forget_if_ended(request.watch_id);
         let id = match request.watch_id {
             0 => {
                 while self.running.contains_key(&self.next_id) {
@@ -255,39 +266,24 @@ impl Watches {
         let Some(Running { served: Served { group, task }, .. }) = self.running.remove(&id) else {
             return false;
         };
-        if group.leave(id) {
+        group.leave(id);
+        let is_deserted = group.is_deserted();
+        if is_deserted {
             task.abort();
-            if self.live.get(&group.keys).is_some_and(|live| Arc::ptr_eq(&live.group, &group)) {
-                self.live.remove(&group.keys);
-            }
+        }
+        if (is_deserted || group.has_ended())
+            && self.live.get(&group.keys).is_some_and(|live| Arc::ptr_eq(&live.group, &group))
+        {
+            self.live.remove(&group.keys);
         }
         true
     }
 
-    /// Answers as soon as every watch has told everything up to now.
-    fn tell_progress(&mut self) {
-        if self.running.is_empty() {
-            return;
+    /// A client may use an id again as soon as it has been told that its watch has ended.
+    fn forget_if_ended(&mut self, id: i64) {
+        if self.running.get(&id).is_some_and(|running| !running.served.group.has(id)) {
+            self.forget(id);
         }
-        let revision = self.caller.revision();
-        self.target.send_if_modified(|target| {
-            let is_later = revision > *target;
-            *target = revision.max(*target);
-            is_later
-        });
-        let mut told: Vec<_> = self.running.values().map(|running| &running.served.group).collect();
-        told.dedup_by(|a, b| Arc::ptr_eq(a, b));
-        let told: Vec<_> = told.into_iter().map(|group| group.told()).collect();
-        let (header, answers) = (self.caller.header(revision), self.answers.clone());
-        self.tasks.spawn(async move {
-            for mut told in told {
-                // A watch that has ended has nothing more to tell.
-                drop(told.wait_for(|told| *told >= revision).await);
-            }
-            let answer = WatchResponse { header, watch_id: NO_WATCH, ..WatchResponse::default() };
-            drop(send(&answers, Answer::One(answer)).await);
-            Vec::new()
-        });
     }
 }
 
