@@ -149,14 +149,17 @@ impl Limits {
         let mut bytes = 0;
         for change in &import.changes {
             check_key(node, &change.key)?;
-            let value = change.now.as_ref().map_or(0, |now| now.value.len());
-            self.check_value(node, value)?;
-            bytes += change.key.len() + value;
+            // What the other store took is not held to `limits.value`.
+            bytes += change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len());
         }
         self.check_size(node, "import", bytes)
     }
 
-    fn check_ordered(&self, node: u64, asked: &OrderedTransaction) -> Result<(), WireError> {
+    pub(crate) fn check_ordered(
+        &self,
+        node: u64,
+        asked: &OrderedTransaction,
+    ) -> Result<(), WireError> {
         self.check_count(node, asked.operation_count())?;
         let bytes = self.check_ordered_operations(node, asked)?;
         self.check_size(node, "transaction", bytes)

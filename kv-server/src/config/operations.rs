@@ -19,6 +19,8 @@ pub struct OperationsConfig {
     pub etcd: bool,
     /// Operations, and comparisons, that a transaction of theirs may have.
     pub etcd_operations: usize,
+    /// The largest write of theirs, in bytes.
+    pub etcd_request_bytes: usize,
     /// How often their watches are told that nothing has changed, if they want to know.
     pub etcd_progress: Duration,
     /// Names besides the members' under which the page is given.
@@ -84,6 +86,7 @@ impl Default for OperationsConfig {
             http: true,
             etcd: true,
             etcd_operations: 128,
+            etcd_request_bytes: 1_536 << 10,
             etcd_progress: Duration::from_secs(10 * 60),
             http_hosts: Vec::new(),
             http_listen: None,

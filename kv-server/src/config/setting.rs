@@ -148,6 +148,7 @@ const LIVE: &[&str] = &[
     "http.hosts",
     "http.open-metrics",
     "etcd.max-txn-ops",
+    "etcd.max-request-bytes",
     "etcd.progress",
     "audit.file",
     "audit.writes",
@@ -468,6 +469,8 @@ pub static SETTINGS: &[Setting] = &[
         check: |_draft| None },
     count!("etcd.max-txn-ops", "etcd-max-txn-ops", "KV_ETCD_MAX_TXN_OPS", operations.etcd_operations, 1..=10_000,
         "Maximum operations in a transaction of an etcd client"),
+    size!("etcd.max-request-bytes", "etcd-max-request-bytes", "KV_ETCD_MAX_REQUEST_BYTES", operations.etcd_request_bytes, 1..=VALUE_BYTES_MAX as u64,
+        "Maximum size of a write of an etcd client, in place of limits.value; up to 16MiB"),
     duration!("etcd.progress", "etcd-progress", "KV_ETCD_PROGRESS", operations.etcd_progress, SECOND..=HOUR,
         "How often watches of etcd clients are told that nothing has changed, if they ask for that"),
 

@@ -124,28 +124,29 @@ impl What {
 
     /// What is to be done for a request, if that is permitted.
     fn of(request: Request, node: u64, pass: &Pass) -> Result<Self, WireError> {
-        let read =
-            match request {
-                // Nothing of it has to be logged.
-                Request::Write(WriteRequest {
-                    operation: WriteOperation::Ordered(asked), ..
-                }) if asked.only_reads() => ReadRequest::Transaction(Arc::new(asked)),
-                Request::Write(write) => {
-                    let command = command::encode(&write);
-                    let return_previous = command::returns_previous(&write);
-                    pass.check_command(node, &command, return_previous)?;
-                    return Ok(Self::Write { command: pass.sign(command), return_previous });
-                }
-                Request::Get(get) => ReadRequest::Get(get),
-                Request::Range(range) => ReadRequest::Range(range),
-                Request::Watch(request) => ReadRequest::Changes(request),
-                Request::Admin(AdminRequest::Members) => ReadRequest::Members,
-                Request::Admin(AdminRequest::Access) => ReadRequest::Access,
-                Request::Admin(change) => {
-                    pass.check_admin(node, &change)?;
-                    return Ok(Self::Admin(change));
-                }
-            };
+        let read = match request {
+            // Nothing of it has to be logged.
+            Request::Write(WriteRequest { operation: WriteOperation::Ordered(asked), .. })
+                if asked.only_reads() =>
+            {
+                ReadRequest::Transaction(Arc::new(asked), Consistency::Linearizable)
+            }
+            Request::Write(write) => {
+                let command = command::encode(&write);
+                let return_previous = command::returns_previous(&write);
+                pass.check_command(node, &command, return_previous)?;
+                return Ok(Self::Write { command: pass.sign(command), return_previous });
+            }
+            Request::Get(get) => ReadRequest::Get(get),
+            Request::Range(range) => ReadRequest::Range(range),
+            Request::Watch(request) => ReadRequest::Changes(request),
+            Request::Admin(AdminRequest::Members) => ReadRequest::Members,
+            Request::Admin(AdminRequest::Access) => ReadRequest::Access,
+            Request::Admin(change) => {
+                pass.check_admin(node, &change)?;
+                return Ok(Self::Admin(change));
+            }
+        };
         pass.check_read(node, &read)?;
         Ok(Self::Read(read))
     }
@@ -160,7 +161,7 @@ impl What {
                 ReadRequest::Members
                 | ReadRequest::Access
                 | ReadRequest::Changes(_)
-                | ReadRequest::Transaction(_),
+                | ReadRequest::Transaction(..),
             )
             | Self::Admin(_) => None,
         }
@@ -170,10 +171,9 @@ impl What {
 pub(super) const fn consistency(request: &ReadRequest) -> Consistency {
     match request {
         ReadRequest::Get(GetRequest { consistency, .. })
-        | ReadRequest::Range(RangeRequest { consistency, .. }) => *consistency,
-        ReadRequest::Members | ReadRequest::Access | ReadRequest::Transaction(_) => {
-            Consistency::Linearizable
-        }
+        | ReadRequest::Range(RangeRequest { consistency, .. })
+        | ReadRequest::Transaction(_, consistency) => *consistency,
+        ReadRequest::Members | ReadRequest::Access => Consistency::Linearizable,
         // A watcher says itself what it knows.
         ReadRequest::Changes(_) => Consistency::Stale { max_age_ms: None },
     }

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming};
 
-use super::{access::Visitor, http::Trust, router::Router, shared::Shared, status::StatusSource};
+use super::{access::Visitor, http::Trust, shared::Shared, status::StatusSource};
 use crate::state_machine::StateReader;
 
 pub(super) type Body = Full<Bytes>;
@@ -24,7 +24,7 @@ pub(super) const fn body(body: Full<Bytes>) -> Body {
 }
 
 pub(super) fn gateway(
-    _parts: (Arc<Shared>, Arc<Router>, Arc<StatusSource>),
+    _parts: (Arc<Shared>, Arc<StatusSource>),
     _state: StateReader,
     _election: Duration,
 ) -> Option<Arc<Gateway>> {

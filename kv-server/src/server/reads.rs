@@ -129,7 +129,7 @@ impl ReadGate {
         job.answer_some(|request| match request {
             ReadRequest::Get(get) => state.get_in_memory(get),
             ReadRequest::Range(_)
-            | ReadRequest::Transaction(_)
+            | ReadRequest::Transaction(..)
             | ReadRequest::Members
             | ReadRequest::Access
             | ReadRequest::Changes(_) => None,
@@ -254,7 +254,7 @@ impl Reader {
             ReadRequest::Get(get) => self.state.get(get),
             ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
             ReadRequest::Changes(request) => self.state.changes_until(request, Some(until)),
-            ReadRequest::Transaction(transaction) => self.state.read_in_order(transaction),
+            ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
             ReadRequest::Access => {
                 let report = self.state.access().now().report();
                 Ok(Response::Admin(AdminResponse::Access(Growing(report))))

@@ -49,18 +49,25 @@ const READ_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Router {
     pub(super) shared: Arc<Shared>,
+    pub(super) limits: Limits,
 }
 
 impl Router {
     /// Over the node.
-    pub(crate) const fn new(shared: Arc<Shared>) -> Self {
-        Self { shared }
+    pub(crate) fn new(shared: Arc<Shared>) -> Self {
+        let limits = shared.limits.clone();
+        Self::with_limits(shared, limits)
+    }
+
+    /// For a protocol with limits of its own.
+    pub(crate) const fn with_limits(shared: Arc<Shared>, limits: Limits) -> Self {
+        Self { shared, limits }
     }
 
     /// Whether a request is within the limits of this node and the level of the cluster.
     pub(super) fn check(&self, request: &Request) -> Result<(), WireError> {
         let node = self.shared.node();
-        self.shared.limits.check(node, request)?;
+        self.limits.check(node, request)?;
         match level::needed(request) {
             Level::ONE => Ok(()),
             needed => {
@@ -118,10 +125,20 @@ impl Router {
 
     /// Whether this node can answer linearizable reads: one that a quorum has to confirm.
     pub(crate) async fn confirm(&self, deadline: Instant) -> Answer {
-        let what = What::Read(ReadRequest::Members);
-        let open = [Open::new(0, Operation::Admin, what)];
         let pass = Pass::of_node(&self.shared.access);
-        let round = self.hand_over(&open, deadline, None, &pass);
+        self.read(ReadRequest::Members, Operation::Admin, deadline, &pass).await
+    }
+
+    /// One attempt at a read that has been checked.
+    pub(super) async fn read(
+        &self,
+        request: ReadRequest,
+        operation: Operation,
+        deadline: Instant,
+        pass: &Arc<Pass>,
+    ) -> Answer {
+        let open = [Open::new(0, operation, What::Read(request))];
+        let round = self.hand_over(&open, deadline, None, pass);
         let answer = round.wait_until(deadline).await.pop().flatten();
         answer.unwrap_or(Err(WireError::Timeout { node: self.shared.node() }))
     }
@@ -308,12 +325,9 @@ impl Router {
                 }
                 Asked::Nothing(watcher) => watcher,
                 Asked::History => {
-                    let read = What::Read(ReadRequest::Changes(request.clone()));
+                    let read = ReadRequest::Changes(request.clone());
                     let deadline = Instant::now().max(begun + patience) + READ_TIME;
-                    let open = [Open::new(0, Operation::Watch, read)];
-                    let round = self.hand_over(&open, deadline, None, pass);
-                    let answer = round.wait_until(deadline).await.pop().flatten();
-                    let found = answer.unwrap_or(Err(WireError::Timeout { node }))?;
+                    let found = self.read(read, Operation::Watch, deadline, pass).await?;
                     let Response::Changes { revision, changes } = &found else { return Ok(found) };
                     if !changes.is_empty() {
                         return Ok(found);

@@ -231,7 +231,7 @@ pub(super) fn start(
         let files = (Arc::clone(&vfs), config.data_dir.clone());
         let page = Page::new(parts, dialler, files);
         let (shared, exposition) = (Arc::clone(&shared), Arc::clone(&exposition));
-        let parts = (Arc::clone(&shared), Arc::clone(&router), Arc::clone(&status));
+        let parts = (Arc::clone(&shared), Arc::clone(&status));
         let gateway = || etcd::gateway(parts, state.clone(), config.raft.election);
         let etcd = operations.etcd.then(gateway).flatten();
         Arc::new(HttpService { shared, health, exposition, page, etcd })

@@ -19,7 +19,9 @@ use std::{
 };
 
 use parking_lot::Mutex;
-use raft_rpc::{GetRequest, OrderedTransaction, RangeRequest, WatchRequest, WireError};
+use raft_rpc::{
+    Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest, WireError,
+};
 
 use crate::{replica::Answer, server::access::Pass};
 
@@ -150,7 +152,7 @@ impl Drop for Slot {
 #[derive(Clone, Debug)]
 pub(crate) enum ReadRequest {
     /// Of operations that only read.
-    Transaction(Arc<OrderedTransaction>),
+    Transaction(Arc<OrderedTransaction>, Consistency),
     /// One key.
     Get(GetRequest),
     /// A range.

@@ -1,6 +1,6 @@
-//! What clients of etcd can ask of a node at worst, and that their watches miss nothing.
+//! What clients of etcd can ask of a node at worst, and what they are told when it is cut off or stops.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::time::Duration;
 
 use futures::stream;
 use kv_server::testing::TestCluster;
@@ -8,11 +8,12 @@ use prost::Message;
 use raft_rpc::etcd::{
     client::{Answers, CallError, Channel},
     messages::{
-        AuthenticateRequest, AuthenticateResponse, HeaderResponse, LeaseKeepAliveResponse,
-        LeaseRequest, Nothing, Operation, Permission, PutRequest, PutResponse, RequestOp,
+        AuthenticateRequest, AuthenticateResponse, CampaignRequest, CampaignResponse,
+        HeaderResponse, LeaderRequest, LeaderResponse, LeaseKeepAliveResponse, LeaseRequest,
+        LockRequest, LockResponse, MemberListRequest, MembersResponse, Nothing, Operation,
+        Permission, ProclaimRequest, PutRequest, PutResponse, RangeRequest, RequestOp,
         RoleAddRequest, RoleGrantRequest, RoleRequest, TxnRequest, TxnResponse, UserAddRequest,
-        UserGrantRequest, WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse,
-        Watching,
+        UserGrantRequest, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
     },
 };
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::mpsc, time::timeout};
@@ -23,12 +24,12 @@ const INTERNAL: Option<i32> = Some(13);
 const UNAVAILABLE: Option<i32> = Some(14);
 
 /// To node 1.
-async fn connect(cluster: &TestCluster) -> Channel {
+pub(crate) async fn connect(cluster: &TestCluster) -> Channel {
     Channel::connect(&cluster.endpoints()[0]).await.expect("it speaks HTTP/2")
 }
 
 /// A stream of watches, and where its requests go in.
-async fn watch(channel: &Channel) -> (mpsc::Sender<Watching>, Answers<WatchResponse>) {
+pub(crate) async fn watch(channel: &Channel) -> (mpsc::Sender<Watching>, Answers<WatchResponse>) {
     let (asks, requests) = mpsc::channel(16);
     let requests = stream::unfold(requests, |mut requests| async move {
         let request: Option<Watching> = requests.recv().await;
@@ -38,66 +39,13 @@ async fn watch(channel: &Channel) -> (mpsc::Sender<Watching>, Answers<WatchRespo
     (asks, answers.expect("connected"))
 }
 
-async fn next(answers: &mut Answers<WatchResponse>) -> WatchResponse {
+pub(crate) async fn next(answers: &mut Answers<WatchResponse>) -> WatchResponse {
     let answer = timeout(PATIENCE, answers.next()).await.expect("in time");
     answer.expect("no error").expect("not the end")
 }
 
-fn create(key: &'static str) -> WatchCreateRequest {
+pub(crate) fn create(key: &'static str) -> WatchCreateRequest {
     WatchCreateRequest { key: key.into(), ..WatchCreateRequest::default() }
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn watches_of_one_key_that_begin_and_end_during_writes_miss_nothing_and_hear_nothing_twice() {
-    const WATCHES: i64 = 60;
-    const WRITES: u64 = 400;
-    let cluster = TestCluster::start(1).await.unwrap();
-    let kv = cluster.client();
-    let first = kv.put("k", "").await.unwrap().revision;
-    let writes = tokio::spawn(async move {
-        for _ in 0..WRITES {
-            kv.put("k", "").await.unwrap();
-        }
-    });
-    let (asks, mut answers) = watch(&connect(&cluster).await).await;
-    // Each with what it heard last.
-    let (mut heard, mut ended) = (BTreeMap::<i64, i64>::new(), 0);
-    let last = (first + WRITES).cast_signed();
-    for id in 1..=WATCHES {
-        // Some begin now, some where the first did, and some hear of no puts.
-        let start_revision = if id % 3 == 0 { first.cast_signed() } else { 0 };
-        let filters = if id % 7 == 0 { vec![0] } else { Vec::new() };
-        let request = WatchCreateRequest { watch_id: id, start_revision, filters, ..create("k") };
-        asks.send(Watching::Create(request)).await.unwrap();
-        if id % 5 == 0 {
-            asks.send(Watching::Cancel(WatchCancelRequest { watch_id: id - 1 })).await.unwrap();
-        }
-        if id % 10 == 0 {
-            tokio::task::yield_now().await;
-        }
-    }
-    let is_done = |heard: &BTreeMap<i64, i64>| {
-        heard.iter().all(|(id, revision)| id % 7 == 0 || *revision == last)
-    };
-    while heard.len() + ended < WATCHES.try_into().unwrap() || !is_done(&heard) {
-        let answer = next(&mut answers).await;
-        let (id, revision) = (answer.watch_id, answer.header.unwrap_or_default().revision);
-        if answer.created {
-            let before = if id % 3 == 0 { first.cast_signed() - 1 } else { revision };
-            assert_eq!(heard.insert(id, before), None);
-        } else if answer.canceled {
-            heard.remove(&id).expect("it was there");
-            ended += 1;
-        }
-        for event in answer.events {
-            let revision = event.kv.unwrap().mod_revision;
-            let before = heard.get_mut(&id).expect("it was created, and has not ended");
-            assert_eq!(revision, *before + 1, "watch {id}");
-            assert_ne!(id % 7, 0, "it hears of deletes alone");
-            *before = revision;
-        }
-    }
-    writes.await.unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -201,25 +149,6 @@ async fn malformed_requests_are_refused_and_others_are_served() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_client_that_reads_late_gets_everything_and_holds_up_nobody() {
-    const WRITES: usize = 200;
-    let cluster = TestCluster::start(1).await.unwrap();
-    let (asks, mut answers) = watch(&connect(&cluster).await).await;
-    asks.send(Watching::Create(create("k"))).await.unwrap();
-    assert!(next(&mut answers).await.created);
-    let kv = cluster.client();
-    for _ in 0..WRITES {
-        kv.put("k", vec![0; 128 << 10]).await.unwrap();
-    }
-    let mut revisions = Vec::new();
-    while revisions.len() < WRITES {
-        let events = next(&mut answers).await.events;
-        revisions.extend(events.into_iter().map(|event| event.kv.unwrap().mod_revision));
-    }
-    assert!(revisions.is_sorted_by(|a, b| a + 1 == *b), "{revisions:?}");
-}
-
-#[tokio::test(flavor = "multi_thread")]
 async fn pings_without_end_hold_up_nobody() {
     const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     let cluster = TestCluster::start(1).await.unwrap();
@@ -229,4 +158,90 @@ async fn pings_without_end_hold_up_nobody() {
     // Nobody reads the answers, so at some time the node takes no more.
     while let Ok(Ok(())) = timeout(Duration::from_millis(500), flood.write_all(&pings)).await {}
     is_served(&connect(&cluster).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_node_that_is_cut_off_lists_the_members_and_answers_serializable_transactions() {
+    let cluster = TestCluster::start(3).await.unwrap();
+    let channel = connect(&cluster).await;
+    let read = |serializable| {
+        let range = RangeRequest { key: "k".into(), serializable, ..RangeRequest::default() };
+        let success = vec![RequestOp { request: Some(Operation::Range(range)) }];
+        TxnRequest { success, ..TxnRequest::default() }
+    };
+    cluster.client().put("k", "v").await.unwrap();
+    let before: TxnResponse = ask(&channel, "etcdserverpb.KV/Txn", &read(false)).await;
+    cluster.partition(&[1]);
+    let stale: TxnResponse = ask(&channel, "etcdserverpb.KV/Txn", &read(true)).await;
+    assert_eq!(stale.responses, before.responses);
+    let list = "etcdserverpb.Cluster/MemberList";
+    let known: MembersResponse = ask(&channel, list, &MemberListRequest::default()).await;
+    assert_eq!(known.members.len(), 3);
+    let (fresh, confirmed) = (read(false), MemberListRequest { linearizable: true });
+    let (fresh, confirmed) = tokio::join!(
+        channel.ask::<TxnResponse>("etcdserverpb.KV/Txn", &fresh),
+        channel.ask::<MembersResponse>(list, &confirmed),
+    );
+    assert_eq!([fresh.unwrap_err().code, confirmed.unwrap_err().code], [UNAVAILABLE; 2]);
+}
+
+/// Kubernetes stores up to 1 MiB of a user's data, with its own around it.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_write_may_be_as_large_as_in_etcd() {
+    const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
+    let cluster = TestCluster::start(1).await.unwrap();
+    let channel = connect(&cluster).await;
+    let put = |key: &'static str, kib: usize| PutRequest {
+        key: key.into(),
+        value: vec![7; kib << 10].into(),
+        ..PutRequest::default()
+    };
+    let alone = async |kib| channel.ask::<PutResponse>("etcdserverpb.KV/Put", &put("k", kib)).await;
+    alone(1_535).await.unwrap();
+    assert!(cluster.client().get("k").await.unwrap().unwrap().value == put("k", 1_535).value);
+    assert_eq!(alone(1_536).await.unwrap_err().message, "etcdserver: request is too large");
+    assert_eq!(alone(2_048).await.unwrap_err().code, RESOURCE_EXHAUSTED);
+    let both = ["a", "b"].map(|key| RequestOp { request: Some(Operation::Put(put(key, 800))) });
+    let both = TxnRequest { success: both.into(), ..TxnRequest::default() };
+    let refused = channel.ask::<TxnResponse>("etcdserverpb.KV/Txn", &both).await;
+    assert_eq!(refused.unwrap_err().message, "etcdserver: request is too large");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn who_waits_for_a_lock_is_told_that_the_node_stops() {
+    let mut cluster = TestCluster::start(1).await.unwrap();
+    let channel = connect(&cluster).await;
+    let lock = LockRequest { name: "door".into(), lease: 0 };
+    let _held: LockResponse = ask(&channel, "v3lockpb.Lock/Lock", &lock).await;
+    let (asks, mut places) = watch(&channel).await;
+    let all = WatchCreateRequest { range_end: "door0".into(), ..create("door/") };
+    asks.send(Watching::Create(all)).await.unwrap();
+    assert!(next(&mut places).await.created);
+    let mut waiting = channel.begin::<LockResponse>("v3lockpb.Lock/Lock", &lock).await.unwrap();
+    assert_eq!(next(&mut places).await.events.len(), 1);
+    is_served(&channel).await;
+    timeout(PATIENCE, cluster.stop(1)).await.unwrap().unwrap();
+    let told = timeout(PATIENCE, waiting.next()).await.unwrap().unwrap_err();
+    assert_eq!(told.message, "etcdserver: server stopped");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_observer_is_told_each_value_that_a_leader_proclaims() {
+    let cluster = TestCluster::start(1).await.unwrap();
+    let channel = connect(&cluster).await;
+    let campaign = CampaignRequest { name: "chair".into(), ..CampaignRequest::default() };
+    let won: CampaignResponse = ask(&channel, "v3electionpb.Election/Campaign", &campaign).await;
+    let name = LeaderRequest { name: campaign.name };
+    let observed = channel.begin::<LeaderResponse>("v3electionpb.Election/Observe", &name).await;
+    let mut observed = observed.unwrap();
+    let mut next_version = async || {
+        timeout(PATIENCE, observed.next()).await.unwrap().unwrap().unwrap().kv.unwrap().version
+    };
+    assert_eq!(next_version().await, 1);
+    let proclaim = ProclaimRequest { leader: won.leader, value: "news".into() };
+    let proclaim = |_| ask::<HeaderResponse>(&channel, "v3electionpb.Election/Proclaim", &proclaim);
+    futures::future::join_all((2..=20).map(proclaim)).await;
+    for version in 2..=20 {
+        assert_eq!(next_version().await, version);
+    }
 }

@@ -4,6 +4,7 @@ mod clients;
 mod cluster;
 mod ends;
 mod etcd;
+mod etcd_watches;
 mod http;
 mod members;
 mod strangers;

@@ -10,6 +10,10 @@ use raft_rpc::{
     AdminRequest, AdminResponse, ClusterId, ConnectOptions, Consistency, Hello, KvClient,
     MemberChange, MemberStatus, Purpose, Request, Response, Role, StorageId, TcpConnector,
     WireError, connect_raft,
+    etcd::{
+        client::Channel,
+        messages::{MemberAddRequest, MemberAddResponse},
+    },
 };
 
 /// Asks for a change, again and again while it is refused: for a moment, or until a learner has caught up.
@@ -211,5 +215,25 @@ fn leadership_is_handed_over_through_any_node() {
             other => panic!("{other:?}"),
         }
         cluster.status(&client).leader == Some(next)
+    });
+}
+
+#[test]
+fn a_member_that_a_client_of_etcd_adds_gets_its_vote_unless_it_is_to_be_a_learner() {
+    let mut cluster = Cluster::start(1);
+    let client = cluster.client(1);
+    let status = cluster.status(&client);
+    let cluster_id = u128::from_str_radix(&status.cluster_id, 16).unwrap();
+    let runtime = tokio::runtime::Runtime::new().unwrap();
+    let etcd = runtime.block_on(Channel::connect(&status.members[0].client_addr)).unwrap();
+    for (id, is_learner) in [(2, true), (3, false)] {
+        let (sockets, peer_addr, _client_addr) = Cluster::sockets();
+        let add = MemberAddRequest { peer_urls: vec![format!("http://{peer_addr}")], is_learner };
+        let added = etcd.ask::<MemberAddResponse>("etcdserverpb.Cluster/MemberAdd", &add);
+        assert_eq!(runtime.block_on(added).unwrap().member.unwrap().id, id);
+        cluster.join(id, sockets, cluster_id);
+    }
+    until("the vote", || {
+        cluster.status(&client).members.iter().map(|it| it.voter).eq([true, false, true])
     });
 }

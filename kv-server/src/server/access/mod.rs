@@ -258,7 +258,7 @@ fn check_read(
     match request {
         ReadRequest::Get(get) => check(access, caller, node, [read(Keys::One(&get.key))]),
         ReadRequest::Range(range) => check(access, caller, node, [read(Keys::Range(&range.range))]),
-        ReadRequest::Transaction(asked) => check(access, caller, node, needs_of_ordered(asked)),
+        ReadRequest::Transaction(asked, _) => check(access, caller, node, needs_of_ordered(asked)),
         ReadRequest::Members => check(access, caller, node, [Need::Something]),
         ReadRequest::Access => check(access, caller, node, [Need::Admin]),
         ReadRequest::Changes(request) => {

@@ -6,7 +6,6 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    path::Path,
     process::{Child, Command, Stdio},
     time::Duration,
 };
@@ -464,10 +463,11 @@ impl Drop for Etcd {
 impl Etcd {
     /// `None` if it is not installed.
     pub(super) fn start() -> Option<Self> {
-        const PROGRAM: &str = "/usr/bin/etcd";
+        const PROGRAM: &str = "etcd";
         const CLIENTS: &str = "unix://localhost:1";
         const PEERS: &str = "unix://localhost:2";
-        if !Path::new(PROGRAM).is_file() {
+        if Command::new(PROGRAM).arg("--version").output().is_err() {
+            assert!(std::env::var_os("CI").is_none(), "etcd is missing");
             eprintln!("skipped: etcd is missing (Debian: etcd-server)");
             return None;
         }

@@ -22,6 +22,10 @@ pub(super) fn internal(error: impl Display) -> Status {
     Status::internal(error.to_string())
 }
 
+pub(super) fn too_large() -> Status {
+    bad_input("request is too large")
+}
+
 pub(super) fn no_key() -> Status {
     bad_input("key is not provided")
 }
@@ -79,7 +83,7 @@ pub(super) fn status_of(found: &WireError) -> Status {
             );
             error(Code::ResourceExhausted, &text)
         }
-        WireError::TooLarge { .. } => bad_input("request is too large"),
+        WireError::TooLarge { .. } => too_large(),
         WireError::BadInput { reason } => bad_input(reason),
         WireError::Compacted { .. } => compacted(),
         WireError::FutureRevision { .. } => future(),

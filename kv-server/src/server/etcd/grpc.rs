@@ -28,12 +28,13 @@ use tonic_prost::ProstCodec;
 
 use super::{Outcome, errors::internal};
 
-/// The largest message of a client: as etcd's, somewhat above its largest request.
+/// The largest message in a stream. None of them has a value.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 /// Answers one message with another: most calls, so nothing is done here that a stream would need.
 pub(super) async fn unary<Q, A, F>(
     request: Request<Incoming>,
+    bytes_max: usize,
     method: impl FnOnce(Q) -> F,
 ) -> hyper::Response<Body>
 where
@@ -41,7 +42,7 @@ where
     A: Message,
     F: Future<Output = Outcome<A>>,
 {
-    let message = read(request.into_body()).await;
+    let message = read(request.into_body(), bytes_max).await;
     let message = message.and_then(|message| Q::decode(message).map_err(internal));
     let answer = match message {
         Ok(message) => method(message).await,
@@ -54,18 +55,23 @@ where
 }
 
 /// The one message of a request, as it was encoded.
-async fn read(mut body: Incoming) -> Outcome<Bytes> {
-    let mut bytes = Bytes::new();
+async fn read(mut body: Incoming, bytes_max: usize) -> Outcome<Bytes> {
+    // Mostly, the first frame has everything, and nothing is copied.
+    let (mut first, mut rest) = (Bytes::new(), Vec::new());
     while let Some(frame) = body.frame().await {
         let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
         let Ok(data) = frame.into_data() else { continue };
-        // Mostly, the first has everything.
-        bytes = if bytes.is_empty() { data } else { [bytes, data].concat().into() };
-        if bytes.len() > MESSAGE_BYTES_MAX + PREFIX_BYTES {
-            let limit = format!("a message is larger than {MESSAGE_BYTES_MAX} bytes");
+        if first.is_empty() {
+            first = data;
+        } else {
+            rest.extend_from_slice(&data);
+        }
+        if first.len() + rest.len() > bytes_max + PREFIX_BYTES {
+            let limit = format!("grpc: received message larger than max ({bytes_max} bytes)");
             return Err(Status::resource_exhausted(limit));
         }
     }
+    let mut bytes = if rest.is_empty() { first } else { [&*first, &rest].concat().into() };
     let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
         return Err(Status::internal("a request without a message"));
     };

@@ -41,6 +41,7 @@ pub(super) fn update(request: &PutRequest) -> Update {
 impl Caller {
     pub(super) async fn put(&self, request: PutRequest) -> Outcome<PutResponse> {
         check_put(&request)?;
+        self.check_size(&request)?;
         if request.ignore_lease {
             // Which asks for the key to exist.
             let (header, answer) = Box::pin(self.alone(Operation::Put(request))).await?;

@@ -5,10 +5,10 @@
 //! for the end of the one before them.
 
 use bytes::Bytes;
-use futures::{Stream, stream};
+use futures::{Stream, TryStreamExt as _, stream};
 use raft_rpc::{
-    Check, Compare, CompareKeys, Condition, Consistency, KeyRange, KeyValue, Projection, Relation,
-    Response, Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation,
+    Change, Check, Compare, CompareKeys, Condition, Consistency, KeyRange, KeyValue, Projection,
+    Relation, Response, Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation,
     etcd::messages::{
         CampaignRequest, CampaignResponse, HeaderResponse, LeaderKey, LeaderRequest,
         LeaderResponse, LockRequest, LockResponse, ProclaimRequest, ResignRequest, UnlockRequest,
@@ -83,6 +83,7 @@ impl Caller {
     }
 
     pub(super) async fn campaign(&self, request: CampaignRequest) -> Outcome<CampaignResponse> {
+        self.check_size(&request)?;
         let CampaignRequest { name, lease, value } = request;
         let place = self.take_place(&name, lease, &value).await?;
         self.wait_for_turn(&name, &place).await?;
@@ -92,6 +93,7 @@ impl Caller {
     }
 
     pub(super) async fn proclaim(&self, request: ProclaimRequest) -> Outcome<HeaderResponse> {
+        self.check_size(&request)?;
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let put = TransactionOperation::Put {
             key: leader.key.clone(),
@@ -196,33 +198,51 @@ impl Caller {
                 waiting.key = None;
                 return Ok(revision);
             };
-            self.wait_for_change(only(&before.key), revision, true).await?;
+            self.next_changes(only(&before.key), revision).await?;
         }
     }
 
-    /// Waits until something in a range has changed, or was deleted, after a revision.
-    async fn wait_for_change(
-        &self,
-        range: KeyRange,
-        mut after: u64,
-        only_deletes: bool,
-    ) -> Outcome<()> {
-        loop {
+    /// Waits for changes of a range after a revision. There are none if they were discarded: whoever waits looks again.
+    async fn next_changes(&self, range: KeyRange, mut after: u64) -> Outcome<Vec<Change>> {
+        // A node that stops lets no question wait.
+        while !self.gateway.shared.lifecycle.is_winding_down() {
             let ranges = vec![range.clone()];
             let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
             let patience = std::time::Duration::from_millis(WAIT_MS.into());
             match self.gateway.router.watch(request, patience, &self.pass).await {
-                Ok(Response::Changes { revision, changes }) => {
-                    if changes.iter().any(|it| it.now.is_none() || !only_deletes) {
-                        return Ok(());
-                    }
-                    after = revision;
+                Ok(Response::Changes { revision, changes }) if changes.is_empty() => {
+                    after = revision
                 }
+                Ok(Response::Changes { changes, .. }) => return Ok(changes),
                 Ok(other) => return Err(mismatch(&other)),
-                // Whoever waits looks again.
-                Err(WireError::Compacted { .. }) => return Ok(()),
+                Err(WireError::Compacted { .. }) => return Ok(Vec::new()),
                 Err(error) => return Err(self.refusal(&error)),
             }
+        }
+        Err(errors::stopped())
+    }
+
+    /// Waits for the values that `leader` proclaims next, or else for who leads after it: none if nobody does.
+    async fn next_proclaimed(
+        &self,
+        name: &[u8],
+        leader: Option<&KeyValue>,
+    ) -> Outcome<Vec<KeyValue>> {
+        loop {
+            let (revision, first) = self.first(name).await?;
+            let told = leader.map(|it| it.mod_revision);
+            if first.as_ref().map(|it| it.mod_revision) != told {
+                let mut values = Vec::new();
+                if let Some(leader) = leader {
+                    let changes = self.next_changes(only(&leader.key), leader.mod_revision).await?;
+                    values.extend(changes.into_iter().map_while(|change| change.now));
+                }
+                if values.is_empty() {
+                    values.extend(first);
+                }
+                return Ok(values);
+            }
+            self.next_changes(places(name), revision).await?;
         }
     }
 
@@ -238,22 +258,20 @@ fn no_leader_key() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
 
-/// Tells who leads and with which value: not each change, but always the last.
+/// Tells who leads, and each value that it proclaims.
 pub(super) fn observe(
     caller: Caller,
     request: LeaderRequest,
 ) -> impl Stream<Item = Outcome<LeaderResponse>> + Send + 'static {
-    let told = (caller.clone(), request.name, 0);
-    let leaders = stream::try_unfold(told, |(caller, name, mut told)| async move {
-        loop {
-            let (revision, first) = caller.first(&name).await?;
-            if let Some(first) = first.filter(|it| it.mod_revision != told) {
-                told = first.mod_revision;
-                let answer = LeaderResponse { header: caller.header(told), kv: Some(first.into()) };
-                return Ok(Some((answer, (caller, name, told))));
-            }
-            caller.wait_for_change(places(&name), revision, false).await?;
-        }
+    let observed = (caller.clone(), request.name, None);
+    let values = stream::try_unfold(observed, |(caller, name, leader)| async move {
+        let values = caller.next_proclaimed(&name, leader.as_ref()).await?;
+        let leader = values.last().cloned();
+        let answer = |value: KeyValue| {
+            Ok(LeaderResponse { header: caller.header(value.mod_revision), kv: Some(value.into()) })
+        };
+        let answers: Vec<_> = values.into_iter().map(answer).collect();
+        Outcome::Ok(Some((stream::iter(answers), (caller, name, leader))))
     });
-    caller.while_served(leaders)
+    caller.while_served(values.try_flatten())
 }

@@ -23,7 +23,10 @@ macro_rules! methods {
                 request: Request<Incoming>,
             ) -> BoxFuture<'static, Response<Body>> {
                 match request.uri().path().strip_prefix('/').unwrap_or_default() {
-                    $($name => async move { unary(request, |it| self.$method(it)).await }.boxed(),)+
+                    $($name => async move {
+                        unary(request, self.message_bytes_max(), |it| self.$method(it)).await
+                    }
+                    .boxed(),)+
                     "etcdserverpb.Watch/Watch" => async move {
                         streaming(request, |it| watch::watch(self.clone(), it)).await
                     }

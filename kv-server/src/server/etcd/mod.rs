@@ -10,7 +10,7 @@
 //! * `grpc`, `post`: from HTTP to messages and back · `groups`: what arrives together goes on together · `sessions`: and
 //!   takes effect once · `errors`: codes and texts that clients compare
 //! * `kv`, `find`: reads and writes · `counts`: for listings in pages · `txn`: transactions · `watch` · `lease` · `lock`: locks and elections
-//! * `cluster`: members and status · `auth`: users and roles · `snapshot`: a file for the way back to etcd
+//! * `members` · `maintenance`: status, alarms · `auth`: users and roles · `snapshot`: a file for the way back to etcd
 
 #![expect(
     clippy::wildcard_enum_match_arm,
@@ -18,7 +18,6 @@
 )]
 
 mod auth;
-mod cluster;
 mod counts;
 #[cfg(test)]
 mod differential;
@@ -29,6 +28,8 @@ mod grpc;
 mod kv;
 mod lease;
 mod lock;
+mod maintenance;
+mod members;
 mod methods;
 mod post;
 mod sessions;
@@ -60,6 +61,7 @@ pub(super) use tonic::body::Body;
 
 use self::{counts::Counts, errors::status_of, groups::Groups, sessions::Sessions};
 use crate::{
+    limits::{Limits, VALUE_BYTES_MAX},
     server::{
         access::{self, Pass, Visitor},
         http::Trust,
@@ -73,6 +75,8 @@ use crate::{
 /// What a method ends with.
 type Outcome<T> = Result<T, Status>;
 
+/// By how much a message may exceed the largest write and still be told so in etcd's words.
+const MESSAGE_MARGIN_BYTES: usize = 512 << 10;
 /// Watches of all clients.
 const WATCHES_MAX: usize = 250_000;
 /// Whoever wants an answer only while there is a leader is refused after so many election timeouts without one, as by etcd.
@@ -102,10 +106,13 @@ pub(crate) struct Gateway {
 }
 
 pub(super) fn gateway(
-    (shared, router, status): (Arc<Shared>, Arc<Router>, Arc<StatusSource>),
+    (shared, status): (Arc<Shared>, Arc<StatusSource>),
     state: StateReader,
     election: Duration,
 ) -> Option<Arc<Gateway>> {
+    // As in etcd, a value is limited by the size of its request.
+    let limits = Limits { value_bytes: VALUE_BYTES_MAX, ..shared.limits.clone() };
+    let router = Arc::new(Router::with_limits(Arc::clone(&shared), limits));
     Some(Arc::new(Gateway {
         shared,
         router,
@@ -214,6 +221,17 @@ impl Caller {
         checked.map_err(|error| self.refusal(&error))
     }
 
+    /// Refuses a write that is larger than `etcd.max-request-bytes`.
+    fn check_size(&self, request: &impl prost::Message) -> Outcome<()> {
+        let bytes_max = self.gateway.shared.operations.load().etcd_request_bytes;
+        if request.encoded_len() <= bytes_max { Ok(()) } else { Err(errors::too_large()) }
+    }
+
+    /// The largest message that is read at all.
+    fn message_bytes_max(&self) -> usize {
+        self.gateway.shared.operations.load().etcd_request_bytes + MESSAGE_MARGIN_BYTES
+    }
+
     async fn write(&self, operation: WriteOperation) -> Outcome<Response> {
         self.ask(raft_rpc::Request::Write(WriteRequest { tag: None, operation })).await
     }
@@ -242,8 +260,8 @@ impl Caller {
         let leaderless = self.leaderless();
         let end = async move {
             tokio::select! {
-                () = lifecycle.winding_down() => None,
-                status = leaderless => Some(status),
+                () = lifecycle.winding_down() => errors::stopped(),
+                status = leaderless => status,
             }
         };
         let open = (Box::pin(answers), Box::pin(end));
@@ -251,7 +269,7 @@ impl Caller {
             let (mut answers, mut end) = open?;
             tokio::select! {
                 biased;
-                status = &mut end => Some((Err(status?), None)),
+                status = &mut end => Some((Err(status), None)),
                 answer = answers.next() => Some((answer?, Some((answers, end)))),
             }
         })

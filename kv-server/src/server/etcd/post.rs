@@ -17,9 +17,6 @@ use tonic::{Code, Status, body::Body};
 use super::{Caller, Outcome, errors};
 use crate::server::http::JSON;
 
-/// Somewhat more than the largest request takes in base64.
-const BODY_BYTES_MAX: usize = 3 << 20;
-
 /// Whether a path is one of these.
 pub(super) fn method(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
@@ -34,8 +31,10 @@ pub(super) async fn answer(caller: Caller, request: Request<Incoming>) -> Respon
         return refuse(&Status::unimplemented("only POST"));
     }
     let path = request.uri().path().to_owned();
-    let Ok(body) = Limited::new(request.into_body(), BODY_BYTES_MAX).collect().await else {
-        return refuse(&errors::bad_input("request is too large"));
+    // Base64 takes a third more, and names take some.
+    let bytes_max = caller.message_bytes_max() * 3 / 2;
+    let Ok(body) = Limited::new(request.into_body(), bytes_max).collect().await else {
+        return refuse(&errors::too_large());
     };
     let method = method(&path).unwrap_or_default();
     let answer = caller.over_http(method, &body.to_bytes()).await;

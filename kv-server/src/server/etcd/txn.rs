@@ -1,10 +1,10 @@
 //! Transactions: what etcd refuses before it begins, and the native transaction in order that does the rest.
 
-use std::{collections::BTreeSet, vec};
+use std::{collections::BTreeSet, sync::Arc, time::Instant, vec};
 
 use bytes::Bytes;
 use raft_rpc::{
-    Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
+    Check, Compare, CompareKeys, Consistency, KeyRange, Nested, OrderedOperation, OrderedRead,
     OrderedTransaction, Projection, Relation, Response, TransactionResult, WriteOperation,
     etcd::messages::{
         self, DeleteRangeResponse, Operand, Operation, PutResponse, RangeRequest, RequestOp,
@@ -19,14 +19,22 @@ use super::{
     kv::{check_put, update, written},
     mismatch, signed, unsigned,
 };
-use crate::state_machine::matches;
+use crate::{
+    server::{metrics, waiter::ReadRequest},
+    state_machine::matches,
+};
 
 impl Caller {
     pub(super) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {
         check(&request, self.gateway.shared.operations.load().etcd_operations)?;
         check_writes(&request)?;
-        let native = WriteOperation::Ordered(translate(&request)?);
-        match self.write(native).await? {
+        self.check_size(&request)?;
+        let native = translate(&request)?;
+        let answer = match is_serializable(&request) {
+            true => Box::pin(self.read_stale(native)).await?,
+            false => self.write(WriteOperation::Ordered(native)).await?,
+        };
+        match answer {
             Response::Transaction { revision, result } => {
                 let succeeded = result.succeeded;
                 let responses = answers(&request, result.into_inner())?;
@@ -36,6 +44,23 @@ impl Caller {
             Response::Refused { .. } => Err(errors::key_not_found()),
             other => Err(mismatch(&other)),
         }
+    }
+
+    /// Answers a transaction of reads from what this node has, also without a leader.
+    async fn read_stale(&self, reads: OrderedTransaction) -> Outcome<Response> {
+        self.catch_up_with_told().await;
+        let (shared, begun) = (&self.gateway.shared, Instant::now());
+        let stale = Consistency::Stale { max_age_ms: None };
+        let kind = metrics::Operation::Transaction;
+        let answer = async {
+            self.gateway.router.limits.check_ordered(shared.node(), &reads)?;
+            let read = ReadRequest::Transaction(Arc::new(reads), stale);
+            self.pass.check_read(shared.node(), &read)?;
+            self.gateway.router.read(read, kind, begun + self.patience, &self.pass).await
+        };
+        let answer = answer.await;
+        shared.metrics.requests.answered(kind, &answer, begun.elapsed());
+        answer.map_err(|error| self.refusal(&error))
     }
 
     /// Does one operation as a transaction.
@@ -49,6 +74,13 @@ impl Caller {
         let answer = responses.into_iter().next().and_then(|answer| answer.response);
         Ok((header, answer.ok_or_else(missing)?))
     }
+}
+
+/// Whether it has nothing but reads that may be stale. Comparisons alone have not asked for that.
+fn is_serializable(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure).peekable();
+    operations.peek().is_some()
+        && operations.all(|it| matches!(&it.request, Some(Operation::Range(it)) if it.serializable))
 }
 
 fn missing() -> Status {

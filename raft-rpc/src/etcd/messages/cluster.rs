@@ -28,6 +28,14 @@ pub struct Member {
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 #[serde(default)]
+pub struct MemberListRequest {
+    #[prost(bool, tag = "1")]
+    #[serde(skip_serializing_if = "json::is_default")]
+    pub linearizable: bool,
+}
+
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[serde(default)]
 pub struct MemberRequest {
     #[prost(uint64, tag = "1")]
     #[serde(rename = "ID", with = "json::number", skip_serializing_if = "json::is_default")]
