@@ -13,11 +13,7 @@ mod compat;
 mod shell;
 mod terminal;
 
-use std::{
-    collections::BTreeSet,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeSet, fs, path::PathBuf};
 
 use kv_server::testing::TestCluster;
 use snapbox::{Assert, Data, Redactions, data::DataFormat};
@@ -106,7 +102,7 @@ async fn check(name: &str) {
     let _turn = TURNS.acquire().await.unwrap();
     let path = directory().join(name).with_extension("md");
     let text = fs::read_to_string(&path).unwrap();
-    if name == "etcdctl" && !Path::new("/usr/bin/etcdctl").is_file() {
+    if name == "etcdctl" && std::process::Command::new(name).output().is_err() {
         return eprintln!("skipped: etcdctl is missing (Debian: etcd-client)");
     }
     let found = replay(name, &text, &programs!()).await;

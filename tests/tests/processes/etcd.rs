@@ -1,4 +1,4 @@
-//! `etcdctl` against a cluster of this store. The program is Debian's; the tests say so if it is missing.
+//! `etcdctl` against a cluster of this store. The program is the one in `PATH`; the tests say so if it is missing.
 
 use std::{
     io::Write as _,
@@ -19,7 +19,7 @@ use crate::monitoring::program;
 
 /// Runs `etcdctl`, with this on its standard input, and returns what it prints.
 fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> String {
-    let mut process = Command::new("/usr/bin/etcdctl")
+    let mut process = Command::new("etcdctl")
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={endpoints}"))
         .arg("--command-timeout=30s")

@@ -1,4 +1,4 @@
-//! From a real etcd to this store, and back. The programs are Debian's; the tests say so if they are missing.
+//! From a real etcd to this store, and back. The programs are those in `PATH`; the tests say so if they are missing.
 
 use std::{
     path::Path,
@@ -7,6 +7,7 @@ use std::{
         Arc,
         atomic::{AtomicBool, Ordering},
     },
+    time::Duration,
 };
 
 use bytes::Bytes;
@@ -15,8 +16,9 @@ use kv_server::cli::probe::wait_until;
 use raft_rpc::etcd::{
     client::{Answers, Channel},
     messages::{
-        LeaseGrantRequest, LeaseGrantResponse, PutRequest, PutResponse, RangeRequest,
-        RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
+        LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse, LeaseRequest, PutRequest,
+        PutResponse, RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+        Watching,
     },
 };
 use tests::{
@@ -24,6 +26,7 @@ use tests::{
     process::{Process, run},
     programs,
 };
+use tokio::task::JoinHandle;
 
 use crate::monitoring::program;
 
@@ -44,7 +47,7 @@ async fn start(directory: &Path, port: u16) -> Process {
     ];
     let arguments: Vec<String> = arguments.concat().into_iter().map(str::to_owned).collect();
     let log = directory.join("etcd.log");
-    let process = Process::start(Path::new("/usr/bin/etcd"), &arguments, &log, Stdio::null());
+    let process = Process::start(Path::new("etcd"), &arguments, &log, Stdio::null());
     let ready = wait_until(WAIT_LIMIT, async || {
         let channel = Channel::connect(&format!("127.0.0.1:{port}"))
             .await
@@ -62,6 +65,29 @@ async fn put(channel: &Channel, key: &str, value: String, lease: i64) -> i64 {
     let request = PutRequest { key, value, lease, ..PutRequest::default() };
     let answer: PutResponse = channel.ask("etcdserverpb.KV/Put", &request).await.unwrap();
     answer.header.unwrap().revision
+}
+
+async fn grant(channel: &Channel, id: i64, ttl: i64) {
+    let grant = LeaseGrantRequest { ttl, id };
+    channel.ask::<LeaseGrantResponse>("etcdserverpb.Lease/LeaseGrant", &grant).await.unwrap();
+}
+
+/// Begins an import that follows, and waits until it has copied a key. It ends with what it has printed.
+async fn follow(cluster: &Cluster, etcd: &str, idle: &str, key: &str) -> JoinHandle<String> {
+    let (kvctl, endpoints) = (cluster.programs().kvctl.clone(), cluster.endpoints(&cluster.ids()));
+    let line = format!("--endpoints {endpoints} import --from-etcd {etcd} --follow --idle {idle}");
+    let importing = tokio::task::spawn_blocking(move || {
+        let imported = run(&kvctl, &line.split(' ').collect::<Vec<_>>());
+        assert!(imported.status.success(), "{}", String::from_utf8_lossy(&imported.stderr));
+        String::from_utf8(imported.stdout).unwrap()
+    });
+    let kv = cluster.client().await;
+    let follows = wait_until(WAIT_LIMIT, async || match kv.get(key).await {
+        Ok(Some(_)) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    follows.await.unwrap();
+    importing
 }
 
 /// Watches a key from a revision on.
@@ -109,38 +135,19 @@ async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
     let _etcd = start(cluster.root(), port).await;
     let old = format!("127.0.0.1:{port}");
     let channel = Channel::connect(&old).await.unwrap();
-    let grant = LeaseGrantRequest { ttl: 600, id: 77 };
-    let granted: LeaseGrantResponse =
-        channel.ask("etcdserverpb.Lease/LeaseGrant", &grant).await.unwrap();
-    put(&channel, "leased", "yes".to_owned(), granted.id).await;
+    grant(&channel, 77, 600).await;
+    put(&channel, "leased", "yes".to_owned(), 77).await;
     let mut watched = watch(&old, "count", 1).await;
 
     let stops = Arc::new(AtomicBool::new(false));
     let counting = tokio::spawn(count(old.clone(), 1, Arc::clone(&stops)));
     let (mut seen, _revision) = values(&mut watched, "50").await;
-    let import = ["import", "--from-etcd", &old, "--follow", "--idle", "1s"];
-    let (kvctl, endpoints) = (cluster.programs().kvctl.clone(), cluster.endpoints(&cluster.ids()));
-    let arguments = [&["--endpoints", &endpoints][..], &import].concat();
-    let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
-    let importing = tokio::task::spawn_blocking(move || {
-        run(&kvctl, &arguments.iter().map(String::as_str).collect::<Vec<_>>())
-    });
-    // It has copied everything, and follows.
-    let kv = cluster.client().await;
-    let follows = wait_until(WAIT_LIMIT, async || match kv.get("count").await {
-        Ok(Some(_)) => Ok(()),
-        other => Err(format!("{other:?}")),
-    });
-    follows.await.unwrap();
+    let importing = follow(&cluster, &old, "2s", "count").await;
     stops.store(true, Ordering::Relaxed);
     let next = counting.await.unwrap();
     let (more, revision) = values(&mut watched, &(next - 1).to_string()).await;
     seen.extend(more);
-    let imported = importing.await.unwrap();
-    let said = String::from_utf8_lossy(&imported.stdout).into_owned();
-    let errors = String::from_utf8_lossy(&imported.stderr);
-    assert!(imported.status.success(), "{said}{errors}");
-    assert_eq!(said, format!("equal at revision {revision}: 2 keys\n"));
+    assert_eq!(importing.await.unwrap(), format!("equal at revision {revision}: 2 keys\n"));
 
     // The program goes on with another address, and its watch where it was.
     let new = cluster.endpoint(node(2));
@@ -153,10 +160,62 @@ async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
     let all: Vec<String> = (1..=next + 50).map(|number| number.to_string()).collect();
     assert_eq!(seen.get(..all.len()), Some(&*all), "each once, in their order");
 
+    let kv = cluster.client().await;
     let leased = kv.get("leased").await.unwrap().unwrap();
     assert_eq!((leased.lease, leased.create_revision), (77, 2));
     assert_eq!(kv.revoke_lease(77).await.unwrap().count, 1);
     cluster.stop(node(1));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
+    if program("etcd", "etcd-server").is_none() {
+        return;
+    }
+    let cluster = Cluster::started(programs!(), 1).await;
+    let port = free_ports(2);
+    let _etcd = start(cluster.root(), port).await;
+    let old = format!("127.0.0.1:{port}");
+    let channel = Channel::connect(&old).await.unwrap();
+    let mut revision = put(&channel, "large", "x".repeat(1_200 << 10), 0).await;
+    let importing = follow(&cluster, &old, "3s", "large").await;
+    let (short, empty) = (1, 2);
+    grant(&channel, empty, 600).await;
+    grant(&channel, short, 3).await;
+    // So slow that the import is level with it nearly all the time, and for longer than it waits.
+    let mut pace = tokio::time::interval(Duration::from_millis(450));
+    for step in (0..).take_while(|step| *step < 10 || !importing.is_finished()) {
+        pace.tick().await;
+        let (method, lease) = ("etcdserverpb.Lease/LeaseKeepAlive", LeaseRequest { id: short });
+        channel.ask::<LeaseKeepAliveResponse>(method, &lease).await.unwrap();
+        if step < 10 {
+            revision = put(&channel, "slow", step.to_string(), short).await;
+        }
+    }
+    assert_eq!(importing.await.unwrap(), format!("equal at revision {revision}: 2 keys\n"));
+    let leases = cluster.client().await.leases().await.unwrap();
+    assert!(leases.iter().any(|it| it.lease == empty.cast_unsigned()), "{leases:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn what_is_beyond_the_limits_ends_an_import_before_it_has_written_anything() {
+    if program("etcd", "etcd-server").is_none() {
+        return;
+    }
+    let cluster = Cluster::started(programs!(), 1).await;
+    let port = free_ports(2);
+    let _etcd = start(cluster.root(), port).await;
+    let old = format!("127.0.0.1:{port}");
+    let channel = Channel::connect(&old).await.unwrap();
+    // More than one command holds.
+    for key in ["a", "b", "c"] {
+        put(&channel, key, "x".repeat(600 << 10), 0).await;
+    }
+    put(&channel, &"k".repeat(5_000), String::new(), 0).await;
+    let refused = cluster.kvctl(&cluster.ids(), &["import", "--from-etcd", &old]);
+    let errors = String::from_utf8_lossy(&refused.stderr);
+    assert!(errors.contains("revision 5, key kkk"), "{errors}");
+    assert_eq!(cluster.client().await.revision().await.unwrap(), 1);
 }
 
 #[tokio::test(flavor = "multi_thread")]

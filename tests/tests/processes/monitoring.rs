@@ -31,12 +31,12 @@ pub(crate) async fn fetch(address: &str, path: &str) -> io::Result<String> {
 
 /// Where Debian has it, or why this test does nothing.
 pub(crate) fn program(name: &str, package: &str) -> Option<PathBuf> {
-    let found = Path::new("/usr/bin").join(name);
-    if found.is_file() {
-        return Some(found);
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let found = std::env::split_paths(&path).map(|it| it.join(name)).find(|it| it.is_file());
+    if found.is_none() {
+        eprintln!("skipped: {name} is missing (Debian: {package})");
     }
-    eprintln!("skipped: {name} is missing (Debian: {package})");
-    None
+    found
 }
 
 fn monitoring() -> PathBuf {

@@ -45,6 +45,9 @@ pub(crate) struct FromEtcd {
     /// How long nothing has to be written for --follow to end.
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = duration)]
     pub(crate) idle: Duration,
+    /// Where the database of the etcd is kept while it is copied, instead of TMPDIR.
+    #[arg(long, value_name = "DIR", requires = "from_etcd")]
+    pub(crate) temp: Option<PathBuf>,
     /// User of the etcd.
     #[arg(long, value_name = "NAME", requires = "etcd_password_file")]
     pub(crate) etcd_user: Option<String>,

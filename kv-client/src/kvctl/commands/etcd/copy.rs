@@ -1,22 +1,26 @@
 //! [`Copy`]: what the cluster has of an etcd so far.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use raft_rpc::{Change, Import, Response, WriteOperation};
 use tokio::task::AbortHandle;
 
 use crate::kvctl::failure::Failure;
-use crate::{Client, ErrorKind};
+use crate::{Client, ErrorKind, KEY_BYTES_MAX};
 
 /// About so much goes into one command.
 const BYTES: usize = 1 << 20;
 /// What a change takes beside its key and value.
 const CHANGE_BYTES: usize = 64;
-/// Leases are renewed that often at least, and at most.
-const RENEWED: (Duration, Duration) = (Duration::from_millis(300), Duration::from_secs(10));
+/// How much of a key a message shows.
+const KEY_BYTES_SHOWN: usize = 200;
+/// How often leases are looked at: a short one may come at any time.
+const LOOK: Duration = Duration::from_millis(300);
+/// Leases are renewed that often at least, so that each has nearly all its time when the import ends.
+const RENEWED: Duration = Duration::from_secs(10);
 
 /// The leases of the copy, with their times. They are kept alive here, as their owners still talk to the etcd.
 type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
@@ -40,16 +44,25 @@ impl Drop for Copy {
 }
 
 async fn renew(kv: Client, leases: Leases) {
+    let mut renewed = Instant::now();
     loop {
-        let all = leases.lock().clone();
-        let shortest = all.values().min().copied().unwrap_or(RENEWED.1);
-        let ids: Vec<u64> = all.into_keys().collect();
+        tokio::time::sleep(LOOK).await;
+        let pause = leases.lock().values().fold(RENEWED, |pause, ttl| pause.min(*ttl / 4));
+        if renewed.elapsed() < pause {
+            continue;
+        }
+        renewed = Instant::now();
+        let ids: Vec<u64> = leases.lock().keys().copied().collect();
         for ids in ids.chunks(10_000) {
             // What fails is done again soon.
             drop(kv.keep_alive(ids).await);
         }
-        tokio::time::sleep((shortest / 3).clamp(RENEWED.0, RENEWED.1)).await;
     }
+}
+
+/// Of its key and value.
+pub(super) fn bytes(change: &Change) -> usize {
+    change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len())
 }
 
 impl Copy {
@@ -93,7 +106,7 @@ impl Copy {
     }
 
     /// Ends those that the etcd does not have any more. They have no keys.
-    pub(super) async fn drop_leases(&self, left: &[u64]) -> Result<(), Failure> {
+    pub(super) async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), Failure> {
         let gone: Vec<u64> =
             self.leases.lock().keys().filter(|id| !left.contains(id)).copied().collect();
         for id in gone {
@@ -110,10 +123,7 @@ impl Copy {
 
     /// Takes the changes of one revision, by the order of their keys.
     pub(super) async fn add(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
-        let bytes = |it: &Change| {
-            it.key.len() + CHANGE_BYTES + it.now.as_ref().map_or(0, |now| now.value.len())
-        };
-        let more: usize = changes.iter().map(bytes).sum();
+        let more: usize = changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum();
         if self.bytes + more > BYTES {
             self.store(0).await?;
         }
@@ -130,28 +140,39 @@ impl Copy {
         if last == self.stored {
             return Ok(());
         }
-        let largest =
-            changes.iter().max_by_key(|it| it.now.as_ref().map_or(0, |it| it.value.len()));
-        let largest = largest.map(|it| it.key.escape_ascii().to_string()).unwrap_or_default();
         let oldest = self.oldest.min(last);
-        let import = Import { after: self.stored, changes, revision: last, oldest };
-        match self.kv.write(WriteOperation::Import(import), None).await {
-            Ok(Response::Written { .. }) => {
-                self.stored = last;
-                Ok(())
-            }
-            Ok(other) => {
-                let revision =
-                    if let Response::Refused { revision, .. } = other { revision } else { 0 };
-                Err(Failure::refused(
-                    format!("somebody wrote to this cluster at revision {revision}"),
-                    "import into a new cluster again, and keep programs away from it until the end",
-                ))
-            }
-            Err(error) if error.kind() == ErrorKind::TooLarge => {
-                Err(Failure::Line { place: format!("key {largest}"), error })
-            }
-            Err(error) => Err(Failure::Write(error)),
+        let answer =
+            self.send(Import { after: self.stored, changes, revision: last, oldest }).await?;
+        if let Response::Written { .. } = answer {
+            self.stored = last;
+            return Ok(());
         }
+        let revision = if let Response::Refused { revision, .. } = answer { revision } else { 0 };
+        Err(Failure::refused(
+            format!("somebody wrote to this cluster at revision {revision}"),
+            "import into a new cluster again, and keep programs away from it until the end",
+        ))
+    }
+
+    /// Fails if the changes of a revision are beyond the cluster's limits. Stores nothing, as no store is at revision 0.
+    pub(super) async fn check(&self, changes: Vec<Change>) -> Result<(), Failure> {
+        let Some(revision) = changes.last().map(|it| it.revision) else { return Ok(()) };
+        self.send(Import { after: 0, changes, revision, oldest: 1 }).await.map(drop)
+    }
+
+    async fn send(&self, import: Import) -> Result<Response, Failure> {
+        let largest =
+            import.changes.iter().max_by_key(|it| (it.key.len() > KEY_BYTES_MAX, bytes(it)));
+        let largest = largest.map(|it| (it.revision, it.key.clone()));
+        let answer = self.kv.write(WriteOperation::Import(import), None).await;
+        answer.map_err(|error| match largest {
+            Some((revision, mut key)) if error.kind() == ErrorKind::TooLarge => {
+                let cut = if key.len() > KEY_BYTES_SHOWN { "…" } else { "" };
+                key.truncate(KEY_BYTES_SHOWN);
+                let place = format!("revision {revision}, key {}{cut}", key.escape_ascii());
+                Failure::Line { place, error }
+            }
+            Some(_) | None => Failure::Write(error),
+        })
     }
 }

@@ -11,7 +11,7 @@ use raft_rpc::etcd::bolt::Database;
 use raft_rpc::etcd::records::{self, Lease};
 use tokio::sync::mpsc;
 
-use super::copy::Copy;
+use super::copy::{Copy, bytes};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::progress::Progress;
 
@@ -21,18 +21,16 @@ const AHEAD: usize = 256;
 /// What the database says of itself.
 struct Meta {
     oldest: u64,
-    revision: u64,
     leases: Vec<Lease>,
 }
 
 fn meta(database: &Database) -> io::Result<Meta> {
-    let mut meta = Meta { oldest: 1, revision: 1, leases: Vec::new() };
+    let mut meta = Meta { oldest: 1, leases: Vec::new() };
     if let Some(bucket) = database.bucket("meta")? {
         database.each(&bucket, |name, value| {
-            match name {
-                b"finishedCompactRev" => meta.oldest = records::revision(value)?.max(1),
-                b"scheduledCompactRev" => meta.revision = records::revision(value)?.max(1),
-                _ => {}
+            // A compaction that is under way has left holes in the history before it.
+            if let b"finishedCompactRev" | b"scheduledCompactRev" = name {
+                meta.oldest = meta.oldest.max(records::revision(value)?);
             }
             Ok(())
         })?;
@@ -43,20 +41,22 @@ fn meta(database: &Database) -> io::Result<Meta> {
             Ok(())
         })?;
     }
-    meta.revision = meta.revision.max(meta.oldest);
     Ok(meta)
 }
 
 /// Hands over the changes of each revision. Of several to one key, the last counts.
-fn read(database: &Database, revisions: &mpsc::Sender<Vec<Change>>) -> io::Result<()> {
+fn read(
+    database: &Database,
+    mut take: impl FnMut(Vec<Change>) -> io::Result<()>,
+) -> io::Result<()> {
     let Some(bucket) = database.bucket("key")? else { return Ok(()) };
     let (mut revision, mut changes) = (0, BTreeMap::<Bytes, Change>::new());
-    let hand_over = |changes: &mut BTreeMap<Bytes, Change>| {
+    let mut hand_over = |changes: &mut BTreeMap<Bytes, Change>| {
         let changes: Vec<Change> = std::mem::take(changes).into_values().collect();
         if changes.is_empty() {
             return Ok(());
         }
-        revisions.blocking_send(changes).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
+        take(changes)
     };
     database.each(&bucket, |place, value| {
         let change = records::change(place, value)?;
@@ -68,6 +68,22 @@ fn read(database: &Database, revisions: &mpsc::Sender<Vec<Change>>) -> io::Resul
         Ok(())
     })?;
     hand_over(&mut changes)
+}
+
+/// The revision with the longest key, and the one with the most bytes: a cluster that takes these takes all.
+fn extremes(database: &Database) -> io::Result<[Vec<Change>; 2]> {
+    let mut extremes = [(0, Vec::new()), (0, Vec::new())];
+    read(database, |changes| {
+        let longest_key = changes.iter().map(|it| it.key.len()).max().unwrap_or_default();
+        let sizes = [longest_key, changes.iter().map(bytes).sum()];
+        for (extreme, size) in extremes.iter_mut().zip(sizes) {
+            if size > extreme.0 {
+                *extreme = (size, changes.clone());
+            }
+        }
+        Ok(())
+    })?;
+    Ok(extremes.map(|(_size, changes)| changes))
 }
 
 pub(super) async fn copy(file: File, name: &str, copy: &mut Copy) -> Result<(), Failure> {
@@ -84,18 +100,24 @@ pub(super) async fn copy(file: File, name: &str, copy: &mut Copy) -> Result<(), 
             let reason = "its checksum is missing or wrong: save it with `etcdctl snapshot save`";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        let meta = meta(&database)?;
-        Ok((database, meta))
+        Ok((meta(&database)?, extremes(&database)?, database))
     });
     let stopped = |error: tokio::task::JoinError| Failure::io(name, io::Error::other(error));
-    let (database, meta) = opened.await.map_err(stopped)?.map_err(unreadable)?;
+    let (meta, extremes, database) = opened.await.map_err(stopped)?.map_err(unreadable)?;
+    for changes in extremes {
+        copy.check(changes).await?;
+    }
     for lease in &meta.leases {
         let ttl = Duration::from_secs(lease.ttl.unsigned_abs());
         copy.add_lease(lease.id.cast_unsigned(), ttl).await?;
     }
     copy.set_oldest(meta.oldest);
     let (sender, mut revisions) = mpsc::channel(AHEAD);
-    let reading = tokio::task::spawn_blocking(move || read(&database, &sender));
+    let reading = tokio::task::spawn_blocking(move || {
+        read(&database, |changes| {
+            sender.blocking_send(changes).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
+        })
+    });
     let (progress, mut done) = (Progress::new(None), 0_u64);
     while let Some(changes) = revisions.recv().await {
         done += changes.len() as u64;
@@ -105,5 +127,5 @@ pub(super) async fn copy(file: File, name: &str, copy: &mut Copy) -> Result<(), 
         }
     }
     reading.await.map_err(stopped)?.map_err(unreadable)?;
-    copy.store(meta.revision).await
+    copy.store(meta.oldest).await
 }

@@ -23,7 +23,9 @@ pub(super) async fn follow(
     copy: &mut Copy,
     idle: Duration,
 ) -> Result<(), Failure> {
-    let (mut level_since, mut told) = (None, Instant::now());
+    let mut told = Instant::now();
+    // The etcd's newest revision, and since when it has been that.
+    let (mut newest, mut since) = (copy.revision(), Instant::now());
     loop {
         let mut watch = source.watch(copy.revision() + 1).await?;
         let (mut events, mut looked) = (Vec::new(), Instant::now());
@@ -56,9 +58,9 @@ pub(super) async fn follow(
                 let behind = theirs.saturating_sub(copy.revision());
                 narrate(&format!("at revision {}, {behind} behind", copy.revision()));
             }
-            if theirs > copy.revision() {
-                level_since = None;
-            } else if level_since.get_or_insert_with(Instant::now).elapsed() >= idle {
+            if theirs > newest {
+                (newest, since) = (theirs, Instant::now());
+            } else if copy.revision() >= theirs && since.elapsed() >= idle {
                 return Ok(());
             }
         }
@@ -72,11 +74,8 @@ async fn take(source: &mut Source, copy: &mut Copy, events: Vec<Event>) -> Resul
     for Event { kind, kv, .. } in events {
         let Some(item) = kv.map(raft_rpc::KeyValue::from) else { continue };
         let (revision, key) = (item.mod_revision, item.key.clone());
-        if item.lease > 0
-            && !copy.has_lease(item.lease)
-            && let Some(ttl) = source.time_of_lease(item.lease).await?
-        {
-            copy.add_lease(item.lease, ttl).await?;
+        if item.lease > 0 {
+            take_lease(source, copy, item.lease).await?;
         }
         let now = (kind != DELETE).then_some(item);
         let change = Change { revision, key: key.clone(), now, previous: None };
@@ -86,4 +85,22 @@ async fn take(source: &mut Source, copy: &mut Copy, events: Vec<Event>) -> Resul
         copy.add(changes.into_values().collect()).await?;
     }
     copy.store(0).await
+}
+
+/// Leaves the copy with the leases that the etcd has. No change tells of those without keys.
+pub(super) async fn match_leases(source: &mut Source, copy: &Copy) -> Result<(), Failure> {
+    let theirs = source.leases().await?;
+    for id in &theirs {
+        take_lease(source, copy, *id).await?;
+    }
+    copy.drop_leases(&theirs).await
+}
+
+async fn take_lease(source: &mut Source, copy: &Copy, id: u64) -> Result<(), Failure> {
+    if !copy.has_lease(id)
+        && let Some(ttl) = source.time_of_lease(id).await?
+    {
+        copy.add_lease(id, ttl).await?;
+    }
+    Ok(())
 }

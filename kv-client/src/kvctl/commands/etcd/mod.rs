@@ -47,7 +47,7 @@ pub(crate) async fn import(
     }
     let mut source = Source::new(&asked, global.timeout)?;
     if begun_at == FIRST_REVISION {
-        let file = source.database().await?;
+        let file = source.database(&asked.temp.unwrap_or_else(std::env::temp_dir)).await?;
         database::copy(file, "the database of the etcd", &mut copy).await?;
     } else if !asked.follow || compare::compare(&mut source, &kv, begun_at).await?.is_err() {
         check_new(begun_at)?;
@@ -63,7 +63,7 @@ pub(crate) async fn import(
     let revision = copy.revision();
     match compare::compare(&mut source, &kv, revision).await? {
         Ok(keys) => {
-            copy.drop_leases(&source.leases().await?).await?;
+            follow::match_leases(&mut source, &copy).await?;
             tell(&mut output, revision, Some(keys))
         }
         Err(key) => {

@@ -1,7 +1,9 @@
 //! [`Source`]: the etcd whose data is copied.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -118,9 +120,13 @@ impl Source {
                 Err(error) => Err(error),
             };
             const UNAVAILABLE: i32 = 14;
+            /// A token ends after some minutes; a new connection gets a new one.
+            const UNAUTHENTICATED: i32 = 16;
             match done {
                 Ok(done) => return Ok(done),
-                Err(error) if error.code.is_none_or(|it| it == UNAVAILABLE) => {
+                Err(error)
+                    if error.code.is_none_or(|it| [UNAVAILABLE, UNAUTHENTICATED].contains(&it)) =>
+                {
                     self.channel = None;
                     if Instant::now() >= until {
                         return Err(failed(self.endpoint(), &error));
@@ -136,13 +142,14 @@ impl Source {
     }
 
     /// Its database, in a file that goes when it is closed.
-    pub(super) async fn database(&mut self) -> Result<File, Failure> {
+    pub(super) async fn database(&mut self, directory: &Path) -> Result<File, Failure> {
         let method = "etcdserverpb.Maintenance/Snapshot";
         let mut parts = self
             .with(async |channel| channel.begin::<SnapshotResponse>(method, &Nothing {}).await)
             .await?;
-        let temporary = |error| Failure::io("a temporary file", error);
-        let mut file = tempfile::tempfile().map_err(temporary)?;
+        let temporary =
+            |error| Failure::io(format!("a temporary file in {}", directory.display()), error);
+        let mut file = tempfile::tempfile_in(directory).map_err(temporary)?;
         loop {
             let part = parts.next().await.map_err(|error| failed(self.endpoint(), &error))?;
             let Some(part) = part else { break };
@@ -207,7 +214,7 @@ impl Source {
         Ok((answer.ttl >= 0).then_some(granted))
     }
 
-    pub(super) async fn leases(&mut self) -> Result<Vec<u64>, Failure> {
+    pub(super) async fn leases(&mut self) -> Result<BTreeSet<u64>, Failure> {
         let method = "etcdserverpb.Lease/LeaseLeases";
         let answer: LeaseLeasesResponse =
             self.with(async |channel| channel.ask(method, &Nothing {}).await).await?;
