@@ -2,24 +2,18 @@
 //!
 //! The first bytes of a connection tell it from the native protocol, so neither needs a port of its own.
 
-use std::{
-    collections::BTreeMap, convert::Infallible, error::Error, future::poll_fn, pin::Pin, sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
 use http_body_util::Full;
 use hyper::{
     Method, Request, Response, StatusCode,
-    body::{Body, Incoming},
+    body::Incoming,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
-    server::conn::{http1, http2},
-    service::service_fn,
 };
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use raft_rpc::{Io, Turns, gather};
-use tokio::{sync::Notify, time::timeout};
+use raft_rpc::Io;
+use tokio::sync::Notify;
 
 use crate::{
     level::RELEASE,
@@ -27,9 +21,9 @@ use crate::{
         access::{Visitor, refusal},
         etcd::{self, Gateway},
         health::{Health, Verdict},
+        http_connection,
         metrics::{Format, exposition::Exposition},
         page::Page,
-        replayed::replay,
         shared::Shared,
     },
     state_machine::access::Need,
@@ -37,7 +31,6 @@ use crate::{
 
 /// How long the head of a probe's request may take to arrive, and how long its connection may idle.
 pub(super) const HEAD_TIME: Duration = Duration::from_secs(5);
-const HEAD_BYTES_MAX: u16 = 16 << 10;
 
 /// The release of etcd whose clients and tools work with this store; they ask for it.
 pub(super) const ETCD_SERVER: &str = "3.6.14";
@@ -54,18 +47,6 @@ pub(super) fn begins(first: [u8; 4]) -> bool {
 
 /// What an HTTP/2 connection begins with.
 pub(super) const HTTP2: [u8; 4] = *b"PRI ";
-
-/// Requests at once over an HTTP/2 connection: etcd's clients open a stream for each of their watches.
-const STREAMS_MAX: u32 = 100_000;
-/// Clients of etcd cancel calls all the time.
-const RESETS_MAX: usize = 1_024;
-const STREAM_WINDOW: u32 = 1 << 20;
-const CONNECTION_WINDOW: u32 = 4 << 20;
-/// Finds HTTP/2 clients that have vanished.
-const PING_EVERY: Duration = Duration::from_secs(10);
-const PING_PATIENCE: Duration = Duration::from_secs(20);
-/// How long a connection that shall end may take to answer what it was asked.
-const CLOSE_TIME: Duration = Duration::from_secs(8);
 
 /// Answers requests.
 #[derive(Debug)]
@@ -116,21 +97,16 @@ impl HttpService {
     ) -> hyper::Result<()> {
         let visitor = Arc::new(visitor);
         let answer = move |request| {
-            let (this, visitor) = (Arc::clone(&self), Arc::clone(&visitor));
-            let gateway = this.etcd.clone().filter(|_| etcd::is_for(&request));
-            if gateway.is_some() {
+            let visitor = Arc::clone(&visitor);
+            if let Some(gateway) = self.etcd.clone().filter(|_| etcd::is_for(&request)) {
                 calls.notify_one();
+                return gateway.answer(request, trust, visitor).boxed();
             }
-            async move {
-                match gateway {
-                    Some(gateway) => gateway.answer(request, trust, &visitor).await,
-                    // With all that it may have to do, it would make every request of etcd's clients larger.
-                    None => Box::pin(this.answer(request, trust, &visitor)).await.map(etcd::body),
-                }
-            }
+            let this = Arc::clone(&self);
+            async move { this.answer(request, trust, &visitor).await.map(etcd::body) }.boxed()
         };
         // Clients of etcd may be silent between two requests.
-        serve(first, io, None, stop, answer).await
+        http_connection::serve(first, io, None, stop, answer).await
     }
 
     async fn answer(&self, request: Request<Incoming>, trust: Trust, visitor: &Visitor) -> Answer {
@@ -220,70 +196,6 @@ impl HttpService {
         match Arc::clone(&self.exposition).text(format).await {
             Some(text) => reply(StatusCode::OK, format.content_type(), text),
             None => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stopping\n"),
-        }
-    }
-}
-
-/// Serves a connection with whatever answers. Over HTTP/1, each request has to begin within `patience`.
-pub(super) async fn serve<F, B>(
-    first: [u8; 4],
-    io: Io,
-    patience: Option<Duration>,
-    stop: impl Future<Output = ()>,
-    answer: impl Fn(Request<Incoming>) -> F,
-) -> hyper::Result<()>
-where
-    F: Future<Output = Response<B>> + Send + 'static,
-    B: Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + 'static,
-{
-    let (io, turns) = gather(replay(first, io));
-    let io = TokioIo::new(io);
-    // Held by each request until it is answered.
-    let under_way = Arc::new(());
-    let service = service_fn(|request| {
-        let held = Arc::clone(&under_way);
-        answer(request).map(move |answer| {
-            drop(held);
-            Ok::<_, Infallible>(answer)
-        })
-    });
-    let are_many = || Arc::strong_count(&under_way) > 2;
-    if first == HTTP2 {
-        let connection = http2::Builder::new(TokioExecutor::new())
-            .timer(TokioTimer::new())
-            .max_concurrent_streams(STREAMS_MAX)
-            .max_pending_accept_reset_streams(RESETS_MAX)
-            .initial_stream_window_size(STREAM_WINDOW)
-            .initial_connection_window_size(CONNECTION_WINDOW)
-            .max_header_list_size(HEAD_BYTES_MAX.into())
-            .keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PING_PATIENCE)
-            .serve_connection(io, service);
-        return until_stopped(connection, turns, are_many, stop, |it| it.graceful_shutdown()).await;
-    }
-    let connection = http1::Builder::new()
-        .timer(TokioTimer::new())
-        .header_read_timeout(patience)
-        .max_buf_size(HEAD_BYTES_MAX.into())
-        .serve_connection(io, service);
-    until_stopped(connection, turns, are_many, stop, |it| it.graceful_shutdown()).await
-}
-
-/// Serves until the other side ends it, or `stop` is done and everything is answered.
-async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
-    connection: C,
-    mut turns: Turns<Io>,
-    are_many: impl Fn() -> bool,
-    stop: impl Future<Output = ()>,
-    wind_down: impl FnOnce(Pin<&mut C>),
-) -> hyper::Result<()> {
-    let (mut connection, mut stop) = (std::pin::pin!(connection), std::pin::pin!(stop));
-    tokio::select! {
-        served = poll_fn(|context| turns.poll(connection.as_mut(), are_many(), context)) => served,
-        () = &mut stop => {
-            wind_down(connection.as_mut());
-            let rest = poll_fn(|context| turns.poll(connection.as_mut(), false, context));
-            timeout(CLOSE_TIME, rest).await.unwrap_or(Ok(()))
         }
     }
 }

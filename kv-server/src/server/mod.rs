@@ -43,6 +43,7 @@ mod forward;
 mod founding;
 mod health;
 mod http;
+mod http_connection;
 mod idle_clients;
 mod inbox;
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl Gateway {
         self: Arc<Self>,
         _request: Request<Incoming>,
         _trust: Trust,
-        _visitor: &Visitor,
+        _visitor: Arc<Visitor>,
     ) -> Response<Body> {
         match *self {}
     }

@@ -18,6 +18,7 @@ use crate::{
     replica::Progress,
     server::{
         http::{self, etcd_health, refuse_method, reply, version},
+        http_connection,
         replayed::replay,
         tls::NodeTls,
     },
@@ -125,7 +126,7 @@ async fn answer(
                 _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, format!("{progress}\n")),
             })
         };
-        let served = http::serve(first, io, Some(http::HEAD_TIME), end, answer);
+        let served = http_connection::serve(first, io, Some(http::HEAD_TIME), end, answer);
         // As above.
         drop(served.await);
         return Ok(());

@@ -8,6 +8,7 @@ use tokio::{net::TcpListener, task::JoinSet, time::timeout};
 use crate::server::{
     access::{Caller, Visitor},
     http::{self, HttpService},
+    http_connection,
 };
 
 /// Connections at once; the others wait in the queue of the port.
@@ -56,6 +57,9 @@ async fn answer(
         async move { service.answer_probe(&request, &visitor).await }
     };
     // As above.
-    drop(http::serve(first, io, Some(http::HEAD_TIME), lifecycle.winding_down(), answer).await);
+    drop(
+        http_connection::serve(first, io, Some(http::HEAD_TIME), lifecycle.winding_down(), answer)
+            .await,
+    );
     Ok(())
 }

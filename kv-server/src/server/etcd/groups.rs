@@ -15,6 +15,9 @@ use crate::replica::Answer;
 /// A transaction with more operations goes on alone.
 const OPERATIONS_MAX: usize = 16;
 
+/// A group of so many waits for no more.
+const LARGE_ENOUGH: usize = 32;
+
 /// Questions that have arrived since the last group of their kind went on, and who waits for the answers.
 #[derive(Debug)]
 pub(super) struct Waiting<Q, A>(Mutex<Vec<(Q, oneshot::Sender<A>)>>);
@@ -40,9 +43,8 @@ impl<Q, A> Waiting<Q, A> {
         answer.await.ok()
     }
 
-    /// A group, once everything that has arrived is in it.
-    pub(super) async fn take(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>) {
-        yield_now().await;
+    /// All that have arrived.
+    pub(super) fn take(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>) {
         std::mem::take(&mut *self.0.lock()).into_iter().unzip()
     }
 }
@@ -85,9 +87,7 @@ impl Caller {
         let (gateway, shared) = (&self.gateway, &self.gateway.shared);
         // Otherwise it matters who asks, and from where.
         let is_anybody = !shared.access.now().is_enabled() && !shared.audit.includes_writes();
-        // Who is alone has nobody to wait for.
-        let are_many = shared.metrics.requests.in_flight.get() > 0;
-        let is_quick = is_quick(&request).filter(|_| is_anybody && are_many);
+        let is_quick = is_quick(&request).filter(|_| is_anybody);
         let timeout_ms = u32::try_from(self.patience.as_millis()).unwrap_or(u32::MAX);
         let timed = TimedRequest { timeout_ms, request };
         let stopping = WireError::ShuttingDown { node: shared.node() };
@@ -103,7 +103,12 @@ impl Caller {
     async fn send_group(self, are_writes: bool) {
         let groups = &self.gateway.groups;
         let group = if are_writes { &groups.writes } else { &groups.reads };
-        let (requests, senders) = group.take().await;
+        // Other connections may have more. Who is alone has nobody to wait for.
+        let are_many = self.gateway.shared.metrics.requests.in_flight.get() > 0;
+        if are_many && group.0.lock().len() < LARGE_ENOUGH {
+            yield_now().await;
+        }
+        let (requests, senders) = group.take();
         for (sender, answer) in senders.into_iter().zip(self.ask_at_once(requests).await) {
             // Whoever has left needs none.
             drop(sender.send(answer));

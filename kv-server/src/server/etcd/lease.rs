@@ -116,7 +116,7 @@ impl Caller {
     /// Asks once for all leases that have to be kept alive just then.
     async fn keep_group(self) {
         tokio::time::sleep(GATHERED_FOR).await;
-        let (leases, senders) = self.gateway.groups.leases.take().await;
+        let (leases, senders) = self.gateway.groups.leases.take();
         let left_ms = self.keep_all(leases).await;
         for (place, sender) in senders.into_iter().enumerate() {
             let left_ms = left_ms.as_ref().map(|left_ms| left_ms.get(place).copied());

@@ -159,7 +159,7 @@ impl Gateway {
         self: Arc<Self>,
         request: Request<Incoming>,
         trust: Trust,
-        visitor: &Visitor,
+        visitor: Arc<Visitor>,
     ) -> hyper::Response<Body> {
         let is_grpc = is_grpc(&request);
         let refuse = match is_grpc {
