@@ -81,23 +81,26 @@ pub(super) fn projection(request: &messages::RangeRequest, order: Order) -> Proj
     }
 }
 
-/// How to read.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct View {
-    pub(super) revision: Option<u64>,
-    pub(super) consistency: Consistency,
-}
-
 impl Caller {
-    /// Reads up to `limit` keys, and counts all.
-    pub(super) async fn find(
+    /// Reads all keys of a range, as they are now.
+    pub(super) async fn find_all(&self, range: KeyRange, keys_only: bool) -> Outcome<Found> {
+        let request = messages::RangeRequest { keys_only, ..Default::default() };
+        self.find(&Keys::Range(range), &request, Order::of(&request)?).await
+    }
+
+    /// Reads the keys that may be in the answer, and counts all.
+    async fn find(
         &self,
         keys: &Keys,
-        view: View,
-        limit: Option<u64>,
-        projection: Projection,
+        request: &messages::RangeRequest,
+        order: Order,
     ) -> Outcome<Found> {
-        let View { revision, consistency } = view;
+        let (limit, projection) = (order.limit(request), projection(request, order));
+        let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
+        let consistency = match request.serializable {
+            true => Consistency::Stale { max_age_ms: None },
+            false => Consistency::Linearizable,
+        };
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
             return match self.ask(Request::Get(get)).await? {
@@ -125,13 +128,13 @@ impl Caller {
                 Response::Page { revision, items, more } => {
                     found.revision = revision;
                     found.count += items.len() as u64;
-                    bytes += items.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>();
+                    // The next page begins behind the last key.
+                    let next = items.last().filter(|_| more).map(|last| successor(&last.key));
+                    bytes = order.gather(request, (&mut found.items, bytes), items);
                     let size = check_size(self.gateway.shared.node(), bytes);
                     size.map_err(|error| errors::status_of(&error))?;
-                    found.items.extend(items);
-                    let Some(last) = found.items.last().filter(|_| more) else { return Ok(found) };
-                    // The next key begins behind the last one.
-                    asked.range.start = successor(&last.key);
+                    let Some(next) = next else { return Ok(found) };
+                    asked.range.start = next;
                     (asked.revision, asked.consistency) =
                         (Some(revision), Consistency::AtLeast(revision));
                     asked.limit = limit.map(|limit| limit.saturating_sub(found.count));
@@ -156,22 +159,27 @@ impl Caller {
         request: messages::RangeRequest,
     ) -> Outcome<messages::RangeResponse> {
         let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
-        let view = View {
-            revision: Some(unsigned(request.revision)).filter(|revision| *revision > 0),
-            consistency: match request.serializable {
-                true => Consistency::Stale { max_age_ms: None },
-                false => Consistency::Linearizable,
-            },
-        };
         if request.serializable {
             self.catch_up_with_told().await;
         }
-        let (limit, projection) = (order.limit(&request), projection(&request, order));
-        let found = self.find(&keys, view, limit, projection).await?;
+        let found = self.find(&keys, &request, order).await?;
         // The answer to a question about the past says where the store is now.
-        let revision = found.revision.max(view.revision.map_or(0, |_past| self.revision()));
+        let revision = found.revision.max(if request.revision > 0 { self.revision() } else { 0 });
         Ok(order.answer(&request, found, self.header(revision)))
     }
+}
+
+fn items_max(request: &messages::RangeRequest) -> usize {
+    usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
+}
+
+/// Whether the revisions of a key are within the bounds of a request.
+fn passes(request: &messages::RangeRequest, item: &KeyValue) -> bool {
+    let is_within = |revision: u64, min: i64, max: i64| {
+        (min == 0 || signed(revision) >= min) && (max == 0 || signed(revision) <= max)
+    };
+    is_within(item.mod_revision, request.min_mod_revision, request.max_mod_revision)
+        && is_within(item.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
 fn check_size(node: u64, bytes: usize) -> Result<(), WireError> {
@@ -238,31 +246,7 @@ impl Order {
         limit.map(|limit| limit + 1)
     }
 
-    /// Filters, sorts and cuts what was found.
-    pub(super) fn answer(
-        self,
-        request: &messages::RangeRequest,
-        found: Found,
-        header: Option<messages::ResponseHeader>,
-    ) -> messages::RangeResponse {
-        let count = signed(found.count);
-        let is_within = |revision: u64, min: i64, max: i64| {
-            (min == 0 || signed(revision) >= min) && (max == 0 || signed(revision) <= max)
-        };
-        let limit = usize::try_from(request.limit).ok().filter(|limit| *limit > 0);
-        let limit = limit.unwrap_or(usize::MAX);
-        let mut items = found.items;
-        if !self.needs_all {
-            // Without an order, etcd sorts no more than it has read.
-            items.truncate(limit.saturating_add(1));
-        }
-        items.retain(|it| {
-            let (min, max) = (request.min_mod_revision, request.max_mod_revision);
-            let (min_create, max_create) =
-                (request.min_create_revision, request.max_create_revision);
-            is_within(it.mod_revision, min, max)
-                && is_within(it.create_revision, min_create, max_create)
-        });
+    fn sort(self, items: &mut [KeyValue]) {
         let compare = |a: &KeyValue, b: &KeyValue| match self.target {
             Target::Key => a.key.cmp(&b.key),
             Target::Version => a.version.cmp(&b.version),
@@ -271,6 +255,47 @@ impl Order {
             Target::Value => a.value.cmp(&b.value),
         };
         items.sort_by(|a, b| if self.descends { compare(b, a) } else { compare(a, b) });
+    }
+
+    /// Adds a page to what was read, less what cannot be in the answer: the range may be larger than memory. Takes and returns
+    /// the bytes that are kept.
+    fn gather(
+        self,
+        request: &messages::RangeRequest,
+        (kept, bytes): (&mut Vec<KeyValue>, usize),
+        mut page: Vec<KeyValue>,
+    ) -> usize {
+        let size = |items: &[KeyValue]| {
+            items.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>()
+        };
+        page.retain(|item| passes(request, item));
+        let bytes = bytes + size(&page);
+        kept.extend(page);
+        let wanted = items_max(request).saturating_add(1);
+        if kept.len() / 2 < wanted {
+            return bytes;
+        }
+        self.sort(kept);
+        kept.truncate(wanted);
+        size(kept)
+    }
+
+    /// Filters, sorts and cuts what was found.
+    pub(super) fn answer(
+        self,
+        request: &messages::RangeRequest,
+        found: Found,
+        header: Option<messages::ResponseHeader>,
+    ) -> messages::RangeResponse {
+        let count = signed(found.count);
+        let limit = items_max(request);
+        let mut items = found.items;
+        if !self.needs_all {
+            // Without an order, etcd sorts no more than it has read.
+            items.truncate(limit.saturating_add(1));
+        }
+        items.retain(|item| passes(request, item));
+        self.sort(&mut items);
         let more = items.len() > limit;
         items.truncate(limit);
         let items = items.into_iter().map(|mut it| {
@@ -297,6 +322,33 @@ mod tests {
             refused.message(),
             "etcdserver: the answer is larger than 256 MiB: ask for fewer keys at a time, with a limit"
         );
+    }
+
+    #[test]
+    fn a_sorted_range_keeps_little_more_than_its_answer_while_it_is_read() {
+        let item = |number: u64| KeyValue {
+            key: format!("{number:04}").into(),
+            value: Bytes::new(),
+            create_revision: 1,
+            mod_revision: number,
+            version: number * 7 % 300,
+            lease: 0,
+        };
+        let all: Vec<_> = (0..1_000).map(item).collect();
+        let request = messages::RangeRequest {
+            sort_target: 1,
+            sort_order: 2,
+            min_mod_revision: 100,
+            limit: 5,
+            ..Default::default()
+        };
+        let (order, mut kept, mut bytes) = (Order::of(&request).unwrap(), Vec::new(), 0);
+        for page in all.chunks(4) {
+            bytes = order.gather(&request, (&mut kept, bytes), page.to_vec());
+            assert!(kept.len() < 12 && bytes == 4 * kept.len(), "{bytes}: {kept:?}");
+        }
+        let answer = |items| order.answer(&request, Found { items, ..Found::default() }, None);
+        assert_eq!(answer(kept), answer(all));
     }
 
     #[test]

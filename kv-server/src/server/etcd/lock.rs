@@ -7,8 +7,8 @@
 use bytes::Bytes;
 use futures::{Stream, TryStreamExt as _, stream};
 use raft_rpc::{
-    Change, Check, Compare, CompareKeys, Condition, Consistency, KeyRange, KeyValue, Projection,
-    Relation, Response, Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation,
+    Change, Check, Compare, CompareKeys, Condition, KeyRange, KeyValue, Relation, Response,
+    Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation,
     etcd::messages::{
         CampaignRequest, CampaignResponse, HeaderResponse, LeaderKey, LeaderRequest,
         LeaderResponse, LockRequest, LockResponse, ProclaimRequest, ResignRequest, UnlockRequest,
@@ -17,18 +17,12 @@ use raft_rpc::{
 };
 use tonic::Status;
 
-use super::{
-    Caller, Outcome, errors,
-    find::{Found, Keys, View},
-    kv::written,
-    mismatch, signed, unsigned,
-};
+use super::{Caller, Outcome, errors, find::Found, kv::written, mismatch, signed, unsigned};
 
 /// Of who brings no lease.
 const LEASE_MS: u64 = 60_000;
 /// How long one question for changes waits.
 const WAIT_MS: u32 = 60_000;
-const NOW: View = View { revision: None, consistency: Consistency::Linearizable };
 
 /// Everything under a name.
 fn places(name: &[u8]) -> KeyRange {
@@ -185,10 +179,8 @@ impl Caller {
     /// Waits until no place before this one is left. Returns the store's revision then.
     async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Outcome<u64> {
         let mut waiting = Waiting { caller: self, key: Some(place.key.clone()) };
-        let range = Keys::Range(places(name));
         loop {
-            let Found { revision, items, .. } =
-                self.find(&range, NOW, None, Projection::KeysOnly).await?;
+            let Found { revision, items, .. } = self.find_all(places(name), true).await?;
             if !items.iter().any(|it| it.key == place.key && it.create_revision == place.created) {
                 waiting.key = None;
                 return Err(Status::unknown("mutex: session is expired"));
@@ -248,7 +240,7 @@ impl Caller {
 
     /// The key under a name that was created first.
     async fn first(&self, name: &[u8]) -> Outcome<(u64, Option<KeyValue>)> {
-        let found = self.find(&Keys::Range(places(name)), NOW, None, Projection::KeyValues).await?;
+        let found = self.find_all(places(name), false).await?;
         let first = found.items.into_iter().min_by_key(|it| it.create_revision);
         Ok((found.revision, first))
     }
