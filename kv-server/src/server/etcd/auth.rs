@@ -18,7 +18,7 @@ use super::{
     errors::{self, error, status_of},
     mismatch,
 };
-use crate::state_machine::successor;
+use crate::{server::access, state_machine::successor};
 
 /// etcd's numbers of permissions.
 const READ: i32 = 0;
@@ -65,6 +65,7 @@ fn permissions(role: &RoleReport) -> Vec<messages::Permission> {
             None => all.push((kind, keys)),
         }
     }
+    all.sort_by_key(|(_kind, keys)| &keys.start);
     let said = all.into_iter().map(|(perm_type, keys)| {
         let key = if keys.start.is_empty() { "\0".into() } else { keys.start.clone() };
         let range_end = match &keys.end {
@@ -83,6 +84,17 @@ impl Caller {
             Response::Admin(AdminResponse::Access(report)) => Ok(report.into_inner()),
             other => Err(mismatch(&other)),
         }
+    }
+
+    /// The same for an administrator, and for a user that asks only about what `is_own`.
+    async fn access_about(&self, is_own: impl Fn(&UserReport) -> bool) -> Outcome<AccessReport> {
+        if let access::Caller::User { name, .. } = self.pass.caller() {
+            let report = self.as_node().access().await?;
+            if user(&report, name).is_ok_and(is_own) {
+                return Ok(report);
+            }
+        }
+        self.access().await
     }
 
     async fn change_access(&self, change: AccessChange) -> Outcome<HeaderResponse> {
@@ -161,7 +173,7 @@ impl Caller {
     }
 
     pub(super) async fn user(&self, request: UserRequest) -> Outcome<UserResponse> {
-        let report = self.access().await?;
+        let report = self.access_about(|asker| asker.name == request.name).await?;
         let roles = user(&report, &request.name)?.roles.clone();
         Ok(UserResponse { header: self.header(self.revision()), roles })
     }
@@ -189,6 +201,7 @@ impl Caller {
         &self,
         request: UserPasswordRequest,
     ) -> Outcome<HeaderResponse> {
+        user(&self.access_about(|asker| asker.name == request.name).await?, &request.name)?;
         let secret = Secret::Password(request.password);
         self.change_access(AccessChange::SetSecret { user: request.name, secret }).await
     }
@@ -231,9 +244,10 @@ impl Caller {
     }
 
     pub(super) async fn role(&self, request: RoleRequest) -> Outcome<RoleResponse> {
+        let report = self.access_about(|asker| asker.roles.contains(&request.role)).await?;
         let perm = match is_built_in(&request.role) {
             true => Vec::new(),
-            false => permissions(role(&self.access().await?, &request.role)?),
+            false => permissions(role(&report, &request.role)?),
         };
         Ok(RoleResponse { header: self.header(self.revision()), perm })
     }
@@ -263,17 +277,23 @@ impl Caller {
 
     pub(super) async fn allow(&self, request: RoleGrantRequest) -> Outcome<HeaderResponse> {
         let report = self.access().await?;
-        role(&report, &request.name)?;
+        let before = &role(&report, &request.name)?.permissions;
         let perm = request.perm.ok_or_else(|| errors::bad_input("permission not given"))?;
         let keys = keys(&perm.key, &perm.range_end);
         let (read, write) = (Permission::Read(keys.clone()), Permission::Write(keys));
-        let permissions = match perm.perm_type {
-            READ => vec![read],
-            WRITE => vec![write],
-            _ => vec![read, write],
+        let (granted, other) = match perm.perm_type {
+            READ => (vec![read], Some(write)),
+            WRITE => (vec![write], Some(read)),
+            READ_AND_WRITE => (vec![read, write], None),
+            _ => return Err(errors::bad_input("permission not given")),
         };
+        // It replaces what the role was permitted for the same keys.
+        if let Some(permission) = other.filter(|it| before.contains(it)) {
+            let role = request.name.clone();
+            self.change_access(AccessChange::Deny { role, permission }).await?;
+        }
         let mut done = HeaderResponse::default();
-        for permission in permissions {
+        for permission in granted {
             let role = request.name.clone();
             done = self.change_access(AccessChange::Allow { role, permission }).await?;
         }
@@ -309,7 +329,7 @@ mod tests {
 
     #[test]
     fn permissions_are_told_as_they_were_given() {
-        let given = [(READ, "a", ""), (WRITE, "a/", "a0"), (READ_AND_WRITE, "\0", "\0")];
+        let given = [(READ_AND_WRITE, "\0", "\0"), (READ, "a", ""), (WRITE, "a/", "a0")];
         let mut role = RoleReport { name: "r".to_owned(), permissions: Vec::new() };
         for (kind, key, end) in given {
             let keys = keys(&key.into(), &end.into());

@@ -1,36 +1,31 @@
 //! The same random requests to a real etcd and to this store: the answers have to be equal, field by field.
 //!
 //! ```text
-//! ETCD_SEEDS=100 ETCD_REQUESTS=2000 cargo test -p kv-server --lib differential
+//! ETCD_SEEDS=100 cargo test -p kv-server --lib differential
 //! ```
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     process::{Child, Command, Stdio},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
-use http_body_util::{BodyExt as _, Full};
-use hyper::{Request, client::conn::http1};
-use hyper_util::rt::TokioIo;
 use prost::Message;
 use raft_rpc::{
     KeyRange,
     etcd::{client::Channel, messages::*},
 };
 use tempfile::TempDir;
-use tokio::{
-    io::{AsyncRead, AsyncWrite},
-    net::{TcpStream, UnixStream},
-    time::timeout,
-};
+use tokio::time::timeout;
 
 use super::find::Keys;
 use crate::{state_machine::matches, testing::TestCluster};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+/// How long fewer requests with a difference are looked for.
+const SHRINK_TIME: Duration = Duration::from_secs(60);
 /// Long enough that none ends while a test runs.
 const TTL: i64 = 10_000;
 /// Leases are named by their place here, as each side has its own ids.
@@ -42,7 +37,7 @@ const NESTING: u8 = 2;
 const NO_LEASE: i64 = 99_999_999;
 
 /// Numbers that look random, and are the same for the same seed.
-struct Dice {
+pub(super) struct Dice {
     state: u64,
     /// What may be wrong with the present request: if there was more, each side could name something else.
     fault: Fault,
@@ -56,6 +51,10 @@ enum Fault {
 }
 
 impl Dice {
+    pub(super) const fn new(seed: u64) -> Self {
+        Self { state: seed, fault: Fault::NoKey }
+    }
+
     fn next(&mut self) -> u64 {
         self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
@@ -63,16 +62,16 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    fn below(&mut self, limit: u8) -> u8 {
+    pub(super) fn below(&mut self, limit: u8) -> u8 {
         (self.next() % u64::from(limit)).to_le_bytes()[0]
     }
 
     /// Once in `times`.
-    fn once_in(&mut self, times: u8) -> bool {
+    pub(super) fn once_in(&mut self, times: u8) -> bool {
         self.below(times) == 0
     }
 
-    fn pick<T: Clone>(&mut self, from: &[T]) -> T {
+    pub(super) fn pick<T: Clone>(&mut self, from: &[T]) -> T {
         from[usize::from(self.below(u8::try_from(from.len()).unwrap()))].clone()
     }
 
@@ -247,7 +246,7 @@ pub(super) enum Asked {
 
 /// One of the two stores.
 pub(super) struct Side {
-    channels: Vec<Channel>,
+    pub(super) channels: Vec<Channel>,
     turn: usize,
     leases: BTreeMap<i64, i64>,
     /// All there ever were.
@@ -369,7 +368,15 @@ impl Side {
     }
 
     /// All events up to a last one, which is written after the watch has begun.
-    async fn watch(&mut self, create: WatchCreateRequest) -> String {
+    async fn watch(&mut self, mut create: WatchCreateRequest) -> String {
+        // In a list that was cut, it may lie in the future.
+        let any = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        match self.call::<RangeResponse>("KV/Range", &any).await {
+            Ok(now) => {
+                create.start_revision = create.start_revision.min(now.header.unwrap().revision + 1)
+            }
+            failed => return format!("{failed:?}"),
+        }
         let request = WatchRequest { request: Some(Watching::Create(create.clone())) };
         self.turn = (self.turn + 1) % self.channels.len();
         let channel = &self.channels[self.turn];
@@ -450,7 +457,7 @@ fn mask(text: &str, field: &str) -> String {
 /// A real one, on sockets in its own directory.
 pub(super) struct Etcd {
     process: Child,
-    directory: TempDir,
+    pub(super) directory: TempDir,
 }
 
 impl Drop for Etcd {
@@ -501,123 +508,17 @@ impl Etcd {
 /// Clusters at a time: with more of them than processors, elections find no end.
 const AT_ONCE: usize = 3;
 
-fn setting(name: &str, default: u64) -> u64 {
+pub(super) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 #[tokio::test]
 async fn answers_are_those_of_etcd() {
     let (first, seeds) = (setting("ETCD_SEED", 1), setting("ETCD_SEEDS", 3));
-    let requests = setting("ETCD_REQUESTS", 500);
+    let requests = setting("ETCD_REQUESTS", 2_000);
     let compared = stream::iter(first..first + seeds).map(|seed| compare(seed, requests));
-    let differences: Vec<String> = compared.buffer_unordered(AT_ONCE).concat().await;
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
-}
-
-/// The answer to a request in JSON, without what differs between any two clusters.
-async fn post(
-    io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    path: &str,
-    body: &str,
-) -> String {
-    let (mut sender, connection) = http1::handshake(TokioIo::new(io)).await.unwrap();
-    drop(tokio::spawn(connection));
-    let request = Request::post(format!("/v3/{path}"))
-        .header("host", "localhost")
-        .body(Full::new(Bytes::copy_from_slice(body.as_bytes())))
-        .unwrap();
-    let answer = timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap();
-    let status = answer.status();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
-    let mut body: serde_json::Value = serde_json::from_slice(&body).unwrap();
-    if let Some(header) = body.get_mut("header").and_then(serde_json::Value::as_object_mut) {
-        header.retain(|name, _number| name == "revision");
-    }
-    format!("{status} {body}")
-}
-
-#[tokio::test]
-async fn answers_in_json_are_those_of_etcd() {
-    let Some(etcd) = Etcd::start() else { return };
-    drop(etcd.connect().await);
-    let cluster = TestCluster::start(1).await.unwrap();
-    let address = cluster.endpoints().remove(0);
-    let mut differences = Vec::new();
-    for (path, body) in [
-        ("kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#),
-        ("kv/put", r#"{"key":"Zm9v","value":"YmF6","prev_kv":true}"#),
-        ("kv/range", r#"{"key":"Zm9v"}"#),
-        ("kv/range", r#"{"key":"AA==","range_end":"AA==","sort_order":"DESCEND","limit":"1"}"#),
-        (
-            "kv/txn",
-            r#"{"compare":[{"target":"VERSION","key":"Zm9v","version":"2"}],
-                "success":[{"requestPut":{"key":"YQ==","value":"Yg=="}},
-                           {"request_range":{"key":"YQ=="}},
-                           {"request_delete_range":{"key":"Zm9v"}}]}"#,
-        ),
-        ("kv/range", r#"{"key":"AA==","range_end":"AA==","count_only":true}"#),
-        ("kv/put", "{}"),
-        ("kv/range", r#"{"key":"YQ==","revision":"99"}"#),
-        ("kv/deleterange", r#"{"key":"YQ==","prev_kv":true}"#),
-        ("kv/lease/revoke", r#"{"ID":"77"}"#),
-        ("lease/timetolive", r#"{"ID":77}"#),
-        ("kv/compaction", r#"{"revision":3}"#),
-        ("lease/grant", r#"{"ID":"7","TTL":"3600"}"#),
-        ("lease/grant", r#"{"ID":"7","TTL":"3600"}"#),
-        ("lease/grant", r#"{"ID":"8","TTL":"9000000001"}"#),
-        ("lock/lock", r#"{"name":"bQ==","lease":"7"}"#),
-        ("lock/lock", r#"{"name":"bQ==","lease":"7"}"#),
-        ("lock/unlock", r#"{"key":"bS83"}"#),
-        ("lock/lock", r#"{"name":"bQ==","lease":"9"}"#),
-        ("election/leader", r#"{"name":"ZQ=="}"#),
-        ("election/campaign", r#"{"name":"ZQ==","lease":"7","value":"YQ=="}"#),
-        ("election/campaign", r#"{"name":"ZQ==","lease":"7","value":"Yg=="}"#),
-        ("election/leader", r#"{"name":"ZQ=="}"#),
-        (
-            "election/proclaim",
-            r#"{"leader":{"name":"ZQ==","key":"ZS83","rev":"9","lease":"7"},"value":"Yw=="}"#,
-        ),
-        (
-            "election/proclaim",
-            r#"{"leader":{"name":"ZQ==","key":"ZS83","rev":"2","lease":"7"},"value":"Yw=="}"#,
-        ),
-        ("election/proclaim", "{}"),
-        ("election/resign", r#"{"leader":{"name":"ZQ==","key":"ZS83","rev":"9","lease":"7"}}"#),
-        ("election/leader", r#"{"name":"ZQ=="}"#),
-        ("auth/user/add", "{}"),
-        ("auth/user/add", r#"{"name":"ann","password":"secret"}"#),
-        ("auth/user/add", r#"{"name":"ann","password":"secret"}"#),
-        ("auth/user/get", r#"{"name":"bob"}"#),
-        ("auth/role/add", r#"{"name":"builds"}"#),
-        ("auth/role/add", r#"{"name":"builds"}"#),
-        (
-            "auth/role/grant",
-            r#"{"name":"builds","perm":{"permType":"READWRITE","key":"YQ==","range_end":"Yg=="}}"#,
-        ),
-        ("auth/role/grant", r#"{"name":"builds","perm":{"permType":"WRITE","key":"eA=="}}"#),
-        ("auth/role/get", r#"{"role":"builds"}"#),
-        ("auth/role/revoke", r#"{"role":"builds","key":"eA=="}"#),
-        ("auth/role/revoke", r#"{"role":"builds","key":"eA=="}"#),
-        ("auth/role/get", r#"{"role":"none"}"#),
-        ("auth/user/grant", r#"{"user":"ann","role":"builds"}"#),
-        ("auth/user/grant", r#"{"user":"ann","role":"none"}"#),
-        ("auth/user/get", r#"{"name":"ann"}"#),
-        ("auth/user/revoke", r#"{"name":"ann","role":"builds"}"#),
-        ("auth/user/revoke", r#"{"name":"ann","role":"builds"}"#),
-        ("auth/role/delete", r#"{"role":"builds"}"#),
-        ("auth/user/delete", r#"{"name":"ann"}"#),
-        ("auth/user/delete", r#"{"name":"ann"}"#),
-        ("auth/enable", "{}"),
-    ] {
-        let theirs = UnixStream::connect(etcd.directory.path().join("localhost:1")).await.unwrap();
-        let ours = TcpStream::connect(&address).await.unwrap();
-        let (found, expected) = (post(ours, path, body).await, post(theirs, path, body).await);
-        // Later releases of etcd answer as this store does.
-        let expected = expected.replace("412 Precondition Failed", "400 Bad Request");
-        if found != expected {
-            differences.push(format!("{path} {body}\netcd: {expected}\nhere: {found}"));
-        }
-    }
+    let differences: Vec<String> =
+        compared.buffer_unordered(AT_ONCE).flat_map(stream::iter).collect().await;
     assert!(differences.is_empty(), "{}", differences.join("\n"));
 }
 
@@ -630,7 +531,7 @@ pub(super) struct Play {
 
 impl Play {
     pub(super) const fn new(seed: u64) -> Self {
-        Self { dice: Dice { state: seed, fault: Fault::NoKey }, revision: 1, compacted: 0 }
+        Self { dice: Dice::new(seed), revision: 1, compacted: 0 }
     }
 
     pub(super) fn request(&mut self) -> Asked {
@@ -657,40 +558,58 @@ impl Play {
     }
 }
 
-/// What differs.
-async fn compare(seed: u64, requests: u64) -> Vec<String> {
-    let mut differences = Vec::new();
-    let Some(etcd) = Etcd::start() else { return differences };
+/// The first difference, with the fewest requests that were found to show one.
+async fn compare(seed: u64, requests: u64) -> Option<String> {
+    let (mut left, mut list) = (0..requests, Vec::new());
+    let drawn = |play: &mut Play| left.next().map(|_| list.push_mut(play.request()).clone());
+    let mut difference = first_difference(seed, drawn).await?;
+    let (count, until) = (list.len(), Instant::now() + SHRINK_TIME);
+    let mut length = count;
+    while length > 1 {
+        length /= 2;
+        let mut start = 0;
+        while start + length < list.len() && Instant::now() < until {
+            let shorter = [&list[..start], &list[start + length..]].concat();
+            let mut replayed = shorter.iter().cloned();
+            match first_difference(seed, |_play| replayed.next()).await {
+                Some(found) => (list, difference) = (shorter, found),
+                None => start += length,
+            }
+        }
+    }
+    let list: String = list.iter().map(|asked| format!("{asked:?}\n")).collect();
+    Some(format!("ETCD_SEED={seed} ETCD_SEEDS=1 ETCD_REQUESTS={count}\n{list}{difference}\n"))
+}
+
+/// Asks a new etcd and a new cluster the same.
+async fn first_difference(
+    seed: u64,
+    mut next: impl FnMut(&mut Play) -> Option<Asked>,
+) -> Option<String> {
+    let etcd = Etcd::start()?;
     let cluster = TestCluster::start(if seed.is_multiple_of(2) { 3 } else { 1 }).await.unwrap();
     let mut theirs = Side::new(vec![etcd.connect().await]);
     let mut ours = Side::of(&cluster).await;
     let mut play = Play::new(seed);
-    for number in 1..=requests {
-        let asked = play.request();
-        let (expected, answered) = (theirs.ask(&asked).await, ours.ask(&asked).await);
+    loop {
+        let asked = next(&mut play)?;
+        let (expected, answered) = tokio::join!(theirs.ask(&asked), ours.ask(&asked));
         if [&expected, &answered].iter().any(|it| it.contains(UNAVAILABLE)) {
             // On a busy machine, either may lose its leader; whether the request was done is then unknown.
-            eprintln!("seed {seed} ends after {number} requests: {expected} {answered}");
-            break;
+            eprintln!("seed {seed} ends early: {expected} {answered}");
+            return None;
         }
         if expected != answered {
-            differences.push(format!(
-                "seed {seed}, request {number}: {asked:?}\netcd: {expected}\nhere: {answered}\n"
-            ));
+            return Some(format!("differs: {asked:?}\netcd: {expected}\nhere: {answered}"));
         }
         let rewritten = play.note(&asked, &expected);
         theirs.rewritten.extend(rewritten);
         ours.rewritten.extend(rewritten);
-        if revision_in(&expected) != revision_in(&answered) {
-            // Whatever follows differs too.
-            break;
-        }
     }
-    differences
 }
 
 /// The store's revision, if an answer says it.
-fn revision_in(text: &str) -> Option<i64> {
+pub(super) fn revision_in(text: &str) -> Option<i64> {
     let (_, rest) = text.split_once(" revision: ")?;
     rest.split(',').next()?.parse().ok().filter(|revision| *revision > 0)
 }

@@ -17,11 +17,11 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use super::{
-    Caller, Outcome, PATIENCE_MAX,
+    Caller, Outcome,
     errors::{self, error},
     mismatch,
 };
-use crate::{replica, server::access::Pass, state_machine::access::Need};
+use crate::{replica, state_machine::access::Need};
 
 /// How often a member that is to vote is looked at, until it keeps up.
 const PROMOTE_EVERY: Duration = Duration::from_millis(250);
@@ -129,9 +129,7 @@ impl Caller {
             && !request.is_learner
         {
             // It was permitted now, and the login may have ended by then.
-            let pass = Pass::of_node(&self.gateway.shared.access);
-            let node = Self { pass, patience: PATIENCE_MAX, ..self.clone() };
-            drop(tokio::spawn(node.promote_when_ready(id)));
+            drop(tokio::spawn(self.as_node().promote_when_ready(id)));
         }
         Ok(MemberAddResponse { header, member, members })
     }

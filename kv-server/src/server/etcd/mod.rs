@@ -21,6 +21,10 @@ mod auth;
 mod counts;
 #[cfg(test)]
 mod differential;
+#[cfg(test)]
+mod differential_json;
+#[cfg(test)]
+mod differential_watches;
 mod errors;
 mod find;
 mod groups;
@@ -214,6 +218,12 @@ impl Caller {
             }
             error => status_of(error),
         }
+    }
+
+    /// For what the node does on its own authority.
+    fn as_node(&self) -> Self {
+        let pass = Pass::of_node(&self.gateway.shared.access);
+        Self { pass, patience: PATIENCE_MAX, ..self.clone() }
     }
 
     fn check(&self, need: Need<'_>) -> Outcome<()> {
