@@ -10,8 +10,8 @@ use super::differential::{Asked, Dice, Etcd, PATIENCE, Side, revision_in, settin
 use crate::testing::TestCluster;
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
-const STREAMS: u8 = 6;
-const STEPS: usize = 500;
+const STREAMS: u8 = 3;
+const STEPS: usize = 300;
 /// How far in the future a watch may begin.
 const AHEAD: i64 = 50;
 
@@ -82,16 +82,19 @@ async fn play(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
                     .ask(Watching::Cancel(WatchCancelRequest { watch_id: dice.pick(&ids) }))
                     .await;
             }
+            // Several of the same keys, as those are served together.
             _ => {
-                let create = WatchCreateRequest {
-                    key: key.into(),
-                    range_end: end.into(),
-                    start_revision: dice.pick(&[0, 0, now / 2, now, now + 1, now + AHEAD]),
-                    filters: dice.pick(&[vec![], vec![], vec![0], vec![1]]),
-                    prev_kv: dice.once_in(3),
-                    ..WatchCreateRequest::default()
-                };
-                stream.ask(Watching::Create(create)).await;
+                for _ in 0..=dice.below(3) {
+                    let create = WatchCreateRequest {
+                        key: key.into(),
+                        range_end: end.into(),
+                        start_revision: dice.pick(&[0, 0, now / 2, now, now + 1, now + AHEAD]),
+                        filters: dice.pick(&[vec![], vec![], vec![0], vec![1]]),
+                        prev_kv: dice.once_in(3),
+                        ..WatchCreateRequest::default()
+                    };
+                    stream.ask(Watching::Create(create)).await;
+                }
             }
         }
     }
