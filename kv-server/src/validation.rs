@@ -155,11 +155,7 @@ impl Limits {
         self.check_size(node, "import", bytes)
     }
 
-    pub(crate) fn check_ordered(
-        &self,
-        node: u64,
-        asked: &OrderedTransaction,
-    ) -> Result<(), WireError> {
+    fn check_ordered(&self, node: u64, asked: &OrderedTransaction) -> Result<(), WireError> {
         self.check_count(node, asked.operation_count())?;
         let bytes = self.check_ordered_operations(node, asked)?;
         self.check_size(node, "transaction", bytes)

@@ -123,13 +123,14 @@ impl What {
     }
 
     /// What is to be done for a request, if that is permitted.
-    fn of(request: Request, node: u64, pass: &Pass) -> Result<Self, WireError> {
+    fn of(request: Request, router: &Router, pass: &Pass) -> Result<Self, WireError> {
+        let node = router.shared.node();
         let read = match request {
             // Nothing of it has to be logged.
             Request::Write(WriteRequest { operation: WriteOperation::Ordered(asked), .. })
                 if asked.only_reads() =>
             {
-                ReadRequest::Transaction(Arc::new(asked), Consistency::Linearizable)
+                ReadRequest::Transaction(Arc::new(asked), router.transactions)
             }
             Request::Write(write) => {
                 let command = command::encode(&write);
@@ -258,7 +259,7 @@ impl Call {
             let what = if left.is_zero() {
                 Err(WireError::Timeout { node })
             } else {
-                router.check(&timed.request).and_then(|()| What::of(timed.request, node, &pass))
+                router.check(&timed.request).and_then(|()| What::of(timed.request, &router, &pass))
             };
             match what {
                 Ok(what) => {

@@ -49,19 +49,25 @@ const READ_TIME: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct Router {
     pub(super) shared: Arc<Shared>,
-    pub(super) limits: Limits,
+    limits: Limits,
+    /// How fresh transactions of reads alone have to be: their requests cannot say it.
+    pub(super) transactions: Consistency,
 }
 
 impl Router {
     /// Over the node.
     pub(crate) fn new(shared: Arc<Shared>) -> Self {
         let limits = shared.limits.clone();
-        Self::with_limits(shared, limits)
+        Self::with_terms(shared, limits, Consistency::Linearizable)
     }
 
-    /// For a protocol with limits of its own.
-    pub(crate) const fn with_limits(shared: Arc<Shared>, limits: Limits) -> Self {
-        Self { shared, limits }
+    /// For a protocol with limits and transactions of its own.
+    pub(crate) const fn with_terms(
+        shared: Arc<Shared>,
+        limits: Limits,
+        transactions: Consistency,
+    ) -> Self {
+        Self { shared, limits, transactions }
     }
 
     /// Whether a request is within the limits of this node and the level of the cluster.
@@ -130,7 +136,7 @@ impl Router {
     }
 
     /// One attempt at a read that has been checked.
-    pub(super) async fn read(
+    async fn read(
         &self,
         request: ReadRequest,
         operation: Operation,

@@ -16,6 +16,10 @@ use kv_client::{
     Change, Client, Credentials, ErrorKind, Permission, Secret, WatchEvent, WatchStream, prefix,
 };
 use kv_server::cli::probe::wait_until;
+use raft_rpc::etcd::{
+    client::Channel,
+    messages::{Operation, RangeRequest, RequestOp, TxnRequest, TxnResponse},
+};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::run,
@@ -227,4 +231,25 @@ async fn a_certificate_a_password_and_a_cookie_say_who_asks() {
     assert!(status == "200" && text.contains("\"leader\":1"), "{status} {text}");
     let other_site = ["-H", "content-type: text/plain", "-d", form, &url("/login")];
     assert_eq!(curl(&other_site, &ca).0, "400", "another page cannot send it");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_refused_serializable_transaction_is_in_the_audit_log() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    let audit = cluster.root().join("audit.log");
+    cluster.set_extra_arguments(&["--audit-file", audit.to_str().unwrap()]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    with_users(&cluster).await;
+    client_as(&cluster, "alice", "alice's").await.access().enable().await.unwrap();
+    let range = RangeRequest { key: "hidden".into(), serializable: true, ..Default::default() };
+    let success = vec![RequestOp { request: Some(Operation::Range(range)) }];
+    let read = TxnRequest { success, ..TxnRequest::default() };
+    let stranger = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
+    stranger.ask::<TxnResponse>("etcdserverpb.KV/Txn", &read).await.unwrap_err();
+    let noted = wait_until(WAIT_LIMIT, async || {
+        let text = fs::read_to_string(&audit).unwrap();
+        if text.contains("hidden") { Ok(()) } else { Err(text) }
+    });
+    noted.await.unwrap();
 }

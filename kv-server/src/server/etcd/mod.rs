@@ -95,6 +95,8 @@ const PATIENCE_MAX: Duration = Duration::from_secs(7);
 pub(crate) struct Gateway {
     shared: Arc<Shared>,
     router: Arc<Router>,
+    /// For transactions that may read what is stale.
+    stale_router: Arc<Router>,
     status: Arc<StatusSource>,
     state: StateReader,
     /// Places for watches.
@@ -116,10 +118,13 @@ pub(super) fn gateway(
 ) -> Option<Arc<Gateway>> {
     // As in etcd, a value is limited by the size of its request.
     let limits = Limits { value_bytes: VALUE_BYTES_MAX, ..shared.limits.clone() };
-    let router = Arc::new(Router::with_limits(Arc::clone(&shared), limits));
+    let [router, stale_router] =
+        [Consistency::Linearizable, Consistency::Stale { max_age_ms: None }]
+            .map(|it| Arc::new(Router::with_terms(Arc::clone(&shared), limits.clone(), it)));
     Some(Arc::new(Gateway {
         shared,
         router,
+        stale_router,
         status,
         state,
         watches: Arc::new(Semaphore::new(WATCHES_MAX)),

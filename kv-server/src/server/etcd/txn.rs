@@ -1,11 +1,12 @@
 //! Transactions: what etcd refuses before it begins, and the native transaction in order that does the rest.
 
-use std::{collections::BTreeSet, sync::Arc, time::Instant, vec};
+use std::{collections::BTreeSet, sync::Arc, vec};
 
 use bytes::Bytes;
 use raft_rpc::{
-    Check, Compare, CompareKeys, Consistency, KeyRange, Nested, OrderedOperation, OrderedRead,
-    OrderedTransaction, Projection, Relation, Response, TransactionResult, WriteOperation,
+    Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
+    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WriteOperation,
+    WriteRequest,
     etcd::messages::{
         self, DeleteRangeResponse, Operand, Operation, PutResponse, RangeRequest, RequestOp,
         ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -19,10 +20,7 @@ use super::{
     kv::{check_put, update, written},
     mismatch, signed, unsigned,
 };
-use crate::{
-    server::{metrics, waiter::ReadRequest},
-    state_machine::matches,
-};
+use crate::state_machine::matches;
 
 impl Caller {
     pub(super) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {
@@ -49,17 +47,10 @@ impl Caller {
     /// Answers a transaction of reads from what this node has, also without a leader.
     async fn read_stale(&self, reads: OrderedTransaction) -> Outcome<Response> {
         self.catch_up_with_told().await;
-        let (shared, begun) = (&self.gateway.shared, Instant::now());
-        let stale = Consistency::Stale { max_age_ms: None };
-        let kind = metrics::Operation::Transaction;
-        let answer = async {
-            self.gateway.router.limits.check_ordered(shared.node(), &reads)?;
-            let read = ReadRequest::Transaction(Arc::new(reads), stale);
-            self.pass.check_read(shared.node(), &read)?;
-            self.gateway.router.read(read, kind, begun + self.patience, &self.pass).await
-        };
-        let answer = answer.await;
-        shared.metrics.requests.answered(kind, &answer, begun.elapsed());
+        let request =
+            Request::Write(WriteRequest { tag: None, operation: WriteOperation::Ordered(reads) });
+        let (router, pass) = (Arc::clone(&self.gateway.stale_router), Arc::clone(&self.pass));
+        let answer = router.ask(&self.from, pass, request, self.patience).await;
         answer.map_err(|error| self.refusal(&error))
     }
 
