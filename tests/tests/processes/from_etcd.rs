@@ -30,8 +30,8 @@ use tokio::task::JoinHandle;
 
 use crate::monitoring::program;
 
-/// Starts an etcd of one member on this port and the next one.
-async fn start(directory: &Path, port: u16) -> Process {
+/// Starts an etcd of one member on this port and the next one. Returns it with its address and a connection.
+async fn start(directory: &Path, port: u16) -> (Process, String, Channel) {
     let (clients, peers) =
         (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
     let data = directory.join("etcd").display().to_string();
@@ -48,16 +48,15 @@ async fn start(directory: &Path, port: u16) -> Process {
     let arguments: Vec<String> = arguments.concat().into_iter().map(str::to_owned).collect();
     let log = directory.join("etcd.log");
     let process = Process::start(Path::new("etcd"), &arguments, &log, Stdio::null());
+    let address = format!("127.0.0.1:{port}");
     let ready = wait_until(WAIT_LIMIT, async || {
-        let channel = Channel::connect(&format!("127.0.0.1:{port}"))
-            .await
-            .map_err(|error| error.to_string())?;
+        let channel = Channel::connect(&address).await.map_err(|error| error.to_string())?;
         let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
         let answer: Result<RangeResponse, _> = channel.ask("etcdserverpb.KV/Range", &request).await;
-        answer.map(drop).map_err(|error| error.to_string())
+        answer.map(|_| channel).map_err(|error| error.to_string())
     });
-    ready.await.unwrap();
-    process
+    let channel = ready.await.unwrap();
+    (process, address, channel)
 }
 
 async fn put(channel: &Channel, key: &str, value: String, lease: i64) -> i64 {
@@ -131,10 +130,7 @@ async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
         return;
     }
     let mut cluster = Cluster::started(programs!(), 3).await;
-    let port = free_ports(2);
-    let _etcd = start(cluster.root(), port).await;
-    let old = format!("127.0.0.1:{port}");
-    let channel = Channel::connect(&old).await.unwrap();
+    let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     grant(&channel, 77, 600).await;
     put(&channel, "leased", "yes".to_owned(), 77).await;
     let mut watched = watch(&old, "count", 1).await;
@@ -173,10 +169,7 @@ async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
         return;
     }
     let cluster = Cluster::started(programs!(), 1).await;
-    let port = free_ports(2);
-    let _etcd = start(cluster.root(), port).await;
-    let old = format!("127.0.0.1:{port}");
-    let channel = Channel::connect(&old).await.unwrap();
+    let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     let mut revision = put(&channel, "large", "x".repeat(1_200 << 10), 0).await;
     let importing = follow(&cluster, &old, "3s", "large").await;
     let (short, empty) = (1, 2);
@@ -203,10 +196,7 @@ async fn what_is_beyond_the_limits_ends_an_import_before_it_has_written_anything
         return;
     }
     let cluster = Cluster::started(programs!(), 1).await;
-    let port = free_ports(2);
-    let _etcd = start(cluster.root(), port).await;
-    let old = format!("127.0.0.1:{port}");
-    let channel = Channel::connect(&old).await.unwrap();
+    let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
     // More than one command holds.
     for key in ["a", "b", "c"] {
         put(&channel, key, "x".repeat(600 << 10), 0).await;
@@ -252,16 +242,10 @@ async fn a_snapshot_for_etcd_leads_back() {
         &format!("--initial-cluster=a={peers}"),
         &format!("--initial-advertise-peer-urls={peers}"),
     ]);
-    let _etcd = start(cluster.root(), port).await;
-    let address = format!("127.0.0.1:{port}");
+    let (_etcd, _address, channel) = start(cluster.root(), port).await;
     let (key, range_end) = (Bytes::from("\0"), Bytes::from("\0"));
     let everything = RangeRequest { key, range_end, ..RangeRequest::default() };
-    let there: RangeResponse = Channel::connect(&address)
-        .await
-        .unwrap()
-        .ask("etcdserverpb.KV/Range", &everything)
-        .await
-        .unwrap();
+    let there: RangeResponse = channel.ask("etcdserverpb.KV/Range", &everything).await.unwrap();
     assert_eq!(there.header.unwrap().revision.unsigned_abs(), revision);
     let here: Vec<raft_rpc::KeyValue> =
         kv.range(kv_client::all()).stream().try_collect().await.unwrap();

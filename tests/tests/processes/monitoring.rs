@@ -29,7 +29,7 @@ pub(crate) async fn fetch(address: &str, path: &str) -> io::Result<String> {
     Ok(answer.split_once("\r\n\r\n").map(|(_head, body)| body.to_owned()).unwrap_or_default())
 }
 
-/// Where Debian has it, or why this test does nothing.
+/// Where `PATH` has it, or why this test does nothing.
 pub(crate) fn program(name: &str, package: &str) -> Option<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&path).map(|it| it.join(name)).find(|it| it.is_file());
