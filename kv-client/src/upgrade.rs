@@ -12,7 +12,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::members::strange;
 
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
-const RELEASES: [&str; 3] = ["0.1.0", "0.2.0", "0.3.0"];
+const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 /// Why a member was not asked: the client has no endpoint for it.
 pub(crate) const NOT_ASKED: &str = "not contacted, as it is not among the endpoints";
@@ -212,7 +212,7 @@ mod tests {
             let level = kv_server::level::Level::new(number).expect("not 0");
             assert_eq!(level.release(), release);
         }
-        assert_eq!(kv_server::level::Level::NEWEST.get(), 3, "RELEASES has them all");
+        assert_eq!(kv_server::level::Level::NEWEST.get(), 4, "RELEASES has them all");
         assert_eq!((first_release(0), first_release(4)), (None, None));
     }
 
@@ -249,12 +249,12 @@ mod tests {
 
     #[test]
     fn levels_are_reached_one_after_the_other() {
-        let nodes = [node(1, "0.4.1", 4), node(2, "0.3.0", 3)];
-        assert_eq!(next(1, &nodes), (3, Vec::new()), "both can follow to 3");
-        let (possible, blocked) = next(3, &nodes);
-        assert_eq!((possible, blocked.len()), (4, 1));
-        // This client does not know which release was the first with level 4.
-        assert_eq!(blocked[0].1, "release 0.3.0 supports levels up to 3: install 0.4.1 or newer");
+        let nodes = [node(1, "0.5.1", 5), node(2, "0.4.0", 4)];
+        assert_eq!(next(1, &nodes), (4, Vec::new()), "both can follow to 4");
+        let (possible, blocked) = next(4, &nodes);
+        assert_eq!((possible, blocked.len()), (5, 1));
+        // This client does not know which release was the first with level 5.
+        assert_eq!(blocked[0].1, "release 0.4.0 supports levels up to 4: install 0.5.1 or newer");
     }
 
     #[test]

@@ -5,6 +5,7 @@
 //! | 1 | 0.1.0 | everything that release 0.1.0 wrote |
 //! | 2 | 0.2.0 | commands of version 4: puts that keep a key's value or lease, leases that end however often leaders change |
 //! | 3 | 0.3.0 | commands of version 5: users and roles, comparisons of the data, transactions in order, imports |
+//! | 4 | 0.4.0 | commands of version 6 |
 //!
 //! The level is a part of the replicated state. An operator raises it once every member runs a release that knows
 //! the new one (`replica/levels.rs`), by a command in the log: it is in force from the next entry on. Nothing lowers it.
@@ -34,8 +35,10 @@ impl Level {
     pub const TWO: Self = Self(2);
     /// Release 0.3.0.
     pub const THREE: Self = Self(3);
+    /// Release 0.4.0.
+    pub const FOUR: Self = Self(4);
     /// The newest that this program knows.
-    pub const NEWEST: Self = Self::THREE;
+    pub const NEWEST: Self = Self::FOUR;
 
     /// The level of this number; `None` for 0.
     #[must_use]
@@ -62,6 +65,7 @@ impl Level {
             0 | 1 => "0.1.0",
             2 => "0.2.0",
             3 => "0.3.0",
+            4 => "0.4.0",
             _ => "a later release",
         }
     }
@@ -72,7 +76,8 @@ impl Level {
         match self.0 {
             ..=1 => 3,
             2 => 4,
-            _ => 5,
+            3 => 5,
+            _ => 6,
         }
     }
 
@@ -82,7 +87,8 @@ impl Level {
         match version {
             ..=3 => Self::ONE,
             4 => Self::TWO,
-            _ => Self::THREE,
+            5 => Self::THREE,
+            _ => Self::FOUR,
         }
     }
 
@@ -99,7 +105,8 @@ impl Level {
         match self.0 {
             ..=1 => raft_rpc::OLDEST_VERSION,
             2 => 7,
-            _ => 8,
+            3 => 8,
+            _ => 9,
         }
     }
 }

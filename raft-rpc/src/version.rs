@@ -15,7 +15,7 @@ use serde::{Deserialize, Serialize};
 /// The oldest protocol version this release speaks. Until release 2.0 that is the one of release 0.1.0.
 pub const OLDEST_VERSION: u16 = 6;
 /// The newest protocol version this release speaks.
-pub const NEWEST_VERSION: u16 = 8;
+pub const NEWEST_VERSION: u16 = 9;
 
 /// The release of a program that names none.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
@@ -26,10 +26,11 @@ pub const fn first_release(version: u16) -> &'static str {
     match version {
         ..=OLDEST_VERSION => UNNAMED_RELEASE,
         7 => "0.2.0",
-        _ => "0.3.0",
+        8 => "0.3.0",
+        _ => "0.4.0",
     }
 }
-const _: () = assert!(NEWEST_VERSION == 8, "whoever adds a version names its release above");
+const _: () = assert!(NEWEST_VERSION == 9, "name the release of a new version above");
 
 /// The protocol versions that one end of a connection speaks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -60,7 +60,7 @@ use crate::{
 };
 
 /// The newest version of commands that this program applies.
-pub const COMMAND_VERSION: u8 = 5;
+pub const COMMAND_VERSION: u8 = 6;
 
 /// The highest revision that a store can be raised to. JSON has numbers up to 2^53 exactly; what is left below that
 /// lasts for centuries of writes.

@@ -122,7 +122,10 @@ fn crash_while_raising(to: Level) {
         cluster.start(1).unwrap();
         let level = cluster.status(1).applied.level;
         let named = |level: &Level| cluster.identity(1).contains(&format!("\nlevel = {level}\n"));
-        let named = [NEXT, Level::THREE, Level::TWO].into_iter().find(named).unwrap_or_default();
+        let named = [NEXT, Level::FOUR, Level::THREE, Level::TWO]
+            .into_iter()
+            .find(named)
+            .unwrap_or_default();
         assert!(named >= level, "call {call}: level {level}, IDENTITY names {named}");
         let needed = cluster.formats(1).into_iter().max().unwrap();
         assert!(named.formats() >= needed, "call {call}: {needed:?}, IDENTITY names {named}");
@@ -207,7 +210,7 @@ fn a_level_of_a_later_release_is_refused_in_words_that_say_what_to_install() {
 
 #[test]
 fn a_snapshot_of_a_level_is_received_after_identity_names_it() {
-    for level in [Level::TWO, Level::THREE, NEXT] {
+    for level in [Level::TWO, Level::THREE, Level::FOUR, NEXT] {
         receive_snapshot(level);
     }
 }
