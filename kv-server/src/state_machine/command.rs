@@ -34,7 +34,8 @@
 //! numbers of versions, kinds and forms never change their meaning. A node that meets a version it does
 //! not know while applying stops: going on would make it differ from the others.
 
-use std::ops::Range;
+#[path = "command_classify.rs"]
+mod classify;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use raft_rpc::{
@@ -43,6 +44,10 @@ use raft_rpc::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
+pub use self::classify::stamp_of;
+pub(crate) use self::classify::{
+    is_tagged, is_tick, makes_room, may_delete_ranges, untagged, version_of_body,
+};
 use crate::{
     level::Level,
     limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
@@ -431,58 +436,6 @@ pub(crate) fn stamp_into(cluster_time_ms: u64, command: &[u8], out: &mut BytesMu
     out.put_slice(command);
 }
 
-/// The stamp of an entry's body, if it is long enough to have one.
-#[must_use]
-pub fn stamp_of(body: &[u8]) -> Option<u64> {
-    body.first_chunk().map(|stamp| u64::from_le_bytes(*stamp))
-}
-
-/// Where the kind of a command stands, whoever has signed it.
-fn place_of_kind(command: &[u8]) -> usize {
-    if command.get(1) == Some(&KIND_SIGNED) { SIGNATURE_BYTES + 1 } else { 1 }
-}
-
-fn kind_of(command: &[u8]) -> u8 {
-    command.get(place_of_kind(command)).copied().unwrap_or_default()
-}
-
-/// The bytes of a command that name its session.
-fn tag_of(command: &[u8]) -> Range<usize> {
-    let begin = place_of_kind(command) + 1;
-    begin..begin + TAG_BYTES
-}
-
-/// Whether a command takes effect only once, however often it is logged.
-pub(crate) fn is_tagged(command: &[u8]) -> bool {
-    command.get(tag_of(command)).is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
-}
-
-/// The same command without a session.
-pub(crate) fn untagged(command: &[u8]) -> Bytes {
-    let mut out = BytesMut::from(command);
-    if let Some(tag) = out.get_mut(tag_of(command)) {
-        tag.fill(0);
-    }
-    out.freeze()
-}
-
-/// Whether a command lets go of something and stores next to nothing.
-pub(crate) fn makes_room(command: &[u8]) -> bool {
-    let kind = kind_of(command);
-    [KIND_DELETE, KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_COMPACT].contains(&kind)
-}
-
-/// Whether a command may delete keys that it does not name, as far as its kind tells.
-pub(crate) fn may_delete_ranges(command: &[u8]) -> bool {
-    let kind = kind_of(command);
-    [KIND_DELETE_RANGE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
-}
-
-/// Whether an entry's body is a [`tick`].
-pub(crate) fn is_tick(body: &[u8]) -> bool {
-    body.get(STAMP_BYTES + 1) == Some(&KIND_TICK)
-}
-
 /// Reads an entry's body: the stamp and the command.
 ///
 /// # Errors
@@ -670,11 +623,6 @@ fn header(kind: u8, tag: Option<SessionTag>, body_len: usize) -> BytesMut {
         None => out.put_bytes(0, TAG_BYTES),
     }
     out
-}
-
-/// The version of a command within the body of an entry.
-pub(super) fn version_of_body(body: &[u8]) -> u8 {
-    body.get(STAMP_BYTES).copied().unwrap_or_default()
 }
 
 /// The version that brought a kind: older programs go on to understand what they know.

@@ -1,0 +1,67 @@
+//! Classification of encoded commands, for code that routes or admits them without applying them.
+
+use std::ops::Range;
+
+use bytes::{Bytes, BytesMut};
+
+use super::{
+    KIND_COMPACT, KIND_DELETE, KIND_DELETE_RANGE, KIND_ORDERED, KIND_REVOKE_LEASE, KIND_SIGNED,
+    KIND_TICK, KIND_TRANSACTION, SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
+};
+
+/// The stamp of an entry's body, if it is long enough to have one.
+#[must_use]
+pub fn stamp_of(body: &[u8]) -> Option<u64> {
+    body.first_chunk().map(|stamp| u64::from_le_bytes(*stamp))
+}
+
+/// Where the kind of a command stands, whoever has signed it.
+fn place_of_kind(command: &[u8]) -> usize {
+    if command.get(1) == Some(&KIND_SIGNED) { SIGNATURE_BYTES + 1 } else { 1 }
+}
+
+fn kind_of(command: &[u8]) -> u8 {
+    command.get(place_of_kind(command)).copied().unwrap_or_default()
+}
+
+/// The bytes of a command that name its session.
+fn tag_of(command: &[u8]) -> Range<usize> {
+    let begin = place_of_kind(command) + 1;
+    begin..begin + TAG_BYTES
+}
+
+/// Whether a command takes effect only once, however often it is logged.
+pub(crate) fn is_tagged(command: &[u8]) -> bool {
+    command.get(tag_of(command)).is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
+}
+
+/// The same command without a session.
+pub(crate) fn untagged(command: &[u8]) -> Bytes {
+    let mut out = BytesMut::from(command);
+    if let Some(tag) = out.get_mut(tag_of(command)) {
+        tag.fill(0);
+    }
+    out.freeze()
+}
+
+/// Whether a command lets go of something and stores next to nothing.
+pub(crate) fn makes_room(command: &[u8]) -> bool {
+    let kind = kind_of(command);
+    [KIND_DELETE, KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_COMPACT].contains(&kind)
+}
+
+/// Whether a command may delete keys that it does not name, as far as its kind tells.
+pub(crate) fn may_delete_ranges(command: &[u8]) -> bool {
+    let kind = kind_of(command);
+    [KIND_DELETE_RANGE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
+}
+
+/// Whether an entry's body is a [`tick`].
+pub(crate) fn is_tick(body: &[u8]) -> bool {
+    body.get(STAMP_BYTES + 1) == Some(&KIND_TICK)
+}
+
+/// The version of a command within the body of an entry.
+pub(crate) fn version_of_body(body: &[u8]) -> u8 {
+    body.get(STAMP_BYTES).copied().unwrap_or_default()
+}
