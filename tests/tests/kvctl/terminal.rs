@@ -59,10 +59,10 @@ async fn who_sits_at_a_terminal_is_asked_before_the_way_back_is_closed() {
     let _turn = crate::TURNS.acquire().await.unwrap();
     let cluster = TestCluster::start_at_level(1, 1).await.unwrap();
     let kv = cluster.client();
-    for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 3)] {
+    for (answer, code, level) in [("\n", 1, 1), ("y\n", 0, 4)] {
         let (said, ended) = asked(&cluster, &["upgrade", "finish"], answer).await;
         let question =
-            "raise the cluster to level 3? Then releases before 0.3.0 can no longer be used.";
+            "raise the cluster to level 4? Then releases before 0.4.0 can no longer be used.";
         assert!(said.starts_with(&format!("{question} [y/N] ")), "{said}");
         assert_eq!(ended, Some(code), "{answer:?}: {said}");
         assert_eq!(kv.cluster().status().await.unwrap().level, level, "{answer:?}");
