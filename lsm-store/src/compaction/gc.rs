@@ -4,7 +4,7 @@
 //! Of one user key, from the newest version to the oldest:
 //! * above the bound: kept;
 //! * the newest at or below the bound: kept if it is a value; if it is a delete, kept unless nothing older
-//!   of the key can be anywhere outside the job;
+//!   of the key can be anywhere outside the job, and the floor does not keep its deletes;
 //! * all older ones: dropped, since every permitted read finds a newer one first.
 //!
 //! A sequence number is never changed and two versions are never made one.
@@ -25,13 +25,20 @@ pub(crate) enum Fate {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyFate {
     bound: u64,
+    /// The sequence number whose deletes are never spent.
+    kept_deletes: Option<u64>,
     /// Whether a version at or below the bound was met.
     found: bool,
 }
 
 impl KeyFate {
     pub(crate) const fn new(bound: u64) -> Self {
-        Self { bound, found: false }
+        Self { bound, kept_deletes: None, found: false }
+    }
+
+    /// Keeps a delete with this sequence number even if it hides nothing.
+    pub(crate) const fn keeping_deletes_at(self, kept_deletes: Option<u64>) -> Self {
+        Self { kept_deletes, ..self }
     }
 
     /// Decides for the next older version. `older_elsewhere` says whether an older version may be in a
@@ -51,7 +58,7 @@ impl KeyFate {
         self.found = true;
         match kind {
             Kind::Value => Fate::Keep,
-            Kind::Delete if older_elsewhere() => Fate::Keep,
+            Kind::Delete if self.kept_deletes == Some(sequence) || older_elsewhere() => Fate::Keep,
             Kind::Delete => Fate::SpentDelete,
         }
     }

@@ -34,6 +34,8 @@ pub(crate) struct MergeSpec {
     pub(crate) partition: u8,
     /// See [`crate::compaction::gc`]; frozen.
     pub(crate) bound: u64,
+    /// The floor, if the deletes with that sequence number are kept.
+    pub(crate) kept_deletes: Option<u64>,
     pub(crate) layout: TableLayout,
     pub(crate) cutter: Cutter,
     pub(crate) older: Older,
@@ -183,7 +185,7 @@ impl Merge {
             let changed = self.key.get_or_insert_default();
             changed.clear();
             changed.extend_from_slice(self.input.key());
-            self.fate = KeyFate::new(self.spec.bound);
+            self.fate = KeyFate::new(self.spec.bound).keeping_deletes_at(self.spec.kept_deletes);
             // Cut only here: versions of a user key stay in one table.
             let bytes = self.output.as_ref().map(TableBuilder::estimated_bytes);
             if self.spec.cutter.ends_before(self.input.key(), bytes)

@@ -23,6 +23,7 @@ const TAG_PARTITION: u64 = 8;
 const TAG_DAMAGED: u64 = 9;
 const TAG_ADOPTED: u64 = 10;
 const FIRST_SKIPPABLE_TAG: u64 = 128;
+const TAG_KEPT_DELETES: u64 = 129;
 
 /// A table and where it stands.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -52,6 +53,14 @@ pub(crate) enum Item {
     /// Numbers below may be in use; those at or above are not.
     NextFile(FileNumber),
     Floor {
+        partition: u8,
+        sequence: u64,
+    },
+    /// The deletes with this sequence number are kept for as long as it is the floor.
+    ///
+    /// Older builds skip the item and may drop those deletes. That is safe because their first edit starts a new
+    /// manifest, which no longer has the item.
+    KeptDeletes {
         partition: u8,
         sequence: u64,
     },
@@ -117,6 +126,11 @@ impl Item {
                 put_varint(b, *sequence);
                 TAG_FLOOR
             }
+            Self::KeptDeletes { partition, sequence } => {
+                put_varint(b, u64::from(*partition));
+                put_varint(b, *sequence);
+                TAG_KEPT_DELETES
+            }
             Self::Partition { id, name, keep } => {
                 put_varint(b, u64::from(*id));
                 put_length_prefixed(b, name.as_bytes());
@@ -163,7 +177,7 @@ pub(crate) fn decode(payload: &[u8]) -> Result<Vec<Item>, Unreadable> {
         let at = reader.position() as u64;
         let tag = reader.varint()?;
         let mut body = Reader::new(reader.length_prefixed()?);
-        if tag >= FIRST_SKIPPABLE_TAG {
+        if tag >= FIRST_SKIPPABLE_TAG && tag != TAG_KEPT_DELETES {
             continue;
         }
         let item = decode_item(tag, &mut body).and_then(|item| body.finish_known().map(|()| item));
@@ -198,6 +212,7 @@ fn decode_item(tag: u64, b: &mut Reader<'_>) -> Result<Item, Unreadable> {
         TAG_MIN_WAL_SEGMENT => Item::MinWalSegment(b.varint()?),
         TAG_NEXT_FILE => Item::NextFile(FileNumber(b.varint()?)),
         TAG_FLOOR => Item::Floor { partition: read_u8(b)?, sequence: b.varint()? },
+        TAG_KEPT_DELETES => Item::KeptDeletes { partition: read_u8(b)?, sequence: b.varint()? },
         TAG_PARTITION => {
             let id = read_u8(b)?;
             let Ok(name) = std::str::from_utf8(b.length_prefixed()?) else {

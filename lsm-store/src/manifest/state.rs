@@ -20,6 +20,8 @@ pub(crate) struct ManifestState {
     pub(crate) sequences: Vec<u64>,
     /// Retention floors per partition.
     pub(crate) floors: Vec<u64>,
+    /// The partitions that keep the deletes at their floor.
+    pub(crate) keeps_deletes: BTreeSet<u8>,
     pub(crate) min_wal_segment: u64,
     /// Numbers at or above were never used.
     pub(crate) next_file: FileNumber,
@@ -65,6 +67,7 @@ impl ManifestState {
             position: Position::default(),
             sequences: Vec::new(),
             floors: Vec::new(),
+            keeps_deletes: BTreeSet::new(),
             min_wal_segment: 0,
             next_file: FileNumber(1),
             damaged: BTreeMap::new(),
@@ -98,6 +101,9 @@ impl ManifestState {
         });
         for (partition, &sequence) in ids().zip(&self.floors) {
             items.push(Item::Floor { partition, sequence });
+            if self.keeps_deletes.contains(&partition) {
+                items.push(Item::KeptDeletes { partition, sequence });
+            }
         }
         items.extend(self.tables.values().map(|table| Item::AddTable(Box::new(table.clone()))));
         items.extend(self.adopted.map(|(id, fresh)| Item::Adopted { id, fresh }));
@@ -140,6 +146,7 @@ impl ManifestState {
             position: self.position.clone(),
             sequences: self.sequences.clone(),
             floors: self.floors.clone(),
+            keeps_deletes: self.keeps_deletes.clone(),
             min_wal_segment: self.min_wal_segment,
             next_file: self.next_file,
             damaged: self.damaged.clone(),
@@ -219,6 +226,13 @@ impl ManifestState {
                 let floor =
                     floor.ok_or_else(|| format!("floor of unknown partition {partition}"))?;
                 rises("retention floor", floor, *sequence)?;
+                self.keeps_deletes.remove(partition);
+            }
+            Item::KeptDeletes { partition, sequence } => {
+                if self.floors.get(usize::from(*partition)) != Some(sequence) {
+                    return Err(format!("{sequence} is not the floor of partition {partition}"));
+                }
+                self.keeps_deletes.insert(*partition);
             }
             Item::Partition { id, name, keep } => {
                 if usize::from(*id) != self.partitions.len() {

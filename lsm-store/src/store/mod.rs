@@ -402,6 +402,28 @@ impl Store {
     /// `FutureSequence` above the newest published number; `InvalidArgument` for an unknown partition or
     /// one that keeps only the newest versions; `NoSpace`, `Io`, `Poisoned`, `Closed`.
     pub fn set_floor(&self, partition: PartitionId, sequence: SequenceNumber) -> Result<()> {
+        self.raise_floor(partition, sequence, false)
+    }
+
+    /// Raises the floor like [`set_floor`](Store::set_floor), but keeps the deletes with exactly that sequence number,
+    /// so that [`View::changes`] can start at the floor. The values that they deleted may still be dropped.
+    ///
+    /// # Errors
+    /// As [`set_floor`](Store::set_floor).
+    pub fn set_floor_keeping_deletes(
+        &self,
+        partition: PartitionId,
+        sequence: SequenceNumber,
+    ) -> Result<()> {
+        self.raise_floor(partition, sequence, true)
+    }
+
+    fn raise_floor(
+        &self,
+        partition: PartitionId,
+        sequence: SequenceNumber,
+        keeps_deletes: bool,
+    ) -> Result<()> {
         let inner = self.inner();
         self.check_partition(partition)?;
         inner.state.lock().check_writable()?;
@@ -423,14 +445,23 @@ impl Store {
         if catalog.state().floors.get(partition.slot()).is_some_and(|floor| sequence.0 <= *floor) {
             return Ok(());
         }
-        let committed =
-            catalog.commit(&[Item::Floor { partition: partition.0, sequence: sequence.0 }]);
+        let mut items = vec![Item::Floor { partition: partition.0, sequence: sequence.0 }];
+        if keeps_deletes {
+            items.push(Item::KeptDeletes { partition: partition.0, sequence: sequence.0 });
+        }
+        let committed = catalog.commit(&items);
+        if committed.is_ok() {
+            let mut retention = inner.retention.lock();
+            retention.raise(partition.slot(), sequence.0);
+            if keeps_deletes {
+                retention.keep_deletes(partition.slot());
+            }
+        }
         drop(catalog);
         if let Err(e) = committed {
             inner.edit_failed(&e);
             return Err(e);
         }
-        inner.retention.lock().raise(partition.slot(), sequence.0);
         inner.emit_manifest_rolled();
         inner.schedule_compaction();
         Ok(())

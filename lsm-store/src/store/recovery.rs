@@ -119,7 +119,10 @@ pub(crate) fn open(
     }
     let active = Arc::new(MemSet::new(options.partitions.len()));
     let keeps = options.partitions.iter().map(|p| p.keep);
-    let retention = Retention::new(keeps.zip(state.floors.iter().copied()));
+    let mut retention = Retention::new(keeps.zip(state.floors.iter().copied()));
+    for partition in &state.keeps_deletes {
+        retention.keep_deletes(usize::from(*partition));
+    }
     let visible = Visible { position: state.position.clone(), sequences: state.sequences.clone() };
     let superversion = SuperVersion {
         generation: 0,

@@ -14,6 +14,7 @@ mod engine_corruption;
 mod events;
 mod examples;
 mod faults;
+mod floor;
 mod format;
 mod fuzz;
 mod iterate;

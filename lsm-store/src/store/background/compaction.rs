@@ -26,7 +26,7 @@ use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, Tally};
 use crate::compaction::picker::{
     Method, Pick, PickOptions, debt, depth, free_of_charge, may_be_due, pick,
 };
-use crate::compaction::shape::{RunInfo, Shape, TableInfo};
+use crate::compaction::shape::{RunInfo, Shape, TableInfo, overlapping};
 use crate::error::{Error, Result};
 use crate::events::Event;
 use crate::iter::bounds::Bounds;
@@ -104,7 +104,7 @@ impl Inner {
             if idle && !cfg!(debug_assertions) {
                 return None;
             }
-            let shape = self.shape(levels, bound);
+            let shape = self.shape(id, levels, bound);
             let pick = pick(&shape, &options, id, &claims)?;
             assert!(
                 !idle,
@@ -209,16 +209,20 @@ impl Inner {
     }
 
     /// The shape of a partition for the picker.
-    fn shape<'l>(&self, levels: &'l Levels, bound: u64) -> Shape<'l> {
+    fn shape<'l>(&self, id: u8, levels: &'l Levels, bound: u64) -> Shape<'l> {
         let damaged = self.reports.tables();
         let infos = |tables: &'l Tables| -> Vec<TableInfo<'l>> {
             tables.iter().map(|table| table_info(table, bound, &damaged)).collect()
         };
         let run = |run: &'l SortedRun| RunInfo { epoch: run.epoch, tables: infos(&run.tables) };
-        Shape {
+        let mut shape = Shape {
             runs: levels.runs.iter().map(run).collect(),
             levels: levels.levels.iter().map(infos).collect(),
+        };
+        if self.retention.lock().kept_deletes(usize::from(id)) == Some(bound) {
+            discount_kept_deletes(&mut shape, levels, bound);
         }
+        shape
     }
 
     /// What compactions would have to write until nothing is due.
@@ -424,7 +428,7 @@ impl Inner {
             };
             let next = version.partitions.get(usize::from(id)).map_or(Manual::Done, |levels| {
                 manual::next(
-                    &self.shape(levels, self.bound(usize::from(id))),
+                    &self.shape(id, levels, self.bound(usize::from(id))),
                     &options,
                     id,
                     &claims,
@@ -525,6 +529,24 @@ fn table_info<'l>(table: &'l Table, bound: u64, damaged: &BTreeSet<FileNumber>) 
         garbage: meta.garbage_at(bound),
         dense: dense > 0 && dense >= properties.data_blocks,
         quarantined: damaged.contains(&meta.number),
+    }
+}
+
+/// Stops counting the deletes at `floor` as garbage in bottommost tables, which would otherwise be rewritten forever.
+/// Higher up they still count, because merging them down frees the values that they hide.
+fn discount_kept_deletes(shape: &mut Shape<'_>, levels: &Levels, floor: u64) {
+    let mut remaining = shape.levels.as_mut_slice();
+    for tables in &levels.levels {
+        let Some((infos, lower)) = remaining.split_first_mut() else { return };
+        for (info, table) in infos.iter_mut().zip(tables.iter()) {
+            if info.garbage > 0
+                && lower.iter().all(|it| overlapping(it, info.smallest, info.largest).is_empty())
+            {
+                let below_floor = table.meta().garbage_at(floor.saturating_sub(1));
+                info.garbage = below_floor.max(info.garbage.saturating_sub(info.deletes));
+            }
+        }
+        remaining = lower;
     }
 }
 

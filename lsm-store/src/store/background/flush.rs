@@ -155,7 +155,9 @@ impl Inner {
         older: Older,
     ) -> MergeSpec {
         let bound = self.bound(usize::from(partition));
-        MergeSpec { partition, bound, layout: self.layout(level), cutter, older }
+        // Read after the bound: if the floor rises in between, the deletes at the old one are no longer needed.
+        let kept_deletes = self.retention.lock().kept_deletes(usize::from(partition));
+        MergeSpec { partition, bound, kept_deletes, layout: self.layout(level), cutter, older }
     }
 
     /// How tables of a level are laid out.

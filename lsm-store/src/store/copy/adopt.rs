@@ -525,6 +525,7 @@ fn renumbered(
             other @ (Item::DeleteTable { .. }
             | Item::Flushed { .. }
             | Item::Floor { .. }
+            | Item::KeptDeletes { .. }
             | Item::Partition { .. }
             | Item::Damaged { .. }) => other,
         });

@@ -1,7 +1,7 @@
 //! A range of keys out of a store: all that another copy of the store needs in place of what it has of it.
 //!
 //! An export holds, of every key of the range, the versions above the retention floor and up to a sequence
-//! number, and the newest one at or below the floor unless that is a delete. It needs nothing below it, so
+//! number, and the newest one at or below the floor unless that is a spent delete. It needs nothing below it, so
 //! it may replace whatever a store has of the range (see `ingest`), and only the whole of it: a single
 //! table must never be replaced, since deletes that another copy has dropped already may still be needed
 //! above what lies deeper here.
@@ -61,6 +61,8 @@ impl Store {
         if sequence.0 < floor {
             return Err(Error::Compacted { asked: sequence.0, floor });
         }
+        let kept_deletes = inner.retention.lock().kept_deletes(range.partition.slot());
+        let kept_deletes = kept_deletes.filter(|kept| *kept == floor);
         let mut catalog = inner.catalog.lock();
         inner.state.lock().check_writable()?;
         let allocated = catalog.allocate();
@@ -69,9 +71,13 @@ impl Store {
         new_dir(&*inner.vfs, dir)?;
         let mut output = Output { inner, dir, range, tables: Vec::new(), open: None };
         let mut merge = superversion.merge(range.partition.slot(), Reading::COMPACTION);
-        let made = output.write(&mut merge, sequence.0, floor.min(sequence.0)).and_then(|()| {
-            let state =
+        let rule = KeyFate::new(floor).keeping_deletes_at(kept_deletes);
+        let made = output.write(&mut merge, sequence.0, rule).and_then(|()| {
+            let mut state =
                 inner.exported_state(&output.tables, range, sequence.0, floor, snapshot_id)?;
+            if kept_deletes.is_some() {
+                state.keeps_deletes.insert(range.partition.0);
+            }
             let exported = Some(ExportedRange { range: range.clone(), sequence: sequence.0 });
             // Asked for last: no table of the copy is above it.
             let (formats, store_id) = (inner.catalog.lock().formats(), inner.options.store_id);
@@ -144,15 +150,15 @@ struct Output<'a> {
 }
 
 impl Output<'_> {
-    fn write(&mut self, merge: &mut dyn InternalIter, sequence: u64, bound: u64) -> Result<()> {
+    fn write(&mut self, merge: &mut dyn InternalIter, sequence: u64, rule: KeyFate) -> Result<()> {
         let mut key: Option<Vec<u8>> = None;
-        let mut fate = KeyFate::new(bound);
+        let mut fate = rule;
         merge.seek(&self.range.start, SEQUENCE_ABOVE_ALL)?;
         while merge.valid() && !self.range.is_below(merge.key()) {
             if merge.sequence() <= sequence {
                 if key.as_deref() != Some(merge.key()) {
                     key = Some(merge.key().to_vec());
-                    fate = KeyFate::new(bound);
+                    fate = rule;
                     let full = self.inner.options.table_bytes;
                     if let Some(full) = self.open.take_if(|open| open.estimated_bytes() >= full) {
                         self.tables.push(full.finish()?);

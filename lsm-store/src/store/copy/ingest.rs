@@ -171,6 +171,13 @@ impl Inner {
                 "the export has no history below {floor}, but this store can be read at {readable}"
             ));
         }
+        if self.retention.lock().kept_deletes(slot) == Some(floor)
+            && !staged.description.state.keeps_deletes.contains(&exported.range.partition.0)
+        {
+            return refuse(format!(
+                "the export lacks the deletes at {floor}, which this store keeps"
+            ));
+        }
         Ok(())
     }
 

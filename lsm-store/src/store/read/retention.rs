@@ -14,6 +14,8 @@ use crate::store::read::visible::{Visible, VisibleCell};
 struct Partition {
     keep: Keep,
     floor: u64,
+    /// The latest floor that was set with its deletes kept.
+    kept_deletes: Option<u64>,
     /// Views in use per sequence number.
     pins: BTreeMap<u64, Pin>,
 }
@@ -46,7 +48,8 @@ pub(crate) struct Retention {
 impl Retention {
     /// Floors and retention per partition, as the manifest has them.
     pub(crate) fn new(partitions: impl Iterator<Item = (Keep, u64)>) -> Self {
-        let partition = |(keep, floor)| Partition { keep, floor, pins: BTreeMap::new() };
+        let partition =
+            |(keep, floor)| Partition { keep, floor, kept_deletes: None, pins: BTreeMap::new() };
         Self { partitions: partitions.map(partition).collect() }
     }
 
@@ -59,6 +62,27 @@ impl Retention {
     pub(crate) fn raise(&mut self, partition: usize, floor: u64) {
         if let Some(p) = self.partitions.get_mut(partition) {
             p.floor = p.floor.max(floor);
+        }
+    }
+
+    /// Keeps the deletes at the current floor until it rises.
+    pub(crate) fn keep_deletes(&mut self, partition: usize) {
+        if let Some(p) = self.partitions.get_mut(partition) {
+            p.kept_deletes = Some(p.floor);
+        }
+    }
+
+    /// Returns the floor if the deletes with that sequence number are kept.
+    pub(crate) fn kept_deletes(&self, partition: usize) -> Option<u64> {
+        let p = self.partitions.get(partition)?;
+        p.kept_deletes.filter(|kept| *kept == p.floor)
+    }
+
+    /// Returns the lowest sequence number from which every version is retained.
+    pub(crate) fn complete_from(&self, partition: usize, visible: u64) -> u64 {
+        match self.floor(partition, visible) {
+            0 => 0,
+            floor => self.kept_deletes(partition).unwrap_or(floor + 1),
         }
     }
 

@@ -83,10 +83,10 @@ impl Versions {
         // at or below the floor, before what they made could be loaded.
         let superversion = inner.superversion.load_full();
         let visible = inner.visible.load();
-        let floor = inner.retention.lock().floor(partition, visible.sequence(partition));
+        let floor = inner.retention.lock().complete_from(partition, visible.sequence(partition));
         let asked = *wanted.start();
-        if asked <= floor && floor > 0 {
-            return Err(Error::Compacted { asked, floor: floor + 1 });
+        if asked < floor {
+            return Err(Error::Compacted { asked, floor });
         }
         Ok(Self::new(&superversion, partition, wanted, bounds))
     }

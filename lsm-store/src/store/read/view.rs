@@ -3,7 +3,7 @@
 use std::ops::Bound;
 use std::sync::Arc;
 
-use crate::error::Result;
+use crate::error::{Error, Result};
 use crate::store::inner::Inner;
 use crate::store::read::iter::{Iter, IterOptions};
 use crate::store::read::superversion::SuperVersion;
@@ -23,6 +23,8 @@ struct Pinned {
     position: Position,
     /// Registered with the retention until dropped.
     sequences: Vec<u64>,
+    /// The view that this one was [advanced](View::advance) from, which retains the history in between.
+    origin: Option<View>,
 }
 
 impl Drop for Pinned {
@@ -35,7 +37,7 @@ impl View {
     /// Fixes what is visible now.
     pub(crate) fn now(inner: Arc<Inner>) -> Self {
         let Visible { position, sequences } = inner.retention.lock().pin_visible(&inner.visible);
-        Self(Arc::new(Pinned { inner, position, sequences }))
+        Self(Arc::new(Pinned { inner, position, sequences, origin: None }))
     }
 
     /// As [`View::now`], with another number of one partition.
@@ -52,7 +54,34 @@ impl View {
         let pinned = retention.pin_at(partition.slot(), sequence.0, &inner.visible);
         drop(retention);
         let Visible { position, sequences } = pinned?;
-        Ok(Self(Arc::new(Pinned { inner, position, sequences })))
+        Ok(Self(Arc::new(Pinned { inner, position, sequences, origin: None })))
+    }
+
+    /// Returns a view with a later sequence number of one partition, even if the floor has passed that number.
+    ///
+    /// A view retains every version above its own numbers. The new view keeps this one alive, so its
+    /// [`changes`](View::changes) reach back to this one. The position and the other partitions stay as they are.
+    ///
+    /// # Errors
+    /// `Compacted` below this view's number, `FutureSequence` above the newest published number; `InvalidArgument` for
+    /// an unknown partition.
+    pub fn advance(&self, partition: PartitionId, sequence: SequenceNumber) -> Result<Self> {
+        let (asked, floor) = (sequence.0, self.checked_sequence(partition)?);
+        if asked < floor {
+            return Err(Error::Compacted { asked, floor });
+        }
+        let inner = Arc::clone(&self.0.inner);
+        let visible = inner.visible.sequence(partition.slot());
+        if asked > visible {
+            return Err(Error::FutureSequence { asked, visible });
+        }
+        let mut sequences = self.0.sequences.clone();
+        if let Some(number) = sequences.get_mut(partition.slot()) {
+            *number = asked;
+        }
+        inner.retention.lock().pin(&sequences);
+        let origin = Some(self.0.origin.as_ref().unwrap_or(self).clone());
+        Ok(Self(Arc::new(Pinned { inner, position: self.0.position.clone(), sequences, origin })))
     }
 
     /// The number a partition is read at; 0 for an unknown one.
@@ -159,7 +188,8 @@ impl View {
     /// # Errors
     /// `Compacted` with the smallest number that can be asked for, if that is above `from`: what is at or below the
     /// retention floor is not complete, nor is anything with [`Keep::NewestOnly`](crate::Keep::NewestOnly). `InvalidArgument` for
-    /// an unknown partition.
+    /// an unknown partition. [`Store::set_floor_keeping_deletes`](crate::Store::set_floor_keeping_deletes) and
+    /// [`advance`](View::advance) make more history available.
     pub fn changes(
         &self,
         partition: PartitionId,
@@ -168,7 +198,11 @@ impl View {
         upper: Bound<&[u8]>,
     ) -> Result<Versions> {
         let sequence = self.checked_sequence(partition)?;
-        Versions::complete(&self.0.inner, partition.slot(), from.0..=sequence, (lower, upper))
+        let (slot, wanted) = (partition.slot(), from.0..=sequence);
+        if self.0.origin.as_ref().is_some_and(|origin| origin.number(slot) < from.0) {
+            return Ok(Versions::new(&self.superversion(), slot, wanted, (lower, upper)));
+        }
+        Versions::complete(&self.0.inner, slot, wanted, (lower, upper))
     }
 
     /// Bytes of the tables that hold nothing but keys within these bounds: a quick answer to whether there is much to read.
