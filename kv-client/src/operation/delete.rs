@@ -11,8 +11,11 @@ use raft_rpc::{Condition, KeyRange, KeyValue, Response, WriteOperation};
 
 use super::{Conditional, mismatch};
 use crate::client::Client;
-use crate::error::{Effect, Result};
+use crate::error::{Effect, Error, Result};
 use crate::keys::{IntoBytes, check_key};
+
+/// Keys per request of [`DeleteRange::in_batches`]; within the server's limits even for the longest keys.
+const BATCH_KEYS: u64 = 10_000;
 
 /// The result of a delete.
 ///
@@ -228,7 +231,8 @@ impl IntoFuture for ConditionalDelete {
 /// Deletes all keys of a range, in one revision, when awaited. Made by [`Client::delete`].
 ///
 /// When it returns, the deletion is on disk on a majority of the nodes. If the future is dropped after it was first polled, the
-/// deletion may or may not take effect.
+/// deletion may or may not take effect. A range of more than 500,000 keys is rejected, because it would hold up all other
+/// writes: delete it [in batches](Self::in_batches).
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -254,6 +258,54 @@ impl DeleteRange {
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = Some(timeout);
         self
+    }
+
+    /// Deletes a range of any size in key order, in one revision for each batch of keys. This is not atomic: a key that is
+    /// written meanwhile may remain. The timeout applies to each request.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// kv.put("tmp/1", "").await?;
+    /// assert_eq!(kv.delete(kv_client::prefix("tmp/")).in_batches().await?.count, 1);
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// The first failure of a read or a delete. Earlier batches stay deleted, and calling it again is safe.
+    pub async fn in_batches(mut self) -> Result<Deleted> {
+        let mut count = 0;
+        loop {
+            match self.delete_batch().await {
+                Ok((deleted, Some(next))) => {
+                    count += deleted.count;
+                    self.range.start = next;
+                }
+                Ok((last, None)) => return Ok(Deleted { count: count + last.count, ..last }),
+                Err(error) if count == 0 => return Err(error),
+                Err(error) => {
+                    let message = format!("{error}, after {count} keys were deleted");
+                    let hint = "repeat the delete to remove the rest";
+                    return Err(Error::new(error.kind(), Effect::Unknown, message, hint));
+                }
+            }
+        }
+    }
+
+    /// Deletes the first keys of the range. Also returns the key after them, if there is one.
+    async fn delete_batch(&self) -> Result<(Deleted, Option<Bytes>)> {
+        let mut read = self.client.range(self.range.clone()).keys_only().limit(BATCH_KEYS);
+        if let Some(timeout) = self.timeout {
+            read = read.timeout(timeout);
+        }
+        let page = read.await?;
+        let next = page
+            .items
+            .last()
+            .filter(|_| page.next.is_some())
+            .and_then(|it| raft_rpc::only(&it.key).end);
+        let mut batch = self.clone();
+        batch.range.end = next.clone().or(batch.range.end);
+        Ok((batch.await?, next))
     }
 }
 

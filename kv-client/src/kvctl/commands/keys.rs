@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _, Read as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::time::Duration;
 
-use crate::{Client, Conditional, Deleted, KeyValue, VALUE_BYTES_MAX, Written};
+use crate::{Client, Conditional, Deleted, ErrorKind, KeyValue, VALUE_BYTES_MAX, Written};
 use bytes::Bytes;
 
 use super::{builder, bytes, client, connect, consistency, prefix_range, range};
@@ -216,8 +216,16 @@ pub(crate) async fn del(global: &Global, del: Del) -> Result<(), Failure> {
             if !global.yes {
                 confirm(&kv, &prefix).await?;
             }
-            let deleting = kv.delete(prefix_range(Some(&prefix))).into_future();
-            waiting("deleting", deleting).await.map_err(Failure::Write)?
+            let delete = kv.delete(prefix_range(Some(&prefix)));
+            let deleted = match waiting("deleting", delete.clone().into_future()).await {
+                // A prefix is never malformed, so the range is over the limit.
+                Err(error) if error.kind() == ErrorKind::BadInput => {
+                    narrate("too many keys for one revision: deleting them in batches");
+                    waiting("deleting", delete.in_batches()).await
+                }
+                deleted => deleted,
+            };
+            deleted.map_err(Failure::Write)?
         }
         (None, None) => return Err(Failure::usage("no key was given", "kvctl del --help")),
     };
