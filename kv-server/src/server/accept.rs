@@ -370,7 +370,7 @@ impl Acceptor {
                 served
             }
             (Purpose::Forward, Some(_from)) => {
-                let transport = server_transport(io, version, self.peer_frame_bytes);
+                let transport = server_transport(io, version, self.client_frame_bytes);
                 let service = ForwardService::new(Arc::clone(&self.router), node);
                 let overloaded = |request: &_| overloaded_forward(node, request);
                 let limit = self.requests_per_connection;

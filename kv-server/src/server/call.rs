@@ -28,7 +28,7 @@ use crate::{
         slow_requests::Answered,
         waiter::{Batch, ReadRequest, Stage},
     },
-    state_machine::{command, first_key},
+    state_machine::{command, first_key, is_response_lost},
 };
 
 /// How often in a row a request follows the leader that an answer named before it waits for news.
@@ -36,8 +36,6 @@ const HOPS_MAX: u32 = 2;
 /// How long a request waits for news of a leader before it is routed anew all the same: the leader this
 /// node knows may just have been out of reach.
 const ROUTE_AGAIN: Duration = Duration::from_millis(100);
-/// How often a request is handed over without an answer before its caller is told so: some outcomes stay unknown.
-const DOUBTS_MAX: u32 = 5;
 
 /// A request that has no final answer yet.
 pub(super) struct Open {
@@ -45,32 +43,21 @@ pub(super) struct Open {
     place: usize,
     operation: Operation,
     pub(super) what: What,
-    /// How often it was handed over, and nobody knows what became of it.
-    doubts: u32,
+    /// Whether an earlier attempt may have taken effect.
+    is_indeterminate: bool,
 }
 
 impl Open {
     pub(super) const fn new(place: usize, operation: Operation, what: What) -> Self {
-        Self { place, operation, what, doubts: 0 }
+        Self { place, operation, what, is_indeterminate: false }
     }
 
     /// Whether it can be handed over again after this error, as it takes effect only once.
     fn is_repeatable(&mut self, error: &WireError) -> bool {
-        match (error, &mut self.what) {
-            (WireError::OutcomeUnknown { .. } | WireError::Storage { .. }, what) => {
-                self.doubts += 1;
-                self.doubts <= DOUBTS_MAX && what.is_harmless()
-            }
-            // Nothing was done, nor will be, as its session has ended.
-            (
-                WireError::SessionExpired { .. } | WireError::BadSequence { .. },
-                What::Write { command, .. },
-            ) if self.doubts == 0 => {
-                *command = command::untagged(command);
-                true
-            }
-            _ => false,
-        }
+        let is_unknown =
+            matches!(error, WireError::OutcomeUnknown { .. } | WireError::Storage { .. });
+        self.is_indeterminate |= is_unknown;
+        is_unknown && !is_response_lost(error) && self.what.is_harmless()
     }
 
     /// What its caller is told: an attempt without effect says nothing about those before it.
@@ -82,10 +69,12 @@ impl Open {
                 | WireError::Overloaded { .. }
                 | WireError::NoSpace { .. }
                 | WireError::Timeout { .. }
+                | WireError::TooLarge { .. }
+                | WireError::BadInput { .. }
                 | WireError::Unsupported { .. }
                 | WireError::SessionExpired { .. }
                 | WireError::BadSequence { .. }),
-            ) if self.doubts > 0 => {
+            ) if self.is_indeterminate => {
                 Err(WireError::OutcomeUnknown { node, reason: error.to_string() })
             }
             answer => answer,
@@ -103,7 +92,7 @@ impl What {
     /// Whether it makes no difference how often it is done.
     fn is_harmless(&self) -> bool {
         match self {
-            Self::Write { command, .. } => command::is_tagged(command),
+            Self::Write { command, .. } => command::is_retry_safe(command),
             Self::Admin(request) => {
                 matches!(request, AdminRequest::KeepAlive { .. } | AdminRequest::Leases)
             }
@@ -437,18 +426,13 @@ mod tests {
     #[test]
     fn only_a_write_of_a_session_is_repeated_when_nobody_knows_what_became_of_it() {
         assert!(!open(None).is_repeatable(&UNKNOWN));
-        let mut write = open(Some(TAG));
-        let attempts = std::iter::repeat_with(|| write.is_repeatable(&UNKNOWN));
-        assert_eq!(attempts.take_while(|again| *again).count(), DOUBTS_MAX as usize);
+        assert!(open(Some(TAG)).is_repeatable(&UNKNOWN));
     }
 
     #[test]
-    fn a_write_whose_session_has_ended_goes_on_without_one() {
-        let mut write = open(Some(TAG));
-        assert!(write.is_repeatable(&WireError::SessionExpired { session: 5 }));
-        let What::Write { command, .. } = &write.what else { panic!("it is a write") };
-        assert_eq!(*command, put(None));
-        assert!(!write.is_repeatable(&UNKNOWN));
+    fn a_write_whose_response_is_lost_is_not_retried() {
+        let reason = "applied at revision 7, but what was there before is compacted".to_owned();
+        assert!(!open(Some(TAG)).is_repeatable(&WireError::OutcomeUnknown { node: 2, reason }));
     }
 
     /// It has checked that itself before.
@@ -470,6 +454,7 @@ mod tests {
             Err(WireError::OutcomeUnknown { node: 1, .. })
         ));
         let expired = WireError::SessionExpired { session: 5 };
-        assert!(!write.is_repeatable(&expired), "it may have been done before");
+        let answer = write.final_answer(1, Err(expired));
+        assert!(matches!(answer, Err(WireError::OutcomeUnknown { .. })), "{answer:?}");
     }
 }

@@ -18,8 +18,8 @@ use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use raft_core::NodeId;
 use raft_rpc::{
-    AdminRequest, ConnectOptions, Connection, Connector, ForwardClient, ForwardedCommand,
-    FrameError, Purpose, WireError, connect_forward, context_for, first_release,
+    AdminRequest, CLIENT_FRAME_BYTES, ConnectOptions, Connection, Connector, ForwardClient,
+    ForwardedCommand, FrameError, Purpose, WireError, connect_forward, context_for, first_release,
 };
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
@@ -27,6 +27,7 @@ use tokio::sync::mpsc;
 use crate::{
     replica::Answer,
     server::{shared::Shared, waiter::Slot},
+    state_machine::Footprint,
 };
 
 /// Calls whose writes wait for one peer; beyond it they are answered "overloaded".
@@ -48,6 +49,12 @@ pub(crate) enum Forwarded {
     },
     /// A change of the cluster itself.
     Admin(AdminRequest),
+}
+
+impl Forwarded {
+    fn is_measured(&self) -> bool {
+        matches!(self, Self::Write { command, .. } if Footprint::of(command).is_some())
+    }
 }
 
 /// A request on its way to the leader.
@@ -83,6 +90,7 @@ pub(crate) struct ForwardTask {
     peer: NodeId,
     connector: Arc<dyn Connector>,
     options: ConnectOptions,
+    batch_bytes_max: usize,
     queue: mpsc::Receiver<Vec<ForwardJob>>,
 }
 
@@ -95,8 +103,14 @@ impl ForwardTask {
         max_frame_bytes: usize,
     ) -> (Forwarder, Self) {
         let (sender, queue) = mpsc::channel(QUEUE_CALLS);
+        let batch_bytes_max = max_frame_bytes / 2;
+        // The responses are those of clients, and as large.
+        let max_frame_bytes = max_frame_bytes.max(CLIENT_FRAME_BYTES);
         let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
-        (Forwarder { queue: sender }, Self { shared, peer, connector, options, queue })
+        (
+            Forwarder { queue: sender },
+            Self { shared, peer, connector, options, batch_bytes_max, queue },
+        )
     }
 
     /// Runs until every [`Forwarder`] is gone.
@@ -159,9 +173,13 @@ impl ForwardTask {
         let mut leadership = self.shared.leadership.subscribe();
         let peer = self.peer;
         loop {
-            while let Some(batch) = next_batch(jobs, self.options.max_frame_bytes / 2) {
-                let shared = Arc::clone(&self.shared);
-                under_way.push(hand_over(shared, self.peer, client.clone(), batch));
+            // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
+            let mut measured = jobs.extract_if(.., |job| job.what.is_measured()).collect();
+            for jobs in [&mut *jobs, &mut measured] {
+                while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
+                    let shared = Arc::clone(&self.shared);
+                    under_way.push(hand_over(shared, self.peer, client.clone(), batch));
+                }
             }
             tokio::select! {
                 biased;

@@ -23,7 +23,7 @@ use crate::{
         status::StatusSource,
         waiter::overloaded,
     },
-    state_machine::access::Need,
+    state_machine::{access::Need, response_size::fit_frame},
 };
 
 /// The service of one node; one clone per request.
@@ -79,8 +79,11 @@ impl Kv for KvService {
             }
             return vec![answer];
         }
+        let node = self.router.shared.node();
         let (call, round) = Call::begin(self.router, self.from, pass, batch);
-        call.finish(round).await
+        let mut answers = call.finish(round).await;
+        fit_frame(node, &mut answers);
+        answers
     }
 
     async fn status(self, _: Context) -> NodeStatus {

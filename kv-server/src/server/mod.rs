@@ -49,7 +49,6 @@ mod inbox;
 #[cfg(test)]
 mod inbox_tests;
 mod kv_service;
-mod large_deletes;
 mod link_owner;
 mod listeners;
 mod metrics;
@@ -58,6 +57,7 @@ mod page;
 mod peer_service;
 mod peers;
 mod plain_text;
+mod preflight;
 mod probe_port;
 mod reads;
 mod replayed;

@@ -25,6 +25,7 @@ use crate::{
         shared::{Shared, Work},
         waiter::{Batch, overloaded},
     },
+    state_machine::response_size::fit_frame,
 };
 
 /// Takes the messages of one peer.
@@ -100,7 +101,10 @@ impl Forward for ForwardService {
             let reason = "no answer within the deadline".to_owned();
             Err(WireError::OutcomeUnknown { node, reason })
         };
-        answers.into_iter().map(|answer| answer.unwrap_or_else(unknown)).collect()
+        let mut answers: Vec<_> =
+            answers.into_iter().map(|answer| answer.unwrap_or_else(unknown)).collect();
+        fit_frame(node, &mut answers);
+        answers
     }
 
     async fn administer(self, _: Context, timeout_ms: u32, request: AdminRequest) -> Answer {

@@ -9,8 +9,8 @@
 //!
 //! Dropping the handler cancels nothing: what was handed over continues.
 //!
-//! Everything up to the first wait happens in the order in which a connection's requests came, but for deletes of large
-//! ranges (`large_deletes.rs`).
+//! Everything up to the first wait happens in the order in which a connection's requests came, except for writes that are
+//! measured first (`preflight.rs`).
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -33,8 +33,8 @@ use crate::{
         forward::{ForwardJob, Forwarded, Forwarder},
         founding,
         inbox::{Class, Load},
-        large_deletes::{list_and_propose, propose},
         metrics::Operation,
+        preflight,
         reads::check_age,
         shared::{Shared, Work},
         waiter::{Batch, ReadJob, ReadRequest, Slot, Waiter, overloaded},
@@ -164,8 +164,7 @@ impl Router {
         for (slot, open) in open.iter().enumerate() {
             match &open.what {
                 What::Write { command, return_previous } => {
-                    writes.bytes += command.len();
-                    writes.list.push((slot, command.clone(), *return_previous));
+                    writes.push((slot, command.clone(), *return_previous));
                 }
                 What::Admin(request) => {
                     self.administer(batch.slot(slot), request.clone(), deadline, hint);
@@ -217,7 +216,7 @@ impl Router {
                 job.refuse(&overloaded(node));
             }
         }
-        if !writes.list.is_empty() {
+        if !writes.is_empty() {
             self.write(&batch, writes, deadline, hint);
         }
         batch
@@ -235,33 +234,23 @@ impl Router {
 
     /// As nobody is known to lead.
     fn refuse(&self, batch: &Arc<Batch>, writes: Writes) {
-        for (slot, _command, _previous) in writes.list {
+        for (slot, _command, _previous) in writes {
             batch.slot(slot).fill(Err(WireError::NoLeader { node: self.shared.node() }));
         }
     }
 
     fn propose(&self, batch: &Arc<Batch>, writes: Writes, deadline: Instant) {
-        let load = Load { items: writes.list.len(), bytes: writes.bytes };
-        let mut proposals = Vec::with_capacity(writes.list.len());
-        for (slot, command, return_previous) in writes.list {
-            let large = self.shared.large_deletes.listings.needed(&command);
-            let waiter = Waiter::Write(batch.slot(slot));
-            let proposal = Proposal { command, return_previous, waiter };
-            if large.is_empty() {
-                proposals.push(proposal);
-            } else {
-                let shared = Arc::clone(&self.shared);
-                drop(tokio::spawn(list_and_propose(shared, large, proposal, deadline)));
-            }
-        }
-        if !proposals.is_empty() {
-            propose(&self.shared, proposals, load, deadline);
-        }
+        let proposals = writes.into_iter().map(|(slot, command, return_previous)| Proposal {
+            command,
+            return_previous,
+            waiter: Waiter::Write(batch.slot(slot)),
+        });
+        preflight::propose(&self.shared, proposals, deadline);
     }
 
     fn forward(&self, batch: &Arc<Batch>, writes: Writes, deadline: Instant, leader: NodeId) {
         let Some(forwarder) = self.forwarder(leader) else { return self.refuse(batch, writes) };
-        let jobs = writes.list.into_iter().map(|(slot, command, return_previous)| ForwardJob {
+        let jobs = writes.into_iter().map(|(slot, command, return_previous)| ForwardJob {
             what: Forwarded::Write { command, return_previous },
             deadline,
             slot: batch.slot(slot),
@@ -366,7 +355,7 @@ impl Router {
 
     /// Logs a command of this node's own, through whoever leads. Nobody waits for it: what is lost is said again.
     pub(crate) fn log_own(&self, command: Bytes, deadline: Instant) {
-        let writes = Writes { bytes: command.len(), list: vec![(0, command, false)] };
+        let writes = vec![(0, command, false)];
         self.write(&Batch::new(self.shared.node(), 1), writes, deadline, None);
     }
 
@@ -389,10 +378,9 @@ impl Router {
         let batch = Batch::new(self.shared.node(), commands.len());
         let mut writes = Writes::default();
         for (slot, (command, return_previous)) in commands.into_iter().enumerate() {
-            writes.bytes += command.len();
-            writes.list.push((slot, command, return_previous));
+            writes.push((slot, command, return_previous));
         }
-        if !writes.list.is_empty() {
+        if !writes.is_empty() {
             self.write(&batch, writes, deadline, Some(self.shared.id));
         }
         batch
@@ -407,11 +395,8 @@ fn take_off(requests: &mut [TimedRequest], waited: Duration) {
     }
 }
 
-#[derive(Default)]
-struct Writes {
-    list: Vec<(usize, Bytes, bool)>,
-    bytes: usize,
-}
+/// Commands, each with its slot and whether it returns the previous value.
+type Writes = Vec<(usize, Bytes, bool)>;
 
 #[cfg(test)]
 mod tests {

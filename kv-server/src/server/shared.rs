@@ -30,11 +30,11 @@ use crate::{
         consensus_driver::ConsensusDriver,
         consensus_queue::ConsensusQueue,
         failure::Lifecycle,
-        large_deletes::LargeDeletes,
         metrics::Metrics,
         page::Figures,
         peers::Cluster,
         plain_text::PlainText,
+        preflight::Preflight,
         reads::ReadGate,
         slow_requests::SlowRequests,
         state_checks::StateChecks,
@@ -113,8 +113,8 @@ pub(crate) struct Shared {
     pub inbox: Arc<ConsensusQueue<ConsensusDriver>>,
     /// Holds reads back until they can be served.
     pub gate: ReadGate,
-    /// Deletes of large ranges.
-    pub large_deletes: LargeDeletes,
+    /// Measures expensive writes before they are proposed.
+    pub preflight: Preflight,
     /// The level of the cluster.
     pub level: watch::Sender<Level>,
     /// Users and roles.

@@ -7,7 +7,7 @@ use crate::{
     limits::TRANSACTION_BYTES_MAX,
     replica::Answer,
     state_machine::{
-        access::Unchanged, applier::Applier, command::Operation, session::Reply,
+        access::Unchanged, applier::Applier, command::Operation, response_size, session::Reply,
         transaction::Course,
     },
 };
@@ -24,6 +24,14 @@ pub(super) enum Told {
         /// What is known of a transaction.
         course: Course,
     },
+}
+
+/// The start of the reason of an `OutcomeUnknown` that no retry can resolve. The wire protocol has no other way to mark it.
+const APPLIED: &str = "applied at revision";
+
+/// Returns whether a write took effect although its response cannot be built.
+pub(crate) fn is_response_lost(error: &WireError) -> bool {
+    matches!(error, WireError::OutcomeUnknown { reason, .. } if reason.starts_with(APPLIED))
 }
 
 impl Applier {
@@ -44,14 +52,17 @@ impl Applier {
         return_previous: bool,
         course: &Course,
     ) -> Answer {
-        let (reader, lost) =
-            (&self.reader, |revision| move |error| self.lost_answer(revision, error));
+        let reader = &self.reader;
         if let Reply::Transacted { revision, wrote } = reply {
+            let lost = |error| {
+                let is_rejected = !wrote && matches!(error, WireError::TooLarge { .. });
+                if is_rejected { error } else { self.lost_answer(revision, error) }
+            };
             if let Operation::Transaction(asked) = operation {
-                return reader.transaction(asked, revision, wrote, course).map_err(lost(revision));
+                return reader.transaction(asked, revision, wrote, course).map_err(lost);
             }
             if let Operation::Ordered(asked) = operation {
-                return reader.ordered(asked, revision, wrote, course).map_err(lost(revision));
+                return reader.ordered(asked, revision, wrote, course).map_err(lost);
             }
         }
         let at = match reply {
@@ -70,7 +81,8 @@ impl Applier {
             | Reply::Future { .. }
             | Reply::Unchanged { .. }
             | Reply::Past { .. }
-            | Reply::TooLarge { .. } => None,
+            | Reply::TooLarge { .. }
+            | Reply::ResponseTooLarge { .. } => None,
         };
         let shown = match at {
             Some(at) => self.reader.get_at(&key_of(operation), at),
@@ -89,11 +101,11 @@ impl Applier {
     fn lost_answer(&self, revision: u64, error: WireError) -> WireError {
         let reason = if let WireError::Compacted { oldest, .. } = error {
             format!(
-                "applied at revision {revision}, but what was there before is compacted; oldest readable is {oldest}"
+                "{APPLIED} {revision}, but what was there before is compacted; oldest readable is {oldest}"
             )
         } else if let WireError::TooLarge { size, limit, .. } = error {
             format!(
-                "applied at revision {revision}, but its answer has {size} bytes, and at most {limit} can be sent"
+                "{APPLIED} {revision}, but its answer has {size} bytes, and at most {limit} can be sent"
             )
         } else {
             return error;
@@ -150,8 +162,11 @@ impl Applier {
                     setting: "fixed".to_owned(),
                 });
             }
+            Reply::ResponseTooLarge { bytes } => {
+                return Err(response_size::too_large(self.node, bytes));
+            }
             Reply::Transacted { revision, .. } => {
-                let reason = format!("applied at revision {revision} as another operation");
+                let reason = format!("{APPLIED} {revision} as another operation");
                 return Err(WireError::OutcomeUnknown { node: self.node, reason });
             }
         })
@@ -170,7 +185,10 @@ pub(super) const fn fits(reply: Reply, operation: &Operation) -> bool {
         Operation::Delete { .. } => matches!(reply, Reply::Deleted { .. } | Reply::Refused { .. }),
         Operation::DeleteRange { .. } => matches!(reply, Reply::Deleted { .. }),
         Operation::Transaction(_) => {
-            matches!(reply, Reply::Transacted { .. } | Reply::NoLease { .. })
+            matches!(
+                reply,
+                Reply::Transacted { .. } | Reply::NoLease { .. } | Reply::ResponseTooLarge { .. }
+            )
         }
         Operation::Ordered(_) => matches!(
             reply,
@@ -180,6 +198,7 @@ pub(super) const fn fits(reply: Reply, operation: &Operation) -> bool {
                 | Reply::Future { .. }
                 | Reply::Past { .. }
                 | Reply::TooLarge { .. }
+                | Reply::ResponseTooLarge { .. }
         ),
         Operation::GrantLease { .. } => {
             matches!(reply, Reply::Leased { .. } | Reply::NoLease { .. })

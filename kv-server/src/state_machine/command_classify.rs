@@ -2,11 +2,9 @@
 
 use std::ops::Range;
 
-use bytes::{Bytes, BytesMut};
-
 use super::{
-    KIND_COMPACT, KIND_DELETE, KIND_DELETE_RANGE, KIND_ORDERED, KIND_REVOKE_LEASE, KIND_SIGNED,
-    KIND_TICK, KIND_TRANSACTION, SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
+    KIND_COMPACT, KIND_DELETE, KIND_DELETE_RANGE, KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE,
+    KIND_SIGNED, KIND_TICK, KIND_TRANSACTION, SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
 };
 
 /// The stamp of an entry's body, if it is long enough to have one.
@@ -30,18 +28,10 @@ fn tag_of(command: &[u8]) -> Range<usize> {
     begin..begin + TAG_BYTES
 }
 
-/// Whether a command takes effect only once, however often it is logged.
-pub(crate) fn is_tagged(command: &[u8]) -> bool {
-    command.get(tag_of(command)).is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
-}
-
-/// The same command without a session.
-pub(crate) fn untagged(command: &[u8]) -> Bytes {
-    let mut out = BytesMut::from(command);
-    if let Some(tag) = out.get_mut(tag_of(command)) {
-        tag.fill(0);
-    }
-    out.freeze()
+/// Returns whether logging a command twice does no harm: it has a session tag, or only registers a session.
+pub(crate) fn is_retry_safe(command: &[u8]) -> bool {
+    kind_of(command) == KIND_REGISTER
+        || command.get(tag_of(command)).is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
 }
 
 /// Whether a command lets go of something and stores next to nothing.
@@ -53,7 +43,7 @@ pub(crate) fn makes_room(command: &[u8]) -> bool {
 /// Whether a command may delete keys that it does not name, as far as its kind tells.
 pub(crate) fn may_delete_ranges(command: &[u8]) -> bool {
     let kind = kind_of(command);
-    [KIND_DELETE_RANGE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
+    [KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
 }
 
 /// Whether an entry's body is a [`tick`].

@@ -7,7 +7,7 @@
 //!   transaction in order comes to · `answers`: what callers are told
 //! * [`StateReader`]: any number of readers, over views of the engine · `live_store`: the engine in force, which a
 //!   snapshot replaces · `recent`: the last changes, for those who watch · `listing`: the keys of a large range, before
-//!   it is deleted
+//!   it is deleted · `cost`, `response_size`: limits on the work and the response of one command
 //!
 //! Invariants:
 //! 1. Apply is total and pure over (state, entry): no clock, no setting, no randomness, no hash order. Otherwise
@@ -25,6 +25,7 @@ mod applier;
 mod apply_error;
 mod chunk;
 pub mod command;
+mod cost;
 mod export;
 mod fields;
 mod first_key;
@@ -38,6 +39,7 @@ mod play;
 mod reader;
 mod recent;
 mod removal;
+pub(crate) mod response_size;
 mod row;
 mod session;
 mod spans;
@@ -51,9 +53,11 @@ mod writes;
 use lsm_store::{Keep, PartitionId, PartitionOptions};
 
 pub use access::{Author, NOBODY, SUPERUSER, UserId};
+pub(crate) use answers::is_response_lost;
 pub use applier::Applier;
 pub(crate) use applier::Checked;
 pub use apply_error::ApplyError;
+pub(crate) use cost::{Budget, Footprint};
 pub(crate) use export::Export;
 pub(crate) use first_key::first_key;
 pub use lease::{LEASES_MAX, LONG_TTL_MS_MAX, LeaseNews, TTL_MS_MAX, TTL_MS_MIN};

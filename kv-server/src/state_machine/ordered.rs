@@ -7,11 +7,13 @@
 use lsm_store::{Run, SequenceNumber, View};
 use raft_rpc::{
     Check, CompareKeys, Condition, KeyRange, Nested, OrderedOperation, OrderedRead,
-    OrderedTransaction, Response, TransactionResult, Update, WireError,
+    OrderedTransaction, Projection, Response, TransactionResult, Update, WireError,
 };
 
 use crate::{
     jobs::Answer,
+    level::Level,
+    limits::TRANSACTION_BYTES_MAX,
     state_machine::{
         ApplyError, DATA, StateReader,
         applier::{Applier, Effect},
@@ -20,6 +22,7 @@ use crate::{
         play::{Play, Undone, only_key},
         reader::{answer_bytes, bounds},
         removal::Removed,
+        response_size::{self, item_bytes},
         session::Reply,
         spans::{Spans, without_keys},
         transaction::{self, Before, Course, CourseSoFar},
@@ -111,6 +114,7 @@ impl Applier {
         let (mut chosen, mut course) = (Vec::new(), Course::default());
         let succeeded = choose(transaction, run, &mut chosen, &mut course)?;
         let mut play = Play::new(self.state.revision);
+        let (limits_response, mut response_bytes) = (self.state.level >= Level::FOUR, 0);
         for operation in chosen {
             match operation {
                 OrderedOperation::Put(update) => {
@@ -118,11 +122,15 @@ impl Applier {
                     if lease > 0 && !update.keep_lease && !self.leases.exists(lease) {
                         return Ok(self.undone(Reply::NoLease { lease }));
                     }
-                    if let Err(why) = play.put(run, update)? {
-                        return Ok(self.undone(match why {
-                            Undone::NoKey => Reply::Refused { revision: self.state.revision },
-                            Undone::TooLarge { bytes } => Reply::TooLarge { bytes: bytes as u64 },
-                        }));
+                    match play.put(run, update)? {
+                        Ok(Some(previous)) if update.return_previous => {
+                            response_bytes += item_bytes(&update.key, &previous.value);
+                        }
+                        Ok(_) => {}
+                        Err(Undone::NoKey) => return Ok(self.refused(None)),
+                        Err(Undone::TooLarge { bytes }) => {
+                            return Ok(self.undone(Reply::TooLarge { bytes: bytes as u64 }));
+                        }
                     }
                 }
                 OrderedOperation::Delete(range) => match only_key(range) {
@@ -138,10 +146,16 @@ impl Applier {
                         Some(requested) if requested < oldest => {
                             return Ok(self.undone(Reply::Past { requested, oldest }));
                         }
+                        None if limits_response && read.projection != Projection::Count => {
+                            response_bytes += answer_bytes(&play.read(run, read)?);
+                        }
                         Some(_) | None => {}
                     }
                 }
                 OrderedOperation::Transaction(_) => {}
+            }
+            if limits_response && response_bytes > TRANSACTION_BYTES_MAX {
+                return Ok(self.undone(Reply::ResponseTooLarge { bytes: response_bytes as u64 }));
             }
         }
         let (mut removed, mut gone) = (Removed::default(), Spans::default());
@@ -194,6 +208,7 @@ struct Replay<'a> {
     course: CourseSoFar<'a>,
     /// Whether the answer shows anything of a key.
     reads: bool,
+    wrote: bool,
     bytes: usize,
 }
 
@@ -219,6 +234,7 @@ impl StateReader {
             play: Play::new(before),
             course: course.iter(),
             reads: shows(transaction),
+            wrote,
             bytes: 0,
         };
         let result = replay.answer(transaction)?;
@@ -256,7 +272,9 @@ impl Replay<'_> {
                 }
             }?;
             self.bytes += answer_bytes(&response);
-            self.reader.check_answer(self.bytes)?;
+            // A read is cut short at the ordinary limit, so only the sum may exceed that.
+            response_size::check(self.reader.node, answer_bytes(&response), false)?;
+            response_size::check(self.reader.node, self.bytes, self.wrote)?;
             results.push(response);
         }
         Ok(TransactionResult { succeeded, results })

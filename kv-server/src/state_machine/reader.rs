@@ -22,6 +22,7 @@ use crate::{
         access::LiveAccess,
         lease::attachment,
         recent::Recent,
+        response_size,
         row::Row,
         state::State,
         transaction::{self, Course, CourseSoFar},
@@ -29,7 +30,7 @@ use crate::{
 };
 
 /// What an item of a page costs beside its key and value, in bytes.
-const ITEM_OVERHEAD_BYTES: usize = 48;
+pub(super) const ITEM_OVERHEAD_BYTES: usize = 48;
 
 /// Revisions whose changes are looked for at once in history.
 const REVISIONS_AT_ONCE: u64 = 10_000;
@@ -69,12 +70,12 @@ struct PageOf<'a> {
 /// Reads the applied state. Cheap to clone; any number of threads may read at once, without waiting for the applier.
 #[derive(Clone, Debug)]
 pub struct StateReader {
-    node: u64,
+    pub(super) node: u64,
     store: LiveStore,
     listings: Listings,
     recent: Recent,
     access: LiveAccess,
-    page_bytes_max: usize,
+    pub(super) page_bytes_max: usize,
     page_items_max: usize,
 }
 
@@ -94,7 +95,7 @@ impl StateReader {
     ) -> Self {
         Self {
             node,
-            listings: Listings::new(store.clone()),
+            listings: Listings::default(),
             store,
             recent,
             access,
@@ -297,24 +298,10 @@ impl StateReader {
                 }
             };
             *bytes += answer_bytes(&response);
-            self.check_answer(*bytes)?;
+            response_size::check(self.node, *bytes, revision > before)?;
             results.push(response);
         }
         Ok(TransactionResult { succeeded, results })
-    }
-
-    /// Whether the answer to a transaction may have so many bytes.
-    pub(super) fn check_answer(&self, bytes: usize) -> Result<(), WireError> {
-        if bytes <= TRANSACTION_BYTES_MAX {
-            return Ok(());
-        }
-        Err(WireError::TooLarge {
-            node: self.node,
-            what: "answer".to_owned(),
-            size: bytes as u64,
-            limit: TRANSACTION_BYTES_MAX as u64,
-            setting: "fixed".to_owned(),
-        })
     }
 
     /// The keys that hang on a lease, in their order.
@@ -572,7 +559,7 @@ pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
 
 /// The bytes of an answer that are not bounded by its type. What is within a transaction's counts for itself.
 pub(crate) fn answer_bytes(response: &Response) -> usize {
-    let of = |item: &KeyValue| item.key.len() + item.value.len() + ITEM_OVERHEAD_BYTES;
+    let of = |item: &KeyValue| response_size::item_bytes(&item.key, &item.value);
     match response {
         Response::Written { previous: item, .. }
         | Response::Deleted { previous: item, .. }

@@ -14,6 +14,7 @@ use crate::state_machine::{
     chunk::Slots,
     lease::{ATTACHMENT_BYTES, LeaseNews, attachment, behind_attachments, lease_key},
     listing::Listing,
+    reader::bounds,
     row::Row,
     transaction,
     transaction_codec::successor,
@@ -87,11 +88,9 @@ impl Applier {
             // Those who watch are shown values, which are not listed; until they are too many.
             if self.changes.is_none()
                 && let Some(listing) = listing.take()
+                && self.remove_listed(run, slots, &listing, &rest, removed)?
             {
-                match self.remove_listed(run, slots, &listing, rest.start, removed)? {
-                    Some(end) => rest.start = end,
-                    None => return Ok(()),
-                }
+                return Ok(());
             }
             let mut rows: Vec<(Bytes, Row)> = Vec::new();
             transaction::rows(run, &rest, |key, row| {
@@ -105,25 +104,21 @@ impl Applier {
         }
     }
 
-    /// Removes the keys of a range from `start` on, as far as a listing covers it. Returns the first key that it does not,
-    /// if there may be any.
+    /// Removes the `rest` of a listed range. Returns `false`, having done nothing, if the listing is too old.
     fn remove_listed(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
         listing: &Listing,
-        start: Bytes,
+        rest: &KeyRange,
         removed: &mut Removed,
-    ) -> Result<Option<Bytes>, ApplyError> {
-        if listing.end.as_ref().is_some_and(|end| *end <= start) {
-            return Ok(Some(start));
-        }
+    ) -> Result<bool, ApplyError> {
         let before = self.state.revision - u64::from(removed.revision.is_some());
         let wanted = SequenceNumber(listing.revision + 1)..=SequenceNumber(before);
-        let (lower, upper) = listing.bounds_from(&start);
+        let (lower, upper) = bounds(rest);
         let mut changed = match run.changes(DATA, wanted, lower, upper) {
             // Too old: what has changed since is not complete.
-            Err(Error::Compacted { .. }) => return Ok(Some(start)),
+            Err(Error::Compacted { .. }) => return Ok(false),
             changed => changed?,
         };
         let unreadable = |source| ApplyError::Row { what: "a listing", source };
@@ -133,7 +128,7 @@ impl Applier {
         let mut rows: Vec<(Bytes, Row)> = Vec::new();
         loop {
             let order = match listed {
-                Some((key, _lease)) if key < &*start => {
+                Some((key, _lease)) if key < &*rest.start => {
                     listed = keys.next().map_err(unreadable)?;
                     continue;
                 }
@@ -166,7 +161,7 @@ impl Applier {
             }
         }
         self.remove(run, slots, &rows, removed)?;
-        Ok(listing.end.clone())
+        Ok(true)
     }
 
     /// Removes these keys, in the revision in which others were removed before, or else in one of their own; none: none.

@@ -86,6 +86,8 @@ pub(crate) enum Reply {
     Past { requested: u64, oldest: u64 },
     /// What it would have stored was too large; nothing happened.
     TooLarge { bytes: u64 },
+    /// Its response would have been too large; nothing happened. From feature level 4.
+    ResponseTooLarge { bytes: u64 },
 }
 
 impl Reply {
@@ -103,6 +105,7 @@ impl Reply {
             Self::Unchanged { why } => (9, why, 0),
             Self::Past { requested, oldest } => (10, requested, oldest),
             Self::TooLarge { bytes } => (11, bytes, 0),
+            Self::ResponseTooLarge { bytes } => (12, bytes, 0),
         }
     }
 
@@ -119,6 +122,7 @@ impl Reply {
             9 => Self::Unchanged { why: first },
             10 => Self::Past { requested: first, oldest: second },
             11 => Self::TooLarge { bytes: first },
+            12 => Self::ResponseTooLarge { bytes: first },
             _ => return None,
         })
     }

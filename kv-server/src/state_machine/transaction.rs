@@ -145,7 +145,7 @@ fn holds(compare: &Compare, before: &impl Before) -> Result<bool, ApplyError> {
     Ok(if any { all } else { satisfies(&compare.check, None) })
 }
 
-fn satisfies(check: &Check, row: Option<&Row>) -> bool {
+pub(super) fn satisfies(check: &Check, row: Option<&Row>) -> bool {
     let number = |of: fn(&Row) -> u64| row.map_or(0, of);
     match check {
         Check::Exists => row.is_some(),

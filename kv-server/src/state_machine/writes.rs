@@ -15,6 +15,7 @@ use crate::state_machine::{
     chunk::Slots,
     lease::{LeaseNews, attachment, lease_key},
     removal::Removed,
+    response_size,
     row::{Row, RowHeader},
     session::Reply,
     state::StateChange,
@@ -155,6 +156,11 @@ impl Applier {
         });
         if let Some(lease) = missing {
             return Ok(no_lease(lease));
+        }
+        if self.state.level >= Level::FOUR
+            && let Some(bytes) = response_size::excess(run, &chosen)?
+        {
+            return Ok(self.undone(Reply::ResponseTooLarge { bytes }));
         }
         // No key is written twice, so it does not matter what comes first.
         let (mut puts, mut removed) = (Vec::new(), Removed::default());

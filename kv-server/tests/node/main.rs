@@ -6,6 +6,7 @@ mod ends;
 mod etcd;
 mod etcd_watches;
 mod http;
+mod large_requests;
 mod members;
 mod strangers;
 mod watchers;

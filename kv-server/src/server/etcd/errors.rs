@@ -5,8 +5,7 @@ use std::fmt::Display;
 use raft_rpc::WireError;
 use tonic::{Code, Status};
 
-/// What is too large, if it is not the request.
-pub(super) const ANSWER: &str = "answer";
+use crate::state_machine::{is_response_lost, response_size::RESPONSE};
 
 /// An error of etcd's.
 pub(super) fn error(code: Code, text: &str) -> Status {
@@ -51,6 +50,11 @@ pub(super) fn busy() -> Status {
     error(Code::Unavailable, "request timed out")
 }
 
+/// Reports a write that took effect without a response. Unlike a timeout, this code does not invite a retry.
+pub(super) fn response_lost(reason: &str) -> Status {
+    error(Code::Internal, &format!("the write was {reason}"))
+}
+
 pub(super) fn no_leader() -> Status {
     error(Code::Unavailable, "no leader")
 }
@@ -73,10 +77,13 @@ pub(super) fn status_of(found: &WireError) -> Status {
     match found {
         WireError::NotLeader { .. } | WireError::NoLeader { .. } => no_leader(),
         WireError::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
+        WireError::OutcomeUnknown { reason, .. } if is_response_lost(found) => {
+            response_lost(reason)
+        }
         WireError::Timeout { .. }
         | WireError::OutcomeUnknown { .. }
         | WireError::TooStale { .. } => busy(),
-        WireError::TooLarge { what, limit, .. } if what == ANSWER => {
+        WireError::TooLarge { what, limit, .. } if what == RESPONSE => {
             let limit = limit >> 20;
             let text = format!(
                 "the answer is larger than {limit} MiB: ask for fewer keys at a time, with a limit"

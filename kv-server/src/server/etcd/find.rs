@@ -6,12 +6,8 @@ use raft_rpc::{
     WireError, etcd::messages,
 };
 
-use super::{
-    Caller, Outcome,
-    errors::{self, ANSWER},
-    mismatch, signed, unsigned,
-};
-use crate::state_machine::successor;
+use super::{Caller, Outcome, errors, mismatch, signed, unsigned};
+use crate::state_machine::{response_size::RESPONSE, successor};
 
 /// The largest answer, in bytes of keys and values: a node holds more data than memory, and an answer is in memory as a whole.
 const ANSWER_BYTES_MAX: usize = 256 << 20;
@@ -188,7 +184,7 @@ fn check_size(node: u64, bytes: usize) -> Result<(), WireError> {
     }
     Err(WireError::TooLarge {
         node,
-        what: ANSWER.to_owned(),
+        what: RESPONSE.to_owned(),
         size: bytes as u64,
         limit: ANSWER_BYTES_MAX as u64,
         setting: "fixed".to_owned(),

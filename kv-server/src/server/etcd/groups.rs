@@ -81,6 +81,11 @@ fn is_quick(request: &Request) -> Option<bool> {
     }
 }
 
+fn is_logged(request: &Request) -> bool {
+    let Request::Write(write) = request else { return false };
+    !matches!(&write.operation, WriteOperation::Ordered(transaction) if transaction.only_reads())
+}
+
 impl Caller {
     /// Asks with others, if that makes no difference.
     pub(super) async fn ask_router(&self, request: Request) -> Answer {
@@ -115,8 +120,15 @@ impl Caller {
         }
     }
 
-    async fn ask_at_once(&self, mut requests: Vec<TimedRequest>) -> Vec<Answer> {
-        let _session = self.in_session(&mut requests);
+    /// Executes a group, which holds only reads or only writes.
+    async fn ask_at_once(&self, requests: Vec<TimedRequest>) -> Vec<Answer> {
+        match requests.first().is_some_and(|first| is_logged(&first.request)) {
+            true => self.write_once(requests).await,
+            false => self.dispatch(requests).await,
+        }
+    }
+
+    pub(super) async fn dispatch(&self, requests: Vec<TimedRequest>) -> Vec<Answer> {
         let (router, pass) = (Arc::clone(&self.gateway.router), Arc::clone(&self.pass));
         router.ask_all(&self.from, pass, requests).await
     }

@@ -38,6 +38,7 @@ mod methods;
 mod post;
 mod sessions;
 mod snapshot;
+mod sorted_reads;
 #[cfg(test)]
 mod transcript;
 mod txn;
@@ -102,7 +103,7 @@ pub(crate) struct Gateway {
     /// Places for watches.
     watches: Arc<Semaphore>,
     groups: Groups,
-    sessions: Arc<Sessions>,
+    sessions: Sessions,
     counts: Counts,
     /// Elections take no longer.
     leaderless_max: Duration,
@@ -129,7 +130,7 @@ pub(super) fn gateway(
         state,
         watches: Arc::new(Semaphore::new(WATCHES_MAX)),
         groups: Groups::default(),
-        sessions: Arc::default(),
+        sessions: Sessions::default(),
         counts: Counts::default(),
         leaderless_max: election * LEADERLESS_ELECTIONS,
         told: AtomicU64::new(0),

@@ -1,151 +1,239 @@
-//! Sessions of this node's own, as clients of etcd have none: in a session, a write takes effect once, so that this node can
-//! repeat it when a leader is lost and nobody knows what became of it.
+//! The session pool. etcd clients have no sessions, so the gateway tags their writes with its own. A tagged write is applied at
+//! most once, which makes it safe to retry after a leader change.
 //!
 //! Invariants:
-//! 1. A call has a session for itself: all numbers before its own are acknowledged.
-//! 2. No write waits for a session. While there is none, it goes without.
-//! 3. Some more are open than calls have. Once a leader is lost, no call ends and none is opened, while clients go on asking.
+//! 1. All calls of one user share that user's sessions, each up to [`OUTSTANDING_MAX`] unacknowledged writes.
+//! 2. A write waits for a session. It is sent untagged only if the cluster refuses to register one.
+//! 3. A session that the cluster reports as expired is never used again.
 
 use std::{
+    collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use raft_rpc::{
     Request, Response, SessionTag, TimedRequest, WireError, WriteOperation, WriteRequest,
 };
+use tokio::time::{Instant, timeout_at};
 
-use super::{Caller, Gateway, PATIENCE_MAX};
-use crate::state_machine::{IDLE_MAX_MS, NOBODY, OUTSTANDING_MAX, UserId};
+use super::Caller;
+use crate::{
+    replica::Answer,
+    server::waiter::overloaded,
+    state_machine::{IDLE_MAX_MS, NOBODY, OUTSTANDING_MAX, UserId},
+};
 
-/// The most that a node has, of the 100,000 that all clients share.
-const SESSIONS_MAX: usize = 1_000;
-/// Sessions are opened until so many are idle.
-const SPARE: usize = 4;
-/// Those that were idle for longer are left to end.
+/// Sessions per user and node; the cluster has 100,000 in all.
+const SESSIONS_MAX: usize = 64;
+/// A session is discarded after this long without a successful write, well before the cluster expires it.
 const IDLE_MAX: Duration = Duration::from_millis(IDLE_MAX_MS / 2);
+/// The most writes that are tagged together.
+const BATCH_MAX: usize = 512;
+const _: () = assert!(BATCH_MAX as u64 <= OUTSTANDING_MAX, "a batch must fit an empty window");
 
+/// The pools of all users.
 #[derive(Debug, Default)]
-pub(super) struct Sessions(Mutex<Pool>);
+pub(super) struct Sessions(Mutex<BTreeMap<UserId, Arc<Pool>>>);
 
+/// The sessions of one user.
 #[derive(Debug, Default)]
 struct Pool {
-    /// Those that no call has, the last used last.
-    idle: Vec<Session>,
-    /// How many calls have one.
-    held: usize,
-    /// Whether one is being opened.
-    opening: bool,
+    sessions: Mutex<BTreeMap<u64, Session>>,
+    /// Held during a registration, so that a burst of writes registers one session and not one each.
+    registration: tokio::sync::Mutex<()>,
 }
 
 #[derive(Debug)]
 struct Session {
-    id: u64,
-    /// Nobody else may use it.
-    owner: UserId,
-    /// The number of its next write.
-    next: u64,
-    last_used: Instant,
+    next_sequence: u64,
+    /// The first sequence number of each live [`Reservation`].
+    in_flight: BTreeSet<u64>,
+    last_success: Instant,
 }
 
-/// The session of a call, until it ends.
+/// Consecutive sequence numbers of one session. Dropping it acknowledges them.
 #[derive(Debug)]
-pub(super) struct Held {
-    sessions: Arc<Sessions>,
-    session: Option<Session>,
+struct Reservation<'a> {
+    pool: &'a Pool,
+    first: SessionTag,
 }
 
-impl Held {
-    /// Numbers writes, as many as a session may have under way.
-    fn number<'a>(&mut self, writes: impl Iterator<Item = &'a mut WriteRequest>) {
-        let Some(Session { id, next, .. }) = &mut self.session else { return };
-        let lowest_unacknowledged = *next;
-        for (write, sequence) in writes.zip(*next..*next + OUTSTANDING_MAX) {
-            write.tag = Some(SessionTag { session: *id, sequence, lowest_unacknowledged });
-            *next = sequence + 1;
+impl Sessions {
+    fn of(&self, user: UserId) -> Arc<Pool> {
+        let mut pools = self.0.lock();
+        if !pools.contains_key(&user) {
+            // Otherwise the pools of removed users would accumulate.
+            pools.retain(|_, pool| Arc::strong_count(pool) > 1 || pool.discard_idle() > 0);
         }
-    }
-}
-
-impl Drop for Held {
-    fn drop(&mut self) {
-        let mut pool = self.sessions.0.lock();
-        pool.held -= 1;
-        pool.idle.extend(self.session.take().map(|it| Session { last_used: Instant::now(), ..it }));
+        Arc::clone(pools.entry(user).or_default())
     }
 }
 
 impl Pool {
-    fn take(&mut self, owner: UserId, now: Instant) -> Option<Session> {
-        let is_old = |session: &Session| now.duration_since(session.last_used) >= IDLE_MAX;
-        let old = self.idle.partition_point(is_old);
-        self.idle.drain(..old);
-        let at = self.idle.iter().rposition(|session| session.owner == owner)?;
-        self.held += 1;
-        Some(self.idle.remove(at))
+    fn insert(&self, id: u64) {
+        let session =
+            Session { next_sequence: 1, in_flight: BTreeSet::new(), last_success: Instant::now() };
+        self.sessions.lock().insert(id, session);
     }
 
-    /// Whether the caller is to open another.
-    fn begin_opening(&mut self, owner: UserId) -> bool {
-        let spare = self.idle.iter().rev().filter(|session| session.owner == owner);
-        let lacks = spare.take(SPARE).count() < SPARE;
-        let begins = lacks && !self.opening && self.idle.len() + self.held < SESSIONS_MAX;
-        self.opening |= begins;
-        begins
+    /// Returns the number of sessions that remain.
+    fn discard_idle(&self) -> usize {
+        let mut sessions = self.sessions.lock();
+        sessions.retain(|_, session| session.last_success.elapsed() < IDLE_MAX);
+        sessions.len()
+    }
+
+    /// Reserves `count` sequence numbers in the first session whose window has capacity.
+    fn reserve(&self, count: u64) -> Option<Reservation<'_>> {
+        self.discard_idle();
+        self.sessions.lock().iter_mut().find_map(|(id, session)| {
+            let sequence = session.next_sequence;
+            let lowest_unacknowledged = session.in_flight.first().copied().unwrap_or(sequence);
+            if sequence + count - lowest_unacknowledged > OUTSTANDING_MAX {
+                return None;
+            }
+            session.next_sequence += count;
+            session.in_flight.insert(sequence);
+            let first = SessionTag { session: *id, sequence, lowest_unacknowledged };
+            Some(Reservation { pool: self, first })
+        })
     }
 }
 
-impl Sessions {
-    /// A session, if one is idle, and whether the caller is to open another.
-    fn take(self: &Arc<Self>, owner: UserId) -> (Option<Held>, bool) {
-        let (now, mut pool) = (Instant::now(), self.0.lock());
-        let session = pool.take(owner, now);
-        let held =
-            session.map(|session| Held { sessions: Arc::clone(self), session: Some(session) });
-        (held, pool.begin_opening(owner))
-    }
-
-    fn opened(&self, owner: UserId, answer: &Result<Response, WireError>) {
-        let mut pool = self.0.lock();
-        pool.opening = false;
-        if let Ok(Response::Session { id }) = answer {
-            pool.idle.push(Session { id: *id, owner, next: 1, last_used: Instant::now() });
+impl Reservation<'_> {
+    fn tag(&self, writes: &mut [TimedRequest]) {
+        for (timed, sequence) in writes.iter_mut().zip(self.first.sequence..) {
+            if let Request::Write(write) = &mut timed.request {
+                write.tag = Some(SessionTag { sequence, ..self.first });
+            }
         }
     }
+
+    /// Updates the session from the responses to its writes.
+    fn complete(self, responses: &[Answer]) {
+        let mut sessions = self.pool.sessions.lock();
+        if responses.iter().any(is_session_error) {
+            sessions.remove(&self.first.session);
+        } else if let Some(session) = sessions.get_mut(&self.first.session)
+            // A rejected write may never have reached the log, and then did not keep the session alive.
+            && responses.iter().any(Result::is_ok)
+        {
+            session.last_success = Instant::now();
+        }
+    }
+}
+
+impl Drop for Reservation<'_> {
+    fn drop(&mut self) {
+        if let Some(session) = self.pool.sessions.lock().get_mut(&self.first.session) {
+            session.in_flight.remove(&self.first.sequence);
+        }
+    }
+}
+
+/// Returns whether a write failed, without effect, because its session is unusable.
+const fn is_session_error(response: &Answer) -> bool {
+    matches!(response, Err(WireError::SessionExpired { .. } | WireError::BadSequence { .. }))
+}
+
+fn millis_until(deadline: Instant) -> u32 {
+    let left = deadline.saturating_duration_since(Instant::now());
+    u32::try_from(left.as_millis()).unwrap_or(u32::MAX)
 }
 
 impl Caller {
-    /// Lets the writes of a call take effect once, however often they are handed over. To be kept until the call ends.
-    pub(super) fn in_session(&self, batch: &mut [TimedRequest]) -> Option<Held> {
-        let writes = batch.iter_mut().filter_map(|timed| match &mut timed.request {
-            Request::Write(write) => Some(write),
-            Request::Get(_) | Request::Range(_) | Request::Admin(_) | Request::Watch(_) => None,
-        });
-        let mut writes = writes.peekable();
-        writes.peek()?;
-        let (owner, sessions) = (self.pass.user(), &self.gateway.sessions);
-        // Users could guess the numbers of a session that belongs to nobody.
-        if owner == NOBODY && self.gateway.shared.access.now().is_enabled() {
-            return None;
+    /// Executes writes so that each is applied at most once, however often it is retried.
+    pub(super) async fn write_once(&self, writes: Vec<TimedRequest>) -> Vec<Answer> {
+        let user = self.pass.user();
+        // Any user could guess, and use up, the sequence numbers of an anonymous session.
+        if user == NOBODY && self.gateway.shared.access.now().is_enabled() {
+            return self.dispatch(writes).await;
         }
-        let (mut held, opens) = sessions.take(owner);
-        if let Some(held) = &mut held {
-            held.number(writes);
-        }
-        if opens {
-            drop(tokio::spawn(self.clone().open_session()));
-        }
-        held
+        let pool = self.gateway.sessions.of(user);
+        let batches = writes.chunks(BATCH_MAX).map(|batch| self.write_batch(&pool, batch));
+        join_all(batches).await.into_iter().flatten().collect()
     }
 
-    async fn open_session(self) {
-        let Gateway { router, sessions, .. } = &*self.gateway;
-        let operation = WriteOperation::RegisterSession;
-        let request = Request::Write(WriteRequest { tag: None, operation });
-        let (owner, pass) = (self.pass.user(), Arc::clone(&self.pass));
-        let answer = Arc::clone(router).ask(&self.from, pass, request, PATIENCE_MAX).await;
-        sessions.opened(owner, &answer);
+    async fn write_batch(&self, pool: &Pool, writes: &[TimedRequest]) -> Vec<Answer> {
+        let timeout_ms = writes.iter().map(|write| write.timeout_ms).max().unwrap_or(0);
+        let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
+        let mut responses = self.attempt(pool, writes.to_vec(), deadline).await;
+        loop {
+            let failed = responses.iter_mut().zip(writes).filter(|(it, _)| is_session_error(it));
+            let (slots, retries): (Vec<_>, Vec<_>) =
+                failed.map(|(slot, write)| (slot, write.clone())).unzip();
+            if retries.is_empty() {
+                return responses;
+            }
+            let retried = self.attempt(pool, retries, deadline).await;
+            for (slot, response) in slots.into_iter().zip(retried) {
+                *slot = response;
+            }
+        }
+    }
+
+    async fn attempt(
+        &self,
+        pool: &Pool,
+        mut writes: Vec<TimedRequest>,
+        deadline: Instant,
+    ) -> Vec<Answer> {
+        let reservation = self.reserve(pool, writes.len() as u64, deadline).await;
+        let left_ms = millis_until(deadline);
+        for write in &mut writes {
+            write.timeout_ms = write.timeout_ms.min(left_ms);
+        }
+        match reservation {
+            Ok(reservation) => {
+                reservation.tag(&mut writes);
+                let responses = self.dispatch(writes).await;
+                reservation.complete(&responses);
+                responses
+            }
+            // A full 0.3.0 leader registers no session but accepts deletes. A denial is reported for the write itself.
+            Err(WireError::NoSpace { .. } | WireError::Denied { .. }) => {
+                self.dispatch(writes).await
+            }
+            Err(error) => vec![Err(error); writes.len()],
+        }
+    }
+
+    /// Reserves sequence numbers, registering a session first if necessary.
+    async fn reserve<'a>(
+        &self,
+        pool: &'a Pool,
+        count: u64,
+        deadline: Instant,
+    ) -> Result<Reservation<'a>, WireError> {
+        if let Some(reservation) = pool.reserve(count) {
+            return Ok(reservation);
+        }
+        let node = self.gateway.shared.node();
+        let Ok(_registration) = timeout_at(deadline, pool.registration.lock()).await else {
+            return Err(WireError::Timeout { node });
+        };
+        loop {
+            if let Some(reservation) = pool.reserve(count) {
+                return Ok(reservation);
+            }
+            if pool.discard_idle() >= SESSIONS_MAX {
+                return Err(overloaded(node));
+            }
+            let operation = WriteOperation::RegisterSession;
+            let request = Request::Write(WriteRequest { tag: None, operation });
+            let request = TimedRequest { timeout_ms: millis_until(deadline), request };
+            match self.dispatch(vec![request]).await.pop() {
+                Some(Ok(Response::Session { id })) => pool.insert(id),
+                // The write itself was never sent.
+                Some(Err(WireError::OutcomeUnknown { .. }) | Ok(_)) | None => {
+                    return Err(WireError::Timeout { node });
+                }
+                Some(Err(error)) => return Err(error),
+            }
+        }
     }
 }
 
@@ -153,65 +241,61 @@ impl Caller {
 mod tests {
     use super::*;
 
-    fn write() -> WriteRequest {
-        WriteRequest { tag: None, operation: WriteOperation::RevokeLease { lease: 1 } }
+    fn pool(ids: &[u64]) -> Pool {
+        let pool = Pool::default();
+        ids.iter().for_each(|id| pool.insert(*id));
+        pool
     }
 
-    fn with(ids: &[u64]) -> Arc<Sessions> {
-        let sessions = Arc::new(Sessions::default());
-        for id in ids {
-            assert!(sessions.0.lock().begin_opening(NOBODY));
-            sessions.opened(NOBODY, &Ok(Response::Session { id: *id }));
+    const fn tag(session: u64, sequence: u64, lowest_unacknowledged: u64) -> SessionTag {
+        SessionTag { session, sequence, lowest_unacknowledged }
+    }
+
+    #[test]
+    fn concurrent_calls_share_a_session_and_never_acknowledge_a_write_in_flight() {
+        let pool = pool(&[7]);
+        let (slow, quick) = (pool.reserve(2).unwrap(), pool.reserve(1).unwrap());
+        assert_eq!((slow.first, quick.first), (tag(7, 1, 1), tag(7, 3, 1)));
+        drop(quick);
+        assert_eq!(pool.reserve(1).unwrap().first, tag(7, 4, 1));
+        drop(slow);
+        assert_eq!(pool.reserve(1).unwrap().first, tag(7, 5, 5));
+    }
+
+    #[test]
+    fn a_full_window_moves_writes_to_the_next_session() {
+        let pool = pool(&[7]);
+        let _stuck = pool.reserve(1).unwrap();
+        drop(pool.reserve(OUTSTANDING_MAX - 1).unwrap());
+        assert!(pool.reserve(1).is_none());
+        pool.insert(8);
+        assert_eq!(pool.reserve(1).unwrap().first, tag(8, 1, 1));
+    }
+
+    #[test]
+    fn an_expired_session_is_not_reused() {
+        let pool = pool(&[7, 8]);
+        pool.reserve(1).unwrap().complete(&[Err(WireError::SessionExpired { session: 7 })]);
+        assert_eq!(pool.reserve(1).unwrap().first, tag(8, 1, 1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_successful_writes_keep_a_session_in_the_pool() {
+        let written = Ok(Response::Written { revision: 2, previous: None });
+        for (response, is_kept) in [(written, true), (Err(overloaded(1)), false)] {
+            let pool = pool(&[7]);
+            tokio::time::advance(IDLE_MAX / 2).await;
+            pool.reserve(1).unwrap().complete(&[response]);
+            tokio::time::advance(IDLE_MAX / 2).await;
+            assert_eq!(pool.reserve(1).is_some(), is_kept);
         }
-        sessions
-    }
-
-    fn take(sessions: &Arc<Sessions>) -> Option<Held> {
-        sessions.take(NOBODY).0
-    }
-
-    fn tags(held: &mut Held, count: usize) -> Vec<Option<SessionTag>> {
-        let mut writes = vec![write(); count];
-        held.number(writes.iter_mut());
-        writes.into_iter().map(|write| write.tag).collect()
     }
 
     #[test]
-    fn each_call_has_a_session_for_itself_and_has_acknowledged_what_came_before() {
-        let sessions = with(&[7, 8]);
-        let tag = |session, sequence, lowest_unacknowledged| {
-            Some(SessionTag { session, sequence, lowest_unacknowledged })
-        };
-        let (mut one, mut other) = (take(&sessions).unwrap(), take(&sessions).unwrap());
-        assert!(take(&sessions).is_none(), "both are held");
-        assert_eq!(tags(&mut one, 2), [tag(8, 1, 1), tag(8, 2, 1)]);
-        assert_eq!(tags(&mut other, 1), [tag(7, 1, 1)]);
-        drop((one, other));
-        assert_eq!(tags(&mut take(&sessions).unwrap(), 1), [tag(7, 2, 2)]);
-    }
-
-    #[test]
-    fn no_more_writes_are_numbered_than_a_session_may_have_under_way() {
-        let tags = tags(&mut take(&with(&[7])).unwrap(), 1_025);
-        assert!(tags[1_023].is_some());
-        assert_eq!(tags[1_024], None);
-    }
-
-    #[test]
-    fn the_session_of_a_user_is_for_that_user_and_one_is_opened_at_a_time() {
-        let sessions = with(&[7]);
-        assert!(matches!(sessions.take(5), (None, true)));
-        assert!(matches!(sessions.take(5), (None, false)));
-        sessions.opened(5, &Err(WireError::NoLeader { node: 1 }));
-        assert!(matches!(sessions.take(5), (None, true)), "it was not opened");
-        sessions.opened(5, &Ok(Response::Session { id: 9 }));
-        assert!(matches!(sessions.take(5), (Some(_), true)));
-    }
-
-    #[test]
-    fn there_are_sessions_for_more_calls_than_there_have_been() {
-        let sessions = with(&[1, 2, 3, 4]);
-        assert!(!sessions.0.lock().begin_opening(NOBODY), "enough");
-        assert!(matches!(sessions.take(NOBODY), (Some(_), true)), "one more, before it is needed");
+    fn users_do_not_share_sessions() {
+        let sessions = Sessions::default();
+        sessions.of(3).insert(7);
+        assert!(sessions.of(4).reserve(1).is_none());
+        assert!(sessions.of(3).reserve(1).is_some());
     }
 }

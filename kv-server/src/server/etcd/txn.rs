@@ -5,8 +5,8 @@ use std::{collections::BTreeSet, sync::Arc, vec};
 use bytes::Bytes;
 use raft_rpc::{
     Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
-    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WriteOperation,
-    WriteRequest,
+    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
+    WriteOperation, WriteRequest,
     etcd::messages::{
         self, DeleteRangeResponse, Operand, Operation, PutResponse, RangeRequest, RequestOp,
         ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
@@ -18,24 +18,40 @@ use super::{
     Caller, Outcome, errors,
     find::{Found, Keys, Order, projection},
     kv::{check_put, update, written},
-    mismatch, signed, unsigned,
+    mismatch, signed, sorted_reads, unsigned,
 };
-use crate::state_machine::matches;
+use crate::{replica::Answer, state_machine::matches};
 
 impl Caller {
     pub(super) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {
         check(&request, self.gateway.shared.operations.load().etcd_operations)?;
         check_writes(&request)?;
         self.check_size(&request)?;
-        let native = translate(&request)?;
-        let answer = match is_serializable(&request) {
-            true => Box::pin(self.read_stale(native)).await?,
-            false => self.write(WriteOperation::Ordered(native)).await?,
-        };
-        match answer {
+        let answer = self.execute_txn(&request).await?;
+        if let Err(WireError::TooLarge { .. }) = answer
+            && let Some(counting) = sorted_reads::with_counts(&request)
+        {
+            let answer = Box::pin(self.execute_txn(&counting)).await?;
+            let response = self.txn_response(&counting, answer)?;
+            return Box::pin(self.read_deferred(&request, response)).await;
+        }
+        self.txn_response(&request, answer)
+    }
+
+    async fn execute_txn(&self, request: &TxnRequest) -> Outcome<Answer> {
+        let operation = WriteOperation::Ordered(translate(request)?);
+        let native = Request::Write(WriteRequest { tag: None, operation });
+        Ok(match is_serializable(request) {
+            true => Box::pin(self.read_stale(native)).await,
+            false => self.ask_router(native).await,
+        })
+    }
+
+    fn txn_response(&self, request: &TxnRequest, answer: Answer) -> Outcome<TxnResponse> {
+        match answer.map_err(|error| self.refusal(&error))? {
             Response::Transaction { revision, result } => {
                 let succeeded = result.succeeded;
-                let responses = answers(&request, result.into_inner())?;
+                let responses = answers(request, result.into_inner())?;
                 Ok(TxnResponse { header: self.header(revision), succeeded, responses })
             }
             // A put keeps what is not there.
@@ -45,13 +61,10 @@ impl Caller {
     }
 
     /// Answers a transaction of reads from what this node has, also without a leader.
-    async fn read_stale(&self, reads: OrderedTransaction) -> Outcome<Response> {
+    async fn read_stale(&self, request: Request) -> Answer {
         self.catch_up_with_told().await;
-        let request =
-            Request::Write(WriteRequest { tag: None, operation: WriteOperation::Ordered(reads) });
         let (router, pass) = (Arc::clone(&self.gateway.stale_router), Arc::clone(&self.pass));
-        let answer = router.ask(&self.from, pass, request, self.patience).await;
-        answer.map_err(|error| self.refusal(&error))
+        router.ask(&self.from, pass, request, self.patience).await
     }
 
     /// Does one operation as a transaction.
@@ -68,7 +81,7 @@ impl Caller {
 }
 
 /// Whether it has nothing but reads that may be stale. Comparisons alone have not asked for that.
-fn is_serializable(request: &TxnRequest) -> bool {
+pub(super) fn is_serializable(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure).peekable();
     operations.peek().is_some()
         && operations.all(|it| matches!(&it.request, Some(Operation::Range(it)) if it.serializable))

@@ -1,6 +1,7 @@
 //! The state machine against a model, and across crashes at every point of apply.
 
 mod access;
+mod cost;
 mod generator;
 mod model;
 
@@ -213,7 +214,7 @@ fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
     for seed in 0..60 {
         let open = || open(&MemVfs::new(seed), 1, 3000);
         let (mut plain, mut listed) = (open(), open());
-        let listings = listed.reader().listings().clone();
+        let reader = listed.reader();
         let mut generator = Generator::new(seed);
         let (log, _) = generator.log(200);
         let mut next = 1;
@@ -224,9 +225,8 @@ fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
             if let Some(WriteRequest { operation: WriteOperation::DeleteRange { range }, .. }) =
                 log.get(ahead - 1).and_then(|logged| logged.request.as_ref())
             {
-                let asked = std::cell::Cell::new(0);
-                let is_over = || asked.replace(asked.get() + 1) > seed % 4;
-                listings.prepare(vec![range.clone()], &is_over);
+                let listing = super::listing::Listing::of(&reader.newest().0, range, |_, _| true);
+                reader.listings().insert(listing.unwrap().unwrap());
                 removed += 1;
             }
             let context = format!("seed {seed}, entries {next}.. {count}");
