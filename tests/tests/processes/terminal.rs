@@ -9,10 +9,13 @@ use std::{
 };
 
 use regex::Regex;
-use rustix::pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt};
+use rustix::{
+    process::Signal,
+    pty::{OpenptFlags, ioctl_tiocgptpeer, openpt, unlockpt},
+};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports},
-    process::Process,
+    process::{Process, signal_process},
     programs,
 };
 
@@ -44,19 +47,30 @@ fn dev(
 }
 
 #[tokio::test]
-async fn a_person_is_told_what_to_type_once_the_nodes_are_ready() {
+async fn a_terminal_shows_the_next_command_and_the_process_id_that_kills_the_leader() {
     let turn = Cluster::new(programs!(), 1).await;
     let (base, data) = (free_ports(3), turn.root().join("data"));
     let options = ["--nodes", "3", "--data-dir", data.to_str().unwrap()];
     let (dev, mut shown) = dev(&options, base, &turn.root().join("dev-log"));
-    let leads = shown.next().unwrap();
-    assert!(Regex::new("^node [123] leads$").unwrap().is_match(&leads), "{leads}");
+    let pids = [1, 2, 3].map(|id| {
+        let line = shown.next().unwrap();
+        let start = format!("node {id} listens on 127.0.0.1:{}, PID ", base + id - 1);
+        line.strip_prefix(&start).expect(&line).parse::<u32>().unwrap()
+    });
+    let leads = Regex::new("^node ([123]) leads$").unwrap();
+    let leader_in =
+        |line: &str| leads.captures(line).map(|found| found[1].parse::<usize>().unwrap());
+    let leader = leader_in(&shown.next().unwrap()).unwrap();
     let endpoints: Vec<String> = (base..base + 3).map(|port| format!("127.0.0.1:{port}")).collect();
     let command = format!("kvctl --endpoints {} status", endpoints.join(","));
     assert_eq!(shown.next().unwrap(), format!("3 nodes are ready. Try: {command}"));
     assert_eq!(shown.next().unwrap(), format!("In the browser: http://{}/", endpoints[0]));
     let last = format!("Ctrl-C stops them. Data and logs are in {}", data.display());
     assert_eq!(shown.next().unwrap(), last);
+
+    signal_process(pids[leader - 1], Signal::KILL);
+    let restart = shown.find(|line| line.starts_with("to start node ")).unwrap();
+    assert!(restart.starts_with(&format!("to start node {leader} again: ")), "{restart}");
     dev.terminate();
     assert_eq!(dev.wait().code(), Some(0));
 }

@@ -156,11 +156,16 @@ fn plan(directory: &Path, count: u16, base_port: u16) -> Result<Layout, (exit::C
 /// Starts the nodes and reports what happens to them until told to stop.
 async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) -> exit::Code {
     let (mut children, mut deaths) = Children::new(Arc::clone(&layout), verbose);
+    let is_terminal = io::stdout().is_terminal();
     let mut listed = Vec::new();
     let mut logs = BTreeMap::new();
     for node in &layout.nodes {
         logs.insert(node.id, LogOfStart::of(node));
         match children.start(node.id) {
+            // On a terminal, the long restart command is only printed when the node dies.
+            Ok(pid) if is_terminal => {
+                listed.push(format!("node {} listens on {}, PID {pid}", node.id, node.client));
+            }
             Ok(pid) => listed.push(format!(
                 "node: id={} pid={pid} endpoint={} restart: {}",
                 node.id,
@@ -173,9 +178,7 @@ async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) ->
             }
         }
     }
-    let is_terminal = io::stdout().is_terminal();
-    // A person gets such a command when it is needed: when a node has died.
-    for line in listed.iter().filter(|_| !is_terminal) {
+    for line in &listed {
         output::out(line);
     }
     let mut watch = Watch::new(layout.nodes.iter().map(|node| node.id), layout.endpoints());
