@@ -17,6 +17,9 @@ pub mod level;
 pub mod limits;
 pub mod raft_log;
 pub mod replica;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod require;
 pub mod server;
 mod small_file;
 pub mod snapshot;

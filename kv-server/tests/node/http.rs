@@ -7,6 +7,7 @@ use std::{
 };
 
 use crate::cluster::{Cluster, PATIENCE, put, revision, until};
+use kv_server::require;
 
 /// The status code, the head and the body.
 fn ask(address: SocketAddr, request: &str) -> (u16, String, String) {
@@ -94,16 +95,14 @@ fn metrics_count_what_was_done_in_a_form_that_prometheus_accepts() {
     assert!(head.contains("application/openmetrics-text"), "{head}");
     assert!(newer.ends_with("# EOF\n"), "{newer}");
 
-    let promtool = Command::new("promtool")
+    let Some(promtool) = require::program("promtool", "prometheus") else { return };
+    let mut promtool = Command::new(promtool)
         .args(["check", "metrics"])
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        .spawn();
-    let mut promtool = match promtool {
-        Ok(promtool) => promtool,
-        Err(error) => return eprintln!("not checked by promtool (Debian: prometheus): {error}"),
-    };
+        .spawn()
+        .expect("it starts");
     let mut input = promtool.stdin.take().expect("it is a pipe");
     input.write_all(text.as_bytes()).expect("it reads");
     drop(input);

@@ -15,7 +15,7 @@ mod terminal;
 
 use std::{collections::BTreeSet, fs, path::PathBuf};
 
-use kv_server::testing::TestCluster;
+use kv_server::{require, testing::TestCluster};
 use snapbox::{Assert, Data, Redactions, data::DataFormat};
 use tests::{process::Programs, programs};
 use tokio::sync::Semaphore;
@@ -102,8 +102,8 @@ async fn check(name: &str) {
     let _turn = TURNS.acquire().await.unwrap();
     let path = directory().join(name).with_extension("md");
     let text = fs::read_to_string(&path).unwrap();
-    if name == "etcdctl" && std::process::Command::new(name).output().is_err() {
-        return eprintln!("skipped: etcdctl is missing (Debian: etcd-client)");
+    if name == "etcdctl" && require::program(name, "etcd-client").is_none() {
+        return;
     }
     let found = replay(name, &text, &programs!()).await;
     compat::check(name, &text, &found).await;

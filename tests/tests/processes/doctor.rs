@@ -4,7 +4,7 @@ use std::{ffi::OsStr, io, net::SocketAddr, process::Command, sync::Arc, time::Du
 
 use futures::future::BoxFuture;
 use kv_client::Client;
-use kv_server::cli::probe::wait_until;
+use kv_server::{cli::probe::wait_until, require};
 use raft_rpc::{Connector, Io, tcp_io};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
@@ -132,8 +132,9 @@ fn the_doctor_names_ports_that_are_open_to_everybody() {
         echo "$told""#;
     let isolated =
         |arguments: &[&OsStr]| Command::new("unshare").arg("--net").args(arguments).output().ok();
-    if !isolated(&["ip".as_ref(), "link".as_ref()]).is_some_and(|it| it.status.success()) {
-        eprintln!("skipped: this machine lets nobody make a network, or has no `ip`");
+    let can_isolate =
+        isolated(&["ip".as_ref(), "link".as_ref()]).is_some_and(|it| it.status.success());
+    if !require::that(can_isolate, "network namespaces and ip (Debian: iproute2)") {
         return;
     }
     let (directory, programs) = (tempfile::tempdir().unwrap(), programs!());

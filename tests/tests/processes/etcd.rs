@@ -6,6 +6,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_server::require;
 use raft_rpc::etcd::{
     client::Channel,
     messages::{Operation, PutRequest, RequestOp, TxnRequest, TxnResponse},
@@ -14,8 +15,6 @@ use tests::{
     cluster::{Cluster, node},
     programs,
 };
-
-use crate::monitoring::program;
 
 /// Runs `etcdctl`, with this on its standard input, and returns what it prints.
 fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> String {
@@ -39,7 +38,7 @@ fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> String {
 
 #[tokio::test]
 async fn etcdctl_reads_writes_compares_and_locks_through_any_node() {
-    if program("etcdctl", "etcd-client").is_none() {
+    if require::program("etcdctl", "etcd-client").is_none() {
         return;
     }
     let mut cluster = Cluster::started(programs!(), 3).await;

@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
-use kv_server::cli::probe::wait_until;
+use kv_server::{cli::probe::wait_until, require};
 use raft_rpc::etcd::{
     client::{Answers, Channel},
     messages::{
@@ -27,8 +27,6 @@ use tests::{
     programs,
 };
 use tokio::task::JoinHandle;
-
-use crate::monitoring::program;
 
 /// Starts an etcd of one member on this port and the next one. Returns it with its address and a connection.
 async fn start(directory: &Path, port: u16) -> (Process, String, Channel) {
@@ -126,7 +124,7 @@ async fn count(address: String, from: u64, stops: Arc<AtomicBool>) -> u64 {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
-    if program("etcd", "etcd-server").is_none() {
+    if require::program("etcd", "etcd-server").is_none() {
         return;
     }
     let mut cluster = Cluster::started(programs!(), 3).await;
@@ -165,7 +163,7 @@ async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
-    if program("etcd", "etcd-server").is_none() {
+    if require::program("etcd", "etcd-server").is_none() {
         return;
     }
     let cluster = Cluster::started(programs!(), 1).await;
@@ -192,7 +190,7 @@ async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn what_is_beyond_the_limits_ends_an_import_before_it_has_written_anything() {
-    if program("etcd", "etcd-server").is_none() {
+    if require::program("etcd", "etcd-server").is_none() {
         return;
     }
     let cluster = Cluster::started(programs!(), 1).await;
@@ -210,7 +208,9 @@ async fn what_is_beyond_the_limits_ends_an_import_before_it_has_written_anything
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_snapshot_for_etcd_leads_back() {
-    if program("etcd", "etcd-server").is_none() || program("etcdctl", "etcd-client").is_none() {
+    if require::program("etcd", "etcd-server").is_none()
+        || require::program("etcdctl", "etcd-client").is_none()
+    {
         return;
     }
     let cluster = Cluster::started(programs!(), 1).await;

@@ -6,6 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use kv_server::require;
 use raft_rpc::StorageState;
 use tests::{
     cluster::{Cluster, node},
@@ -16,7 +17,7 @@ use tests::{
 pub(crate) struct Mount(PathBuf);
 
 impl Mount {
-    /// `None` if it is not permitted.
+    /// Mounts it, or skips the test if that is not permitted.
     pub(crate) fn new(at: &Path, size: &str) -> Option<Self> {
         fs::create_dir_all(at).unwrap();
         let options = format!("size={size}");
@@ -25,7 +26,8 @@ impl Mount {
             .arg(at)
             .stderr(Stdio::null())
             .status();
-        mounted.is_ok_and(|status| status.success()).then(|| Self(at.to_owned()))
+        let is_mounted = mounted.is_ok_and(|status| status.success());
+        require::that(is_mounted, "permission to mount a tmpfs").then(|| Self(at.to_owned()))
     }
 }
 
@@ -41,7 +43,6 @@ async fn a_full_disk_refuses_writes_with_exit_code_4_and_everything_goes_on_when
     let mut cluster = Cluster::new(programs!(), 1).await;
     let id = node(1);
     let Some(_mount) = Mount::new(cluster.directory(id), "64m") else {
-        eprintln!("skipped: this machine lets nobody mount a file system here");
         return;
     };
     let ballast = cluster.directory(id).join("ballast");

@@ -1,5 +1,5 @@
 //! What operators connect to a cluster: Prometheus with its rules, a browser, and their own eyes on the log. The programs are
-//! Debian's; a test says so if one is missing.
+//! Debian's.
 
 use std::{
     collections::BTreeSet,
@@ -8,7 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use kv_server::cli::probe::wait_until;
+use kv_server::{cli::probe::wait_until, require};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node},
     process::Process,
@@ -29,23 +29,13 @@ pub(crate) async fn fetch(address: &str, path: &str) -> io::Result<String> {
     Ok(answer.split_once("\r\n\r\n").map(|(_head, body)| body.to_owned()).unwrap_or_default())
 }
 
-/// Where `PATH` has it, or why this test does nothing.
-pub(crate) fn program(name: &str, package: &str) -> Option<PathBuf> {
-    let path = std::env::var_os("PATH").unwrap_or_default();
-    let found = std::env::split_paths(&path).map(|it| it.join(name)).find(|it| it.is_file());
-    if found.is_none() {
-        eprintln!("skipped: {name} is missing (Debian: {package})");
-    }
-    found
-}
-
 fn monitoring() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/monitoring")
 }
 
 #[tokio::test]
 async fn prometheus_scrapes_every_node_and_reads_the_alerts() {
-    let Some(prometheus) = program("prometheus", "prometheus") else { return };
+    let Some(prometheus) = require::program("prometheus", "prometheus") else { return };
     let mut cluster = Cluster::started(programs!(), 3).await;
     let lead = cluster.wait_for_agreement().await;
     let targets: Vec<String> =
@@ -87,7 +77,7 @@ async fn prometheus_scrapes_every_node_and_reads_the_alerts() {
 
 #[test]
 fn each_alert_is_raised_by_its_fault_alone() {
-    let Some(promtool) = program("promtool", "prometheus") else { return };
+    let Some(promtool) = require::program("promtool", "prometheus") else { return };
     let tested = Command::new(promtool)
         .args(["test", "rules", "alerts_test.yml"])
         .current_dir(monitoring())
@@ -120,7 +110,7 @@ async fn the_alerts_and_the_dashboard_know_the_metrics() {
 
 #[tokio::test]
 async fn the_page_shows_nodes_and_keys_and_runs_nothing_that_a_key_says() {
-    let Some(chromium) = program("chromium", "chromium") else { return };
+    let Some(chromium) = require::program("chromium", "chromium") else { return };
     let cluster = Cluster::started(programs!(), 3).await;
     let kv = cluster.client().await;
     kv.put("<img src=x onerror=document.title='run'>", "<b>bold</b>").await.unwrap();

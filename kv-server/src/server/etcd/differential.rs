@@ -6,6 +6,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
 };
@@ -21,7 +22,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::find::Keys;
-use crate::{state_machine::matches, testing::TestCluster};
+use crate::{require, state_machine::matches, testing::TestCluster};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 /// How long fewer requests with a difference are looked for.
@@ -30,8 +31,10 @@ const SHRINK_TIME: Duration = Duration::from_secs(60);
 const TTL: i64 = 10_000;
 /// Leases are named by their place here, as each side has its own ids.
 const LEASES: u8 = 4;
-/// The code of an answer of a cluster without a leader.
-const UNAVAILABLE: &str = "Err((Some(14)";
+/// The gRPC status code of a timeout or a lost leader.
+const UNAVAILABLE: i32 = 14;
+/// How often a seed is run before `Unavailable` fails the test.
+const ATTEMPTS: usize = 3;
 /// How deep transactions stand within others.
 const NESTING: u8 = 2;
 const NO_LEASE: i64 = 99_999_999;
@@ -251,6 +254,8 @@ pub(super) struct Side {
     leases: BTreeMap<i64, i64>,
     /// All there ever were.
     lease_ids: Vec<i64>,
+    /// Whether a request has failed with [`UNAVAILABLE`].
+    was_unavailable: bool,
     /// Revisions of transactions that have put and deleted the same key: etcd tells both, this store what came last.
     pub(super) rewritten: BTreeSet<i64>,
 }
@@ -270,6 +275,7 @@ impl Side {
             turn: 0,
             leases: BTreeMap::new(),
             lease_ids: Vec::new(),
+            was_unavailable: false,
             rewritten: BTreeSet::new(),
         }
     }
@@ -305,7 +311,10 @@ impl Side {
         self.turn = (self.turn + 1) % self.channels.len();
         let path = format!("etcdserverpb.{path}");
         let answer = timeout(PATIENCE, self.channels[self.turn].ask(&path, message)).await;
-        answer.expect("no answer in time").map_err(|error| (error.code, error.message))
+        answer.expect("no answer in time").map_err(|error| {
+            self.was_unavailable |= error.code == Some(UNAVAILABLE);
+            (error.code, error.message)
+        })
     }
 
     /// The answer as text, without what differs between any two clusters.
@@ -351,7 +360,7 @@ impl Side {
                 let request = LeaseTimeToLiveRequest { id: self.lease(place), keys: true };
                 let path = "Lease/LeaseTimeToLive";
                 let answer = self.call::<LeaseTimeToLiveResponse>(path, &request).await;
-                let mut answer = answer.unwrap();
+                let Ok(mut answer) = answer else { return format!("{answer:?}") };
                 answer.keys.sort();
                 // Some of it has passed.
                 let is_whole = answer.ttl > TTL - 1_000;
@@ -468,18 +477,17 @@ impl Drop for Etcd {
 }
 
 impl Etcd {
+    fn program() -> Option<PathBuf> {
+        require::program("etcd", "etcd-server")
+    }
+
     /// `None` if it is not installed.
     pub(super) fn start() -> Option<Self> {
-        const PROGRAM: &str = "etcd";
         const CLIENTS: &str = "unix://localhost:1";
         const PEERS: &str = "unix://localhost:2";
-        if Command::new(PROGRAM).arg("--version").output().is_err() {
-            assert!(std::env::var_os("CI").is_none(), "etcd is missing");
-            eprintln!("skipped: etcd is missing (Debian: etcd-server)");
-            return None;
-        }
+        let program = Self::program()?;
         let directory = tempfile::tempdir().unwrap();
-        let process = Command::new(PROGRAM)
+        let process = Command::new(program)
             .current_dir(directory.path())
             .args(["--name", "a", "--data-dir", "data"])
             .args(["--listen-client-urls", CLIENTS, "--advertise-client-urls", CLIENTS])
@@ -514,12 +522,16 @@ pub(super) fn setting(name: &str, default: u64) -> u64 {
 
 #[tokio::test]
 async fn answers_are_those_of_etcd() {
+    if Etcd::program().is_none() {
+        return;
+    }
     let (first, seeds) = (setting("ETCD_SEED", 1), setting("ETCD_SEEDS", 3));
     let requests = setting("ETCD_REQUESTS", 2_000);
     let compared = stream::iter(first..first + seeds).map(|seed| compare(seed, requests));
-    let differences: Vec<String> =
-        compared.buffer_unordered(AT_ONCE).flat_map(stream::iter).collect().await;
-    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    let results: Vec<_> = compared.buffer_unordered(AT_ONCE).collect().await;
+    let failures: Vec<_> = results.iter().filter_map(|result| result.clone().err()).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(results.iter().flatten().sum::<u64>(), seeds * requests, "responses compared");
 }
 
 /// The requests of a seed, which follow from the answers of etcd.
@@ -558,11 +570,37 @@ impl Play {
     }
 }
 
-/// The first difference, with the fewest requests that were found to show one.
-async fn compare(seed: u64, requests: u64) -> Option<String> {
-    let (mut left, mut list) = (0..requests, Vec::new());
-    let drawn = |play: &mut Play| left.next().map(|_| list.push_mut(play.request()).clone());
-    let mut difference = first_difference(seed, drawn).await?;
+/// The result of sending the same requests to both stores.
+enum Outcome {
+    Equal {
+        compared: u64,
+    },
+    Different(String),
+    /// One store returned `Unavailable`. The request may have taken effect, so later responses cannot be compared.
+    Unavailable(String),
+}
+
+/// Runs a seed, and returns the number of responses compared.
+async fn compare(seed: u64, requests: u64) -> Result<u64, String> {
+    let mut unavailable = Vec::new();
+    // On a busy machine, either store may lose its leader.
+    for _ in 0..ATTEMPTS {
+        let (mut left, mut list) = (0..requests, Vec::new());
+        let drawn = |play: &mut Play| left.next().map(|_| list.push_mut(play.request()).clone());
+        match run(seed, drawn).await {
+            Outcome::Equal { compared } => return Ok(compared),
+            Outcome::Different(difference) => return Err(shrink(seed, list, difference).await),
+            Outcome::Unavailable(report) => unavailable.push(report),
+        }
+    }
+    Err(format!(
+        "ETCD_SEED={seed} ETCD_SEEDS=1: unavailable in every run\n{}",
+        unavailable.join("\n")
+    ))
+}
+
+/// Searches for a shorter list of requests that shows a difference, and returns a report.
+async fn shrink(seed: u64, mut list: Vec<Asked>, mut difference: String) -> String {
     let (count, until) = (list.len(), Instant::now() + SHRINK_TIME);
     let mut length = count;
     while length > 1 {
@@ -571,41 +609,40 @@ async fn compare(seed: u64, requests: u64) -> Option<String> {
         while start + length < list.len() && Instant::now() < until {
             let shorter = [&list[..start], &list[start + length..]].concat();
             let mut replayed = shorter.iter().cloned();
-            match first_difference(seed, |_play| replayed.next()).await {
-                Some(found) => (list, difference) = (shorter, found),
-                None => start += length,
+            match run(seed, |_play| replayed.next()).await {
+                Outcome::Different(found) => (list, difference) = (shorter, found),
+                Outcome::Equal { .. } | Outcome::Unavailable(_) => start += length,
             }
         }
     }
     let list: String = list.iter().map(|asked| format!("{asked:?}\n")).collect();
-    Some(format!("ETCD_SEED={seed} ETCD_SEEDS=1 ETCD_REQUESTS={count}\n{list}{difference}\n"))
+    format!("ETCD_SEED={seed} ETCD_SEEDS=1 ETCD_REQUESTS={count}\n{list}{difference}\n")
 }
 
-/// Asks a new etcd and a new cluster the same.
-async fn first_difference(
-    seed: u64,
-    mut next: impl FnMut(&mut Play) -> Option<Asked>,
-) -> Option<String> {
-    let etcd = Etcd::start()?;
+/// Sends the same requests to a new etcd and a new cluster.
+async fn run(seed: u64, mut next: impl FnMut(&mut Play) -> Option<Asked>) -> Outcome {
+    let etcd = Etcd::start().expect("etcd is installed");
     let cluster = TestCluster::start(if seed.is_multiple_of(2) { 3 } else { 1 }).await.unwrap();
     let mut theirs = Side::new(vec![etcd.connect().await]);
     let mut ours = Side::of(&cluster).await;
     let mut play = Play::new(seed);
-    loop {
-        let asked = next(&mut play)?;
+    let mut compared = 0;
+    while let Some(asked) = next(&mut play) {
         let (expected, answered) = tokio::join!(theirs.ask(&asked), ours.ask(&asked));
-        if [&expected, &answered].iter().any(|it| it.contains(UNAVAILABLE)) {
-            // On a busy machine, either may lose its leader; whether the request was done is then unknown.
-            eprintln!("seed {seed} ends early: {expected} {answered}");
-            return None;
+        let report =
+            || format!("request {compared}: {asked:?}\netcd: {expected}\nhere: {answered}");
+        if theirs.was_unavailable || ours.was_unavailable {
+            return Outcome::Unavailable(report());
         }
         if expected != answered {
-            return Some(format!("differs: {asked:?}\netcd: {expected}\nhere: {answered}"));
+            return Outcome::Different(report());
         }
+        compared += 1;
         let rewritten = play.note(&asked, &expected);
         theirs.rewritten.extend(rewritten);
         ours.rewritten.extend(rewritten);
     }
+    Outcome::Equal { compared }
 }
 
 /// The store's revision, if an answer says it.
