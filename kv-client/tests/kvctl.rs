@@ -532,13 +532,13 @@ async fn failures_have_their_exit_codes_and_forms() {
 #[tokio::test(flavor = "multi_thread")]
 async fn nodes_without_a_common_protocol_version_are_told_at_once_with_what_to_install() {
     let (fake, at) = cluster(1).await;
-    fake.install(1, "2.1.0", (9, 10));
+    fake.install(1, "2.1.0", (90, 91));
     let release = env!("CARGO_PKG_VERSION");
     // Nobody waits so long for a test: the deadline plays no part in it.
     let ended = run(&at, &["get", "key", "--timeout", "1h", "-o", "json"]).await;
     assert_eq!(ended.code, 3, "{ended:?}");
     let said = json!({
-        "error": format!("{} (release 2.1.0) speaks protocol versions 9 to 10, this kvctl ({release}) 6 to 8", at[0]),
+        "error": format!("{} (release 2.1.0) speaks protocol versions 90 to 91, this kvctl ({release}) 6 to 9", at[0]),
         "kind": "protocol",
         "effect": "none",
         "retryable": false,

@@ -25,14 +25,14 @@ fn failure<T: std::fmt::Debug>(result: Result<T>) -> Error {
 async fn a_node_without_a_common_protocol_version_is_left_alone() -> Result<()> {
     let fake = Fake::new(2);
     fake.lead(0);
-    fake.install(1, "2.1.0", (9, 10));
+    fake.install(1, "2.1.0", (90, 91));
     let kv = client(&fake, &[1, 2]).await;
     let start = Instant::now();
     kv.put("key", "value").await?;
     assert_eq!(start.elapsed(), Duration::ZERO, "the other is asked at once");
     let status = kv.cluster().status().await?;
     let reason = status.nodes[0].status.as_ref().expect_err("not asked");
-    assert!(reason.contains("release 2.1.0 speaks protocol versions 9 to 10"), "{reason}");
+    assert!(reason.contains("release 2.1.0 speaks protocol versions 90 to 91"), "{reason}");
 
     // Somebody installs the old program there again, and the other node dies.
     fake.install(1, "0.2.0", (6, 7));
@@ -45,11 +45,11 @@ async fn a_node_without_a_common_protocol_version_is_left_alone() -> Result<()> 
 async fn if_no_node_has_a_common_protocol_version_every_call_says_so_at_once() -> Result<()> {
     let fake = Fake::new(2);
     for node in [1, 2] {
-        fake.install(node, "2.1.0", (9, 10));
+        fake.install(node, "2.1.0", (90, 91));
     }
     let release = env!("CARGO_PKG_VERSION");
     let text = format!(
-        "node-1:3330 (release 2.1.0) speaks protocol versions 9 to 10, this kv-client ({release}) 6 to 8"
+        "node-1:3330 (release 2.1.0) speaks protocol versions 90 to 91, this kv-client ({release}) 6 to 9"
     );
     let start = Instant::now();
     let kv = client(&fake, &[1, 2]).await;
@@ -80,7 +80,7 @@ async fn a_write_whose_node_comes_back_with_another_protocol_is_unknown_at_once(
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "1").await?;
-    fake.install(1, "2.1.0", (9, 10));
+    fake.install(1, "2.1.0", (90, 91));
     fake.script(1, [Act::ApplyAndCut]);
     let start = Instant::now();
     let error = failure(kv.put("key", "2").await);

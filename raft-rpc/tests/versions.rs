@@ -90,7 +90,7 @@ async fn the_refusal_names_the_nearest_versions_and_what_to_do_in_a_hello_of_ver
     let mut ancient = hello(1, "0.1.0", (6, 6)).encode();
     ancient[12] = 5;
     let (error, answer) = say(&ancient).await;
-    assert_eq!(error.to_string(), "speaks protocol version 5, supported is 6 to 8");
+    assert_eq!(error.to_string(), "speaks protocol version 5, supported is 6 to 9");
     let refusal = answer.expect("answered").refusal;
     assert_eq!(refusal, Some(Refusal::Version { found: 5, supported: 6 }));
 }
