@@ -97,7 +97,7 @@ impl Client {
     #[doc(alias("incr", "incrby", "decrement", "counter"))]
     pub async fn increment(&self, key: impl IntoBytes, by: i64) -> Result<i64> {
         let key = key.into_bytes();
-        self.transact(async |attempt| {
+        self.transact(async move |attempt| {
             let last = match attempt.get(&key).await? {
                 None => 0,
                 Some(value) => {

@@ -173,10 +173,43 @@ impl Client {
     /// The writes are applied atomically, provided that nothing the body has read has changed in the meantime. Otherwise the
     /// body runs again, until the client's timeout has passed.
     ///
+    /// In a spawned task, the body must own what it captures (`async move`), or the compiler reports that an implementation
+    /// "is not general enough". To borrow there, use [`transact_scoped`](Self::transact_scoped).
+    ///
     /// # Errors
     /// Those that the body returns; [`ConditionFailed`](ErrorKind::ConditionFailed) if there was a conflict every time; and
     /// those of any write.
     pub async fn transact<T>(&self, body: impl AsyncFn(&mut Attempt) -> Result<T>) -> Result<T> {
+        self.transact_scoped(&body).await
+    }
+
+    /// Runs a transaction like [`transact`](Self::transact), with a body that may borrow local variables even in a spawned
+    /// task. The body is cloned for each attempt, which only copies its references.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let (from, to) = (String::from("drafts/1"), String::from("posts/1"));
+    /// let task = tokio::spawn(async move {
+    ///     kv.transact_scoped(async |attempt| {
+    ///         if let Some(text) = attempt.get(&from).await? {
+    ///             attempt.put(&to, text);
+    ///             attempt.delete(&from);
+    ///         }
+    ///         Ok(())
+    ///     })
+    ///     .await
+    /// });
+    /// task.await.expect("no panic")?;
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// Those of [`transact`](Self::transact).
+    // The compiler cannot prove `Send` for the future of an `AsyncFn` that captures references, but can for an `AsyncFnOnce`.
+    pub async fn transact_scoped<T>(
+        &self,
+        body: impl AsyncFnOnce(&mut Attempt) -> Result<T> + Clone,
+    ) -> Result<T> {
         let until = Instant::now() + self.default_timeout();
         let mut backoff = Backoff::for_attempts();
         loop {
@@ -188,7 +221,7 @@ impl Client {
                 ranges: Vec::new(),
                 written: BTreeMap::new(),
             };
-            let result = body(&mut attempt).await?;
+            let result = body.clone()(&mut attempt).await?;
             if attempt.written.is_empty() {
                 return Ok(result);
             }

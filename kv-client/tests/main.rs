@@ -6,3 +6,4 @@ mod fake;
 #[cfg(feature = "cli")]
 mod kvctl;
 mod releases;
+mod spawn;

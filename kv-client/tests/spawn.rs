@@ -1,0 +1,132 @@
+//! Every future and stream of the client can be awaited in a spawned task, with borrowed arguments.
+//!
+//! A `Send` bound on a return type does not show this: the compiler erases lifetimes inside an `async` block, and may then
+//! fail to prove the same bound.
+
+use std::time::Duration;
+
+use futures::StreamExt as _;
+use futures::future::try_join_all;
+use kv_client::{Client, Permission, Result, Secret, prefix, transaction};
+
+/// Compiles each expression into a task of its own, with a client, a `&str` and a `&[String]` in scope. None of them runs.
+macro_rules! spawnable {
+    (|$kv:ident, $key:ident, $keys:ident| $($call:expr;)*) => {
+        $(const _: fn(Client, Vec<String>) = |$kv, owned| {
+            tokio::spawn(async move {
+                let ($key, $keys) = (owned[0].as_str(), owned.as_slice());
+                let _used = (&$kv, $key, $keys);
+                let _output = $call.await;
+                Result::<()>::Ok(())
+            });
+        };)*
+    };
+}
+
+spawnable! { |kv, key, keys|
+    Client::connect([key]);
+    Client::connect(keys);
+    Client::connect(keys.iter().map(|host| format!("{host}:3331")));
+    Client::connect(key.split(',').map(str::trim));
+    Client::builder().endpoints(keys).connect();
+
+    kv.get(key);
+    kv.get(key).with_revision();
+    kv.put(key, key);
+    kv.put(key, key).if_absent();
+    kv.delete(key);
+    kv.delete(key).if_revision(2);
+    kv.delete(prefix(key));
+    kv.range(prefix(key));
+    kv.range(prefix(key)).stream().next();
+    kv.count(prefix(key));
+    kv.watch(prefix(key)).open().next();
+    kv.revision();
+    kv.compact(2);
+    kv.raise_revision(2);
+    kv.exists(key);
+    kv.increment(key, 1);
+    kv.get_many(keys);
+    kv.get_many(keys.iter().map(String::as_str));
+    kv.get_many(keys.iter().filter(|it| it.starts_with(key)));
+    kv.put_many([(key, key)]);
+    kv.put_many(keys.iter().map(|it| (it, key)));
+
+    kv.txn().then(keys.iter().map(|it| transaction::put(it, key))).commit();
+    kv.transact(async |attempt| attempt.range(prefix("constant")).await);
+    {
+        let not_clone = kv.lock(key).acquire().await?;
+        kv.transact(async move |attempt| attempt.get(format!("{not_clone:?}")).await)
+    };
+    kv.transact_scoped(async |attempt| {
+        for other in keys {
+            attempt.get(other).await?;
+        }
+        attempt.range(prefix(key)).await
+    });
+
+    kv.lease(Duration::MAX).keep_alive().await?.lost();
+    kv.lease(Duration::MAX).await?.revoke();
+    kv.revoke_lease(1);
+    kv.keep_alive(&[1]);
+    kv.leases();
+    kv.lock(key).holder();
+    Box::pin(kv.lock(key).watch_holder()).next();
+    kv.lock(key).try_acquire();
+    kv.lock(key).acquire().await?.lost();
+    kv.lock(key).acquire().await?.release();
+
+    kv.cluster().status();
+    kv.cluster().report();
+    kv.cluster().members();
+    kv.cluster().add_learner(key, key);
+    kv.cluster().promote(1);
+    kv.cluster().demote(1);
+    kv.cluster().remove(1);
+    kv.cluster().replace(1, 2);
+    kv.cluster().relocate(1, key, key);
+    kv.cluster().transfer_leadership(None);
+    kv.cluster().finish_upgrade();
+    kv.cluster().raise_level(2);
+
+    kv.access().report();
+    kv.access().add_user(key, Secret::None);
+    kv.access().remove_user(key);
+    kv.access().set_secret(key, Secret::None);
+    kv.access().sign_out(key);
+    kv.access().grant(key, key);
+    kv.access().revoke(key, key);
+    kv.access().add_role(key);
+    kv.access().remove_role(key);
+    kv.access().allow(key, Permission::Admin);
+    kv.access().deny(key, Permission::Admin);
+    kv.access().enable();
+    kv.access().disable();
+    kv.access().require_tls(true);
+}
+
+#[cfg(feature = "typed")]
+spawnable! { |kv, key, keys|
+    kv.typed::<String>(key).get(key);
+    kv.typed(key).put(key, &keys[0]);
+    kv.typed(key).create(key, &keys[0]);
+    kv.typed(key).replace(&kv.typed(key).list().await?[0], &keys[0]);
+    kv.typed::<String>(key).update(key, |old| old.unwrap_or_default() + key);
+    kv.typed::<String>(key).delete(key);
+    Box::pin(kv.typed::<String>(key).watch()).next();
+}
+
+#[test]
+fn increments_from_spawned_tasks_are_all_counted() {
+    kv_server::testing::run(async |kv| {
+        let tasks = (0..4).map(|_| {
+            let kv = kv.clone();
+            tokio::spawn(async move { kv.increment("hits", 1).await })
+        });
+        let sums = try_join_all(tasks).await.expect("no task panics");
+        let mut sums = sums.into_iter().collect::<Result<Vec<_>>>()?;
+        sums.sort_unstable();
+        assert_eq!(sums, [1, 2, 3, 4]);
+        Ok(())
+    });
+}
