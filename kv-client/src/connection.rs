@@ -425,7 +425,10 @@ impl Task {
             let received = tokio::select! {
                 biased;
                 Some(done) = calls.next(), if !calls.is_empty() => {
-                    silent = 0;
+                    // Calls to a frozen node complete too, by timing out.
+                    if done.is_answered() {
+                        silent = 0;
+                    }
                     match self.finish(done, &mut in_flight, &mut pinging) {
                         Ok(()) => { answered = true; None }
                         Err(failure) => break failure,

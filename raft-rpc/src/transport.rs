@@ -49,6 +49,19 @@ pub trait Connector: fmt::Debug + Send + Sync + 'static {
         let _unchecked = expected;
         self.connect(address)
     }
+
+    /// Resolves the host name in `address`, and returns one connector for each of its IP addresses.
+    ///
+    /// The kernel of a frozen process still accepts connections, so callers try these connectors until one completes a
+    /// handshake. If the list is empty, which is the default, they use this connector. A connector that wraps another one
+    /// should wrap each of that one's results.
+    fn per_address(
+        &self,
+        address: &str,
+    ) -> BoxFuture<'static, io::Result<Vec<Arc<dyn Connector>>>> {
+        let _unresolved = address;
+        Box::pin(async { Ok(Vec::new()) })
+    }
 }
 
 /// What an address of a Unix socket begins with, before its path.
@@ -66,35 +79,61 @@ impl Connector for TcpConnector {
             if let Some(path) = address.strip_prefix(UNIX_ADDRESS) {
                 return Ok(Box::new(UnixStream::connect(path).await?) as Io);
             }
-            let addresses = lookup_host(address).await?;
-            tcp_io(first_to_answer(addresses, TcpStream::connect).await?)
+            let attempts = lookup_host(address).await?.map(TcpStream::connect).collect();
+            let no_address = || io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+            let stream = first_success(attempts).await;
+            tcp_io(stream.map_err(|mut errors| errors.pop().unwrap_or_else(no_address))?)
         })
+    }
+
+    fn per_address(
+        &self,
+        address: &str,
+    ) -> BoxFuture<'static, io::Result<Vec<Arc<dyn Connector>>>> {
+        let address = address.to_owned();
+        Box::pin(async move {
+            if address.starts_with(UNIX_ADDRESS) {
+                return Ok(Vec::new());
+            }
+            Ok(lookup_host(address).await?.map(|it| Arc::new(Resolved(it)) as _).collect())
+        })
+    }
+}
+
+/// A connector for one IP address of a host name.
+#[derive(Debug)]
+struct Resolved(SocketAddr);
+
+impl Connector for Resolved {
+    fn connect(&self, _name: &str) -> BoxFuture<'static, io::Result<Io>> {
+        let address = self.0;
+        Box::pin(async move { tcp_io(TcpStream::connect(address).await?) })
     }
 }
 
 /// How long an address has to itself before the next one of the same name is tried beside it (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
-/// Dials `addresses` one after the other, without waiting for those that do not answer.
+/// Returns the result of the first attempt that succeeds, and cancels the others. The next attempt starts when one fails, or
+/// after 250 ms without a result.
 ///
 /// # Errors
-/// That of the last one to fail, if all do.
-async fn first_to_answer<S, F: Future<Output = io::Result<S>>>(
-    addresses: impl Iterator<Item = SocketAddr>,
-    dial: impl Fn(SocketAddr) -> F,
-) -> io::Result<S> {
-    let mut addresses = addresses.peekable();
-    let mut dials = FuturesUnordered::new();
-    let mut failed = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+/// Those of all attempts, in the order in which they failed.
+pub async fn first_success<T, E, F: Future<Output = Result<T, E>>>(
+    attempts: Vec<F>,
+) -> Result<T, Vec<E>> {
+    let mut waiting = attempts.into_iter();
+    let mut running = FuturesUnordered::new();
+    let mut errors = Vec::new();
     loop {
-        dials.extend(addresses.next().map(&dial));
+        running.extend(waiting.next());
         tokio::select! {
-            answer = dials.next() => match answer {
-                Some(Ok(stream)) => return Ok(stream),
-                Some(Err(error)) => failed = error,
-                None => return Err(failed),
+            result = running.next() => match result {
+                Some(Ok(value)) => return Ok(value),
+                Some(Err(error)) => errors.push(error),
+                None => return Err(errors),
             },
-            () = tokio::time::sleep(HEAD_START), if addresses.peek().is_some() => {}
+            () = tokio::time::sleep(HEAD_START), if waiting.len() > 0 => {}
         }
     }
 }
@@ -232,6 +271,16 @@ pub enum ConnectError {
 }
 
 impl ConnectError {
+    /// Ranks how far the attempt got. Of several addresses, the one that got furthest explains a failure best.
+    fn progress(&self) -> u8 {
+        match self {
+            Self::Io { source, .. } if source.raw_os_error().is_some() => 0,
+            Self::Timeout { .. } | Self::Handshake { source: HandshakeError::Timeout, .. } => 1,
+            // The other end responded: TLS or the handshake failed.
+            Self::Io { .. } | Self::Handshake { .. } => 2,
+        }
+    }
+
     /// The refusal, if it is one.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
@@ -371,6 +420,7 @@ fn config(options: &ConnectOptions) -> tarpc::client::Config {
     config
 }
 
+/// Connects to the first IP address of `address` that completes the handshake.
 async fn connect(
     connector: &dyn Connector,
     address: &str,
@@ -378,19 +428,41 @@ async fn connect(
     expected: Option<NodeId>,
     options: &ConnectOptions,
 ) -> Result<(Io, Hello, u16), ConnectError> {
-    let waited = options.connect_timeout;
-    let mut io = within(waited, connector.connect_to(address, expected))
-        .await
-        .ok_or_else(|| ConnectError::Timeout { address: address.to_owned(), waited })?
-        .map_err(|source| ConnectError::Io { address: address.to_owned(), source })?;
+    let resolved = within(options.connect_timeout, address, connector.per_address(address)).await?;
+    if resolved.is_empty() {
+        return connect_one(connector, address, ours, expected, options).await;
+    }
+    let attempts =
+        resolved.iter().map(|it| connect_one(&**it, address, ours, expected, options)).collect();
+    first_success(attempts).await.map_err(|errors| {
+        errors.into_iter().max_by_key(ConnectError::progress).expect("there was an attempt")
+    })
+}
+
+async fn connect_one(
+    connector: &dyn Connector,
+    address: &str,
+    ours: &Hello,
+    expected: Option<NodeId>,
+    options: &ConnectOptions,
+) -> Result<(Io, Hello, u16), ConnectError> {
+    let mut io =
+        within(options.connect_timeout, address, connector.connect_to(address, expected)).await?;
     let failed = |source| ConnectError::Handshake { address: address.to_owned(), source };
     let (server, version) = handshake::dial(&mut io, ours).await.map_err(failed)?;
     server.check_answer(ours, expected).map_err(|refusal| failed(refusal.into()))?;
     Ok((io, server, version))
 }
 
-async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
-    timeout(limit, future).await.ok()
+async fn within<T>(
+    limit: Duration,
+    address: &str,
+    step: impl Future<Output = io::Result<T>>,
+) -> Result<T, ConnectError> {
+    timeout(limit, step)
+        .await
+        .map_err(|_elapsed| ConnectError::Timeout { address: address.to_owned(), waited: limit })?
+        .map_err(|source| ConnectError::Io { address: address.to_owned(), source })
 }
 
 #[cfg(test)]
@@ -400,16 +472,23 @@ mod tests {
     use super::*;
 
     /// Dials addresses of which each port says how it answers: 1 never, 2 with an error, 3 at once.
-    async fn dial(ports: &[u16]) -> io::Result<u16> {
-        let addresses = ports.iter().map(|&port| SocketAddr::from(([127, 0, 0, 1], port)));
-        let answer = |address: SocketAddr| async move {
-            match address.port() {
-                1 => std::future::pending().await,
-                2 => Err(io::ErrorKind::ConnectionRefused.into()),
-                port => Ok(port),
-            }
+    async fn dial(ports: &[u16]) -> Result<u16, Vec<&'static str>> {
+        let attempt = async |port| match port {
+            1 => std::future::pending().await,
+            2 => Err("refused"),
+            port => Ok(port),
         };
-        first_to_answer(addresses, answer).await
+        first_success(ports.iter().copied().map(attempt).collect()).await
+    }
+
+    #[tokio::test]
+    async fn a_resolved_connector_dials_its_own_address() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let resolved = TcpConnector.per_address(&address).await.unwrap();
+        assert_eq!(resolved.len(), 1);
+        resolved[0].connect("not resolved again").await.unwrap();
+        assert!(TcpConnector.per_address("unix:socket").await.unwrap().is_empty());
     }
 
     #[tokio::test(start_paused = true)]
@@ -420,8 +499,8 @@ mod tests {
             assert_eq!(dial(ports).await.unwrap(), 3, "{ports:?}");
             assert_eq!(begun.elapsed(), HEAD_START * waited, "{ports:?}");
         }
-        assert_eq!(dial(&[2, 2]).await.unwrap_err().kind(), io::ErrorKind::ConnectionRefused);
-        assert_eq!(dial(&[]).await.unwrap_err().kind(), io::ErrorKind::NotFound, "no address");
+        assert_eq!(dial(&[2, 2]).await, Err(vec!["refused"; 2]));
+        assert_eq!(dial(&[]).await, Err(Vec::new()));
         let nobody =
             tokio::select! { _ = dial(&[1, 2]) => false, () = sleep(HEAD_START * 9) => true };
         assert!(nobody, "it is the caller who gives up");

@@ -145,7 +145,7 @@ impl NodeTls {
 }
 
 /// Dials other nodes: with TLS if they speak it.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct PeerConnector {
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) connector: Arc<dyn Connector>,
@@ -188,5 +188,14 @@ impl Connector for PeerConnector {
             }
             connector.connect(&address).await
         })
+    }
+
+    fn per_address(
+        &self,
+        address: &str,
+    ) -> BoxFuture<'static, io::Result<Vec<Arc<dyn Connector>>>> {
+        let (this, resolved) = (self.clone(), self.connector.per_address(address));
+        let wrap = move |connector| Arc::new(Self { connector, ..this.clone() }) as _;
+        Box::pin(async move { Ok(resolved.await?.into_iter().map(wrap).collect()) })
     }
 }

@@ -128,6 +128,15 @@ impl Connector for TlsConnector {
             Ok(io)
         })
     }
+
+    fn per_address(
+        &self,
+        address: &str,
+    ) -> BoxFuture<'static, io::Result<Vec<Arc<dyn Connector>>>> {
+        let (this, resolved) = (self.clone(), self.connector.per_address(address));
+        let wrap = move |connector| Arc::new(this.clone().over(connector)) as _;
+        Box::pin(async move { Ok(resolved.await?.into_iter().map(wrap).collect()) })
+    }
 }
 
 /// Whether the certificate is that of the node meant.

@@ -16,6 +16,7 @@ mod fixture;
 mod founding_scenario;
 mod from_etcd;
 mod full_disk;
+mod host_names;
 mod import;
 mod members;
 mod monitoring;

@@ -5,7 +5,7 @@
 use std::io;
 use std::time::Duration;
 
-use raft_rpc::{Connector, TcpConnector};
+use raft_rpc::{Connector, TcpConnector, first_success};
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
@@ -143,7 +143,7 @@ async fn ask(global: &Global) -> Result<String, Failure> {
     for endpoint in &global.endpoints {
         let endpoint = endpoint.trim();
         let connector = global.connector.as_deref().unwrap_or(&TcpConnector);
-        match timeout(global.timeout, fetch(connector, endpoint)).await {
+        match timeout(global.timeout, fetch_from_any(connector, endpoint)).await {
             Ok(Ok(text)) => return Ok(text),
             Ok(Err(error)) => reason = format!("{endpoint}: {error}"),
             Err(_late) => reason = format!("{endpoint}: no answer in time"),
@@ -151,6 +151,19 @@ async fn ask(global: &Global) -> Result<String, Failure> {
     }
     let hint = "nodes tell this since release 0.2.0, unless `http.enabled` is off; `kvctl status` works with all";
     Err(Failure::Read(Error::new(ErrorKind::Unavailable, Effect::None, reason, hint)))
+}
+
+/// Fetches the document from the first IP address of `endpoint` that responds.
+async fn fetch_from_any(connector: &dyn Connector, endpoint: &str) -> io::Result<String> {
+    let resolved = connector.per_address(endpoint).await?;
+    if resolved.is_empty() {
+        return fetch(connector, endpoint).await;
+    }
+    let attempts = resolved.iter().map(|it| fetch(&**it, endpoint)).collect();
+    first_success(attempts).await.map_err(|errors| {
+        // A node's response explains more than a refused connection.
+        errors.into_iter().min_by_key(io::Error::raw_os_error).expect("there was an attempt")
+    })
 }
 
 async fn fetch(connector: &dyn Connector, endpoint: &str) -> io::Result<String> {

@@ -88,7 +88,7 @@ impl AsyncWrite for MeteredIo {
 }
 
 /// Counts what goes over the connections that this node makes.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct MeteredConnector {
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) traffic: Arc<Traffic>,
@@ -107,5 +107,14 @@ impl Connector for MeteredConnector {
         let traffic = Arc::clone(&self.traffic);
         let connected = self.connector.connect_to(address, expected);
         connected.map(move |io| Ok(traffic.measure(io?))).boxed()
+    }
+
+    fn per_address(
+        &self,
+        address: &str,
+    ) -> BoxFuture<'static, io::Result<Vec<Arc<dyn Connector>>>> {
+        let (this, resolved) = (self.clone(), self.connector.per_address(address));
+        let wrap = move |connector| Arc::new(Self { connector, ..this.clone() }) as _;
+        Box::pin(async move { Ok(resolved.await?.into_iter().map(wrap).collect()) })
     }
 }
