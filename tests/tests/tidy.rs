@@ -3,8 +3,10 @@
 //! A rule that only reviewers know is broken within a month. Exceptions are listed here with their
 //! size; they may shrink, not grow.
 
-// It has nothing to run, so it needs no program of its own.
+// These have nothing to run, so they need no test binary of their own.
+#[macro_use]
 mod api_0_1;
+mod api_0_3;
 mod documents;
 
 use std::{

@@ -7,7 +7,7 @@
 #![expect(dead_code, reason = "it is compiled, not run")]
 
 /// Takes a value of this type and of no other.
-const fn is<T>(_: &T) {}
+pub(crate) const fn is<T>(_: &T) {}
 
 /// Constants and statics with their types.
 macro_rules! constants {
@@ -65,8 +65,12 @@ macro_rules! tuples {
 
 /// Structs whose fields programs read: they may get more.
 macro_rules! fields {
-    ($($type:ident { $($field:ident: $of:ty),* $(,)? })*) => {
-        $(const _: fn(&$type) = |it| { $(crate::api_0_1::is::<$of>(&it.$field);)* };)*
+    ($($([$($generic:tt)*])? $type:ident { $($field:ident: $of:ty),* $(,)? })*) => {
+        $(const _: () = {
+            fn read $(<$($generic)*>)? (it: &$type $(<$($generic)*>)?) {
+                $(crate::api_0_1::is::<$of>(&it.$field);)*
+            }
+        };)*
     };
 }
 
@@ -90,15 +94,19 @@ macro_rules! enums {
 
 /// Enums that may get more variants.
 macro_rules! open_enums {
-    ($($type:ident { $(
+    ($($([$($generic:tt)*])? $type:ident { $(
         $variant:ident $({ $($field:ident: $of:ty),* })? $(($($part:ident: $kind:ty),*))?
     ),* $(,)? })*) => {
-        $(const _: fn(&$type) = |it| match it {
-            $($type::$variant $({ $($field),* })? $(($($part),*))? => {
-                $($(crate::api_0_1::is::<$of>($field);)*)?
-                $($(crate::api_0_1::is::<$kind>($part);)*)?
-            })*
-            _ => {}
+        $(const _: () = {
+            fn read $(<$($generic)*>)? (it: &$type $(<$($generic)*>)?) {
+                match it {
+                    $($type::$variant $({ $($field),* })? $(($($part),*))? => {
+                        $($(crate::api_0_1::is::<$of>($field);)*)?
+                        $($(crate::api_0_1::is::<$kind>($part);)*)?
+                    })*
+                    _ => {}
+                }
+            }
         };)*
     };
 }
