@@ -2,7 +2,7 @@
 //!
 //! They are built once for each target directory, in the `dev` profile. Their dependencies are those that the tests
 //! have compiled already, and their own crates are not optimised: what they do in tests needs no speed.
-//! `KV_RELEASES=DIR` names finished ones instead, as `DIR/0.1.0/kv-server` and `DIR/0.1.0/kvctl`.
+//! `KV_RELEASES=DIR` names finished ones instead, as `DIR/VERSION/kv-server` and `DIR/VERSION/kvctl`.
 
 use std::{
     env,
@@ -47,11 +47,23 @@ pub struct Release {
     pub number: &'static str,
     /// The commit it was made of.
     commit: &'static str,
+    /// Edits the manifests in its source directory, so that it reuses today's compiled dependencies.
+    align_features: Option<fn(&Path)>,
 }
 
 /// The first release.
-pub const V0_1_0: Release =
-    Release { number: "0.1.0", commit: "215fc5260c094f90f3c89a75acd70bfd7529b0de" };
+pub const V0_1_0: Release = Release {
+    number: "0.1.0",
+    commit: "215fc5260c094f90f3c89a75acd70bfd7529b0de",
+    align_features: Some(align_features_of_0_1),
+};
+
+/// The first release with TLS, users and etcd's protocol.
+pub const V0_3_0: Release = Release {
+    number: "0.3.0",
+    commit: "11416ffa70512f5785f4fbc34740a7dba46a6974",
+    align_features: None,
+};
 
 impl Release {
     /// Its programs, beside `current`, those under test; built if they are not there.
@@ -112,18 +124,9 @@ impl Release {
         let unpacked = unpacked.unwrap();
         assert!(unpacked.status.success(), "tar: {}", errors(&unpacked));
         fs::remove_file(archive).unwrap();
-        let manifest = source.join("Cargo.toml");
-        let mut text = fs::read_to_string(&manifest).unwrap();
-        for [named, same] in SAME_FEATURES {
-            assert!(text.contains(named), "{}: no {named}", manifest.display());
-            text = text.replace(named, same);
+        if let Some(align_features) = self.align_features {
+            align_features(source);
         }
-        fs::write(manifest, text).unwrap();
-        let core = source.join("raft-core/Cargo.toml");
-        let text = fs::read_to_string(&core).unwrap();
-        // For its benchmarks alone.
-        let text = text.replace("divan.workspace = true\n", "");
-        fs::write(core, text.replace("\n[dev-dependencies]\n", MORE_FEATURES)).unwrap();
     }
 
     fn build(&self, source: &Path, target: &Path, finished: &Path) {
@@ -161,6 +164,21 @@ impl Release {
             errors(&built)
         );
     }
+}
+
+fn align_features_of_0_1(source: &Path) {
+    let manifest = source.join("Cargo.toml");
+    let mut text = fs::read_to_string(&manifest).unwrap();
+    for [named, same] in SAME_FEATURES {
+        assert!(text.contains(named), "{}: no {named}", manifest.display());
+        text = text.replace(named, same);
+    }
+    fs::write(manifest, text).unwrap();
+    let core = source.join("raft-core/Cargo.toml");
+    let text = fs::read_to_string(&core).unwrap();
+    // For its benchmarks alone.
+    let text = text.replace("divan.workspace = true\n", "");
+    fs::write(core, text.replace("\n[dev-dependencies]\n", MORE_FEATURES)).unwrap();
 }
 
 fn in_directory(directory: &Path) -> Programs {

@@ -1,23 +1,31 @@
-//! The words of release 0.1.0, which programs and scripts rely on.
+//! The output of earlier releases, which programs and scripts rely on.
 //!
-//! `tests/compat/0.1` holds its transcripts. They hold for its `kvctl` against the nodes under test, and for the `kvctl`
+//! `tests/compat/0.1` holds the transcripts of 0.1.0. They hold for its `kvctl` against the nodes under test, and for the `kvctl`
 //! under test against those nodes. Free are tables, the wording of errors and hints, numbers of releases, and further
 //! fields in a line of JSON; everything else is as it was, to the byte.
+//!
+//! `tests/compat/0.3` holds transcripts of 0.3.0, for its `kvctl` against the nodes under test. `{RELEASE}` and `{LEVEL}` stand
+//! for the release and the newest feature level of those nodes.
 
 use std::{fs, path::PathBuf};
 
 use futures::future::join_all;
+use kv_server::level::Level;
 use regex::Regex;
 use snapbox::Assert;
-use tests::{process::Programs, programs, releases::V0_1_0};
+use tests::{
+    process::Programs,
+    programs,
+    releases::{Release, V0_1_0, V0_3_0},
+};
 
 use crate::{
     TURNS, redactions, replay,
     shell::{Part, parts},
 };
 
-fn directory() -> PathBuf {
-    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("compat/0.1")
+fn directory(series: &str) -> PathBuf {
+    PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("compat").join(series)
 }
 
 /// What was wrong in release 0.1.0: a command, what it printed, and what is right.
@@ -43,7 +51,9 @@ fn compare(old: &str, found: &str) {
 /// Holds the `kvctl` under test to the old transcript of this name, if there is one. Today's transcript is played
 /// anyway; while it types the same, what it printed serves for both.
 pub(crate) async fn check(name: &str, text: &str, found: &str) {
-    let Ok(old) = fs::read_to_string(directory().join(name).with_extension("md")) else { return };
+    let Ok(old) = fs::read_to_string(directory("0.1").join(name).with_extension("md")) else {
+        return;
+    };
     let typed = |text: &str| -> String { parts(text).iter().filter_map(Part::typed).collect() };
     let expected = corrected(&old);
     if typed(&old) == typed(text) {
@@ -55,16 +65,28 @@ pub(crate) async fn check(name: &str, text: &str, found: &str) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_kvctl_of_0_1_prints_the_same_against_these_nodes() {
+    replay_with_kvctl_of(V0_1_0, "0.1").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_kvctl_of_0_3_prints_the_same_against_these_nodes() {
+    replay_with_kvctl_of(V0_3_0, "0.3").await;
+}
+
+async fn replay_with_kvctl_of(release: Release, series: &str) {
     let current = programs!();
-    let programs = Programs { kvctl: V0_1_0.programs(&current).kvctl, node: current.node };
+    let programs = Programs { kvctl: release.programs(&current).kvctl, node: current.node };
     let paths: Vec<PathBuf> =
-        fs::read_dir(directory()).unwrap().map(|entry| entry.unwrap().path()).collect();
-    assert!(paths.len() > 10, "the transcripts are there: {paths:?}");
+        fs::read_dir(directory(series)).unwrap().map(|entry| entry.unwrap().path()).collect();
+    assert!(paths.len() >= 10, "the transcripts are there: {paths:?}");
     let programs = &programs;
     join_all(paths.iter().map(async |path| {
         let _turn = TURNS.acquire().await.unwrap();
         let name = path.file_stem().unwrap().to_str().unwrap();
-        let text = fs::read_to_string(path).unwrap();
+        let text = fs::read_to_string(path)
+            .unwrap()
+            .replace("{RELEASE}", env!("CARGO_PKG_VERSION"))
+            .replace("{LEVEL}", &Level::NEWEST.get().to_string());
         let found = replay(name, &text, programs).await;
         eprintln!("{name}");
         compare(&text, &found);

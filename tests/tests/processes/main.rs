@@ -23,7 +23,7 @@ mod monitoring;
 mod old_leader;
 mod recovery;
 mod refusals;
-mod release_0_1;
+mod released_data;
 mod restore;
 mod rolling;
 mod service;

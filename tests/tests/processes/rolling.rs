@@ -2,10 +2,11 @@
 //!
 //! Programs of both releases use it all the time: `pipe` writes without a pause, `watch` sees every change, `lock` holds a
 //! lock, which hangs on a lease. Nodes are stopped in order and killed in turn; one each way stays away until the others
-//! have nothing left of the log that it lacks.
+//! have nothing left of the log that it lacks. From 0.3.0 on, the cluster has TLS and users, and an etcd client writes too.
 
 use std::{
     collections::BTreeMap,
+    fs,
     io::{BufRead as _, BufReader, Write as _},
     path::Path,
     process::{Child, Command, Stdio},
@@ -18,17 +19,26 @@ use std::{
 };
 
 use futures::StreamExt as _;
-use kv_client::{Client, prefix};
+use kv_client::{Client, Connector as _, Credentials, Secret, prefix, tls::TlsConnector};
 use kv_server::cli::probe::wait_until;
 use raft_core::NodeId;
+use raft_rpc::etcd::{
+    client::{CallError, Channel},
+    messages::{
+        AuthenticateRequest, AuthenticateResponse, Compare, Operand, Operation, PutRequest,
+        RequestOp, TxnRequest, TxnResponse,
+    },
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, node},
     process::{Process, Programs, signal_process},
     programs,
-    releases::V0_1_0,
+    releases::{V0_1_0, V0_3_0},
 };
+
+use crate::tls;
 
 /// Logs that keep hardly anything.
 const SETTINGS: &[&str] = &[
@@ -50,16 +60,23 @@ const UNDER_WAY: u64 = 4;
 /// The last change that a watch waits for.
 const LAST: &str = "load/~";
 
-/// `kvctl pipe`, which creates one key after the other.
+const USER: &str = "admin";
+const SECRET: &str = "the key of admin";
+
+/// The gRPC status code of a node that is stopping or has no leader.
+const UNAVAILABLE: i32 = 14;
+
+/// A client, by default `kvctl pipe`, that creates one key after the other.
 struct Writer {
     stop: Arc<AtomicBool>,
     written: JoinHandle<u64>,
 }
 
 impl Writer {
-    fn start(kvctl: &Path, endpoints: &str, name: &'static str) -> Self {
+    fn start(kvctl: &Path, options: &[String], name: &'static str) -> Self {
         let mut pipe = Command::new(kvctl)
-            .args(["--endpoints", endpoints, "--timeout", "30s", "pipe"])
+            .args(options)
+            .arg("pipe")
             .stdin(Stdio::piped())
             .stdout(Stdio::piped())
             .spawn()
@@ -73,7 +90,9 @@ impl Writer {
     /// How many keys it has written.
     fn finish(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
-        self.written.join().unwrap()
+        let written = self.written.join().unwrap();
+        assert!(written > UNDER_WAY, "only {written} writes");
+        written
     }
 }
 
@@ -104,6 +123,65 @@ fn write(pipe: &mut Child, name: &str, stop: &AtomicBool) -> u64 {
     next
 }
 
+/// An etcd client that creates one key after the other, through all nodes in turn.
+struct EtcdWriter {
+    endpoints: Vec<String>,
+    connector: TlsConnector,
+    /// Issued by the old release, and used with both.
+    token: String,
+}
+
+impl EtcdWriter {
+    async fn log_in(cluster: &Cluster, ca: &Path) -> Self {
+        let endpoints: Vec<_> = cluster.ids().into_iter().map(|id| cluster.endpoint(id)).collect();
+        let connector = TlsConnector::to_etcd(ca, None).unwrap();
+        let channel = Channel::over(connector.connect(&endpoints[0]).await.unwrap()).await.unwrap();
+        let login = AuthenticateRequest { name: USER.to_owned(), password: SECRET.to_owned() };
+        let AuthenticateResponse { token, .. } =
+            channel.ask("etcdserverpb.Auth/Authenticate", &login).await.unwrap();
+        Self { endpoints, connector, token }
+    }
+
+    fn start(self) -> Writer {
+        let (stop, runtime) = (Arc::new(AtomicBool::new(false)), tokio::runtime::Handle::current());
+        let stopped = Arc::clone(&stop);
+        Writer { stop, written: thread::spawn(move || runtime.block_on(self.write(&stopped))) }
+    }
+
+    async fn write(&self, stop: &AtomicBool) -> u64 {
+        let (mut endpoints, mut written) = (self.endpoints.iter().cycle(), 0);
+        while !stop.load(Ordering::Relaxed) {
+            let key = format!("load/etcd/{written:07}");
+            let created = wait_until(WAIT_LIMIT, async || {
+                self.create(endpoints.next().unwrap(), &key).await.map_err(|error| {
+                    assert!(matches!(error.code, None | Some(UNAVAILABLE)), "{key}: {error:?}");
+                    error.message
+                })
+            });
+            created.await.unwrap();
+            written += 1;
+        }
+        written
+    }
+
+    /// Creates `key` unless it exists, so that a retry is idempotent.
+    async fn create(&self, endpoint: &str, key: &str) -> Result<TxnResponse, CallError> {
+        let connected = async { Channel::over(self.connector.connect(endpoint).await?).await };
+        let channel = connected
+            .await
+            .map_err(|error| CallError { code: None, message: error.to_string() })?;
+        let put = PutRequest { key: key.to_owned().into(), ..PutRequest::default() };
+        let absent = Compare {
+            key: put.key.clone(),
+            operand: Some(Operand::Version(0)),
+            ..Compare::default()
+        };
+        let success = vec![RequestOp { request: Some(Operation::Put(put)) }];
+        let request = TxnRequest { compare: vec![absent], success, failure: Vec::new() };
+        channel.with_token(&self.token)?.ask("etcdserverpb.KV/Txn", &request).await
+    }
+}
+
 /// `kvctl watch`, which counts the changes of each key until it has seen [`LAST`].
 struct Watcher {
     seen: JoinHandle<BTreeMap<String, u64>>,
@@ -111,10 +189,9 @@ struct Watcher {
 }
 
 impl Watcher {
-    fn start(kvctl: &Path, endpoints: &str, log: &Path) -> Self {
-        let arguments = ["--endpoints", endpoints, "-o", "json", "watch", "--prefix", "load/"];
-        let arguments = [&arguments[..], &["--from-revision", "1"]].concat();
-        let arguments: Vec<String> = arguments.into_iter().map(str::to_owned).collect();
+    fn start(kvctl: &Path, options: &[String], log: &Path) -> Self {
+        let watch = ["-o", "json", "watch", "--prefix", "load/", "--from-revision", "1"];
+        let arguments = [options, &watch.map(str::to_owned)].concat();
         let mut process = Process::start(kvctl, &arguments, log, Stdio::piped());
         let lines = BufReader::new(process.take_stdout().unwrap()).lines();
         let seen = thread::spawn(move || {
@@ -144,14 +221,15 @@ struct Users {
 }
 
 impl Users {
-    fn start(cluster: &Cluster, programs: &Programs, name: &'static str) -> Self {
+    fn start(cluster: &Cluster, programs: &Programs, login: &[&str], name: &'static str) -> Self {
         let endpoints = cluster.endpoints(&cluster.ids());
         let log = |of: &str| cluster.root().join(format!("{of}-{name}"));
-        let lock = ["--endpoints", &endpoints, "lock", name, "--ttl", "10s"];
-        let lock = lock.map(str::to_owned);
+        let options = ["--endpoints", &endpoints, "--timeout", "30s"];
+        let options: Vec<String> = options.iter().chain(login).map(ToString::to_string).collect();
+        let lock = [&options[..], &["lock", name, "--ttl", "10s"].map(str::to_owned)].concat();
         Self {
-            writer: Writer::start(&programs.kvctl, &endpoints, name),
-            watcher: Watcher::start(&programs.kvctl, &endpoints, &log("watch")),
+            writer: Writer::start(&programs.kvctl, &options, name),
+            watcher: Watcher::start(&programs.kvctl, &options, &log("watch")),
             lock: Process::start(&programs.kvctl, &lock, &log("lock"), Stdio::null()),
         }
     }
@@ -218,17 +296,70 @@ enum End {
     Killed,
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_is_exchanged_for_this_release_and_back_while_programs_of_both_use_it() {
-    let new = programs!();
-    let old = V0_1_0.programs(&new);
-    let mut cluster = Cluster::new(old.clone(), 3).await;
+async fn started(programs: Programs) -> Cluster {
+    let mut cluster = Cluster::new(programs, 3).await;
     cluster.set_extra_arguments(SETTINGS);
     cluster.start_all();
     cluster.wait_for_agreement().await;
+    cluster
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load() {
+    let cluster = started(V0_1_0.programs(&programs!())).await;
     let client = cluster.client().await;
+    upgrade_and_roll_back(cluster, client, &[], None).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cluster_of_0_3_0_is_upgraded_and_rolled_back_with_tls_users_and_etcd_traffic() {
+    let mut cluster = started(V0_3_0.programs(&programs!())).await;
+    let certs = tls::certificates(&cluster);
+    let arguments = tls::arguments(&certs, SETTINGS);
+    cluster.set_extra_arguments(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
+    cluster.ids().into_iter().for_each(|id| cluster.kill(id));
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+
+    let (ca, secret) = (certs.join("ca.pem"), cluster.root().join("secret"));
+    let builder = || {
+        let connector = Arc::new(TlsConnector::new(&ca, None).unwrap());
+        Client::builder()
+            .endpoints([cluster.endpoints(&cluster.ids())])
+            .connector(connector)
+            .timeout(WAIT_LIMIT)
+    };
+    let anonymous = builder().connect().await.unwrap();
+    // The leader refuses until every member has connected to it.
+    let raised = wait_until(WAIT_LIMIT, async || {
+        anonymous.cluster().finish_upgrade().await.map_err(|error| error.to_string())
+    });
+    assert_eq!(raised.await, Ok(3));
+    anonymous.access().add_user(USER, Secret::Key(SECRET.to_owned())).await.unwrap();
+    anonymous.access().grant(USER, "root").await.unwrap();
+    let admin = builder().credentials(Credentials::password(USER, SECRET));
+    cluster.wait_for_equal_states().await;
+    let admin = admin.connect().await.unwrap();
+    admin.access().enable().await.unwrap();
+    cluster.wait_for_equal_states().await;
+
+    let etcd = EtcdWriter::log_in(&cluster, &ca).await.start();
+    fs::write(&secret, SECRET).unwrap();
+    let [ca, secret] = [&ca, &secret].map(|path| path.to_str().unwrap());
+    let login = ["--tls-ca", ca, "--user", USER, "--password-file", secret];
+    upgrade_and_roll_back(cluster, admin, &login, Some(etcd)).await;
+}
+
+/// Upgrades, rolls back, upgrades again and finishes the upgrade. `login` holds options for `kvctl`.
+async fn upgrade_and_roll_back(
+    cluster: Cluster,
+    client: Client,
+    login: &[&str],
+    etcd: Option<Writer>,
+) {
+    let (old, new) = (cluster.programs().clone(), programs!());
     let users = [(&old, "old"), (&new, "new")]
-        .map(|(programs, name)| Users::start(&cluster, programs, name));
+        .map(|(programs, name)| Users::start(&cluster, programs, login, name));
     let locked = wait_until(WAIT_LIMIT, async || {
         let held = client.count(prefix("__lock/")).await.map_err(|error| error.to_string())?;
         if held.count == 2 { Ok(()) } else { Err(format!("{held:?}")) }
@@ -247,7 +378,7 @@ async fn a_cluster_is_exchanged_for_this_release_and_back_while_programs_of_both
     }
 
     let Mixture { mut cluster, client, .. } = mixture;
-    let mut written = 0;
+    let mut written = etcd.map_or(0, Writer::finish);
     let mut watchers = Vec::new();
     for Users { writer, watcher, mut lock } in users {
         written += writer.finish();
@@ -273,7 +404,8 @@ async fn a_cluster_is_exchanged_for_this_release_and_back_while_programs_of_both
     cluster.wait_for_equal_states().await;
 
     // The way back ends where an operator says so, and the data is still whole.
-    let finished = cluster.kvctl(&cluster.ids(), &["upgrade", "finish", "--yes"]);
+    let finished =
+        cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));
     cluster.wait_for_equal_states().await;
     let id = node(1);
@@ -283,8 +415,13 @@ async fn a_cluster_is_exchanged_for_this_release_and_back_while_programs_of_both
     cluster.start(id);
     assert_eq!(cluster.wait_for_exit(id), Some(1));
     let log = &cluster.log(id)[before..];
-    assert!(log.contains("start the newer program"), "node {id}:\n{log}");
+    let advice = ["start the newer program", "or newer on this node; nothing was changed"];
+    assert!(advice.iter().any(|it| log.contains(it)), "node {id}:\n{log}");
     cluster.set_programs(&new);
     cluster.start(id);
     cluster.wait_for_equal_states().await;
+    client.put("after", "the upgrade").await.unwrap();
+    cluster.set_programs(&old);
+    let read = cluster.kvctl(&cluster.ids(), &[login, &["get", "after"]].concat());
+    assert_eq!(tls::words(&read), "the upgrade\n", "the old kvctl still works");
 }

@@ -1,0 +1,115 @@
+//! Replays a log that release 0.3.0 applied: every entry must have the same response, events and state hash today.
+//! `data/0.3.0/README.md` describes the recording.
+
+use std::{collections::BTreeSet, mem::discriminant};
+
+use bytes::Bytes;
+use kv_server::{
+    replica::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
+    state_machine::command::{self, STAMP_BYTES},
+};
+use lsm_store::vfs::MemVfs;
+use raft_core::{Body, Entry, LogIndex, LogPos, Term};
+use raft_rpc::{Change, KeyRange, Response, WatchRequest};
+
+use super::{State, open, state};
+
+const LOG: &[u8] = include_bytes!("../data/0.3.0/log.txt.zst");
+
+/// A log entry and its effects in release 0.3.0.
+struct Record {
+    state: State,
+    body: Bytes,
+    /// `None` for the leader's own commands, which have no caller.
+    response: Option<Answer>,
+    events: Vec<Change>,
+}
+
+impl Record {
+    fn parse(line: &str) -> Self {
+        let fields: Vec<&str> = line.split(' ').collect();
+        let [index, hash, revision, body, response, events] = fields.try_into().unwrap();
+        let hash = u64::from_str_radix(hash, 16).unwrap();
+        Self {
+            state: (index.parse().unwrap(), hash, revision.parse().unwrap()),
+            body: from_hex(body).into(),
+            response: postcard::from_bytes(&from_hex(response)).unwrap(),
+            events: postcard::from_bytes(&from_hex(events)).unwrap(),
+        }
+    }
+
+    fn entry(&self) -> Entry {
+        let pos = LogPos { term: Term(1), index: LogIndex(self.state.0) };
+        Entry { pos, body: Body::Command(self.body.clone()) }
+    }
+}
+
+fn from_hex(text: &str) -> Vec<u8> {
+    let byte = |at| u8::from_str_radix(&text[at..at + 2], 16).unwrap();
+    (0..text.len()).step_by(2).map(byte).collect()
+}
+
+fn records() -> Vec<Record> {
+    let text = String::from_utf8(zstd::decode_all(LOG).unwrap()).unwrap();
+    text.lines().map(Record::parse).collect()
+}
+
+/// Sorts the events of each revision, whose order in release 0.3.0 differed between watchers.
+fn sorted(mut events: Vec<Change>) -> Vec<Change> {
+    events.sort_by_key(|event| (event.revision, event.key.clone()));
+    events
+}
+
+#[test]
+fn the_log_has_every_command_kind() {
+    let kinds: BTreeSet<u8> = records().iter().map(|it| it.body[STAMP_BYTES + 1]).collect();
+    assert_eq!(kinds, (1..=20).collect());
+}
+
+#[test]
+fn every_entry_has_the_same_response_events_and_state_hash() {
+    let mut parts = open(&MemVfs::new(1));
+    for record in records() {
+        let (entry, before) = (record.entry(), parts.applier.applied().revision);
+        let index = entry.pos.index;
+        let context = format!("{index:?}: {:?}", command::decode_stamped(record.body));
+        let waiter = |_| ApplyWaiter { index, return_previous: true, waiter: () };
+        let waiters = record.response.iter().map(waiter).collect();
+        let (done, mut responses) =
+            parts.applier.handle(ApplyJob::Entries { entries: [entry].into(), waiters });
+        let ApplyDone::Applied(applied) = done else { panic!("{context}: {done:?}") };
+        assert_eq!(state(&applied), record.state, "{context}");
+
+        match (responses.pop().map(|((), response)| response), record.response) {
+            // The wording of an error may change.
+            (Some(Err(found)), Some(Err(old))) if discriminant(&found) == discriminant(&old) => {}
+            (found, old) => assert_eq!(found, old, "{context}"),
+        }
+
+        let watched = parts.state_reader.changes(&WatchRequest {
+            ranges: vec![KeyRange { start: Bytes::new(), end: None }],
+            after: before.max(applied.oldest_revision),
+            previous: true,
+            wait_ms: 0,
+        });
+        let Ok(Response::Changes { changes, .. }) = watched else {
+            panic!("{context}: {watched:?}")
+        };
+        assert_eq!(sorted(changes), sorted(record.events), "{context}");
+    }
+}
+
+#[test]
+fn the_state_hash_does_not_depend_on_batching() {
+    let records = records();
+    for length in [7, records.len()] {
+        let mut applier = open(&MemVfs::new(1)).applier;
+        for batch in records.chunks(length) {
+            let entries = batch.iter().map(Record::entry).collect();
+            let (done, _) =
+                applier.handle(ApplyJob::<()>::Entries { entries, waiters: Vec::new() });
+            let ApplyDone::Applied(applied) = done else { panic!("{done:?}") };
+            assert_eq!(state(&applied), batch.last().unwrap().state, "in batches of {length}");
+        }
+    }
+}

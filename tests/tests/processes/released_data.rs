@@ -1,0 +1,105 @@
+//! Data directories and backups written by earlier releases, opened by this one.
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use kv_client::{Client, Credentials, ErrorKind};
+use kv_server::testing::TestCluster;
+use regex::Regex;
+use tempfile::TempDir;
+use tests::{cluster::WAIT_LIMIT, process::run, programs};
+
+use crate::fixture::OneNode;
+
+/// The list of members that the directory was made with; nobody else has to be reached.
+const CLUSTER: &str = "1=127.0.0.1:4331/127.0.0.1:3331";
+
+fn data(name: &str) -> PathBuf {
+    let tests = PathBuf::from(env!("CARGO_MANIFEST_DIR"));
+    tests.parent().unwrap().join("kv-server/tests/data").join(name)
+}
+
+/// What a command prints, which has to succeed.
+fn kvctl(endpoint: &str, arguments: &[&str]) -> String {
+    let output = run(&programs!().kvctl, &[&["--endpoints", endpoint], arguments].concat());
+    let errors = String::from_utf8_lossy(&output.stderr);
+    assert_eq!(output.status.code(), Some(0), "{arguments:?}: {errors}");
+    String::from_utf8(output.stdout).unwrap()
+}
+
+/// An export as of release 0.1.0, which did not say which keys hang on a lease.
+fn without_leases(export: &str) -> String {
+    Regex::new(",\"lease\":[0-9]+").unwrap().replace_all(export, "").into_owned()
+}
+
+/// Unpacks a data directory into `scratch`, and starts a node on it.
+async fn start_on(packed: &str, scratch: &Path) -> OneNode {
+    let (archive, directory) = (scratch.join("node.tar"), scratch.join("node"));
+    let packed = fs::File::open(data(packed)).unwrap();
+    fs::write(&archive, zstd::decode_all(packed).unwrap()).unwrap();
+    fs::create_dir(&directory).unwrap();
+    let unpacked = Command::new("tar").arg("-xf").arg(&archive).arg("-C").arg(&directory).status();
+    assert!(unpacked.unwrap().success(), "tar");
+    OneNode::start(&directory, scratch, CLUSTER).await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_and_a_snapshot_of_0_1_0_hold_what_they_held() {
+    let expected = fs::read_to_string(data("0.1.0/export.jsonl")).unwrap();
+    let scratch = TempDir::new().unwrap();
+    let node = start_on("0.1.0/node.tar.zst", scratch.path()).await;
+    let exported = kvctl(&node.endpoint, &["export"]);
+    assert!(exported.contains("\"key\":\"leased/kept/1\",\"value\":\"x\",\"lease\":66}"));
+    assert_eq!(without_leases(&exported), expected);
+
+    let snapshot = data("0.1.0/snapshot.zst");
+    let snapshot = snapshot.to_str().unwrap();
+    let fresh = TestCluster::start(1).await.unwrap();
+    let endpoint = &fresh.endpoints()[0];
+    let verified = kvctl(endpoint, &["snapshot", "verify", snapshot]);
+    let keys = expected.lines().count().to_string();
+    assert_eq!(verified.split('\t').nth(1), Some(&*keys), "{verified}");
+    kvctl(endpoint, &["snapshot", "restore", snapshot]);
+    assert_eq!(without_leases(&kvctl(endpoint, &["export"])), expected, "restored");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_directory_of_0_3_0_keeps_its_users_leases_and_history_at_the_old_and_the_new_level() {
+    let transcript = fs::read_to_string(data("0.3.0/transcript.txt")).unwrap();
+    for finish_upgrade in [false, true] {
+        let scratch = TempDir::new().unwrap();
+        let node = start_on("0.3.0/node.tar.zst", scratch.path()).await;
+        let socket = format!("unix:{}/node/admin.sock", scratch.path().display());
+        if finish_upgrade {
+            kvctl(&socket, &["upgrade", "finish", "--yes"]);
+        }
+        let mut replayed = String::new();
+        for command in transcript.lines().filter_map(|line| line.strip_prefix("$ kvctl ")) {
+            let output = kvctl(&socket, &command.split(' ').collect::<Vec<_>>());
+            replayed.extend(["$ kvctl ", command, "\n", &output]);
+        }
+        assert_eq!(replayed, transcript, "upgrade finished: {finish_upgrade}");
+
+        let ci = Client::builder().endpoints([&node.endpoint]).timeout(WAIT_LIMIT);
+        let ci =
+            ci.credentials(Credentials::password("ci", "ci-password")).connect().await.unwrap();
+        ci.put("build/new", "1").await.unwrap();
+        assert_eq!(ci.get("config/mode").await.unwrap_err().kind(), ErrorKind::Denied);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_of_0_3_0_restores_its_keys_and_leases() {
+    let fresh = TestCluster::start(1).await.unwrap();
+    let endpoint = &fresh.endpoints()[0];
+    kvctl(endpoint, &["snapshot", "restore", data("0.3.0/snapshot.zst").to_str().unwrap()]);
+    let restored = kvctl(endpoint, &["export"]);
+    let expected = fs::read_to_string(data("0.3.0/export.jsonl")).unwrap();
+    // Restored leases may get new ids.
+    let lease = Regex::new("\"lease\":[0-9]+").unwrap();
+    assert_eq!(lease.replace_all(&restored, "leased"), lease.replace_all(&expected, "leased"));
+    assert_eq!(Client::connect([endpoint]).await.unwrap().leases().await.unwrap().len(), 3);
+}
