@@ -12,6 +12,12 @@ use raft_core::Micros;
 /// While sessions are open, a tick is logged this often, so that their time passes without writes.
 pub(crate) const TICK_INTERVAL: Duration = Duration::from_secs(10);
 
+/// The shortest interval between checkpoints.
+const CHECKPOINT_MIN: Duration = Duration::from_millis(200);
+
+/// A leader that crashes loses at most one part in this many of the time for which it has led.
+const CHECKPOINT_PARTS: u32 = 8;
+
 /// A follower that hears nothing for longer than this has no leader in the meantime.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
@@ -38,13 +44,15 @@ pub(crate) struct ClusterClock {
     leading: Option<Reign>,
     /// While this node leads: when the next tick is due.
     tick_at: Micros,
+    /// While this node leads: when it last stamped a command.
+    stamped_at: Micros,
     /// While this node follows: up to when the leader's time has passed here.
     heard_at: Option<Micros>,
 }
 
 impl ClusterClock {
     pub(crate) const fn new(latest_ms: u64) -> Self {
-        Self { latest_ms, leading: None, tick_at: Micros(0), heard_at: None }
+        Self { latest_ms, leading: None, tick_at: Micros(0), stamped_at: Micros(0), heard_at: None }
     }
 
     /// An entry with this stamp was appended to the log. A follower continues from there, even if its own time was ahead:
@@ -76,6 +84,7 @@ impl ClusterClock {
     pub(crate) fn start_leading(&mut self, now: Micros) -> Reign {
         let reign = Reign { began_at: now, began_ms: self.latest_ms };
         self.leading = Some(reign);
+        self.stamped_at = now;
         self.heard_at = None;
         self.tick_at = now.after(TICK_INTERVAL);
         reign
@@ -90,6 +99,7 @@ impl ClusterClock {
     /// The stamp of a command proposed now.
     pub(crate) fn stamp(&mut self, now: Micros) -> u64 {
         if let Some(Reign { began_at, began_ms }) = self.leading {
+            self.stamped_at = now;
             let passed_ms = now.since(began_at).as_millis();
             let passed_ms = u64::try_from(passed_ms).unwrap_or(u64::MAX);
             self.observe(began_ms.saturating_add(passed_ms));
@@ -100,6 +110,14 @@ impl ClusterClock {
     /// When a tick is due, if this node leads.
     pub(crate) fn tick_at(&self) -> Option<Micros> {
         self.leading.map(|_| self.tick_at)
+    }
+
+    /// Returns when an idle leader should log its time so that a restart loses little of it.
+    ///
+    /// The interval grows with the leader's age: short-lived leaders make progress, and a stable one rarely syncs.
+    pub(crate) fn checkpoint_at(&self) -> Option<Micros> {
+        let age = self.stamped_at.since(self.leading?.began_at);
+        Some(self.stamped_at.after((age / CHECKPOINT_PARTS).clamp(CHECKPOINT_MIN, TICK_INTERVAL)))
     }
 
     /// A tick is being proposed.

@@ -77,6 +77,11 @@ impl LeaseKeeper {
         self.leases.len()
     }
 
+    /// Returns whether any lease depends on cluster time.
+    pub(super) fn has_bounds(&self) -> bool {
+        self.is_bounded && !self.leases.is_empty()
+    }
+
     pub(super) fn learn(&mut self, now: Micros, news: LeaseNews) {
         match news {
             LeaseNews::Granted { lease, ttl_ms } => self.add(now, lease, ttl_ms),

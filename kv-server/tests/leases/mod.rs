@@ -68,3 +68,21 @@ fn a_lease_that_is_kept_alive_outlives_all_its_leaders() {
     cluster.run(2 * TTL_MS);
     assert!(!keep_alive(&mut cluster, lease), "nobody wants it any more");
 }
+
+/// Restarts the only node twice per TTL, for five TTLs.
+fn restart_repeatedly(cluster: &mut Cluster) {
+    for _ in 0..10 {
+        cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
+        cluster.start(1).unwrap();
+        cluster.run(TTL_MS / 2 + 50);
+    }
+}
+
+#[test]
+fn an_abandoned_lease_expires_although_the_only_node_keeps_restarting() {
+    let mut cluster = Cluster::new(1, 7);
+    cluster.raise(2).unwrap();
+    let lease = grant(&mut cluster);
+    restart_repeatedly(&mut cluster);
+    assert!(!keep_alive(&mut cluster, lease));
+}

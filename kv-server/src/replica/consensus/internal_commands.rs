@@ -7,15 +7,17 @@ use super::Consensus;
 use crate::state_machine::command;
 
 impl<W> Consensus<W> {
-    /// Whether cluster time has to pass without writes: sessions expire by it, and old history is discarded.
-    pub(super) fn wants_ticks(&self) -> bool {
-        self.applied.sessions > 0 || self.history.waits()
+    /// Returns when to log a tick. Sessions, history and leases expire by cluster time, even without writes.
+    pub(super) fn tick_at(&self) -> Option<Micros> {
+        let is_needed = self.applied.sessions > 0 || self.history.waits();
+        let regular = self.clock.tick_at().filter(|_at| is_needed);
+        let checkpoint = self.clock.checkpoint_at().filter(|_at| self.leases.has_bounds());
+        regular.into_iter().chain(checkpoint).min()
     }
 
     /// The commands that are due, each with its waiting caller.
     pub(super) fn take_internal_commands(&mut self, now: Micros) -> Vec<(Bytes, Option<W>)> {
-        let ticks = self.leases.wants_time()
-            || self.wants_ticks() && self.clock.tick_at().is_some_and(|at| at <= now);
+        let ticks = self.leases.wants_time() || self.tick_at().is_some_and(|at| at <= now);
         if ticks {
             self.clock.ticked(now);
         }

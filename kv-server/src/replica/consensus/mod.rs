@@ -322,8 +322,7 @@ impl<W> Consensus<W> {
         if self.failure.is_some() {
             return Micros(u64::MAX);
         }
-        let tick_at = self.clock.tick_at().filter(|_at| self.wants_ticks());
-        [tick_at, self.flush_policy.deadline(), self.leases.deadline(self.applied.index)]
+        [self.tick_at(), self.flush_policy.deadline(), self.leases.deadline(self.applied.index)]
             .into_iter()
             .flatten()
             .fold(self.raft.deadline(), Ord::min)
