@@ -24,6 +24,8 @@ pub(crate) struct Apply {
     pub(crate) applied: LogIndex,
     /// The last index handed over.
     pub(crate) sent: LogIndex,
+    /// The time since which entries have been ready without any being applied.
+    pub(crate) waiting_since: Option<Micros>,
     /// The last index of each batch that is not yet reported as applied.
     batches: VecDeque<LogIndex>,
     /// Entries that left memory before they were applied.
@@ -35,7 +37,14 @@ pub(crate) struct Apply {
 impl Apply {
     pub(crate) const fn new(applied: LogIndex) -> Self {
         let batches = VecDeque::new();
-        Self { applied, sent: applied, batches, fetch: Fetch::Idle, adopt: None }
+        Self {
+            applied,
+            sent: applied,
+            waiting_since: None,
+            batches,
+            fetch: Fetch::Idle,
+            adopt: None,
+        }
     }
 
     /// The state machine has applied everything up to `upto`.
@@ -45,7 +54,10 @@ impl Apply {
             "{upto} is reported as applied, but only {} was handed over",
             self.sent
         );
-        self.applied = self.applied.max(upto);
+        if upto > self.applied {
+            self.applied = upto;
+            self.waiting_since = None;
+        }
         while self.batches.front().is_some_and(|last| *last <= upto) {
             self.batches.pop_front();
         }
@@ -84,6 +96,7 @@ impl Apply {
         next_fetch: &mut FetchId,
         out: &mut Effects,
     ) {
+        self.waiting_since = (self.applied < upto).then(|| self.waiting_since.unwrap_or(now));
         if let Some((seq, at)) = self.adopt {
             if seq <= durable && self.batches.len() < MAX_BATCHES {
                 self.adopt = None;

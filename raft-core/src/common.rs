@@ -65,6 +65,7 @@ pub(crate) struct Common {
     /// The index of the committed membership that removed this node, once it knows.
     pub(crate) removed: Option<LogIndex>,
     pub(crate) apply: Apply,
+    pub(crate) transfers_when_apply_stalls: bool,
     pub(crate) unapplied: Unapplied,
     /// Proposals appended by this node and not yet handed to the state machine, by their last index.
     tickets: VecDeque<(LogIndex, Ticket)>,
@@ -117,6 +118,7 @@ impl Common {
             commit: recovered.commit_hint.max(recovered.applied),
             removed: None,
             apply: Apply::new(recovered.applied),
+            transfers_when_apply_stalls: false,
             unapplied: Unapplied::new(
                 recovered.applied.next(),
                 recovered.unapplied_bytes,
@@ -286,13 +288,6 @@ impl Common {
 
     pub(crate) fn read_ready(&mut self, ticket: Ticket, index: LogIndex) {
         self.replies.push(Effect::ReadReady { ticket, index });
-    }
-
-    /// Whether the oldest unfinished write takes too long.
-    pub(crate) fn is_stalled(&self) -> bool {
-        self.writer
-            .oldest_issued_at()
-            .is_some_and(|at| at.after(self.config.persist_stall) < self.now)
     }
 
     /// The snapshot of request `id` has replaced the log in memory; on disk the next write does.

@@ -28,7 +28,7 @@ pub struct Config {
     /// leads. `None`.
     pub leases: Option<Leases>,
     /// A leader whose oldest write is unfinished for longer than this falls silent, so that it is replaced within two
-    /// election timeouts. 1 s.
+    /// election timeouts, provided that a quorum of the other nodes has written the same entries much faster. 1 s.
     pub persist_stall: Duration,
     /// How long a new commit index may wait for the next entries that carry it to the followers, before it is sent in a
     /// message of its own. A caller that waits for each write before the next then costs half the messages. The

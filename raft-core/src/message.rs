@@ -85,8 +85,10 @@ pub enum Message {
         asked: Term,
     },
     /// Follower to leader: from which index on may a linearizable read be served?
+    ///
+    /// Leader to follower: up to which index have you applied the log? Releases before 0.4.0 do not respond.
     ReadIndex {
-        /// The follower's id of the request.
+        /// The sender's id of the request.
         id: Ticket,
     },
     /// The answer to [`Message::ReadIndex`], and to a follower's [`Message::Regressed`].
@@ -94,6 +96,7 @@ pub enum Message {
         /// From the request.
         id: Ticket,
         /// The read may be served once this index is applied. Of a loss: the entries lost are at most up to here.
+        /// From a follower: its applied index, or 0 if it is unfit to lead.
         index: LogIndex,
     },
     /// Leader to follower: stand for election at once (thesis §3.10). Its log is equal to the leader's.

@@ -110,7 +110,7 @@ impl Raft {
             Input::Timer => self.on_timer(),
             Input::Persisted { upto } => {
                 let was_durable = self.common.ballot_is_durable();
-                self.common.writer.persisted(upto);
+                self.common.writer.persisted(upto, self.common.now);
                 if !was_durable && self.common.ballot_is_durable() {
                     self.on_ballot_durable();
                 }
@@ -302,10 +302,14 @@ impl Raft {
                     && self.common.membership().contains(from)
                 {
                     leader.on_read(&mut self.common, Requester::Follower(from, id));
+                } else {
+                    self.report_applied(from, id);
                 }
             }
             Message::ReadIndexReply { id, index } => {
-                if let Role::Follower(follower) = &mut self.role
+                if let Role::Leader(leader) = &mut self.role {
+                    leader.on_peer_applied(self.common.now, from, index);
+                } else if let Role::Follower(follower) = &mut self.role
                     && follower.follows(from)
                 {
                     if id == self.common.loss_request() {

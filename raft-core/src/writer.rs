@@ -11,6 +11,7 @@
 //! 3. When no write is unfinished, `durable_index` is the end of what was written.
 
 use alloc::collections::VecDeque;
+use core::time::Duration;
 
 use crate::{LogIndex, Micros, PersistSeq};
 
@@ -21,6 +22,8 @@ struct Pending {
     /// The last index that is durable once this write is, unless a later one overwrites it.
     vouches_for: LogIndex,
     issued_at: Micros,
+    /// On a leader: when a quorum of the other nodes had the same entries.
+    replicated_at: Option<Micros>,
 }
 
 /// The durable-index bookkeeping of one boot.
@@ -32,6 +35,10 @@ pub(crate) struct Writer {
     /// The write that holds the current ballot.
     ballot: PersistSeq,
     pending: VecDeque<Pending>,
+    /// The end of the last sync.
+    synced_at: Micros,
+    /// The durations of the last two syncs, latest first.
+    sync_times: [Duration; 2],
 }
 
 impl Writer {
@@ -43,6 +50,8 @@ impl Writer {
             durable_index: last,
             ballot: PersistSeq(0),
             pending: VecDeque::new(),
+            synced_at: Micros(0),
+            sync_times: [Duration::ZERO; 2],
         }
     }
 
@@ -67,17 +76,26 @@ impl Writer {
             "write {} ends at {last}, but earlier ones vouch for {previous}",
             self.issued
         );
-        self.pending.push_back(Pending { seq: self.issued, vouches_for: last, issued_at: now });
+        self.pending.push_back(Pending {
+            seq: self.issued,
+            vouches_for: last,
+            issued_at: now,
+            replicated_at: None,
+        });
         self.issued
     }
 
     /// Every write up to `upto` is on disk.
-    pub(crate) fn persisted(&mut self, upto: PersistSeq) {
+    pub(crate) fn persisted(&mut self, upto: PersistSeq, now: Micros) {
         assert!(
             upto <= self.issued,
             "write {upto} is reported durable but only {} were given out",
             self.issued
         );
+        if let Some(oldest) = self.pending.front().filter(|write| write.seq <= upto) {
+            self.sync_times = [now.since(oldest.issued_at.max(self.synced_at)), self.sync_times[0]];
+            self.synced_at = now;
+        }
         while let Some(write) = self.pending.front()
             && write.seq <= upto
         {
@@ -123,6 +141,24 @@ impl Writer {
     /// When the oldest unfinished write was given out.
     pub(crate) fn oldest_issued_at(&self) -> Option<Micros> {
         self.pending.front().map(|write| write.issued_at)
+    }
+
+    /// Records that a quorum of the other nodes has the log up to `index`.
+    pub(crate) fn replicated(&mut self, index: LogIndex, now: Micros) {
+        let known = self.pending.partition_point(|write| write.replicated_at.is_some());
+        for write in self.pending.range_mut(known..).take_while(|it| it.vouches_for <= index) {
+            write.replicated_at = Some(now);
+        }
+    }
+
+    /// Returns when the oldest unfinished write was [replicated](Self::replicated).
+    pub(crate) fn oldest_replicated_at(&self) -> Option<Micros> {
+        self.pending.front()?.replicated_at
+    }
+
+    /// Returns how long a sync currently takes, ignoring a single outlier.
+    pub(crate) fn sync_time(&self) -> Duration {
+        self.sync_times[0].min(self.sync_times[1])
     }
 
     /// Checks the invariants that can be seen from memory.
@@ -181,7 +217,7 @@ mod tests {
                         disk.truncate(from - 1);
                         disk.extend(&added);
                     }
-                    writer.persisted(upto);
+                    writer.persisted(upto, Micros(0));
                 }
                 writer.check_invariants(index(memory.len()));
                 let durable = usize::try_from(writer.durable_index().0).unwrap();
@@ -225,9 +261,9 @@ mod tests {
         assert_eq!(writer.log_gate(LogIndex(4)), Some(first));
         assert_eq!(writer.log_gate(LogIndex(6)), Some(second));
         assert_eq!(writer.ballot_gate(), Some(second));
-        writer.persisted(first);
+        writer.persisted(first, Micros(0));
         assert_eq!((writer.log_gate(LogIndex(5)), writer.ballot_gate()), (None, Some(second)));
-        writer.persisted(second);
+        writer.persisted(second, Micros(0));
         assert_eq!((writer.log_gate(LogIndex(9)), writer.ballot_gate()), (None, None));
     }
 }

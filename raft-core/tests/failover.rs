@@ -144,9 +144,20 @@ fn learner_without_a_leader_still_does_not_stand() {
 
 /// Runs the cluster for so long. `sync_ms` says how long the disk of a node takes for all that waits when it begins.
 fn run_with_disks(cluster: &mut Cluster, millis: u64, sync_ms: impl Fn(u64) -> u64) {
+    run_with_load(cluster, millis, sync_ms, |_cluster| {});
+}
+
+/// Like [`run_with_disks`], and calls `load` every millisecond.
+fn run_with_load(
+    cluster: &mut Cluster,
+    millis: u64,
+    sync_ms: impl Fn(u64) -> u64,
+    mut load: impl FnMut(&mut Cluster),
+) {
     let until = cluster.now.after(Duration::from_millis(millis));
     let mut syncs: BTreeMap<u64, (Micros, usize)> = BTreeMap::new();
     while cluster.now < until {
+        load(cluster);
         for id in cluster.ids() {
             let waiting = cluster.node(id).writes.len();
             let ends = cluster.now.after(Duration::from_millis(sync_ms(id.get())));
@@ -180,10 +191,9 @@ fn run_with_stalled_disk(cluster: &mut Cluster, stalled: u64, millis: u64) {
     run_with_disks(cluster, millis, |id| if id == stalled { 1_000_000 } else { 0 });
 }
 
-/// As long as the leader's writes take less than `persist_stall`, which deposes it.
 #[test]
 fn slow_disks_delay_an_election_and_do_not_prevent_it() {
-    for (sync_ms, within_ms) in [(250, 10_000), (900, 30_000)] {
+    for (sync_ms, within_ms) in [(250, 10_000), (1_200, 10_000), (3_000, 25_000)] {
         for (nodes, seed) in
             [1, 3, 5].into_iter().flat_map(|nodes| (0..10).map(move |it| (nodes, it)))
         {
@@ -252,4 +262,61 @@ fn follower_disk_stall_holds_up_nobody() {
     let end_of = |id| cluster.status(n(id)).last;
     assert_eq!((end_of(3), cluster.status(n(3)).durable), (end_of(1), end_of(1).index));
     assert_ne!(end_of(3), LogPos::default());
+}
+
+#[test]
+fn leader_stays_if_no_quorum_has_faster_disks() {
+    for (nodes, slow) in [(1, 1), (2, 1), (3, 3), (3, 2), (5, 3)] {
+        for sync_ms in [1_200, 3_000] {
+            let mut cluster = led(nodes);
+            let term = cluster.status(n(1)).ballot.term;
+            // The leader's disk is the slowest by a little, so the syncs drift apart.
+            let disks = |id| if id <= slow { sync_ms - 70 * id } else { 0 };
+            let (mut tickets, mut millis) = (Vec::new(), 0);
+            run_with_load(&mut cluster, 20_000, disks, |cluster| {
+                millis += 1;
+                if millis % 300 == 0 && millis < 13_000 {
+                    tickets.push(cluster.propose(n(1), vec![Bytes::from_static(b"x")]));
+                }
+            });
+            let context = format!("{slow} of {nodes} disks take {sync_ms} ms");
+            assert_eq!(cluster.status(n(1)).ballot.term, term, "{context}");
+            assert!(tickets.iter().all(|it| end(&cluster, *it) == Some(End::Applied)), "{context}");
+        }
+    }
+}
+
+#[test]
+fn leader_with_a_much_slower_disk_is_replaced() {
+    for (own_ms, others_ms, within_ms) in [(1_200, 0, 2_200), (1_000_000, 1_200, 10_000)] {
+        let mut cluster = led(3);
+        cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
+        run_with_disks(&mut cluster, within_ms, |id| if id == 1 { own_ms } else { others_ms });
+        let leaders = cluster.leaders();
+        assert!(leaders.len() == 1 && leaders[0] != n(1), "{own_ms} ms: {leaders:?} lead");
+    }
+}
+
+#[test]
+fn a_slow_majority_elects_a_leader() {
+    for (nodes, fast) in [(2, 1), (3, 1), (5, 2)] {
+        for seed in 0..10 {
+            let mut cluster = Cluster::new(voters(nodes), &Config::default(), seed);
+            run_with_disks(&mut cluster, 20_000, |id| if id <= fast { 0 } else { 3_000 });
+            assert_eq!(cluster.leaders().len(), 1, "{nodes} nodes, seed {seed}");
+        }
+    }
+}
+
+#[test]
+fn a_transfer_waits_for_slow_disks() {
+    let mut cluster = led(3);
+    for millis in [1_300, 1_300, 10] {
+        cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
+        run_with_disks(&mut cluster, millis, |_id| 1_200);
+    }
+    let ticket = cluster.ticket(n(1), false);
+    cluster.input(n(1), Input::TransferLeader { ticket, to: Some(n(2)) });
+    run_with_disks(&mut cluster, 5_000, |_id| 1_200);
+    assert_eq!(cluster.leaders(), [n(2)]);
 }

@@ -688,7 +688,11 @@ fn window_bounds_unanswered_messages_and_bytes() {
 fn leader_with_a_stalled_disk_falls_silent() {
     let mut cluster = led(3);
     cluster.propose(n(1), commands(1));
-    cluster.network.clear();
+    while let Some(envelope) = cluster.network.pop_front() {
+        cluster.deliver(envelope);
+        cluster.persist(n(2), usize::MAX);
+        cluster.persist(n(3), usize::MAX);
+    }
     cluster.now = cluster.now.after(Config::default().persist_stall + Duration::from_millis(1));
     cluster.input(n(1), Input::Timer);
     cluster.propose(n(1), commands(1));

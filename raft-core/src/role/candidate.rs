@@ -20,12 +20,14 @@ use crate::{Ballot, Membership, Message, Micros, NodeId, Term, VoteKind, raft::R
 #[derive(Debug)]
 pub(crate) struct PreCandidacy {
     votes: BTreeMap<NodeId, bool>,
+    /// The election of this term, which has timed out. Votes that slow disks have delayed can still win it.
+    election: Option<Candidacy>,
     /// Asks again then.
     pub(crate) retry_at: Micros,
 }
 
 /// An election under way.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Candidacy {
     /// Real, or a transfer that the leader asked for.
     kind: VoteKind,
@@ -80,7 +82,13 @@ impl Raft {
         let pause = self.common.draw(heartbeat, heartbeat + heartbeat / 2);
         let retry_at = self.common.now.after(pause);
         self.common.counters.pre_elections += 1;
-        self.change_role(Role::PreCandidate(PreCandidacy { votes: BTreeMap::new(), retry_at }));
+        let election = match &mut self.role {
+            Role::Candidate(candidacy) => Some(candidacy.clone()),
+            Role::PreCandidate(pre) => pre.election.take(),
+            Role::Follower(_) | Role::Leader(_) | Role::Halted => None,
+        };
+        let votes = BTreeMap::new();
+        self.change_role(Role::PreCandidate(PreCandidacy { votes, election, retry_at }));
         self.ask_for_votes(VoteKind::Pre, self.common.term().next());
         self.count_votes();
     }
@@ -110,14 +118,15 @@ impl Raft {
     ///
     /// The others have to make their votes durable, too, and their disks may be as slow as the candidate's: they get as long
     /// before the election starts over. At first not longer than an election timeout, since a disk that was full or stalled
-    /// for a while says nothing about others, and four times longer after each election without a leader. Whoever gave its
-    /// vote waits for the candidate from here on.
+    /// for a while says nothing about others, and four times longer after each election without a leader. If the disk is
+    /// consistently slow, they get twice as long at once. A voter waits for its candidate from here on.
     pub(crate) fn on_ballot_durable(&mut self) {
         let (now, longest) = (self.common.now, self.common.votes_may_take);
         match &mut self.role {
             Role::Candidate(candidacy) => {
-                let took = now.since(candidacy.since).min(longest);
-                candidacy.go_on_waiting(now.after(took));
+                let took = now.since(candidacy.since);
+                let on_slow_disks = (took * 2).min(self.common.ballot_time());
+                candidacy.go_on_waiting(now.after(took.min(longest).max(on_slow_disks)));
             }
             Role::Follower(follower) if self.common.ballot.voted_for.is_some() => {
                 follower.restart_timeout(now);
@@ -165,11 +174,11 @@ impl Raft {
             (Role::PreCandidate(pre), VoteKind::Pre) if asked == own.next() && term <= asked => {
                 &mut pre.votes
             }
-            (Role::Candidate(candidacy), VoteKind::Real | VoteKind::Transfer)
-                if asked == own && term == own && kind == candidacy.kind =>
-            {
-                &mut candidacy.votes
-            }
+            (
+                Role::Candidate(candidacy)
+                | Role::PreCandidate(PreCandidacy { election: Some(candidacy), .. }),
+                VoteKind::Real | VoteKind::Transfer,
+            ) if asked == own && term == own && kind == candidacy.kind => &mut candidacy.votes,
             (
                 Role::Follower(_)
                 | Role::PreCandidate(_)
@@ -192,6 +201,7 @@ impl Raft {
                 self.start_election(VoteKind::Real);
             }
             Role::Candidate(candidacy)
+            | Role::PreCandidate(PreCandidacy { election: Some(candidacy), .. })
                 if is_won(membership, &candidacy.votes, id, self.common.ballot_is_durable()) =>
             {
                 self.common.counters.elections_won += 1;

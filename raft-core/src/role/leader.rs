@@ -5,14 +5,14 @@
 //! 2. The commit index moves only to an entry of the leader's own term (Raft §5.4.2).
 //! 3. A leader counts itself only up to its durable index, even as the only voter; its messages need not
 //!    wait for its disk (thesis §10.2.1).
-//! 4. A leader whose disk stalls falls silent altogether, so that the others replace it.
+//! 4. A leader whose disk alone stalls falls silent altogether, so that the others replace it (`stall.rs`).
 //!
 //! Membership changes are in `reconfigure.rs`, leadership transfers in `transfer.rs`.
 
 use alloc::{sync::Arc, vec::Vec};
 use core::time::Duration;
 
-use super::{ElectionTimer, earliest, transfer::Transfer};
+use super::{ElectionTimer, earliest, stall::ApplyStall, transfer::Transfer};
 use crate::{
     Body, Effect, Effects, Entry, Envelope, FetchFor, FetchId, LogIndex, LogPos, Message, Micros,
     NodeId, Outcome, ProbeId, ReadSeq, Reject, Term, Ticket,
@@ -38,6 +38,10 @@ pub(crate) struct Leader {
     /// Followers that lack nothing but the latest commit index are sent it then.
     commit_notice_at: Option<Micros>,
     quorum_check_at: Micros,
+    pub(super) elected_at: Micros,
+    /// Whether it has stopped sending because its log is stalled.
+    pub(super) is_silent: bool,
+    pub(super) apply_stall: Option<ApplyStall>,
     reads: ReadQueue,
     last_probe: ProbeId,
     /// The membership change under way.
@@ -89,6 +93,9 @@ impl Leader {
             heartbeat_due: false,
             commit_notice_at: None,
             quorum_check_at: now.after(common.config.election_min),
+            elected_at: now,
+            is_silent: false,
+            apply_stall: None,
             reads: ReadQueue::default(),
             last_probe: ProbeId(0),
             change: None,
@@ -285,6 +292,9 @@ impl Leader {
                 // The `TimeoutNow` may have been lost.
                 transfer.is_due = true;
             }
+            if common.transfers_when_apply_stalls && !self.is_silent {
+                self.check_apply_stall(common);
+            }
         }
         self.expire_transfer(common);
         if self.quorum_check_at > now {
@@ -353,7 +363,7 @@ impl Leader {
     /// Sends entries, heartbeats, commit indexes and read rounds, whatever is due for each peer.
     pub(crate) fn flush(&mut self, common: &mut Common, out: &mut Effects) {
         let heartbeat = core::mem::take(&mut self.heartbeat_due);
-        if common.is_stalled() {
+        if self.check_log_stall(common) {
             self.commit_notice_at = None;
             return;
         }

@@ -23,6 +23,7 @@ mod candidate;
 mod follower;
 pub(crate) mod leader;
 mod reconfigure;
+mod stall;
 mod transfer;
 mod vote;
 

@@ -4,7 +4,7 @@
 //! During a transfer the leader appends nothing, so its log has a fixed end. Once the target has all of it,
 //! durably, it is sent `TimeoutNow` and stands for election at once. It needs no pre-vote, and the others vote
 //! for it although they hear a leader, since that leader itself wants it. Until this node sees a higher term it
-//! still leads; if that takes longer than the shortest election timeout, it goes on as before.
+//! still leads; if that takes longer than the shortest election timeout (more on slow disks), it goes on as before.
 //!
 //! A leader that is no voter does the same, but waits until everything is committed and then steps down for
 //! good, so that no caller is left without an answer.
@@ -19,7 +19,7 @@ use crate::{
 #[derive(Debug)]
 pub(super) struct Transfer {
     to: NodeId,
-    /// The caller's; `None` if the leader has to step down anyway.
+    /// The caller's; `None` if the transfer is the leader's own decision.
     ticket: Option<Ticket>,
     /// The end of the log, beyond which nothing is appended.
     fence: LogIndex,
@@ -56,14 +56,8 @@ impl Leader {
     fn successor(&self, common: &Common, wanted: Option<NodeId>) -> Result<NodeId, TransferError> {
         let (now, span) = (common.now, common.config.election_min);
         let votes = |id| common.membership().is_voter(id);
-        let stays = |id| match common.membership().voters() {
-            Voters::Uniform(voters) | Voters::Joint { new: voters, .. } => voters.contains(&id),
-        };
         let Some(id) = wanted else {
-            let heard = self.peers.iter().filter(|peer| stays(peer.id) && peer.is_heard(now, span));
-            // Among equals the lowest id.
-            let best = heard.rev().max_by_key(|peer| peer.matched);
-            return best.map(|peer| peer.id).ok_or(TransferError::NoTarget);
+            return self.best_successor(common, |_id| true).ok_or(TransferError::NoTarget);
         };
         if !votes(id) {
             return Err(TransferError::NotVoter(id));
@@ -72,8 +66,22 @@ impl Leader {
         if heard { Ok(id) } else { Err(TransferError::Silent(id)) }
     }
 
-    fn begin_transfer(&mut self, common: &Common, to: NodeId, ticket: Option<Ticket>) {
-        let give_up_at = common.now.after(common.config.election_min);
+    /// Returns the eligible, responsive voter with the highest match index; among equals, the lowest id.
+    pub(super) fn best_successor(
+        &self,
+        common: &Common,
+        is_eligible: impl Fn(NodeId) -> bool,
+    ) -> Option<NodeId> {
+        let (Voters::Uniform(voters) | Voters::Joint { new: voters, .. }) =
+            common.membership().voters();
+        let heard =
+            self.peers.iter().filter(|peer| peer.is_heard(common.now, common.config.election_min));
+        let eligible = heard.filter(|peer| voters.contains(&peer.id) && is_eligible(peer.id));
+        eligible.rev().max_by_key(|peer| peer.matched).map(|peer| peer.id)
+    }
+
+    pub(super) fn begin_transfer(&mut self, common: &Common, to: NodeId, ticket: Option<Ticket>) {
+        let give_up_at = common.now.after(common.transfer_timeout());
         let fence = common.log.last().index;
         self.transfer =
             Some(Transfer { to, ticket, fence, give_up_at, is_due: true, is_sent: false });

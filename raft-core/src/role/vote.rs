@@ -39,7 +39,10 @@ impl Raft {
         match kind {
             VoteKind::Pre => {
                 let free = asked > own || self.may_vote_for(from);
-                self.answer_vote(from, kind, asked, free && up_to_date);
+                // A delayed grant would disrupt the election that has finished meanwhile. The request is repeated.
+                if self.common.can_vote_promptly() {
+                    self.answer_vote(from, kind, asked, free && up_to_date);
+                }
             }
             VoteKind::Real | VoteKind::Transfer => {
                 if asked > own {
