@@ -24,18 +24,15 @@ use lsm_store::{
     },
     vfs::{Vfs, VfsLock},
 };
-use raft_core::{Body, LogIndex};
+use raft_core::LogIndex;
 
-use crate::{
-    raft_log::{
-        KIND_WRITES, LogReader, LogState, LogWriter,
-        ballot_file::{self, BallotFile},
-        entry_index::EntryIndex,
-        record::{RecordError, Unit, decode_head, decode_unit},
-        segment_heads::SegmentHeads,
-        spare,
-    },
-    state_machine::command,
+use crate::raft_log::{
+    KIND_WRITES, LogReader, LogState, LogWriter,
+    ballot_file::{self, BallotFile},
+    entry_index::EntryIndex,
+    record::{RecordError, Unit, decode_head, decode_unit},
+    segment_heads::SegmentHeads,
+    spare,
 };
 
 /// How the log is opened.
@@ -60,8 +57,6 @@ pub(crate) struct OpenedLog {
     pub(crate) reader: LogReader,
     /// The state after all records.
     pub(crate) state: LogState,
-    /// The last stamp of cluster time in the log. One that was cut off may have been higher, but was never relied on.
-    pub(crate) cluster_time_ms: u64,
     /// About how many bytes its entries take.
     pub(crate) bytes: u64,
     /// Where a torn end was cut off, as a sentence.
@@ -95,7 +90,6 @@ pub(crate) fn open(
     // Entries up to here are not in the files.
     let mut missing = LogIndex(0);
     let mut state: Option<LogState> = None;
-    let mut cluster_time_ms = 0;
     for item in recovery {
         let (address, record) = item?;
         let at = At { dir, address };
@@ -142,11 +136,6 @@ pub(crate) fn open(
                     .apply(write.ballot, write.truncate_from, &write.entries, write.commit_hint)
                     .map_err(|detail| at.damaged(detail))?;
                 index.note(address, write.truncate_from, ends, bytes);
-                for entry in &write.entries {
-                    if let Body::Command(body) = &entry.body {
-                        cluster_time_ms = command::stamp_of(body).unwrap_or(cluster_time_ms);
-                    }
-                }
             }
             (KIND_WRITES, None) => {
                 return Err(at.damaged("the log begins without a head record".to_owned()));
@@ -184,7 +173,7 @@ pub(crate) fn open(
     if options.helper {
         spare::keep(&*vfs, dir);
     }
-    Ok(Some(OpenedLog { writer, reader, state, cluster_time_ms, bytes, torn_tail }))
+    Ok(Some(OpenedLog { writer, reader, state, bytes, torn_tail }))
 }
 
 /// A record, for errors.

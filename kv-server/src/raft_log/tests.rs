@@ -270,12 +270,8 @@ fn what_is_reported_durable_comes_back_after_any_crash() {
         let mut model = Model::new();
         for boot in 0..5 {
             let context = format!("seed {seed}, boot {boot}");
-            let OpenedLog { mut writer, reader, state, cluster_time_ms, .. } = reopen(&vfs);
+            let OpenedLog { mut writer, reader, state, .. } = reopen(&vfs);
             model.check(&state, &reader, &mut rng, &context);
-            let kept = model.entries.iter().filter(|entry| entry.pos.index > state.base.index);
-            let newest = kept.filter(|entry| entry.body != Body::Noop);
-            let newest = newest.map(|entry| entry.pos.index.0 * 10).max().unwrap_or(0);
-            assert!(cluster_time_ms >= newest, "{cluster_time_ms} < {newest}, {context}");
             let mut seq = 0;
             for _ in 0..rng.next_u64() % 12 {
                 let (done, _) = write_some(&mut writer, &mut model, &mut seq, &mut rng);

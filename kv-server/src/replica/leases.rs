@@ -1,74 +1,117 @@
-//! [`LeaseKeeper`]: when each lease expires, as the leader sees it.
+//! [`LeaseKeeper`]: the leader's timers for leases.
 //!
-//! Every node knows all leases, but only the leader counts their time, in its memory, and logs the expiry of those that are
-//! not renewed. So a renewal costs no log entry. A new leader does not know when each lease was last renewed, and gives all
-//! of them their whole time: a change of leader never shortens a lease.
+//! Every node knows all leases, but only the leader times them, in memory, and logs the expiry of those that are not
+//! renewed. A renewal therefore costs no log entry. A new leader does not know when a lease was last renewed and restarts
+//! its TTL.
 //!
-//! From level 2 on each lease also has a bound, a cluster time at which it expires whoever leads, so that frequent changes
-//! of leader do not keep one alive without its owner. The leader logs a later bound before a renewed lease comes near it,
-//! and never promises more time than is left before the bound.
+//! From level 2 on, each lease also has a *bound*: a cluster time past which a new leader does not restart it. Frequent
+//! elections thus cannot keep an abandoned lease alive. The leader extends the bound of a renewed lease through the log.
 //!
-//! Cluster time is the leader's own, and that of a new leader may be behind. So a leader renews and expires nothing before
-//! an entry with its time is committed and applied: by then it knows all bounds, and the next leader continues from its
-//! time.
+//! Invariants
+//! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
+//! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
+//!
+//! None of them depends on the progress of the state machine: the [`Backlog`] covers what it has not applied.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
     time::Duration,
 };
 
-use raft_core::{LogIndex, Micros};
+use raft_core::{LogIndex, Micros, Term};
 use raft_rpc::LeaseStatus;
 
-use crate::{replica::cluster_clock::Reign, state_machine::LeaseNews};
+use crate::{
+    level::Level,
+    replica::{
+        backlog::{Backlog, LeaseChange},
+        cluster_clock::Reign,
+    },
+    state_machine::{
+        LeaseNews,
+        lease::{bound_from, grant_index},
+    },
+};
 
-/// Most leases that one entry ends or extends.
-const AT_ONCE: usize = 1_000;
+/// The most leases that one entry expires or extends.
+const BATCH_MAX: usize = 1_000;
 
-/// What was proposed but not applied is proposed again after this time.
-const REPEAT_AFTER: Duration = Duration::from_secs(1);
+/// The delay before an expired lease is checked again, in case its expiry did not reach the log.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
 
-/// How long later bounds that no caller waits for are collected, to be logged together.
+/// The time for which extensions are collected into one entry.
 const EXTEND_AFTER: Duration = Duration::from_millis(100);
 
+/// The longest that a renewal waits for the outcome of a concurrent revocation, delaying the other leases in its request.
+const REVOCATION_WAIT: Duration = Duration::from_millis(100);
+
+/// The leader's time and log, on which lease decisions depend.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct LeaderView<'a> {
+    pub(super) now: Micros,
+    pub(super) reign: Reign,
+    pub(super) term: Term,
+    pub(super) commit: LogIndex,
+    pub(super) level: Level,
+    pub(super) backlog: &'a Backlog,
+}
+
 #[derive(Debug)]
-struct Kept {
+struct Lease {
     ttl: Duration,
-    /// When it was last renewed, or since when this node leads.
-    kept_at: Micros,
-    /// Cluster time, in milliseconds.
+    /// The last grant or renewal under this leader.
+    renewed_at: Option<Micros>,
+    /// The applied bound, in cluster time.
     bound_ms: Option<u64>,
-    /// Since when a later bound is on its way to the log.
-    extended_at: Option<Micros>,
-    /// Its expiry is in the log, or on its way there.
-    is_over: bool,
 }
 
-impl Kept {
-    fn new(now: Micros, ttl: Duration) -> Self {
-        Self { ttl, kept_at: now, bound_ms: None, extended_at: None, is_over: false }
+impl Lease {
+    fn expires_at(&self, reign: Reign) -> Micros {
+        match (self.renewed_at, self.bound_ms) {
+            (Some(renewed_at), _) => renewed_at.after(self.ttl),
+            (None, Some(bound_ms)) => reign.began_at.after(self.ttl).min(reign.when(bound_ms)),
+            (None, None) => reign.began_at.after(self.ttl),
+        }
     }
 
-    fn ends_at(&self, reign: Reign) -> Micros {
-        let ends_at = self.kept_at.after(self.ttl);
-        self.bound_ms.map_or(ends_at, |bound_ms| ends_at.min(reign.when(bound_ms)))
+    /// Returns the bound at the end of the log.
+    fn logged_bound_ms(&self, id: u64, backlog: &Backlog) -> Option<u64> {
+        backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
+            let LeaseChange::Extend { stamp_ms, .. } = change else { return bound_ms };
+            Some(bound_from(stamp_ms, millis(self.ttl)))
+        })
+    }
+
+    /// Returns the cluster time up to which the leader may promise the lease; `None` if there is no limit.
+    ///
+    /// A committed extension always counts. So does an uncommitted one that was logged a whole TTL before the previous
+    /// bound: a successor that lacks it resumes cluster time from an earlier entry, and so has a whole TTL left. Renewals
+    /// therefore need no disk. This takes level 4, because older releases also count time that was never logged.
+    fn safe_bound_ms(&self, id: u64, view: &LeaderView<'_>) -> Option<u64> {
+        let ttl_ms = millis(self.ttl);
+        view.backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
+            let LeaseChange::Extend { index, stamp_ms } = change else { return bound_ms };
+            let counts = bound_ms.is_none_or(|bound_ms| {
+                index <= view.commit || view.level >= Level::FOUR && stamp_ms + ttl_ms <= bound_ms
+            });
+            if counts { Some(bound_from(stamp_ms, ttl_ms)) } else { bound_ms }
+        })
     }
 }
 
-/// All leases.
+/// The applied leases and, on the leader, their timers.
 #[derive(Debug, Default)]
 pub(super) struct LeaseKeeper {
-    leases: BTreeMap<u64, Kept>,
-    /// While this node leads.
-    reign: Option<Reign>,
-    /// The first entry with the cluster time of this reign.
+    leases: BTreeMap<u64, Lease>,
+    is_leader: bool,
+    /// The first entry with this leader's cluster time. Once it is committed, successors continue from that time.
     logged_at: Option<LogIndex>,
-    /// The level knows bounds.
+    /// Whether a lease with a bound has been seen.
     is_bounded: bool,
-    /// When to look at which lease, while this node leads: it may have been renewed since.
+    /// The next check of each lease, which may have been renewed by then.
     due: BTreeSet<(Micros, u64)>,
-    /// Leases that are to get a later bound, and when.
-    extended: Vec<u64>,
+    /// The leases whose bound is to be extended at `extend_at`.
+    to_extend: BTreeSet<u64>,
     extend_at: Option<Micros>,
 }
 
@@ -95,148 +138,160 @@ impl LeaseKeeper {
             }
             LeaseNews::Bounds(bounds) => {
                 self.is_bounded |= !bounds.is_empty();
-                for (lease, bound_ms) in bounds {
-                    if let Some(kept) = self.leases.get_mut(&lease) {
-                        (kept.bound_ms, kept.extended_at) = (Some(bound_ms), None);
+                for (id, bound_ms) in bounds {
+                    if let Some(lease) = self.leases.get_mut(&id) {
+                        lease.bound_ms = Some(bound_ms);
                     }
                 }
             }
         }
     }
 
-    fn add(&mut self, now: Micros, lease: u64, ttl_ms: u64) {
-        let kept = Kept::new(now, Duration::from_millis(ttl_ms));
-        if self.reign.is_some() {
-            self.due.insert((now.after(kept.ttl), lease));
+    fn add(&mut self, now: Micros, id: u64, ttl_ms: u64) {
+        let ttl = Duration::from_millis(ttl_ms);
+        if self.is_leader {
+            self.due.insert((now.after(ttl), id));
         }
-        self.leases.insert(lease, kept);
+        self.leases.insert(id, Lease { ttl, renewed_at: Some(now), bound_ms: None });
     }
 
-    /// This node has become the leader: all leases get their whole time, but not beyond their bounds.
-    pub(super) fn lead(&mut self, reign: Reign) {
+    /// Restarts the TTL of every lease, within its bound.
+    pub(super) fn lead(&mut self, reign: Reign, level: Level) {
         self.stop_leading();
-        self.reign = Some(reign);
-        for (lease, kept) in &mut self.leases {
-            *kept = Kept { bound_ms: kept.bound_ms, ..Kept::new(reign.began_at, kept.ttl) };
-            self.due.insert((kept.ends_at(reign), *lease));
+        self.is_leader = true;
+        for (id, lease) in &mut self.leases {
+            lease.renewed_at = None;
+            self.due.insert((lease.expires_at(reign), *id));
+        }
+        self.on_level(reign.began_at, level);
+    }
+
+    /// Schedules a first bound for the leases from before level 2.
+    pub(super) fn on_level(&mut self, now: Micros, level: Level) {
+        if self.is_leader && level >= Level::TWO {
+            let unbounded = self.leases.iter().filter(|(_id, lease)| lease.bound_ms.is_none());
+            self.to_extend.extend(unbounded.map(|(id, _lease)| *id));
+            self.extend_at = (!self.to_extend.is_empty()).then_some(now);
         }
     }
 
     pub(super) fn stop_leading(&mut self) {
-        self.reign = None;
+        self.is_leader = false;
         self.logged_at = None;
         self.due.clear();
-        self.extended.clear();
+        self.to_extend.clear();
         self.extend_at = None;
     }
 
-    /// An entry of this node as the leader is in its log.
+    /// Records that this leader has appended a command.
     pub(super) fn logged(&mut self, at: LogIndex) {
-        if self.reign.is_some() {
+        if self.is_leader {
             self.logged_at.get_or_insert(at);
         }
     }
 
-    /// Whether this node knows all bounds, and others its time.
-    fn is_settled(&self, applied: LogIndex) -> bool {
-        !self.is_bounded || self.logged_at.is_some_and(|at| at <= applied)
+    /// Returns whether the log up to `index` holds this leader's time and all bounds of its predecessors.
+    fn is_settled(&self, index: LogIndex) -> bool {
+        !self.is_bounded || self.logged_at.is_some_and(|at| at <= index)
     }
 
-    /// Whether cluster time is to be logged, since nothing else has been.
+    /// Returns whether this leader has yet to log its cluster time.
     pub(super) const fn wants_time(&self) -> bool {
-        self.reign.is_some() && self.is_bounded && self.logged_at.is_none()
+        self.is_leader && self.is_bounded && self.logged_at.is_none()
     }
 
-    /// Renews leases for a request of the time `asked_at`. Returns the time to live of each from then on, in milliseconds; 0
-    /// for one that has expired. `None`: call again when more is applied, such as a later bound.
-    pub(super) fn keep_alive(
-        &mut self,
-        now: Micros,
-        asked_at: Micros,
-        leases: &[u64],
-        applied: LogIndex,
-        extends: bool,
-    ) -> Option<Vec<u64>> {
-        let reign = self.reign?;
-        if !self.is_settled(applied) {
-            return None;
-        }
-        let mut waits = false;
-        let mut ttls_ms = Vec::with_capacity(leases.len());
-        for lease in leases {
-            let Some(kept) = self.leases.get_mut(lease).filter(|kept| !kept.is_over) else {
-                ttls_ms.push(0);
-                continue;
-            };
-            kept.kept_at = kept.kept_at.max(asked_at);
-            ttls_ms.push(millis(kept.ttl));
-            let ends_at = asked_at.after(kept.ttl);
-            let bound = kept.bound_ms.map(|bound_ms| reign.when(bound_ms));
-            let is_beyond = bound.is_some_and(|bound| bound < ends_at);
-            waits |= is_beyond;
-            let is_near = bound.is_none_or(|bound| bound < ends_at.after(kept.ttl));
-            let is_under_way = kept.extended_at.is_some_and(|at| now < at.after(REPEAT_AFTER));
-            if extends && is_near && !is_under_way {
-                kept.extended_at = Some(now);
-                self.extended.push(*lease);
-                let at = if is_beyond { now } else { now.after(EXTEND_AFTER) };
-                self.extend_at = Some(self.extend_at.map_or(at, |earlier| earlier.min(at)));
+    /// Restarts the TTL of leases, and schedules an extension for those within two TTLs of their bound.
+    pub(super) fn renew(&mut self, view: &LeaderView<'_>, ids: &[u64]) {
+        for id in ids {
+            let Some(lease) = self.leases.get_mut(id) else { continue };
+            lease.renewed_at = Some(view.now);
+            let is_near = lease
+                .logged_bound_ms(*id, view.backlog)
+                .is_none_or(|bound_ms| view.reign.when(bound_ms) < view.now.after(2 * lease.ttl));
+            if is_near && view.level >= Level::TWO {
+                self.to_extend.insert(*id);
+                self.extend_at.get_or_insert(view.now.after(EXTEND_AFTER));
             }
         }
-        (!waits).then_some(ttls_ms)
     }
 
-    pub(super) fn list(&self, now: Micros) -> Vec<LeaseStatus> {
-        let left = |kept: &Kept| match self.reign {
-            Some(reign) if !kept.is_over => millis(kept.ends_at(reign).since(now)),
-            Some(_) | None => 0,
+    /// Returns the TTL in milliseconds to promise to a renewal that arrived at `arrived_at`: 0 if the lease has ended, and
+    /// `None` if the response has to wait until more is committed or applied.
+    pub(super) fn promise(
+        &self,
+        view: &LeaderView<'_>,
+        id: u64,
+        arrived_at: Micros,
+    ) -> Option<u64> {
+        let backlog = view.backlog;
+        if !self.is_settled(view.commit) || backlog.may_replace(id) {
+            return None;
+        }
+        let Some(lease) = self.leases.get(&id) else {
+            let is_granted = |id| backlog.contains(id, LeaseChange::Grant);
+            return (!is_granted(id) && !is_granted(grant_index(id))).then_some(0);
         };
-        let status = |(lease, kept): (&u64, &Kept)| LeaseStatus {
-            lease: *lease,
-            ttl_ms: millis(kept.ttl),
-            left_ms: left(kept),
+        if backlog.contains(id, LeaseChange::Expire) {
+            return Some(0);
+        }
+        // An earlier leader may have acknowledged its revocations. This one has not, so the renewal can be ordered first.
+        let is_overdue = arrived_at.after(REVOCATION_WAIT) <= view.now;
+        let awaits_revocation = backlog.changes(id).any(
+            |change| matches!(change, LeaseChange::Revoke { term } if term < view.term || !is_overdue),
+        );
+        let is_safe = lease
+            .safe_bound_ms(id, view)
+            .is_none_or(|bound_ms| arrived_at.after(lease.ttl) <= view.reign.when(bound_ms));
+        (is_safe && !awaits_revocation).then(|| millis(lease.ttl))
+    }
+
+    pub(super) fn list(&self, view: &LeaderView<'_>) -> Vec<LeaseStatus> {
+        let status = |(id, lease): (&u64, &Lease)| LeaseStatus {
+            lease: *id,
+            ttl_ms: millis(lease.ttl),
+            left_ms: match view.backlog.contains(*id, LeaseChange::Expire) {
+                true => 0,
+                false => millis(lease.expires_at(view.reign).since(view.now)),
+            },
         };
         self.leases.iter().map(status).collect()
     }
 
-    /// When to ask for those that are [over](Self::take_over) or [extended](Self::take_extended).
+    /// Returns when to call [`Self::take_expired`] and [`Self::take_extended`].
     pub(super) fn deadline(&self, applied: LogIndex) -> Option<Micros> {
         let due = self.due.first().filter(|_due| self.is_settled(applied));
-        due.map(|(at, _lease)| *at).into_iter().chain(self.extend_at).min()
+        due.map(|(at, _id)| *at).into_iter().chain(self.extend_at).min()
     }
 
-    /// The leases whose expiry has to be logged now.
-    pub(super) fn take_over(&mut self, now: Micros, applied: LogIndex) -> Vec<u64> {
-        let Some(reign) = self.reign.filter(|_reign| self.is_settled(applied)) else {
-            return Vec::new();
-        };
-        let mut over = Vec::new();
-        while over.len() < AT_ONCE
-            && let Some((at, lease)) = self.due.first().copied()
-            && at <= now
+    /// Returns the leases whose expiry must be the next lease command in the log.
+    pub(super) fn take_expired(&mut self, view: &LeaderView<'_>, applied: LogIndex) -> Vec<u64> {
+        let mut expired = Vec::new();
+        while self.is_settled(applied)
+            && expired.len() < BATCH_MAX
+            && let Some((at, id)) = self.due.first().copied()
+            && at <= view.now
         {
             self.due.pop_first();
-            let Some(kept) = self.leases.get_mut(&lease) else { continue };
-            let ends_at = kept.ends_at(reign);
-            if ends_at > now && !kept.is_over {
-                self.due.insert((ends_at, lease));
+            let Some(lease) = self.leases.get(&id) else { continue };
+            let expires_at = lease.expires_at(view.reign);
+            if expires_at > view.now {
+                self.due.insert((expires_at, id));
                 continue;
             }
-            kept.is_over = true;
-            self.due.insert((now.after(REPEAT_AFTER), lease));
-            over.push(lease);
+            self.due.insert((view.now.after(RECHECK_AFTER), id));
+            expired.push(id);
         }
-        over
+        expired
     }
 
-    /// The leases whose later bound has to be logged now.
+    /// Returns the leases whose extension must be logged now.
     pub(super) fn take_extended(&mut self, now: Micros) -> Vec<u64> {
         if self.extend_at.is_none_or(|at| now < at) {
             return Vec::new();
         }
-        let rest = self.extended.split_off(self.extended.len().min(AT_ONCE));
-        self.extend_at = (!rest.is_empty()).then_some(now);
-        std::mem::replace(&mut self.extended, rest)
+        let batch = std::iter::from_fn(|| self.to_extend.pop_first()).take(BATCH_MAX).collect();
+        self.extend_at = (!self.to_extend.is_empty()).then_some(now);
+        batch
     }
 }
 
@@ -246,110 +301,101 @@ fn millis(duration: Duration) -> u64 {
 
 #[cfg(test)]
 mod tests {
+    use bytes::BytesMut;
+    use raft_core::{Body, Entry, LogPos};
+
     use super::*;
+    use crate::state_machine::command;
 
-    const SECOND: u64 = 1_000_000;
     const APPLIED: LogIndex = LogIndex(5);
+    const REIGN: Reign = Reign { began_at: second(10), began_ms: 10_000 };
 
-    fn reign(seconds: u64, began_ms: u64) -> Reign {
-        Reign { began_at: Micros(seconds * SECOND), began_ms }
+    const fn second(seconds: u64) -> Micros {
+        Micros(seconds * 1_000_000)
     }
 
-    fn keeper() -> LeaseKeeper {
+    fn at(seconds: u64, backlog: &Backlog) -> LeaderView<'_> {
+        let (now, term) = (second(seconds), Term(1));
+        LeaderView { now, reign: REIGN, term, commit: APPLIED, level: Level::FOUR, backlog }
+    }
+
+    /// Returns a leader with lease 1, whose TTL is two seconds.
+    fn leader(bound_ms: u64) -> LeaseKeeper {
         let mut keeper = LeaseKeeper::default();
-        keeper.learn(Micros(0), LeaseNews::All(vec![(1, 2_000), (2, 5_000)]));
+        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.learn(second(0), LeaseNews::Bounds(vec![(1, bound_ms)]));
+        keeper.lead(REIGN, Level::FOUR);
+        keeper.logged(APPLIED);
         keeper
     }
 
-    /// Keeps a lease alive where the level knows no bounds.
-    fn keep(keeper: &mut LeaseKeeper, seconds: u64, leases: &[u64]) -> Vec<u64> {
-        let now = Micros(seconds * SECOND);
-        keeper.keep_alive(now, now, leases, APPLIED, false).unwrap()
+    fn backlog_of(command: &[u8], stamp_ms: u64) -> Backlog {
+        let mut body = BytesMut::new();
+        command::stamp_into(stamp_ms, command, &mut body);
+        let pos = LogPos { term: Term(1), index: APPLIED.next() };
+        let mut backlog = Backlog::default();
+        backlog.append(&[Entry { pos, body: Body::Command(body.freeze()) }]);
+        backlog
     }
 
     #[test]
-    fn what_nobody_keeps_alive_is_over_once_and_again_if_its_end_is_lost() {
-        let mut keeper = keeper();
-        assert_eq!(
-            keeper.take_over(Micros(9 * SECOND), APPLIED),
-            [0; 0],
-            "who follows ends nothing"
-        );
-        keeper.lead(reign(10, 0));
-        assert_eq!(keeper.deadline(APPLIED), Some(Micros(12 * SECOND)), "their whole time");
-        assert_eq!(keep(&mut keeper, 11, &[1, 7]), [2_000, 0]);
-        assert_eq!(keeper.take_over(Micros(12 * SECOND), APPLIED), [0; 0], "it was kept alive");
-        assert_eq!(keeper.take_over(Micros(13 * SECOND), APPLIED), [1]);
-        assert_eq!(keep(&mut keeper, 13, &[1]), [0], "too late");
-        assert_eq!(keeper.take_over(Micros(13 * SECOND), APPLIED), [0; 0], "it is on its way");
-        assert_eq!(keeper.take_over(Micros(14 * SECOND), APPLIED), [1], "it did not arrive");
-        keeper.learn(Micros(14 * SECOND), LeaseNews::Ended { lease: 1 });
-        assert_eq!(keeper.take_over(Micros(20 * SECOND), APPLIED), [2]);
+    fn a_lease_expires_one_ttl_after_its_last_renewal() {
+        let (mut keeper, empty) = (leader(90_000), Backlog::default());
+        keeper.renew(&at(11, &empty), &[1, 7]);
+        let promised = [1, 7].map(|id| keeper.promise(&at(11, &empty), id, second(11)));
+        assert_eq!(promised, [Some(2_000), Some(0)]);
+        assert_eq!(keeper.list(&at(12, &empty))[0].left_ms, 1_000);
+        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(13, &empty), APPLIED), [1]);
+        assert_eq!(keeper.take_expired(&at(14, &empty), APPLIED), [1], "the proposal was rejected");
+        let logged = backlog_of(&command::end_leases(&[1]), 14_000);
+        assert_eq!(keeper.promise(&at(14, &logged), 1, second(14)), Some(0));
     }
 
     #[test]
-    fn a_change_of_leader_never_shortens_a_lease() {
-        let (mut old, mut new) = (keeper(), keeper());
-        old.lead(reign(0, 0));
-        assert_eq!(keep(&mut old, 1, &[1]), [2_000]);
-        new.lead(reign(1, 1_000));
-        assert_eq!(new.take_over(Micros(3 * SECOND - 1), APPLIED), [0; 0]);
-        assert_eq!(new.list(Micros(2 * SECOND))[0].left_ms, 1_000);
-        old.stop_leading();
-        assert_eq!(
-            (old.deadline(APPLIED), old.take_over(Micros(9 * SECOND), APPLIED)),
-            (None, Vec::new())
-        );
+    fn a_new_leader_restarts_the_ttl_within_the_bound() {
+        assert_eq!(leader(90_000).deadline(APPLIED), Some(second(12)));
+        let mut keeper = leader(11_000);
+        assert_eq!(keeper.deadline(APPLIED), Some(second(11)));
+        keeper.stop_leading();
+        assert_eq!(keeper.deadline(APPLIED), None);
     }
 
     #[test]
-    fn a_leader_that_learns_late_of_bounds_logs_its_time_too_and_ends_leases_then() {
-        let mut keeper = keeper();
-        keeper.lead(reign(10, 7_000));
-        assert!(!keeper.wants_time(), "there are no bounds");
-        // An entry of the leader before it is applied.
-        keeper.learn(Micros(10 * SECOND), LeaseNews::Bounds(vec![(1, 20_000)]));
+    fn a_leader_that_learns_of_bounds_late_logs_its_time_first() {
+        let (mut keeper, empty) = (LeaseKeeper::default(), Backlog::default());
+        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.lead(REIGN, Level::ONE);
+        assert!(!keeper.wants_time());
+        keeper.learn(second(10), LeaseNews::Bounds(vec![(1, 20_000)]));
         assert!(keeper.wants_time());
-        let late = Micros(90 * SECOND);
-        assert_eq!(keeper.take_over(late, APPLIED), [0; 0]);
+        assert_eq!(keeper.promise(&at(10, &empty), 1, second(10)), None);
+        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [0; 0]);
         keeper.logged(APPLIED);
-        assert!(!keeper.wants_time(), "something is logged");
-        assert_eq!(keeper.take_over(late, APPLIED), [1, 2]);
+        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [1]);
     }
 
     #[test]
-    fn a_lease_ends_at_its_bound_whoever_leads_and_is_given_a_later_one_while_it_is_kept_alive() {
-        let mut keeper = keeper();
-        keeper.learn(Micros(0), LeaseNews::Bounds(vec![(1, 8_000)]));
-        keeper.lead(reign(10, 7_000));
-        keeper.logged(LogIndex(5));
-        keeper.logged(LogIndex(6));
-        let asked_at = Micros(10 * SECOND);
-        let (late, before) = (Micros(90 * SECOND), LogIndex(4));
-        assert_eq!(keeper.keep_alive(asked_at, asked_at, &[2], before, true), None);
-        assert_eq!((keeper.deadline(before), keeper.take_over(late, before)), (None, Vec::new()));
-        assert_eq!(
-            keeper.deadline(APPLIED),
-            Some(Micros(11 * SECOND)),
-            "a second is left by cluster time"
-        );
-        assert_eq!(
-            keeper.keep_alive(asked_at, asked_at, &[1], APPLIED, true),
-            None,
-            "two are not promised"
-        );
-        assert_eq!(keeper.take_extended(asked_at), [1], "somebody waits");
-        assert_eq!(keeper.keep_alive(asked_at, asked_at, &[1], APPLIED, true), None, "still");
-        assert_eq!(keeper.take_extended(Micros(10 * SECOND + 1)), [0; 0], "it is on its way");
-        keeper.learn(asked_at, LeaseNews::Bounds(vec![(1, 15_000)]));
-        assert_eq!(keeper.keep_alive(asked_at, asked_at, &[1], APPLIED, true), Some(vec![2_000]));
-        assert_eq!(keeper.take_over(Micros(11 * SECOND), APPLIED), [0; 0]);
-        // The bound comes near: four seconds are the least that is to be left.
-        let now = Micros(15 * SECOND);
-        keeper.learn(now, LeaseNews::Granted { lease: 1, ttl_ms: 2_000 });
-        keeper.learn(now, LeaseNews::Bounds(vec![(1, 15_000)]));
-        assert_eq!(keeper.keep_alive(now, now, &[1], APPLIED, true), Some(vec![2_000]), "at once");
-        assert_eq!(keeper.take_extended(now), [0; 0], "others may come");
-        assert_eq!(keeper.take_extended(now.after(EXTEND_AFTER)), [1]);
+    fn a_bound_is_extended_once_when_less_than_two_ttls_are_left() {
+        let (mut keeper, empty) = (leader(15_000), Backlog::default());
+        keeper.renew(&at(11, &empty), &[1]);
+        assert_eq!(keeper.take_extended(second(12)), [0; 0]);
+        keeper.renew(&at(12, &empty), &[1]);
+        assert_eq!(keeper.take_extended(second(12)), [0; 0], "extensions are batched");
+        assert_eq!(keeper.take_extended(second(13)), [1]);
+        keeper.renew(&at(13, &backlog_of(&command::extend_leases(&[1]), 13_000)), &[1]);
+        assert_eq!(keeper.take_extended(second(14)), [0; 0]);
+    }
+
+    #[test]
+    fn an_uncommitted_extension_counts_only_if_it_was_timely_and_at_level_4() {
+        let keeper = leader(15_000);
+        let promise = |view| keeper.promise(&view, 1, second(14));
+        let [timely, late] =
+            [13_000, 13_001].map(|ms| backlog_of(&command::extend_leases(&[1]), ms));
+        assert_eq!(promise(at(14, &timely)), Some(2_000));
+        assert_eq!(promise(LeaderView { level: Level::THREE, ..at(14, &timely) }), None);
+        assert_eq!(promise(at(14, &late)), None);
+        assert_eq!(promise(LeaderView { commit: APPLIED.next(), ..at(14, &late) }), Some(2_000));
     }
 }

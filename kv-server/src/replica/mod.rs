@@ -19,6 +19,7 @@
 //! 2. Every result depends on the inputs, the seed and the bytes on disk alone.
 //! 3. After [`Outputs::fatal`] nothing more comes out; the process has to stop.
 
+mod backlog;
 mod changes;
 mod cluster_clock;
 mod config;

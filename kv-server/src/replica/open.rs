@@ -41,6 +41,7 @@ use crate::{
     replica::{
         Applier, Consensus, ConsensusInput, FetchError, LogReader, LogWriter, PeerPins,
         ReplicaConfig, SetAside, SpaceWatch, StateReader,
+        backlog::Backlog,
         consensus::ConsensusParts,
         rebuild::{Damaged, acquit, check_condemned, finish_exchange},
     },
@@ -272,10 +273,12 @@ impl Place<'_> {
             identity_file.set_ready()?;
         }
 
-        let OpenedLog { mut writer, reader, state, cluster_time_ms, bytes, torn_tail } = log;
+        let OpenedLog { mut writer, reader, state, bytes, torn_tail } = log;
         writer.follow(identity_file.clone());
         let applied = applier.applied();
         let begun = begun_snapshot(&home, applied.index)?;
+        let (backlog, unapplied_bytes) =
+            read_backlog(&reader, applied.index, state.last.index, config)?;
         let recovered = Recovered {
             ballot: state.ballot,
             base: state.base,
@@ -283,7 +286,7 @@ impl Place<'_> {
             last: state.last,
             commit_hint: state.commit_hint,
             applied: applied.index,
-            unapplied_bytes: bytes_above(&reader, applied.index, state.last.index, config)?,
+            unapplied_bytes,
             log_bytes: bytes,
             quarantine: state.quarantine,
             memberships: state.memberships.clone(),
@@ -314,7 +317,7 @@ impl Place<'_> {
                 storage: config.storage.clone(),
                 history: config.history,
                 applied,
-                cluster_time_ms: cluster_time_ms.max(applied.cluster_time_ms),
+                backlog,
                 replayed_bytes,
                 received: begun.map(|(_id, index)| index),
                 persist_stall: config.raft.persist_stall,
@@ -468,23 +471,25 @@ fn replay(
     Ok(bytes)
 }
 
-/// The encoded bytes of the entries above `applied`.
-fn bytes_above(
+/// Reads the entries above `applied`. Returns their summary and their encoded size.
+fn read_backlog(
     reader: &LogReader,
     applied: LogIndex,
     last: LogIndex,
     config: &ReplicaConfig,
-) -> Result<usize, OpenError> {
+) -> Result<(Backlog, usize), OpenError> {
+    let mut backlog = Backlog::default();
     let mut bytes = 0;
     let mut next = applied.next();
     while next <= last {
         let entries = reader.fetch(next, last, config.storage.replay_chunk_bytes)?;
+        backlog.append(&entries);
         for entry in &entries {
             bytes += codec::encoded_len(entry);
             next = entry.pos.index.next();
         }
     }
-    Ok(bytes)
+    Ok((backlog, bytes))
 }
 
 #[cfg(test)]

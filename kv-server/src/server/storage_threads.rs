@@ -1,7 +1,7 @@
 //! The threads that wait for the disk: log, apply and fetch. Each drives one machine of the replica.
 //!
 //! Invariants
-//! 1. What was applied is visible to readers before its callers are answered.
+//! 1. Applied entries are visible to readers, and lease changes are queued for consensus, before clients get a response.
 //! 2. After a failure a thread does nothing more: consensus hears of it, and the node stops.
 
 use std::time::{Duration, Instant};
@@ -79,8 +79,8 @@ pub(crate) fn run_log(
 /// The apply thread. At the end it flushes everything applied, so that the next start replays little.
 pub(crate) fn run_apply(shared: &Shared, jobs: &Inbox<ApplyJob<Waiter>>, mut applier: Applier) {
     let mut taken = Vec::new();
-    let mut done = Vec::new();
     while jobs.take(&mut taken, None) == Taken::Open {
+        let is_single = taken.len() == 1;
         for job in taken.drain(..) {
             let adopts = matches!(job, ApplyJob::Adopt { .. }).then(Instant::now);
             while applier.waits_for_space() {
@@ -117,25 +117,25 @@ pub(crate) fn run_apply(shared: &Shared, jobs: &Inbox<ApplyJob<Waiter>>, mut app
                 }
                 ApplyDone::Failed { .. } | ApplyDone::Damaged { .. } => true,
             };
+            let news = applier.take_lease_news();
+            let is_urgent = failed || !is_single || !news.is_empty();
+            if !news.is_empty() {
+                shared.inbox.push(Work::Input(ConsensusInput::Leases(news)));
+            }
             for (waiter, answer) in answers {
                 waiter.answer(answer);
             }
-            let news = applier.take_lease_news();
-            if !news.is_empty() {
-                done.push(Work::Input(ConsensusInput::Leases(news)));
+            // Report each job at once: the next one may hang. A single report need not wake consensus, which dispatches
+            // several batches at a time and so never waits for the report of one.
+            let done = Work::Input(ConsensusInput::ApplyDone(result));
+            if is_urgent {
+                shared.inbox.push(done);
+            } else {
+                shared.inbox.push_lazily(done);
             }
-            done.push(Work::Input(ConsensusInput::ApplyDone(result)));
             if failed {
-                shared.inbox.push_all(done);
                 return;
             }
-        }
-        // A single report need not wake consensus: it only frees room for later work, and is there when that comes. Since
-        // consensus hands out several batches at a time, it never waits for the report of one.
-        if done.len() == 1 {
-            done.drain(..).for_each(|news| shared.inbox.push_lazily(news));
-        } else {
-            shared.inbox.push_all(done.drain(..));
         }
     }
     if shared.lifecycle.failure().is_none()

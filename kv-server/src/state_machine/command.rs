@@ -46,7 +46,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::classify::stamp_of;
 pub(crate) use self::classify::{
-    is_retry_safe, is_tick, makes_room, may_delete_ranges, version_of_body,
+    changes_leases, is_retry_safe, is_tick, makes_room, may_delete_ranges, version_of_body,
 };
 use crate::{
     level::Level,

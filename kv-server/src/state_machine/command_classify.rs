@@ -3,7 +3,8 @@
 use std::ops::Range;
 
 use super::{
-    KIND_COMPACT, KIND_DELETE, KIND_DELETE_RANGE, KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE,
+    KIND_COMPACT, KIND_DELETE, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES,
+    KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE,
     KIND_SIGNED, KIND_TICK, KIND_TRANSACTION, SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
 };
 
@@ -49,6 +50,13 @@ pub(crate) fn may_delete_ranges(command: &[u8]) -> bool {
 /// Whether an entry's body is a [`tick`].
 pub(crate) fn is_tick(body: &[u8]) -> bool {
     body.get(STAMP_BYTES + 1) == Some(&KIND_TICK)
+}
+
+/// Returns whether an entry's body may grant, extend or end a lease.
+pub(crate) fn changes_leases(body: &[u8]) -> bool {
+    let kind = kind_of(body.get(STAMP_BYTES..).unwrap_or_default());
+    [KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_REVOKE_LEASE, KIND_END_LEASES, KIND_EXTEND_LEASES]
+        .contains(&kind)
 }
 
 /// The version of a command within the body of an entry.

@@ -45,6 +45,9 @@ const NEWEST_FORMAT: u8 = 3;
 /// third of the time.
 const BOUND_TIMES: u64 = 4;
 
+/// The distance to the next candidate when a client has chosen the id that a new lease would get.
+const ID_STEP: u64 = 1 << 40;
+
 /// The first byte of a lease's row.
 pub(super) const LEASE_PREFIX: u8 = b'l';
 
@@ -94,8 +97,7 @@ impl LeaseTable {
 
     /// The id of a new one: this number, unless a client has chosen it for another.
     pub(super) fn free_id(&self, number: u64) -> u64 {
-        const STEP: u64 = 1 << 40;
-        let mut ids = std::iter::successors(Some(number), |id| Some(id.wrapping_add(STEP)));
+        let mut ids = std::iter::successors(Some(number), |id| Some(id.wrapping_add(ID_STEP)));
         ids.find(|id| !self.exists(*id)).unwrap_or(number)
     }
 
@@ -121,7 +123,7 @@ impl LeaseTable {
     /// lease.
     pub(super) fn extend(&mut self, lease: u64, now_ms: u64) -> Option<(u64, Vec<u8>)> {
         let extended = self.0.get_mut(&lease)?;
-        extended.bound_ms = now_ms + BOUND_TIMES * extended.ttl_ms;
+        extended.bound_ms = bound_from(now_ms, extended.ttl_ms);
         Some((extended.bound_ms, extended.row()))
     }
 
@@ -172,6 +174,16 @@ impl Lease {
         numbers.iter().take(format.into()).for_each(|number| put_varint(&mut row, *number));
         row
     }
+}
+
+/// Returns the bound of a lease that is granted or extended at cluster time `now_ms`.
+pub(crate) const fn bound_from(now_ms: u64, ttl_ms: u64) -> u64 {
+    now_ms + BOUND_TIMES * ttl_ms
+}
+
+/// Returns the log index of the grant, for a lease whose id the store has chosen.
+pub(crate) const fn grant_index(lease: u64) -> u64 {
+    lease % ID_STEP
 }
 
 /// The key of a lease's row.

@@ -30,7 +30,7 @@ mod export;
 mod fields;
 mod first_key;
 mod import;
-mod lease;
+pub(crate) mod lease;
 mod listing;
 mod live_store;
 mod loaded;

@@ -86,3 +86,118 @@ fn an_abandoned_lease_expires_although_the_only_node_keeps_restarting() {
     restart_repeatedly(&mut cluster);
     assert!(!keep_alive(&mut cluster, lease));
 }
+
+#[test]
+fn a_lease_from_level_1_expires_across_restarts_after_the_upgrade() {
+    let mut cluster = Cluster::new(1, 7);
+    let lease = grant(&mut cluster);
+    cluster.raise(2).unwrap();
+    restart_repeatedly(&mut cluster);
+    assert!(!keep_alive(&mut cluster, lease));
+}
+
+fn at_level(nodes: u64, level: u16) -> Cluster {
+    let mut cluster = Cluster::new(nodes, 8);
+    if level > 1 {
+        cluster.raise(level).unwrap();
+    }
+    cluster
+}
+
+fn stall_apply(cluster: &mut Cluster, stalls: bool) {
+    cluster.nodes.values_mut().for_each(|node| node.applies_nothing = stalls);
+}
+
+fn stall_logs(cluster: &mut Cluster, stalls: bool) {
+    cluster.nodes.values_mut().for_each(|node| node.stalls = stalls);
+}
+
+fn propose(cluster: &mut Cluster, operation: WriteOperation) {
+    let leader = cluster.await_leader();
+    cluster.propose(leader, &WriteRequest { tag: None, operation });
+    cluster.run(10);
+}
+
+/// Renews a lease until well past its bound, and checks that each response is prompt.
+fn renew_for_six_ttls(cluster: &mut Cluster, lease: u64) {
+    for turn in 0..18 {
+        cluster.run(TTL_MS / 3);
+        let sent_ms = cluster.now_ms;
+        assert!(keep_alive(cluster, lease), "renewal {turn} finds no lease");
+        assert!(cluster.now_ms - sent_ms < 50, "renewal {turn} was delayed");
+    }
+}
+
+#[test]
+fn renewals_succeed_while_no_node_applies() {
+    for (nodes, level) in [(1, 1), (1, 4), (3, 3), (3, 4)] {
+        let mut cluster = at_level(nodes, level);
+        let (lease, abandoned) = (grant(&mut cluster), grant(&mut cluster));
+        cluster.run(100);
+        stall_apply(&mut cluster, true);
+        propose(&mut cluster, WriteOperation::RegisterSession);
+        renew_for_six_ttls(&mut cluster, lease);
+        if nodes > 1 {
+            change_leader(&mut cluster);
+            renew_for_six_ttls(&mut cluster, lease);
+        }
+        assert!(!keep_alive(&mut cluster, abandoned), "{nodes} nodes, level {level}");
+        stall_apply(&mut cluster, false);
+        cluster.run(100);
+        assert!(keep_alive(&mut cluster, lease), "{nodes} nodes, level {level}");
+    }
+}
+
+#[test]
+fn renewals_succeed_while_the_log_is_stalled_and_hold_after_a_crash() {
+    let mut cluster = at_level(1, 4);
+    let lease = grant(&mut cluster);
+    stall_logs(&mut cluster, true);
+    renew_for_six_ttls(&mut cluster, lease);
+    cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
+    stall_logs(&mut cluster, false);
+    cluster.start(1).unwrap();
+    cluster.run(TTL_MS - 10);
+    assert!(keep_alive(&mut cluster, lease));
+}
+
+#[test]
+fn a_lease_does_not_expire_while_its_renewal_waits_for_the_log() {
+    let mut cluster = at_level(1, 3);
+    let lease = grant(&mut cluster);
+    stall_logs(&mut cluster, true);
+    // Below level 4, the renewal that reaches past the bound waits for its extension to commit.
+    let delayed = (0..10).find_map(|_| {
+        let waiter = cluster.token();
+        cluster.input(1, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+        cluster.run(TTL_MS / 2);
+        (!cluster.answers.contains_key(&waiter)).then_some(waiter)
+    });
+    cluster.run(5 * TTL_MS);
+    stall_logs(&mut cluster, false);
+    let renewed = AdminResponse::KeptAlive { ttls_ms: vec![TTL_MS] };
+    assert_eq!(cluster.answer(delayed.unwrap()), Ok(Response::Admin(renewed)));
+    renew_for_six_ttls(&mut cluster, lease);
+}
+
+#[test]
+fn a_lagging_successor_respects_acknowledged_grants_and_revocations() {
+    let mut cluster = at_level(3, 4);
+    let (revoked, first) = (grant(&mut cluster), cluster.await_leader());
+    cluster.run(100);
+    stall_apply(&mut cluster, true);
+    cluster.node(first).applies_nothing = false;
+    let granted = grant(&mut cluster);
+    propose(&mut cluster, WriteOperation::RevokeLease { lease: revoked });
+    change_leader(&mut cluster);
+    let second = cluster.await_leader();
+    let waiters = [granted, revoked].map(|lease| {
+        let waiter = cluster.token();
+        cluster.input(second, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
+        waiter
+    });
+    cluster.run(300);
+    stall_apply(&mut cluster, false);
+    let response = |ttl_ms| Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms: vec![ttl_ms] }));
+    assert_eq!(waiters.map(|waiter| cluster.answer(waiter)), [TTL_MS, 0].map(response));
+}

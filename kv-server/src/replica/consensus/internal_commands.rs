@@ -21,16 +21,10 @@ impl<W> Consensus<W> {
         if ticks {
             self.clock.ticked(now);
         }
-        let over = self.leases.take_over(now, self.applied.index);
-        let kept = self.leases.take_extended(now);
+        let [expiry, extension] = self.take_lease_commands();
         let leads = self.role.role == RoleKind::Leader;
         let oldest = if leads { self.history.take_due(self.is_short) } else { None };
-        let commands = [
-            ticks.then(command::tick),
-            (!over.is_empty()).then(|| command::end_leases(&over)),
-            (!kept.is_empty()).then(|| command::extend_leases(&kept)),
-            oldest.map(command::compact),
-        ];
+        let commands = [ticks.then(command::tick), expiry, extension, oldest.map(command::compact)];
         let raises = std::mem::take(&mut self.raises).into_iter();
         let raises = raises.map(|(level, waiter)| (command::raise_level(level), waiter));
         commands.into_iter().flatten().map(|command| (command, None)).chain(raises).collect()

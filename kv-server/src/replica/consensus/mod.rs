@@ -27,8 +27,8 @@ use std::{
 
 use bytes::BytesMut;
 use raft_core::{
-    Body, Effect, Effects, Entry, FetchFailed, Input, LogIndex, LogPos, Membership, Message,
-    Micros, NodeId, Outcome, Quarantine, Raft, RoleChange, RoleKind, SnapshotMeta, Ticket, codec,
+    Body, Effect, Effects, Entry, FetchFailed, Input, LogIndex, LogPos, Membership, Micros, NodeId,
+    Outcome, Quarantine, Raft, RoleChange, RoleKind, SnapshotMeta, Ticket, codec,
 };
 use raft_rpc::{AdminResponse, Response, WireError};
 
@@ -39,6 +39,7 @@ use crate::{
         Applied, ApplyDone, ApplyJob, ConsensusInput, FetchDone, FetchError, FetchJob,
         HistoryConfig, InForce, LogDone, LogJob, Outputs, Proposal, ReadsReady, ReplicaFailure,
         SnapshotJob, SnapshotNews, Space, StorageConfig,
+        backlog::Backlog,
         changes::{self, Changes},
         cluster_clock::ClusterClock,
         flush_policy::FlushPolicy,
@@ -66,6 +67,7 @@ pub struct Consensus<W> {
     waiting_proposals_max: usize,
     waiting_reads_max: usize,
     clock: ClusterClock,
+    backlog: Backlog,
     flush_policy: FlushPolicy,
     history: HistoryPolicy,
     membership: Arc<Membership>,
@@ -88,7 +90,7 @@ pub struct Consensus<W> {
     leases: LeaseKeeper,
     /// Lease requests that came in since the last flush.
     queued_lease_requests: Vec<LeaseRequest<W>>,
-    /// They wait until leadership is confirmed, and then for entries to be applied.
+    /// They wait until leadership is confirmed, and then until the response is known.
     lease_requests: BTreeMap<Ticket, Vec<LeaseRequest<W>>>,
     confirmed_lease_requests: Vec<(LogIndex, LeaseRequest<W>)>,
     /// The newest level that this node applies.
@@ -129,8 +131,8 @@ pub(crate) struct ConsensusParts {
     pub(crate) storage: StorageConfig,
     pub(crate) history: HistoryConfig,
     pub(crate) applied: Applied,
-    /// The last stamp in the log.
-    pub(crate) cluster_time_ms: u64,
+    /// The entries above the applied index.
+    pub(crate) backlog: Backlog,
     /// Bytes of the log between the engine's durable position and the applied index.
     pub(crate) replayed_bytes: u64,
     /// The index of the snapshot that an earlier process has begun to receive.
@@ -160,7 +162,8 @@ impl<W> Consensus<W> {
             effects: Effects::new(),
             waiting_proposals_max: parts.waiting_proposals_max,
             waiting_reads_max: parts.waiting_reads_max,
-            clock: ClusterClock::new(parts.cluster_time_ms),
+            clock: ClusterClock::new(),
+            backlog: parts.backlog,
             flush_policy,
             history: HistoryPolicy::new(parts.history, &applied),
             membership,
@@ -206,12 +209,6 @@ impl<W> Consensus<W> {
         self.now = self.now.max(now);
         match input {
             ConsensusInput::Message(envelope) => {
-                let is_leader = Some(envelope.from) == self.role.leader
-                    && envelope.term == self.role.term
-                    && matches!(envelope.msg, Message::Append { .. });
-                if is_leader {
-                    self.clock.hear(now);
-                }
                 if self.has_room_for(&envelope) {
                     self.step(now, Input::Message(envelope));
                 }
@@ -235,7 +232,7 @@ impl<W> Consensus<W> {
                 news.into_iter().for_each(|news| self.leases.learn(now, news));
             }
             ConsensusInput::KeepAlive { leases, waiter } => {
-                self.queued_lease_requests.push(LeaseRequest { leases, asked_at: now, waiter });
+                self.queue_lease_request(LeaseRequest { leases, arrived_at: now, waiter });
             }
             ConsensusInput::Timer => self.step(now, Input::Timer),
             ConsensusInput::LogDone(LogDone::Persisted { upto }) => {
@@ -246,11 +243,15 @@ impl<W> Consensus<W> {
                 self.fail(ReplicaFailure::Log { reason });
             }
             ConsensusInput::ApplyDone(ApplyDone::Applied(applied)) => {
+                if applied.level != self.applied.level {
+                    self.leases.on_level(now, applied.level);
+                }
                 self.applied = applied;
                 self.flush_policy.on_durable(applied.durable);
                 self.history.observe(&applied);
                 // A snapshot has stamps of entries that this log never had.
-                self.clock.observe(applied.cluster_time_ms);
+                self.clock.observe(now, applied.cluster_time_ms);
+                self.backlog.on_applied(applied.index);
                 self.step(now, Input::Applied { upto: applied.index });
                 self.step(now, Input::StateDurable { upto: applied.durable });
             }
@@ -299,7 +300,7 @@ impl<W> Consensus<W> {
                 self.perform(now, effect, out);
             }
             self.effects = effects;
-            self.answer_lease_requests(now, out);
+            self.answer_lease_requests(out);
             self.tell_membership(out);
             self.tell_whole(out);
             self.answer_lost(out);
@@ -414,7 +415,7 @@ impl<W> Consensus<W> {
         if self.queued.is_empty() && own.is_empty() {
             return;
         }
-        let stamp_ms = self.clock.stamp(now);
+        let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
         for (command, waiter) in own {
             let mut body = BytesMut::new();
             command::stamp_into(stamp_ms, &command, &mut body);
@@ -463,7 +464,11 @@ impl<W> Consensus<W> {
     fn perform(&mut self, now: Micros, effect: Effect, out: &mut Outputs<W>) {
         match effect {
             Effect::Persist(write) => {
-                self.observe_stamps(&write.append);
+                if let Some(from) = write.truncate_from {
+                    self.backlog.truncate(from);
+                }
+                self.backlog.append(&write.append);
+                self.backlog.on_committed(write.commit_hint);
                 out.log.push(LogJob::Write(write));
             }
             Effect::Send(envelope) => out.send.push(envelope),
@@ -498,6 +503,7 @@ impl<W> Consensus<W> {
                 let passed_over = self.pending.take_all();
                 self.refused.extend(passed_over.into_iter().map(|w| (w, unknown.clone())));
                 self.received = None;
+                self.backlog.on_snapshot(meta.pos.index);
                 out.log.push(LogJob::Install { seq, ballot, meta });
             }
             Effect::FetchSnapshot { id, from, at_least } => {
@@ -508,15 +514,9 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// A later leader continues from the newest stamp in its log, whoever wrote it.
-    fn observe_stamps(&mut self, entries: &[Entry]) {
-        let last = entries.iter().rev().find_map(|entry| match &entry.body {
-            Body::Command(body) => command::stamp_of(body),
-            Body::Noop | Body::Config(_) => None,
-        });
-        if let Some(stamp_ms) = last {
-            self.clock.append(self.now, stamp_ms);
-        }
+    /// Returns the highest stamp in the log.
+    fn logged_time_ms(&self) -> u64 {
+        self.backlog.latest_ms().max(self.applied.cluster_time_ms)
     }
 
     fn apply(&mut self, now: Micros, entries: Arc<[Entry]>, out: &mut Outputs<W>) {
@@ -621,7 +621,8 @@ impl<W> Consensus<W> {
         let newly_leads = change.role == RoleKind::Leader
             && (self.role.role != RoleKind::Leader || self.role.term != change.term);
         if newly_leads {
-            self.leases.lead(self.clock.start_leading(now));
+            let reign = self.clock.start_leading(now, self.logged_time_ms());
+            self.leases.lead(reign, self.applied.level);
         } else if change.role != RoleKind::Leader {
             self.clock.stop_leading();
             self.leases.stop_leading();
