@@ -10,6 +10,7 @@
 //! Invariants
 //! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
 //! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
+//! 3. An expiry is logged only if the id still belongs to the same lease at the end of the log.
 //!
 //! None of them depends on the progress of the state machine: the [`Backlog`] covers what it has not applied.
 
@@ -279,7 +280,9 @@ impl LeaseKeeper {
                 continue;
             }
             self.due.insert((view.now.after(RECHECK_AFTER), id));
-            expired.push(id);
+            if !view.backlog.contains(id, LeaseChange::Expire) && !view.backlog.may_replace(id) {
+                expired.push(id);
+            }
         }
         expired
     }

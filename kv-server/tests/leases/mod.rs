@@ -201,3 +201,28 @@ fn a_lagging_successor_respects_acknowledged_grants_and_revocations() {
     let response = |ttl_ms| Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms: vec![ttl_ms] }));
     assert_eq!(waiters.map(|waiter| cluster.answer(waiter)), [TTL_MS, 0].map(response));
 }
+
+#[test]
+fn a_late_expiry_spares_a_new_lease_with_the_same_id() {
+    for level in [3, 4] {
+        for (revokes, elects) in [(false, false), (true, false), (false, true), (true, true)] {
+            let mut cluster = at_level(3, level);
+            let lease = grant(&mut cluster);
+            cluster.run(100);
+            stall_apply(&mut cluster, true);
+            match revokes {
+                true => propose(&mut cluster, WriteOperation::RevokeLease { lease }),
+                false => cluster.run(TTL_MS),
+            }
+            propose(&mut cluster, WriteOperation::GrantLeaseAs { lease, ttl_ms: TTL_MS });
+            if elects {
+                change_leader(&mut cluster);
+            }
+            cluster.run(TTL_MS + 100);
+            stall_apply(&mut cluster, false);
+            cluster.run(100);
+            let is_alive = keep_alive(&mut cluster, lease);
+            assert!(is_alive, "level {level}, revokes: {revokes}, elects: {elects}");
+        }
+    }
+}
