@@ -292,7 +292,8 @@ impl Place<'_> {
             memberships: state.memberships.clone(),
         };
         let raft_seed = boot_seed(seed, node_id, "election timeouts");
-        let raft = Raft::new(node_id, config.raft.clone(), recovered, raft_seed, now)?;
+        let mut raft = Raft::new(node_id, config.raft.clone(), recovered, raft_seed, now)?;
+        raft.transfer_when_apply_stalls();
         let membership = match state.memberships.last() {
             Some((_index, membership)) => Arc::clone(membership),
             None => Arc::new(Membership::unknown()),

@@ -51,6 +51,6 @@ pub struct ReplicaStatus {
     pub is_over_quota: bool,
     /// Damage to the engine that was not set aside, because no other node has the data.
     pub damage: Option<String>,
-    /// Whether its disk does not finish a write of the log.
+    /// Whether a log write, or the apply of committed entries, has taken longer than `raft.disk-stall`.
     pub is_stalled: bool,
 }

@@ -188,3 +188,59 @@ fn a_leader_whose_disk_stalls_says_so_and_another_takes_over() {
     assert_eq!(state(first), state(second), "it has caught up");
     assert!(cluster.answers.contains_key(&token), "its caller was told");
 }
+
+#[test]
+fn a_leader_that_cannot_apply_transfers_to_a_node_that_can() {
+    for offset in 0..2 {
+        let mut cluster = Cluster::new(3, 6);
+        let first = cluster.await_leader();
+        cluster.run(100);
+        let healthy = (first + offset) % 3 + 1;
+        cluster.nodes.values_mut().for_each(|node| node.applies_nothing = node.id != healthy);
+        let term = cluster.status(first).term;
+        let token = cluster.propose(first, &put("a", "1"));
+        cluster.run(2_500);
+        assert_eq!(cluster.leader(), Some(healthy));
+        assert_eq!(cluster.status(healthy).term.0, term.0 + 1, "one election is enough");
+        written(cluster.write(healthy, &put("b", "1")));
+        for id in 1..=3 {
+            assert_eq!(cluster.status(id).is_stalled, id != healthy, "node {id}");
+        }
+        cluster.node(first).applies_nothing = false;
+        written(cluster.answer(token));
+        assert!(!cluster.status(first).is_stalled);
+    }
+}
+
+#[test]
+fn a_leader_stays_while_every_node_is_slow_to_apply() {
+    let mut cluster = Cluster::new(3, 6);
+    let leader = cluster.await_leader();
+    cluster.run(100);
+    let term = cluster.status(leader).term;
+    for apply_ms in [1_200, 3_000, 12_000] {
+        cluster.nodes.values_mut().for_each(|node| node.applies_nothing = true);
+        let token = cluster.propose(leader, &put("a", "1"));
+        cluster.run(apply_ms);
+        // The leader is the last to finish.
+        cluster.nodes.values_mut().for_each(|node| node.applies_nothing = node.id == leader);
+        cluster.run(apply_ms / 2);
+        cluster.node(leader).applies_nothing = false;
+        written(cluster.answer(token));
+        assert_eq!(cluster.status(leader).term, term, "apply takes {apply_ms} ms");
+    }
+}
+
+#[test]
+fn a_leader_that_cannot_apply_eventually_transfers_to_an_older_release() {
+    let mut cluster = Cluster::new(3, 6);
+    let first = cluster.await_leader();
+    // Older releases do not report their applied index.
+    cluster.held_read_replies = Some(Vec::new());
+    cluster.node(first).applies_nothing = true;
+    cluster.propose(first, &put("a", "1"));
+    cluster.run(9_000);
+    assert_eq!(cluster.leader(), Some(first));
+    cluster.run(2_000);
+    assert_ne!(cluster.await_leader(), first);
+}

@@ -34,9 +34,8 @@ impl<W> Consensus<W> {
             space: self.space,
             is_over_quota: self.quota.is_some(),
             damage: self.damage.clone(),
-            is_stalled: raft
-                .oldest_write_at
-                .is_some_and(|at| at.after(self.persist_stall) < self.now),
+            is_stalled: self.raft.is_apply_stalled()
+                || raft.oldest_write_at.is_some_and(|at| at.after(self.persist_stall) < self.now),
         }
     }
 
