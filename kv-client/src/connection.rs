@@ -4,6 +4,7 @@
 //! callers ──job──► lane of writes ─┐   at most BATCHES_IN_FLIGHT per lane    ┌──► answers, each to its
 //! callers ──job──► lane of reads ──┼──► batch ──► execute() ──► node ────────┘    own caller
 //! callers ──job──► lane of stale ──┤
+//! callers ──job──► lane of leases ─┤
 //! callers ──job──► lane of watches ┘   each alone
 //! ```
 //!
@@ -55,7 +56,7 @@ const BATCHES_IN_FLIGHT: usize = 4;
 const WATCHES_IN_FLIGHT: usize = 900;
 /// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
 /// block everything else.
-const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + 3 * BATCHES_IN_FLIGHT + 8;
+const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + 4 * BATCHES_IN_FLIGHT + 8;
 /// The maximum number of watches taken from their lane at once. They are sent one by one, and each shifts those behind it.
 const WATCHES_TAKEN: usize = 32;
 /// A call is abandoned this long after the last deadline in its batch, so that the node can report a timeout first.
@@ -75,7 +76,7 @@ const LEFT_ALONE: Duration = Duration::from_secs(5);
 /// The callers' side of a connection.
 #[derive(Debug)]
 pub(crate) struct Link {
-    lanes: [mpsc::Sender<Job>; 4],
+    lanes: [mpsc::Sender<Job>; LANES.len()],
     control: mpsc::Sender<StatusJob>,
     shared: Arc<LinkShared>,
 }
@@ -116,6 +117,7 @@ impl Link {
         let (reads, read_jobs) = mpsc::channel(LANE_JOBS_MAX);
         let (stale, stale_jobs) = mpsc::channel(LANE_JOBS_MAX);
         let (watches, watch_jobs) = mpsc::channel(LANE_JOBS_MAX);
+        let (renewals, renewal_jobs) = mpsc::channel(LANE_JOBS_MAX);
         let (control, control_jobs) = mpsc::channel(64);
         let shared = Arc::new(LinkShared::default());
         let task = Task {
@@ -124,16 +126,16 @@ impl Link {
             cluster,
             directory,
             credentials,
-            queues: [write_jobs, read_jobs, stale_jobs, watch_jobs],
-            held: [const { Vec::new() }; 4],
-            last_batch: [0; 4],
+            queues: [write_jobs, read_jobs, stale_jobs, watch_jobs, renewal_jobs],
+            held: [const { Vec::new() }; LANES.len()],
+            last_batch: [0; LANES.len()],
             read_batch_max: READ_BATCH_FIRST,
             control: control_jobs,
             held_control: None,
             shared: Arc::clone(&shared),
         };
         drop(tokio::spawn(task.run()));
-        Self { lanes: [writes, reads, stale, watches], control, shared }
+        Self { lanes: [writes, reads, stale, watches, renewals], control, shared }
     }
 
     /// Queues a job; waits while the lane is full. Dropping the future cancels this.
@@ -211,10 +213,10 @@ struct Task {
     cluster: Arc<OnceLock<ClusterId>>,
     directory: Weak<Directory>,
     credentials: Option<Credentials>,
-    queues: [mpsc::Receiver<Job>; 4],
+    queues: [mpsc::Receiver<Job>; LANES.len()],
     /// Taken from a queue, not yet in a batch: at most [`BATCH_REQUESTS_MAX`] per lane.
-    held: [Vec<Job>; 4],
-    last_batch: [usize; 4],
+    held: [Vec<Job>; LANES.len()],
+    last_batch: [usize; LANES.len()],
     /// The current maximum number of reads in a batch.
     read_batch_max: usize,
     control: mpsc::Receiver<StatusJob>,
@@ -312,7 +314,7 @@ impl Task {
             if self.held_control.is_some() || self.held.iter().any(|held| !held.is_empty()) {
                 return true;
             }
-            let [writes, reads, stale, watches] = &mut self.queues;
+            let [writes, reads, stale, watches, renewals] = &mut self.queues;
             tokio::select! {
                 job = writes.recv() => match job {
                     Some(job) => self.held[0].push(job),
@@ -328,6 +330,10 @@ impl Task {
                 },
                 job = watches.recv() => match job {
                     Some(job) => self.held[3].push(job),
+                    None => return false,
+                },
+                job = renewals.recv() => match job {
+                    Some(job) => self.held[4].push(job),
                     None => return false,
                 },
                 job = self.control.recv() => match job {
@@ -369,7 +375,7 @@ impl Task {
     async fn wait_refusing(&mut self, until: Instant) {
         loop {
             self.drop_waiting();
-            let [writes, reads, stale, watches] = &mut self.queues;
+            let [writes, reads, stale, watches, renewals] = &mut self.queues;
             // A closed queue ends the pause; `wait_for_work` then ends the task.
             let job = tokio::select! {
                 () = sleep_until(until) => return,
@@ -377,6 +383,7 @@ impl Task {
                 job = reads.recv() => job.is_some(),
                 job = stale.recv() => job.is_some(),
                 job = watches.recv() => job.is_some(),
+                job = renewals.recv() => job.is_some(),
                 job = self.control.recv() => job.is_some(),
             };
             if !job {
@@ -390,7 +397,7 @@ impl Task {
         let Connection { client, server: _, version, mut dispatch } = connection;
         let describes = version >= KvRequest::Describe {}.since();
         let mut calls = FuturesUnordered::new();
-        let mut in_flight = [0_usize; 4];
+        let mut in_flight = [0_usize; LANES.len()];
         let mut closed = false;
         let mut answered = false;
         let mut pinging = false;
@@ -420,8 +427,8 @@ impl Task {
                 let (number, most) = (lane.number(), in_flight_max(lane));
                 !closed && self.held[number].is_empty() && in_flight[number] < most
             });
-            let [writes, reads, stale, watches] = &mut self.queues;
-            let [held_writes, held_reads, held_stale, held_watches] = &mut self.held;
+            let [writes, reads, stale, watches, renewals] = &mut self.queues;
+            let [held_writes, held_reads, held_stale, held_watches, held_renewals] = &mut self.held;
             let received = tokio::select! {
                 biased;
                 Some(done) = calls.next(), if !calls.is_empty() => {
@@ -438,6 +445,9 @@ impl Task {
                     Ok(()) => "the node closed the connection".to_owned(),
                     Err(error) => causes(&error),
                 },
+                count = renewals.recv_many(held_renewals, 1), if take[4] => {
+                    Some((Lane::Renewal, count))
+                }
                 count = writes.recv_many(held_writes, BATCH_REQUESTS_MAX), if take[0] => {
                     Some((Lane::Write, count))
                 }
@@ -518,7 +528,7 @@ impl Task {
         let longest = match lane {
             Lane::Write => BATCH_REQUESTS_MAX,
             Lane::Read | Lane::Stale => self.read_batch_max,
-            Lane::Watch => 1,
+            Lane::Watch | Lane::Renewal => 1,
         };
         let held = &mut self.held[lane.number()];
         let now = Instant::now();
@@ -566,7 +576,7 @@ impl Task {
     fn finish(
         &mut self,
         done: Done,
-        in_flight: &mut [usize; 4],
+        in_flight: &mut [usize; LANES.len()],
         pinging: &mut bool,
     ) -> Result<(), String> {
         let error = match done {
@@ -630,7 +640,7 @@ impl Task {
 /// The maximum number of concurrent batches in a lane.
 const fn in_flight_max(lane: Lane) -> usize {
     match lane {
-        Lane::Write | Lane::Read | Lane::Stale => BATCHES_IN_FLIGHT,
+        Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal => BATCHES_IN_FLIGHT,
         Lane::Watch => WATCHES_IN_FLIGHT,
     }
 }

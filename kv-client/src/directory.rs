@@ -286,8 +286,8 @@ impl Directory {
             Lane::Read | Lane::Stale | Lane::Watch if self.spread_reads => {
                 self.turn.fetch_add(1, Ordering::Relaxed) % count
             }
-            Lane::Write | Lane::Read if leader != NONE => leader,
-            Lane::Write | Lane::Read | Lane::Stale | Lane::Watch => {
+            Lane::Write | Lane::Read | Lane::Renewal if leader != NONE => leader,
+            Lane::Write | Lane::Read | Lane::Stale | Lane::Watch | Lane::Renewal => {
                 self.preferred.load(Ordering::Relaxed) % count
             }
         };

@@ -22,9 +22,12 @@ pub(crate) enum Lane {
     Stale,
     /// Watches, which wait for changes; each has a batch of its own.
     Watch,
+    /// Lease renewals, which must get through while writes are stalled.
+    Renewal,
 }
 
-pub(crate) const LANES: [Lane; 4] = [Lane::Write, Lane::Read, Lane::Stale, Lane::Watch];
+pub(crate) const LANES: [Lane; 5] =
+    [Lane::Write, Lane::Read, Lane::Stale, Lane::Watch, Lane::Renewal];
 
 impl Lane {
     pub(crate) fn of(request: &Request) -> Self {
@@ -46,6 +49,7 @@ impl Lane {
             Self::Read => 1,
             Self::Stale => 2,
             Self::Watch => 3,
+            Self::Renewal => 4,
         }
     }
 }

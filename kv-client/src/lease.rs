@@ -77,7 +77,7 @@ impl IntoFuture for Grant {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let asked_at = Instant::now();
+            let mut asked_at = Instant::now();
             let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
             let operation = match self.id {
                 Some(lease) => WriteOperation::GrantLeaseAs { lease, ttl_ms },
@@ -93,6 +93,14 @@ impl IntoFuture for Grant {
                 return Err(mismatch("the creation of a lease", &granted, Effect::Unknown));
             };
             let ttl = Duration::from_millis(ttl_ms);
+            // The TTL counts from the request, so after a slow grant the lease would be lost before its first renewal.
+            let granted_at = Instant::now();
+            if self.keep_alive
+                && granted_at > asked_at + ttl / RENEWED_AFTER
+                && matches!(self.client.keep_alive(&[id]).await.as_deref(), Ok([Some(_)]))
+            {
+                asked_at = granted_at;
+            }
             let kept = self.keep_alive.then(|| {
                 let keeper = self.client.lease_keeper();
                 let until = keeper.add(&self.client, id, ttl, asked_at);

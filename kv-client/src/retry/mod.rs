@@ -177,8 +177,13 @@ pub(crate) async fn administer(
     request: AdminRequest,
     deadline: Deadline,
 ) -> Result<Response> {
-    let is_read = request == AdminRequest::Members;
-    let lane = if is_read { Lane::Read } else { Lane::Write };
+    let lane = if matches!(request, AdminRequest::KeepAlive { .. }) {
+        Lane::Renewal
+    } else if request == AdminRequest::Members {
+        Lane::Read
+    } else {
+        Lane::Write
+    };
     let mut call = Call::new(directory, lane, deadline);
     // A batch is answered as a whole: other requests should not have to wait for a membership change.
     call.alone = true;
@@ -271,7 +276,7 @@ impl<'a> Call<'a> {
             directory,
             lane,
             deadline,
-            is_write: lane == Lane::Write,
+            is_write: matches!(lane, Lane::Write | Lane::Renewal),
             needed: OLDEST_VERSION,
             backoff: Backoff::for_attempts(),
             tried: 0,

@@ -2,6 +2,7 @@
 //!
 //! One task per peer with a bounded queue in front. It dials when there is something to hand over and keeps
 //! the connection as long as it stands; everything that waits goes in as few calls as the frame limit allows.
+//! Lease renewals have their own queue and connection, so that stalled writes cannot delay them.
 //!
 //! What a caller is told:
 //! * nothing was sent (no connection, queue full): the write had no effect, and may be tried elsewhere;
@@ -71,7 +72,8 @@ pub(crate) struct ForwardJob {
 /// Hands writes to one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarder {
-    queue: mpsc::Sender<Vec<ForwardJob>>,
+    writes: mpsc::Sender<Vec<ForwardJob>>,
+    renewals: mpsc::Sender<Vec<ForwardJob>>,
 }
 
 impl Forwarder {
@@ -80,12 +82,21 @@ impl Forwarder {
     /// # Errors
     /// The writes themselves if the queue is full or the node stops.
     pub(crate) fn send(&self, jobs: Vec<ForwardJob>) -> Result<(), Vec<ForwardJob>> {
-        self.queue.try_send(jobs).map_err(mpsc::error::TrySendError::into_inner)
+        let is_renewal =
+            |job: &ForwardJob| matches!(job.what, Forwarded::Admin(AdminRequest::KeepAlive { .. }));
+        let queue = if jobs.iter().all(is_renewal) { &self.renewals } else { &self.writes };
+        queue.try_send(jobs).map_err(mpsc::error::TrySendError::into_inner)
     }
 }
 
 /// The task behind a [`Forwarder`].
 pub(crate) struct ForwardTask {
+    writes: Lane,
+    renewals: Lane,
+}
+
+/// A queue with its own connection to the peer.
+struct Lane {
     shared: Arc<Shared>,
     peer: NodeId,
     connector: Arc<dyn Connector>,
@@ -102,19 +113,31 @@ impl ForwardTask {
         connector: Arc<dyn Connector>,
         max_frame_bytes: usize,
     ) -> (Forwarder, Self) {
-        let (sender, queue) = mpsc::channel(QUEUE_CALLS);
+        let (writes, write_queue) = mpsc::channel(QUEUE_CALLS);
+        let (renewals, renewal_queue) = mpsc::channel(QUEUE_CALLS);
         let batch_bytes_max = max_frame_bytes / 2;
         // The responses are those of clients, and as large.
         let max_frame_bytes = max_frame_bytes.max(CLIENT_FRAME_BYTES);
-        let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
-        (
-            Forwarder { queue: sender },
-            Self { shared, peer, connector, options, batch_bytes_max, queue },
-        )
+        let lane = |queue| Lane {
+            shared: Arc::clone(&shared),
+            peer,
+            connector: Arc::clone(&connector),
+            options: ConnectOptions { max_frame_bytes, ..ConnectOptions::default() },
+            batch_bytes_max,
+            queue,
+        };
+        let task = Self { writes: lane(write_queue), renewals: lane(renewal_queue) };
+        (Forwarder { writes, renewals }, task)
     }
 
     /// Runs until every [`Forwarder`] is gone.
-    pub(crate) async fn run(mut self) {
+    pub(crate) async fn run(self) {
+        tokio::join!(self.writes.run(), self.renewals.run());
+    }
+}
+
+impl Lane {
+    async fn run(mut self) {
         let mut jobs = Vec::new();
         while self.take(&mut jobs).await {
             match self.dial().await {

@@ -8,5 +8,6 @@ mod etcd_watches;
 mod http;
 mod large_requests;
 mod members;
+mod stalls;
 mod strangers;
 mod watchers;

@@ -1,0 +1,157 @@
+//! Leases and locks while the disks of all nodes hang.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use kv_client::Client;
+use lsm_store::vfs::{RealVfs, Vfs, VfsFile, VfsLock};
+use parking_lot::RwLock;
+use raft_rpc::{
+    AdminRequest, AdminResponse, Request, Response, StorageState, TimedRequest, context_for,
+};
+use tokio::time::timeout;
+
+use crate::cluster::{Cluster, PATIENCE, put, until};
+
+/// Real files whose syncs hang while the gate is locked for writing.
+#[derive(Debug, Default)]
+struct GatedDisk {
+    gate: Arc<RwLock<()>>,
+}
+
+#[derive(Debug)]
+struct GatedFile {
+    file: Arc<dyn VfsFile>,
+    gate: Arc<RwLock<()>>,
+}
+
+impl Vfs for GatedDisk {
+    fn open_rw(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
+        Ok(Arc::new(GatedFile { file: RealVfs.open_rw(path)?, gate: Arc::clone(&self.gate) }))
+    }
+    fn create_new(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
+        Ok(Arc::new(GatedFile { file: RealVfs.create_new(path)?, gate: Arc::clone(&self.gate) }))
+    }
+    fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
+        RealVfs.open_read(path)
+    }
+    fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealVfs.rename(from, to)
+    }
+    fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
+        RealVfs.link(from, to)
+    }
+    fn unlink(&self, path: &Path) -> io::Result<()> {
+        RealVfs.unlink(path)
+    }
+    fn create_dir_all(&self, path: &Path) -> io::Result<()> {
+        RealVfs.create_dir_all(path)
+    }
+    fn remove_dir(&self, path: &Path) -> io::Result<()> {
+        RealVfs.remove_dir(path)
+    }
+    fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
+        RealVfs.list(dir)
+    }
+    fn exists(&self, path: &Path) -> io::Result<bool> {
+        RealVfs.exists(path)
+    }
+    fn sync_dir(&self, dir: &Path) -> io::Result<()> {
+        RealVfs.sync_dir(dir)
+    }
+    fn free_space(&self, path: &Path) -> io::Result<u64> {
+        RealVfs.free_space(path)
+    }
+    fn lock(&self, path: &Path, content: &[u8]) -> io::Result<Box<dyn VfsLock>> {
+        RealVfs.lock(path, content)
+    }
+}
+
+impl VfsFile for GatedFile {
+    fn sync_data(&self) -> io::Result<()> {
+        drop(self.gate.read());
+        self.file.sync_data()
+    }
+    fn sync_all(&self) -> io::Result<()> {
+        drop(self.gate.read());
+        self.file.sync_all()
+    }
+    fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
+        self.file.read_exact_at(buf, offset)
+    }
+    fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
+        self.file.write_all_at(buf, offset)
+    }
+    fn len(&self) -> io::Result<u64> {
+        self.file.len()
+    }
+    fn set_len(&self, len: u64) -> io::Result<()> {
+        self.file.set_len(len)
+    }
+    fn allocate(&self, len: u64) -> io::Result<()> {
+        self.file.allocate(len)
+    }
+}
+
+const TTL: Duration = Duration::from_secs(3);
+
+/// Starts a cluster that tolerates a loaded machine, and a client of its leader.
+fn start(size: u64) -> (Cluster, Arc<GatedDisk>, Client) {
+    let disk = Arc::new(GatedDisk::default());
+    let cluster = Cluster::start_on(size, disk.clone(), |config| {
+        config.raft.election = Duration::from_secs(2)
+    });
+    let leader = cluster.addresses[&cluster.leader(1, None)].0.to_string();
+    let client = Client::builder().endpoints([leader]).timeout(PATIENCE);
+    let client = cluster.runtime.block_on(client.connect()).unwrap();
+    (cluster, disk, client)
+}
+
+#[test]
+fn a_lock_is_kept_while_the_writes_of_its_client_hang() {
+    let (cluster, disk, kv) = start(1);
+    let (runtime, node) = (&cluster.runtime, cluster.client(1));
+    let lock = runtime.block_on(kv.lock("job").ttl(TTL).acquire()).unwrap();
+
+    let stall = disk.gate.write();
+    let slow_grant = runtime.spawn(kv.lease(TTL).keep_alive().into_future());
+    // Writes that are sent one by one occupy every batch of the connection.
+    for _ in 0..20 {
+        drop(runtime.spawn(kv.put("key", "value").into_future()));
+        let lost = runtime.block_on(async { timeout(TTL / 15, lock.lost()).await });
+        assert!(lost.is_err(), "the lock was lost");
+    }
+    assert_eq!(cluster.status(&node).storage, StorageState::Stalled);
+    drop(stall);
+
+    assert!(!runtime.block_on(slow_grant).unwrap().unwrap().is_lost());
+    runtime.block_on(kv.put("key", "fenced").fenced_by(&lock).into_future()).unwrap();
+}
+
+#[test]
+fn a_follower_forwards_renewals_past_hanging_writes() {
+    let (cluster, disk, kv) = start(3);
+    let lease = cluster.runtime.block_on(kv.lease(Duration::from_secs(600)).into_future()).unwrap();
+    let follower = cluster.client(cluster.leader(1, None) % 3 + 1);
+    cluster.one(&follower, put("key", "value")).unwrap();
+
+    let _stall = disk.gate.write();
+    // As many calls as a follower has in flight to its leader.
+    for _ in 0..64 {
+        let (client, before) = (follower.clone(), cluster.status(&follower).forwarded);
+        let batch = vec![TimedRequest { timeout_ms: 60_000, request: put("key", "value") }];
+        drop(
+            cluster
+                .runtime
+                .spawn(async move { client.execute(context_for(2 * PATIENCE), batch).await }),
+        );
+        until("the write is forwarded", || cluster.status(&follower).forwarded > before);
+    }
+    let renewal = Request::Admin(AdminRequest::KeepAlive { leases: vec![lease.id()] });
+    let renewed = AdminResponse::KeptAlive { ttls_ms: vec![600_000] };
+    assert_eq!(cluster.one(&follower, renewal), Ok(Response::Admin(renewed)));
+}
