@@ -1,6 +1,7 @@
 //! The logger and the panic hook of the binary. The libraries log through `tracing` and install neither.
 
 use std::{
+    backtrace::{Backtrace, BacktraceStatus},
     env,
     io::{self, IsTerminal as _},
     panic, process,
@@ -8,6 +9,7 @@ use std::{
 
 use tracing_subscriber::EnvFilter;
 
+use super::output;
 use crate::config::{LogConfig, LogFormat};
 
 /// Reads a filter.
@@ -29,11 +31,9 @@ pub(super) type ChangeFilter = Box<dyn Fn(&str) -> Result<(), String> + Send>;
 /// If the filter cannot be read, or a logger is there already.
 pub(super) fn install(log: &LogConfig) -> Result<ChangeFilter, String> {
     let first = filter(&log.filter)?;
-    // Whoever reads the log may go away; complaining about that on the same closed pipe would panic, and
-    // a node must not die of its log.
     let builder = tracing_subscriber::fmt()
         .with_env_filter(first)
-        .with_writer(io::stderr)
+        .with_writer(|| output::LogWriter)
         .log_internal_errors(false);
     let (installed, change): (_, ChangeFilter) = match log.format {
         LogFormat::Text => {
@@ -64,16 +64,22 @@ fn changed(result: Result<(), tracing_subscriber::reload::Error>) -> Result<(), 
 /// A node that continued without one of its threads could promise work that is never done. What it
 /// acknowledged is on disk, so ending at once is safe; the supervisor sees an abort.
 pub(super) fn abort_on_panic() {
-    let report = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
+    panic::set_hook(Box::new(|info| {
         let thread = std::thread::current();
+        let thread = thread.name().unwrap_or("unnamed");
         tracing::error!(
-            thread = thread.name().unwrap_or("unnamed"),
+            thread,
             location = info.location().map(ToString::to_string),
             message = info.payload_as_str().unwrap_or("no message"),
             "panic: the node aborts"
         );
-        report(info);
+        // The default hook writes to standard error directly, and would hang on a full pipe.
+        output::narrate(&format!("thread '{thread}' {info}"));
+        let backtrace = Backtrace::capture();
+        if backtrace.status() == BacktraceStatus::Captured {
+            output::narrate(&format!("stack backtrace:\n{backtrace}"));
+        }
+        output::flush();
         process::abort();
     }));
 }

@@ -21,6 +21,7 @@ mod check_config;
 mod configure;
 mod dev;
 pub mod exit;
+mod line_queue;
 mod logging;
 mod output;
 pub mod probe;
@@ -50,14 +51,25 @@ pub fn main() -> ExitCode {
         }
     };
     let code = match matches.subcommand() {
-        Some(("run", matches)) => run::run(matches),
-        Some(("dev", matches)) => dev::run(matches),
+        Some(("run", matches)) => with_detached_output(|| run::run(matches)),
+        Some(("dev", matches)) => with_detached_output(|| dev::run(matches)),
         Some(("recover", matches)) => recover::run(matches),
         Some(("check-config", matches)) => check_config::run(matches),
         Some(("man-pages", matches)) => write_man_pages(matches),
         Some(_) | None => exit::USAGE,
     };
     code.into()
+}
+
+/// Runs a long-lived command, which the reader of its output must not be able to block.
+fn with_detached_output(command: impl FnOnce() -> exit::Code) -> exit::Code {
+    if let Err(error) = output::detach() {
+        output::narrate(&format!("error: cannot start a thread: {error}"));
+        return exit::REFUSED;
+    }
+    let code = command();
+    output::flush();
+    code
 }
 
 /// Writes a manual page for each command, for packages.

@@ -7,9 +7,9 @@
 //! another one, or to none, it is opened again: whoever rotates logs need not tell the node.
 
 use std::{
-    fs::{File, OpenOptions},
+    fs::{File, Metadata, OpenOptions},
     io::{self, Write as _},
-    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    os::unix::fs::{FileTypeExt as _, MetadataExt as _, OpenOptionsExt as _},
     path::{Path, PathBuf},
     sync::Arc,
     thread,
@@ -79,7 +79,9 @@ impl Audit {
                 Some(Output { path: path.to_owned(), lines, includes_writes })
             }
             (Some(path), _) => {
-                let opened = open(path)?;
+                // Opening a pipe blocks until it has a reader, so that is left to the thread.
+                let is_pipe = path.metadata().is_ok_and(|it| it.file_type().is_fifo());
+                let opened = (!is_pipe).then(|| open(path)).transpose()?;
                 let (lines, receiver) = crossbeam_channel::bounded(LINES_MAX);
                 let path = path.to_owned();
                 let named = path.clone();
@@ -131,11 +133,13 @@ fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Writes lines until nobody can send any.
-fn write(path: &Path, mut file: File, lines: &Receiver<String>) {
+fn write(path: &Path, mut file: Option<File>, lines: &Receiver<String>) {
+    // The reader of a pipe waits for this end to open. A failure is reported with the first line.
+    drop(reopened(path, &mut file));
     let mut is_failing = false;
     while let Ok(first) = lines.recv() {
         let text: String = std::iter::once(first).chain(lines.try_iter().take(LINES_MAX)).collect();
-        let written = reopened(path, &mut file).and_then(|()| file.write_all(text.as_bytes()));
+        let written = reopened(path, &mut file).and_then(|file| file.write_all(text.as_bytes()));
         match written {
             Ok(()) => is_failing = false,
             Err(error) if !is_failing => {
@@ -147,14 +151,11 @@ fn write(path: &Path, mut file: File, lines: &Receiver<String>) {
     }
 }
 
-/// Opens the file again if its name leads elsewhere.
-fn reopened(path: &Path, file: &mut File) -> io::Result<()> {
-    let now = path.metadata().map(|it| (it.dev(), it.ino())).ok();
-    let own = file.metadata()?;
-    if now != Some((own.dev(), own.ino())) {
-        *file = open(path)?;
-    }
-    Ok(())
+/// Returns the file that `path` currently names, opening it if necessary.
+fn reopened<'a>(path: &Path, file: &'a mut Option<File>) -> io::Result<&'a mut File> {
+    let id = |metadata: io::Result<Metadata>| metadata.map(|it| (it.dev(), it.ino())).ok();
+    let current = file.take().filter(|file| id(file.metadata()) == id(path.metadata()));
+    Ok(file.insert(current.map_or_else(|| open(path), Ok)?))
 }
 
 #[cfg(test)]
@@ -184,6 +185,21 @@ mod tests {
             }
             thread::yield_now();
         }
+    }
+
+    #[test]
+    fn a_pipe_without_a_reader_blocks_no_caller() {
+        use std::io::BufRead as _;
+
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("audit");
+        assert!(std::process::Command::new("mkfifo").arg(&path).status().unwrap().success());
+        let audit = Audit::new(3);
+        audit.write_to(Some(&path), false).unwrap();
+        (0..LINES_MAX + 5).for_each(|_| audit.note(&event(b"queued")));
+        assert_eq!(audit.dropped.get(), 5);
+        let first = io::BufReader::new(File::open(&path).unwrap()).lines().next();
+        assert!(first.unwrap().unwrap().contains("queued"));
     }
 
     #[test]
