@@ -3,12 +3,16 @@
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
+use lsm_store::vfs::RealVfs;
 
 use super::{
     configure::{configure, report},
     exit, output,
 };
-use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
+use crate::{
+    config::{ConfigError, Missing, Origin, Resolved, variables::Variables},
+    replica::refuse_etcd_directory,
+};
 
 /// Checks the file by itself: what has no default may come from elsewhere and is only mentioned.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {
@@ -42,7 +46,16 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
 
 fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
     let checked = configure(Some(path), Variables::default(), Vec::new(), Missing::Allowed);
-    checked.map(|configured| configured.resolved).map_err(by_line)
+    let configured = checked.map_err(by_line)?;
+    if let Some(dir) = configured.given.iter().find(|it| it.setting.name == "node.data-dir")
+        && let Err(error) = refuse_etcd_directory(&RealVfs, Path::new(&dir.text))
+    {
+        return Err(vec![ConfigError {
+            origin: Some(dir.origin.clone()),
+            message: error.to_string(),
+        }]);
+    }
+    Ok(configured.resolved)
 }
 
 /// Mistakes in the order of the file; those without a line come last.

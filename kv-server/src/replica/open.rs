@@ -194,6 +194,7 @@ pub fn open<W>(
     now: Micros,
 ) -> Result<Parts<W>, OpenError> {
     let node_id = config.node_id;
+    super::refuse_etcd_directory(&*vfs, data_dir)?;
     let lock = lock_directory(&*vfs, data_dir)?;
     refuse_unclaimed_data(&*vfs, data_dir)?;
     let (cluster_id, newest) = (config.cluster_id, config.newest_level);

@@ -131,6 +131,7 @@ pub fn recover(
         return Err(RecoverError::Exists { dir: to.to_owned() });
     }
     let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
+        super::refuse_etcd_directory(&**vfs, from)?;
         return Err(RecoverError::Nothing { dir: from.to_owned() });
     };
     let node_id = identity.node_id;

@@ -32,6 +32,7 @@ use std::{
 };
 
 use clap::{ArgMatches, parser::ValueSource};
+use lsm_store::vfs::RealVfs;
 use raft_core::NodeId;
 use raft_rpc::NodeStatus;
 use tokio::{
@@ -46,6 +47,7 @@ use self::{
     watch::{News, Watch},
 };
 use super::{exit, output, signals::StopSignals};
+use crate::replica::refuse_etcd_directory;
 
 /// Between two questions to a node while it is not known who leads.
 const POLL_UNSETTLED: Duration = Duration::from_millis(10);
@@ -149,6 +151,9 @@ fn plan(directory: &Path, count: u16, base_port: u16) -> Result<Layout, (exit::C
     })?;
     let layout = Layout::new(&program, &directory, count, base_port)
         .map_err(|message| (exit::USAGE, message))?;
+    if !layout.nodes.iter().any(|node| node.directory.exists()) {
+        refuse_etcd_directory(&RealVfs, &directory).map_err(|error| refused(error.to_string()))?;
+    }
     layout.check_ports().map_err(refused)?;
     Ok(layout)
 }
