@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use raft_rpc::{Connection, Growing, KvClient, LoggedIn, Login, WireError, context_for};
+use raft_rpc::{Connection, Growing, KvClient, LoggedIn, Login, Redacted, WireError, context_for};
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
@@ -47,8 +47,8 @@ pub struct Credentials(Arc<Mutex<Known>>);
 struct Known {
     user: String,
     /// Its password or key; empty if only a token was given.
-    secret: String,
-    token: String,
+    secret: Redacted<String>,
+    token: Redacted<String>,
     /// When the token has to be replaced; `None` if that is not known.
     renew_at: Option<Instant>,
 }
@@ -72,6 +72,7 @@ impl Credentials {
     }
 
     fn new(user: String, secret: String, token: String) -> Self {
+        let (secret, token) = (Redacted::new(secret), Redacted::new(token));
         Self(Arc::new(Mutex::new(Known { user, secret, token, renew_at: None })))
     }
 
@@ -94,7 +95,7 @@ impl Credentials {
     /// ```
     #[must_use]
     pub fn latest_token(&self) -> Option<String> {
-        Some(self.0.lock().token.clone()).filter(|token| !token.is_empty())
+        Some(self.0.lock().token.expose().clone()).filter(|token| !token.is_empty())
     }
 
     /// Says over a new connection who this is.
@@ -105,12 +106,12 @@ impl Credentials {
         let (by_token, by_secret) = {
             let known = self.0.lock();
             let is_fresh = known.renew_at.is_none_or(|at| Instant::now() < at);
-            let has_secret = !known.secret.is_empty();
-            let by_token = (!known.token.is_empty() && (is_fresh || !has_secret))
-                .then(|| Login { token: known.token.clone(), ..Login::default() });
+            let has_secret = !known.secret.expose().is_empty();
+            let by_token = (!known.token.expose().is_empty() && (is_fresh || !has_secret))
+                .then(|| Login { token: known.token.expose().clone(), ..Login::default() });
             let by_secret = has_secret.then(|| Login {
                 user: known.user.clone(),
-                secret: known.secret.clone(),
+                secret: known.secret.expose().clone(),
                 ..Login::default()
             });
             (by_token, by_secret)
@@ -144,7 +145,7 @@ impl Credentials {
         let mut known = self.0.lock();
         let half = Duration::from_millis(logged_in.expires_in_ms / 2);
         known.renew_at = Instant::now().checked_add(half);
-        known.token = logged_in.token;
+        known.token = Redacted::new(logged_in.token);
         known.user = logged_in.user;
     }
 }

@@ -21,6 +21,8 @@ use std::fmt;
 use lsm_store::formats::Formats;
 use raft_rpc::{Levels, Request, WireError, WriteOperation, WriteRequest};
 
+use crate::state_machine::access::level_of;
+
 /// This program's release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
@@ -134,10 +136,12 @@ pub const fn told(newest: Level, in_force: Level) -> Levels {
 pub const fn needed(request: &Request) -> Level {
     match request {
         Request::Write(WriteRequest { operation: WriteOperation::Update(_), .. }) => Level::TWO,
+        Request::Write(WriteRequest { operation: WriteOperation::Access(change), .. }) => {
+            level_of(change)
+        }
         Request::Write(WriteRequest {
             operation:
-                WriteOperation::Access(_)
-                | WriteOperation::Ordered(_)
+                WriteOperation::Ordered(_)
                 | WriteOperation::GrantLeaseAs { .. }
                 | WriteOperation::Import(_),
             ..

@@ -4,16 +4,18 @@
 //! settings. An exceeded limit is a typed error that names the setting, never a closed socket.
 
 use raft_rpc::{
-    Check, Compare, CompareKeys, Condition, GetRequest, Import, KeyRange, OrderedOperation,
-    OrderedTransaction, RangeRequest, Request, Transaction, TransactionOperation, Update,
-    WatchRequest, WireError, WriteOperation, WriteRequest,
+    AccessChange, Check, Compare, CompareKeys, Condition, GetRequest, Import, KeyRange,
+    OrderedOperation, OrderedTransaction, RangeRequest, Request, Transaction, TransactionOperation,
+    Update, WatchRequest, WireError, WriteOperation, WriteRequest,
 };
 
 use crate::{
     limits::{KEY_BYTES_MAX, Limits},
     state_machine::{
-        LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN, access::check_change,
-        command::REVISION_RAISED_MAX, written_twice,
+        LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN,
+        access::check_change,
+        command::{REVISION_RAISED_MAX, encode},
+        written_twice,
     },
 };
 
@@ -79,7 +81,12 @@ impl Limits {
             WriteOperation::Compact { revision } => check_revision(Some(*revision)),
             WriteOperation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
             // Secrets are hashed before.
-            WriteOperation::Access(change) => check_change(change).or_else(bad),
+            WriteOperation::Access(change) => {
+                if let AccessChange::Restore { .. } = change {
+                    self.check_size(node, "restore of users and roles", encode(request).len())?;
+                }
+                check_change(change).or_else(bad)
+            }
             WriteOperation::RaiseRevision { revision } => bad(&format!(
                 "the revision cannot be raised to {revision}: {REVISION_RAISED_MAX} is the highest"
             )),

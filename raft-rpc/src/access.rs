@@ -7,7 +7,7 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-use crate::KeyRange;
+use crate::{KeyRange, Redacted};
 
 /// The user that everybody is who has not logged in.
 pub const ANONYMOUS: &str = "anonymous";
@@ -17,6 +17,30 @@ pub const ROOT: &str = "root";
 pub const OPERATOR: &str = "operator";
 /// The role that permits to read all keys.
 pub const READER: &str = "reader";
+
+/// The key that marks a store whose restore from a snapshot is incomplete.
+pub const RESTORE_MARKER: &str = "__restore";
+
+/// The highest bcrypt cost that nodes verify. It takes about a second of a core, and each further step doubles that.
+pub const BCRYPT_COST_MAX: u32 = 14;
+
+/// Returns whether a user or role can have this name.
+#[must_use]
+pub fn is_valid_name(name: &str) -> bool {
+    (1..=64).contains(&name.len())
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_@+".contains(&it))
+}
+
+/// Returns the cost of a bcrypt hash, or `None` if it is not a well-formed one.
+#[must_use]
+pub fn bcrypt_cost(hash: &str) -> Option<u32> {
+    let rest = ["$2a$", "$2b$", "$2y$"].iter().find_map(|version| hash.strip_prefix(version))?;
+    let (cost, digest) = rest.split_once('$')?;
+    let is_well_formed = cost.len() == 2
+        && digest.len() == 53
+        && digest.bytes().all(|it| it.is_ascii_alphanumeric() || b"./".contains(&it));
+    cost.parse().ok().filter(|cost| is_well_formed && (4..=31).contains(cost))
+}
 
 /// What a role may permit.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
@@ -98,7 +122,7 @@ impl fmt::Debug for Secret {
 }
 
 /// A change of users and roles.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
     /// There is a new user, without roles.
     AddUser {
@@ -171,6 +195,107 @@ pub enum AccessChange {
     Disable,
     /// Whether all nodes refuse connections without TLS.
     RequireTls(bool),
+    /// Installs a token signing key unless there is one. The leader proposes it.
+    InitTokenKey {
+        /// The key; the node that receives this fills it in.
+        token_key: Redacted<Vec<u8>>,
+    },
+    /// Adds the users and roles of a backup atomically, and enables authentication and mandatory TLS if the backup has them
+    /// enabled. Existing users and roles are kept, and nothing is disabled.
+    Restore {
+        /// The users, roles and auth state.
+        backup: AccessBackup,
+        /// How to apply them.
+        mode: RestoreMode,
+    },
+}
+
+/// The audit log prints this. It is not derived because the key in `Enable` is a plain `Vec` in the public API.
+impl fmt::Debug for AccessChange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::AddUser { user, secret } => {
+                f.debug_struct("AddUser").field("user", user).field("secret", secret).finish()
+            }
+            Self::RemoveUser { user } => f.debug_struct("RemoveUser").field("user", user).finish(),
+            Self::SetSecret { user, secret } => {
+                f.debug_struct("SetSecret").field("user", user).field("secret", secret).finish()
+            }
+            Self::SignOut { user } => f.debug_struct("SignOut").field("user", user).finish(),
+            Self::Grant { user, role } => {
+                f.debug_struct("Grant").field("user", user).field("role", role).finish()
+            }
+            Self::Revoke { user, role } => {
+                f.debug_struct("Revoke").field("user", user).field("role", role).finish()
+            }
+            Self::AddRole { role } => f.debug_struct("AddRole").field("role", role).finish(),
+            Self::RemoveRole { role } => f.debug_struct("RemoveRole").field("role", role).finish(),
+            Self::Allow { role, permission } => {
+                f.debug_struct("Allow").field("role", role).field("permission", permission).finish()
+            }
+            Self::Deny { role, permission } => {
+                f.debug_struct("Deny").field("role", role).field("permission", permission).finish()
+            }
+            Self::InitTokenKey { token_key } => {
+                f.debug_struct("InitTokenKey").field("token_key", token_key).finish()
+            }
+            Self::Restore { backup, mode } => {
+                f.debug_struct("Restore").field("backup", backup).field("mode", mode).finish()
+            }
+            Self::Enable { token_key } => {
+                f.debug_struct("Enable").field("token_key", &Redacted::new(token_key)).finish()
+            }
+            Self::Disable => f.write_str("Disable"),
+            Self::RequireTls(required) => f.debug_tuple("RequireTls").field(required).finish(),
+        }
+    }
+}
+
+/// The ways to apply an [`AccessChange::Restore`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum RestoreMode {
+    /// Fails if `Apply` would, and changes nothing.
+    DryRun,
+    /// Applies the backup.
+    Apply,
+    /// Applies the backup and deletes [`RESTORE_MARKER`] atomically: once authentication is enabled, the client may no longer
+    /// be authorized to delete it.
+    Finish {
+        /// The value that the marker must have.
+        claim: String,
+    },
+}
+
+/// The users, roles and auth state of a cluster, with password hashes but without the token signing key.
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct AccessBackup {
+    /// Whether authentication is enabled.
+    pub enabled: bool,
+    /// Whether TLS is mandatory.
+    pub requires_tls: bool,
+    /// The users, sorted by name. [`ANONYMOUS`] is included only if it has a role.
+    pub users: Vec<UserBackup>,
+    /// The roles, sorted by name, except the built-in ones.
+    pub roles: Vec<RoleReport>,
+}
+
+impl AccessBackup {
+    /// Returns whether this is the state of a new cluster.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// A user in an [`AccessBackup`].
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct UserBackup {
+    /// Its name.
+    pub name: String,
+    /// The hash of its password or key; empty if it has none.
+    pub hash: Redacted<String>,
+    /// Its roles.
+    pub roles: Vec<String>,
 }
 
 /// All users and roles.
@@ -277,5 +402,7 @@ mod tests {
         let login = Login { secret: "hunter2".to_owned(), ..Login::default() };
         let token = LoggedIn { token: "hunter2".to_owned(), ..LoggedIn::default() };
         assert!(!format!("{change:?} {login:?} {token:?}").contains("hunter2"));
+        let enable = AccessChange::Enable { token_key: vec![7; 32] };
+        assert_eq!(format!("{enable:?}"), "Enable { token_key: <redacted> }");
     }
 }

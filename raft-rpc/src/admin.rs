@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessReport, Growing, MemberStatus};
+use crate::{AccessBackup, AccessReport, Growing, MemberStatus};
 
 /// What a client may ask about the cluster itself, and of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -40,6 +40,8 @@ pub enum AdminRequest {
     },
     /// Who may do what?
     Access,
+    /// Returns the users, roles and auth state for a backup.
+    AccessBackup,
 }
 
 /// What becomes of one node.
@@ -117,6 +119,8 @@ pub enum AdminResponse {
     },
     /// All users and roles.
     Access(Growing<AccessReport>),
+    /// The users, roles and auth state, with password hashes.
+    AccessBackup(AccessBackup),
 }
 
 /// A lease.

@@ -9,11 +9,12 @@
 use raft_core::{Message, VoteKind};
 
 use crate::{
-    AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition, Consistency,
-    ForwardRequest, ForwardResponse, KvRequest, KvResponse, MemberChange, OLDEST_VERSION,
-    OrderedOperation, PeerRequest, PeerResponse, Permission, Projection, Relation, Request,
-    Response, Role, Secret, SnapshotAsk, SnapshotPart, SnapshotRefusal, SnapshotsRequest,
-    SnapshotsResponse, StorageState, Transaction, TransactionOperation, WireError, WriteOperation,
+    AccessBackup, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
+    Consistency, ForwardRequest, ForwardResponse, KvRequest, KvResponse, MemberChange,
+    OLDEST_VERSION, OrderedOperation, PeerRequest, PeerResponse, Permission, Projection, Relation,
+    Request, Response, RestoreMode, Role, Secret, SnapshotAsk, SnapshotPart, SnapshotRefusal,
+    SnapshotsRequest, SnapshotsResponse, StorageState, Transaction, TransactionOperation,
+    WireError, WriteOperation,
 };
 
 /// A message, or a part of one, that knows the protocol version that brought it.
@@ -275,6 +276,7 @@ impl Since for AdminRequest {
             }
             Self::RaiseLevel { .. } => 7,
             Self::Access => 8,
+            Self::AccessBackup => 9,
         }
     }
 }
@@ -293,7 +295,19 @@ impl Since for AccessChange {
             | Self::Enable { .. }
             | Self::Disable
             | Self::RequireTls(_) => 8,
+            Self::InitTokenKey { .. } => 9,
+            Self::Restore { backup, mode } => match mode {
+                RestoreMode::DryRun | RestoreMode::Apply | RestoreMode::Finish { .. } => {
+                    backup.since()
+                }
+            },
         }
+    }
+}
+
+impl Since for AccessBackup {
+    fn since(&self) -> u16 {
+        newest(self.roles.iter().flat_map(|role| &role.permissions)).max(9)
     }
 }
 
@@ -353,6 +367,7 @@ impl Since for AdminResponse {
             | Self::KeptAlive { .. }
             | Self::Leases(_) => 6,
             Self::LevelRaised { .. } => 7,
+            Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();
                 newest(roles.flat_map(|role| &role.permissions)).max(8)

@@ -176,7 +176,10 @@ impl Fake {
             AdminRequest::RaiseLevel { to } => {
                 return Ok(AdminResponse::LevelRaised { level: to });
             }
-            AdminRequest::KeepAlive { .. } | AdminRequest::Leases | AdminRequest::Access => {
+            AdminRequest::KeepAlive { .. }
+            | AdminRequest::Leases
+            | AdminRequest::Access
+            | AdminRequest::AccessBackup => {
                 unreachable!("{REAL}")
             }
         };

@@ -132,6 +132,7 @@ impl What {
             Request::Watch(request) => ReadRequest::Changes(request),
             Request::Admin(AdminRequest::Members) => ReadRequest::Members,
             Request::Admin(AdminRequest::Access) => ReadRequest::Access,
+            Request::Admin(AdminRequest::AccessBackup) => ReadRequest::AccessBackup,
             Request::Admin(change) => {
                 pass.check_admin(node, &change)?;
                 return Ok(Self::Admin(change));
@@ -150,6 +151,7 @@ impl What {
             Self::Read(
                 ReadRequest::Members
                 | ReadRequest::Access
+                | ReadRequest::AccessBackup
                 | ReadRequest::Changes(_)
                 | ReadRequest::Transaction(..),
             )
@@ -163,7 +165,9 @@ pub(super) const fn consistency(request: &ReadRequest) -> Consistency {
         ReadRequest::Get(GetRequest { consistency, .. })
         | ReadRequest::Range(RangeRequest { consistency, .. })
         | ReadRequest::Transaction(_, consistency) => *consistency,
-        ReadRequest::Members | ReadRequest::Access => Consistency::Linearizable,
+        ReadRequest::Members | ReadRequest::Access | ReadRequest::AccessBackup => {
+            Consistency::Linearizable
+        }
         // A watcher says itself what it knows.
         ReadRequest::Changes(_) => Consistency::Stale { max_age_ms: None },
     }

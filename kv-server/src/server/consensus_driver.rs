@@ -293,7 +293,7 @@ impl ConsensusDriver {
                 ConsensusInput::KeepAlive { leases: Some(leases), waiter }
             }
             AdminRequest::Leases => ConsensusInput::KeepAlive { leases: None, waiter },
-            AdminRequest::Members | AdminRequest::Access => {
+            AdminRequest::Members | AdminRequest::Access | AdminRequest::AccessBackup => {
                 let reason = "this is read, and needs no leader".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));
             }

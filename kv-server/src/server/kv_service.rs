@@ -6,8 +6,8 @@ use std::{
 };
 
 use raft_rpc::{
-    Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, Request,
-    Response, TimedRequest, WireError,
+    Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, Redacted,
+    Request, Response, TimedRequest, WireError,
 };
 use tarpc::context::Context;
 
@@ -125,6 +125,8 @@ impl Kv for KvService {
     ) -> Result<Growing<LoggedIn>, WireError> {
         let shared = &self.router.shared;
         let user = login.user.clone();
+        let token_key = (!login.token.is_empty())
+            .then(|| Redacted::new(shared.access.now().token_key().to_vec()));
         let result = shared.logins.login(login, &self.from, self.is_private).await;
         let (user, outcome) = match &result {
             Ok((caller, _)) => (caller.to_string(), "ok".to_owned()),
@@ -136,7 +138,7 @@ impl Kv for KvService {
             Event { user: &user, from, action: "login", key: None, revision: None, outcome };
         shared.audit.note(&event);
         let (caller, logged_in) = result?;
-        self.identity.change(caller);
+        self.identity.change(caller, token_key);
         Ok(Growing(logged_in))
     }
 

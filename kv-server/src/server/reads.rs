@@ -132,6 +132,7 @@ impl ReadGate {
             | ReadRequest::Transaction(..)
             | ReadRequest::Members
             | ReadRequest::Access
+            | ReadRequest::AccessBackup
             | ReadRequest::Changes(_) => None,
         })
     }
@@ -258,6 +259,10 @@ impl Reader {
             ReadRequest::Access => {
                 let report = self.state.access().now().report();
                 Ok(Response::Admin(AdminResponse::Access(Growing(report))))
+            }
+            ReadRequest::AccessBackup => {
+                let backup = self.state.access().now().backup();
+                Ok(Response::Admin(AdminResponse::AccessBackup(backup)))
             }
             // What is applied is in the log, and a membership is in force from its append on.
             ReadRequest::Members => Ok(Response::Admin(AdminResponse::Members {

@@ -49,7 +49,7 @@ use crate::{
         Server,
         accept::Acceptor,
         accept_http::HTTP_IDLE_MIN,
-        access::{Audit, Logins},
+        access::{Audit, Logins, maintain_token_key},
         consensus_driver::{ConsensusDriver, Downstream},
         consensus_queue::ConsensusQueue,
         duplicates::PeerProcesses,
@@ -248,6 +248,7 @@ pub(super) fn start(
         ports: [client_addr, peer_addr],
     };
     drop(vitals_runtime.spawn(vitals.run()));
+    drop(vitals_runtime.spawn(maintain_token_key(Arc::clone(&router))));
     let snapshots = SnapshotDoor {
         node: shared.node(),
         metrics: Arc::clone(&shared.metrics),
@@ -320,6 +321,7 @@ fn shared_state(
     clock: Clock,
 ) -> Result<(Arc<Shared>, Receiver<ReadJob>), StartError> {
     let access = replica.state_reader.access().clone();
+    let access_epoch = watch::Sender::new(access.epoch());
     let audit = Audit::new(config.node_id.get());
     let now = operations.load_full();
     audit
@@ -353,8 +355,8 @@ fn shared_state(
         inbox: Arc::new(ConsensusQueue::new(client_limit, PEER_LOAD_MAX)),
         gate,
         level: watch::Sender::new(replica.state_reader.applied().level),
-        access_epoch: watch::Sender::new(access.epoch()),
-        logins: Logins::new(config.node_id.get(), access.clone()),
+        logins: Logins::new(config.node_id.get(), access.clone(), access_epoch.subscribe()),
+        access_epoch,
         access,
         audit,
         preflight: Preflight::new(replica.state_reader.clone()),

@@ -161,6 +161,8 @@ pub(crate) enum ReadRequest {
     Members,
     /// Users and roles.
     Access,
+    /// The same with password hashes.
+    AccessBackup,
     /// What has changed.
     Changes(WatchRequest),
 }

@@ -26,6 +26,7 @@ use crate::{
     damage::is_damage,
     identity::IdentityFile,
     jobs::{Answer, Applied, ApplyDone, ApplyJob, ApplyWaiter},
+    level::Level,
     limits::Limits,
     state_machine::{
         ApplyError, DATA, LiveStore, META, StateReader,
@@ -88,7 +89,7 @@ pub struct Applier {
     /// The same as everybody else sees it.
     pub(super) live_access: LiveAccess,
     /// Changes of users and roles that were not told yet, with who made them.
-    access_news: Vec<(UserId, AccessChange)>,
+    pub(super) access_news: Vec<(UserId, AccessChange)>,
     /// Checks that were not told yet.
     checks: Vec<Checked>,
     /// Who has asked for the command that is being applied.
@@ -497,9 +498,9 @@ impl Applier {
             Operation::ExtendLeases { leases } => self.extend_leases(run, leases)?,
             Operation::Compact { revision } => self.compact(*revision),
             Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
-            Operation::RaiseLevel { level, .. } => self.raise_level(*level)?,
+            Operation::RaiseLevel { level, .. } => self.raise_level(run, placed.index.0, *level)?,
             Operation::Update(update) => self.update(run, slots, slots.slot(at), update)?,
-            Operation::Access(change) => self.change_access(run, placed.index.0, change)?,
+            Operation::Access(change) => self.change_access(run, slots, placed.index.0, change)?,
             Operation::Check(_) => Effect::of(
                 StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
                 None,
@@ -567,33 +568,16 @@ impl Applier {
             })
     }
 
-    fn change_access(
-        &mut self,
-        run: &mut Run,
-        index: u64,
-        change: &AccessChange,
-    ) -> Result<Effect, ApplyError> {
-        let revision = self.state.revision;
-        let (reply, count) = match self.access.changed(index, change) {
-            Ok((access, rows)) => {
-                write_rows(run, &rows)?;
-                self.access = Arc::new(access);
-                self.access_news.push((self.user, change.clone()));
-                (Reply::Written { revision }, 0)
-            }
-            Err(why) => (Reply::Unchanged { why: why as u64 }, why as u64),
-        };
-        let outcome = outcome::ACCESS_CHANGED;
-        Ok(Effect::of(StateChange { outcome, count, ..StateChange::default() }, Some(reply)))
-    }
-
     /// From the next entry on everything may be as `level` permits. A level that is in force already, or one that
     /// leaves another out, changes nothing: two leaders may have logged the same.
-    fn raise_level(&mut self, level: u16) -> Result<Effect, ApplyError> {
+    fn raise_level(&mut self, run: &mut Run, index: u64, level: u16) -> Result<Effect, ApplyError> {
         let next = self.state.level.next();
         if level == next.get() {
             self.identity.raise_level(next)?;
             self.state.level = next;
+            if next == Level::FOUR {
+                self.discard_token_key(run, index)?;
+            }
         }
         let count = self.state.level.get().into();
         let change =

@@ -12,6 +12,7 @@
 //!               11 raise revision                                                              version 3
 //!               12 raise level   13 update   14 extend leases                                  version 4
 //!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
+//!               24 access, for changes that need level 4                                       version 6
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -52,7 +53,7 @@ use crate::{
     level::Level,
     limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
     state_machine::{
-        access::{Author, check_change},
+        access::{Author, check_change, level_of},
         fields::{
             condition_len, get_bytes, get_condition, get_flag, get_leases, get_range, get_u8,
             get_u64, put_bytes, put_condition, put_len, put_range,
@@ -101,6 +102,7 @@ const KIND_CHECK: u8 = 17;
 const KIND_ORDERED: u8 = 18;
 const KIND_GRANT_LEASE_AS: u8 = 19;
 const KIND_IMPORT: u8 = 20;
+const KIND_ACCESS_V6: u8 = 24;
 
 /// A command, its bytes shared with the entry it came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -310,7 +312,10 @@ pub fn encode(request: &WriteRequest) -> Bytes {
             put_bytes(&mut out, &update.value);
             out.freeze()
         }
-        WriteOperation::Access(change) => as_on_the_wire(KIND_ACCESS, request.tag, change),
+        WriteOperation::Access(change) => {
+            let kind = if level_of(change) < Level::FOUR { KIND_ACCESS } else { KIND_ACCESS_V6 };
+            as_on_the_wire(kind, request.tag, change)
+        }
         WriteOperation::Ordered(transaction) => {
             as_on_the_wire(KIND_ORDERED, request.tag, transaction)
         }
@@ -346,7 +351,8 @@ fn get_as_on_the_wire<T: DeserializeOwned>(
 #[must_use]
 pub fn sign(command: &[u8], author: Author) -> Bytes {
     let mut out = BytesMut::with_capacity(SIGNATURE_BYTES + command.len());
-    out.put_u8(version_of(KIND_SIGNED));
+    // The first byte decides which level the whole command needs.
+    out.put_u8(version_of(KIND_SIGNED).max(command.first().copied().unwrap_or_default()));
     out.put_u8(KIND_SIGNED);
     out.put_u32_le(author.user);
     out.put_u64_le(author.epoch);
@@ -595,7 +601,9 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
             index: get_u64(input, "index")?,
             hash: get_u64(input, "state hash")?,
         }),
-        KIND_ACCESS => Operation::Access(get_as_on_the_wire(input, "change of access")?),
+        KIND_ACCESS | KIND_ACCESS_V6 => {
+            Operation::Access(get_as_on_the_wire(input, "change of access")?)
+        }
         KIND_ORDERED => Operation::Ordered(get_as_on_the_wire(input, "transaction")?),
         KIND_GRANT_LEASE_AS => Operation::GrantLeaseAs {
             lease: get_u64(input, "lease")?,
@@ -632,7 +640,8 @@ const fn version_of(kind: u8) -> u8 {
         KIND_TRANSACTION..=KIND_COMPACT => 2,
         KIND_RAISE_REVISION => 3,
         KIND_RAISE_LEVEL..=KIND_EXTEND_LEASES => 4,
-        KIND_ACCESS.. => 5,
+        KIND_ACCESS..=KIND_IMPORT => 5,
+        _ => 6,
     }
 }
 

@@ -141,7 +141,9 @@ impl Channel {
     /// # Errors
     /// It is no token.
     pub fn with_token(mut self, token: &str) -> Result<Self, CallError> {
-        let token = HeaderValue::from_str(token).map_err(CallError::broken)?;
+        let mut token = HeaderValue::from_str(token).map_err(CallError::broken)?;
+        // Hides it from `Debug`.
+        token.set_sensitive(true);
         self.metadata.insert("token", token);
         Ok(self)
     }

@@ -14,6 +14,12 @@ pub(super) fn report() -> AccessReport {
     report
 }
 
+pub(super) fn backup() -> AccessBackup {
+    let (name, roles) = ("ci".to_owned(), vec!["builds".to_owned()]);
+    let users = vec![UserBackup { name, hash: Redacted::new("hash".to_owned()), roles }];
+    AccessBackup { enabled: true, requires_tls: false, users, roles: report().roles }
+}
+
 /// One of each change of users and roles.
 pub(super) fn changes() -> Vec<AccessChange> {
     let (user, role) = ("ci".to_owned(), "builds".to_owned());
@@ -21,6 +27,7 @@ pub(super) fn changes() -> Vec<AccessChange> {
     let keys = || KeyRange { start: bytes("a"), end: Some(bytes("b")) };
     let add = |secret| AccessChange::AddUser { user: user.clone(), secret };
     let allow = |permission| AccessChange::Allow { role: role.clone(), permission };
+    let restore = |mode| AccessChange::Restore { backup: backup(), mode };
     vec![
         add(Secret::None),
         add(Secret::Password(secret("password"))),
@@ -39,5 +46,9 @@ pub(super) fn changes() -> Vec<AccessChange> {
         AccessChange::Enable { token_key: vec![1, 2, 3] },
         AccessChange::Disable,
         AccessChange::RequireTls(true),
+        AccessChange::InitTokenKey { token_key: Redacted::new(vec![1, 2, 3]) },
+        restore(RestoreMode::DryRun),
+        restore(RestoreMode::Apply),
+        restore(RestoreMode::Finish { claim: "claim".to_owned() }),
     ]
 }

@@ -455,6 +455,7 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
             }))),
         ),
         ("access", Request::Admin(AdminRequest::Access)),
+        ("access backup", Request::Admin(AdminRequest::AccessBackup)),
         ("ordered transaction", write(WriteOperation::Ordered(ordered()))),
         ("grant lease as", write(WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 10_000 })),
         (
@@ -620,6 +621,7 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
             }),
         ),
         ("access", Ok(Response::Admin(AdminResponse::Access(Growing(access::report()))))),
+        ("access backup", Ok(Response::Admin(AdminResponse::AccessBackup(access::backup())))),
         ("no space", Err(WireError::NoSpace { node: 2, free: 4_096, needed: 268_435_456 })),
     ]
 }

@@ -11,16 +11,16 @@ use std::{
 
 use parking_lot::Mutex;
 use raft_rpc::{
-    AccessChange, LoggedIn, Login, Request, Secret, TimedRequest, WireError, WriteOperation,
-    WriteRequest,
+    AccessChange, BCRYPT_COST_MAX, LoggedIn, Login, Request, Secret, TimedRequest, WireError,
+    WriteOperation, WriteRequest, bcrypt_cost,
 };
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 
 use super::{
     Caller, Pass, secrets,
     tokens::{self, LIFETIME, Token},
 };
-use crate::state_machine::access::{LiveAccess, Need, SUPERUSER};
+use crate::state_machine::access::{Access, LiveAccess, Need, SUPERUSER};
 
 /// Threads that hash passwords at the same time: each takes 19 MiB and a whole core.
 const THREADS_MAX: usize = 2;
@@ -30,12 +30,15 @@ const FAILURES_FREE: u32 = 5;
 const WAIT_MAX: Duration = Duration::from_secs(60);
 /// Most pairs of user and source whose failures are remembered.
 const REMEMBERED_MAX: usize = 10_000;
+/// How long a login waits for the leader to install a token signing key.
+const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Logins {
     node: u64,
     live: LiveAccess,
+    epoch: watch::Receiver<u64>,
     threads: Arc<Semaphore>,
     failures: Mutex<Failures>,
 }
@@ -69,9 +72,9 @@ impl Failures {
 }
 
 impl Logins {
-    pub(crate) fn new(node: u64, live: LiveAccess) -> Self {
+    pub(crate) fn new(node: u64, live: LiveAccess, epoch: watch::Receiver<u64>) -> Self {
         let threads = Arc::new(Semaphore::new(THREADS_MAX));
-        Self { node, live, threads, failures: Mutex::default() }
+        Self { node, live, epoch, threads, failures: Mutex::default() }
     }
 
     /// Who shows this. The connection is `is_private` if nobody can read along.
@@ -96,16 +99,24 @@ impl Logins {
             let reason = format!("too many failures: try again in {seconds} s");
             return Err(WireError::LoginRefused { node: self.node, reason, retry_after_ms });
         }
+        self.wait_for_token_key().await;
         let access = self.live.now();
         // An unknown user takes as long as a known one.
         let stored = access.user(&who.0).map(|user| user.secret.clone()).unwrap_or_default();
-        if !self.hashed(move || secrets::verify(&stored, &login.secret)).await? {
+        if !self.hashed(move || secrets::verify(stored.expose(), &login.secret)).await? {
             self.failures.lock().note(who, Instant::now());
             return Err(self.refused("the user or the password is wrong".to_owned()));
         }
         let caller = Caller::named(&who.0, &access);
         self.failures.lock().0.remove(&who);
-        Ok((caller.clone(), self.logged_in(caller, None)))
+        Ok((caller.clone(), Self::logged_in(&self.live.now(), caller, None)))
+    }
+
+    /// Waits for a key rotation in progress. After the timeout, the login succeeds without a token.
+    async fn wait_for_token_key(&self) {
+        let mut epoch = self.epoch.clone();
+        let installed = epoch.wait_for(|_epoch| !self.live.now().needs_token_key());
+        drop(tokio::time::timeout(TOKEN_KEY_TIMEOUT, installed).await);
     }
 
     fn by_token(&self, text: &str) -> Result<(Caller, LoggedIn), WireError> {
@@ -123,12 +134,13 @@ impl Logins {
         let caller = Caller::named(name, &access);
         // One that is still good for long is given back as it is.
         let same = (token.expires > now + LIFETIME / 2).then(|| (text.to_owned(), token));
-        Ok((caller.clone(), self.logged_in(caller, same)))
+        // Signed with the key that verified it, so that a renewal cannot outlive a concurrent rotation.
+        Ok((caller.clone(), Self::logged_in(&access, caller, same)))
     }
 
-    fn logged_in(&self, caller: Caller, same: Option<(String, Token)>) -> LoggedIn {
+    fn logged_in(access: &Access, caller: Caller, same: Option<(String, Token)>) -> LoggedIn {
         let Caller::User { id, generation, name } = caller else { return LoggedIn::default() };
-        let (access, now) = (self.live.now(), tokens::now());
+        let now = tokens::now();
         let (token, expires) = match same {
             Some((text, token)) => (text, token.expires),
             None => {
@@ -171,7 +183,11 @@ impl Logins {
                 AccessChange::AddUser { secret, .. } => (secret, Need::Admin),
                 AccessChange::SetSecret { user, secret } => (secret, Need::Identity(user)),
                 AccessChange::Enable { token_key } => {
-                    *token_key = secrets::random::<32>().to_vec();
+                    token_key.clone_from(secrets::new_token_key().expose());
+                    continue;
+                }
+                AccessChange::InitTokenKey { token_key } => {
+                    *token_key = secrets::new_token_key();
                     continue;
                 }
                 AccessChange::RemoveUser { .. }
@@ -182,6 +198,7 @@ impl Logins {
                 | AccessChange::RemoveRole { .. }
                 | AccessChange::Allow { .. }
                 | AccessChange::Deny { .. }
+                | AccessChange::Restore { .. }
                 | AccessChange::Disable
                 | AccessChange::RequireTls(_) => continue,
             };
@@ -192,6 +209,11 @@ impl Logins {
                     Secret::Hash(self.hashed(move || secrets::hash_password(&password)).await?)
                 }
                 Secret::Key(key) => Secret::Hash(secrets::hash_key(&key)),
+                Secret::Hash(hash) if bcrypt_cost(&hash) > Some(BCRYPT_COST_MAX) => {
+                    let reason =
+                        format!("the cost of a bcrypt hash must be at most {BCRYPT_COST_MAX}");
+                    return Err(WireError::BadInput { reason });
+                }
                 other @ (Secret::None | Secret::Hash(_)) => other,
             };
         }
@@ -204,7 +226,13 @@ impl Logins {
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, WireError> {
         let stopping = || WireError::ShuttingDown { node: self.node };
-        let _place = self.threads.acquire().await.map_err(|_closed| stopping())?;
+        let permit =
+            Arc::clone(&self.threads).acquire_owned().await.map_err(|_closed| stopping())?;
+        // The thread holds the permit, because cancelling the request does not stop it.
+        let work = move || {
+            let _permit = permit;
+            work()
+        };
         tokio::task::spawn_blocking(work).await.map_err(|_ended| stopping())
     }
 

@@ -13,20 +13,22 @@
 mod audit;
 mod logins;
 mod secrets;
+mod token_key;
 mod tokens;
 mod user_pass;
 mod web;
 
 use std::{fmt, sync::Arc};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
-use raft_rpc::{AdminRequest, WireError, tls::Holder};
+use raft_rpc::{AdminRequest, Redacted, WireError, tls::Holder};
 
 pub use self::user_pass::UserPass;
 pub(crate) use self::{
     audit::{Audit, Event},
     logins::Logins,
+    token_key::maintain_token_key,
     web::{Visitor, refusal},
 };
 use crate::{
@@ -97,12 +99,18 @@ impl fmt::Display for Caller {
 pub(crate) struct Identity {
     live: LiveAccess,
     pass: ArcSwap<Pass>,
+    /// The signing key, if the connection authenticated with a token. Rotating the key ends such a login.
+    token_key: ArcSwapOption<Redacted<Vec<u8>>>,
 }
 
 impl Identity {
     pub(crate) fn new(live: &LiveAccess, caller: Caller) -> Self {
         let pass = Pass::new(live, caller);
-        Self { live: live.clone(), pass: ArcSwap::from_pointee(pass) }
+        Self {
+            live: live.clone(),
+            pass: ArcSwap::from_pointee(pass),
+            token_key: ArcSwapOption::empty(),
+        }
     }
 
     /// For the next requests.
@@ -116,15 +124,21 @@ impl Identity {
         pass
     }
 
-    /// It is somebody else from now on.
-    pub(crate) fn change(&self, caller: Caller) {
+    /// Records a login, with the signing key if it used a token.
+    pub(crate) fn change(&self, caller: Caller, token_key: Option<Redacted<Vec<u8>>>) {
+        self.token_key.store(token_key.map(Arc::new));
         self.pass.store(Arc::new(Pass::new(&self.live, caller)));
     }
 
     /// Whether its login has ended, so that it has to show again who it is.
     pub(crate) fn is_logged_out(&self) -> bool {
         let pass = self.pass();
-        pass.caller.user(&pass.access).is_none()
+        let is_rotated = self
+            .token_key
+            .load()
+            .as_ref()
+            .is_some_and(|key| key.expose() != pass.access.token_key());
+        is_rotated || pass.caller.user(&pass.access).is_none()
     }
 }
 
@@ -214,7 +228,7 @@ impl Pass {
             AdminRequest::ChangeMembers { .. }
             | AdminRequest::TransferLeader { .. }
             | AdminRequest::RaiseLevel { .. } => self.check(node, Need::Operate),
-            AdminRequest::Access => self.check(node, Need::Admin),
+            AdminRequest::Access | AdminRequest::AccessBackup => self.check(node, Need::Admin),
             AdminRequest::KeepAlive { leases } => {
                 self.check(node, Need::Something)?;
                 let own = self.caller.user(&self.access).unwrap_or(NOBODY);
@@ -260,7 +274,9 @@ fn check_read(
         ReadRequest::Range(range) => check(access, caller, node, [read(Keys::Range(&range.range))]),
         ReadRequest::Transaction(asked, _) => check(access, caller, node, needs_of_ordered(asked)),
         ReadRequest::Members => check(access, caller, node, [Need::Something]),
-        ReadRequest::Access => check(access, caller, node, [Need::Admin]),
+        ReadRequest::Access | ReadRequest::AccessBackup => {
+            check(access, caller, node, [Need::Admin])
+        }
         ReadRequest::Changes(request) => {
             check(access, caller, node, request.ranges.iter().map(|range| read(Keys::Range(range))))
         }

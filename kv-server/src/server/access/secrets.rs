@@ -3,22 +3,28 @@
 //! ```text
 //! $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH     a password: takes 19 MiB and two passes, so that guessing is slow
 //! $sha256$HASH                                 a random key, which nobody can guess
+//! $2a$COST$…                                   bcrypt, from etcd or its clients: verified here, never generated
 //! ```
 //!
 //! SALT and HASH are in base64 without padding, as in the PHC string format.
 
 use argon2::{Algorithm, Argon2, Params, Version};
 use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
+use raft_rpc::{BCRYPT_COST_MAX, Redacted, bcrypt_cost};
 use ring::{digest, hmac, rand::SecureRandom as _};
 
 const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const KEY: &str = "$sha256$";
 
 /// What is random: of the operating system.
-pub(super) fn random<const BYTES: usize>() -> [u8; BYTES] {
+fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random bytes");
     bytes
+}
+
+pub(super) fn new_token_key() -> Redacted<Vec<u8>> {
+    Redacted::new(random::<32>().to_vec())
 }
 
 /// Takes about 20 ms of a core.
@@ -43,6 +49,13 @@ fn argon2id(password: &str, salt: &[u8]) -> [u8; 32] {
 
 /// Whether `stored` is the hash of `given`. Where there is none, it takes as long as with a password.
 pub(super) fn verify(stored: &str, given: &str) -> bool {
+    // Release 0.3.0 stored the hash of the empty password when a client sent `hashedPassword`.
+    if given.is_empty() {
+        return false;
+    }
+    if bcrypt_cost(stored).is_some_and(|cost| cost <= BCRYPT_COST_MAX) {
+        return bcrypt::verify(given, stored).unwrap_or(false);
+    }
     // How long it takes says nothing about the hash.
     let is_same = |hash: &str, found: &[u8]| {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
@@ -76,6 +89,11 @@ mod tests {
         for nothing in ["", PASSWORD, "$argon2id$v=19$m=19456,t=2,p=1$$", "$sha256$", "hunter2"] {
             assert!(!verify(nothing, "hunter2") && !verify(nothing, ""), "{nothing:?}");
         }
+    }
+
+    #[test]
+    fn the_empty_password_never_matches() {
+        assert!(!verify(&hash_password(""), ""));
     }
 
     /// Computed with the reference implementation: `echo -n password | argon2 somesaltsomesalt -id -k 19456 -t 2 -p 1`.

@@ -48,7 +48,8 @@ impl Token {
 
     /// Reads a token that is valid at `now`, or says why it is not.
     pub(super) fn read(text: &str, key: &[u8], now: Duration) -> Result<Self, &'static str> {
-        const FORGED: &str = "the token is none of this cluster";
+        const FORGED: &str =
+            "the token is invalid: it is from another cluster, or the signing key was rotated";
         let bytes = text.strip_prefix(PREFIX).and_then(|text| BASE64.decode(text).ok());
         let bytes = bytes.filter(|_| !key.is_empty()).ok_or(FORGED)?;
         let (content, tag) = bytes.split_first_chunk::<CONTENT_BYTES>().ok_or(FORGED)?;

@@ -1,12 +1,14 @@
 //! Users and roles: those of the native protocol, by the names of etcd's calls.
 
+use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use raft_rpc::{
-    AccessChange, AccessReport, AdminRequest, AdminResponse, KeyRange, Login, Permission, READER,
-    ROOT, Request, Response, RoleReport, Secret, TimedRequest, UserReport, WireError,
-    WriteOperation, WriteRequest,
+    AccessChange, AccessReport, AdminRequest, AdminResponse, Login, Permission, READER, ROOT,
+    Request, Response, RoleReport, Secret, TimedRequest, UserReport, WireError, WriteOperation,
+    WriteRequest, bcrypt_cost,
+    etcd::auth::{READ, READ_AND_WRITE, WRITE, keys, permissions},
     etcd::messages::{
-        self, AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, HeaderResponse,
-        Nothing, RoleAddRequest, RoleGrantRequest, RoleRequest, RoleResponse, RoleRevokeRequest,
+        AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, HeaderResponse, Nothing,
+        RoleAddRequest, RoleGrantRequest, RoleRequest, RoleResponse, RoleRevokeRequest,
         RolesResponse, UserAddRequest, UserGrantRequest, UserPasswordRequest, UserRequest,
         UserResponse, UserRevokeRequest, UsersResponse,
     },
@@ -18,12 +20,10 @@ use super::{
     errors::{self, error, status_of},
     mismatch,
 };
-use crate::{server::access, state_machine::successor};
+use crate::server::access;
 
-/// etcd's numbers of permissions.
-const READ: i32 = 0;
-const WRITE: i32 = 1;
-const READ_AND_WRITE: i32 = 2;
+/// A hash that no password matches. Unlike a user created with `no_password`, its user can be given a password again.
+const LOCKED: &str = "!";
 
 fn refused(text: &str) -> Status {
     error(Code::FailedPrecondition, text)
@@ -39,43 +39,20 @@ fn role<'a>(report: &'a AccessReport, name: &str) -> Outcome<&'a RoleReport> {
     found.ok_or_else(|| refused("role name not found"))
 }
 
-/// The keys of a permission: without an end it is one, and a zero byte means no end.
-fn keys(key: &bytes::Bytes, end: &bytes::Bytes) -> KeyRange {
-    let end = match &**end {
-        b"" => Some(successor(key)),
-        b"\0" => None,
-        _ => Some(end.clone()),
-    };
-    let start = if **key == *b"\0" { bytes::Bytes::new() } else { key.clone() };
-    KeyRange { start, end }
-}
-
-/// What a role permits, as etcd says it.
-fn permissions(role: &RoleReport) -> Vec<messages::Permission> {
-    let mut all: Vec<(i32, &KeyRange)> = Vec::new();
-    for permission in &role.permissions {
-        let (kind, keys) = match permission {
-            Permission::Read(keys) => (READ, keys),
-            Permission::Write(keys) => (WRITE, keys),
-            // etcd has no such thing.
-            Permission::Operate | Permission::Admin => continue,
-        };
-        match all.iter_mut().find(|(_kind, it)| *it == keys) {
-            Some((known, _keys)) => *known = READ_AND_WRITE,
-            None => all.push((kind, keys)),
-        }
+/// Returns the secret that a request sets. As in etcd, `password` takes precedence, and `hashed` is a bcrypt hash in base64.
+fn secret(password: String, hashed: &str) -> Outcome<Secret> {
+    if !password.is_empty() {
+        return Ok(Secret::Password(password));
     }
-    all.sort_by_key(|(_kind, keys)| &keys.start);
-    let said = all.into_iter().map(|(perm_type, keys)| {
-        let key = if keys.start.is_empty() { "\0".into() } else { keys.start.clone() };
-        let range_end = match &keys.end {
-            None => "\0".into(),
-            Some(end) if *end == successor(&keys.start) => bytes::Bytes::new(),
-            Some(end) => end.clone(),
-        };
-        messages::Permission { perm_type, key, range_end }
-    });
-    said.collect()
+    if hashed.is_empty() {
+        return Ok(Secret::Hash(LOCKED.to_owned()));
+    }
+    // The `base64` tool wraps its output, and its input often ends with a newline.
+    let decoded = BASE64.decode(hashed.replace(['\r', '\n'], "")).unwrap_or_default();
+    match std::str::from_utf8(decoded.trim_ascii_end()) {
+        Ok(hash) if bcrypt_cost(hash).is_some() => Ok(Secret::Hash(hash.to_owned())),
+        Ok(_) | Err(_) => Err(errors::bad_input("hashedPassword must be a bcrypt hash in base64")),
+    }
 }
 
 impl Caller {
@@ -132,6 +109,8 @@ impl Caller {
         }
         let login = Login { user, secret, token: String::new() };
         match shared.logins.login(login, &self.from, true).await {
+            // No leader has installed a signing key yet.
+            Ok((_caller, logged_in)) if logged_in.token.is_empty() => Err(errors::no_leader()),
             Ok((_caller, logged_in)) => Ok(AuthenticateResponse {
                 header: self.header(self.revision()),
                 token: logged_in.token,
@@ -167,7 +146,7 @@ impl Caller {
         }
         let secret = match request.options {
             Some(options) if options.no_password => Secret::None,
-            Some(_) | None => Secret::Password(request.password),
+            Some(_) | None => secret(request.password, &request.hashed_password)?,
         };
         self.change_access(AccessChange::AddUser { user: request.name, secret }).await
     }
@@ -201,8 +180,12 @@ impl Caller {
         &self,
         request: UserPasswordRequest,
     ) -> Outcome<HeaderResponse> {
-        user(&self.access_about(|asker| asker.name == request.name).await?, &request.name)?;
-        let secret = Secret::Password(request.password);
+        let report = self.access_about(|asker| asker.name == request.name).await?;
+        let secret = match user(&report, &request.name)?.has_secret {
+            true => secret(request.password, &request.hashed_password)?,
+            // As in etcd, a user created with `no_password` stays without one.
+            false => Secret::None,
+        };
         self.change_access(AccessChange::SetSecret { user: request.name, secret }).await
     }
 

@@ -1,12 +1,14 @@
 //! A copy of the store in a file of etcd's, for the way back: `etcdctl snapshot save`, then `etcdctl snapshot restore`.
 //!
-//! It has the keys as they are, and the leases. Where everything will stand in the file is known beforehand, so it is made while
+//! It has the current keys, leases, users and roles. Where everything will stand in the file is known beforehand, so it is made while
 //! it is sent. That takes memory for the names of all keys, and none for their values.
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
 use prost::Message;
+use raft_rpc::AccessBackup;
 use raft_rpc::etcd::{
+    auth,
     bolt::{Elements, Layout},
     messages::{KeyValue, Nothing, SnapshotResponse},
     records::{self, place},
@@ -43,6 +45,13 @@ async fn begin(
         .into_iter()
         .map(|it| records::lease(it.lease, signed(it.ttl_ms.div_ceil(1_000))));
     let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
+    let access = caller.gateway.shared.access.now().backup();
+    if access.enabled && !auth::root_can_log_in(&access) {
+        tracing::warn!(
+            "an etcd restored from this snapshot starts with authentication disabled, because no root user has a bcrypt \
+             hash: set the passwords there, then run `etcdctl auth enable`"
+        );
+    }
     let (parts, receiver) = mpsc::channel(PARTS_MAX);
     let state = caller.gateway.state.clone();
     let answers = stream::unfold(receiver, |mut receiver| async move {
@@ -54,7 +63,7 @@ async fn begin(
             .export(|item| KeyValue::from(item).encoded_len())
             .map_err(|error| status_of(&error))
             .and_then(|export| {
-                send(&export, &leases, |part| parts.blocking_send(Ok(part)).is_ok())
+                send(&export, &leases, &access, |part| parts.blocking_send(Ok(part)).is_ok())
             });
         if let Err(error) = sent {
             drop(parts.blocking_send(Err(error)));
@@ -66,6 +75,7 @@ async fn begin(
 fn send(
     export: &Export,
     leases: &[(Vec<u8>, Vec<u8>)],
+    access: &AccessBackup,
     mut is_taken: impl FnMut(SnapshotResponse) -> bool,
 ) -> Outcome<()> {
     let keys: Elements =
@@ -77,10 +87,11 @@ fn send(
         (b"finishedCompactRev".to_vec(), now.clone()),
         (b"scheduledCompactRev".to_vec(), now),
     ];
-    let empty =
-        ["alarm", "auth", "authRoles", "authUsers", "cluster", "members", "members_removed"];
+    let empty = ["alarm", "cluster", "members", "members_removed"];
     let mut small: Vec<_> = empty.map(|name| (name, Vec::new())).into();
     small.push(("meta", meta));
+    let auth = auth::buckets(access).map_err(|error| Status::internal(error.to_string()))?;
+    small.extend(auth.into_iter().map(|(name, rows)| (name, Vec::from_iter(rows))));
     let lengths = leases.iter().map(|(id, lease)| (id.clone(), lease.len())).collect();
     let layout = Layout::new(small, vec![("key", keys), ("lease", lengths)]);
     let mut left = layout.bytes();

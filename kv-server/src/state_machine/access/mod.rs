@@ -11,7 +11,10 @@
 //! The *epoch* is the log index of the last change. Whoever checks a request remembers it, and has to look again only if it
 //! has changed.
 
+mod apply;
+mod backup;
 mod needs;
+mod validate;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -20,13 +23,14 @@ use bytes::Bytes;
 use lsm_store::coding::{DecodeError, Reader};
 use parking_lot::RwLock;
 use raft_rpc::{
-    ANONYMOUS, AccessChange, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT,
+    ANONYMOUS, AccessChange, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
     RoleReport, Secret, UserReport, WireError,
 };
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::needs::covers;
 pub(crate) use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
+pub(crate) use self::validate::{check_change, level_of};
 use crate::state_machine::{applier::MetaRow, command::Operation, row::take_format};
 
 /// The newest format of these rows that this program reads, and the one it writes.
@@ -77,7 +81,7 @@ struct Settings {
     enabled: bool,
     requires_tls: bool,
     last_user: UserId,
-    token_key: Vec<u8>,
+    token_key: Redacted<Vec<u8>>,
 }
 
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
@@ -86,7 +90,7 @@ pub(crate) struct User {
     /// Rises whenever all its logins end.
     pub(crate) generation: u32,
     /// The hash of its password or key; empty if it has none.
-    pub(crate) secret: String,
+    pub(crate) secret: Redacted<String>,
     roles: Vec<String>,
 }
 
@@ -105,6 +109,7 @@ pub(crate) enum Unchanged {
     LastRoot = 5,
     TooMany = 6,
     BuiltIn = 7,
+    NotRestoring = 8,
 }
 
 impl Unchanged {
@@ -117,6 +122,7 @@ impl Unchanged {
             5 => Self::LastRoot,
             6 => Self::TooMany,
             7 => Self::BuiltIn,
+            8 => Self::NotRestoring,
             _ => return None,
         })
     }
@@ -128,6 +134,9 @@ impl Unchanged {
             Self::UserExists => format!("there is a user {user} already"),
             Self::NoUser => format!("there is no user {user}"),
             Self::RoleExists => format!("there is a role {role} already"),
+            Self::NoRole if matches!(change, AccessChange::Restore { .. }) => {
+                "a user in the backup has a role that does not exist".to_owned()
+            }
             Self::NoRole => format!("there is no role {role}"),
             Self::LastRoot => {
                 "nobody would have the role root: give it to another user first".to_owned()
@@ -136,6 +145,7 @@ impl Unchanged {
                 "too many: at most {USERS_MAX} users with {ROLES_OF_USER_MAX} roles each, and {ROLES_MAX} roles with {PERMISSIONS_MAX} permissions each"
             ),
             Self::BuiltIn => format!("{user}{role} is always there and cannot be changed so"),
+            Self::NotRestoring => "this restore was taken over by another one".to_owned(),
         }
     }
 }
@@ -152,9 +162,11 @@ fn subjects(change: &AccessChange) -> (&str, &str) {
         | AccessChange::RemoveRole { role }
         | AccessChange::Allow { role, .. }
         | AccessChange::Deny { role, .. } => ("", role),
-        AccessChange::Enable { .. } | AccessChange::Disable | AccessChange::RequireTls(_) => {
-            ("", "")
-        }
+        AccessChange::Enable { .. }
+        | AccessChange::Disable
+        | AccessChange::RequireTls(_)
+        | AccessChange::InitTokenKey { .. }
+        | AccessChange::Restore { .. } => ("", ""),
     }
 }
 
@@ -182,9 +194,14 @@ impl Access {
         self.settings.requires_tls
     }
 
-    /// What signs logins; empty until access was enabled for the first time.
+    /// Returns the token signing key, which is empty if there is none.
     pub(crate) fn token_key(&self) -> &[u8] {
-        &self.settings.token_key
+        self.settings.token_key.expose()
+    }
+
+    /// Returns whether the leader has to install a token signing key: after the upgrade to level 4, or after a restore.
+    pub(crate) fn needs_token_key(&self) -> bool {
+        self.is_enabled() && self.token_key().is_empty()
     }
 
     pub(crate) fn user(&self, name: &str) -> Option<&User> {
@@ -293,7 +310,7 @@ impl Access {
         let users = self.users.iter().map(|(name, user)| UserReport {
             name: name.clone(),
             roles: user.roles.clone(),
-            has_secret: !user.secret.is_empty(),
+            has_secret: !user.secret.expose().is_empty(),
         });
         let roles = self.roles.iter().map(|(name, role)| RoleReport {
             name: name.clone(),
@@ -322,9 +339,14 @@ impl Access {
         if next.settings.enabled && !has_root {
             return Err(Unchanged::LastRoot);
         }
-        next.settings.epoch = index;
-        rows.push((vec![ACCESS_PREFIX], Some(encode(&next.settings))));
+        rows.push(next.begin_epoch(index));
         Ok((next, rows))
+    }
+
+    /// Advances the epoch, and returns the settings row to write.
+    fn begin_epoch(&mut self, index: u64) -> MetaRow {
+        self.settings.epoch = index;
+        (vec![ACCESS_PREFIX], Some(encode(&self.settings)))
     }
 
     fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Unchanged> {
@@ -417,9 +439,16 @@ impl Access {
             }
             AccessChange::Enable { token_key } => {
                 self.settings.enabled = true;
-                self.settings.token_key.clone_from(token_key);
+                self.settings.token_key = Redacted::new(token_key.clone());
                 Ok(Vec::new())
             }
+            AccessChange::InitTokenKey { token_key } => {
+                if self.token_key().is_empty() {
+                    self.settings.token_key.clone_from(token_key);
+                }
+                Ok(Vec::new())
+            }
+            AccessChange::Restore { backup, .. } => self.restore(backup),
             AccessChange::Disable => {
                 self.settings.enabled = false;
                 Ok(Vec::new())
@@ -487,10 +516,10 @@ fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
 }
 
 /// Only hashes are logged ([`check_change`]).
-fn stored(secret: &Secret) -> String {
+fn stored(secret: &Secret) -> Redacted<String> {
     match secret {
-        Secret::Hash(hash) => hash.clone(),
-        Secret::None | Secret::Password(_) | Secret::Key(_) => String::new(),
+        Secret::Hash(hash) => Redacted::new(hash.clone()),
+        Secret::None | Secret::Password(_) | Secret::Key(_) => Redacted::default(),
     }
 }
 
@@ -555,52 +584,6 @@ impl LiveAccess {
     pub(super) fn replace_leases(&self, owners: BTreeMap<u64, UserId>) {
         *self.0.lease_owners.write() = owners;
     }
-}
-
-/// Whether a change can be logged: names are short and plain, and there are only hashes of secrets.
-pub(crate) fn check_change(change: &AccessChange) -> Result<(), &'static str> {
-    const NAME: &str =
-        "a name of a user or role has 1 to 64 letters, digits and characters of .-_@+";
-    let (user, role) = subjects(change);
-    let is_name = |name: &str| {
-        (1..=64).contains(&name.len())
-            && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_@+".contains(&it))
-    };
-    match change {
-        AccessChange::AddUser { secret, .. } | AccessChange::SetSecret { secret, .. } => {
-            match secret {
-                Secret::None => {}
-                Secret::Hash(hash) if (1..=256).contains(&hash.len()) => {}
-                Secret::Hash(_) | Secret::Password(_) | Secret::Key(_) => {
-                    return Err("a secret that is not hashed");
-                }
-            }
-        }
-        AccessChange::Enable { token_key } if token_key.len() != 32 => {
-            return Err("a key for tokens has 32 bytes");
-        }
-        AccessChange::Allow { permission, .. } | AccessChange::Deny { permission, .. } => {
-            if let Permission::Read(KeyRange { start, end })
-            | Permission::Write(KeyRange { start, end }) = permission
-            {
-                let longest = start.len().max(end.as_ref().map_or(0, Bytes::len));
-                if longest > crate::limits::KEY_BYTES_MAX + 1 {
-                    return Err("a range of keys that are longer than any can be");
-                }
-            }
-        }
-        AccessChange::Enable { .. } | AccessChange::Disable | AccessChange::RequireTls(_) => {
-            return Ok(());
-        }
-        AccessChange::RemoveUser { .. }
-        | AccessChange::SignOut { .. }
-        | AccessChange::Grant { .. }
-        | AccessChange::Revoke { .. }
-        | AccessChange::AddRole { .. }
-        | AccessChange::RemoveRole { .. } => {}
-    }
-    let names = [user, role].into_iter().filter(|name| !name.is_empty());
-    if names.clone().next().is_none() || !names.clone().all(is_name) { Err(NAME) } else { Ok(()) }
 }
 
 #[cfg(test)]

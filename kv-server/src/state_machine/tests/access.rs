@@ -1,8 +1,9 @@
 //! What a command may do that was permitted when it was taken, and is applied later.
 
-use raft_rpc::{AccessChange, Permission, ROOT, Secret};
+use raft_rpc::{AccessChange, Permission, RESTORE_MARKER, ROOT, Redacted, RestoreMode, Secret};
 
 use super::*;
+use crate::level::Level;
 use crate::state_machine::access::{Author, NOBODY, SUPERUSER, UserId};
 
 /// Applies commands, each signed by its author.
@@ -21,14 +22,17 @@ impl Signed {
     }
 
     fn ask(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
-        self.index += 1;
         let command = command::encode(request);
         let command = author.map_or_else(|| command.clone(), |it| command::sign(&command, it));
+        self.apply(&command, command::returns_previous(request))
+    }
+
+    fn apply(&mut self, command: &[u8], return_previous: bool) -> Answer {
+        self.index += 1;
         let mut body = BytesMut::new();
-        command::stamp_into(0, &command, &mut body);
+        command::stamp_into(0, command, &mut body);
         let pos = LogPos { term: Term(1), index: LogIndex(self.index) };
         let entries = [Entry { pos, body: Body::Command(body.freeze()) }];
-        let return_previous = command::returns_previous(request);
         let waiters = vec![ApplyWaiter { index: pos.index, return_previous, waiter: () }];
         let job = ApplyJob::Entries { entries: entries.into(), waiters };
         self.applier.handle(job).1.pop().expect("somebody waits").1
@@ -152,4 +156,44 @@ fn users_roles_and_owners_survive_a_restart() {
     assert_eq!((&again.access, again.applied().state_hash), (&access, hash));
     assert_eq!(again.live_access.now().report(), access.report());
     assert_eq!(again.live_access.lease_owner(2), 1);
+}
+
+#[test]
+fn the_entry_that_raises_the_level_to_four_discards_the_token_key() {
+    let mut store = Signed::enabled();
+    let raise =
+        |store: &mut Signed, level| store.apply(&command::raise_level(level), false).unwrap();
+    raise(&mut store, Level::TWO);
+    raise(&mut store, Level::THREE);
+    assert_eq!(store.applier.access.token_key(), [0; 32]);
+    raise(&mut store, Level::FOUR);
+    assert!(store.applier.live_access.now().needs_token_key());
+
+    // Two leaders may both propose a key, and both raise the level.
+    for byte in [201, 202] {
+        store.change(AccessChange::InitTokenKey { token_key: Redacted::new(vec![byte; 32]) });
+    }
+    raise(&mut store, Level::FOUR);
+    assert_eq!(store.applier.access.token_key(), [201; 32]);
+    assert!(!format!("{:?}", store.applier.access).contains("201"));
+}
+
+#[test]
+fn a_restore_enables_authentication_only_together_with_releasing_its_claim() {
+    let backup = Signed::enabled().applier.access.backup();
+    let restore =
+        |mode| WriteOperation::Access(AccessChange::Restore { backup: backup.clone(), mode });
+    let finish = |claim: &str| restore(RestoreMode::Finish { claim: claim.to_owned() });
+    let mut store = Signed::new(&MemVfs::new(1));
+    store.write(None, put(RESTORE_MARKER)).unwrap();
+    store.write(None, restore(RestoreMode::DryRun)).unwrap();
+    store.write(None, finish("another file")).unwrap_err();
+    assert!(store.applier.access.backup().is_empty());
+
+    assert_eq!(
+        store.write(None, finish("v")),
+        Ok(Response::Written { revision: 3, previous: None })
+    );
+    assert_eq!(store.applier.access.backup(), backup);
+    assert!(store.applier.access.needs_token_key());
 }

@@ -1,5 +1,7 @@
 //! Users and roles.
 
+use std::fmt;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
@@ -7,6 +9,7 @@ use super::ResponseHeader;
 use crate::etcd::json;
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[prost(skip_debug)]
 #[serde(default)]
 pub struct AuthenticateRequest {
     #[prost(string, tag = "1")]
@@ -18,6 +21,7 @@ pub struct AuthenticateRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[prost(skip_debug)]
 #[serde(default)]
 pub struct AuthenticateResponse {
     #[prost(message, tag = "1")]
@@ -55,6 +59,7 @@ pub struct UserAddOptions {
 }
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[prost(skip_debug)]
 #[serde(default)]
 pub struct UserAddRequest {
     #[prost(string, tag = "1")]
@@ -80,6 +85,7 @@ pub struct UserRequest {
 }
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[prost(skip_debug)]
 #[serde(default)]
 pub struct UserPasswordRequest {
     #[prost(string, tag = "1")]
@@ -217,3 +223,21 @@ pub struct RoleRevokeRequest {
     #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
     pub range_end: Bytes,
 }
+
+/// Implements `Debug` with only the listed fields, for messages that carry a secret.
+macro_rules! debug_only {
+    ($message:ident: $($field:ident),+) => {
+        impl fmt::Debug for $message {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.debug_struct(stringify!($message))
+                    $(.field(stringify!($field), &self.$field))+
+                    .finish_non_exhaustive()
+            }
+        }
+    };
+}
+
+debug_only!(AuthenticateRequest: name);
+debug_only!(AuthenticateResponse: header);
+debug_only!(UserAddRequest: name, options);
+debug_only!(UserPasswordRequest: name);
