@@ -317,11 +317,14 @@ pub(crate) struct Put {
     /// Key, 1 to 4096 bytes.
     pub(crate) key: OsString,
     /// Value; '-' reads it from standard input, including any trailing newline.
-    #[arg(allow_hyphen_values = true, required_unless_present = "file", conflicts_with = "file")]
+    #[arg(allow_hyphen_values = true, required_unless_present_any = ["file", "from_revision"], conflicts_with = "file")]
     pub(crate) value: Option<OsString>,
     /// Read the value from a file.
     #[arg(long, value_name = "F")]
     pub(crate) file: Option<PathBuf>,
+    /// Roll back: store the value that the key had at revision R; exit code 1 if it had none.
+    #[arg(long, value_name = "R", conflicts_with_all = ["value", "file"])]
+    pub(crate) from_revision: Option<u64>,
     /// Write only if the key does not exist; otherwise exit code 1.
     #[arg(long, group = "condition")]
     pub(crate) if_absent: bool,

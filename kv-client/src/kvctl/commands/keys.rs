@@ -24,18 +24,29 @@ const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
+    let key = bytes(put.key);
     let value = match (put.value, put.file) {
-        (Some(value), _) if value == "-" => read_value("standard input", io::stdin().lock())?,
+        (Some(value), _) if value == "-" => {
+            let value = read_value("standard input", io::stdin().lock())?;
+            if value.is_empty() {
+                // The command before it in a pipeline may have failed.
+                narrate("warning: standard input is empty, so the value is empty");
+            }
+            value
+        }
         (Some(value), _) => bytes(value),
         (None, Some(path)) => {
             let name = path.display().to_string();
             let file = std::fs::File::open(&path);
             read_value(&name, file.map_err(|error| Failure::io(name.clone(), error))?)?
         }
-        (None, None) => return Err(Failure::usage("no value was given", "kvctl put --help")),
+        (None, None) => match put.from_revision {
+            Some(revision) => value_at(global, &key, revision).await?,
+            None => return Err(Failure::usage("no value was given", "kvctl put --help")),
+        },
     };
     let kv = client(global)?;
-    let operation = kv.put(bytes(put.key), value);
+    let operation = kv.put(key, value);
     let operation = match (put.ttl, put.lease) {
         _ if put.keep_lease => operation.keep_lease(),
         (Some(ttl), _) => operation.ttl(ttl),
@@ -53,6 +64,15 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
         }
     };
     print_conditional(&mut output, conditional.await.map_err(Failure::Write)?, put.prev)
+}
+
+/// Returns the value that a key had at `revision`.
+async fn value_at(global: &Global, key: &Bytes, revision: u64) -> Result<Bytes, Failure> {
+    let Some(found) = client(global)?.get(key).at(revision).await.map_err(Failure::Read)? else {
+        narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
+        return Err(Failure::No);
+    };
+    Ok(found.value)
 }
 
 /// Reads a value to its end. If it is larger than any node can accept, only its size is determined, up to a limit, as the input
