@@ -207,6 +207,16 @@ impl Access {
         self.change(AccessChange::RequireTls(required)).await
     }
 
+    /// Returns the users, roles and auth state, with password hashes.
+    #[cfg(feature = "cli")]
+    pub(crate) async fn backup(&self) -> Result<raft_rpc::AccessBackup> {
+        match self.client.cluster().administer(AdminRequest::AccessBackup).await {
+            Ok(AdminResponse::AccessBackup(backup)) => Ok(backup),
+            Ok(other) => Err(strange(other)),
+            Err(error) => Err(error),
+        }
+    }
+
     async fn change(&self, change: AccessChange) -> Result<()> {
         match self.client.write(WriteOperation::Access(change), None).await {
             Ok(Response::Written { .. }) => Ok(()),

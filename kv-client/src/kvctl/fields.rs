@@ -94,6 +94,15 @@ impl Fields {
         }
     }
 
+    /// Takes a nested object.
+    pub(crate) fn object(&mut self, name: &str) -> Result<Option<Self>, String> {
+        match self.value(name) {
+            None => Ok(None),
+            Some(Value::Object(fields)) => Ok(Some(Self(fields))),
+            Some(other) => Err(wrong(name, "an object", &other)),
+        }
+    }
+
     /// A list of objects, empty if it is not there. The inner errors are about single ones.
     pub(crate) fn objects(&mut self, name: &str) -> Result<Vec<Result<Self, String>>, String> {
         let list = match self.value(name) {

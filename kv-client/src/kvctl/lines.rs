@@ -44,20 +44,30 @@ pub(crate) struct Lines {
 impl Lines {
     /// Opens a file; `-` is standard input.
     pub(crate) fn open(path: &Path) -> io::Result<Self> {
-        let bytes_read = Arc::new(AtomicU64::new(0));
-        let (raw, bytes): (Box<dyn Read + Send>, _) = if is_standard(path) {
-            (Box::new(io::stdin()), None)
+        if is_standard(path) {
+            Self::new(Box::new(io::stdin()), None)
         } else {
-            let file = File::open(path)?;
-            let metadata = file.metadata()?;
-            if metadata.is_dir() {
-                return Err(io::Error::new(io::ErrorKind::IsADirectory, "is a directory"));
-            }
-            (Box::new(file), metadata.is_file().then_some(metadata.len()))
-        };
-        let counted = Counting { inner: raw, bytes_read: Arc::clone(&bytes_read) };
-        let mut reader = BufReader::with_capacity(BUFFER_BYTES, counted);
-        let compressed = reader.fill_buf()?.starts_with(&ZSTD_MAGIC);
+            Self::from_file(File::open(path)?)
+        }
+    }
+
+    /// Reads an open file from its current position.
+    pub(crate) fn from_file(file: File) -> io::Result<Self> {
+        let metadata = file.metadata()?;
+        if metadata.is_dir() {
+            return Err(io::Error::new(io::ErrorKind::IsADirectory, "is a directory"));
+        }
+        Self::new(Box::new(file), metadata.is_file().then_some(metadata.len()))
+    }
+
+    fn new(raw: Box<dyn Read + Send>, bytes: Option<u64>) -> io::Result<Self> {
+        let bytes_read = Arc::new(AtomicU64::new(0));
+        let mut counted = Counting { inner: raw, bytes_read: Arc::clone(&bytes_read) };
+        // A pipe may deliver the first bytes in several reads.
+        let mut magic = Vec::new();
+        counted.by_ref().take(ZSTD_MAGIC.len() as u64).read_to_end(&mut magic)?;
+        let compressed = magic == ZSTD_MAGIC;
+        let reader = BufReader::with_capacity(BUFFER_BYTES, io::Cursor::new(magic).chain(counted));
         let reader: Box<dyn BufRead + Send> = if compressed {
             Box::new(BufReader::with_capacity(BUFFER_BYTES, zstd::Decoder::with_buffer(reader)?))
         } else {
@@ -122,5 +132,20 @@ impl Read for Counting {
         let count = self.inner.read(buffer)?;
         self.bytes_read.fetch_add(count as u64, Ordering::Relaxed);
         Ok(count)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compression_is_detected_after_a_short_read() {
+        let mut first = zstd::encode_all(&b"line\n"[..], 1).unwrap();
+        let rest = first.split_off(1);
+        let pipe = io::Cursor::new(first).chain(io::Cursor::new(rest));
+        let mut line = Vec::new();
+        Lines::new(Box::new(pipe), None).unwrap().next(&mut line).unwrap();
+        assert_eq!(line, b"line\n");
     }
 }

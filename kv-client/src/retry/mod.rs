@@ -179,7 +179,7 @@ pub(crate) async fn administer(
 ) -> Result<Response> {
     let lane = if matches!(request, AdminRequest::KeepAlive { .. }) {
         Lane::Renewal
-    } else if request == AdminRequest::Members {
+    } else if matches!(request, AdminRequest::Members | AdminRequest::AccessBackup) {
         Lane::Read
     } else {
         Lane::Write

@@ -36,9 +36,12 @@ pub(crate) struct FromEtcd {
     /// Client addresses of an etcd, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', conflicts_with = "file")]
     pub(crate) from_etcd: Vec<String>,
-    /// A file that `etcdctl snapshot save` has written.
+    /// A file that `etcdctl snapshot save` has written; '-' for standard input.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "from_etcd"])]
     pub(crate) from_etcd_snapshot: Option<PathBuf>,
+    /// Do not import users, roles or the auth state.
+    #[arg(long, conflicts_with = "file")]
+    pub(crate) skip_users: bool,
     /// Go on with every change, until nothing was written for --idle; then compare both stores.
     #[arg(long, requires = "from_etcd")]
     pub(crate) follow: bool,
@@ -79,13 +82,16 @@ pub(crate) struct Export {
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Snapshot {
-    /// Save all keys and leases, as of one revision, to a file.
+    /// Save all keys, leases, users and roles to a file.
     ///
     /// The format is JSON lines, compressed with zstd. An incomplete snapshot never replaces a file.
     ///
+    /// The file holds password hashes, so only its owner can read it. Without the permission `admin`, users and roles are left
+    /// out, with a warning.
+    ///
     /// On a terminal, you are asked before an existing file is overwritten. Scripts are not asked: the file is overwritten.
     Save {
-        /// Output file; '-' for standard output.
+        /// Output file or pipe; '-' for standard output.
         file: PathBuf,
         /// Overwrite an existing file without asking.
         #[arg(long)]
@@ -101,7 +107,7 @@ pub(crate) enum Snapshot {
     },
     /// Restore a snapshot into an empty cluster, or some of its keys into any cluster.
     ///
-    /// The file is verified first. An interrupted restore can be run again.
+    /// The file is verified first; a pipe is copied to TMPDIR for that. An interrupted restore can be run again.
     ///
     /// With --key or --prefix, only those keys are restored, as new writes; all others stay as they are. You are asked before
     /// existing values are overwritten. Keys that had a lease are skipped and counted, unless --permanent is given; entries of
@@ -111,13 +117,15 @@ pub(crate) enum Snapshot {
     /// watches and conditional writes that name an old revision fail instead of going wrong. Create revisions and versions of
     /// keys start again; leases get new ids and their full time. Keep programs away from the cluster until the restore is
     /// complete, and restart those that used the old cluster: a lease id they remember may belong to another lease.
+    ///
+    /// Users, roles and the auth state are restored last. Existing users and roles are kept.
     Restore(Restore),
 }
 
 #[derive(Args, Debug)]
 #[command(group = ArgGroup::new("selection").args(["keys", "prefixes"]).multiple(true))]
 pub(crate) struct Restore {
-    /// Snapshot to restore.
+    /// Snapshot to restore; '-' for standard input.
     pub(crate) file: PathBuf,
     /// Restore key K; can be repeated.
     #[arg(long = "key", value_name = "K")]
@@ -128,6 +136,9 @@ pub(crate) struct Restore {
     /// Also restore keys that had a lease, without the lease: they never expire.
     #[arg(long, requires = "selection")]
     pub(crate) permanent: bool,
+    /// Do not restore users, roles or the auth state.
+    #[arg(long, conflicts_with = "selection")]
+    pub(crate) skip_users: bool,
     /// Maximum number of revisions that the old cluster can have written after the snapshot.
     #[arg(
         long,

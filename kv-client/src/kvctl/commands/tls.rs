@@ -20,8 +20,8 @@ pub(crate) async fn tls(global: &Global, asked: Tls) -> Result<(), Failure> {
     }
 }
 
-/// Makes TLS mandatory, unless that would cut off a node.
-async fn require(global: &Global) -> Result<(), Failure> {
+/// Checks that mandatory TLS would cut off no node. Returns the clients that have recently connected without TLS.
+pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<String>, Failure> {
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let status = kv.cluster().status().await.map_err(Failure::Read)?;
     let mut clients = BTreeSet::new();
@@ -42,6 +42,12 @@ async fn require(global: &Global) -> Result<(), Failure> {
         };
         return Err(Failure::refused(reason, hint));
     }
+    Ok(clients)
+}
+
+/// Makes TLS mandatory, unless that would cut off a node.
+async fn require(global: &Global) -> Result<(), Failure> {
+    let clients = check_nodes_use_tls(global).await?;
     if !clients.is_empty() && !global.yes {
         let clients = Vec::from_iter(clients).join(", ");
         let what = format!("refuse clients that have used no TLS within the last hour ({clients})");
@@ -49,7 +55,7 @@ async fn require(global: &Global) -> Result<(), Failure> {
         let question = format!("Without TLS within the last hour: {clients}. Refuse them?");
         ask::agreed(&question, "nothing was changed").await?;
     }
-    kv.access().require_tls(true).await.map_err(Failure::Write)
+    client(global)?.access().require_tls(true).await.map_err(Failure::Write)
 }
 
 /// Makes an authority or certificates.

@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft_rpc::Change;
+use raft_rpc::etcd::auth::Converted;
 use raft_rpc::etcd::bolt::Database;
 use raft_rpc::etcd::records::{self, Lease};
 use tokio::sync::mpsc;
@@ -86,24 +87,45 @@ fn extremes(database: &Database) -> io::Result<[Vec<Change>; 2]> {
     Ok(extremes.map(|(_size, changes)| changes))
 }
 
-pub(super) async fn copy(file: File, name: &str, copy: &mut Copy) -> Result<(), Failure> {
-    let unreadable = |error: io::Error| {
-        let damaged = [io::ErrorKind::InvalidData, io::ErrorKind::UnexpectedEof];
-        if damaged.contains(&error.kind()) {
-            return Failure::BadFile { message: format!("{name}: {error}") };
-        }
-        Failure::io(name, error)
-    };
-    let opened = tokio::task::spawn_blocking(move || {
+fn unreadable(name: &str, error: io::Error) -> Failure {
+    if [io::ErrorKind::InvalidData, io::ErrorKind::UnexpectedEof].contains(&error.kind()) {
+        return Failure::BadFile { message: format!("{name}: {error}") };
+    }
+    Failure::io(name, error)
+}
+
+/// A database whose checksum is correct.
+pub(super) struct Verified {
+    name: String,
+    database: Database,
+    meta: Meta,
+    extremes: [Vec<Change>; 2],
+    pub(super) access: Converted,
+}
+
+/// Reads the whole database once.
+pub(super) async fn verify(file: File, name: &str) -> Result<Verified, Failure> {
+    let owned_name = name.to_owned();
+    let verified = tokio::task::spawn_blocking(move || {
         let database = Database::open(file)?;
         if !database.is_whole()? {
             let reason = "its checksum is missing or wrong: save it with `etcdctl snapshot save`";
             return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
         }
-        Ok((meta(&database)?, extremes(&database)?, database))
+        Ok(Verified {
+            name: owned_name,
+            meta: meta(&database)?,
+            extremes: extremes(&database)?,
+            access: Converted::read(&database)?,
+            database,
+        })
     });
-    let stopped = |error: tokio::task::JoinError| Failure::io(name, io::Error::other(error));
-    let (meta, extremes, database) = opened.await.map_err(stopped)?.map_err(unreadable)?;
+    verified.await.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))
+}
+
+/// Copies the leases and keys.
+pub(super) async fn copy(verified: Verified, copy: &mut Copy) -> Result<(), Failure> {
+    let Verified { name, database, meta, extremes, .. } = verified;
     for changes in extremes {
         copy.check(changes).await?;
     }
@@ -126,6 +148,6 @@ pub(super) async fn copy(file: File, name: &str, copy: &mut Copy) -> Result<(), 
             progress.show(done, done, "changes");
         }
     }
-    reading.await.map_err(stopped)?.map_err(unreadable)?;
+    reading.await.map_err(io::Error::other).flatten().map_err(|error| unreadable(&name, error))?;
     copy.store(meta.oldest).await
 }

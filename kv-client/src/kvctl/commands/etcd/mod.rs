@@ -16,13 +16,18 @@ mod source;
 
 use std::time::Duration;
 
+use raft_rpc::RestoreMode;
+use raft_rpc::etcd::auth::Converted;
+
 use self::copy::Copy;
 use self::source::Source;
+use super::snapshot::{AccessRestore, Input, SavedAccess, warn_if_exposed};
 use super::{builder, connect};
 use crate::kvctl::args::{Format, FromEtcd, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, counted, narrate};
+use crate::{Client, ErrorKind};
 
 /// The revision of a store that nobody has written to.
 const FIRST_REVISION: u64 = 1;
@@ -39,23 +44,33 @@ pub(crate) async fn import(
     let mut copy = Copy::new(kv.clone(), begun_at);
     if let Some(path) = &asked.from_etcd_snapshot {
         check_new(begun_at)?;
-        let file = std::fs::File::open(path);
-        let name = path.display().to_string();
-        let file = file.map_err(|error| Failure::io(name.clone(), error))?;
-        database::copy(file, &name, &mut copy).await?;
+        let input = Input::open(path.clone()).await?;
+        let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
+        let verified = database::verify(file, &input.name).await?;
+        let access = plan_access(global, &kv, &asked, &verified.access).await?;
+        database::copy(verified, &mut copy).await?;
+        import_access(access).await?;
         return tell(&mut output, copy.revision(), None);
     }
     let mut source = Source::new(&asked, global.timeout)?;
-    if begun_at == FIRST_REVISION {
-        let file = source.database(&asked.temp.unwrap_or_else(std::env::temp_dir)).await?;
-        database::copy(file, "the database of the etcd", &mut copy).await?;
-    } else if !asked.follow || compare::compare(&mut source, &kv, begun_at).await?.is_err() {
-        check_new(begun_at)?;
-    } else {
+    let resumes = begun_at != FIRST_REVISION
+        && asked.follow
+        && compare::compare(&mut source, &kv, begun_at).await?.is_ok();
+    if resumes {
         narrate(&format!("going on after revision {begun_at}"));
         copy.adopt_leases().await?;
+    } else {
+        check_new(begun_at)?;
+    }
+    // A resumed import needs the database too: nothing else has the password hashes.
+    let file = source.database(&asked.temp.clone().unwrap_or_else(std::env::temp_dir)).await?;
+    let verified = database::verify(file, "the database of the etcd").await?;
+    let access = plan_access(global, &kv, &asked, &verified.access).await?;
+    if !resumes {
+        database::copy(verified, &mut copy).await?;
     }
     if !asked.follow {
+        import_access(access).await?;
         return tell(&mut output, copy.revision(), None);
     }
     narrate(&format!("copied up to revision {}; following", copy.revision()));
@@ -64,6 +79,7 @@ pub(crate) async fn import(
     match compare::compare(&mut source, &kv, revision).await? {
         Ok(keys) => {
             follow::match_leases(&mut source, &copy).await?;
+            import_access(access).await?;
             tell(&mut output, revision, Some(keys))
         }
         Err(key) => {
@@ -71,6 +87,43 @@ pub(crate) async fn import(
             Err(Failure::Problem)
         }
     }
+}
+
+/// Checks that the users and roles can be imported, and warns of those that will not be.
+async fn plan_access(
+    global: &Global,
+    kv: &Client,
+    asked: &FromEtcd,
+    found: &Converted,
+) -> Result<Option<AccessRestore>, Failure> {
+    let mut backup = found.backup.clone();
+    // A migration leaves enabling authentication to the operator: it may have to be resumed, and clients that send etcd their
+    // passwords without TLS would be locked out.
+    let is_migration = asked.from_etcd_snapshot.is_none();
+    if is_migration || asked.skip_users {
+        warn_if_exposed(kv, &SavedAccess::Omitted { enabled: backup.enabled }).await?;
+        (backup.enabled, backup.requires_tls) = (false, false);
+    }
+    if asked.skip_users {
+        return Ok(None);
+    }
+    for warning in &found.warnings {
+        narrate(&format!("warning: {warning}"));
+    }
+    match AccessRestore::plan(global, kv, &SavedAccess::Complete(backup)).await {
+        Err(Failure::Write(error)) if is_migration && error.kind() == ErrorKind::Unsupported => {
+            narrate(&format!("warning: {error}"));
+            Ok(None)
+        }
+        planned => planned,
+    }
+}
+
+async fn import_access(access: Option<AccessRestore>) -> Result<(), Failure> {
+    if let Some(access) = access {
+        access.apply(RestoreMode::Apply).await.map_err(Failure::Write)?;
+    }
+    Ok(())
 }
 
 fn check_new(revision: u64) -> Result<(), Failure> {

@@ -10,6 +10,9 @@
 //! Leases stand before keys, keys in their order, as `range -o json` prints them. The last line counts both, and has the
 //! XXH3-64 of all bytes before it, uncompressed: without it a file is not whole.
 //!
+//! The first line also has the users and roles (`saved_access`). If there are any, the version is 2, so that an older `kvctl`
+//! refuses the file instead of restoring the keys unprotected.
+//!
 //! Both ways memory is needed for a line, and for the leases' ids.
 
 use std::collections::BTreeSet;
@@ -21,6 +24,7 @@ use std::sync::atomic::AtomicU64;
 
 use xxhash_rust::xxh3::Xxh3;
 
+use super::{Input, SavedAccess};
 use crate::KeyValue;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
@@ -28,13 +32,13 @@ use crate::kvctl::json::{Object, item};
 use crate::kvctl::lines::{self, Found, LINE_BYTES_MAX, Lines};
 
 const FORMAT: &str = "kv-snapshot";
-/// The version this program writes, and the newest it reads.
-const VERSION: u64 = 1;
+/// The newest version that this program reads.
+const VERSION: u64 = 2;
 /// What zstd itself proposes: more costs much time and saves little.
 const COMPRESSION: i32 = 3;
 
 /// What a snapshot is of.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Head {
     /// The cluster that held it.
     pub(super) cluster_id: String,
@@ -42,6 +46,18 @@ pub(super) struct Head {
     pub(super) revision: u64,
     /// When it was begun, as RFC 3339 writes it.
     pub(super) created: String,
+    pub(super) access: SavedAccess,
+}
+
+impl Head {
+    /// Returns the oldest format version that can hold the snapshot.
+    fn version(&self) -> u64 {
+        if matches!(&self.access, SavedAccess::Complete(backup) if !backup.is_empty()) {
+            2
+        } else {
+            1
+        }
+    }
 }
 
 /// What a whole snapshot comes to.
@@ -81,13 +97,13 @@ impl<W: Write> Writer<W> {
     pub(super) fn begin(out: W, head: &Head) -> io::Result<Self> {
         let out = BufWriter::new(zstd::Encoder::new(out, COMPRESSION)?);
         let mut writer = Self { out, hash: Xxh3::new(), keys: 0, leases: 0 };
-        let head = Object::new()
+        let first = Object::new()
             .with("format", FORMAT)
-            .with("version", VERSION)
+            .with("version", head.version())
             .with("cluster_id", head.cluster_id.as_str())
             .with("revision", head.revision)
             .with("created", head.created.as_str());
-        writer.line(&head)?;
+        writer.line(&head.access.write(first))?;
         Ok(writer)
     }
 
@@ -143,15 +159,22 @@ impl Reader {
     /// # Errors
     /// [`Failure::Io`] if it can't be read; [`Failure::BadFile`] if it is no snapshot, or one of a newer version.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
-        let name = lines::name(path);
-        let lines = Lines::open(path).map_err(|error| Failure::io(name.clone(), error))?;
-        let head = Head { cluster_id: String::new(), revision: 0, created: String::new() };
+        Self::new(lines::name(path), Lines::open(path))
+    }
+
+    /// Starts another pass over `input`. Fails like [`open`](Self::open).
+    pub(super) fn rewind(input: &Input) -> Result<Self, Failure> {
+        Self::new(input.name.clone(), input.rewound().and_then(Lines::from_file))
+    }
+
+    fn new(name: String, lines: io::Result<Lines>) -> Result<Self, Failure> {
+        let lines = lines.map_err(|error| Failure::io(name.clone(), error))?;
         let mut reader = Self {
             name,
             lines,
             buffer: Vec::new(),
             hash: Xxh3::new(),
-            head,
+            head: Head::default(),
             leases: BTreeSet::new(),
             keys: 0,
             last_key: None,
@@ -299,6 +322,7 @@ fn read_head(mut line: Fields) -> Result<Head, String> {
         cluster_id: line.required("cluster_id", Fields::text)?,
         revision: line.required("revision", Fields::number)?,
         created: line.required("created", Fields::text)?,
+        access: SavedAccess::read(&mut line)?,
     })
 }
 
@@ -324,6 +348,7 @@ mod tests {
             cluster_id: "c1".to_owned(),
             revision: 812,
             created: "2026-01-31T12:00:00Z".to_owned(),
+            access: SavedAccess::Unknown,
         }
     }
 
@@ -421,8 +446,8 @@ mod tests {
             read(plain.replacen(from, to, 1).as_bytes()).expect_err("changed")
         };
         assert_eq!(
-            said("\"version\":1", "\"version\":2"),
-            "FILE line 1: snapshot version 2 is not supported, only up to 1: use a newer kvctl"
+            said("\"version\":1", "\"version\":3"),
+            "FILE line 1: snapshot version 3 is not supported, only up to 2: use a newer kvctl"
         );
         assert_eq!(
             read(b"{\"key\":\"a\",\"value\":\"1\"}\n"),

@@ -1,11 +1,15 @@
 //! `snapshot`: everything that a store holds, as a file, and back from there.
 //!
 //! `format` has the file and `batches` reads its keys; `save`, `restore` and `selected` are what goes between it and a cluster.
+//! `saved_access` and `restore_access` handle users and roles, and `input` handles pipes.
 
 mod batches;
 mod format;
+mod input;
 mod restore;
+mod restore_access;
 mod save;
+mod saved_access;
 mod selected;
 
 use std::path::PathBuf;
@@ -13,11 +17,13 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use self::format::{Head, Reader, Totals};
+pub(super) use self::input::Input;
+pub(super) use self::restore_access::{AccessRestore, warn_if_exposed};
+pub(super) use self::saved_access::SavedAccess;
 use super::seconds_text;
 use crate::kvctl::args::{Format, Global, Snapshot};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
-use crate::kvctl::lines::is_standard;
 use crate::kvctl::output::{Output, counted, narrate};
 use crate::kvctl::progress::{Progress, SHOWN_EVERY};
 
@@ -25,10 +31,6 @@ pub(crate) async fn snapshot(global: &Global, asked: Snapshot) -> Result<(), Fai
     match asked {
         Snapshot::Save { file, force, patience } => save::save(global, file, force, patience).await,
         Snapshot::Verify { file } => verify(global, file).await,
-        Snapshot::Restore(asked) if is_standard(&asked.file) => Err(Failure::usage(
-            "cannot restore from standard input, as the snapshot is read twice",
-            "save it to a file first",
-        )),
         Snapshot::Restore(asked) if asked.keys.is_empty() && asked.prefixes.is_empty() => {
             restore::restore(global, asked).await
         }
@@ -39,11 +41,12 @@ pub(crate) async fn snapshot(global: &Global, asked: Snapshot) -> Result<(), Fai
 async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let begun = Instant::now();
-    let Verified { head, totals, bytes } = read_all(file).await?;
+    let Verified { head, totals, bytes } = blocking(move || read_all(Reader::open(&file)?)).await?;
     narrate(&format!("saved {} from cluster {}", head.created, head.cluster_id));
+    narrate(&head.access.describe());
     let origin = Object::new().with("cluster_id", head.cluster_id).with("created", head.created);
     let done = Done { revision: head.revision, totals, bytes, elapsed: begun.elapsed() };
-    done.print(&mut output, "valid", origin)
+    done.print(&mut output, "valid", origin.and(head.access.summary()))
 }
 
 /// What a file that is whole has in it.
@@ -54,27 +57,28 @@ struct Verified {
     bytes: u64,
 }
 
-/// Reads a file to its end, on a thread of its own.
-async fn read_all(file: PathBuf) -> Result<Verified, Failure> {
-    let read = tokio::task::spawn_blocking(move || {
-        let mut reader = Reader::open(&file)?;
-        let (bytes, bytes_read) = reader.progress();
-        let progress = Progress::new(bytes);
-        let mut records = 0_u64;
-        while reader.next()?.is_some() {
-            records += 1;
-            if records.is_multiple_of(SHOWN_EVERY) {
-                progress.show(bytes_read.load(Ordering::Relaxed), records, "lines");
-            }
+/// Reads a file to its end. Blocks.
+fn read_all(mut reader: Reader) -> Result<Verified, Failure> {
+    let (bytes, bytes_read) = reader.progress();
+    let progress = Progress::new(bytes);
+    let mut records = 0_u64;
+    while reader.next()?.is_some() {
+        records += 1;
+        if records.is_multiple_of(SHOWN_EVERY) {
+            progress.show(bytes_read.load(Ordering::Relaxed), records, "lines");
         }
-        let totals = reader.totals().unwrap_or_default();
-        let bytes = bytes_read.load(Ordering::Relaxed);
-        Ok(Verified { head: reader.head().clone(), totals, bytes })
-    });
-    match read.await {
-        Ok(read) => read,
-        Err(died) => Err(Failure::io("reading the snapshot", std::io::Error::other(died))),
     }
+    let totals = reader.totals().unwrap_or_default();
+    let bytes = bytes_read.load(Ordering::Relaxed);
+    Ok(Verified { head: reader.head().clone(), totals, bytes })
+}
+
+/// Runs file I/O on a thread of its own, so that Ctrl-C still works while it blocks.
+async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, Failure> + Send + 'static,
+) -> Result<T, Failure> {
+    let done = tokio::task::spawn_blocking(work).await;
+    done.map_err(|died| Failure::io("the snapshot", std::io::Error::other(died)))?
 }
 
 /// What a command has done.

@@ -1,7 +1,7 @@
 //! `snapshot restore`: a file into a cluster that holds nothing.
 //!
 //! ```text
-//! check the file ─► raise the revision ─► claim the store ─► leases ─► keys, many at a time ─► the last ones, and the claim goes
+//! check the file ─► raise the revision ─► claim the store ─► leases ─► keys, many at a time ─► users; the claim goes
 //! ```
 //!
 //! The claim is a key that holds the file's checksum. Each batch is a transaction on condition of it, so that nothing is
@@ -10,17 +10,17 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use futures::{StreamExt as _, TryStreamExt as _};
+use raft_rpc::{RESTORE_MARKER as MARKER, RestoreMode};
 use tokio::task::JoinSet;
 
 use super::batches::{BATCH_KEYS, Batches};
 use super::format::{Checksum, Reader, Record, Totals};
-use super::{Done, Verified, read_all};
+use super::{AccessRestore, Done, Input, Verified, blocking, read_all, warn_if_exposed};
 use crate::kvctl::args::{Global, Restore};
 use crate::kvctl::commands::{builder, connect};
 use crate::kvctl::failure::Failure;
@@ -30,26 +30,34 @@ use crate::kvctl::progress::Progress;
 use crate::transaction::{Operation, delete, delete_range, each_of, key, put};
 use crate::{Client, Error, ErrorKind, KeyRange, KeyValue, Lease, all, between, starting_at};
 
-/// The key that claims a store while it is restored.
-pub(super) const MARKER: &str = "__restore";
-
 /// Batches under way: enough that the cluster always has the next one while it syncs.
 const BATCHES_UNDER_WAY: usize = 8;
 /// Leases that are begun at the same time.
 const LEASES_UNDER_WAY: usize = 256;
 
 pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failure> {
-    let Restore { file, margin, patience, .. } = asked;
+    let Restore { file, margin, patience, skip_users, .. } = asked;
     let mut output = Output::new(global.output)?;
     let begun = Instant::now();
-    let Verified { head, totals, bytes } = read_all(file.clone()).await?;
+    let input = Input::open(file).await?;
+    let reader = Reader::rewind(&input)?;
+    let Verified { head, totals, bytes } = blocking(move || read_all(reader)).await?;
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
-    let store = Restoring { kv, claim: totals.checksum.to_string() };
+    let access = if skip_users {
+        warn_if_exposed(&kv, &head.access).await?;
+        None
+    } else {
+        AccessRestore::plan(global, &kv, &head.access).await?
+    };
+    let store = Restoring { kv, claim: totals.checksum.to_string(), access: access.map(Arc::new) };
     store.claim(head.revision.saturating_add(margin)).await?;
-    let restored = store.fill(file, totals.checksum).await;
+    let restored = store.fill(&input, totals.checksum).await;
     let revision = restored.inspect_err(|_failure| {
         narrate("the restore is incomplete: run the same command again");
+        if store.access.is_some() {
+            narrate("users and roles are restored last, so they do not protect the keys yet");
+        }
     })?;
     let done = Done { revision, totals, bytes, elapsed: begun.elapsed() };
     done.print(&mut output, "restored", Object::new())
@@ -61,6 +69,7 @@ struct Restoring {
     kv: Client,
     /// What [`MARKER`] holds.
     claim: String,
+    access: Option<Arc<AccessRestore>>,
 }
 
 impl Restoring {
@@ -128,9 +137,19 @@ impl Restoring {
         ))
     }
 
+    /// Writes the last keys and the users, and releases the claim atomically with the final write. Returns the revision.
+    async fn finish(&self, mut last: Vec<Operation>) -> Result<u64, Failure> {
+        let Some(access) = &self.access else {
+            last.push(delete(MARKER));
+            return self.write(last).await;
+        };
+        self.write(last).await?;
+        access.apply(RestoreMode::Finish { claim: self.claim.clone() }).await.map_err(failed)
+    }
+
     /// Stores everything. Returns the store's revision then.
-    async fn fill(&self, file: PathBuf, expected: Checksum) -> Result<u64, Failure> {
-        let mut reader = Reader::open(&file)?;
+    async fn fill(&self, input: &Input, expected: Checksum) -> Result<u64, Failure> {
+        let mut reader = Reader::rewind(input)?;
         let (bytes, bytes_read) = reader.progress();
         let progress = Progress::new(bytes);
         let (leases, first) = read_leases(&mut reader)?;
@@ -177,10 +196,9 @@ impl Restoring {
             }
             stored += batch.keys.len() as u64;
             progress.show(bytes_read.load(Ordering::Relaxed), stored, "keys");
-            let mut operations = puts(batch.keys);
+            let operations = puts(batch.keys);
             if batch.end.is_some() {
-                operations.push(delete(MARKER));
-                return self.write(operations).await;
+                return self.finish(operations).await;
             }
             let this = self.clone();
             under_way.spawn(async move { this.write(operations).await });

@@ -4,24 +4,25 @@
 //! among them, and neither are its keys, which went with it.
 
 use std::collections::BTreeSet;
-use std::fs::File;
+use std::fs::{File, Metadata};
 use std::io::{self, IsTerminal as _, Write};
+use std::os::fd::AsFd as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant, SystemTime};
 
 use futures::StreamExt as _;
+use raft_rpc::RESTORE_MARKER;
 use tempfile::NamedTempFile;
 
-use super::Done;
 use super::format::{Head, Record, Totals, Writer};
-use super::restore::MARKER;
+use super::{Done, SavedAccess, blocking};
 use crate::kvctl::args::Global;
 use crate::kvctl::ask;
 use crate::kvctl::commands::{builder, connect};
 use crate::kvctl::failure::Failure;
-use crate::kvctl::json::Object;
 use crate::kvctl::lines::is_standard;
-use crate::kvctl::output::Output;
+use crate::kvctl::output::{Output, narrate};
 use crate::kvctl::progress::{Progress, SHOWN_EVERY};
 use crate::{Client, all};
 
@@ -37,21 +38,21 @@ pub(super) async fn save(
     let begun = Instant::now();
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Read)?;
-    let done = |(head, totals, bytes): (Head, Totals, u64)| Done {
-        revision: head.revision,
-        totals,
-        bytes,
-        elapsed: begun.elapsed(),
-    };
-    if is_standard(&file) {
-        if io::stdout().is_terminal() {
-            return Err(Failure::usage(
-                "refusing to write a snapshot to the terminal",
-                "name a file, or redirect standard output",
-            ));
+    let done = |saved: &Saved| {
+        narrate(&saved.head.access.describe());
+        Done {
+            revision: saved.head.revision,
+            totals: saved.totals,
+            bytes: saved.bytes,
+            elapsed: begun.elapsed(),
         }
-        let (saved, _out) = copy(&kv, io::stdout().lock(), Failure::output).await?;
-        done(saved).narrate("saved");
+    };
+    let path = file.clone();
+    if let Some(stream) = blocking(move || open_stream(&path)).await? {
+        // Unlike for a listing, a closed pipe is an error: the backup is incomplete.
+        let failed = |error| Failure::io("cannot write the snapshot", error);
+        let (saved, _stream) = copy(&kv, stream, failed).await?;
+        done(&saved).narrate("saved");
         return Ok(());
     }
     let mut output = Output::new(global.output)?;
@@ -60,7 +61,35 @@ pub(super) async fn save(
     let failed = |error| Failure::io(file.display().to_string(), error);
     let (saved, written) = copy(&kv, beside(&file).map_err(failed)?, failed).await?;
     keep(written, &file).map_err(failed)?;
-    done(saved).print(&mut output, "saved", Object::new())
+    done(&saved).print(&mut output, "saved", saved.head.access.summary())
+}
+
+/// A snapshot that was written completely.
+struct Saved {
+    head: Head,
+    totals: Totals,
+    bytes: u64,
+}
+
+/// Opens `path` if it is a pipe or standard output, under any name. Blocks until a pipe has a reader.
+fn open_stream(path: &Path) -> Result<Option<File>, Failure> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned().map_err(Failure::output)?);
+    let target = std::fs::metadata(path).ok();
+    let id = |file: &Metadata| (file.dev(), file.ino());
+    let stdout_id = id(&stdout.metadata().map_err(Failure::output)?);
+    if is_standard(path) || path.is_symlink() && target.as_ref().map(id) == Some(stdout_id) {
+        if stdout.is_terminal() {
+            return Err(Failure::usage(
+                "refusing to write a snapshot to the terminal",
+                "name a file, or redirect standard output",
+            ));
+        }
+        return Ok(Some(stdout));
+    }
+    let pipe = target
+        .filter(|it| it.file_type().is_fifo())
+        .map(|_pipe| File::options().write(true).open(path));
+    pipe.transpose().map_err(|error| Failure::io(path.display().to_string(), error))
 }
 
 /// Asks the person at the terminal before a file is lost. Scripts have always replaced it.
@@ -72,17 +101,18 @@ async fn may_replace(file: &Path) -> Result<(), Failure> {
     ask::agreed(&format!("overwrite {}?", file.display()), "nothing was saved").await
 }
 
-/// Writes everything to `out`. Returns what it was, and the bytes it takes.
+/// Writes everything to `out`.
 async fn copy<W: Write>(
     kv: &Client,
     out: W,
     failed: impl Fn(io::Error) -> Failure,
-) -> Result<((Head, Totals, u64), W), Failure> {
+) -> Result<(Saved, W), Failure> {
     let revision = kv.revision().await.map_err(Failure::Read)?;
     let leases = kv.leases().await.map_err(Failure::Read)?;
+    let access = SavedAccess::fetch(kv).await?;
     let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
     let created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
-    let head = Head { cluster_id, revision, created };
+    let head = Head { cluster_id, revision, created, access };
     let mut writer = Writer::begin(Counting { out, bytes: 0 }, &head).map_err(&failed)?;
     let mut ids = BTreeSet::new();
     for lease in leases {
@@ -95,7 +125,7 @@ async fn copy<W: Write>(
     let mut keys = 0_u64;
     while let Some(found) = items.next().await {
         let found = found.map_err(Failure::Read)?;
-        if found.key == MARKER {
+        if found.key == RESTORE_MARKER {
             return Err(Failure::refused(
                 "a snapshot is being restored into this cluster, so its data is incomplete",
                 "wait until `kvctl snapshot restore` is done, or run it again if it was interrupted",
@@ -110,10 +140,10 @@ async fn copy<W: Write>(
         }
     }
     let (counting, totals) = writer.finish().map_err(&failed)?;
-    Ok(((head, totals, counting.bytes), counting.out))
+    Ok((Saved { head, totals, bytes: counting.bytes }, counting.out))
 }
 
-/// A file beside the place where it will be: there it is whole or not at all. Dropped, it is gone.
+/// Creates a temporary file next to `place`, with mode 0600: a snapshot holds password hashes.
 fn beside(place: &Path) -> io::Result<NamedTempFile> {
     if std::fs::metadata(place).is_ok_and(|there| !there.is_file()) {
         return Err(io::Error::new(

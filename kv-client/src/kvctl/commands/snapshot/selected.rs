@@ -6,16 +6,15 @@
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
-use std::path::Path;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
 use bytes::Bytes;
 
-use super::Done;
 use super::batches::{Batch, Batches};
 use super::format::{Head, Reader, Totals};
 use super::restore::{failed, unchanged};
+use super::{Done, Input, warn_if_exposed};
 use crate::kvctl::args::{Global, Restore};
 use crate::kvctl::ask;
 use crate::kvctl::commands::import::is_left_out;
@@ -30,6 +29,7 @@ use crate::{Client, KeyRange, KeyValue, only, prefix};
 pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let begun = Instant::now();
+    let input = Input::open(asked.file).await?;
     let settings = builder(global).timeout(asked.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
     let run = Run {
@@ -37,20 +37,21 @@ pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failu
         selection: Selection::new(asked.keys, asked.prefixes),
         permanent: asked.permanent,
     };
-    let (head, totals, plan) = run.plan(&asked.file).await?;
+    let (head, totals, plan) = run.plan(&input).await?;
+    warn_if_exposed(&run.kv, &head.access).await?;
     if plan.overwritten > 0 && !global.yes {
         let overwrite = format!("overwrite {}", counted(plan.overwritten, "existing key"));
         ask::possible(&overwrite)?;
         let question = format!("{overwrite} with the snapshot of {}?", head.created);
         ask::agreed(&question, "nothing was changed").await?;
     }
-    let (revision, done) = run.write(&asked.file, totals).await.inspect_err(|_failure| {
+    let (revision, done) = run.write(&input, totals).await.inspect_err(|_failure| {
         narrate("the restore may be incomplete: run the same command again");
     })?;
     run.tell(&done, revision);
     let more = Object::new().with("unchanged", done.same).with("leased", done.left_out);
     let totals = Totals { keys: done.written, leases: 0, ..totals };
-    let bytes = std::fs::metadata(&asked.file).map_or(0, |file| file.len());
+    let bytes = input.bytes();
     Done { revision, totals, bytes, elapsed: begun.elapsed() }.document(&mut output, more)?;
     if done.written + done.same > 0 { Ok(()) } else { Err(Failure::No) }
 }
@@ -103,8 +104,8 @@ struct Run {
 }
 
 impl Run {
-    fn read(&self, file: &Path) -> Result<(Reading, Head), Failure> {
-        let reader = Reader::open(file)?;
+    fn read(&self, file: &Input) -> Result<(Reading, Head), Failure> {
+        let reader = Reader::rewind(file)?;
         let (head, (bytes, bytes_read)) = (reader.head().clone(), reader.progress());
         let selection = self.selection.clone();
         let batches = Batches::read(reader, None, move |found| selection.has(&found.key));
@@ -114,7 +115,7 @@ impl Run {
     }
 
     /// Reads the whole file, and finds out what would be written.
-    async fn plan(&self, file: &Path) -> Result<(Head, Totals, Counts), Failure> {
+    async fn plan(&self, file: &Input) -> Result<(Head, Totals, Counts), Failure> {
         let (mut reading, head) = self.read(file)?;
         let mut missing = self.selection.clone();
         let mut counts = Counts::default();
@@ -137,7 +138,7 @@ impl Run {
     }
 
     /// Stores what differs. Returns the revision then.
-    async fn write(&self, file: &Path, expected: Totals) -> Result<(u64, Counts), Failure> {
+    async fn write(&self, file: &Input, expected: Totals) -> Result<(u64, Counts), Failure> {
         let (mut reading, _head) = self.read(file)?;
         let mut counts = Counts::default();
         let mut revision = self.kv.revision().await.map_err(failed)?;
