@@ -35,7 +35,7 @@ fn on_socket(cluster: &Cluster, arguments: &[&str]) -> Output {
 }
 
 /// The same, which has to succeed.
-fn administer(cluster: &Cluster, arguments: &[&str]) -> String {
+pub(crate) fn administer(cluster: &Cluster, arguments: &[&str]) -> String {
     let done = on_socket(cluster, arguments);
     assert!(done.status.success(), "{arguments:?}: {}", words(&done));
     String::from_utf8(done.stdout).unwrap()
@@ -51,14 +51,14 @@ async fn next_changes(watch: &mut WatchStream) -> kv_client::Result<Vec<Change>>
     }
 }
 
-async fn client_as(cluster: &Cluster, user: &str, secret: &str) -> Client {
+pub(crate) async fn client_as(cluster: &Cluster, user: &str, secret: &str) -> Client {
     let endpoints = cluster.endpoints(&cluster.ids());
     let credentials = Credentials::password(user, secret);
     Client::builder().endpoints([endpoints]).credentials(credentials).connect().await.unwrap()
 }
 
 /// Alice is root, and ci may read and write what begins with `build/`.
-async fn with_users(cluster: &Cluster) {
+pub(crate) async fn with_users(cluster: &Cluster) {
     let access = cluster.client().await.access();
     access.add_user("alice", Secret::Password("alice's".to_owned())).await.unwrap();
     access.grant("alice", "root").await.unwrap();

@@ -28,8 +28,10 @@ use tests::{
 };
 use tokio::task::JoinHandle;
 
+const INVALID_ARGUMENT: i32 = 3;
+
 /// Starts an etcd of one member on this port and the next one. Returns it with its address and a connection.
-async fn start(directory: &Path, port: u16) -> (Process, String, Channel) {
+pub(crate) async fn start(directory: &Path, port: u16) -> (Process, String, Channel) {
     let (clients, peers) =
         (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
     let data = directory.join("etcd").display().to_string();
@@ -51,7 +53,11 @@ async fn start(directory: &Path, port: u16) -> (Process, String, Channel) {
         let channel = Channel::connect(&address).await.map_err(|error| error.to_string())?;
         let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
         let answer: Result<RangeResponse, _> = channel.ask("etcdserverpb.KV/Range", &request).await;
-        answer.map(|_| channel).map_err(|error| error.to_string())
+        match answer {
+            // With authentication enabled, a rejection also shows that it is serving.
+            Err(error) if error.code != Some(INVALID_ARGUMENT) => Err(error.to_string()),
+            Ok(_) | Err(_) => Ok(channel),
+        }
     });
     let channel = ready.await.unwrap();
     (process, address, channel)

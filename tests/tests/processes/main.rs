@@ -4,12 +4,14 @@
 //! together with these tests; see `tests::cluster` for how they are started and never left behind.
 
 mod access;
+mod backup;
 mod bench;
 mod coordination;
 mod damage;
 mod dev;
 mod doctor;
 mod etcd;
+mod etcd_backup;
 mod etcd_history;
 mod etcd_leader_lost;
 mod fixture;
@@ -26,6 +28,7 @@ mod refusals;
 mod released_data;
 mod restore;
 mod rolling;
+mod secrets;
 mod service;
 mod snapshot;
 mod terminal;
