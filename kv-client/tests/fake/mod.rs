@@ -179,9 +179,7 @@ impl Fake {
             AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases
             | AdminRequest::Access
-            | AdminRequest::AccessBackup => {
-                unreachable!("{REAL}")
-            }
+            | AdminRequest::AccessBackup => unreachable!("{REAL}"),
         };
         for change in changes {
             let mut members = self.members();
