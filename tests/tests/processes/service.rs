@@ -2,7 +2,11 @@
 
 use std::{
     fs,
-    os::unix::net::UnixDatagram,
+    io::Write as _,
+    os::{
+        fd::OwnedFd,
+        unix::net::{UnixDatagram, UnixStream},
+    },
     path::Path,
     process::{Child, Command, Stdio},
     time::{Duration, Instant},
@@ -12,7 +16,7 @@ use kv_client::{Client, ErrorKind};
 use kv_server::cli::probe::wait_until;
 use tests::{
     cluster::{Cluster, WAIT_LIMIT, free_ports, node},
-    process::run,
+    process::{run, wait_for},
     programs,
 };
 
@@ -26,6 +30,11 @@ struct Service {
 
 impl Service {
     fn start(program: &Path, directory: &Path, config: &Path) -> Self {
+        let log = fs::File::create(directory.join("log")).unwrap();
+        Self::start_with_log(program, directory, config, log.into())
+    }
+
+    fn start_with_log(program: &Path, directory: &Path, config: &Path, log: Stdio) -> Self {
         let socket = directory.join("notify");
         let told = UnixDatagram::bind(&socket).unwrap();
         told.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
@@ -34,7 +43,7 @@ impl Service {
             .arg(config)
             .env("NOTIFY_SOCKET", &socket)
             .stdin(Stdio::null())
-            .stderr(fs::File::create(directory.join("log")).unwrap())
+            .stderr(log)
             .spawn()
             .unwrap();
         Self { process, told }
@@ -177,4 +186,29 @@ async fn the_doctor_compares_the_nodes_and_passes_on_what_they_say() {
     let told = cluster.kvctl(&cluster.ids(), &["doctor", "-o", "plain"]);
     let expected = "raft.election is 1s on nodes 2 and 3, and 300ms on node 1";
     assert!(words(&told).contains(expected), "{}", words(&told));
+}
+
+#[tokio::test]
+async fn a_node_starts_serves_and_stops_while_its_log_is_not_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let (config, data) = (directory.path().join("kv.toml"), directory.path().join("data"));
+    let port = free_ports(2);
+    let [client, peer] = [0, 1].map(|more| format!("127.0.0.1:{}", port + more));
+    let text = format!(
+        "[node]\nid = 1\ndata-dir = {data:?}\ncluster = \"1={peer}/{client}\"\n\
+         listen-client = \"{client}\"\nlisten-peer = \"{peer}\"\n"
+    );
+    fs::write(&config, text).unwrap();
+    // A full socket, as when journald hangs.
+    let (_reader, mut log) = UnixStream::pair().unwrap();
+    log.set_nonblocking(true).unwrap();
+    while log.write_all(b"\n").is_ok() {}
+    log.set_nonblocking(false).unwrap();
+
+    let log = OwnedFd::from(log).into();
+    let mut service = Service::start_with_log(&programs!().node, directory.path(), &config, log);
+    service.await_word("STATUS=leads since term");
+    Client::connect([&client]).await.unwrap().put("key", "value").await.unwrap();
+    service.signal("-TERM");
+    assert!(wait_for("the node to exit", || service.process.try_wait().unwrap()).success());
 }
