@@ -366,7 +366,7 @@ pub static SETTINGS: &[Setting] = &[
     duration!("raft.election-jitter", "raft-election-jitter", "KV_RAFT_ELECTION_JITTER", raft.election_jitter, Duration::ZERO..=HOUR,
         "Maximum random time added to `election`"),
     duration!("raft.disk-stall", "raft-disk-stall", "KV_RAFT_DISK_STALL", raft.disk_stall, Duration::ZERO..=HOUR,
-        "A leader hands over to another node if a write to its log takes longer"),
+        "A leader yields to a faster node if writing or applying its log takes longer"),
     Setting { name: "raft.lease-reads", flag: "raft-lease-reads", variable: "KV_RAFT_LEASE_READS", value_name: "",
         help: "Let the leader answer reads without contacting other nodes, assuming that clocks drift by less than 0.05 %",
         set: |draft, text| { draft.raft.lease_reads = switch(text)?; Ok(()) },

@@ -5,7 +5,7 @@
 //! |---|---|---|
 //! | `disk_low` | free space below 4 times `storage.reserve` | 5 times |
 //! | `disk_full` | below `storage.reserve`, or the data takes more than `quota.size` | an eighth more; 95 % of the quota |
-//! | `disk_slow` | 1 % of the log writes took over 100 ms, for a minute; or one longer than `raft.disk-stall` | half of it, for a minute |
+//! | `disk_slow` | 1 % of the log writes took over 100 ms, for a minute; or a write or apply takes longer than `raft.disk-stall` | half of it, for a minute |
 //! | `memory` | the process uses 85 % of what the machine or container has | 80 % |
 //! | `files` | 80 % of the files and connections are open that may be | 75 % |
 //! | `clock` | the time of day was changed by more than a second | 10 minutes later |
@@ -53,7 +53,7 @@ pub(crate) struct Facts {
     pub(crate) reserve: u64,
     /// 99 % of the log writes took no longer, in seconds; 0 if there were none.
     pub(crate) log_write_p99: f64,
-    /// A log write takes longer than `raft.disk-stall`.
+    /// Writing or applying the log takes longer than `raft.disk-stall`.
     pub(crate) is_stalled: bool,
     /// What the process uses of how much memory.
     pub(crate) memory: Option<Part>,
@@ -213,7 +213,7 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
         },
         Kind::DiskSlow if facts.is_stalled => Finding::Bad {
             text:
-                "a write to the log does not finish: the disk hangs; another node leads meanwhile"
+                "writing or applying the log does not finish: check whether the disk hangs"
                     .to_owned(),
             for_time: at_once,
         },

@@ -71,6 +71,9 @@ impl Health {
             Err(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
                 Err("no leader".to_owned())
             }
+            Err(WireError::Timeout { .. }) if self.status.ask().await.status.is_stalled => {
+                Err("storage is stalled".to_owned())
+            }
             Err(WireError::Timeout { .. }) => {
                 Err(format!("no quorum has answered within {} s", READ_TIME.as_secs()))
             }

@@ -195,7 +195,7 @@ fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
         ));
     }
     if replica.is_stalled {
-        alarms.push("the disk is stalled: a write to the log does not finish".to_owned());
+        alarms.push("the disk is stalled: writing or applying the log does not finish".to_owned());
     }
     alarms
 }
