@@ -115,7 +115,7 @@ impl ClientBuilder {
 
     /// How long to wait for an answer from one node before another one is tried, within the timeout of the call. A write still
     /// takes effect only once. The default is a third of the call's timeout, but at least 1 s; with a single endpoint there is
-    /// no limit. [Example](Self)
+    /// no limit, nor for a write to a node that remains the leader. [Example](Self)
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = Some(timeout);
         self

@@ -516,6 +516,21 @@ async fn a_node_that_answers_pings_but_not_requests_is_left_after_a_third_of_the
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_write_waits_for_a_slow_leader_instead_of_starting_over() -> Result<()> {
+    let fake = Fake::new(3);
+    let kv = client(&fake, &[1, 2, 3]).await;
+    kv.put("key", "1").await?;
+    let disk = Arc::new(Semaphore::new(0));
+    fake.script(1, [Act::Hold(Arc::clone(&disk))]);
+    let mut write = kv.put("key", "2").into_future();
+    assert!(tokio::time::timeout(Duration::from_secs(4), &mut write).await.is_err());
+    disk.add_permits(1);
+    write.await?;
+    assert_eq!(fake.tags().len(), 2, "each write was sent once");
+    Ok(())
+}
+
+#[tokio::test(start_paused = true)]
 async fn an_attempt_limit_moves_a_write_on_with_its_tag() -> Result<()> {
     let fake = Fake::new(2);
     let limit = Duration::from_millis(300);

@@ -343,12 +343,16 @@ impl<'a> Call<'a> {
     }
 
     async fn attempt(&self, position: usize, link: &Link, request: Request) -> Attempt {
+        let may_be_overtaken = self.directory.may_be_overtaken(position);
+        // Another node would only forward the write to the same leader, where it would wait for a slow disk all over again.
+        let stays = may_be_overtaken && self.lane == Lane::Write;
+        let attempt_limit = if stays { self.deadline.attempt } else { self.attempt_limit };
         let ticket = Arc::new(Ticket::default());
         let (reply, answer) = oneshot::channel();
         let job = Job {
             request,
             deadline: self.deadline.at,
-            attempt: self.attempt_limit,
+            attempt: attempt_limit,
             alone: self.alone,
             ticket: Arc::clone(&ticket),
             reply,
@@ -361,10 +365,9 @@ impl<'a> Call<'a> {
         // The time for this attempt starts here.
         let mut since = Instant::now();
         let mut batches_answered = link.batches_answered();
-        let may_be_overtaken = self.directory.may_be_overtaken(position);
         if may_be_overtaken {
             // Nearly every attempt ends here, at the cost of a single timer.
-            let limit = self.attempt_limit.map_or(self.deadline.at, |limit| since + limit);
+            let limit = attempt_limit.map_or(self.deadline.at, |limit| since + limit);
             let until = Directory::slow_at().min(limit).min(self.deadline.at);
             match timeout_at(until, &mut answered).await {
                 Ok(Ok(answer)) => return Attempt::Answered(answer),
@@ -376,7 +379,7 @@ impl<'a> Call<'a> {
         }
         let mut overtaken = pin!(self.directory.overtaken(position));
         loop {
-            let limit = self.attempt_limit.map(|limit| since + limit);
+            let limit = attempt_limit.map(|limit| since + limit);
             let until = limit.map_or(self.deadline.at, |limit| limit.min(self.deadline.at));
             let waited = tokio::select! {
                 biased;
