@@ -37,6 +37,7 @@ spawnable! { |kv, key, keys|
     kv.delete(key);
     kv.delete(key).if_revision(2);
     kv.delete(prefix(key));
+    kv.delete(prefix(key)).in_batches();
     kv.range(prefix(key));
     kv.range(prefix(key)).stream().next();
     kv.count(prefix(key));
