@@ -45,8 +45,8 @@ pub use options::{Compression, Executor, Keep, LEVELS, Mode, Options, PartitionO
 pub use read_metrics::ReadMetrics;
 pub use store::{
     Checkpoint, Damage, IncomingSnapshot, Iter, IterOptions, LevelMetrics, Metrics,
-    PartitionMetrics, Pressure, RangeDigest, Replaced, Run, Salvaged, ScrubProgress, SnapshotTable,
-    StagedSnapshot, Store, VerifyReport, Versions, View, WaitMetrics, Wanted, Work,
+    PartitionMetrics, Pressure, RangeDigest, Replaced, Run, Salvaged, ScrubProgress, Size,
+    SnapshotTable, StagedSnapshot, Store, VerifyReport, Versions, View, WaitMetrics, Wanted, Work,
 };
 pub use types::{
     FileNumber, Found, KeyRange, MAX_EXTRA_BYTES, MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES,

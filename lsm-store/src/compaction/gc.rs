@@ -41,6 +41,10 @@ impl KeyFate {
         Self { kept_deletes, ..self }
     }
 
+    pub(crate) const fn bound(self) -> u64 {
+        self.bound
+    }
+
     /// Decides for the next older version. `older_elsewhere` says whether an older version may be in a
     /// source that is not part of the job; it is asked for deletes only.
     pub(crate) fn next(

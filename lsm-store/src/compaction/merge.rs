@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::compaction::cut::Cutter;
 use crate::compaction::gc::{Fate, KeyFate};
+use crate::compaction::neighbours::Neighbours;
 use crate::error::Result;
 use crate::internal_key::SEQUENCE_BELOW_ALL;
 use crate::iter::InternalIter;
@@ -39,6 +40,12 @@ pub(crate) struct MergeSpec {
     pub(crate) layout: TableLayout,
     pub(crate) cutter: Cutter,
     pub(crate) older: Older,
+}
+
+impl MergeSpec {
+    const fn rule(&self) -> KeyFate {
+        KeyFate::new(self.bound).keeping_deletes_at(self.kept_deletes)
+    }
 }
 
 /// Where versions of a key may be that are older than all of a job's and not part of it: lists of
@@ -83,6 +90,8 @@ pub(crate) struct Merge {
     spec: MergeSpec,
     /// The user key after which it begins.
     after: Option<Vec<u8>>,
+    /// Set if the input is one table that is rewritten for its garbage.
+    neighbours: Option<Neighbours>,
     started: bool,
     /// The user key that `fate` decides about.
     key: Option<Vec<u8>>,
@@ -109,6 +118,7 @@ impl Merge {
         Self {
             input,
             after: None,
+            neighbours: None,
             started: false,
             key: None,
             fate: KeyFate::new(spec.bound),
@@ -124,6 +134,12 @@ impl Merge {
     /// Begins after a user key. Where it ends is given by the bounds of the input.
     pub(crate) fn beginning_after(mut self, key: Option<Vec<u8>>) -> Self {
         self.after = key;
+        self
+    }
+
+    /// Also drops the entries that lookups in `neighbours` prove to be garbage.
+    pub(crate) fn consulting(mut self, neighbours: Option<Neighbours>) -> Self {
+        self.neighbours = neighbours;
         self
     }
 
@@ -185,7 +201,7 @@ impl Merge {
             let changed = self.key.get_or_insert_default();
             changed.clear();
             changed.extend_from_slice(self.input.key());
-            self.fate = KeyFate::new(self.spec.bound).keeping_deletes_at(self.spec.kept_deletes);
+            self.fate = self.spec.rule();
             // Cut only here: versions of a user key stay in one table.
             let bytes = self.output.as_ref().map(TableBuilder::estimated_bytes);
             if self.spec.cutter.ends_before(self.input.key(), bytes)
@@ -197,7 +213,11 @@ impl Merge {
         let key = self.input.key();
         let digest = entry_digest(&mut self.scratch, key, sequence, kind, self.input.value());
         self.merged.read.add(1, digest);
-        match self.fate.next(sequence, kind, || self.spec.older.may_hold(key)) {
+        let mut fate = self.fate.next(sequence, kind, || self.spec.older.may_hold(key));
+        if let (Fate::Keep, Some(neighbours)) = (fate, &self.neighbours) {
+            fate = neighbours.fate(key, sequence, kind, self.spec.rule())?;
+        }
+        match fate {
             Fate::Keep => {
                 let builder = match &mut self.output {
                     Some(builder) => builder,

@@ -18,6 +18,7 @@ pub(crate) mod cut;
 pub(crate) mod gc;
 pub(crate) mod manual;
 pub(crate) mod merge;
+pub(crate) mod neighbours;
 pub(crate) mod picker;
 pub(crate) mod shape;
 #[cfg(test)]

@@ -68,7 +68,7 @@ pub(crate) enum Method {
     Move,
     /// The inputs are merged into a level below level 0.
     Merge,
-    /// Neighbouring runs of level 0 become one of this epoch.
+    /// The outputs stay in level 0, in the run of this epoch: neighbouring runs become one, or one table is rewritten.
     Level0 { epoch: u64 },
 }
 

@@ -30,7 +30,7 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::Instant;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, ReentrantMutex};
 
 use crate::error::{Error, Result};
 use crate::formats::Formats;
@@ -42,6 +42,7 @@ use crate::types::{Found, PartitionId, Position, SequenceNumber};
 use crate::vfs::Vfs;
 use crate::wal;
 
+pub use background::reclaim::Size;
 use background::threads;
 pub use copy::adopt::{IncomingSnapshot, StagedSnapshot, Wanted};
 pub use copy::checkpoint::Checkpoint;
@@ -74,6 +75,8 @@ struct Handle {
     threads: Mutex<Vec<JoinHandle<()>>>,
     /// The store's own log, in [`Mode::Wal`], once it is replayed.
     wal: OnceLock<Wal>,
+    /// Held during [`Store::reclaim`]. Reentrant, because an event listener on that thread may close the store.
+    reclaiming: ReentrantMutex<()>,
 }
 
 impl Handle {
@@ -86,6 +89,8 @@ impl Handle {
             // The directory is this store's until that thread has ended.
             return sound;
         }
+        // An aborted rewrite removes its outputs, whose names the next owner of the directory may reuse.
+        drop(self.reclaiming.lock());
         self.inner.drop_paused();
         self.inner.delete_all_obsolete_files();
         let lock = self.inner.dir_lock.lock().take();
@@ -135,8 +140,12 @@ impl Store {
         };
         // A level may have been due when the store was closed.
         inner.schedule_compaction();
-        let store =
-            Self(Arc::new(Handle { inner, threads: Mutex::new(threads), wal: OnceLock::new() }));
+        let store = Self(Arc::new(Handle {
+            inner,
+            threads: Mutex::new(threads),
+            wal: OnceLock::new(),
+            reclaiming: ReentrantMutex::new(()),
+        }));
         if mode == Mode::Wal {
             let wal = Wal::open(&store)?;
             store.inner().settle_copy()?;

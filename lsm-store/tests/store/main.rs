@@ -28,6 +28,7 @@ mod metrics;
 mod open_files;
 mod parts;
 mod pitfalls;
+mod reclaim;
 mod reopen;
 mod repair;
 mod rules;

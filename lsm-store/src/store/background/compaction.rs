@@ -23,6 +23,7 @@ use crate::compaction::claims::{ClaimId, Claims};
 use crate::compaction::cut::Cutter;
 use crate::compaction::manual::{self, KeyRange, Manual};
 use crate::compaction::merge::{Merge, MergeSpec, Merged, Older, Tally};
+use crate::compaction::neighbours::Neighbours;
 use crate::compaction::picker::{
     Method, Pick, PickOptions, debt, depth, free_of_charge, may_be_due, pick,
 };
@@ -114,7 +115,7 @@ impl Inner {
                 return None;
             }
             let claim = claims.take(pick.claim(id));
-            Some(self.compaction(claim, id, levels, pick, 1))
+            Some(self.compaction(claim, id, levels, pick, 1, None))
         });
         if begun.is_none() {
             self.leave();
@@ -126,7 +127,7 @@ impl Inner {
     ///
     /// # Errors
     /// `Poisoned`, `Closed`.
-    fn enter(&self) -> Result<Option<Arc<Version>>> {
+    pub(super) fn enter(&self) -> Result<Option<Arc<Version>>> {
         let mut state = self.state.lock();
         state.check_writable()?;
         if state.jobs_stopped {
@@ -136,7 +137,7 @@ impl Inner {
         Ok(Some(Arc::clone(&state.version)))
     }
 
-    fn leave(&self) {
+    pub(super) fn leave(&self) {
         self.state.lock().compactions -= 1;
         self.changed.notify_all();
     }
@@ -255,13 +256,14 @@ impl Inner {
     }
 
     /// A job that is claimed, in as many subcompactions as its keys allow, up to `subcompactions_max`.
-    fn compaction(
+    pub(super) fn compaction(
         &self,
         claim: ClaimId,
         id: u8,
         levels: &Levels,
         pick: Pick,
         subcompactions_max: usize,
+        neighbours: Option<&Neighbours>,
     ) -> Compaction {
         let selected: Vec<(usize, Vec<Tables>)> =
             pick.inputs.iter().map(|(level, n)| (*level, select(levels, *level, n))).collect();
@@ -284,7 +286,10 @@ impl Inner {
             let upper = last.as_deref().map_or(Bound::Unbounded, Bound::Included);
             input.set_bounds(Bounds::shared(lower, upper));
             let merge = Merge::new(input, self.compaction_spec(id, levels, &pick));
-            Subcompaction::new(merge.beginning_after(after), &inputs)
+            Subcompaction::new(
+                merge.beginning_after(after).consulting(neighbours.cloned()),
+                &inputs,
+            )
         };
         let mut subcompactions = Vec::new();
         if pick.method != Method::Move {
@@ -440,7 +445,7 @@ impl Inner {
                     if pick.method == Method::Move || self.has_room_for(pick.bytes) {
                         let claim = claims.take(pick.claim(id));
                         let most = self.subcompactions_max(&pick);
-                        return Ok(Some(self.compaction(claim, id, levels, pick, most)));
+                        return Ok(Some(self.compaction(claim, id, levels, pick, most, None)));
                     }
                     let free = self.space.free().unwrap_or_default();
                     Err(Error::NoSpace { free, needed: pick.bytes })
@@ -471,7 +476,7 @@ impl Inner {
     }
 
     /// The end of every job is notified; the time limit only bounds what a mistake could cost.
-    fn wait_for_a_job(&self, claims: &mut MutexGuard<'_, Claims>) {
+    pub(super) fn wait_for_a_job(&self, claims: &mut MutexGuard<'_, Claims>) {
         let _woken = self.job_ended.wait_for(claims, LOOK_AGAIN).timed_out();
     }
 }
@@ -598,8 +603,7 @@ pub(crate) fn base(levels: &Levels) -> Tables {
 /// The runs that are older than those a merge within level 0 takes.
 fn older_runs(levels: &Levels, pick: &Pick) -> Vec<Tables> {
     let taken = |run: &&SortedRun| {
-        let first = run.tables.first().map(|t| t.meta().number);
-        first.is_some_and(|first| pick.tables().any(|t| t == first))
+        run.tables.iter().any(|table| pick.tables().any(|t| t == table.meta().number))
     };
     let oldest = levels.runs.iter().filter(taken).map(|r| r.epoch).min();
     let older = levels.runs.iter().filter(|run| Some(run.epoch) < oldest);

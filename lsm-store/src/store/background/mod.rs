@@ -17,5 +17,6 @@ mod flush_tests;
 pub(crate) mod inline;
 mod obsolete_files;
 pub(crate) mod rate_limiter;
+pub(crate) mod reclaim;
 mod subcompaction;
 pub(crate) mod threads;

@@ -3,7 +3,7 @@
 //! ```text
 //! free ≥ reserve           everything goes on
 //! reserve/2 ≤ free         merges only as far as their outputs leave half of the reserve
-//! free < reserve/2         writes are refused before anything is touched; reads and flushes go on
+//! free < reserve/2         writes are refused before anything is touched; reads, flushes and `reclaim` go on
 //! ```
 //!
 //! Free space is measured when a run begins, but not more than once per 1/32 of the reserve written; after a flush; and
@@ -19,6 +19,9 @@ use crate::store::inner::Inner;
 
 /// Free space is measured again after this fraction of the reserve was written.
 const SAMPLES_PER_RESERVE: u64 = 32;
+
+/// Reclaiming leaves this fraction of the reserve free, for the manifest and the log.
+const SPARED_BY_RECLAIM: u64 = 32;
 
 /// See the module.
 #[derive(Debug)]
@@ -110,6 +113,14 @@ impl Inner {
             self.space.free.load(Ordering::Relaxed).saturating_sub(bytes) >= self.space.half();
         self.counters.merges_refused.add(u64::from(!room));
         room
+    }
+
+    /// Returns whether a rewrite that frees space may write `bytes` first. It may use nearly all of the reserve: otherwise a
+    /// full disk would stay full.
+    pub(crate) fn has_room_to_reclaim(&self, bytes: u64) -> bool {
+        self.measure_space();
+        let spare = self.space.reserve / SPARED_BY_RECLAIM;
+        bytes <= self.space.free.load(Ordering::Relaxed).saturating_sub(spare)
     }
 
     /// The error of a wait that cannot end: nothing is merged until there is disk space.

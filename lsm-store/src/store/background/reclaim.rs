@@ -1,0 +1,197 @@
+//! [`Store::reclaim`]: frees disk space by rewriting the tables that hold garbage, one at a time and in place.
+//!
+//! Tables are visited oldest first: a tombstone can go only after the values that it hides.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use crate::compaction::gc::KeyFate;
+use crate::compaction::neighbours::{Neighbours, newest_first};
+use crate::compaction::picker::{Method, Pick};
+use crate::error::{Error, Result};
+use crate::options::Executor;
+use crate::store::Store;
+use crate::store::background::compaction::Compaction;
+use crate::store::inner::Inner;
+use crate::types::FileNumber;
+
+/// The number of samples expected to hit garbage in a table that is exactly at the threshold.
+const SAMPLES_AT_THRESHOLD: u64 = 8;
+
+/// A pass is repeated if a compaction replaced one of its tables or space ran short. The limit guarantees termination under a
+/// steady write load.
+const PASSES_MAX: usize = 4;
+
+/// The size of a store's data, history included.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub struct Size {
+    /// Bytes in tables.
+    pub tables: u64,
+    /// Bytes in memtables, not flushed yet.
+    pub memtables: u64,
+}
+
+impl Size {
+    /// Returns the bytes in tables and memtables together.
+    #[must_use]
+    pub const fn total(self) -> u64 {
+        self.tables + self.memtables
+    }
+}
+
+/// The result of visiting one table.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Visit {
+    /// It was rewritten, or is not worth a rewrite.
+    Done,
+    /// A compaction replaced it, so its garbage may now be in another table.
+    Replaced,
+    /// Its live entries, about this many bytes, do not fit on the disk.
+    NoRoom(u64),
+}
+
+impl Store {
+    /// Returns the size of the data. Takes no lock and does no I/O.
+    #[must_use]
+    pub fn size(&self) -> Size {
+        let current = self.inner().superversion.load();
+        let memtables = current.frozen.iter().chain([&current.active]);
+        Size {
+            tables: current.version.partitions.iter().flat_map(|levels| levels.sizes()).sum(),
+            memtables: memtables.map(|set| set.bytes() as u64).sum(),
+        }
+    }
+
+    /// Rewrites every table of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all reads at
+    /// or above the floor, and deletes the old files.
+    ///
+    /// Unlike [`compact`](Store::compact), this leaves other tables alone and works on a nearly full disk: it needs space for
+    /// the live part of one table, and may take that from the reserve. Only flushed writes count, so
+    /// [`flush`](Store::flush) first. Runs on the calling thread, concurrently with reads and writes, and returns early if
+    /// `is_cancelled`, which is polled between tables.
+    ///
+    /// # Errors
+    /// `NoSpace` if a table had to be skipped for lack of space; `Io`, `Corruption`, `Poisoned`, `Closed`. Completed rewrites
+    /// are kept.
+    pub fn reclaim(&self, garbage_percent: u8, is_cancelled: impl Fn() -> bool) -> Result<()> {
+        let _reclaiming = self.0.reclaiming.lock();
+        let (inner, percent) = (self.inner(), u64::from(garbage_percent.clamp(1, 100)));
+        let mut settled = BTreeSet::new();
+        let mut lacking = None;
+        for _ in 0..PASSES_MAX {
+            let mut is_complete = true;
+            lacking = None;
+            for (partition, number) in inner.tables_oldest_first() {
+                if is_cancelled() {
+                    return Ok(());
+                }
+                if settled.contains(&number) {
+                    continue;
+                }
+                let visit = inner.reclaim_table(partition, number, percent)?;
+                if let Visit::NoRoom(bytes) = visit {
+                    lacking = Some(bytes);
+                }
+                is_complete &= visit == Visit::Done;
+                // Tables above an unfinished one may have tombstones that the next pass can drop.
+                if is_complete {
+                    settled.insert(number);
+                }
+            }
+            if is_complete {
+                break;
+            }
+        }
+        let free = inner.space.free().unwrap_or_default();
+        lacking.map_or(Ok(()), |needed| Err(Error::NoSpace { free, needed }))
+    }
+}
+
+impl Inner {
+    fn tables_oldest_first(&self) -> Vec<(u8, FileNumber)> {
+        let version = Arc::clone(&self.state.lock().version);
+        let lists = version.partitions.iter().flat_map(|levels| newest_first(levels).rev());
+        let tables = lists.flat_map(|tables| tables.iter());
+        tables.map(|table| (table.meta().partition, table.meta().number)).collect()
+    }
+
+    fn reclaim_table(&self, partition: u8, number: FileNumber, percent: u64) -> Result<Visit> {
+        let slot = usize::from(partition);
+        let version = {
+            let state = self.state.lock();
+            state.check_writable()?;
+            Arc::clone(&state.version)
+        };
+        let found = version.partitions.get(slot).and_then(|levels| Neighbours::of(levels, number));
+        let Some(neighbours) = found else { return Ok(Visit::Replaced) };
+        if self.is_quarantined(number) {
+            return Ok(Visit::Done);
+        }
+        let bytes = neighbours.table.meta().len;
+        let rule = KeyFate::new(self.bound(slot));
+        let rule = rule.keeping_deletes_at(self.retention.lock().kept_deletes(slot));
+        let garbage = neighbours.estimate_garbage(rule, SAMPLES_AT_THRESHOLD * 100 / percent)?;
+        // Both would keep the old file on disk.
+        drop((version, neighbours));
+        if garbage * 100 < bytes * percent {
+            return Ok(Visit::Done);
+        }
+        if !self.has_room_to_reclaim(bytes - garbage) {
+            return Ok(Visit::NoRoom(bytes - garbage));
+        }
+        let Some(job) = self.begin_rewrite(partition, number)? else { return Ok(Visit::Replaced) };
+        self.drive(job)?;
+        self.delete_all_obsolete_files();
+        self.measure_space();
+        Ok(Visit::Done)
+    }
+
+    /// Claims a table for a rewrite, waiting for conflicting jobs. Returns `None` if one of them replaced it.
+    fn begin_rewrite(&self, partition: u8, number: FileNumber) -> Result<Option<Compaction>> {
+        loop {
+            let mut claims = self.claims.lock();
+            if let Some(version) = self.enter()? {
+                let levels = version.partitions.get(usize::from(partition));
+                let neighbours = levels.and_then(|levels| Neighbours::of(levels, number));
+                let Some((levels, neighbours)) = levels.zip(neighbours) else {
+                    self.leave();
+                    return Ok(None);
+                };
+                let pick = in_place(&neighbours);
+                let conflicts = claims.holds(number)
+                    || claims.writes(partition, pick.output_level, &pick.smallest, &pick.largest);
+                if !conflicts {
+                    let claim = claims.take(pick.claim(partition));
+                    return Ok(Some(self.compaction(
+                        claim,
+                        partition,
+                        levels,
+                        pick,
+                        1,
+                        Some(&neighbours),
+                    )));
+                }
+                self.leave();
+            }
+            if self.executor == Executor::Inline {
+                drop(claims);
+                self.work_inline()?;
+            } else {
+                self.wait_for_a_job(&mut claims);
+            }
+        }
+    }
+}
+
+fn in_place(neighbours: &Neighbours) -> Pick {
+    let meta = neighbours.table.meta();
+    Pick {
+        inputs: vec![(neighbours.level, vec![meta.number])],
+        output_level: neighbours.level,
+        method: neighbours.epoch.map_or(Method::Merge, |epoch| Method::Level0 { epoch }),
+        bytes: meta.len,
+        smallest: meta.smallest.user_key.clone(),
+        largest: meta.largest.user_key.clone(),
+    }
+}
