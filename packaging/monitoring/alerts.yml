@@ -43,6 +43,13 @@ groups:
         annotations:
           summary: "the disk of {{ $labels.instance }} is full within a day"
           action: "kvctl du says which keys take the space"
+      - alert: KvQuotaNearlyReached
+        expr: kv_quota_used_bytes / kv_quota_bytes > 0.9
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its quota"
+          action: "delete keys and run kvctl compact, or raise quota.size"
       - alert: KvAlarm
         expr: kv_alarm == 1
         labels: { severity: warning }

@@ -13,6 +13,8 @@ tests:
       - { series: 'kv_disk_free_bytes{job="kv",instance="a"}', values: "100000000000-1000x120" }
       - { series: 'kv_requests_total{job="kv",instance="a",op="put",result="ok"}', values: "0+600x120" }
       - { series: 'kv_requests_total{job="kv",instance="a",op="put",result="refused"}', values: "0+600x120" }
+      - { series: 'kv_quota_used_bytes{job="kv",instance="a"}', values: "50x120" }
+      - { series: 'kv_quota_bytes{job="kv",instance="a"}', values: "100x120" }
     promql_expr_test:
       - { expr: 'count(ALERTS) or vector(0)', eval_time: 2h, exp_samples: [{ value: 0 }] }
   - name: each fault raises its alert
@@ -35,6 +37,8 @@ tests:
       - { series: 'process_open_fds{job="kv",instance="a"}', values: "900x120" }
       - { series: 'kv_tls_expiry_timestamp_seconds{job="kv",instance="a"}', values: "86400x120" }
       - { series: 'process_max_fds{job="kv",instance="a"}', values: "1000x120" }
+      - { series: 'kv_quota_used_bytes{job="kv",instance="a"}', values: "91x120" }
+      - { series: 'kv_quota_bytes{job="kv",instance="a"}', values: "100x120" }
     promql_expr_test:
       - expr: 'count by (alertname) (ALERTS{alertstate="firing"})'
         eval_time: 2h
@@ -49,3 +53,4 @@ tests:
           - { labels: '{alertname="KvRequestsFail"}', value: 1 }
           - { labels: '{alertname="KvCertificateExpires"}', value: 1 }
           - { labels: '{alertname="KvFilesNearlyUsedUp"}', value: 1 }
+          - { labels: '{alertname="KvQuotaNearlyReached"}', value: 1 }

@@ -10,16 +10,11 @@ use raft_core::{LogIndex, Micros};
 /// Applied chunks are remembered together until they have this many bytes.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// How long nothing is written before a flush that is wanted soon.
-const HURRIED: Duration = Duration::from_secs(1);
-
 /// Decides when to flush. Pure: time and progress come in.
 #[derive(Debug)]
 pub(crate) struct FlushPolicy {
     log_bytes_max: u64,
     idle: Duration,
-    /// Space is wanted, and what was deleted takes some until that is in tables too.
-    hurries: bool,
     /// Applied and perhaps not in tables: up to this index, this many bytes; rising.
     above_durable: VecDeque<(LogIndex, u64)>,
     bytes_above_durable: u64,
@@ -35,18 +30,12 @@ impl FlushPolicy {
         Self {
             log_bytes_max,
             idle,
-            hurries: false,
             above_durable: VecDeque::new(),
             bytes_above_durable: 0,
             durable,
             last_write_at: None,
             asked_at: None,
         }
-    }
-
-    /// Whether to flush soon after each write.
-    pub(crate) const fn hurry(&mut self, hurries: bool) {
-        self.hurries = hurries;
     }
 
     /// Entries up to `upto` are being applied; `has_writes` says whether any is more than a tick.
@@ -77,8 +66,7 @@ impl FlushPolicy {
 
     /// When the idle flush is due.
     pub(crate) fn deadline(&self) -> Option<Micros> {
-        let idle = if self.hurries { self.idle.min(HURRIED) } else { self.idle };
-        self.last_write_at.map(|at| at.after(idle))
+        self.last_write_at.map(|at| at.after(self.idle))
     }
 
     /// Whether to flush now; true once for each occasion.

@@ -65,7 +65,8 @@ pub enum ConsensusInput<W> {
     Snapshot(SnapshotNews),
     /// From [`SpaceWatch`](crate::replica::SpaceWatch).
     Space(Space),
-    /// The data has begun to take more than its quota, or takes less again: by how much it has to shrink.
+    /// Rejects writes that add data until it is `None`, for drivers that enforce a limit of their own. For `quota.size`, see
+    /// [`Consensus::set_usage`](crate::replica::Consensus::set_usage).
     Quota(Option<Space>),
     /// A file of the engine is damaged: which, and where. Nothing has failed by it yet.
     Damaged(String),

@@ -369,7 +369,13 @@ pub(super) fn log_options(
 
 /// How the engine is opened.
 pub(super) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u64) -> Options {
+    let defaults = Options::new(identity.store_id(STORE_DIR), state_machine::partitions());
     Options {
+        // Freeing space on a full disk rewrites one table at a time, inside the reserve.
+        table_bytes: match config.storage.space_reserve_bytes {
+            0 => defaults.table_bytes,
+            reserve => (reserve / 4).clamp(1 << 20, defaults.table_bytes),
+        },
         uid_seed: boot_seed(seed, config.node_id, "table uids"),
         memtable_bytes: staggered(config.storage.memtable_bytes, config.node_id),
         cache_bytes: config.storage.block_cache_bytes,
@@ -379,7 +385,7 @@ pub(super) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u
         max_open_files: Shares::now().tables,
         // A replica that cannot read all of its state cannot apply commands to it.
         refuse_damaged: true,
-        ..Options::new(identity.store_id(STORE_DIR), state_machine::partitions())
+        ..defaults
     }
 }
 

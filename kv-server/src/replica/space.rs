@@ -1,16 +1,25 @@
 //! Free disk space: new entries are accepted only while a reserve is free.
 //!
-//! The reserve is for what must not fail: entries that were already accepted, ballots, and flushes. While less than the
-//! reserve is free, a leader accepts only writes that free space, and a follower still accepts entries of others. Below half
-//! of the reserve a follower accepts only small entries, such as the first one of a new leader, without which no node could
-//! serve reads; below a quarter, none.
+//! The reserve is for what must not fail: entries that were already accepted, ballots, flushes, and freeing space.
+//!
+//! | free | a leader accepts | a follower accepts |
+//! |---|---|---|
+//! | less than the reserve | commands that add no data | everything, and sends a [`DiskReport`] |
+//! | less than half of it | the same | entries that add no data, and small ones |
+//! | less than a quarter | the same | entries that add no data |
+//! | less than a 64th | nothing | nothing |
 
 use std::{
     path::{Path, PathBuf},
     sync::Arc,
+    time::Duration,
 };
 
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use lsm_store::vfs::Vfs;
+use raft_core::NodeId;
+
+use crate::state_machine::command::KIND_DISK_REPORT;
 
 /// Writes are accepted again when the reserve and this part of it are free: otherwise every deleted file would let in
 /// a few writes.
@@ -33,7 +42,7 @@ pub struct Space {
 }
 
 impl Space {
-    /// Whether there is enough for writes that free space, and for entries that others have accepted.
+    /// Whether there is enough for entries that others have accepted.
     pub(crate) const fn has_half(&self) -> bool {
         self.free >= self.needed / 2
     }
@@ -43,8 +52,56 @@ impl Space {
         self.free >= self.needed / 4
     }
 
-    const fn part(&self) -> (bool, bool, bool, bool) {
-        (self.is_short, self.is_full, self.has_half(), self.has_quarter())
+    /// Returns whether there is enough for entries that add no data.
+    pub(crate) const fn has_minimum(&self) -> bool {
+        self.free >= self.needed / 64
+    }
+
+    const fn part(&self) -> [bool; 5] {
+        [self.is_short, self.is_full, self.has_half(), self.has_quarter(), self.has_minimum()]
+    }
+}
+
+/// A follower's notice to the leader that its disk is full, or no longer is.
+///
+/// A leader that kept accepting data for a quorum without space would append entries that cannot be committed, and no delete
+/// could get past them. The report is forwarded like a command, and the leader consumes it instead of logging it. Releases
+/// before 0.4.0 reject it as an unknown command, so it is safe at every feature level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskReport {
+    pub(super) node: NodeId,
+    pub(super) free: u64,
+    pub(super) needed: u64,
+}
+
+impl DiskReport {
+    /// The time between reports while the disk is full.
+    pub const INTERVAL: Duration = Duration::from_millis(500);
+    /// The time after which the leader ignores a report.
+    pub(super) const LIFETIME: Duration = Duration::from_secs(5);
+    /// The command version that introduced reports, and their kind.
+    const HEADER: [u8; 2] = [6, KIND_DISK_REPORT];
+
+    /// Describes the disk of `node`.
+    #[must_use]
+    pub const fn new(node: NodeId, space: Space) -> Self {
+        Self { node, free: space.free, needed: space.needed }
+    }
+
+    /// Encodes the report as the command of a [`Proposal`](crate::replica::Proposal). The response has no meaning.
+    #[must_use]
+    pub fn encode(self) -> Bytes {
+        let mut out = BytesMut::from(&Self::HEADER[..]);
+        for number in [self.node.get(), self.free, self.needed] {
+            out.put_u64_le(number);
+        }
+        out.freeze()
+    }
+
+    pub(super) fn decode(command: &[u8]) -> Option<Self> {
+        let mut fields = command.strip_prefix(&Self::HEADER)?;
+        let mut next = || fields.try_get_u64_le().ok();
+        Some(Self { node: NodeId::new(next()?)?, free: next()?, needed: next()? })
     }
 }
 
@@ -108,7 +165,8 @@ mod tests {
             (500, None),
             (449, Some(Space { free: 449, needed: 900, is_full: true, is_short: true })),
             (224, Some(Space { free: 224, needed: 900, is_full: true, is_short: true })),
-            (0, None),
+            (14, None),
+            (0, Some(Space { free: 0, needed: 900, is_full: true, is_short: true })),
             (899, Some(Space { free: 899, needed: 900, is_full: true, is_short: true })),
             (900, Some(Space { free: 900, needed: 900, is_full: false, is_short: true })),
             (800, None),

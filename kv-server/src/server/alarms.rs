@@ -5,6 +5,7 @@
 //! |---|---|---|
 //! | `disk_low` | free space below 4 times `storage.reserve` | 5 times |
 //! | `disk_full` | below `storage.reserve`, or the data takes more than `quota.size` | an eighth more; 95 % of the quota |
+//! | `quota_low` | the data takes more than 80 % of `quota.size` | 75 % |
 //! | `disk_slow` | 1 % of the log writes took over 100 ms, for a minute; or a write or apply takes longer than `raft.disk-stall` | half of it, for a minute |
 //! | `memory` | the process uses 85 % of what the machine or container has | 80 % |
 //! | `files` | 80 % of the files and connections are open that may be | 75 % |
@@ -19,6 +20,7 @@
 use std::{fmt, time::Duration};
 
 use super::{metrics::words, state_checks::Verdict};
+use crate::replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
@@ -31,6 +33,7 @@ words! {
     Kind {
         DiskLow = "disk_low",
         DiskFull = "disk_full",
+        QuotaLow = "quota_low",
         DiskSlow = "disk_slow",
         Memory = "memory",
         Files = "files",
@@ -67,8 +70,9 @@ pub(crate) struct Facts {
     /// Members without a connection to this node.
     pub(crate) peers_down: Vec<u64>,
     pub(crate) is_quarantined: bool,
-    /// The size of the data and its quota, if it is over that.
-    pub(crate) over_quota: Option<Part>,
+    pub(crate) usage: Usage,
+    /// The quota is exceeded, and writes have not resumed yet.
+    pub(crate) is_over_quota: bool,
     /// The cluster requires TLS, and this node has none.
     pub(crate) lacks_certificate: bool,
     /// What the comparison with the other nodes says.
@@ -195,22 +199,21 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
             (5, 1),
             "old history is discarded, and writes will be refused: delete files, or enlarge the disk",
         ),
-        Kind::DiskFull => match facts.over_quota {
-            Some(Part { used, whole }) => Finding::Bad {
-                text: format!(
-                    "the data takes {} MiB, and `quota.size` permits {}: delete keys and discard their history (`kvctl compact`), or raise it",
-                    used >> 20,
-                    whole >> 20
-                ),
-                for_time: at_once,
-            },
-            None => below(
-                facts,
-                (1, 1),
-                (9, 8),
-                "writes are refused, reads and deletes still work: delete keys or files, or enlarge the disk",
-            ),
+        Kind::DiskFull if facts.is_over_quota => {
+            Finding::Bad { text: quota_exceeded(facts.usage), for_time: at_once }
+        }
+        Kind::DiskFull => below(
+            facts,
+            (1, 1),
+            (9, 8),
+            "writes are refused, reads and deletes still work: delete keys and discard their history (`kvctl compact`), or enlarge the disk",
+        ),
+        Kind::QuotaLow if facts.usage.exceeds(WARN_PERCENT) => Finding::Bad {
+            text: quota_text(facts.usage, "writes will be refused at the limit"),
+            for_time: at_once,
         },
+        Kind::QuotaLow if facts.usage.exceeds(WARN_PERCENT - 5) => Finding::Between,
+        Kind::QuotaLow => Finding::Good { for_time: at_once },
         Kind::DiskSlow if facts.is_stalled => Finding::Bad {
             text:
                 "writing or applying the log does not finish: check whether the disk hangs"
@@ -294,6 +297,18 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
     }
 }
 
+/// Describes an exceeded quota and how to recover.
+pub(crate) fn quota_exceeded(usage: Usage) -> String {
+    quota_text(usage, &format!("writes are refused until it is down to {RESUME_PERCENT} %"))
+}
+
+fn quota_text(usage: Usage, consequence: &str) -> String {
+    let [used, quota] = [usage.used, usage.quota].map(|bytes| bytes as f64 / f64::from(1 << 20));
+    format!(
+        "the data takes {used:.1} MiB, and `quota.size` permits {quota:.1} MiB; {consequence}: delete keys and discard their history (`kvctl compact`), or raise the quota"
+    )
+}
+
 /// The disk has less than the first part of the reserve free, or at least the second.
 fn below(facts: &Facts, bad: (u64, u64), good: (u64, u64), advice: &str) -> Finding {
     let part = |(times, of): (u64, u64)| facts.reserve / of * times;
@@ -365,6 +380,17 @@ mod tests {
         let free = [1025, 1023, 255, 280, 288, 1279, 1280];
         let facts = free.map(|free| Facts { free: Some(free * MIB), ..well() });
         let expected = ["1 +disk_low", "2 +disk_full", "4 -disk_full", "6 -disk_low"];
+        assert_eq!(history((0..).zip(facts)), expected);
+    }
+
+    #[test]
+    fn the_quota_warns_at_80_percent() {
+        let facts = [79, 81, 101, 76, 75].map(|used| Facts {
+            usage: Usage::new(used, 100),
+            is_over_quota: used > 100,
+            ..well()
+        });
+        let expected = ["1 +quota_low", "2 +disk_full", "3 -disk_full", "4 -quota_low"];
         assert_eq!(history((0..).zip(facts)), expected);
     }
 

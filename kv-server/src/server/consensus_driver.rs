@@ -38,6 +38,7 @@ use crate::{
         consensus_queue::{After, Driver},
         failure::ServerFailure,
         founding::Founding,
+        held_writes::HeldWrites,
         inbox::{Inbox, Load},
         peers::PeerKeeper,
         roles,
@@ -100,6 +101,7 @@ pub(crate) struct ConsensusDriver {
     peers: PeerKeeper,
     storage_notes: StorageNotes,
     founding: Founding,
+    held: HeldWrites,
     out: Outputs<Waiter>,
     /// Outgoing messages by peer, reused.
     outgoing: Vec<Vec<Envelope>>,
@@ -120,6 +122,8 @@ impl Driver for ConsensusDriver {
         if self.ended {
             return After::End;
         }
+        self.consensus.set_usage(self.shared.capacity.limited_usage());
+        self.held.release(&self.shared, &mut self.consensus);
         for item in work.drain(..) {
             self.ended |= self.handle(item);
         }
@@ -146,7 +150,7 @@ impl Driver for ConsensusDriver {
             Some(_) | None => self.shared.clock.instant(deadline),
         };
         self.due = Some((deadline, due));
-        After::Next(due)
+        After::Next(due.into_iter().chain(self.held.deadline()).min())
     }
 }
 
@@ -167,6 +171,7 @@ impl ConsensusDriver {
             peers,
             storage_notes,
             founding,
+            held: HeldWrites::default(),
             out: Outputs::new(),
             outgoing: Vec::new(),
             reads: Vec::new(),
@@ -212,12 +217,12 @@ impl ConsensusDriver {
                     proposal.waiter.answer(Err(WireError::Timeout { node }));
                 }
             }
-            Work::Propose { proposals, deadline: _ } => {
+            Work::Propose { proposals, deadline } => {
                 // They are of one call.
                 if let Some(first) = proposals.first() {
                     first.waiter.reached(Stage::Taken, Instant::now());
                 }
-                self.consensus.handle(now, ConsensusInput::Propose(proposals));
+                self.held.propose(&self.shared, &mut self.consensus, proposals, deadline);
             }
             Work::Administer { slot, deadline, .. } if Instant::now() >= deadline => {
                 slot.fill(Err(WireError::Timeout { node }));

@@ -26,6 +26,7 @@ mod access;
 mod advice;
 mod alarms;
 mod call;
+mod capacity;
 mod consensus_driver;
 mod consensus_queue;
 #[cfg(test)]
@@ -42,6 +43,7 @@ mod failure;
 mod forward;
 mod founding;
 mod health;
+mod held_writes;
 mod http;
 mod http_connection;
 mod idle_clients;

@@ -27,6 +27,7 @@ use crate::{
     server::{
         access::{Audit, Event, Logins},
         alarms::Alarms,
+        capacity::Capacity,
         consensus_driver::ConsensusDriver,
         consensus_queue::ConsensusQueue,
         failure::Lifecycle,
@@ -115,6 +116,8 @@ pub(crate) struct Shared {
     pub gate: ReadGate,
     /// Measures expensive writes before they are proposed.
     pub preflight: Preflight,
+    /// How full the node is.
+    pub capacity: Capacity,
     /// The level of the cluster.
     pub level: watch::Sender<Level>,
     /// Users and roles.

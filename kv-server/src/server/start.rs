@@ -50,6 +50,7 @@ use crate::{
         accept::Acceptor,
         accept_http::HTTP_IDLE_MIN,
         access::{Audit, Logins, maintain_token_key},
+        capacity::{Capacity, Reclaimer, report_disk},
         consensus_driver::{ConsensusDriver, Downstream},
         consensus_queue::ConsensusQueue,
         duplicates::PeerProcesses,
@@ -240,7 +241,6 @@ pub(super) fn start(
         shared: Arc::clone(&shared),
         status: Arc::clone(&status),
         router: Arc::clone(&router),
-        state,
         vfs,
         data_dir: config.data_dir.clone(),
         reserve: config.storage.reserve_bytes,
@@ -248,6 +248,7 @@ pub(super) fn start(
         ports: [client_addr, peer_addr],
     };
     drop(vitals_runtime.spawn(vitals.run()));
+    drop(vitals_runtime.spawn(report_disk(Arc::clone(&shared), Arc::clone(&router))));
     drop(vitals_runtime.spawn(maintain_token_key(Arc::clone(&router))));
     let snapshots = SnapshotDoor {
         node: shared.node(),
@@ -354,6 +355,7 @@ fn shared_state(
         newest_level,
         inbox: Arc::new(ConsensusQueue::new(client_limit, PEER_LOAD_MAX)),
         gate,
+        capacity: Capacity::new(replica.state_reader.clone(), Arc::clone(&operations)),
         level: watch::Sender::new(replica.state_reader.applied().level),
         logins: Logins::new(config.node_id.get(), access.clone(), access_epoch.subscribe()),
         access_epoch,
@@ -422,6 +424,8 @@ fn start_threads(
     spawn(shared, "kv-log", move |shared| run_log(shared, &log, log_writer, space))?;
     spawn(shared, "kv-apply", move |shared| run_apply(shared, &apply, applier))?;
     spawn(shared, "kv-fetch", move |shared| run_fetch(shared, &fetch, &log_reader))?;
+    let apply = Arc::clone(&downstream.apply);
+    spawn(shared, "kv-reclaim", move |shared| Reclaimer::run(shared, &apply))?;
     start_snapshots(shared, &network, &downstream, snapshot_source, snapshot_receiver)?;
     start_readers(config, shared, network.frames, &state_reader, read_jobs)?;
 

@@ -11,9 +11,9 @@ use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
 use tokio::sync::oneshot;
 
 use crate::{
-    replica::{self, ReplicaStatus},
+    replica::{self, ReplicaStatus, WARN_PERCENT},
     server::{
-        alarms::Kind,
+        alarms::{Kind, quota_exceeded},
         inbox::{Class, Load},
         shared::{Shared, Work},
     },
@@ -101,6 +101,9 @@ impl StatusSource {
             .collect();
         let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
         alarms.extend(storage_alarms(replica));
+        let usage = self.shared.capacity.usage();
+        alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
+        let nears_quota = !replica.is_over_quota && usage.exceeds(WARN_PERCENT);
         for link in links.iter().filter(|link| !link.connected) {
             if let Some(error) = &link.last_error {
                 alarms.push(format!("no connection to node {}: {error}", link.peer));
@@ -120,7 +123,7 @@ impl StatusSource {
         let lasting = self.shared.alarms.lock();
         let lasting = lasting.all().filter(|alarm| {
             let is_told = alarm.kind == Kind::DiskSlow && replica.is_stalled;
-            let is_quota = alarm.kind == Kind::DiskFull && replica.space.is_none();
+            let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
             is_quota || slowly.contains(&alarm.kind) && !is_told
         });
         alarms.extend(lasting.map(ToString::to_string));

@@ -99,13 +99,14 @@ pub(crate) fn check_space(shared: &Shared, watch: &mut SpaceWatch) {
             node,
             free,
             needed,
-            "the disk is full: writes are refused, reads still work"
+            "the disk is full: writes are refused, reads and deletes still work"
         );
     } else if is_short {
         tracing::warn!(node, free, "disk space is low: old history is discarded");
     } else {
         tracing::info!(node, free, "there is enough free disk space again");
     }
+    shared.capacity.disk.send_replace(Some(space));
     shared.inbox.push(Work::Input(ConsensusInput::Space(space)));
 }
 

@@ -19,11 +19,11 @@ use tokio::time::MissedTickBehavior;
 
 use crate::{
     level::Level,
-    replica::{ConsensusInput, Space, StateReader, condemn_store},
+    replica::{ConsensusInput, condemn_store},
     server::{
         advice::{Elections, FileSystem, Situation, advice},
         alarms::{Change, Facts, Part},
-        metrics::{Counts, Process, exposition::table_bytes},
+        metrics::{Counts, Process},
         page::Figures,
         router::Router,
         shared::{Shared, Work},
@@ -47,7 +47,6 @@ pub(crate) struct Vitals {
     pub(crate) shared: Arc<Shared>,
     pub(crate) status: Arc<StatusSource>,
     pub(crate) router: Arc<Router>,
-    pub(crate) state: StateReader,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,
     pub(crate) reserve: u64,
@@ -77,7 +76,6 @@ struct Last {
     clock_offset: Duration,
     memory: Option<Part>,
     files: Option<Part>,
-    is_over_quota: bool,
     elections: Elections,
     /// Whether the data is being given up.
     starts_anew: bool,
@@ -157,22 +155,6 @@ impl Vitals {
                 .map(|(client, count)| (client.to_string(), count as f64 / total as f64)),
             disk_full_in_s: full_in(&last.space, self.reserve).map(|left| left.as_secs()),
         }
-    }
-
-    /// Tells consensus when the data begins to take more than its quota, and when it takes clearly less again.
-    fn over_quota(&self, last: &mut Last) -> Option<Part> {
-        let quota = self.shared.operations.load().quota_bytes;
-        let size = if quota == 0 { 0 } else { table_bytes(&self.state) };
-        let enough = quota / 20 * 19;
-        let is_over = size > if last.is_over_quota { enough } else { quota };
-        if is_over != last.is_over_quota {
-            last.is_over_quota = is_over;
-            let (free, needed) = (quota.saturating_sub(size), size.saturating_sub(enough));
-            let space = Space { free, needed, is_full: true, is_short: true };
-            let news = ConsensusInput::Quota(is_over.then_some(space));
-            self.shared.inbox.push(Work::Input(news));
-        }
-        is_over.then_some(Part { used: size, whole: quota })
     }
 
     /// Compares this node's data with that of the others, see `state_checks`.
@@ -266,7 +248,8 @@ impl Vitals {
             has_leader: replica.leader.is_some(),
             peers_down: down.map(|peer| peer.id.get()).collect(),
             is_quarantined: replica.quarantine.is_some() || !replica.is_whole,
-            over_quota: self.over_quota(last),
+            usage: self.shared.capacity.usage(),
+            is_over_quota: replica.is_over_quota,
             lacks_certificate: needs_tls && self.tls.is_none(),
             state: self.compare(last, cluster.membership()).await,
         }

@@ -47,7 +47,7 @@ use serde::{Serialize, de::DeserializeOwned};
 
 pub use self::classify::stamp_of;
 pub(crate) use self::classify::{
-    changes_leases, is_retry_safe, is_tick, makes_room, may_delete_ranges, version_of_body,
+    changes_leases, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
 };
 use crate::{
     level::Level,
@@ -103,6 +103,8 @@ const KIND_ORDERED: u8 = 18;
 const KIND_GRANT_LEASE_AS: u8 = 19;
 const KIND_IMPORT: u8 = 20;
 const KIND_ACCESS_V6: u8 = 24;
+/// Reserved for [`DiskReport`](crate::replica::DiskReport), which is forwarded like a command but never logged.
+pub(crate) const KIND_DISK_REPORT: u8 = 25;
 
 /// A command, its bytes shared with the entry it came from.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::{
-    KIND_COMPACT, KIND_DELETE, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES,
-    KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE,
-    KIND_SIGNED, KIND_TICK, KIND_TRANSACTION, SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
+    KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS,
+    KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SIGNED, KIND_TICK, KIND_TRANSACTION,
+    SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
 };
 
 /// The stamp of an entry's body, if it is long enough to have one.
@@ -33,12 +33,6 @@ fn tag_of(command: &[u8]) -> Range<usize> {
 pub(crate) fn is_retry_safe(command: &[u8]) -> bool {
     kind_of(command) == KIND_REGISTER
         || command.get(tag_of(command)).is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
-}
-
-/// Whether a command lets go of something and stores next to nothing.
-pub(crate) fn makes_room(command: &[u8]) -> bool {
-    let kind = kind_of(command);
-    [KIND_DELETE, KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_COMPACT].contains(&kind)
 }
 
 /// Whether a command may delete keys that it does not name, as far as its kind tells.

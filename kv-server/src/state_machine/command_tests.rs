@@ -3,6 +3,7 @@
 use raft_rpc::{Growing, OrderedOperation};
 
 use super::*;
+use crate::state_machine::adds_data;
 
 fn tagged(operation: WriteOperation) -> WriteRequest {
     let tag = SessionTag { session: 0x0102, sequence: 7, lowest_unacknowledged: 5 };
@@ -186,7 +187,8 @@ fn what_older_releases_do_not_know_asks_for_a_level() {
     assert_eq!(validate(signed.clone()), Ok(Level::THREE));
     assert!(decode(sign(&signed, author)).is_err(), "one signature is enough");
     let delete = encode(&tagged(WriteOperation::Compact { revision: 4 }));
-    assert!(makes_room(&delete) && makes_room(&sign(&delete, author)), "whoever has signed it");
+    assert!(!adds_data(&sign(&delete, author)));
+    assert!(adds_data(&sign(&encode(&put(Condition::Always)), author)));
 }
 
 #[test]

@@ -1,12 +1,12 @@
 //! Disks that are full, and disks that do not answer.
 
-use kv_server::replica::ReplicaConfig;
+use kv_server::replica::{ConsensusInput, DiskReport, Proposal, ReplicaConfig};
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::RoleKind;
 use raft_rpc::{KeyRange, Response, WireError, WriteOperation, WriteRequest};
 
 use crate::{
-    harness::{Cluster, put},
+    harness::{Cluster, node_id, put, register},
     written,
 };
 
@@ -137,21 +137,46 @@ fn nodes_whose_disks_are_all_full_elect_and_serve_reads() {
 
 #[test]
 fn a_full_disk_takes_what_makes_room() {
-    let mut cluster = Cluster::with(3, 4, tune);
-    let first = cluster.await_leader();
-    written(cluster.write(first, &put("a", "1")));
-    for id in 1..=3 {
-        leave(&mut cluster, id, RESERVE * 3 / 4);
+    for free in [RESERVE * 3 / 4, RESERVE / 6] {
+        let mut cluster = Cluster::with(3, 4, tune);
+        let first = cluster.await_leader();
+        written(cluster.write(first, &put("a", "1")));
+        for id in 1..=3 {
+            leave(&mut cluster, id, free);
+        }
+        cluster.run(2_000);
+        let leader = cluster.await_leader();
+        cluster.write(leader, &register()).expect("a new session");
+        let range = KeyRange { start: "a".into(), end: None };
+        let operation = WriteOperation::DeleteRange { range };
+        let deleted = cluster.write(leader, &WriteRequest { tag: None, operation });
+        assert!(matches!(deleted, Ok(Response::Deleted { count: 1, .. })), "{deleted:?}");
+        let refused = cluster.write(leader, &put("a", "2"));
+        assert!(matches!(refused, Err(WireError::NoSpace { .. })), "{refused:?}");
+        assert!(cluster.content(leader).is_empty(), "it was deleted");
     }
-    cluster.run(2_000);
+}
+
+#[test]
+fn a_leader_with_space_refuses_data_while_its_quorum_has_none() {
+    let mut cluster = Cluster::with(3, 4, tune);
     let leader = cluster.await_leader();
-    let range = KeyRange { start: "a".into(), end: None };
-    let operation = WriteOperation::DeleteRange { range };
-    let deleted = cluster.write(leader, &WriteRequest { tag: None, operation });
-    assert!(matches!(deleted, Ok(Response::Deleted { count: 1, .. })), "{deleted:?}");
+    let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
+    leave(&mut cluster, full, RESERVE * 3 / 4);
+    cluster.run(200);
+    let command = DiskReport::new(node_id(full), cluster.status(full).space.unwrap()).encode();
+    let report = Proposal { command, return_previous: false, waiter: cluster.token() };
+    cluster.input(leader, ConsensusInput::Propose(vec![report]));
+    written(cluster.write(leader, &put("a", "1")));
+
+    cluster.crash(other, CrashPolicy::LOSE_UNSYNCED);
+    cluster.run(1_000);
     let refused = cluster.write(leader, &put("a", "2"));
-    assert!(matches!(refused, Err(WireError::NoSpace { .. })), "{refused:?}");
-    assert!(cluster.content(leader).is_empty(), "it was deleted");
+    assert!(matches!(refused, Err(WireError::NoSpace { node, .. }) if node == full), "{refused:?}");
+    cluster.write(leader, &register()).expect("a new session");
+    // The report expires.
+    cluster.run(5_000);
+    written(cluster.write(leader, &put("a", "3")));
 }
 
 #[test]

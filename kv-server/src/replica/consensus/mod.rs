@@ -32,11 +32,12 @@ use raft_core::{
 };
 use raft_rpc::{AdminResponse, Response, WireError};
 
+pub(crate) use self::disk::Admission;
 use self::lease_requests::LeaseRequest;
 use crate::{
     level::{self, Level},
     replica::{
-        Applied, ApplyDone, ApplyJob, ConsensusInput, FetchDone, FetchError, FetchJob,
+        Applied, ApplyDone, ApplyJob, ConsensusInput, DiskReport, FetchDone, FetchError, FetchJob,
         HistoryConfig, InForce, LogDone, LogJob, Outputs, Proposal, ReadsReady, ReplicaFailure,
         SnapshotJob, SnapshotNews, Space, StorageConfig,
         backlog::Backlog,
@@ -46,6 +47,7 @@ use crate::{
         history::HistoryPolicy,
         leases::LeaseKeeper,
         pending::Pending,
+        quota::Quota,
     },
     state_machine::command,
 };
@@ -103,8 +105,11 @@ pub struct Consensus<W> {
     persist_stall: Duration,
     /// While the disk has too little room for new entries.
     space: Option<Space>,
-    /// What is over the quota, if anything.
-    quota: Option<Space>,
+    /// The last [`ConsensusInput::Quota`].
+    imposed_limit: Option<Space>,
+    quota: Quota,
+    /// Followers with full disks, and when their reports expire.
+    full_peers: BTreeMap<NodeId, (Micros, DiskReport)>,
     /// The disk has little room left: old history is not worth it.
     is_short: bool,
     /// Damage to the engine that no other node could repair.
@@ -188,7 +193,9 @@ impl<W> Consensus<W> {
             now,
             persist_stall: parts.persist_stall,
             space: None,
-            quota: None,
+            imposed_limit: None,
+            quota: Quota::default(),
+            full_peers: BTreeMap::new(),
             is_short: false,
             damage: None,
             quarantine,
@@ -262,7 +269,7 @@ impl<W> Consensus<W> {
                 self.fail(ReplicaFailure::Damaged { reason });
             }
             ConsensusInput::Space(space) => self.on_space(now, space),
-            ConsensusInput::Quota(space) => self.on_quota(space),
+            ConsensusInput::Quota(space) => self.imposed_limit = space,
             ConsensusInput::Damaged(reason) => self.on_damage(reason),
             ConsensusInput::Fetched(done) => self.on_fetched(now, done),
             ConsensusInput::Snapshot(news) => self.on_snapshot(now, news),
@@ -300,6 +307,7 @@ impl<W> Consensus<W> {
                 self.perform(now, effect, out);
             }
             self.effects = effects;
+            self.settle_quota();
             self.answer_lease_requests(out);
             self.tell_membership(out);
             self.tell_whole(out);
@@ -361,10 +369,13 @@ impl<W> Consensus<W> {
         }
     }
 
-    fn queue(&mut self, proposal: Proposal<W>) {
+    /// Takes one write of a [`ConsensusInput::Propose`].
+    pub(crate) fn queue(&mut self, proposal: Proposal<W>) {
         // A command that no node could apply must not enter the log: every node would stop at it.
         let refusal = if self.failure.is_some() {
             None
+        } else if let Some(report) = DiskReport::decode(&proposal.command) {
+            Some(self.on_disk_report(report))
         } else if let Some(full) = self.lacks_room_for(&proposal.command) {
             Some(full)
         } else if self.waiting_proposals() >= self.waiting_proposals_max {
@@ -377,7 +388,10 @@ impl<W> Consensus<W> {
         };
         match refusal {
             Some(error) => self.refused.push((proposal.waiter, error)),
-            None => self.queued.push(proposal),
+            None => {
+                self.quota.admit(proposal.command.len());
+                self.queued.push(proposal);
+            }
         }
     }
 

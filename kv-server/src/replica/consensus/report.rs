@@ -32,7 +32,7 @@ impl<W> Consensus<W> {
             is_whole: self.is_whole,
             lease_until: raft.lease_until,
             space: self.space,
-            is_over_quota: self.quota.is_some(),
+            is_over_quota: self.quota.exceeded().is_some() || self.imposed_limit.is_some(),
             damage: self.damage.clone(),
             is_stalled: self.raft.is_apply_stalled()
                 || raft.oldest_write_at.is_some_and(|at| at.after(self.persist_stall) < self.now),

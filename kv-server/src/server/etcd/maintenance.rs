@@ -16,8 +16,8 @@ use super::{
     mismatch, signed, unsigned,
 };
 use crate::{
-    server::{http::ETCD_SERVER, metrics::exposition::table_bytes},
-    state_machine::successor,
+    server::http::ETCD_SERVER,
+    state_machine::{access::Need, successor},
 };
 
 /// etcd's numbers of alarms.
@@ -27,10 +27,8 @@ const CORRUPT: i32 = 2;
 impl Caller {
     pub(super) async fn node_status(&self, _request: Nothing) -> Outcome<StatusResponse> {
         let status = self.gateway.status.collect().await;
-        let memory = self.gateway.state.engine().metrics();
-        let memory = memory.active_memtable_bytes + memory.frozen_memtable_bytes;
-        let size = signed(table_bytes(&self.gateway.state) + memory);
-        let quota = self.gateway.shared.operations.load().quota_bytes;
+        let usage = self.gateway.shared.capacity.usage();
+        let size = signed(usage.used);
         Ok(StatusResponse {
             header: self.header(status.revision),
             version: ETCD_SERVER.to_owned(),
@@ -43,7 +41,7 @@ impl Caller {
             db_size_in_use: size,
             is_learner: !status.voter,
             storage_version: String::new(),
-            db_size_quota: signed(quota),
+            db_size_quota: signed(usage.quota),
         })
     }
 
@@ -73,9 +71,19 @@ impl Caller {
         Ok(AlarmResponse { header, alarms: alarms.into_iter().collect() })
     }
 
-    /// Free space is used again by itself.
+    /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
     pub(super) async fn defragment(&self, _request: Nothing) -> Outcome<HeaderResponse> {
-        Ok(HeaderResponse::default())
+        self.check(Need::Admin)?;
+        // The compaction may have gone through another node. Without a leader, the local state has to do.
+        drop(tokio::time::timeout(self.gateway.leaderless_max, self.catch_up()).await);
+        let shared = &self.gateway.shared;
+        tokio::select! {
+            () = shared.lifecycle.winding_down() => Err(errors::stopped()),
+            result = shared.capacity.defragment() => match result {
+                Ok(()) => Ok(HeaderResponse::default()),
+                Err(reason) => Err(errors::internal(format!("cannot defragment: {reason}"))),
+            },
+        }
     }
 
     /// A hash over all keys as they were at a revision: equal on all members.

@@ -36,13 +36,6 @@ pub(crate) struct Exposition {
     tls: Option<Arc<NodeTls>>,
 }
 
-/// The size of the data on disk.
-pub(crate) fn table_bytes(state: &StateReader) -> u64 {
-    let metrics = state.engine().metrics();
-    let levels = metrics.partitions.iter().flat_map(|partition| &partition.levels);
-    levels.map(|level| level.bytes).sum()
-}
-
 impl Exposition {
     pub(crate) const fn new(
         shared: Arc<Shared>,
@@ -347,7 +340,19 @@ impl Exposition {
         let bytes =
             levels.iter().enumerate().map(|(number, (_, bytes))| (by_level(number), *bytes));
         sheet.gauge("kv_store_table_bytes", "Size of the tables.", Each(bytes));
-        sheet.gauge("etcd_mvcc_db_total_size_in_bytes", SAME, table_bytes(&self.state));
+        let usage = self.shared.capacity.usage();
+        sheet.gauge(
+            "kv_quota_used_bytes",
+            "Size of the data that `quota.size` limits: tables and memtables.",
+            usage.used,
+        );
+        sheet.gauge("etcd_mvcc_db_total_size_in_bytes", SAME, usage.used);
+        sheet.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", SAME, usage.used);
+        // Absent without a quota: alerts divide by it.
+        if usage.quota > 0 {
+            sheet.gauge("kv_quota_bytes", "The setting `quota.size`.", usage.quota);
+            sheet.gauge("etcd_server_quota_backend_bytes", SAME, usage.quota);
+        }
         let memtables = metrics.active_memtable_bytes + metrics.frozen_memtable_bytes;
         sheet.gauge(
             "kv_store_memtable_bytes",
