@@ -431,7 +431,7 @@ pub static SETTINGS: &[Setting] = &[
         "Number of threads for reads from disk"),
 
     file_size!("quota.size", "quota-size", "KV_QUOTA_SIZE", operations.quota_bytes, 0..=u64::MAX,
-        "Maximum size of the data on disk; beyond it, only deletes are accepted; 0 for no limit"),
+        "Maximum size of the data and its history; beyond it, puts are refused; 0 for no limit"),
 
     Setting { name: "http.enabled", flag: "http-enabled", variable: "KV_HTTP_ENABLED", value_name: "",
         help: "Answer HTTP on the client port: a page, health and metrics",
