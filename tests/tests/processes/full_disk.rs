@@ -6,12 +6,15 @@ use std::{
     process::{Command, Stdio},
 };
 
+use kv_client::{ErrorKind, prefix};
+use kv_server::cli::probe::wait_until;
 use kv_server::require;
 use raft_rpc::StorageState;
 use tests::{
-    cluster::{Cluster, node},
+    cluster::{Cluster, WAIT_LIMIT, node},
     programs,
 };
+use xxhash_rust::xxh3::xxh3_64;
 
 /// A file system in memory.
 pub(crate) struct Mount(PathBuf);
@@ -97,4 +100,47 @@ async fn a_full_disk_refuses_writes_with_exit_code_4_and_everything_goes_on_when
     cluster.wait_for_status(id, "has room", |s| s.storage == StorageState::Ok).await;
     assert!(put(&cluster, "after").status.success(), "writes go on");
     assert_eq!(cluster.stop(id), Some(0), "{}", cluster.log(id));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn deleting_and_compacting_recovers_when_only_the_followers_disks_are_full() {
+    let mut cluster = Cluster::new(programs!(), 3).await;
+    let small = [node(2), node(3)];
+    let mounts: Option<Vec<_>> =
+        small.iter().map(|id| Mount::new(cluster.directory(*id), "32m")).collect();
+    let Some(_mounts) = mounts else { return };
+    cluster.set_extra_arguments(&[
+        "--storage-reserve=16MiB",
+        "--storage-memtable=1MiB",
+        "--storage-log-segment=1MiB",
+        "--storage-log-trailing=0",
+        "--raft-election=1s",
+    ]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let moved = cluster.kvctl(&cluster.ids(), &["transfer-leader", "1"]);
+    assert!(moved.status.success(), "{moved:?}");
+    let value: Vec<u8> =
+        (0..1_u64 << 14).flat_map(|at| xxh3_64(&at.to_le_bytes()).to_le_bytes()).collect();
+    let (kv, mut written) = (cluster.client().await, 0);
+    let refused = loop {
+        match kv.put(format!("{}/{written}", written % 4), value.clone()).await {
+            Ok(_) => written += 1,
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(refused.kind(), ErrorKind::NoSpace, "{refused}");
+
+    let kv = cluster.client().await;
+    for part in ["0/", "1/", "3/"] {
+        kv.compact(kv.delete(prefix(part)).await.unwrap().revision).await.unwrap();
+    }
+    for n in 0..written / 4 {
+        let accepted = wait_until(WAIT_LIMIT, async || {
+            kv.put(format!("new/{n}"), value.clone()).await.map_err(|error| error.to_string())
+        });
+        accepted.await.unwrap();
+    }
+    assert_eq!(kv.get("2/2").await.unwrap().unwrap().value, value);
+    cluster.wait_for_equal_states().await;
 }
