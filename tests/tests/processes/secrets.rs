@@ -150,3 +150,20 @@ async fn a_password_set_by_its_hash_is_never_empty() {
     set_hash(&root, "certificate", HASH).await.unwrap();
     assert!(!logs_in("certificate", "from-hash").await);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_full_store_still_gets_a_new_signing_key() {
+    let mut cluster = before_the_upgrade(1).await;
+    cluster.stop(node(1));
+    cluster.set_extra_arguments(&["--quota-size", "1"]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let alice = client_as(&cluster, "alice", "alice's").await;
+    let full = wait_until(WAIT_LIMIT, async || match alice.put("a", "1").await {
+        Err(error) if error.kind() == ErrorKind::NoSpace => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    full.await.unwrap();
+    alice.cluster().raise_level(4).await.unwrap();
+    authenticate(&cluster.endpoint(node(1)), "alice", "alice's").await.unwrap();
+}
