@@ -249,7 +249,7 @@ async fn a_refused_serializable_transaction_is_in_the_audit_log() {
     stranger.ask::<TxnResponse>("etcdserverpb.KV/Txn", &read).await.unwrap_err();
     let noted = wait_until(WAIT_LIMIT, async || {
         let text = fs::read_to_string(&audit).unwrap();
-        if text.contains("hidden") { Ok(()) } else { Err(text) }
+        if text.contains("anonymous may not use this cluster") { Ok(()) } else { Err(text) }
     });
     noted.await.unwrap();
 }
