@@ -4,7 +4,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessBackup, AccessReport, Growing, MemberStatus};
+use crate::{AccessBackup, AccessReport, Growing, Inspection, MemberStatus};
 
 /// What a client may ask about the cluster itself, and of it.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -42,6 +42,16 @@ pub enum AdminRequest {
     Access,
     /// Returns the users, roles and auth state for a backup.
     AccessBackup,
+    /// Fetches the status of a member over its peer port. Needs no leader, and must be the only request of its batch.
+    Inspect {
+        /// The member.
+        node: u64,
+    },
+    /// Notifies a peer that the sender is unreachable at its registered address. Only valid on the peer port.
+    AnnounceMisaddressed {
+        /// A description, a colon, and the remedy.
+        problem: String,
+    },
 }
 
 /// What becomes of one node.
@@ -121,6 +131,8 @@ pub enum AdminResponse {
     Access(Growing<AccessReport>),
     /// The users, roles and auth state, with password hashes.
     AccessBackup(AccessBackup),
+    /// The status of a member.
+    Inspected(Inspection),
 }
 
 /// A lease.

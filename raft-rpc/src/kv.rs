@@ -471,6 +471,16 @@ pub struct NodeDescription {
     pub plain_peers: Vec<u64>,
     /// The same of clients, also of those that have left within the last hour.
     pub plain_clients: Vec<String>,
+    /// Whether its disk has more free space than the reserve. If so, [`StorageState::Full`] refers to the quota.
+    pub has_disk_space: bool,
+    /// Whether its data differs from another node's, and is not confirmed by a majority.
+    pub is_diverged: bool,
+    /// Whether its store holds an incomplete snapshot restore.
+    pub is_restoring: bool,
+    /// Whether its peers cannot connect to it at its registered address.
+    pub is_misaddressed: bool,
+    /// Advice for the case that its registered client address fails; set if it listens on a different one.
+    pub client_addr_hint: Option<String>,
 }
 
 /// A member of the cluster.

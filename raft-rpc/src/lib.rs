@@ -62,6 +62,7 @@ mod extension;
 mod gather;
 mod growing;
 pub mod handshake;
+mod inspection;
 mod items;
 mod kv;
 mod link;
@@ -89,6 +90,7 @@ pub use growing::Growing;
 pub use handshake::{
     ClusterId, HELLO_BYTES_MAX, HELLO_TIMEOUT, HandshakeError, Hello, Port, Purpose, StorageId,
 };
+pub use inspection::*;
 pub use kv::*;
 pub use link::*;
 pub use ordered::*;

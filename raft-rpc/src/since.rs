@@ -10,7 +10,7 @@ use raft_core::{Message, VoteKind};
 
 use crate::{
     AccessBackup, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
-    Consistency, ForwardRequest, ForwardResponse, KvRequest, KvResponse, MemberChange,
+    Consistency, ForwardRequest, ForwardResponse, Inspection, KvRequest, KvResponse, MemberChange,
     OLDEST_VERSION, OrderedOperation, PeerRequest, PeerResponse, Permission, Projection, Relation,
     Request, Response, RestoreMode, Role, Secret, SnapshotAsk, SnapshotPart, SnapshotRefusal,
     SnapshotsRequest, SnapshotsResponse, StorageState, Transaction, TransactionOperation,
@@ -276,6 +276,7 @@ impl Since for AdminRequest {
             }
             Self::RaiseLevel { .. } => 7,
             Self::Access => 8,
+            Self::Inspect { .. } | Self::AnnounceMisaddressed { .. } => 9,
             Self::AccessBackup => 9,
         }
     }
@@ -367,11 +368,23 @@ impl Since for AdminResponse {
             | Self::KeptAlive { .. }
             | Self::Leases(_) => 6,
             Self::LevelRaised { .. } => 7,
+            Self::Inspected(inspection) => inspection.since(),
             Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();
                 newest(roles.flat_map(|role| &role.permissions)).max(8)
             }
+        }
+    }
+}
+
+impl Since for Inspection {
+    fn since(&self) -> u16 {
+        match self {
+            Self::Report(report) => {
+                report.status.role.since().max(report.status.storage.since()).max(9)
+            }
+            Self::Connected { .. } | Self::Misaddressed(_) | Self::Unreachable(_) => 9,
         }
     }
 }

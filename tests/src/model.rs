@@ -287,6 +287,7 @@ impl Model {
             | Operation::RaiseLevel { .. }
             | Operation::Access(_)
             | Operation::Check(_)
+            | Operation::ScanRows(_)
             | Operation::Ordered(_)
             | Operation::GrantLeaseAs { .. }
             | Operation::Import(_) => {

@@ -9,8 +9,9 @@
     reason = "the unit tests and the tests from outside each use their own part of it"
 )]
 
+mod store;
+
 use std::collections::{BTreeMap, VecDeque};
-use std::ops::Bound;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -18,11 +19,11 @@ use bytes::Bytes;
 use futures::future::join_all;
 use parking_lot::Mutex;
 use raft_rpc::{
-    AdminRequest, AdminResponse, CLIENT_FRAME_BYTES, ClusterId, Condition, Growing, Hello,
-    InProcessConnector, Io, KeyRange, KeyValue, Kv, KvRequest, KvResponse, Levels, LoggedIn, Login,
-    MemberChange, MemberStatus, NodeDescription, NodeId, NodeStatus, Port, Program, Projection,
-    Purpose, Request, Response, Role, SessionTag, StorageId, StorageState, TimedRequest, Versions,
-    WireError, WriteOperation, WriteRequest, handshake, serve, server_transport, tcp_io,
+    AdminRequest, AdminResponse, CLIENT_FRAME_BYTES, ClusterId, Growing, Hello, InProcessConnector,
+    Io, KeyValue, Kv, KvRequest, KvResponse, Levels, LoggedIn, Login, MemberChange, MemberStatus,
+    NodeDescription, NodeId, NodeStatus, Port, Program, Projection, Purpose, Request, Response,
+    Role, SessionTag, StorageId, StorageState, TimedRequest, Versions, WireError, WriteOperation,
+    WriteRequest, handshake, serve, server_transport, tcp_io,
 };
 use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore};
@@ -176,7 +177,9 @@ impl Fake {
             AdminRequest::RaiseLevel { to } => {
                 return Ok(AdminResponse::LevelRaised { level: to });
             }
-            AdminRequest::KeepAlive { .. }
+            AdminRequest::Inspect { .. }
+            | AdminRequest::AnnounceMisaddressed { .. }
+            | AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases
             | AdminRequest::Access
             | AdminRequest::AccessBackup => unreachable!("{REAL}"),
@@ -469,6 +472,9 @@ impl Handler {
     }
 
     async fn one(&self, request: TimedRequest) -> Result<Response, WireError> {
+        if let Request::Admin(AdminRequest::Inspect { .. }) = request.request {
+            return Err(WireError::Timeout { node: self.id });
+        }
         let node = self.fake.node(self.id);
         self.fake.cluster.seen.lock().push(Seen { node: self.id, request: request.clone() });
         let act =
@@ -553,147 +559,6 @@ impl Handler {
                 self.fake.administer(request, revision).map(Response::Admin)
             }
             Request::Watch(_) => unreachable!("{REAL}"),
-        }
-    }
-}
-
-impl Store {
-    fn new() -> Self {
-        Self { revision: 1, next_session: 100, ..Self::default() }
-    }
-
-    fn read_revision(&self, asked: Option<u64>, node: u64) -> Result<u64, WireError> {
-        match asked {
-            Some(requested) if requested > self.revision => {
-                Err(WireError::FutureRevision { node, requested, current: self.revision })
-            }
-            Some(requested) => Ok(requested),
-            None => Ok(self.revision),
-        }
-    }
-
-    fn get(&self, key: &[u8], revision: u64) -> Option<KeyValue> {
-        let versions = self.versions.get(key)?;
-        versions.iter().rev().find(|(at, _)| *at <= revision)?.1.clone()
-    }
-
-    fn range(&self, range: &KeyRange, revision: u64) -> Vec<KeyValue> {
-        let end = match &range.end {
-            Some(end) if *end <= range.start => return Vec::new(),
-            Some(end) => Bound::Excluded(end.clone()),
-            None => Bound::Unbounded,
-        };
-        self.versions
-            .range((Bound::Included(range.start.clone()), end))
-            .filter_map(|(key, _)| self.get(key, revision))
-            .collect()
-    }
-
-    fn write(
-        &mut self,
-        write: WriteRequest,
-        node: u64,
-        value_limit: usize,
-    ) -> Result<Response, WireError> {
-        if write.operation == WriteOperation::RegisterSession {
-            self.next_session += 1;
-            self.registered += 1;
-            self.sessions.insert(self.next_session, BTreeMap::new());
-            return Ok(Response::Session { id: self.next_session });
-        }
-        if let WriteOperation::Put { value, .. } = &write.operation
-            && value.len() > value_limit
-        {
-            return Err(WireError::TooLarge {
-                node,
-                what: "value".to_owned(),
-                size: value.len() as u64,
-                limit: value_limit as u64,
-                setting: "limits.value".to_owned(),
-            });
-        }
-        let Some(tag) = write.tag else { return Ok(self.apply(write.operation)) };
-        let Some(session) = self.sessions.get_mut(&tag.session) else {
-            return Err(WireError::SessionExpired { session: tag.session });
-        };
-        session.retain(|sequence, _| *sequence >= tag.lowest_unacknowledged);
-        if let Some(first) = session.get(&tag.sequence) {
-            return Ok(first.clone());
-        }
-        let response = self.apply(write.operation);
-        if let Some(session) = self.sessions.get_mut(&tag.session) {
-            session.insert(tag.sequence, response.clone());
-        }
-        Ok(response)
-    }
-
-    fn apply(&mut self, operation: WriteOperation) -> Response {
-        self.applied += 1;
-        match operation {
-            WriteOperation::RegisterSession => unreachable!("handled by the caller"),
-            WriteOperation::Put { key, value, condition, return_previous } => {
-                let current = self.get(&key, self.revision);
-                if !holds(&condition, current.as_ref()) {
-                    return Response::Refused { revision: self.revision, current };
-                }
-                self.revision += 1;
-                let revision = self.revision;
-                let item = KeyValue {
-                    key: key.clone(),
-                    value,
-                    create_revision: current.as_ref().map_or(revision, |old| old.create_revision),
-                    mod_revision: revision,
-                    version: current.as_ref().map_or(1, |old| old.version + 1),
-                    lease: 0,
-                };
-                self.versions.entry(key).or_default().push((revision, Some(item)));
-                Response::Written { revision, previous: current.filter(|_| return_previous) }
-            }
-            WriteOperation::Delete { key, condition, return_previous } => {
-                let current = self.get(&key, self.revision);
-                if !holds(&condition, current.as_ref()) {
-                    return Response::Refused { revision: self.revision, current };
-                }
-                let count = self.remove(current.iter().map(|item| item.key.clone()).collect());
-                let previous = current.filter(|_| return_previous);
-                Response::Deleted { revision: self.revision, count, previous }
-            }
-            WriteOperation::DeleteRange { range } => {
-                let keys = self.range(&range, self.revision);
-                let count = self.remove(keys.into_iter().map(|item| item.key).collect());
-                Response::Deleted { revision: self.revision, count, previous: None }
-            }
-            WriteOperation::Update(_)
-            | WriteOperation::Transaction(_)
-            | WriteOperation::GrantLease { .. }
-            | WriteOperation::RevokeLease { .. }
-            | WriteOperation::Compact { .. }
-            | WriteOperation::RaiseRevision { .. }
-            | WriteOperation::Access(_)
-            | WriteOperation::Ordered(_)
-            | WriteOperation::GrantLeaseAs { .. }
-            | WriteOperation::Import(_) => unreachable!("{REAL}"),
-        }
-    }
-
-    fn remove(&mut self, keys: Vec<Bytes>) -> u64 {
-        if !keys.is_empty() {
-            self.revision += 1;
-        }
-        for key in &keys {
-            self.versions.entry(key.clone()).or_default().push((self.revision, None));
-        }
-        keys.len() as u64
-    }
-}
-
-fn holds(condition: &Condition, current: Option<&KeyValue>) -> bool {
-    match condition {
-        Condition::Always => true,
-        Condition::Absent => current.is_none(),
-        Condition::Value(value) => current.is_some_and(|current| current.value == *value),
-        Condition::Revision(revision) => {
-            current.is_some_and(|current| current.mod_revision == *revision)
         }
     }
 }

@@ -369,9 +369,14 @@ impl Acceptor {
                 }
                 served
             }
-            (Purpose::Forward, Some(_from)) => {
+            (Purpose::Forward, Some(from)) => {
                 let transport = server_transport(io, version, self.client_frame_bytes);
-                let service = ForwardService::new(Arc::clone(&self.router), node);
+                let service = ForwardService::new(
+                    Arc::clone(&self.router),
+                    Arc::clone(&self.status),
+                    from,
+                    node,
+                );
                 let overloaded = |request: &_| overloaded_forward(node, request);
                 let limit = self.requests_per_connection;
                 serve(transport, service.serve(), limit, overloaded, stop).await

@@ -13,6 +13,7 @@
 //! | `certificate` | the node's certificate expires within 30 days | it was renewed |
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
 //! | `diverged` | the node's data differ from those of the majority, or there is none | they are the same |
+//! | `address` | no peer has been able to connect to the node since it started | one connects |
 //! | `no_quorum`, `peer_down`, `quarantined` | 10 seconds after the fact | at once |
 //!
 //! [`Alarms::update`] depends on its arguments alone.
@@ -44,6 +45,7 @@ words! {
         Quarantined = "quarantined",
         PlainText = "plain_text",
         Diverged = "diverged",
+        Address = "address",
     }
 }
 
@@ -77,6 +79,8 @@ pub(crate) struct Facts {
     pub(crate) lacks_certificate: bool,
     /// What the comparison with the other nodes says.
     pub(crate) state: Verdict,
+    /// Why peers cannot connect to this node.
+    pub(crate) address_problem: Option<String>,
 }
 
 /// Some of a whole.
@@ -289,6 +293,10 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
                     .to_owned(),
                 for_time: PATIENCE,
             },
+        },
+        Kind::Address => match &facts.address_problem {
+            Some(problem) => Finding::Bad { text: problem.clone(), for_time: at_once },
+            None => Finding::Good { for_time: at_once },
         },
         Kind::Quarantined => fact(facts.is_quarantined, || {
             "this node has lost data and is getting it from the others; it does not vote until then"

@@ -298,6 +298,9 @@ impl ConsensusDriver {
                 ConsensusInput::KeepAlive { leases: Some(leases), waiter }
             }
             AdminRequest::Leases => ConsensusInput::KeepAlive { leases: None, waiter },
+            AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. } => {
+                return waiter.answer(Err(super::inspection::misdirected()));
+            }
             AdminRequest::Members | AdminRequest::Access | AdminRequest::AccessBackup => {
                 let reason = "this is read, and needs no leader".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));

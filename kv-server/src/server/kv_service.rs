@@ -6,8 +6,8 @@ use std::{
 };
 
 use raft_rpc::{
-    Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, Redacted,
-    Request, Response, TimedRequest, WireError,
+    AdminRequest, AdminResponse, Growing, Kv, KvRequest, KvResponse, LoggedIn, Login,
+    NodeDescription, NodeStatus, Redacted, Request, Response, TimedRequest, WireError,
 };
 use tarpc::context::Context;
 
@@ -16,8 +16,9 @@ use crate::{
     server::{
         access::{Event, Identity},
         call::Call,
-        description::describe,
+        description::{Redact, describe},
         founding,
+        inspection::{inspect, is_diagnostic, misdirected},
         metrics::{Counter, Format, Operation, exposition::Exposition},
         router::Router,
         status::StatusSource,
@@ -53,6 +54,14 @@ impl KvService {
         Self { router, status, exposition, from, identity, is_private, asked }
     }
 
+    /// Redacts a report unless the client is an operator.
+    fn disclose<T: Redact>(&self, report: T) -> T {
+        match self.identity.pass().check(self.router.shared.node(), Need::Operate) {
+            Ok(()) => report,
+            Err(_denied) => report.redact(),
+        }
+    }
+
     /// Refuses all requests of a call.
     fn refuse(batch: &[TimedRequest], error: &WireError) -> Vec<Answer> {
         batch.iter().map(|_request| Err(error.clone())).collect()
@@ -62,6 +71,15 @@ impl KvService {
 impl Kv for KvService {
     async fn execute(self, _: Context, mut batch: Vec<TimedRequest>) -> Vec<Answer> {
         self.asked.add(batch.len() as u64);
+        if let [TimedRequest { request: Request::Admin(AdminRequest::Inspect { node }), .. }] =
+            *batch
+        {
+            let inspection = inspect(&self.router.shared, &self.status, node).await;
+            return vec![Ok(Response::Admin(AdminResponse::Inspected(self.disclose(inspection))))];
+        }
+        if batch.iter().any(|timed| is_diagnostic(&timed.request)) {
+            return Self::refuse(&batch, &misdirected());
+        }
         let pass = self.identity.pass();
         if let Err(error) = self.router.shared.logins.prepare(&pass, &mut batch).await {
             return Self::refuse(&batch, &error);
@@ -87,18 +105,7 @@ impl Kv for KvService {
     }
 
     async fn status(self, _: Context) -> NodeStatus {
-        let status = self.status.collect().await;
-        let node = status.id;
-        match self.identity.pass().check(node, Need::Operate) {
-            Ok(()) => status,
-            // Whoever asks learns where the leader is, and no more.
-            Err(_denied) => NodeStatus {
-                alarms: Vec::new(),
-                peers: Vec::new(),
-                state_hash: String::new(),
-                ..status
-            },
-        }
+        self.disclose(self.status.collect().await)
     }
 
     async fn ping(self, _: Context) {}
@@ -106,16 +113,7 @@ impl Kv for KvService {
     async fn describe(self, _: Context) -> Growing<NodeDescription> {
         let shared = &self.router.shared;
         founding::settle(shared).await;
-        let all = describe(shared);
-        Growing(match self.identity.pass().check(shared.node(), Need::Operate) {
-            Ok(()) => all,
-            Err(_denied) => NodeDescription {
-                release: all.release,
-                levels: all.levels,
-                leads_for_ms: all.leads_for_ms,
-                ..NodeDescription::default()
-            },
-        })
+        Growing(self.disclose(describe(shared, &self.status).await))
     }
 
     async fn login(

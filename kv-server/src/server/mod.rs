@@ -23,6 +23,7 @@
 mod accept;
 mod accept_http;
 mod access;
+mod addresses;
 mod advice;
 mod alarms;
 mod call;
@@ -50,6 +51,7 @@ mod idle_clients;
 mod inbox;
 #[cfg(test)]
 mod inbox_tests;
+mod inspection;
 mod kv_service;
 mod link_owner;
 mod listeners;

@@ -21,8 +21,10 @@ use crate::{
     server::{
         duplicates::ProcessConnection,
         inbox::{Class, Load},
+        inspection,
         router::Router,
         shared::{Shared, Work},
+        status::StatusSource,
         waiter::{Batch, overloaded},
     },
     state_machine::response_size::fit_frame,
@@ -79,13 +81,20 @@ pub(crate) const fn overloaded_peer(_request: &PeerRequest) -> Option<PeerRespon
 #[derive(Clone)]
 pub(crate) struct ForwardService {
     router: Arc<Router>,
+    status: Arc<StatusSource>,
+    from: NodeId,
     node: u64,
 }
 
 impl ForwardService {
     /// Over the node's router.
-    pub(crate) const fn new(router: Arc<Router>, node: u64) -> Self {
-        Self { router, node }
+    pub(crate) const fn new(
+        router: Arc<Router>,
+        status: Arc<StatusSource>,
+        from: NodeId,
+        node: u64,
+    ) -> Self {
+        Self { router, status, from, node }
     }
 }
 
@@ -108,6 +117,11 @@ impl Forward for ForwardService {
     }
 
     async fn administer(self, _: Context, timeout_ms: u32, request: AdminRequest) -> Answer {
+        if let Some(response) =
+            inspection::serve_peer(&self.router.shared, &self.status, self.from, &request).await
+        {
+            return Ok(response);
+        }
         let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
         let batch = Batch::new(self.node, 1);
         self.router.administer(batch.slot(0), request, deadline, Some(self.router.id()));

@@ -21,6 +21,7 @@ use crate::{
     replica::{InForce, PeerProgram},
     server::{
         forward::{ForwardTask, Forwarder},
+        inspection::Dialer,
         shared::Shared,
         start::entropy,
     },
@@ -49,6 +50,8 @@ pub(crate) struct Peer {
     pub(crate) link: Link,
     /// For clients' writes while it leads.
     pub(crate) forwarder: Forwarder,
+    /// For diagnostics.
+    pub(crate) dialer: Arc<Dialer>,
 }
 
 impl Cluster {
@@ -152,6 +155,7 @@ impl PeerKeeper {
 
     /// `id` has connected to this node, and says that it is at `address`.
     pub(crate) fn connected(&mut self, id: NodeId, address: Option<String>) {
+        self.shared.addresses.mark_reached();
         let (count, place) = self.callers.entry(id).or_default();
         *count += 1;
         if address.is_some() {
@@ -234,6 +238,7 @@ impl PeerKeeper {
         link.redirect(addresses.clone());
         let (shared, connector) = (Arc::clone(&self.shared), Arc::clone(&self.connector));
         let (forwarder, forward_task) = ForwardTask::new(shared, id, connector, self.frame_bytes);
-        (Peer { id, addresses, link, forwarder }, link_task, forward_task)
+        let dialer = Arc::new(Dialer::new(Arc::clone(&self.connector)));
+        (Peer { id, addresses, link, forwarder, dialer }, link_task, forward_task)
     }
 }

@@ -26,6 +26,7 @@ use crate::{
     replica::{ConsensusInput, Proposal},
     server::{
         access::{Audit, Event, Logins},
+        addresses::Addresses,
         alarms::Alarms,
         capacity::Capacity,
         consensus_driver::ConsensusDriver,
@@ -162,6 +163,8 @@ pub(crate) struct Shared {
     pub plain_text: Arc<PlainText>,
     /// Whether this node has the same data as the others.
     pub state_checks: Mutex<StateChecks>,
+    /// Nodes that are unreachable at their registered addresses.
+    pub addresses: Addresses,
     /// What could be better about this node.
     pub advice: ArcSwap<Vec<String>>,
     /// Settings that should be the same on all nodes.

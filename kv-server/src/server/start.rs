@@ -50,6 +50,7 @@ use crate::{
         accept::Acceptor,
         accept_http::HTTP_IDLE_MIN,
         access::{Audit, Logins, maintain_token_key},
+        addresses::{AddressMonitor, Addresses},
         capacity::{Capacity, Reclaimer, report_disk},
         consensus_driver::{ConsensusDriver, Downstream},
         consensus_queue::ConsensusQueue,
@@ -76,6 +77,7 @@ use crate::{
         snapshots::{
             Pace, QUESTIONS_MAX, SnapshotDoor, SnapshotFetcher, SnapshotThread, SnapshotWork,
         },
+        state_checks::{StateChecker, StateChecks},
         status::StatusSource,
         storage_events,
         storage_ids::StorageNotes,
@@ -216,7 +218,9 @@ pub(super) fn start(
     let state = replica.state_reader.clone();
     let snapshots = start_threads(config, &shared, network, replica, &read_jobs)?;
 
-    let status = Arc::new(StatusSource::new(Arc::clone(&shared), first_status));
+    let status =
+        StatusSource::new(Arc::clone(&shared), first_status, Arc::clone(&vfs), &config.data_dir);
+    let status = Arc::new(status);
     let router = Arc::new(Router::new(Arc::clone(&shared)));
     let exposition = Arc::new(Exposition::new(
         Arc::clone(&shared),
@@ -229,18 +233,25 @@ pub(super) fn start(
     let http = (operations.http || probes.is_some()).then(|| {
         let health = Health::new(Arc::clone(&shared), Arc::clone(&router), Arc::clone(&status));
         let parts = (Arc::clone(&shared), Arc::clone(&router), Arc::clone(&status));
-        let files = (Arc::clone(&vfs), config.data_dir.clone());
-        let page = Page::new(parts, dialler, files);
+        let page = Page::new(parts, dialler);
         let (shared, exposition) = (Arc::clone(&shared), Arc::clone(&exposition));
         let parts = (Arc::clone(&shared), Arc::clone(&status));
         let gateway = || etcd::gateway(parts, state.clone(), config.raft.election);
         let etcd = operations.etcd.then(gateway).flatten();
         Arc::new(HttpService { shared, health, exposition, page, etcd })
     });
+    let checker = StateChecker {
+        shared: Arc::clone(&shared),
+        router: Arc::clone(&router),
+        vfs: Arc::clone(&vfs),
+        data_dir: config.data_dir.clone(),
+    };
+    drop(vitals_runtime.spawn(checker.run()));
+    let monitor = AddressMonitor { shared: Arc::clone(&shared), client_addr, peer_addr };
+    drop(vitals_runtime.spawn(monitor.run()));
     let vitals = Vitals {
         shared: Arc::clone(&shared),
         status: Arc::clone(&status),
-        router: Arc::clone(&router),
         vfs,
         data_dir: config.data_dir.clone(),
         reserve: config.storage.reserve_bytes,
@@ -378,7 +389,11 @@ fn shared_state(
         last_turn: AtomicU64::new(0),
         refused: RefusedLog::default(),
         plain_text: Arc::default(),
-        state_checks: Mutex::default(),
+        state_checks: Mutex::new(StateChecks::new(
+            config.node_id,
+            replica.state_reader.applied().index,
+        )),
+        addresses: Addresses::default(),
         advice: ArcSwap::default(),
         comparable: comparable(config),
         operations,

@@ -1,12 +1,14 @@
 //! The status of a node: the replica's numbers, the links, the counters.
 
 use std::{
+    path::{Path, PathBuf},
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
+use lsm_store::vfs::Vfs;
 use parking_lot::Mutex;
-use raft_core::{NodeId, Quarantine, RoleKind};
+use raft_core::{Micros, NodeId, Quarantine, RoleKind};
 use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
 use tokio::sync::oneshot;
 
@@ -21,6 +23,8 @@ use crate::{
 
 /// How long the consensus thread is waited for before the last known numbers are given instead.
 const PATIENCE: Duration = Duration::from_millis(500);
+/// The node counts as stalled if consensus has not run for this long. The health sampler wakes it every second.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
 
 /// What consensus says of itself.
 #[derive(Clone, Debug)]
@@ -37,13 +41,30 @@ pub(crate) struct StatusSource {
     shared: Arc<Shared>,
     /// What consensus said last.
     last: Mutex<Replica>,
+    vfs: Arc<dyn Vfs>,
+    data_dir: PathBuf,
 }
 
 impl StatusSource {
     /// Over the node, beginning with what was found at the start.
-    pub(crate) fn new(shared: Arc<Shared>, first: ReplicaStatus) -> Self {
+    pub(crate) fn new(
+        shared: Arc<Shared>,
+        first: ReplicaStatus,
+        vfs: Arc<dyn Vfs>,
+        data_dir: &Path,
+    ) -> Self {
         let last = Replica { status: first, peers: Vec::new(), leases: 0 };
-        Self { shared, last: Mutex::new(last) }
+        Self { shared, last: Mutex::new(last), vfs, data_dir: data_dir.to_owned() }
+    }
+
+    /// Returns the free disk space. The system call does not wait for the disk.
+    pub(crate) fn disk_free(&self) -> Option<u64> {
+        self.vfs.free_space(&self.data_dir).ok()
+    }
+
+    /// Returns whether the free disk space was above the reserve in the last status.
+    pub(crate) fn has_disk_space(&self) -> bool {
+        self.last.lock().status.space.is_none()
     }
 
     /// The status now. It works while there is no leader, and after the replica has stopped.
@@ -60,7 +81,9 @@ impl StatusSource {
         let load = Load { items: 1, bytes: 0 };
         // Refused when the queue is full or the replica has stopped: then the channel ends at once.
         drop(self.shared.inbox.offer(Class::Client, load, Work::Status(sender)));
-        let mut replica = match tokio::time::timeout(PATIENCE, answer).await {
+        let response = tokio::time::timeout(PATIENCE, answer).await;
+        let is_current = matches!(response, Ok(Ok(_)));
+        let mut replica = match response {
             Ok(Ok(now)) => {
                 self.last.lock().clone_from(&now);
                 now
@@ -68,6 +91,9 @@ impl StatusSource {
             Ok(Err(_refused)) => self.last.lock().clone(),
             Err(_late) => self.last.lock().clone(),
         };
+        let last_turn = Micros(self.shared.last_turn.load(Ordering::Relaxed));
+        replica.status.is_stalled |=
+            !is_current && self.shared.clock.now().since(last_turn) >= STALLED_AFTER;
         if applied.index > replica.status.applied.index {
             replica.status.applied = applied;
         }
@@ -100,6 +126,7 @@ impl StatusSource {
             })
             .collect();
         let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
+        alarms.extend(self.shared.addresses.problem());
         alarms.extend(storage_alarms(replica));
         let usage = self.shared.capacity.usage();
         alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
@@ -162,10 +189,11 @@ const fn storage(replica: &ReplicaStatus) -> StorageState {
         StorageState::Damaged
     } else if !replica.is_whole {
         StorageState::Quarantined
+    } else if replica.is_stalled && replica.space.is_none() {
+        // On a full disk, the lack of space is the cause of the stall.
+        StorageState::Stalled
     } else if replica.space.is_some() || replica.is_over_quota {
         StorageState::Full
-    } else if replica.is_stalled {
-        StorageState::Stalled
     } else {
         StorageState::Ok
     }

@@ -105,7 +105,7 @@ pub(crate) fn run_apply(shared: &Shared, jobs: &Inbox<ApplyJob<Waiter>>, mut app
                     let checks = applier.take_checks();
                     if !checks.is_empty() {
                         let mut state_checks = shared.state_checks.lock();
-                        checks.iter().for_each(|checked| state_checks.note(checked));
+                        checks.into_iter().for_each(|checked| state_checks.record(checked));
                     }
                     shared.watchers.publish(applied.revision, applied.oldest_revision);
                     if let Some(since) = adopts {

@@ -8,36 +8,25 @@ use std::{
     net::SocketAddr,
     path::{Path, PathBuf},
     sync::Arc,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
 use lsm_store::vfs::Vfs;
-use raft_core::{Membership, Micros, RoleKind};
-use raft_rpc::AdminRequest;
+use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::MissedTickBehavior;
 
-use crate::{
-    level::Level,
-    replica::{ConsensusInput, condemn_store},
-    server::{
-        advice::{Elections, FileSystem, Situation, advice},
-        alarms::{Change, Facts, Part},
-        metrics::{Counts, Process},
-        page::Figures,
-        router::Router,
-        shared::{Shared, Work},
-        state_checks::Verdict,
-        status::StatusSource,
-        tls::NodeTls,
-        waiter::Batch,
-    },
-    state_machine::command,
+use crate::server::{
+    advice::{Elections, FileSystem, Situation, advice},
+    alarms::{Change, Facts, Part},
+    metrics::{Counts, Process},
+    page::Figures,
+    shared::Shared,
+    status::StatusSource,
+    tls::NodeTls,
 };
 
 const INTERVAL: Duration = Duration::from_secs(1);
-/// How long what this node logs by itself may take.
-const PATIENCE: Duration = Duration::from_secs(5);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// Counting all open files takes long if there are many: only at every so many looks.
 const FILES_EVERY: u64 = 10;
@@ -46,7 +35,6 @@ const FILES_EVERY: u64 = 10;
 pub(crate) struct Vitals {
     pub(crate) shared: Arc<Shared>,
     pub(crate) status: Arc<StatusSource>,
-    pub(crate) router: Arc<Router>,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,
     pub(crate) reserve: u64,
@@ -77,8 +65,6 @@ struct Last {
     memory: Option<Part>,
     files: Option<Part>,
     elections: Elections,
-    /// Whether the data is being given up.
-    starts_anew: bool,
 }
 
 impl Vitals {
@@ -157,52 +143,6 @@ impl Vitals {
         }
     }
 
-    /// Compares this node's data with that of the others, see `state_checks`.
-    async fn compare(&self, last: &mut Last, membership: &Membership) -> Verdict {
-        let (node, applied) = (self.shared.id, self.shared.gate.applied());
-        if applied.level < Level::THREE {
-            return Verdict::Fine;
-        }
-        let now = Duration::from_micros(self.shared.clock.now().0);
-        let leads = self.shared.leadership.borrow().role == RoleKind::Leader;
-        let (due, verdict) = {
-            let mut checks = self.shared.state_checks.lock();
-            (checks.due(now, node, leads, applied.revision), checks.verdict(node, membership))
-        };
-        let deadline = Instant::now() + PATIENCE;
-        if let Some(check) = due {
-            self.router.log_own(command::check_state(check), deadline);
-        }
-        if verdict == Verdict::Wrong && !last.starts_anew {
-            if leads {
-                let request = AdminRequest::TransferLeader { from: None, to: None };
-                let slot = Batch::new(node.get(), 1).slot(0);
-                self.router.administer(slot, request, deadline, None);
-            } else {
-                last.starts_anew = self.give_up_data().await;
-            }
-        }
-        verdict
-    }
-
-    /// Ends the node; its next start sets the data aside and gets that of the others.
-    async fn give_up_data(&self) -> bool {
-        let (vfs, dir) = (Arc::clone(&self.vfs), self.data_dir.clone());
-        let noted = tokio::task::spawn_blocking(move || condemn_store(&*vfs, &dir)).await;
-        match noted {
-            Ok(Ok(())) => {
-                let reason = "this node has other data than the majority".to_owned();
-                self.shared.inbox.push(Work::Input(ConsensusInput::Damaged(reason)));
-                true
-            }
-            Ok(Err(error)) => {
-                tracing::error!(%error, "the data of this node differ from the majority's and cannot be given up");
-                false
-            }
-            Err(_stopping) => false,
-        }
-    }
-
     fn situation(&self, last: &mut Last, figures: &Figures, now: Duration) -> Situation {
         let access = self.shared.access.now();
         let (tls, operations) = (self.tls.as_ref(), self.shared.operations.load());
@@ -251,7 +191,8 @@ impl Vitals {
             usage: self.shared.capacity.usage(),
             is_over_quota: replica.is_over_quota,
             lacks_certificate: needs_tls && self.tls.is_none(),
-            state: self.compare(last, cluster.membership()).await,
+            state: self.shared.state_checks.lock().verdict(cluster.membership()),
+            address_problem: self.shared.addresses.problem(),
         }
     }
 }

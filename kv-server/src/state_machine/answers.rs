@@ -218,7 +218,8 @@ pub(super) const fn fits(reply: Reply, operation: &Operation) -> bool {
         | Operation::EndLeases { .. }
         | Operation::ExtendLeases { .. }
         | Operation::RaiseLevel { .. }
-        | Operation::Check(_) => false,
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => false,
     }
 }
 

@@ -33,7 +33,8 @@ use crate::{
         access::{Access, Author, Keys, LiveAccess, NOBODY, Need, UserId, leases_used},
         answers::{Told, fits, key_of},
         chunk::{Placed, Slots, decode, needs_value},
-        command::{Command, Operation, StateCheck},
+        command::{Command, Operation},
+        digest::{Checked, RecentChecks},
         lease::{LeaseNews, LeaseTable},
         listing::Listings,
         loaded::Loaded,
@@ -91,7 +92,7 @@ pub struct Applier {
     /// Changes of users and roles that were not told yet, with who made them.
     pub(super) access_news: Vec<(UserId, AccessChange)>,
     /// Checks that were not told yet.
-    checks: Vec<Checked>,
+    pub(super) checks: RecentChecks,
     /// Who has asked for the command that is being applied.
     pub(super) user: UserId,
     /// Keys of ranges that are about to be deleted.
@@ -109,16 +110,6 @@ pub struct Applier {
     failed: Option<ApplyDone>,
     /// The bytes of the row being written; kept for its capacity.
     pub(super) row: Vec<u8>,
-}
-
-/// A check of the state that was applied.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Checked {
-    pub(crate) index: u64,
-    /// This node's state hash right after it.
-    pub(crate) hash: u64,
-    /// What it says about an earlier one.
-    pub(crate) check: StateCheck,
 }
 
 /// What a command did.
@@ -163,7 +154,7 @@ impl Applier {
             access,
             live_access,
             access_news: Vec::new(),
-            checks: Vec::new(),
+            checks: RecentChecks::default(),
             user: NOBODY,
             recent,
             changes: None,
@@ -210,7 +201,7 @@ impl Applier {
             let answers = self.refuse(waiters, &reason);
             return (failure.clone(), answers);
         }
-        let result = self.apply(&entries, &waiters);
+        let result = self.apply_and_pin(&entries, &waiters);
         match result {
             Ok(answers) => {
                 let answers = waiters.into_iter().map(|waiting| waiting.waiter).zip(answers);
@@ -232,11 +223,6 @@ impl Applier {
     /// The changes of users and roles that were applied since the last time, each with who made it.
     pub(crate) fn take_access_news(&mut self) -> Vec<(UserId, AccessChange)> {
         std::mem::take(&mut self.access_news)
-    }
-
-    /// The checks of the state that were applied since the last time.
-    pub(crate) fn take_checks(&mut self) -> Vec<Checked> {
-        std::mem::take(&mut self.checks)
     }
 
     /// Whether an [`ApplyJob`] has to wait, since the engine has no room for what it writes. To be asked before
@@ -501,7 +487,7 @@ impl Applier {
             Operation::RaiseLevel { level, .. } => self.raise_level(run, placed.index.0, *level)?,
             Operation::Update(update) => self.update(run, slots, slots.slot(at), update)?,
             Operation::Access(change) => self.change_access(run, slots, placed.index.0, change)?,
-            Operation::Check(_) => Effect::of(
+            Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
                 StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
                 None,
             ),
@@ -511,7 +497,8 @@ impl Applier {
         }
         self.state.fold(placed.index, &placed.body, &effect.change);
         if let Operation::Check(check) = *operation {
-            self.checks.push(Checked { index: placed.index.0, hash: self.state.hash, check });
+            let (index, hash) = (placed.index.0, self.state.hash);
+            self.checks.push(Checked::Report { index, hash, check });
         }
         Ok(wants_previous.map(|return_previous| {
             let Some(reply) = effect.reply else {

@@ -12,7 +12,7 @@
 //!               11 raise revision                                                              version 3
 //!               12 raise level   13 update   14 extend leases                                  version 4
 //!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
-//!               24 access, for changes that need level 4                                       version 6
+//!               23 scan rows   24 access, for changes that need level 4                        version 6
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -27,6 +27,7 @@
 //! transaction   see `transaction_codec`
 //! access, ordered, import    a change of users and roles, a transaction, changes of another store: as on the wire
 //! check         node u64 | log index u64 | state hash u64
+//! scan rows     node u64 | start
 //! signed        version u8 | 16 u8 | user u32 | epoch u64 | any other command, of this user
 //! key, value, start, end, bytes    length u32 | that many bytes
 //! ```
@@ -35,6 +36,8 @@
 //! numbers of versions, kinds and forms never change their meaning. A node that meets a version it does
 //! not know while applying stops: going on would make it differ from the others.
 
+#[path = "command_checks.rs"]
+mod checks;
 #[path = "command_classify.rs"]
 mod classify;
 
@@ -45,6 +48,8 @@ use raft_rpc::{
 };
 use serde::{Serialize, de::DeserializeOwned};
 
+pub(super) use self::checks::row_scan_of;
+pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
 pub use self::classify::stamp_of;
 pub(crate) use self::classify::{
     changes_leases, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
@@ -102,6 +107,7 @@ const KIND_CHECK: u8 = 17;
 const KIND_ORDERED: u8 = 18;
 const KIND_GRANT_LEASE_AS: u8 = 19;
 const KIND_IMPORT: u8 = 20;
+const KIND_SCAN_ROWS: u8 = 23;
 const KIND_ACCESS_V6: u8 = 24;
 /// Reserved for [`DiskReport`](crate::replica::DiskReport), which is forwarded like a command but never logged.
 pub(crate) const KIND_DISK_REPORT: u8 = 25;
@@ -201,17 +207,8 @@ pub enum Operation {
     },
     /// Takes over changes of another store.
     Import(Import),
-}
-
-/// The state hash of a node at some index of the log: the others compare it with their own (`server/state_checks.rs`).
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct StateCheck {
-    /// Whose.
-    pub node: u64,
-    /// The index of an earlier check; 0 if there was none.
-    pub index: u64,
-    /// The state hash right after that.
-    pub hash: u64,
+    /// Makes every node hash a slice of its rows, and changes nothing.
+    ScanRows(RowScan),
 }
 
 /// Bytes that are no command.
@@ -255,6 +252,7 @@ impl Operation {
             | Self::RaiseLevel { .. }
             | Self::Access(_)
             | Self::Check(_)
+            | Self::ScanRows(_)
             | Self::Ordered(_)
             | Self::GrantLeaseAs { .. }
             | Self::Import(_) => None,
@@ -378,16 +376,6 @@ pub fn raise_level(level: Level) -> Bytes {
     out.freeze()
 }
 
-/// The command that tells the others what a node had at an earlier check.
-#[must_use]
-pub fn check_state(check: StateCheck) -> Bytes {
-    let mut out = header(KIND_CHECK, None, 24);
-    for number in [check.node, check.index, check.hash] {
-        out.put_u64_le(number);
-    }
-    out.freeze()
-}
-
 /// The command that ends leases which nobody keeps alive.
 #[must_use]
 pub fn end_leases(leases: &[u64]) -> Bytes {
@@ -474,7 +462,8 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         | Operation::EndLeases { .. }
         | Operation::ExtendLeases { .. }
         | Operation::Compact { .. }
-        | Operation::Check(_) => Ok(()),
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => Ok(()),
         Operation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
         Operation::RaiseRevision { .. } => {
             Err(CommandError::Malformed { field: "revision: too high for a store to be raised to" })
@@ -598,11 +587,8 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
         KIND_EXTEND_LEASES if tag.is_none() => {
             Operation::ExtendLeases { leases: get_leases(input)? }
         }
-        KIND_CHECK if tag.is_none() => Operation::Check(StateCheck {
-            node: get_u64(input, "node")?,
-            index: get_u64(input, "index")?,
-            hash: get_u64(input, "state hash")?,
-        }),
+        KIND_CHECK if tag.is_none() => Operation::Check(StateCheck::decode(input)?),
+        KIND_SCAN_ROWS if tag.is_none() => Operation::ScanRows(RowScan::decode(input)?),
         KIND_ACCESS | KIND_ACCESS_V6 => {
             Operation::Access(get_as_on_the_wire(input, "change of access")?)
         }

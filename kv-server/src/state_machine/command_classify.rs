@@ -3,9 +3,9 @@
 use std::ops::Range;
 
 use super::{
-    KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS,
-    KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SIGNED, KIND_TICK, KIND_TRANSACTION,
-    SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
+    KIND_CHECK, KIND_DELETE_RANGE, KIND_END_LEASES, KIND_EXTEND_LEASES, KIND_GRANT_LEASE,
+    KIND_GRANT_LEASE_AS, KIND_ORDERED, KIND_REGISTER, KIND_REVOKE_LEASE, KIND_SCAN_ROWS,
+    KIND_SIGNED, KIND_TICK, KIND_TRANSACTION, SIGNATURE_BYTES, STAMP_BYTES, TAG_BYTES,
 };
 
 /// The stamp of an entry's body, if it is long enough to have one.
@@ -41,9 +41,9 @@ pub(crate) fn may_delete_ranges(command: &[u8]) -> bool {
     [KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
 }
 
-/// Whether an entry's body is a [`tick`].
+/// Returns whether an entry's body is periodic housekeeping, which an idle cluster logs too.
 pub(crate) fn is_tick(body: &[u8]) -> bool {
-    body.get(STAMP_BYTES + 1) == Some(&KIND_TICK)
+    matches!(body.get(STAMP_BYTES + 1), Some(&(KIND_TICK | KIND_CHECK | KIND_SCAN_ROWS)))
 }
 
 /// Returns whether an entry's body may grant, extend or end a lease.

@@ -37,7 +37,8 @@ pub(crate) fn adds_data(command: &Bytes) -> bool {
         | Operation::RaiseRevision { .. }
         | Operation::RaiseLevel { .. }
         | Operation::Access(_)
-        | Operation::Check(_) => false,
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => false,
     })
 }
 

@@ -51,7 +51,7 @@ const ID_STEP: u64 = 1 << 40;
 /// The first byte of a lease's row.
 pub(super) const LEASE_PREFIX: u8 = b'l';
 
-const KEY_PREFIX: u8 = b'k';
+pub(super) const KEY_PREFIX: u8 = b'k';
 
 /// What became of a lease, for who watches over their time.
 #[derive(Clone, PartialEq, Eq, Debug)]

@@ -63,10 +63,10 @@ function line(name, value) {
 
 function showNode(node, cluster) {
   const { view, restart } = node;
-  const card = make("li", view ? (node.id === cluster.leader ? "leads" : "") : "down");
+  const card = make("li", node.is_up ? (node.id === cluster.leader ? "leads" : "") : "down");
   const leads = view?.leads_for_s ? `, for ${duration(view.leads_for_s)}` : "";
-  const role = view ? view.role + leads + (node.is_voter ? "" : ", no vote") : "down";
-  card.append(make("h2", "", `node ${node.id}`, make("span", view ? "" : "bad", role)));
+  const role = view ? view.role + leads + (node.is_voter ? "" : ", no vote") : node.is_up ? "up" : "down";
+  card.append(make("h2", "", `node ${node.id}`, make("span", node.is_up ? "" : "bad", role)));
   card.append(make("p", "quiet", view ? `${node.address} · ${view.release}` : node.address));
   if (view) {
     const { figures } = view;
@@ -77,7 +77,7 @@ function showNode(node, cluster) {
     card.append(make("p", "", `${behind}${disk}`));
     card.append(make("p", "", `log writes ${number(figures.log_write_p99_ms, 1)} ms · ${number(view.connections)} ${view.connections === 1 ? "client" : "clients"}`));
   } else {
-    card.append(make("p", "bad", node.error));
+    card.append(node.is_up ? make("p", "quiet", `no details: ${node.error}`) : make("p", "bad", node.error));
   }
   const words = restart.is_safe ? "restart: safe" : "restart: wait";
   card.append(make("p", restart.is_safe ? "good" : "bad", words), make("p", "quiet", restart.reason));
@@ -105,21 +105,22 @@ function showLoad(cluster) {
 }
 
 function show(cluster) {
-  const up = cluster.nodes.filter((node) => node.view).length;
-  const spare = cluster.to_spare === null ? "no quorum: nothing can be written" : cluster.to_spare ? `${cluster.to_spare} more may fail` : "one more failure stops all writes";
+  const up = cluster.nodes.filter((node) => node.is_up).length;
+  const spare = cluster.to_spare ? `${cluster.to_spare} more may fail` : "one more failure stops all writes";
   get("summary").textContent = [
     `cluster ${cluster.id.slice(0, 8)}`,
-    `${up} of ${cluster.nodes.length} nodes up, ${spare}`,
+    `${up} of ${cluster.nodes.length} nodes up, ${cluster.problem ?? spare}`,
     cluster.leader ? `node ${cluster.leader} leads` : "no leader",
     `revision ${number(cluster.revision)}`,
   ].join(" · ");
-  document.title = `${cluster.to_spare === null ? "✗" : "✓"} kv-server ${cluster.id.slice(0, 8)}`;
+  document.title = `${cluster.problem ? "✗" : "✓"} kv-server ${cluster.id.slice(0, 8)}`;
   const alarms = cluster.nodes.flatMap(({ id, view }) => {
     const found = (view?.alarms ?? []).map((alarm) => `node ${id}, for ${duration(alarm.for_s)}: ${alarm.text}`);
     const full = view?.figures.disk_full_in_s;
     if (full) found.push(`node ${id}: the disk is full in about ${duration(full)} if it fills as it does now`);
     return found;
   });
+  if (cluster.problem) alarms.unshift(cluster.problem);
   get("alarms").replaceChildren(...alarms.map((text) => make("li", "", text)));
   get("nodes").replaceChildren(...cluster.nodes.map((node) => showNode(node, cluster)));
   showLoad(cluster);

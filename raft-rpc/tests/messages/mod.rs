@@ -2,6 +2,7 @@
 //! the golden and the mutation tests.
 
 mod access;
+mod inspection;
 mod peer;
 mod transactions;
 
@@ -155,20 +156,9 @@ pub(crate) fn samples() -> Vec<Sample> {
     }
     samples.response(Side::KvResponse, "kv answer, status", KvResponse::Status(status()));
     samples.response(Side::KvResponse, "kv answer, ping", KvResponse::Ping(()));
-    let levels = Levels { lowest: 1, highest: 3, in_force: 2 };
-    let description = NodeDescription {
-        release: "0.2.0".to_owned(),
-        levels,
-        leads_for_ms: 180_000,
-        advice: vec!["the disk is small: enlarge it".to_owned()],
-        settings: vec![("raft.election".to_owned(), "300ms".to_owned())],
-        unix_ms: 1_800_000_000_000,
-        has_certificate: true,
-        plain_peers: vec![3],
-        plain_clients: vec!["10.0.0.9".to_owned()],
-    };
-    let description = KvResponse::Describe(Growing(description));
+    let description = KvResponse::Describe(Growing(inspection::description()));
     samples.response(Side::KvResponse, "kv answer, description", description);
+    inspection::add_samples(&mut samples);
     samples.failure::<KvResponse>(Side::KvResponse, "kv failure");
 
     for (name, msg) in peer::messages() {

@@ -227,6 +227,8 @@ impl Pass {
             AdminRequest::Members | AdminRequest::Leases => self.check(node, Need::Something),
             AdminRequest::ChangeMembers { .. }
             | AdminRequest::TransferLeader { .. }
+            | AdminRequest::Inspect { .. }
+            | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::RaiseLevel { .. } => self.check(node, Need::Operate),
             AdminRequest::Access | AdminRequest::AccessBackup => self.check(node, Need::Admin),
             AdminRequest::KeepAlive { leases } => {

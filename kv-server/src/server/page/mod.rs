@@ -8,23 +8,23 @@ mod keys;
 mod overview;
 mod view;
 
-use std::{collections::BTreeMap, net::IpAddr, path::PathBuf, sync::Arc};
+use std::{collections::BTreeMap, net::IpAddr, sync::Arc};
 
 use hyper::{
     Request, StatusCode,
     body::Incoming,
     header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue},
 };
-use lsm_store::vfs::Vfs;
 use raft_rpc::{Connector, WireError};
 use serde::Serialize;
 use tokio::sync::Mutex;
 
-pub(crate) use self::view::Figures;
-use self::{overview::Overview, view::NodeView};
+use self::overview::Overview;
+pub(crate) use self::view::{Figures, NodeView};
 use crate::{
     server::{
         access::{Pass, refusal},
+        description::describe,
         http::{Answer, JSON, TEXT, reply},
         router::Router,
         shared::Shared,
@@ -43,19 +43,17 @@ pub(crate) struct Page {
     router: Arc<Router>,
     status: Arc<StatusSource>,
     overview: Overview,
-    vfs: Arc<dyn Vfs>,
-    data_dir: PathBuf,
 }
 
 impl Page {
     pub(crate) fn new(
         (shared, router, status): (Arc<Shared>, Arc<Router>, Arc<StatusSource>),
         connector: Arc<dyn Connector>,
-        (vfs, data_dir): (Arc<dyn Vfs>, PathBuf),
     ) -> Self {
         let last = Mutex::new(None);
-        let overview = Overview { shared: Arc::clone(&shared), connector, last };
-        Self { shared, router, status, overview, vfs, data_dir }
+        let overview =
+            Overview { shared: Arc::clone(&shared), status: Arc::clone(&status), connector, last };
+        Self { shared, router, status, overview }
     }
 
     /// `None` if there is nothing at this path.
@@ -96,7 +94,7 @@ impl Page {
         let client = || (Arc::clone(&self.router), Arc::clone(pass));
         match path {
             "/node.json" => json(&self.own().await),
-            "/cluster.json" => json(&*self.overview.now(self.own().await).await),
+            "/cluster.json" => json(&*self.overview.now().await),
             "/keys.json" => match (bytes("prefix"), bytes("from")) {
                 (Some(prefix), Some(from)) => found(keys::list(client(), &prefix, &from).await),
                 _ => bad_input(),
@@ -113,9 +111,9 @@ impl Page {
     }
 
     async fn own(&self) -> NodeView {
-        // One call of the system, which does not wait for the disk.
-        let free = self.vfs.free_space(&self.data_dir).ok();
-        NodeView::of(&self.shared, &self.status, free).await
+        let status = self.status.collect().await;
+        let description = describe(&self.shared, &self.status).await;
+        NodeView::new(&self.shared, &status, &description, self.status.disk_free())
     }
 
     fn refuse_host(&self, host: &str) -> Option<Answer> {

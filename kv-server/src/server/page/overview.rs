@@ -1,6 +1,6 @@
 //! [`Overview`]: all nodes at a glance, and which of them may be restarted.
 //!
-//! Each member is asked over its client port, once a second at most for all who look.
+//! Each member is queried over its peer port, at most once a second however many browsers are open.
 
 use std::{
     io,
@@ -19,12 +19,12 @@ use hyper::{
 };
 use hyper_util::rt::TokioIo;
 use raft_core::NodeId;
-use raft_rpc::Connector;
+use raft_rpc::{Connector, Inspection};
 use serde::Serialize;
 use tokio::{sync::Mutex, time::timeout};
 
 use super::view::NodeView;
-use crate::server::shared::Shared;
+use crate::server::{inspection::inspect, shared::Shared, status::StatusSource};
 
 /// How long the members may take to answer.
 const PATIENCE: Duration = Duration::from_millis(800);
@@ -42,6 +42,8 @@ pub(crate) struct ClusterView {
     revision: u64,
     /// How many more voters may fail; `None` if there is no quorum.
     to_spare: Option<usize>,
+    /// The worst problem of the cluster as a whole.
+    problem: Option<&'static str>,
     nodes: Vec<Member>,
 }
 
@@ -50,6 +52,8 @@ struct Member {
     id: u64,
     address: String,
     is_voter: bool,
+    /// A node of an older release can be up without providing a view.
+    is_up: bool,
     /// `None` if it does not answer.
     view: Option<NodeView>,
     /// Why not.
@@ -68,32 +72,39 @@ pub(crate) struct Restart {
 #[derive(Debug)]
 pub(crate) struct Overview {
     pub(crate) shared: Arc<Shared>,
+    pub(crate) status: Arc<StatusSource>,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) last: Mutex<Option<(Instant, Arc<ClusterView>)>>,
 }
 
 impl Overview {
     /// Now, or at most a second ago.
-    pub(crate) async fn now(&self, own: NodeView) -> Arc<ClusterView> {
+    pub(crate) async fn now(&self) -> Arc<ClusterView> {
         let mut last = self.last.lock().await;
         if let Some((at, view)) = &*last
             && at.elapsed() < COUNTS_FOR
         {
             return Arc::clone(view);
         }
-        let view = Arc::new(self.ask_all(own).await);
+        let view = Arc::new(self.ask_all().await);
         *last = Some((Instant::now(), Arc::clone(&view)));
         view
     }
 
-    async fn ask_all(&self, own: NodeView) -> ClusterView {
+    async fn ask_all(&self) -> ClusterView {
         let cluster = Arc::clone(&self.shared.cluster.borrow());
         let members = cluster.membership();
-        let (own_id, own) = (self.shared.id, &own);
         let nodes = members.nodes().iter().map(|(id, info)| async move {
-            let view = match *id == own_id {
-                true => Ok(own.clone()),
-                false => self.ask(*id, &info.client_addr).await,
+            let inspection = inspect(&self.shared, &self.status, id.get()).await;
+            let is_up = matches!(inspection, Inspection::Report(_) | Inspection::Connected { .. });
+            let view = match inspection {
+                Inspection::Report(report) => {
+                    serde_json::from_str(&report.node_json).map_err(io::Error::other)
+                }
+                Inspection::Connected { .. } => self.ask(*id, &info.client_addr).await,
+                Inspection::Misaddressed(reason) | Inspection::Unreachable(reason) => {
+                    Err(io::Error::other(reason))
+                }
             };
             let (view, error) = match view {
                 Ok(view) => (Some(view), String::new()),
@@ -101,25 +112,25 @@ impl Overview {
             };
             let restart = Restart { is_safe: false, reason: String::new() };
             let (address, is_voter) = (info.client_addr.clone(), members.is_voter(*id));
-            Member { id: id.get(), address, is_voter, view, error, restart }
+            Member { id: id.get(), address, is_voter, is_up, view, error, restart }
         });
         let mut nodes = join_all(nodes).await;
         let restarts: Vec<Restart> = nodes.iter().map(|node| judge(&nodes, node.id)).collect();
         nodes.iter_mut().zip(restarts).for_each(|(node, restart)| node.restart = restart);
-        let voters = nodes.iter().filter(|node| node.is_voter).count();
         let views = || nodes.iter().filter_map(|node| node.view.as_ref());
         let cluster_id = self.shared.hello.cluster.map(|id| id.to_string());
         ClusterView {
             id: cluster_id.unwrap_or_default(),
-            told_by: own.id,
+            told_by: self.shared.node(),
             leader: leader(&nodes),
             revision: views().map(|view| view.revision).max().unwrap_or_default(),
-            to_spare: sound(&nodes, None).count().checked_sub(voters / 2 + 1),
+            to_spare: to_spare(&nodes),
+            problem: problem(&nodes),
             nodes,
         }
     }
 
-    /// What a node says of itself.
+    /// Fetches the view of a node before release 0.4.0 from its client port.
     async fn ask(&self, id: NodeId, address: &str) -> io::Result<NodeView> {
         let asked = async {
             let io = self.connector.connect_to(address, Some(id)).await?;
@@ -156,11 +167,59 @@ impl Overview {
     }
 }
 
-/// Whom most see as the leader that says it leads.
+/// Returns the leader of the highest term, provided that it is up.
 fn leader(nodes: &[Member]) -> Option<u64> {
     let views = nodes.iter().filter_map(|node| node.view.as_ref());
-    let leaders = views.filter(|view| view.leader == Some(view.id) && view.role == "leader");
-    leaders.max_by_key(|view| view.term).map(|view| view.id)
+    let (_term, id) = views.filter_map(|view| Some((view.term, view.leader?))).max()?;
+    let node = nodes.iter().find(|node| node.id == id && node.is_up)?;
+    node.view.as_ref().is_none_or(|view| view.leader == Some(id)).then_some(id)
+}
+
+fn quorum_size(nodes: &[Member]) -> usize {
+    nodes.iter().filter(|node| node.is_voter).count() / 2 + 1
+}
+
+/// Returns whether a quorum is up apart from the nodes that are `excluded`.
+fn has_quorum_without(nodes: &[Member], excluded: impl Fn(&NodeView) -> bool) -> bool {
+    let up = nodes.iter().filter(|node| node.is_voter && node.is_up);
+    up.filter(|node| !node.view.as_ref().is_some_and(&excluded)).count() >= quorum_size(nodes)
+}
+
+fn to_spare(nodes: &[Member]) -> Option<usize> {
+    let without_view = nodes.iter().filter(|it| it.is_voter && it.is_up && it.view.is_none());
+    let sound = sound(nodes, None).count() + without_view.count();
+    let works = leader(nodes).is_some() && has_quorum_without(nodes, |view| view.is_stalled);
+    works.then(|| sound.saturating_sub(quorum_size(nodes)))
+}
+
+fn is_diverged(nodes: &[Member]) -> bool {
+    let views = || nodes.iter().flat_map(|node| &node.view).filter(|it| !it.state_hash.is_empty());
+    views().any(|a| {
+        a.is_diverged
+            || views().any(|b| a.applied_index == b.applied_index && a.state_hash != b.state_hash)
+    })
+}
+
+/// Judges the cluster by the same rules as `kvctl status`.
+fn problem(nodes: &[Member]) -> Option<&'static str> {
+    if !has_quorum_without(nodes, |_view| false) {
+        return Some("no quorum: nothing can be written");
+    }
+    let Some(leader) = leader(nodes) else { return Some("no leader: nothing can be written") };
+    let leader = nodes.iter().flat_map(|node| &node.view).find(|view| view.id == leader);
+    if leader.is_some_and(|it| it.is_stalled) || !has_quorum_without(nodes, |it| it.is_stalled) {
+        Some("stalled: writes do not complete")
+    } else if is_diverged(nodes) {
+        Some("diverged: reads may be wrong")
+    } else if leader.is_some_and(|it| it.is_restoring) {
+        Some("incomplete restore: keys may be missing")
+    } else if leader.is_some_and(|it| it.is_full)
+        || !has_quorum_without(nodes, |it| it.is_full && !it.is_sound)
+    {
+        Some("full: only reads, deletes and compaction succeed")
+    } else {
+        None
+    }
 }
 
 /// Voters besides `without` that vote and have everything.
@@ -176,12 +235,12 @@ fn sound(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member
 }
 
 fn judge(nodes: &[Member], id: u64) -> Restart {
-    let voters = nodes.iter().filter(|node| node.is_voter).count();
-    let needed = voters / 2 + 1;
+    let needed = quorum_size(nodes);
     let others: Vec<String> = sound(nodes, Some(id)).map(|node| node.id.to_string()).collect();
     let leader = leader(nodes);
     let (is_safe, reason) = match leader {
         None => (false, "the cluster has no leader".to_owned()),
+        Some(_) if is_diverged(nodes) => (false, "the nodes have diverged".to_owned()),
         Some(_) if others.len() < needed => {
             (false, format!("the others are {} of {needed} voters that are needed", others.len()))
         }
@@ -203,6 +262,7 @@ mod tests {
             id,
             address: String::new(),
             is_voter: true,
+            is_up: end.is_some(),
             view: end.map(|last_index| NodeView {
                 id,
                 last_index,
@@ -220,6 +280,15 @@ mod tests {
     fn verdict(nodes: &[Member], id: u64) -> (bool, String) {
         let Restart { is_safe, reason } = judge(nodes, id);
         (is_safe, reason)
+    }
+
+    #[test]
+    fn a_stalled_leader_is_a_problem_and_an_old_one_without_a_view_is_not() {
+        let mut nodes = cluster(&[Some(9); 3]);
+        nodes[0].view.as_mut().unwrap().is_stalled = true;
+        assert_eq!(problem(&nodes), Some("stalled: writes do not complete"));
+        nodes[0].view = None;
+        assert_eq!((leader(&nodes), problem(&nodes), to_spare(&nodes)), (Some(1), None, Some(1)));
     }
 
     #[test]

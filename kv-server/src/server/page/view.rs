@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use raft_rpc::{NodeStatus, Role, StorageState};
+use raft_rpc::{NodeDescription, NodeStatus, Role, StorageState};
 use serde::{Deserialize, Serialize};
 
 use crate::{
     level::RELEASE,
-    server::{alarms::Alarm, shared::Shared, status::StatusSource},
+    server::{alarms::Alarm, shared::Shared},
 };
 
 /// As JSON, from `/node.json`.
@@ -24,6 +24,11 @@ pub(crate) struct NodeView {
     pub(crate) last_index: u64,
     pub(crate) applied_index: u64,
     pub(crate) is_sound: bool,
+    pub(crate) is_full: bool,
+    pub(crate) is_stalled: bool,
+    pub(crate) is_diverged: bool,
+    pub(crate) is_restoring: bool,
+    pub(crate) state_hash: String,
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) connections: u64,
     pub(crate) disk_free: Option<u64>,
@@ -57,10 +62,13 @@ pub(crate) struct Figures {
 }
 
 impl NodeView {
-    /// Of this node, now.
-    pub(crate) async fn of(shared: &Shared, status: &StatusSource, disk_free: Option<u64>) -> Self {
-        let replica = status.ask().await.status;
-        let told: NodeStatus = status.describe(&replica);
+    /// Creates the view of this node.
+    pub(crate) fn new(
+        shared: &Shared,
+        status: &NodeStatus,
+        description: &NodeDescription,
+        disk_free: Option<u64>,
+    ) -> Self {
         let now = Duration::from_micros(shared.clock.now().0);
         let view = |alarm: &Alarm| AlarmView {
             name: alarm.kind.word().to_owned(),
@@ -68,18 +76,26 @@ impl NodeView {
             for_s: now.saturating_sub(alarm.since).as_secs(),
         };
         let alarms = shared.alarms.lock().all().map(view).collect();
-        let is_member = matches!(told.role, Role::Follower | Role::Leader | Role::Learner);
+        let is_member = matches!(status.role, Role::Follower | Role::Leader | Role::Learner);
+        let is_full = status.storage == StorageState::Full;
+        // A node over its quota still replicates.
+        let stores = status.storage == StorageState::Ok || is_full && description.has_disk_space;
         Self {
-            id: told.id,
+            id: status.id,
             release: RELEASE.to_owned(),
-            role: word(told.role).to_owned(),
-            term: told.term,
-            leader: told.leader,
+            role: word(status.role).to_owned(),
+            term: status.term,
+            leader: status.leader,
             leads_for_s: shared.leads_for_ms() / 1000,
-            revision: told.revision,
-            last_index: told.last_index,
-            applied_index: told.applied_index,
-            is_sound: is_member && told.storage == StorageState::Ok,
+            revision: status.revision,
+            last_index: status.last_index,
+            applied_index: status.applied_index,
+            is_sound: is_member && stores,
+            is_full,
+            is_stalled: status.storage == StorageState::Stalled,
+            is_diverged: description.is_diverged,
+            is_restoring: description.is_restoring,
+            state_hash: status.state_hash.clone(),
             alarms,
             connections: shared.metrics.connections.clients.get(),
             disk_free,

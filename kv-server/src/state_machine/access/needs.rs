@@ -104,7 +104,8 @@ pub(crate) fn needs(operation: &Operation) -> Vec<Need<'_>> {
         | Operation::EndLeases { .. }
         | Operation::ExtendLeases { .. }
         | Operation::RaiseLevel { .. }
-        | Operation::Check(_) => Vec::new(),
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => Vec::new(),
     }
 }
 
@@ -204,7 +205,8 @@ pub(crate) fn leases_used(operation: &Operation) -> Vec<u64> {
         | Operation::RaiseRevision { .. }
         | Operation::RaiseLevel { .. }
         | Operation::Access(_)
-        | Operation::Check(_) => {}
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => {}
     }
     leases.retain(|lease| *lease > 0);
     leases

@@ -2,6 +2,7 @@
 
 mod access;
 mod cost;
+mod digest;
 mod generator;
 mod model;
 

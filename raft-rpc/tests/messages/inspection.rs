@@ -1,0 +1,54 @@
+//! Samples of a node's description, and of relayed statuses.
+
+use raft_rpc::*;
+
+use super::{Samples, Side, status};
+
+const LEVELS: Levels = Levels { lowest: 1, highest: 3, in_force: 2 };
+
+pub(super) fn description() -> NodeDescription {
+    NodeDescription {
+        release: "0.2.0".to_owned(),
+        levels: LEVELS,
+        leads_for_ms: 180_000,
+        advice: vec!["the disk is small: enlarge it".to_owned()],
+        settings: vec![("raft.election".to_owned(), "300ms".to_owned())],
+        unix_ms: 1_800_000_000_000,
+        has_certificate: true,
+        plain_peers: vec![3],
+        plain_clients: vec!["10.0.0.9".to_owned()],
+        has_disk_space: true,
+        is_diverged: false,
+        is_restoring: true,
+        is_misaddressed: false,
+        client_addr_hint: Some("moved".to_owned()),
+    }
+}
+
+pub(super) fn add_samples(samples: &mut Samples) {
+    for (name, request) in [
+        ("forward, inspect", AdminRequest::Inspect { node: 3 }),
+        ("forward, announce", AdminRequest::AnnounceMisaddressed { problem: "moved".to_owned() }),
+    ] {
+        samples.request(
+            Side::ForwardRequest,
+            name,
+            ForwardRequest::Administer { timeout_ms: 900, request },
+        );
+    }
+    let report = SelfReport {
+        status: status(),
+        description: Growing(description()),
+        node_json: "{}".to_owned(),
+    };
+    for (name, inspection) in [
+        ("report", Inspection::Report(Box::new(Growing(report)))),
+        ("connected", Inspection::Connected { release: "0.3.0".to_owned(), levels: LEVELS }),
+        ("misaddressed", Inspection::Misaddressed("moved".to_owned())),
+        ("unreachable", Inspection::Unreachable("refused".to_owned())),
+    ] {
+        let response =
+            KvResponse::Execute(vec![Ok(Response::Admin(AdminResponse::Inspected(inspection)))]);
+        samples.response(Side::KvResponse, &format!("kv answer, inspected, {name}"), response);
+    }
+}
