@@ -1,24 +1,22 @@
 //! The status of the cluster, merged from what each node reports.
 //!
-//! Each endpoint is asked separately, so no leader is needed. If nodes disagree, the leader of the highest term counts,
-//! provided that it answers: a leader that cannot be reached is of no use, and probably dead, whatever its followers still
-//! believe.
+//! Each node reports separately (see `survey`), so no leader is needed. If nodes disagree, the leader of the highest term counts,
+//! provided that it is up: one that no node can reach is probably dead, whatever its followers still believe.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use futures::future::join_all;
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use raft_rpc::{NodeDescription, NodeStatus, OLDEST_VERSION, Role, StorageState};
-use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use raft_rpc::{Inspection, NodeDescription, NodeStatus, OLDEST_VERSION, Role};
+use tokio::time::{Instant, sleep};
 
 use crate::backoff::Backoff;
 use crate::client::Client;
-use crate::directory::Endpoint;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::job::{StatusJob, Told};
+use crate::health::{Contact, Health};
+use crate::job::Told;
+use crate::survey::{LATE, Relayed, Survey, ask};
 use crate::upgrade::{LevelBlocker, NOT_ASKED, next_level};
 
 /// The cluster itself: its status, members and leader. Made by [`Client::cluster`].
@@ -58,7 +56,7 @@ pub struct Cluster {
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterStatus {
-    /// The leader, if it answered and confirms that it leads.
+    /// The leader, if it is up.
     pub leader: Option<u64>,
     /// How long the leader has been leading; `None` if there is no leader, or its release does not report this.
     pub leader_for: Option<Duration>,
@@ -68,7 +66,8 @@ pub struct ClusterStatus {
     pub revision: u64,
     /// The cluster's id, 32 hexadecimal digits; `None` if no node answered.
     pub cluster_id: Option<String>,
-    /// Whether there is a leader and a majority of the voters answered.
+    /// Whether the cluster has a leader and a quorum, and is not stalled, diverged or partly restored. A full cluster counts as
+    /// healthy: it serves reads, and the deletes that free space.
     pub healthy: bool,
     /// All known members, by id, followed by endpoints that could not be matched to a member.
     pub nodes: Vec<NodeReport>,
@@ -116,21 +115,67 @@ pub struct NodeReport {
     pub(crate) details: NodeDescription,
     /// By how much its time of day is ahead of this machine's, if that could be measured.
     pub(crate) clock_ahead_ms: Option<i64>,
+    pub(crate) contact: Contact,
+    /// Whether this client tried `client_addr` and got no response.
+    pub(crate) client_addr_failed: bool,
 }
 
 impl NodeReport {
-    /// Whether the node answered. [Example](Self)
+    /// Whether the node answered, directly or through another node. [Example](Self)
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.status.is_ok()
     }
 
-    /// Whether it answers and can take part in decisions: its storage works, and it is not being repaired.
-    pub(crate) fn is_sound(&self) -> bool {
-        self.status.as_ref().is_ok_and(|node| {
-            node.storage == StorageState::Ok
-                && !matches!(node.role, Role::Quarantined | Role::Halted)
-        })
+    /// Creates the report of an address that did not respond.
+    pub(crate) fn silent(client_addr: &str, failure: &str) -> Self {
+        Self {
+            id: None,
+            client_addr: client_addr.to_owned(),
+            peer_addr: None,
+            voter: None,
+            status: Err(failure.to_owned()),
+            release: None,
+            levels: None,
+            advice: Vec::new(),
+            details: NodeDescription::default(),
+            clock_ahead_ms: None,
+            contact: Contact::None,
+            client_addr_failed: false,
+        }
+    }
+
+    fn record(&mut self, contact: Contact, status: &NodeStatus, description: &NodeDescription) {
+        self.contact = contact;
+        self.voter = Some(status.voter);
+        self.status = Ok(status.clone());
+        self.release = Some(description.release.clone());
+        self.levels = Some(description.levels.lowest..=description.levels.highest);
+        self.advice.clone_from(&description.advice);
+        self.details = description.clone();
+    }
+
+    fn record_relayed(&mut self, via: u64, inspection: Option<&Inspection>) {
+        let Err(failure) = &mut self.status else { return };
+        match inspection {
+            Some(Inspection::Report(report)) => {
+                self.record(Contact::Relayed { via }, &report.status, &report.description);
+            }
+            Some(Inspection::Connected { release, levels }) => {
+                self.contact = Contact::Connected { via };
+                self.release = Some(release.clone());
+                self.levels = Some(levels.lowest..=levels.highest);
+            }
+            Some(Inspection::Misaddressed(problem)) => {
+                self.contact = Contact::Misaddressed;
+                failure.clone_from(problem);
+            }
+            Some(Inspection::Unreachable(reason)) if failure == NOT_ASKED => {
+                *failure = format!("node {via} cannot reach it: {reason}");
+            }
+            Some(Inspection::Unreachable(_)) => {}
+            None => self.contact = Contact::Connected { via },
+        }
     }
 }
 
@@ -141,7 +186,7 @@ impl ClusterStatus {
         self.nodes.iter().any(NodeReport::is_reachable)
     }
 
-    /// How many more voters may fail before writes stop; `None` if no writes are possible now.
+    /// How many more voters may fail before the quorum is lost; `None` if the cluster has no leader or quorum, or is stalled.
     ///
     /// ```
     /// # kv_server::testing::run_on(3, async |cluster| {
@@ -158,8 +203,12 @@ impl ClusterStatus {
     #[must_use]
     pub fn voters_to_spare(&self) -> Option<usize> {
         let sound = self.voters().filter(|node| node.is_sound()).count();
-        let needed = self.voters().count() / 2 + 1;
-        sound.checked_sub(needed).filter(|_| self.healthy)
+        match self.health() {
+            Health::Unknown | Health::NoQuorum | Health::NoLeader | Health::Stalled => None,
+            Health::Diverged | Health::Restoring | Health::Full | Health::Ok => {
+                Some(sound.saturating_sub(self.quorum_size()))
+            }
+        }
     }
 
     /// The known voters.
@@ -168,7 +217,6 @@ impl ClusterStatus {
     }
 }
 
-const LATE: &str = "no answer in time";
 /// A node that does not report its status within this time counts as unreachable.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -181,8 +229,9 @@ impl Cluster {
         &self.client
     }
 
-    /// Asks every endpoint for its status, and with [`discover`](crate::ClientBuilder::discover) every other member, too. If a
-    /// node does not answer, this takes 2 s, or the client's timeout if that is shorter. [Example](ClusterStatus)
+    /// Asks every endpoint for its status, and with [`discover`](crate::ClientBuilder::discover) every other member, too. Members
+    /// that this client does not reach are asked through those that it does. If a node does not answer, this takes up to 2 s, or
+    /// the client's timeout if that is shorter. [Example](ClusterStatus)
     ///
     /// # Errors
     /// [`ErrorKind::Unavailable`] if no node answered; [`ErrorKind::Protocol`] if no node has a protocol version in common with
@@ -218,20 +267,7 @@ impl Cluster {
     pub async fn report(&self) -> ClusterStatus {
         let directory = self.client.directory();
         let deadline = Instant::now() + self.client.default_timeout().min(STATUS_TIMEOUT);
-        let mut answers: Vec<(String, Result<Told, String>)> = Vec::new();
-        loop {
-            // With discovery, answers can add endpoints, which are asked in the next round.
-            let endpoints = directory.endpoints();
-            let new = &endpoints[answers.len()..];
-            if new.is_empty() {
-                break;
-            }
-            let asked = new.iter().map(|endpoint| async {
-                (endpoint.address.clone(), ask(endpoint, deadline).await)
-            });
-            answers.extend(join_all(asked).await);
-        }
-        merge(answers)
+        merge(&Survey::run(directory, deadline).await)
     }
 
     /// Waits until any endpoint answers.
@@ -272,117 +308,92 @@ fn unavailable(client: &Client, reason: &str) -> Error {
     )
 }
 
-async fn ask(endpoint: &Endpoint, deadline: Instant) -> Result<Told, String> {
-    let (reply, answer) = oneshot::channel();
-    let link = endpoint.link();
-    if !link.ask_status(StatusJob { reply: Some(reply) }) {
-        return Err("too many questions for its status are waiting".to_owned());
-    }
-    match timeout_at(deadline, answer).await {
-        Ok(Ok(told)) => Ok(told),
-        Ok(Err(_dropped)) => Err(link.failure()),
-        Err(_elapsed) => Err(LATE.to_owned()),
-    }
-}
-
-/// Merges the answers of the endpoints.
-fn merge(answers: Vec<(String, Result<Told, String>)>) -> ClusterStatus {
-    let told = || answers.iter().filter_map(|(_, answer)| answer.as_ref().ok());
-    let statuses: Vec<&NodeStatus> = told().map(|told| &told.status).collect();
-    let unknown = |client_addr: &str, failure: &str| NodeReport {
-        id: None,
-        client_addr: client_addr.to_owned(),
-        peer_addr: None,
-        voter: None,
-        status: Err(failure.to_owned()),
-        release: None,
-        levels: None,
-        advice: Vec::new(),
-        details: NodeDescription::default(),
-        clock_ahead_ms: None,
-    };
+/// Lists the members by id, followed by the endpoints that match none.
+fn node_reports(survey: &Survey) -> Vec<NodeReport> {
     let mut nodes: BTreeMap<u64, NodeReport> = BTreeMap::new();
-    // First the members as others report them: the node with the highest applied index has the latest list.
-    let mut by_progress = statuses.clone();
+    // The node with the highest applied index has the latest list of members.
+    let mut by_progress: Vec<&NodeStatus> = survey.statuses().collect();
     by_progress.sort_by_key(|status| status.applied_index);
-    for status in &by_progress {
-        for member in &status.members {
-            nodes.insert(
-                member.id,
-                NodeReport {
-                    id: Some(member.id),
-                    peer_addr: Some(member.peer_addr.clone()),
-                    voter: Some(member.voter),
-                    ..unknown(&member.client_addr, NOT_ASKED)
-                },
-            );
-        }
+    for member in by_progress.iter().flat_map(|status| &status.members) {
+        let report = NodeReport {
+            id: Some(member.id),
+            peer_addr: Some(member.peer_addr.clone()),
+            voter: Some(member.voter),
+            ..NodeReport::silent(&member.client_addr, NOT_ASKED)
+        };
+        nodes.insert(member.id, report);
     }
-    let mut strangers = Vec::new();
-    for (address, answer) in &answers {
-        match answer {
+    let mut unmatched = Vec::new();
+    for (address, response) in &survey.direct {
+        match response {
             Ok(Told { status, description, clock_ahead_ms }) => {
-                let report = nodes
-                    .entry(status.id)
-                    .or_insert_with(|| NodeReport { id: Some(status.id), ..unknown(address, "") });
-                report.voter = Some(status.voter);
-                report.status = Ok(status.clone());
-                report.release = Some(description.release.clone());
-                report.levels = Some(description.levels.lowest..=description.levels.highest);
-                report.advice.clone_from(&description.advice);
-                report.details = description.clone();
+                let new = || NodeReport { id: Some(status.id), ..NodeReport::silent(address, "") };
+                let report = nodes.entry(status.id).or_insert_with(new);
+                report.record(Contact::Direct, status, description);
                 report.clock_ahead_ms = *clock_ahead_ms;
             }
-            Err(failure) => {
-                let known = nodes.values_mut().find(|node| node.client_addr == *address);
-                match known {
-                    Some(known) if known.status.is_err() => known.status = Err(failure.clone()),
-                    // The node answered under another of its addresses.
-                    Some(_) => {}
-                    None => strangers.push(unknown(address, failure)),
+            Err(failure) => match nodes.values_mut().find(|node| node.client_addr == *address) {
+                Some(known) => {
+                    known.client_addr_failed = true;
+                    // It may have responded at another address.
+                    if known.status.is_err() {
+                        known.status = Err(failure.clone());
+                    }
                 }
-            }
+                None => unmatched.push(NodeReport::silent(address, failure)),
+            },
         }
     }
-    let leading = statuses
-        .iter()
-        .filter(|status| status.role == Role::Leader)
-        .max_by_key(|status| status.term)
-        // Unless it was deposed without noticing yet: then others follow a leader of a higher term.
-        .filter(|leader| {
-            statuses.iter().all(|status| status.leader.is_none() || status.term <= leader.term)
-        });
-    let leader_for = told()
-        .filter(|told| leading.is_some_and(|leader| leader.id == told.status.id))
-        .map(|told| Duration::from_millis(told.description.leads_for_ms))
-        .find(|time| !time.is_zero());
-    let voters = nodes.values().filter(|node| node.voter == Some(true)).count();
-    let voters_reached =
-        nodes.values().filter(|node| node.voter == Some(true) && node.is_reachable()).count();
-    let nodes: Vec<NodeReport> = nodes.into_values().chain(strangers).collect();
+    for Relayed { node, via, inspection } in &survey.relayed {
+        if let Some(report) = nodes.get_mut(node)
+            && (inspection.is_some() || !survey.is_connection_disputed(*node))
+        {
+            report.record_relayed(*via, inspection.as_ref());
+        }
+    }
+    nodes.into_values().chain(unmatched).collect()
+}
+
+/// Finds the leader and its term.
+fn find_leader(nodes: &[NodeReport]) -> Option<(&NodeReport, u64)> {
+    let statuses = nodes.iter().flat_map(|node| &node.status);
+    // The highest term, since a deposed leader may not have noticed yet.
+    let (term, id) = statuses.filter_map(|status| Some((status.term, status.leader?))).max()?;
+    let leader = nodes.iter().find(|node| node.id == Some(id))?;
+    let leads = leader.status.as_ref().map_or(leader.is_up(), |it| it.role == Role::Leader);
+    leads.then_some((leader, term))
+}
+
+/// Merges the responses of the nodes.
+fn merge(survey: &Survey) -> ClusterStatus {
+    let nodes = node_reports(survey);
+    let (leader, term) = find_leader(&nodes).unzip();
+    let leader_for = leader.map(|leader| Duration::from_millis(leader.details.leads_for_ms));
     // The level never decreases: a node that reports a lower one is behind with the log.
-    let level = told().map(|told| told.description.levels.in_force).max().unwrap_or(0);
-    let (level_possible, level_blocked) = next_level(level, &nodes, leading.copied());
-    ClusterStatus {
-        leader: leading.map(|status| status.id),
-        leader_for,
-        term: leading.map_or_else(
-            || statuses.iter().map(|status| status.term).max().unwrap_or(0),
-            |status| status.term,
-        ),
-        revision: statuses.iter().map(|status| status.revision).max().unwrap_or(0),
-        cluster_id: by_progress.last().map(|status| status.cluster_id.clone()),
-        healthy: leading.is_some() && voters_reached > voters / 2,
+    let answered = nodes.iter().filter(|node| node.is_reachable());
+    let level = answered.map(|node| node.details.levels.in_force).max().unwrap_or(0);
+    let (level_possible, level_blocked) =
+        next_level(level, &nodes, leader.and_then(|leader| leader.status.as_ref().ok()));
+    let newest = survey.statuses().max_by_key(|status| status.applied_index);
+    let mut status = ClusterStatus {
+        leader: leader.and_then(|leader| leader.id),
+        leader_for: leader_for.filter(|time| !time.is_zero()),
+        term: term.or_else(|| survey.statuses().map(|status| status.term).max()).unwrap_or(0),
+        revision: survey.statuses().map(|status| status.revision).max().unwrap_or(0),
+        cluster_id: newest.map(|status| status.cluster_id.clone()),
+        healthy: false,
         nodes,
         level,
         level_possible,
         level_blocked,
-    }
+    };
+    status.healthy = matches!(status.health(), Health::Ok | Health::Full);
+    status
 }
 
 #[cfg(test)]
 pub(crate) mod tests {
-    use raft_rpc::{Levels, MemberStatus};
+    use raft_rpc::{Levels, MemberStatus, PeerStatus, StorageState};
 
     use super::*;
 
@@ -407,7 +418,7 @@ pub(crate) mod tests {
             last_index: 0,
             commit_index: 0,
             applied_index: 0,
-            state_hash: String::new(),
+            state_hash: "00".into(),
             storage: StorageState::Ok,
             alarms: Vec::new(),
             elections: 0,
@@ -417,6 +428,10 @@ pub(crate) mod tests {
             members,
             peers: Vec::new(),
         }
+    }
+
+    fn merge(direct: Vec<(String, Result<Told, String>)>) -> ClusterStatus {
+        super::merge(&Survey { direct, relayed: Vec::new() })
     }
 
     fn answer(status: NodeStatus) -> (String, Result<Told, String>) {
@@ -460,6 +475,37 @@ pub(crate) mod tests {
         assert_eq!(nodes(StorageState::Full), Some(0));
         let leaderless = merge(vec![answer(status(2, Role::Follower, 5, None))]);
         assert_eq!(leaderless.voters_to_spare(), None, "nothing can be written now");
+    }
+
+    #[test]
+    fn storage_problems_decide_the_health_if_they_affect_the_leader_or_the_quorum() {
+        use StorageState::{Full, Ok, Stalled};
+        for (storages, expected) in [
+            ([Stalled, Ok, Ok, Ok], (Health::Stalled, false, None)),
+            ([Ok, Stalled, Stalled, Ok], (Health::Stalled, false, None)),
+            ([Ok, Stalled, Ok, Ok], (Health::Ok, true, Some(0))),
+            ([Full; 4], (Health::Full, true, Some(0))),
+            ([Ok, Full, Full, Ok], (Health::Full, true, Some(0))),
+        ] {
+            let nodes = (1..).zip(storages).map(|(id, storage)| {
+                let role = if id == 1 { Role::Leader } else { Role::Follower };
+                answer(NodeStatus { storage, ..status(id, role, 5, Some(1)) })
+            });
+            let merged = merge(nodes.collect());
+            assert_eq!((merged.health(), merged.healthy, merged.voters_to_spare()), expected);
+        }
+    }
+
+    #[test]
+    fn the_connections_of_an_old_node_count_unless_another_node_disagrees() {
+        let connected = |node| Relayed { node, via: 2, inspection: None };
+        let direct = vec![answer(status(2, Role::Follower, 5, Some(1)))];
+        let mut survey = Survey { direct, relayed: [1, 3, 4].map(connected).into() };
+        let merged = super::merge(&survey);
+        assert_eq!((merged.leader, merged.voters_to_spare()), (Some(1), Some(1)));
+        let peers = vec![PeerStatus { id: 4, connected: false, changes: 2 }];
+        survey.direct.push(answer(NodeStatus { peers, ..status(1, Role::Leader, 5, Some(1)) }));
+        assert_eq!(super::merge(&survey).voters_to_spare(), Some(0));
     }
 
     #[test]

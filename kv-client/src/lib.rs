@@ -301,6 +301,7 @@ mod credentials;
 mod directory;
 mod error;
 mod foreign;
+mod health;
 mod in_order;
 mod job;
 mod join;
@@ -316,6 +317,7 @@ mod ordered;
 mod questions;
 mod retry;
 mod session;
+mod survey;
 mod transact;
 pub mod transaction;
 #[cfg(feature = "typed")]

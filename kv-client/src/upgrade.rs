@@ -9,6 +9,7 @@ use raft_rpc::{AdminRequest, AdminResponse, NodeStatus};
 
 use crate::cluster::{Cluster, ClusterStatus, NodeReport};
 use crate::error::{Effect, Error, ErrorKind, Result};
+use crate::health::Contact;
 use crate::members::strange;
 
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
@@ -149,8 +150,12 @@ fn blocked_by(
     leader: Option<&NodeStatus>,
 ) -> Option<String> {
     let id = node.id?;
-    if let Err(failure) = &node.status {
-        return Some(if failure == NOT_ASKED {
+    if let Err(failure) = &node.status
+        && node.levels.is_none()
+    {
+        return Some(if node.is_up() {
+            "it is up, but its release is unknown: add its address to the endpoints".to_owned()
+        } else if failure == NOT_ASKED || node.contact == Contact::Misaddressed {
             failure.clone()
         } else {
             format!(
@@ -173,7 +178,7 @@ fn blocked_by(
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::{NodeDescription, PeerStatus};
+    use raft_rpc::PeerStatus;
 
     use super::*;
     use crate::cluster::tests::status;
@@ -182,15 +187,11 @@ mod tests {
     fn node(id: u64, release: &str, newest: u16) -> NodeReport {
         NodeReport {
             id: Some(id),
-            client_addr: format!("h:333{id}"),
-            peer_addr: None,
             voter: Some(true),
             status: Ok(status(id, raft_rpc::Role::Follower, 5, Some(1))),
             release: Some(release.to_owned()),
             levels: Some(1..=newest),
-            advice: Vec::new(),
-            details: NodeDescription::default(),
-            clock_ahead_ms: None,
+            ..NodeReport::silent(&format!("h:333{id}"), "")
         }
     }
 

@@ -9,6 +9,8 @@ mod bench;
 mod coordination;
 mod damage;
 mod dev;
+mod diagnosis;
+mod divergence;
 mod doctor;
 mod etcd;
 mod etcd_backup;

@@ -8,7 +8,7 @@ use super::duration;
 
 #[derive(Args, Debug)]
 pub(crate) struct Status {
-    /// Wait up to this long for a leader and a quorum, or, with --restart, until the node can be restarted.
+    /// Wait up to this long until the cluster is healthy, or, with --restart, until the node can be restarted.
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
     /// Only check whether node N can be restarted without interrupting service: exit code 0 if so, 6 if not.

@@ -250,7 +250,7 @@ pub(crate) enum Command {
     /// Process JSON requests from standard input, one per line; for programs.
     #[command(long_about = PIPE_HELP)]
     Pipe,
-    /// Show the state of the cluster: exit code 0 if it has a leader and a quorum, 6 if not, 3 if no
+    /// Show the state of the cluster: exit code 0 if it is working and consistent, 6 if not, 3 if no
     /// node answers.
     Status(Status),
     /// Show what each node does now: requests per second, latency and alarms, refreshed every second.

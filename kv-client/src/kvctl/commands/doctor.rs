@@ -3,8 +3,10 @@
 //! It looks at what the nodes say of themselves, so it works with every release, and needs no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use super::{builder, overview};
+use crate::health::{Contact, Health};
 use crate::kvctl::args::{DEFAULT_ENDPOINTS, Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -13,6 +15,8 @@ use crate::{ClusterStatus, NodeReport, Role};
 
 /// A voter that lacks more entries than this does not keep up.
 const BEHIND: u64 = 10_000;
+/// The time in which nodes usually notice a failure and elect a leader.
+const SETTLE_TIME: Duration = Duration::from_secs(1);
 
 /// What was found.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -39,6 +43,10 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let mut status = kv.cluster().report().await;
+    if status.anyone_answered() && matches!(status.health(), Health::Unknown | Health::NoLeader) {
+        tokio::time::sleep(SETTLE_TIME).await;
+        status = kv.cluster().report().await;
+    }
     // Who gave no endpoints does not miss any.
     if status.anyone_answered() && global.endpoints.join(",") == DEFAULT_ENDPOINTS {
         status.nodes.retain(|node| node.id.is_some());
@@ -83,22 +91,12 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
 
 /// Everything there is to say, the worst first.
 fn examine(status: &ClusterStatus) -> Vec<Finding> {
-    let mut found = Vec::new();
-    if status.voters_to_spare().is_none() && status.anyone_answered() {
-        let lost =
-            "start the nodes that are down; if most are lost for good: kv-server recover --help";
-        found.push(Finding::problem(
-            format!("nothing can be written: {}", overview::quorum(status)),
-            lost,
-        ));
-    }
-    if let Some(differ) = overview::differing(status) {
-        let fix = "replace the nodes that differ from the majority: kvctl members add, kvctl members replace OLD NEW";
-        found.push(Finding::problem(format!("the data of nodes {differ} differ"), fix));
-    }
+    let mut found = Vec::from_iter(examine_health(status));
+    found.extend(examine_data(status));
     for node in &status.nodes {
         found.extend(examine_node(status, node));
     }
+    found.extend(examine_client_addresses(status));
     found.extend(examine_voters(status));
     found.extend(compare_settings(status));
     found.extend(compare_clocks(status));
@@ -116,6 +114,68 @@ fn examine(status: &ClusterStatus) -> Vec<Finding> {
     found
 }
 
+fn examine_health(status: &ClusterStatus) -> Option<Finding> {
+    let quorum = overview::quorum(status);
+    let outage = |fix| Some(Finding::problem(format!("nothing can be written: {quorum}"), fix));
+    let impaired = |fix| Some(Finding::problem(overview::impairment(status)?, fix));
+    let running = status.voters().filter(|node| node.can_vote() || overview::is_misaddressed(node));
+    let is_any_moved = status.voters().any(|node| node.details.is_misaddressed);
+    match status.health() {
+        Health::Ok | Health::Diverged => None,
+        Health::Unknown => status.anyone_answered().then(|| {
+            let what = "too few nodes report to tell whether the cluster has a quorum";
+            Finding::problem(what, "give the addresses of more nodes with --endpoints")
+        }),
+        // If one node has moved, the silent ones may have moved with it.
+        Health::NoQuorum if is_any_moved || running.count() >= status.quorum_size() => outage(
+            "start a majority of the voters at their registered addresses, then move them one at a time",
+        ),
+        Health::NoQuorum => outage(
+            "start the nodes that are down, and check the network between them; only if a majority is lost for good: \
+             kv-server recover --help",
+        ),
+        Health::NoLeader => outage("check the disks of the voters, and the network between them"),
+        Health::Stalled => impaired("check the disks of the stalled nodes, or restart those nodes"),
+        Health::Restoring => impaired("wait for it, or run `kvctl snapshot restore` again"),
+        Health::Full => impaired(
+            "free space with `kvctl del` and `kvctl compact REVISION`, or enlarge the quota or the disk",
+        ),
+    }
+}
+
+fn examine_data(status: &ClusterStatus) -> Option<Finding> {
+    let what = match overview::differing(status) {
+        Some(groups) => format!("the data of nodes {groups} differ"),
+        None if status.is_diverged() => "the nodes have diverged".to_owned(),
+        None => return None,
+    };
+    let fix = "from level 3 on, a node that differs from a majority repairs itself; otherwise replace it: \
+               kvctl members add, kvctl members replace OLD NEW";
+    Some(Finding::problem(what, fix))
+}
+
+/// Reports the nodes that are up, but did not respond at their registered client address.
+fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
+    let (mut found, mut hidden) = (Vec::new(), Vec::new());
+    for node in status.nodes.iter().filter(|node| node.client_addr_failed && node.can_vote()) {
+        let Some(id) = node.id else { continue };
+        if let Some(hint) = &node.details.client_addr_hint {
+            let hint = escape(hint.as_bytes());
+            let (what, fix) = halves(&hint, "kvctl members move --help");
+            found.push(Finding::advice(format!("node {id}: {what}"), fix));
+        } else {
+            hidden.push(id);
+        }
+    }
+    if !hidden.is_empty() {
+        found.push(Finding::advice(
+            format!("{}: up, but the client address is unreachable from here", nodes(&hidden)),
+            "this is normal behind a load balancer or NAT; otherwise check the firewall, or see `kvctl members move --help`",
+        ));
+    }
+    found
+}
+
 /// A sentence that says what is wrong, and after a colon what to do.
 fn halves<'a>(sentence: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
     sentence.split_once(": ").unwrap_or((sentence, otherwise))
@@ -129,19 +189,20 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
         let what = |problem: String| format!("{address}: {problem}");
         return problems.into_iter().map(|problem| Finding::problem(what(problem), fix)).collect();
     };
-    let Ok(node) = &report.status else {
+    if report.contact == Contact::None {
         let reason = problems.join("; ");
         let what = format!("node {id} at {address} does not answer: {reason}");
         let fix =
             format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW");
         return vec![Finding::problem(what, fix)];
-    };
+    }
     // These sentences say themselves what to do.
     let told = problems.into_iter().map(|problem| {
         let (what, fix) = halves(&problem, "kvctl status -v says more");
         Finding::problem(format!("node {id}: {what}"), fix)
     });
     let mut found: Vec<Finding> = told.collect();
+    let Ok(node) = &report.status else { return found };
     let newest =
         status.nodes.iter().filter_map(|it| Some(it.status.as_ref().ok()?.commit_index)).max();
     let lacks = newest.unwrap_or(0).saturating_sub(node.last_index);
@@ -168,7 +229,10 @@ fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
             let survive = voters.div_ceil(2) - 1;
             let what =
                 format!("{voters} voters survive the failure of {survive}, as {} do", voters - 1);
-            Some(Finding::advice(what, "kvctl members"))
+            Some(Finding::advice(
+                what,
+                "add or remove one: kvctl members add, kvctl members remove",
+            ))
         }
         _ => None,
     }
@@ -281,7 +345,7 @@ mod tests {
         change(status.nodes[id - 1].status.as_mut().unwrap());
     }
 
-    const EVEN: &str = "4 voters survive the failure of 1, as 3 do: kvctl members";
+    const EVEN: &str = "4 voters survive the failure of 1, as 3 do: add or remove one: kvctl members add, kvctl members remove";
 
     /// What is told, problems with an exclamation mark; without what all clusters of four are told.
     fn told(status: &ClusterStatus) -> Vec<String> {
@@ -301,7 +365,8 @@ mod tests {
         let down = told(&cluster([true, true, true, false]));
         let expected = "!node 4 at h:3334 does not answer: refused: start it, or replace it: kvctl members add, kvctl members replace 4 NEW";
         assert_eq!(down, [expected]);
-        let lost = told(&cluster([true, true, false, false]));
+        let candidate = |id| (id, (id <= 2).then(|| status(id, Role::PreCandidate, 5, None)));
+        let lost = told(&answers((1..=4).map(candidate)));
         assert!(lost[0].starts_with("!nothing can be written: 2 of 4 up"), "{lost:?}");
         assert!(lost[0].contains("kv-server recover") && lost.len() == 3, "{lost:?}");
 
@@ -324,6 +389,28 @@ mod tests {
         }
         let behind = told(&behind);
         assert!(behind[0].starts_with("!node 3 lacks 49900 entries"), "{behind:?}");
+    }
+
+    #[test]
+    fn recovery_is_not_suggested_without_evidence_of_a_lost_quorum() {
+        let with_storage = |storage| {
+            let mut status = cluster([true; 4]);
+            (1..=4).for_each(|id| change(&mut status, id, |node| node.storage = storage));
+            status
+        };
+        let electing = answers((1..=4).map(|id| (id, Some(status(id, Role::Candidate, 5, None)))));
+        let mut moved = electing.clone();
+        moved.nodes.iter_mut().for_each(|node| node.details.is_misaddressed = true);
+        for (status, expected) in [
+            (with_storage(StorageState::Full), "the store is full"),
+            (with_storage(StorageState::Stalled), "the cluster is stalled"),
+            (cluster([false, true, false, false]), "too few nodes report"),
+            (electing, "4 of 4 up, but no leader"),
+            (moved, "at their registered addresses"),
+        ] {
+            let told = told(&status);
+            assert!(told[0].contains(expected) && !told.concat().contains("recover"), "{told:?}");
+        }
     }
 
     #[test]

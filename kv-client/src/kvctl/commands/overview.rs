@@ -1,11 +1,11 @@
 //! `status` for people: who leads, what may still fail, whether the nodes agree, and a line for each node, on one screen of 80
 //! columns. With `--verbose`, everything else that the nodes say of themselves.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::status::{role, storage};
 use super::upgrade::{levels, release};
+use crate::health::{Contact, Health};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{Emphasis, Output, escape};
 use crate::{ClusterStatus, NodeReport, NodeStatus};
@@ -24,6 +24,9 @@ pub(super) fn print(
             let leader = format!("node {leader}{time} (term {})", status.term);
             output.fact("leader", Emphasis::Strong, &leader)?;
         }
+        None if status.health() == Health::Unknown && status.anyone_answered() => {
+            output.fact("leader", Emphasis::Alarm, "unknown")?
+        }
         None => output.fact("leader", Emphasis::Alarm, "none")?,
     }
     let is_whole = status.healthy && status.voters().all(NodeReport::is_sound);
@@ -32,10 +35,37 @@ pub(super) fn print(
     if let Some((emphasis, text)) = agreement(status) {
         output.fact("data", emphasis, &text)?;
     }
+    if let Some(impairment) = impairment(status) {
+        output.fact("problem", Emphasis::Alarm, impairment)?;
+    }
     output.line("")?;
     let newest = answers(status).map(|(_, node)| node.commit_index).max().unwrap_or(0);
     output.emphasized_table(&NODES, status.nodes.iter().map(|node| row(status, node, newest)))?;
-    if verbose { print_details(output, status) } else { Ok(()) }
+    if verbose {
+        return print_details(output, status);
+    }
+    // The table may cut off the command that fixes it.
+    for report in status.nodes.iter().filter(|node| is_misaddressed(node)) {
+        for problem in own_problems(status, report) {
+            output.line(&format!("node {}: {problem}", id(report)))?;
+        }
+    }
+    Ok(())
+}
+
+pub(super) fn is_misaddressed(node: &NodeReport) -> bool {
+    node.contact == Contact::Misaddressed || node.details.is_misaddressed
+}
+
+/// Describes what is wrong with a cluster that has a leader and a quorum.
+pub(super) fn impairment(status: &ClusterStatus) -> Option<&'static str> {
+    match status.health() {
+        Health::Stalled => Some("the cluster is stalled, so writes do not complete"),
+        Health::Diverged => Some("the nodes have diverged, so reads may be wrong"),
+        Health::Restoring => Some("a snapshot restore is incomplete, so keys may be missing"),
+        Health::Full => Some("the store is full, so only reads, deletes and compaction succeed"),
+        Health::Unknown | Health::NoQuorum | Health::NoLeader | Health::Ok => None,
+    }
 }
 
 /// A time in its largest unit.
@@ -52,11 +82,15 @@ fn coarse(time: Duration) -> String {
 /// How many voters there are, and what the cluster can still do without.
 pub(super) fn quorum(status: &ClusterStatus) -> String {
     let voters = status.voters().count();
-    let up = status.voters().filter(|node| node.is_sound()).count();
+    let up = status.voters().filter(|node| node.can_vote()).count();
     let more = if up == voters { "" } else { "more " };
-    let needed = voters / 2 + 1;
+    let (needed, health) = (status.quorum_size(), status.health());
     match status.voters_to_spare() {
         _ if voters == 0 => "unknown, as no node answers".to_owned(),
+        None if health == Health::Unknown => {
+            format!("{up} of {voters} up; the state of the rest is unknown")
+        }
+        None if health == Health::Stalled => format!("{up} of {voters} up"),
         None if up < needed => {
             format!("{up} of {voters} up, {needed} needed: no writes until more are up")
         }
@@ -71,20 +105,13 @@ fn answers(status: &ClusterStatus) -> impl Iterator<Item = (&NodeReport, &NodeSt
     status.nodes.iter().filter_map(|node| Some((node, node.status.as_ref().ok()?)))
 }
 
-/// Nodes by what they hold, by what they have applied: only after the same entries can they be compared.
-fn hashes(status: &ClusterStatus) -> BTreeMap<u64, BTreeMap<&str, Vec<String>>> {
-    let mut hashes: BTreeMap<u64, BTreeMap<&str, Vec<String>>> = BTreeMap::new();
-    for (_, node) in answers(status) {
-        let same = hashes.entry(node.applied_index).or_default();
-        same.entry(&node.state_hash).or_default().push(node.id.to_string());
-    }
-    hashes
-}
-
 /// Nodes that have applied the same entries and hold different data: `(1, 3) and (2)`.
 pub(super) fn differing(status: &ClusterStatus) -> Option<String> {
-    let different = hashes(status).into_values().find(|same| same.len() > 1)?;
-    let groups = different.values().map(|nodes| format!("({})", nodes.join(", ")));
+    let different = status.state_hashes().into_values().find(|same| same.len() > 1)?;
+    let groups = different.values().map(|nodes| {
+        let ids: Vec<String> = nodes.iter().map(ToString::to_string).collect();
+        format!("({})", ids.join(", "))
+    });
     Some(groups.collect::<Vec<String>>().join(" and "))
 }
 
@@ -93,7 +120,10 @@ fn agreement(status: &ClusterStatus) -> Option<(Emphasis, String)> {
     if let Some(groups) = differing(status) {
         return Some((Emphasis::Alarm, format!("INCONSISTENT: nodes {groups} differ")));
     }
-    let hashes = hashes(status);
+    if status.is_diverged() {
+        return Some((Emphasis::Alarm, "INCONSISTENT: the divergence check has failed".to_owned()));
+    }
+    let hashes = status.state_hashes();
     let answered = answers(status).count();
     let (_, newest) = hashes.last_key_value()?;
     let same = newest.values().map(Vec::len).sum::<usize>();
@@ -117,6 +147,8 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
     let address = escape(report.client_addr.as_bytes());
     let problems = own_problems(status, report);
     let (emphasis, role, behind) = match &report.status {
+        Err(_) if report.is_up() => (Emphasis::None, "up", "-".to_owned()),
+        Err(_) if is_misaddressed(report) => (Emphasis::Alarm, "cut off", "-".to_owned()),
         Err(_) => (Emphasis::Alarm, "down", "-".to_owned()),
         Ok(node) => {
             let emphasis = match (report.is_sound(), report.id == status.leader) {
@@ -132,7 +164,9 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
 
 /// What is wrong with a node. That it cannot reach a dead one goes without saying.
 pub(super) fn own_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
-    let is_down = |id: u64| status.nodes.iter().any(|it| it.id == Some(id) && !it.is_reachable());
+    let is_down = |id: u64| {
+        status.nodes.iter().any(|it| it.id == Some(id) && (!it.is_up() || is_misaddressed(it)))
+    };
     let peers = report.status.iter().flat_map(|node| &node.peers).map(|peer| peer.id);
     let implied: Vec<String> =
         peers.filter(|id| is_down(*id)).map(|id| format!("no connection to node {id}:")).collect();
@@ -144,6 +178,7 @@ pub(super) fn own_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<S
 /// What is wrong with a node, the shortest first.
 fn problems(report: &NodeReport) -> Vec<String> {
     match &report.status {
+        Err(_) if report.is_up() => Vec::new(),
         Err(failure) => vec![short(failure, &report.client_addr)],
         Ok(node) => {
             let state = storage(node.storage);

@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 
 use tokio::time::sleep;
 
+use super::overview::{impairment, is_misaddressed};
 use super::status::POLL;
+use crate::health::Health;
 use crate::kvctl::args::Format;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
-use crate::kvctl::output::Output;
+use crate::kvctl::output::{Output, escape};
 use crate::kvctl::progress::Progress;
 use crate::{Client, ClusterStatus, NodeReport};
 
@@ -66,13 +68,14 @@ pub(super) async fn restart(
 
 /// Looks at the cluster until enough voters have what the leader had at first, or a second is over.
 async fn judge(kv: &Client, node: u64) -> Result<Verdict, Failure> {
-    let begun = Instant::now();
     let first = kv.cluster().status().await.map_err(Failure::Read)?;
     if !first.nodes.iter().any(|it| it.id == Some(node)) {
         let hint = "`kvctl members list` shows all members";
         return Err(Failure::usage(format!("node {node} is not a member of the cluster"), hint));
     }
     let index = first.nodes.iter().filter_map(commit_index).max().unwrap_or(0);
+    // Not earlier: unreachable addresses can delay the first report by more than the limit.
+    let begun = Instant::now();
     let mut status = first;
     loop {
         let verdict = without(&status, node, index);
@@ -90,15 +93,20 @@ fn commit_index(node: &NodeReport) -> Option<u64> {
 
 /// Whether the other voters are a quorum whose logs reach `index`.
 fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
-    let needed = status.voters().count() / 2 + 1;
+    let needed = status.quorum_size();
     let others = || status.voters().filter(|it| it.id != Some(node));
     let lacks = |it: &NodeReport| {
         it.status.as_ref().map_or(index, |status| index.saturating_sub(status.last_index))
     };
-    let ready = others().filter(|it| it.is_sound() && lacks(it) == 0);
+    let is_sound = |it: &NodeReport| it.is_reachable() && it.is_sound();
+    let ready = others().filter(|it| is_sound(it) && lacks(it) == 0);
     let ready: Vec<String> = ready.filter_map(|it| it.id).map(|id| id.to_string()).collect();
     if status.leader.is_none() {
         return Verdict::Not("the cluster has no leader".to_owned());
+    }
+    // A diverged node is about to restart by itself, and needs the others for its repair.
+    if let Some(reason) = impairment(status).filter(|_| status.health() == Health::Diverged) {
+        return Verdict::Not(reason.to_owned());
     }
     if ready.len() >= needed {
         let hands_over = match status.leader == Some(node) {
@@ -108,15 +116,21 @@ fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
         return Verdict::Safe(format!("{} keep the quorum{hands_over}", listed(&ready)));
     }
     // Who is behind will be there soon; who is away has to be looked after.
-    let away = others().find(|it| !it.is_sound());
-    let behind = others().filter(|it| it.is_sound() && lacks(it) > 0).min_by_key(|it| lacks(it));
+    let away = others().find(|it| !is_sound(it));
+    let behind = others().filter(|it| is_sound(it) && lacks(it) > 0).min_by_key(|it| lacks(it));
     let id = |it: &NodeReport| it.id.unwrap_or_default();
     Verdict::Not(match (behind, away) {
         (Some(behind), _) => {
             format!("node {} lacks {} entries; try again soon", id(behind), lacks(behind))
         }
         (None, Some(away)) => match &away.status {
-            Ok(_damaged) => format!("node {} is damaged or full: kvctl status", id(away)),
+            Ok(_impaired) => format!("node {} has a problem: kvctl doctor", id(away)),
+            Err(_failure) if away.is_up() => {
+                format!("the progress of node {} is unknown: add it to --endpoints", id(away))
+            }
+            Err(problem) if is_misaddressed(away) => {
+                format!("node {}: {}", id(away), escape(problem.as_bytes()))
+            }
             Err(_failure) => format!("node {} does not answer: start it first", id(away)),
         },
         (None, None) => format!("of {} voters {needed} are needed", status.voters().count()),
@@ -171,7 +185,7 @@ mod tests {
         if let Ok(node) = &mut status.nodes[3].status {
             node.storage = StorageState::Full;
         }
-        let reason = "node 4 is damaged or full: kvctl status".to_owned();
+        let reason = "node 4 has a problem: kvctl doctor".to_owned();
         assert_eq!(without(&status, 2, 900), Verdict::Not(reason));
     }
 }

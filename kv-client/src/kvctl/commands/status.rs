@@ -8,6 +8,7 @@ use crate::{ClusterStatus, NodeReport, NodeStatus, Role, StorageState};
 
 use super::restart::restart;
 use super::{builder, overview, upgrade};
+use crate::health::{Contact, Health};
 use crate::kvctl::args::{Format, Global, Status};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -31,7 +32,7 @@ pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure
         if status.healthy || until.is_none_or(|until| Instant::now() + POLL >= until) {
             break status;
         }
-        progress.wait("waiting for a leader and a quorum");
+        progress.wait(overview::impairment(&status).unwrap_or("waiting for a leader and a quorum"));
         tokio::time::sleep(POLL).await;
     };
     drop(progress);
@@ -44,6 +45,11 @@ pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure
     // A table has said it, and who reads JSON knows it from there.
     if output.format() == Format::Plain && status.voters().any(|node| !node.is_sound()) {
         narrate(&format!("voters: {}", overview::quorum(&status)));
+    }
+    if let Some(impairment) =
+        overview::impairment(&status).filter(|_| output.format() == Format::Plain)
+    {
+        narrate(impairment);
     }
     if status.can_raise_level() {
         upgrade::remind(&output, &status);
@@ -63,6 +69,7 @@ fn document(status: &ClusterStatus) -> Object {
         .with("revision", status.revision)
         .with("cluster_id", status.cluster_id.clone())
         .with("healthy", status.healthy)
+        .with("condition", condition(status.health()))
         .with("voters_to_spare", status.voters_to_spare())
         .with("level", status.level)
         .with("level_possible", status.level_possible)
@@ -73,6 +80,10 @@ fn document(status: &ClusterStatus) -> Object {
 fn node_document(report: &NodeReport) -> Object {
     let object =
         Object::new().with("id", report.id).with("client_addr", report.client_addr.as_str());
+    let object = match report.contact {
+        Contact::Relayed { via } | Contact::Connected { via } => object.with("via", via),
+        Contact::Direct | Contact::Misaddressed | Contact::None => object,
+    };
     let node = match &report.status {
         Ok(node) => node,
         Err(error) => return object.with("reachable", false).with("error", error.as_str()),
@@ -177,6 +188,19 @@ fn print_plain(output: &mut Output, status: &ClusterStatus) -> Result<(), Failur
         output.line(&row(report).join("\t"))?;
     }
     Ok(())
+}
+
+const fn condition(health: Health) -> &'static str {
+    match health {
+        Health::Unknown => "unknown",
+        Health::NoQuorum => "no_quorum",
+        Health::NoLeader => "no_leader",
+        Health::Stalled => "stalled",
+        Health::Diverged => "diverged",
+        Health::Restoring => "restoring",
+        Health::Full => "full",
+        Health::Ok => "ok",
+    }
 }
 
 pub(super) fn role(role: Role) -> &'static str {

@@ -35,6 +35,7 @@ const HEADER: [&str; 9] = [
 #[derive(Deserialize)]
 struct Told {
     leader: Option<u64>,
+    problem: Option<String>,
     revision: u64,
     nodes: Vec<Node>,
 }
@@ -43,6 +44,9 @@ struct Told {
 struct Node {
     id: u64,
     view: Option<View>,
+    /// Absent before release 0.4.0.
+    #[serde(default)]
+    is_up: bool,
     restart: Restart,
 }
 
@@ -109,6 +113,9 @@ fn print(output: &mut Output, told: &Told) -> Result<(), Failure> {
     let leader = told.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
     output.fact("leader", Emphasis::Strong, &leader)?;
     output.fact("revision", Emphasis::None, &told.revision.to_string())?;
+    if let Some(problem) = &told.problem {
+        output.fact("problem", Emphasis::Alarm, &escape(problem.as_bytes()))?;
+    }
     output.line("")?;
     output.emphasized_table(&HEADER, told.nodes.iter().map(row))?;
     for node in &told.nodes {
@@ -123,10 +130,10 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
     let id = node.id.to_string();
     let restart = if node.restart.is_safe { "safe" } else { "wait" }.to_owned();
     let Some(view) = &node.view else {
-        let mut row = vec![id, "down".to_owned()];
+        let mut row = vec![id, if node.is_up { "up" } else { "down" }.to_owned()];
         row.resize(HEADER.len() - 1, "-".to_owned());
         row.push(restart);
-        return (Emphasis::Alarm, row);
+        return (if node.is_up { Emphasis::None } else { Emphasis::Alarm }, row);
     };
     let Figures { writes, reads, p50_ms, p99_ms, log_write_p99_ms } = view.figures;
     let emphasis = if view.role == "leader" { Emphasis::Strong } else { Emphasis::None };
