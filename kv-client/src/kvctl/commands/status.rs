@@ -105,6 +105,7 @@ fn node_document(report: &NodeReport) -> Object {
         .with("last_index", node.last_index)
         .with("commit_index", node.commit_index)
         .with("applied_index", node.applied_index)
+        .with("revision", node.revision)
         .with("state_hash", node.state_hash.as_str())
         .with("version", node.version.as_str())
         .with("levels", upgrade::levels_document(report))
