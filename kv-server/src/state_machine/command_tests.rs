@@ -196,6 +196,6 @@ fn the_next_version_is_refused_by_name() {
     let mut bytes = encode(&put(Condition::Always)).to_vec();
     bytes[0] = COMMAND_VERSION + 1;
     let error = decode(Bytes::from(bytes)).unwrap_err();
-    assert_eq!(error, CommandError::UnknownVersion { found: 6, supported: 5 }, "named");
+    assert_eq!(error, CommandError::UnknownVersion { found: 7, supported: 6 }, "named");
     assert!(error.to_string().contains("newer program"), "says what to do: {error}");
 }

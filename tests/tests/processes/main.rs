@@ -25,6 +25,7 @@ mod import;
 mod members;
 mod monitoring;
 mod old_leader;
+mod quota;
 mod recovery;
 mod refusals;
 mod released_data;
