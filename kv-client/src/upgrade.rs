@@ -214,7 +214,7 @@ mod tests {
             assert_eq!(level.release(), release);
         }
         assert_eq!(kv_server::level::Level::NEWEST.get(), 4, "RELEASES has them all");
-        assert_eq!((first_release(0), first_release(4)), (None, None));
+        assert_eq!((first_release(0), first_release(5)), (None, None));
     }
 
     #[test]
