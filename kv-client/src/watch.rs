@@ -97,7 +97,7 @@ pub enum WatchEvent {
     Changes {
         /// That revision.
         revision: u64,
-        /// The changes, each key once.
+        /// The changes, each key once: deletes by key, then puts in the order of their transaction.
         changes: Vec<Change>,
     },
     /// All changes up to this revision have been delivered.
@@ -200,7 +200,7 @@ impl Watch {
         self
     }
 
-    /// Include the previous value of each key. [Example](Self)
+    /// Include the previous value of each key. Changes at the compaction revision may lack it. [Example](Self)
     pub fn previous(mut self) -> Self {
         self.previous = true;
         self

@@ -266,7 +266,7 @@ pub struct Change {
     pub key: Bytes,
     /// What it holds since; `None` if it was removed.
     pub now: Option<KeyValue>,
-    /// What it held before, if asked for and it existed.
+    /// The value before the change, if it was requested, existed and has not been compacted.
     pub previous: Option<KeyValue>,
 }
 

@@ -129,7 +129,7 @@ impl What {
             }
             Request::Get(get) => ReadRequest::Get(get),
             Request::Range(range) => ReadRequest::Range(range),
-            Request::Watch(request) => ReadRequest::Changes(request),
+            Request::Watch(request) => ReadRequest::Changes(request, None),
             Request::Admin(AdminRequest::Members) => ReadRequest::Members,
             Request::Admin(AdminRequest::Access) => ReadRequest::Access,
             Request::Admin(AdminRequest::AccessBackup) => ReadRequest::AccessBackup,
@@ -152,7 +152,7 @@ impl What {
                 ReadRequest::Members
                 | ReadRequest::Access
                 | ReadRequest::AccessBackup
-                | ReadRequest::Changes(_)
+                | ReadRequest::Changes(..)
                 | ReadRequest::Transaction(..),
             )
             | Self::Admin(_) => None,
@@ -169,7 +169,7 @@ pub(super) const fn consistency(request: &ReadRequest) -> Consistency {
             Consistency::Linearizable
         }
         // A watcher says itself what it knows.
-        ReadRequest::Changes(_) => Consistency::Stale { max_age_ms: None },
+        ReadRequest::Changes(..) => Consistency::Stale { max_age_ms: None },
     }
 }
 

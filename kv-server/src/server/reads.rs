@@ -133,7 +133,7 @@ impl ReadGate {
             | ReadRequest::Members
             | ReadRequest::Access
             | ReadRequest::AccessBackup
-            | ReadRequest::Changes(_) => None,
+            | ReadRequest::Changes(..) => None,
         })
     }
 
@@ -254,7 +254,9 @@ impl Reader {
         match request {
             ReadRequest::Get(get) => self.state.get(get),
             ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
-            ReadRequest::Changes(request) => self.state.changes_until(request, Some(until)),
+            ReadRequest::Changes(request, pin) => {
+                self.state.changes_until(request, pin.as_ref(), Some(until))
+            }
             ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
             ReadRequest::Access => {
                 let report = self.state.access().now().report();

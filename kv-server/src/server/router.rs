@@ -13,15 +13,18 @@
 //! measured first (`preflight.rs`).
 
 use std::{
+    pin::pin,
     sync::{Arc, atomic::Ordering},
     time::{Duration, Instant},
 };
 
 use bytes::Bytes;
+use futures::future::{FusedFuture as _, FutureExt as _};
 use raft_core::{LogIndex, NodeId};
 use raft_rpc::{
     AdminRequest, Consistency, Request, Response, TimedRequest, WatchRequest, WireError,
 };
+use tokio::time::timeout;
 
 use crate::{
     level::{self, Level},
@@ -294,33 +297,50 @@ impl Router {
         }
     }
 
-    /// Answers a watcher as soon as something has changed, or when its time is up.
+    /// Responds to a watch request as soon as something has changed, or when its time is up.
     pub(crate) async fn watch(
+        &self,
+        request: WatchRequest,
+        patience: Duration,
+        pass: &Arc<Pass>,
+    ) -> Answer {
+        self.watch_until(request, patience, pass, std::future::pending::<()>()).await
+    }
+
+    /// Like [`watch`](Self::watch), but also stops waiting when `interrupt` completes. Dropping the future instead would lose
+    /// the progress made so far, and a compaction could then cancel the watch.
+    pub(crate) async fn watch_until(
         &self,
         mut request: WatchRequest,
         patience: Duration,
         pass: &Arc<Pass>,
+        interrupt: impl Future<Output = ()>,
     ) -> Answer {
-        let node = self.shared.node();
+        let (node, watchers) = (self.shared.node(), &self.shared.watchers);
         Limits::check_watch(node, &request)?;
-        let permission = ReadRequest::Changes(request.clone());
+        let permission = ReadRequest::Changes(request.clone(), None);
         pass.check_read(node, &permission)?;
         let begun = Instant::now();
-        let until = begun + patience.min(Duration::from_millis(request.wait_ms.into()));
+        let wait = patience.min(Duration::from_millis(request.wait_ms.into()));
+        let mut interrupt = pin!(timeout(wait, interrupt).map(drop).fuse());
+        let client_after = request.after;
+        // A position beyond this node's may stem from a store that is about to be restored here, whose history is lost.
+        let may_use_pin = client_after <= watchers.revision();
+        let mut pin = None;
         loop {
             let asked = match self.shared.is_whole.load(Ordering::Acquire) {
-                true => self.shared.watchers.ask(&request),
-                // The read answers that the node is still recovering its data.
+                true => watchers.ask(&request, client_after),
+                // The read reports that the node is still recovering its data.
                 false => Asked::History,
             };
-            let mut watcher = match asked {
+            let watcher = match asked {
                 Asked::Changes(changes, revision) => {
                     pass.check_answer(node, &permission)?;
                     return Ok(Response::Changes { revision, changes });
                 }
                 Asked::Nothing(watcher) => watcher,
                 Asked::History => {
-                    let read = ReadRequest::Changes(request.clone());
+                    let read = ReadRequest::Changes(request.clone(), pin.clone());
                     let deadline = Instant::now().max(begun + patience) + READ_TIME;
                     let found = self.read(read, Operation::Watch, deadline, pass).await?;
                     let Response::Changes { revision, changes } = &found else { return Ok(found) };
@@ -331,24 +351,22 @@ impl Router {
                     continue;
                 }
             };
-            // Whoever may not watch any more is woken for that.
+            drop(pin.take());
+            // A change of permissions wakes all watchers for this check.
             pass.check_answer(node, &permission)?;
-            // What is asked of a node that stops has to be answered before it ends.
-            let must_answer =
-                self.shared.watchers.is_old(&request) || self.shared.lifecycle.is_winding_down();
-            if must_answer {
-                match watcher.give_up() {
-                    Some(revision) => {
-                        return Ok(Response::Changes { revision, changes: Vec::new() });
-                    }
-                    None => continue,
+            let is_due = interrupt.is_terminated()
+                || watchers.is_compacted(client_after)
+                || self.shared.lifecycle.is_winding_down();
+            let woken = match is_due {
+                true => watcher.wait(async {}).await,
+                false => watcher.wait(&mut interrupt).await,
+            };
+            match woken {
+                Ok(wakeup) => {
+                    request.after = request.after.max(wakeup.unchanged_until);
+                    pin = wakeup.pin.filter(|_| may_use_pin);
                 }
-            }
-            let change = watcher.change();
-            if tokio::time::timeout_at(tokio::time::Instant::from_std(until), change).await.is_err()
-                && let Some(revision) = watcher.give_up()
-            {
-                return Ok(Response::Changes { revision, changes: Vec::new() });
+                Err(revision) => return Ok(Response::Changes { revision, changes: Vec::new() }),
             }
         }
     }

@@ -93,6 +93,7 @@ pub(crate) fn run_apply(shared: &Shared, jobs: &Inbox<ApplyJob<Waiter>>, mut app
             if let ApplyJob::Entries { waiters, .. } = &job {
                 waiters.iter().for_each(|it| it.waiter.reached(Stage::Agreed, begun));
             }
+            let pin = shared.watchers.pin_history();
             let (result, answers) = applier.handle(job);
             shared.metrics.apply.record(begun.elapsed());
             let failed = match &result {
@@ -107,7 +108,7 @@ pub(crate) fn run_apply(shared: &Shared, jobs: &Inbox<ApplyJob<Waiter>>, mut app
                         let mut state_checks = shared.state_checks.lock();
                         checks.into_iter().for_each(|checked| state_checks.record(checked));
                     }
-                    shared.watchers.publish(applied.revision, applied.oldest_revision);
+                    shared.watchers.publish(applied.revision, applied.oldest_revision, pin);
                     if let Some(since) = adopts {
                         let took_ms = since.elapsed().as_millis();
                         let Applied { index, revision, .. } = *applied;

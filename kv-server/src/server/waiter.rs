@@ -23,7 +23,7 @@ use raft_rpc::{
     Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest, WireError,
 };
 
-use crate::{replica::Answer, server::access::Pass};
+use crate::{replica::Answer, server::access::Pass, state_machine::HistoryPin};
 
 /// The answer to a request that there is no room for: it may come again in a moment.
 pub(crate) const fn overloaded(node: u64) -> WireError {
@@ -163,8 +163,8 @@ pub(crate) enum ReadRequest {
     Access,
     /// The same with password hashes.
     AccessBackup,
-    /// What has changed.
-    Changes(WatchRequest),
+    /// Watch events, and the history that is pinned for them.
+    Changes(WatchRequest, Option<HistoryPin>),
 }
 
 /// The reads of one call that need the same freshness; they travel together.

@@ -11,11 +11,12 @@
 //! between two requests, and any node can answer the next one. A change wakes only the watchers of its key, which are found
 //! by key, by prefix, or, for other ranges, by a scan.
 //!
-//! Threads: only the apply thread calls [`Watchers::publish`], which takes no lock, so writes never wait for watchers.
-//! [`Watchers::run`] is a task of its own that wakes them. Everything published meanwhile is its next step.
+//! Only the apply thread calls [`Watchers::publish`], which never takes the lock of the waiting watchers, so writes do not
+//! wait for them. The task [`Watchers::run`] wakes them, for everything that was published since its last step.
 //!
-//! A watcher that waits for long is told up to which revision nothing has changed, before the history after its own revision
-//! is discarded. With that it can continue at any node, even at one that has nothing in memory.
+//! Compaction never cancels a waiting watcher. A [`Wakeup`] carries the revision up to which its ranges are unchanged, and
+//! pins the history after that. If its client's position has been compacted, it responds at once with the new position, from
+//! which the client can resume at any node.
 //!
 //! No watcher misses a change: it counts itself before it looks for changes, and the apply thread reads the count after the
 //! changes are visible.
@@ -35,15 +36,14 @@ use tokio::sync::{Notify, oneshot};
 
 use crate::{
     replica::{Applied, StateReader},
-    state_machine::matches,
+    state_machine::{HistoryPin, matches},
 };
 
 /// All waiting watchers.
 #[derive(Debug)]
 pub(crate) struct Watchers {
     state: StateReader,
-    /// Everything up to this revision is visible to readers.
-    published: AtomicU64,
+    published: Mutex<Published>,
     /// The oldest revision that can be read.
     oldest: AtomicU64,
     /// How many watchers wait, or are about to.
@@ -53,10 +53,30 @@ pub(crate) struct Watchers {
     waiting: Mutex<Waiting>,
 }
 
+/// The input of the next step of [`Watchers::run`].
+#[derive(Debug)]
+struct Published {
+    /// Everything up to this revision is visible to readers.
+    revision: u64,
+    /// The history since the last step.
+    pin: Option<HistoryPin>,
+}
+
+/// The point from which a woken watcher continues.
+#[derive(Debug)]
+pub(crate) struct Wakeup {
+    /// Its ranges have not changed up to this revision.
+    pub(crate) unchanged_until: u64,
+    /// Keeps the later events readable if they did not fit in the cache and have been compacted already.
+    pub(crate) pin: Option<HistoryPin>,
+}
+
 #[derive(Debug, Default)]
 struct Waiting {
     /// The watchers of all changes up to here have been woken.
     revision: u64,
+    /// The history after `revision`, during a step.
+    pin: Option<HistoryPin>,
     last_id: u64,
     watchers: BTreeMap<u64, Waits>,
     /// Watchers of one key.
@@ -73,11 +93,11 @@ struct Waiting {
 #[derive(Debug)]
 struct Waits {
     ranges: Vec<KeyRange>,
-    /// It asked for the changes after this revision.
+    /// The position of its client.
     after: u64,
     /// It knows every change up to here.
     knows: u64,
-    wake: oneshot::Sender<()>,
+    wake: oneshot::Sender<Wakeup>,
 }
 
 /// What becomes of a request.
@@ -113,7 +133,7 @@ impl Drop for Counted {
 pub(crate) struct Watcher {
     counted: Counted,
     id: u64,
-    woken: oneshot::Receiver<()>,
+    woken: oneshot::Receiver<Wakeup>,
 }
 
 impl Watchers {
@@ -121,7 +141,7 @@ impl Watchers {
         let Applied { revision, oldest_revision, .. } = state.applied();
         Arc::new(Self {
             state,
-            published: AtomicU64::new(revision),
+            published: Mutex::new(Published { revision, pin: None }),
             oldest: AtomicU64::new(oldest_revision),
             count: AtomicUsize::new(0),
             news: Notify::new(),
@@ -134,8 +154,8 @@ impl Watchers {
         self.count.load(Ordering::Relaxed)
     }
 
-    /// Answers a request from memory, or registers it as waiting.
-    pub(crate) fn ask(self: &Arc<Self>, request: &WatchRequest) -> Asked {
+    /// Answers a request from the cache, or registers it as waiting. The client has seen everything up to `client_after`.
+    pub(crate) fn ask(self: &Arc<Self>, request: &WatchRequest, client_after: u64) -> Asked {
         let counted = Counted::new(self);
         loop {
             let Some((changes, knows)) = self.state.recent_changes(request) else {
@@ -145,58 +165,72 @@ impl Watchers {
                 return Asked::Changes(changes, knows);
             }
             let mut waiting = self.waiting.lock();
-            if waiting.admits(knows, self.published.load(Ordering::SeqCst)) {
+            if waiting.admits(knows, self.revision()) {
                 let (wake, woken) = oneshot::channel();
-                let id = waiting.add(request.ranges.clone(), (request.after, knows), wake);
+                let id = waiting.add(request.ranges.clone(), (client_after, knows), wake);
                 return Asked::Nothing(Watcher { counted, id, woken });
             }
         }
     }
 
-    /// Everything up to `revision` is visible to readers now, and nothing before `oldest`.
-    pub(crate) fn publish(&self, revision: u64, oldest: u64) {
-        self.published.store(revision, Ordering::SeqCst);
+    /// Returns the newest published revision.
+    pub(crate) fn revision(&self) -> u64 {
+        self.published.lock().revision
+    }
+
+    /// Pins the history that the next apply job creates, for [`publish`](Self::publish).
+    pub(crate) fn pin_history(&self) -> HistoryPin {
+        self.state.pin_history()
+    }
+
+    /// Announces that the revisions from `oldest` to `revision` are readable.
+    pub(crate) fn publish(&self, revision: u64, oldest: u64, pin: HistoryPin) {
+        let mut published = self.published.lock();
+        published.revision = revision;
         self.oldest.store(oldest, Ordering::SeqCst);
         if self.count.load(Ordering::SeqCst) > 0 {
+            published.pin.get_or_insert(pin);
+            drop(published);
             self.news.notify_one();
         }
     }
 
-    /// Wakes the watchers of what has changed, whenever something is published.
+    /// Wakes the affected watchers whenever something is published.
     pub(crate) async fn run(self: Arc<Self>) {
         loop {
             self.news.notified().await;
-            self.wake_up_to(self.published.load(Ordering::SeqCst));
-            self.waiting.lock().wake_before(self.oldest.load(Ordering::SeqCst));
+            self.step();
         }
     }
 
-    fn wake_up_to(&self, revision: u64) {
+    fn step(&self) {
         let mut waiting = self.waiting.lock();
-        let before = waiting.revision;
-        if revision <= before {
-            return;
-        }
-        waiting.revision = revision;
-        if waiting.watchers.is_empty() {
-            return;
-        }
-        match self.state.all_recent_changes(before) {
-            Some(changes) => {
-                for change in changes {
-                    for id in waiting.whom_it_concerns(&change.key) {
-                        waiting.wake(id, change.revision);
+        let (revision, oldest) = {
+            let mut published = self.published.lock();
+            waiting.pin = published.pin.take();
+            (published.revision, self.oldest.load(Ordering::SeqCst))
+        };
+        if revision > waiting.revision && !waiting.watchers.is_empty() {
+            match self.state.all_recent_changes(waiting.revision) {
+                Some(changes) => {
+                    for change in changes {
+                        for id in waiting.whom_it_concerns(&change.key) {
+                            waiting.wake_for(id, change.revision);
+                        }
                     }
                 }
+                // The changes did not fit in the cache.
+                None => waiting.wake_all(),
             }
-            // It was not noted what has changed.
-            None => waiting.wake_all(),
         }
+        waiting.revision = waiting.revision.max(revision);
+        waiting.wake_before(oldest);
+        waiting.pin = None;
     }
 
-    /// Whether history begins after what a request asks about: its answer must not wait for a change.
-    pub(crate) fn is_old(&self, request: &WatchRequest) -> bool {
-        is_before(request.after, self.oldest.load(Ordering::SeqCst))
+    /// Returns whether a client at this position could not resume elsewhere, because the next revision is compacted.
+    pub(crate) fn is_compacted(&self, after: u64) -> bool {
+        is_before(after, self.oldest.load(Ordering::SeqCst))
     }
 
     /// Wakes all watchers: the node ends, or it has to be looked at whether they still may watch.
@@ -206,16 +240,23 @@ impl Watchers {
 }
 
 impl Watcher {
-    /// Waits for a change of its ranges.
-    pub(crate) async fn change(&mut self) {
-        // An error means that the waker is gone, which is worth another look too.
-        drop((&mut self.woken).await);
-    }
-
-    /// Up to which revision there was no change; `None` if there was one just now.
-    pub(crate) fn give_up(self) -> Option<u64> {
+    /// Waits until the watcher is woken, or until `interrupt` completes. Returns `Err` with the revision up to which its
+    /// ranges are unchanged if it was interrupted.
+    pub(crate) async fn wait(mut self, interrupt: impl Future) -> Result<Wakeup, u64> {
+        let woken = tokio::select! {
+            biased;
+            woken = &mut self.woken => woken.ok(),
+            _ = interrupt => None,
+        };
+        if let Some(wakeup) = woken {
+            return Ok(wakeup);
+        }
         let waiting = self.counted.0.waiting.lock();
-        waiting.watchers.get(&self.id).map(|waits| waits.knows.max(waiting.revision))
+        match waiting.watchers.get(&self.id) {
+            Some(waits) => Err(waits.knows.max(waiting.revision)),
+            // The wakeup is sent under the same lock that removes the watcher.
+            None => Ok(self.woken.try_recv().unwrap_or(Wakeup { unchanged_until: 0, pin: None })),
+        }
     }
 }
 
@@ -270,7 +311,7 @@ impl Waiting {
         &mut self,
         ranges: Vec<KeyRange>,
         (after, knows): (u64, u64),
-        wake: oneshot::Sender<()>,
+        wake: oneshot::Sender<Wakeup>,
     ) -> u64 {
         self.last_id += 1;
         let id = self.last_id;
@@ -293,11 +334,11 @@ impl Waiting {
         id
     }
 
-    /// Takes a watcher out; whoever gets the sender wakes it, or does not.
-    fn remove(&mut self, id: u64) -> Option<oneshot::Sender<()>> {
-        let Waits { ranges, after, wake, .. } = self.watchers.remove(&id)?;
-        self.asked.remove(&(after, id));
-        for range in &ranges {
+    /// Unregisters a watcher without waking it.
+    fn remove(&mut self, id: u64) -> Option<Waits> {
+        let waits = self.watchers.remove(&id)?;
+        self.asked.remove(&(waits.after, id));
+        for range in &waits.ranges {
             match shape(range) {
                 Shape::Key(key) => forget(&mut self.keys, key, id),
                 Shape::Prefix(prefix) => {
@@ -313,7 +354,7 @@ impl Waiting {
                 }
             }
         }
-        Some(wake)
+        Some(waits)
     }
 
     /// Who watches more than one range that has the key may be named more than once.
@@ -329,30 +370,32 @@ impl Waiting {
         found
     }
 
-    /// Wakes a watcher for a change of this revision, unless it knows of that.
-    fn wake(&mut self, id: u64, revision: u64) {
+    /// Wakes a watcher for the first change to its ranges, unless it has seen that revision.
+    fn wake_for(&mut self, id: u64, revision: u64) {
         if self.watchers.get(&id).is_some_and(|waits| waits.knows < revision) {
-            // Who has given up does not care.
-            let _heard = self.remove(id).is_some_and(|wake| wake.send(()).is_ok());
+            self.wake(id, revision - 1);
         }
     }
 
-    /// Wakes those who asked about what was before history begins.
+    /// Wakes the watchers whose client's position is compacted.
     fn wake_before(&mut self, oldest: u64) {
         while let Some(&(after, id)) = self.asked.first()
             && is_before(after, oldest)
         {
-            let _heard = self.remove(id).is_some_and(|wake| wake.send(()).is_ok());
+            self.wake(id, self.revision);
         }
     }
 
     fn wake_all(&mut self) {
-        self.asked.clear();
-        self.keys.clear();
-        self.prefixes.clear();
-        self.others.clear();
-        for waits in std::mem::take(&mut self.watchers).into_values() {
-            let _heard = waits.wake.send(()).is_ok();
+        while let Some(&(_after, id)) = self.asked.first() {
+            self.wake(id, self.revision);
+        }
+    }
+
+    fn wake(&mut self, id: u64, unchanged_until: u64) {
+        if let Some(Waits { knows, wake, .. }) = self.remove(id) {
+            let unchanged_until = unchanged_until.max(knows);
+            drop(wake.send(Wakeup { unchanged_until, pin: self.pin.clone() }));
         }
     }
 }
@@ -380,10 +423,10 @@ mod tests {
         let id = waiting.add(vec![range(b"a", None)], (9, 9), wake);
         assert!(waiting.admits(7, 8), "and others can still wait who know less");
         assert_eq!(waiting.revision, 6, "for whom 8 is news");
-        waiting.wake(id, 9);
+        waiting.wake_for(id, 9);
         assert!(woken.try_recv().is_err(), "it knows");
-        waiting.wake(id, 10);
-        assert_eq!(woken.try_recv(), Ok(()));
+        waiting.wake_for(id, 12);
+        assert_eq!(woken.try_recv().unwrap().unchanged_until, 11);
     }
 
     #[test]

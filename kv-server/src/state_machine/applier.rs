@@ -586,11 +586,11 @@ impl Applier {
         Ok(())
     }
 
-    /// The floor is a pure function of the state; the engine is told when it rises.
+    /// Passes the compaction revision on to the engine. The deletes of that revision stay, because a watch may start there.
     fn raise_floor(&mut self) -> Result<(), Error> {
         let floor = self.state.floor();
         if floor > FIRST_REVISION && floor > self.floor {
-            match self.store.set_floor(DATA, SequenceNumber(floor)) {
+            match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor)) {
                 // The next run tries again.
                 Err(Error::NoSpace { .. }) => return Ok(()),
                 raised => raised?,

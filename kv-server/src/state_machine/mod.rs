@@ -6,7 +6,7 @@
 //!   does to it · `transaction`, `ordered`, `lease`, `removal`, `import`: those with more to say · `play`: what a
 //!   transaction in order comes to · `answers`: what callers are told
 //! * [`StateReader`]: any number of readers, over views of the engine · `live_store`: the engine in force, which a
-//!   snapshot replaces · `recent`: the last changes, for those who watch · `listing`: the keys of a large range, before
+//!   snapshot replaces · `events`, `recent`: watch events and their cache · `listing`: the keys of a large range, before
 //!   it is deleted · `cost`, `response_size`: limits on the work and the response of one command
 //!
 //! Invariants:
@@ -27,6 +27,7 @@ mod chunk;
 pub mod command;
 mod cost;
 mod digest;
+mod events;
 mod export;
 mod fields;
 mod first_key;
@@ -60,6 +61,7 @@ pub use applier::Applier;
 pub use apply_error::ApplyError;
 pub(crate) use cost::{Budget, Footprint};
 pub(crate) use digest::{Checked, Digest, Slice};
+pub(crate) use events::HistoryPin;
 pub(crate) use export::Export;
 pub(crate) use first_key::first_key;
 pub(crate) use growth::adds_data;

@@ -10,13 +10,13 @@ use bytes::{Bytes, BytesMut};
 use lsm_store::{Error, Iter, SequenceNumber, View};
 use raft_core::LogIndex;
 use raft_rpc::{
-    Change, GetRequest, KeyRange, KeyValue, Nested, Projection, RangeRequest, Response,
-    Transaction, TransactionOperation, TransactionResult, WatchRequest, WireError,
+    GetRequest, KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, Transaction,
+    TransactionOperation, TransactionResult, WireError,
 };
 
 use crate::{
     jobs::{Answer, Applied},
-    limits::{Limits, PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX},
+    limits::{Limits, PAGE_ITEMS_MAX},
     state_machine::{
         ApplyError, DATA, FIRST_REVISION, Listings, LiveStore, META,
         access::LiveAccess,
@@ -31,12 +31,6 @@ use crate::{
 
 /// What an item of a page costs beside its key and value, in bytes.
 pub(super) const ITEM_OVERHEAD_BYTES: usize = 48;
-
-/// Revisions whose changes are looked for at once in history.
-const REVISIONS_AT_ONCE: u64 = 10_000;
-
-/// Most keys and values that can be told of one revision: those of the largest transaction, as they were and as they are.
-const REVISION_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
 
 /// A value of this length is shared with the engine, not copied.
 const SHARED_BYTES: usize = 4096;
@@ -73,7 +67,7 @@ pub struct StateReader {
     pub(super) node: u64,
     store: LiveStore,
     listings: Listings,
-    recent: Recent,
+    pub(super) recent: Recent,
     access: LiveAccess,
     pub(super) page_bytes_max: usize,
     page_items_max: usize,
@@ -320,153 +314,8 @@ impl StateReader {
         Ok(keys)
     }
 
-    /// What has changed in some ranges after a revision: at once, and perhaps nothing.
-    ///
-    /// # Errors
-    /// `Compacted` if something after that revision may be missing in what is left of history; `Storage`.
-    pub fn changes(&self, request: &WatchRequest) -> Answer {
-        self.changes_until(request, None)
-    }
-
-    /// The same, as long as it does not take longer than `until`.
-    pub(crate) fn changes_until(&self, request: &WatchRequest, until: Option<Instant>) -> Answer {
-        let (changes, revision) = match self.recent_changes(request) {
-            Some(found) => found,
-            None => self.older_changes(request, until)?,
-        };
-        Ok(Response::Changes { revision, changes })
-    }
-
-    /// The same, if everything after that revision is in memory; and up to which revision it is.
-    pub(crate) fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
-        let WatchRequest { ranges, after, previous, .. } = request;
-        let (mut changes, upto) = self.recent.after(*after, ranges, self.page_bytes_max)?;
-        if !previous {
-            changes.iter_mut().for_each(|change| change.previous = None);
-        }
-        Some((changes, upto))
-    }
-
-    /// All changes after a revision, whatever they are of, if they are in memory.
-    pub(crate) fn all_recent_changes(&self, after: u64) -> Option<Vec<Change>> {
-        let everything = [KeyRange { start: Bytes::new(), end: None }];
-        self.recent.after(after, &everything, usize::MAX).map(|(changes, _upto)| changes)
-    }
-
-    /// The same from the engine's history: as many revisions as fit.
-    fn older_changes(
-        &self,
-        request: &WatchRequest,
-        until: Option<Instant>,
-    ) -> Result<(Vec<Change>, u64), WireError> {
-        let after = request.after;
-        let At { view, revision: current } = self.at(None)?;
-        if after >= current {
-            return Ok((Vec::new(), after));
-        }
-        // The engine's own floor follows a little later.
-        let oldest = self.floor(&view)?;
-        if after + 1 < oldest {
-            return Err(WireError::Compacted { requested: after, oldest });
-        }
-        let mut upto = current.min(after + REVISIONS_AT_ONCE);
-        loop {
-            let view = self.at(Some(upto))?.view;
-            match self.changes_in(&view, request, upto - after == 1, until)? {
-                Some(mut changes) => {
-                    changes.sort_by(|a, b| (a.revision, &a.key).cmp(&(b.revision, &b.key)));
-                    changes.dedup_by(|a, b| (a.revision, &a.key) == (b.revision, &b.key));
-                    if request.previous {
-                        upto = self.add_previous(&mut changes)?.unwrap_or(upto);
-                    }
-                    return Ok((changes, upto));
-                }
-                None => upto = after + (upto - after) / 2,
-            }
-        }
-    }
-
-    /// Adds to changes what was there before. If that fills a page, later revisions are left out, and the last one that is
-    /// told is returned.
-    fn add_previous(&self, changes: &mut Vec<Change>) -> Result<Option<u64>, WireError> {
-        let first = changes.first().map(|change| change.revision);
-        let mut bytes = 0;
-        for change in &mut *changes {
-            let revision = change.revision;
-            change.previous = self.get_at(&change.key, revision - 1)?;
-            bytes += change.previous.as_ref().map_or(0, |item| item.value.len());
-            if bytes > self.page_bytes_max && Some(revision) != first {
-                changes.retain(|change| change.revision < revision);
-                return Ok(Some(revision - 1));
-            }
-            self.check_revision(bytes)?;
-        }
-        Ok(None)
-    }
-
-    /// All changes after a revision that a view shows; `None` if that is too much, unless `all` are wanted.
-    fn changes_in(
-        &self,
-        view: &View,
-        request: &WatchRequest,
-        all: bool,
-        until: Option<Instant>,
-    ) -> Result<Option<Vec<Change>>, WireError> {
-        let after = request.after;
-        let (mut changes, mut bytes) = (Vec::new(), 0);
-        for range in &request.ranges {
-            if range.end.as_ref().is_some_and(|end| *end <= range.start) {
-                continue;
-            }
-            let (lower, upper) = bounds(range);
-            let found = view.changes(DATA, SequenceNumber(after + 1), lower, upper);
-            let mut versions = found.map_err(|error| {
-                if let Error::Compacted { floor, .. } = error {
-                    return WireError::Compacted { requested: after + 1, oldest: floor };
-                }
-                self.storage(&error)
-            })?;
-            let mut there = versions.seek_to_first().map_err(|error| self.storage(&error))?;
-            while there {
-                let (key, revision) =
-                    (Bytes::copy_from_slice(versions.key()), versions.sequence().0);
-                let now = match versions.value_bytes() {
-                    Some(row) => Some(
-                        Row::decode(&row, revision)
-                            .map_err(|error| self.storage(&error))?
-                            .key_value(key.clone()),
-                    ),
-                    None => None,
-                };
-                bytes += key.len() + now.as_ref().map_or(0, |now| now.value.len());
-                if bytes > self.page_bytes_max && !all {
-                    return Ok(None);
-                }
-                self.check_revision(bytes)?;
-                self.check_time(until, changes.len() as u64 + 1)?;
-                changes.push(Change { revision, key, now, previous: None });
-                there = versions.next().map_err(|error| self.storage(&error))?;
-            }
-        }
-        Ok(Some(changes))
-    }
-
-    /// Changes of one revision are told together, so they have to fit an answer.
-    fn check_revision(&self, bytes: usize) -> Result<(), WireError> {
-        if bytes <= REVISION_BYTES_MAX {
-            return Ok(());
-        }
-        Err(WireError::TooLarge {
-            node: self.node,
-            what: "what one revision has changed".to_owned(),
-            size: bytes as u64,
-            limit: REVISION_BYTES_MAX as u64,
-            setting: "fixed".to_owned(),
-        })
-    }
-
     /// Looks at the clock at each `STEPS`th step.
-    fn check_time(&self, until: Option<Instant>, step: u64) -> Result<(), WireError> {
+    pub(super) fn check_time(&self, until: Option<Instant>, step: u64) -> Result<(), WireError> {
         const STEPS: u64 = 256;
         match until {
             Some(until) if step.is_multiple_of(STEPS) && Instant::now() >= until => {
@@ -481,7 +330,7 @@ impl StateReader {
         Ok(self.row_in(&self.past(revision)?, key)?.map(|row| row.key_value(key.clone())))
     }
 
-    fn row_in(&self, view: &View, key: &[u8]) -> Result<Option<Row>, WireError> {
+    pub(super) fn row_in(&self, view: &View, key: &[u8]) -> Result<Option<Row>, WireError> {
         let found = view.get(DATA, key).map_err(|error| self.storage(&error))?;
         found
             .map(|found| Row::decode(&found.value, found.sequence.0))
@@ -532,7 +381,7 @@ impl StateReader {
     }
 
     /// The oldest revision that can be read.
-    fn floor(&self, view: &View) -> Result<u64, WireError> {
+    pub(super) fn floor(&self, view: &View) -> Result<u64, WireError> {
         let state = State::load(view.position(), view.sequence(DATA).0);
         state.map(|state| state.floor()).map_err(|error| self.storage(&error))
     }

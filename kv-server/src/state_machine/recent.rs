@@ -14,6 +14,8 @@ use std::{
 use parking_lot::RwLock;
 use raft_rpc::{Change, KeyRange};
 
+use crate::state_machine::events;
+
 /// Bytes of changes that are kept.
 const RECENT_BYTES: usize = 32 << 20;
 
@@ -80,7 +82,8 @@ impl Recent {
 
     /// These changes are visible to readers now, and the store is at `revision`; `None`: they were not noted.
     pub(crate) fn publish(&self, noted: Option<Noted>, revision: u64) {
-        let Some(Noted { changes, .. }) = noted else { return self.reset(revision) };
+        let Some(Noted { mut changes, .. }) = noted else { return self.reset(revision) };
+        changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(events::sort_applied);
         self.unwatched.fetch_add(1, Ordering::Relaxed);
         let mut ring = self.ring.write();
         ring.revision = revision;

@@ -2,6 +2,7 @@
 
 mod clients;
 mod cluster;
+mod compaction;
 mod ends;
 mod etcd;
 mod etcd_watches;

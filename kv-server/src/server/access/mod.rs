@@ -279,7 +279,7 @@ fn check_read(
         ReadRequest::Access | ReadRequest::AccessBackup => {
             check(access, caller, node, [Need::Admin])
         }
-        ReadRequest::Changes(request) => {
+        ReadRequest::Changes(request, _) => {
             check(access, caller, node, request.ranges.iter().map(|range| read(Keys::Range(range))))
         }
     }

@@ -3,6 +3,7 @@
 mod access;
 mod cost;
 mod digest;
+mod events;
 mod generator;
 mod model;
 

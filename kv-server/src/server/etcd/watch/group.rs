@@ -37,6 +37,8 @@ pub(super) struct Member {
     id: i64,
     /// It is told what comes after this revision.
     after: u64,
+    /// The compaction revision when the watch was created.
+    compacted: u64,
     tells_puts: bool,
     tells_deletes: bool,
     tells_progress: bool,
@@ -45,10 +47,11 @@ pub(super) struct Member {
 }
 
 impl Member {
-    pub(super) fn new(id: i64, request: &WatchCreateRequest) -> Self {
+    pub(super) fn new(id: i64, request: &WatchCreateRequest, compacted: u64) -> Self {
         Self {
             id,
             after: 0,
+            compacted,
             tells_puts: !request.filters.contains(&0),
             tells_deletes: !request.filters.contains(&1),
             tells_progress: request.progress_notify,
@@ -60,6 +63,13 @@ impl Member {
     fn wants(&self, event: &Event) -> bool {
         let is_told = if event.kind == 0 { self.tells_puts } else { self.tells_deletes };
         is_told && revision_of(event) > signed(self.after)
+    }
+
+    /// Copies an event, without a previous value that only the cache still has. Kubernetes relies on its absence.
+    fn view(&self, event: &Event) -> Event {
+        let prev_kv =
+            event.prev_kv.as_ref().filter(|_| revision_of(event) > signed(self.compacted));
+        Event { kind: event.kind, kv: event.kv.clone(), prev_kv: prev_kv.cloned() }
     }
 }
 
@@ -182,15 +192,20 @@ impl Group {
                 previous: self.keys.previous,
                 wait_ms: u32::try_from(patience.as_millis()).unwrap_or(u32::MAX),
             };
-            let answer = tokio::select! {
-                biased;
-                answer = gateway.router.watch(asks, patience, pass) => answer,
-                Ok(()) = target.changed() => continue,
+            let retargeted = async {
+                if target.changed().await.is_err() {
+                    std::future::pending::<()>().await;
+                }
             };
+            let answer = gateway.router.watch_until(asks, patience, pass, retargeted).await;
             let (revision, changes) = match answer {
                 Ok(Response::Changes { revision, changes }) => (revision, changes),
                 Ok(_) | Err(WireError::ShuttingDown { .. }) => return End::Gone,
-                Err(WireError::Compacted { oldest, .. }) => return End::Compacted(oldest),
+                Err(WireError::Compacted { oldest, .. }) => match self.skip_to(oldest).await {
+                    Ok(true) => (oldest - 1, Vec::new()),
+                    Ok(false) => return End::Compacted(oldest),
+                    Err(Gone) => return End::Gone,
+                },
                 Err(error @ (WireError::Denied { .. } | WireError::LoginRefused { .. })) => {
                     return End::Refused(errors::reason(&self.caller.refusal(&error)));
                 }
@@ -206,6 +221,26 @@ impl Group {
                 Err(Gone) => return End::Gone,
             }
             self.told.send_replace(after);
+        }
+    }
+
+    /// Handles a compaction that has overtaken the group. On a lagging node, some members may start late enough to be
+    /// unaffected: if so, cancels only the others and returns `true`.
+    async fn skip_to(&self, oldest: u64) -> Result<bool, Gone> {
+        let is_lost = |member: &&Member| member.after + 1 < oldest;
+        loop {
+            let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
+            let mut members = self.members.lock();
+            if members.list.values().all(|member| is_lost(&member)) {
+                members.has_ended = true;
+                return Ok(false);
+            }
+            members.after = members.after.max(oldest - 1);
+            let Some(id) = members.list.values().find(is_lost).map(|member| member.id) else {
+                return Ok(true);
+            };
+            members.list.remove(&id);
+            room.send(Answer::One(compacted(id, oldest)));
         }
     }
 
@@ -276,7 +311,8 @@ impl News {
     pub(super) fn answers(self) -> impl Iterator<Item = WatchResponse> {
         let Self { header, events, to } = self;
         to.into_iter().flat_map(move |member| {
-            let wanted = events.iter().filter(|event| member.wants(event)).cloned();
+            let wanted =
+                events.iter().filter(|event| member.wants(event)).map(|it| member.view(it));
             let parts = match member.takes_fragments {
                 true => split(wanted, FRAGMENT_BYTES),
                 false => vec![wanted.collect()],
@@ -327,7 +363,7 @@ mod tests {
 
     #[test]
     fn each_is_told_what_it_asked_for_in_parts_if_it_can_take_those() {
-        let member = |id, after, request| Member { after, ..Member::new(id, &request) };
+        let member = |id, after, request| Member { after, ..Member::new(id, &request, 1) };
         let all = WatchCreateRequest::default();
         let parts = WatchCreateRequest { fragment: true, ..WatchCreateRequest::default() };
         let deletes = WatchCreateRequest { filters: vec![0], ..WatchCreateRequest::default() };

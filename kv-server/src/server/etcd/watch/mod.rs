@@ -172,7 +172,8 @@ impl Watches {
         let Ok(place) = Arc::clone(&self.caller.gateway.watches).try_acquire_owned() else {
             return self.refuse("etcdserver: too many watches").await;
         };
-        let (member, now) = (Member::new(id, &request), self.caller.revision());
+        let oldest = self.caller.gateway.router.oldest_revision();
+        let (member, now) = (Member::new(id, &request, oldest), self.caller.revision());
         let after = match request.start_revision {
             0 => None,
             start => Some(start.cast_unsigned() - 1),
@@ -188,12 +189,12 @@ impl Watches {
         let joins = |served: &&Served| {
             served.group.admit(member, (after, now), |revision| room.send(created(revision)))
         };
-        let served = match self.live.get(&keys).filter(joins) {
+        let is_compacted = after.is_some_and(|after| after + 1 < oldest);
+        let served = match self.live.get(&keys).filter(|_| !is_compacted).filter(joins) {
             Some(served) => served.clone(),
             None => {
                 send(&self.answers, created(now)).await?;
-                let oldest = self.caller.gateway.router.oldest_revision();
-                if after.is_some_and(|after| after + 1 < oldest) {
+                if is_compacted {
                     return send(&self.answers, Answer::One(compacted(id, oldest))).await;
                 }
                 let after = after.unwrap_or(now);
