@@ -18,6 +18,7 @@ use tonic::{Code, Status};
 use super::{
     Caller, Outcome,
     errors::{self, error, status_of},
+    kv::written,
     mismatch,
 };
 use crate::server::access;
@@ -81,8 +82,8 @@ impl Caller {
         let prepared = self.gateway.shared.logins.prepare(&self.pass, &mut asked).await;
         prepared.map_err(|error| status_of(&error))?;
         let [TimedRequest { request, .. }] = asked;
-        self.ask(request).await?;
-        Ok(HeaderResponse { header: self.header(self.revision()) })
+        let (revision, ..) = written(self.ask(request).await?)?;
+        Ok(HeaderResponse { header: self.header(revision) })
     }
 
     pub(super) async fn auth_status(&self, _request: Nothing) -> Outcome<AuthStatusResponse> {

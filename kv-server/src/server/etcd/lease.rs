@@ -65,6 +65,9 @@ impl Caller {
         if ttl_ms > LONG_TTL_MS_MAX {
             return Err(errors::error(Code::OutOfRange, "too large lease TTL"));
         }
+        // The result of a grant has no revision, and this node's may be older than one that the client has seen elsewhere.
+        // Catching up comes first because it can fail, which must not be reported for a lease that exists.
+        self.catch_up().await?;
         let level = self.gateway.shared.gate.applied().level;
         let operation = match request.id.cast_unsigned() {
             // The store's own ids are small: a client may choose one of them.
