@@ -101,7 +101,8 @@ async fn the_alerts_and_the_dashboard_know_the_metrics() {
         asked.extend(names.map(str::to_owned));
     }
     assert!(asked.len() > 10, "{asked:?}");
-    // Only a leader with followers has the one, and only a node with a certificate the other.
+    // These need followers, a quota and a certificate.
+    asked.remove("kv_quota_bytes");
     asked.remove("kv_raft_peer_lag_entries");
     asked.remove("kv_tls_expiry_timestamp_seconds");
     let missing: Vec<&String> = asked.iter().filter(|name| !metrics.contains(*name)).collect();

@@ -266,8 +266,10 @@ impl Mixture {
             .await;
         self.releases.insert(id, to.0);
         if away {
-            let log = &self.cluster.log(id)[before..];
-            assert!(log.contains("snapshot installed"), "node {id} got it by snapshot:\n{log}");
+            // The line is logged after the new state becomes visible.
+            tests::process::wait_for("the node installs a snapshot", || {
+                self.cluster.log(id)[before..].contains("snapshot installed").then_some(())
+            });
         }
         // Each release leads the mixture.
         let mut leads: BTreeMap<&str, NodeId> = BTreeMap::new();

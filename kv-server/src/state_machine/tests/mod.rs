@@ -321,7 +321,7 @@ fn a_command_of_the_next_version_stops_the_state_machine_by_name() {
         entries: Arc::from([entry.clone()]),
         waiters: vec![ApplyWaiter { index: LogIndex(1), return_previous: false, waiter: () }],
     };
-    let expected = "entry 1 of the log: a command of version 6, this program applies up to 5: start the newer program";
+    let expected = "entry 1 of the log: a command of version 7, this program applies up to 6: start the newer program";
     for _ in 0..2 {
         let (done, answers) = applier.handle(job());
         assert_eq!(done, ApplyDone::Failed { reason: expected.to_owned() }, "and again");
