@@ -307,6 +307,8 @@ impl Server {
         if self.lifecycle.failure().is_none() {
             self.hand_over(&runtime);
         }
+        // A server that is dropped was never asked to stop, and some threads wait for just that.
+        self.lifecycle.stop();
         self.lifecycle.wind_down();
         self.shared.watchers.wake_all();
         let acceptors = std::mem::take(&mut self.acceptors);
