@@ -562,7 +562,13 @@ fn a_command_of_the_next_version_is_refused_before_it_reaches_the_log() {
     cluster.run(2);
     let told = cluster.answers.remove(&waiter);
     let Some(Err(WireError::BadInput { reason })) = told else { panic!("{told:?}") };
-    assert!(reason.contains(&format!("version {}", command::COMMAND_VERSION + 1)), "{reason}");
+    assert!(
+        reason.contains(&format!(
+            "version {}",
+            kv_server::state_machine::command::COMMAND_VERSION + 1
+        )),
+        "{reason}"
+    );
     written(cluster.write(1, &put("a", "1")));
 }
 
