@@ -18,10 +18,10 @@ use kv_server::limits::Limits;
 use kv_server::replica::{
     ApplyDone, ApplyJob, ConsensusInput, FetchJob, LogDone, LogJob, Outputs, ReplicaFailure,
 };
-use kv_server::state_machine::command::{self, Command, Operation};
+use kv_server::state_machine::command::{self, Operation};
 use lsm_store::vfs::CrashPolicy;
 use raft_core::{Body, Entry, Envelope, RoleKind, Term};
-use raft_rpc::{WireError, WriteOperation, WriteRequest};
+use raft_rpc::WireError;
 
 use super::Sabotage;
 use super::calls::Caller;
@@ -29,6 +29,8 @@ use super::node::{Fate, Node, Token, position};
 use super::plan::Span;
 use super::snapshots::SnapshotWork;
 use super::strangers::STRANGER;
+use super::tamper::{skip_commands, skip_compares};
+use super::trace::brief;
 use super::world::{Event, World};
 
 /// A crash in the middle of a write to the log is at one of so many calls. Most writes take two, those
@@ -608,59 +610,5 @@ impl World {
             let delay = self.plan.consensus_latency.draw(&mut self.random);
             self.schedule(delay, Event::Serve { node, boot, token });
         }
-    }
-}
-
-/// A sabotaged driver withholds every seventh command from the applier.
-fn skip_commands(entries: &mut std::sync::Arc<[Entry]>) {
-    let skipped = entries.iter().cloned().map(|mut entry| {
-        if entry.pos.index.0 % 7 == 0 && matches!(entry.body, Body::Command(_)) {
-            entry.body = Body::Noop;
-        }
-        entry
-    });
-    *entries = skipped.collect();
-}
-
-/// A sabotaged driver takes the comparisons out of all transactions.
-fn skip_compares(entries: &mut std::sync::Arc<[Entry]>) {
-    let skipped = entries.iter().cloned().map(|mut entry| {
-        if let Body::Command(body) = &mut entry.body
-            && let Ok((_, Command { tag, operation: Operation::Transaction(mut asked), .. })) =
-                command::decode_stamped(body.clone())
-        {
-            asked.when.clear();
-            let operation = WriteOperation::Transaction(asked);
-            let command = command::encode(&WriteRequest { tag, operation });
-            *body = [&body[..size_of::<u64>()], &command].concat().into();
-        }
-        entry
-    });
-    *entries = skipped.collect();
-}
-
-/// A message in a few words.
-fn brief(envelope: &Envelope) -> String {
-    use raft_core::Message;
-    match &envelope.msg {
-        Message::Append { prev, entries, commit, read, .. } => format!(
-            "append after {}/{} {} entries, commit {commit}, read {read}",
-            prev.index,
-            prev.term,
-            entries.len()
-        ),
-        Message::AppendOk { matched, read, .. } => format!("matched {matched}, read {read}"),
-        Message::AppendReject { hint, .. } => format!("reject, hint {}/{}", hint.index, hint.term),
-        Message::Vote { kind, last } => format!("{kind:?} vote? last {}/{}", last.index, last.term),
-        Message::VoteReply { kind, granted, asked } => {
-            format!("{kind:?} vote in {asked}: {granted}")
-        }
-        Message::ReadIndex { id } => format!("read index? {id}"),
-        Message::ReadIndexReply { id, index } => format!("read index {id}: {index}"),
-        Message::TimeoutNow { at } => format!("take over at {}/{}", at.index, at.term),
-        Message::Removed { at } => format!("removed at {at}"),
-        Message::Regressed { had } => format!("lost up to {had}"),
-        Message::SnapshotOffer { at } => format!("snapshot from {}/{} on", at.index, at.term),
-        Message::SnapshotUnderWay { at } => format!("snapshot at {at} under way"),
     }
 }

@@ -64,6 +64,7 @@ pub mod reduce;
 mod releases;
 mod snapshots;
 mod strangers;
+mod tamper;
 #[cfg(test)]
 mod tests;
 pub mod trace;

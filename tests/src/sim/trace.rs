@@ -5,6 +5,8 @@
 
 use std::collections::VecDeque;
 
+use raft_core::{Envelope, Message};
+
 /// How many lines are kept.
 const LINES_MAX: usize = 60;
 
@@ -96,4 +98,29 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let mut last = [0; 8];
     last[..rest.len()].copy_from_slice(rest);
     mix(hash, u64::from_le_bytes(last))
+}
+
+/// A message in a few words.
+pub(super) fn brief(envelope: &Envelope) -> String {
+    match &envelope.msg {
+        Message::Append { prev, entries, commit, read, .. } => format!(
+            "append after {}/{} {} entries, commit {commit}, read {read}",
+            prev.index,
+            prev.term,
+            entries.len()
+        ),
+        Message::AppendOk { matched, read, .. } => format!("matched {matched}, read {read}"),
+        Message::AppendReject { hint, .. } => format!("reject, hint {}/{}", hint.index, hint.term),
+        Message::Vote { kind, last } => format!("{kind:?} vote? last {}/{}", last.index, last.term),
+        Message::VoteReply { kind, granted, asked } => {
+            format!("{kind:?} vote in {asked}: {granted}")
+        }
+        Message::ReadIndex { id } => format!("read index? {id}"),
+        Message::ReadIndexReply { id, index } => format!("read index {id}: {index}"),
+        Message::TimeoutNow { at } => format!("take over at {}/{}", at.index, at.term),
+        Message::Removed { at } => format!("removed at {at}"),
+        Message::Regressed { had } => format!("lost up to {had}"),
+        Message::SnapshotOffer { at } => format!("snapshot from {}/{} on", at.index, at.term),
+        Message::SnapshotUnderWay { at } => format!("snapshot at {at} under way"),
+    }
 }

@@ -1,0 +1,33 @@
+//! Changes that a sabotaged driver makes to entries on their way to the applier.
+
+use kv_server::state_machine::command::{self, Command, Operation};
+use raft_core::{Body, Entry};
+use raft_rpc::{WriteOperation, WriteRequest};
+
+/// A sabotaged driver withholds every seventh command from the applier.
+pub(super) fn skip_commands(entries: &mut std::sync::Arc<[Entry]>) {
+    let skipped = entries.iter().cloned().map(|mut entry| {
+        if entry.pos.index.0 % 7 == 0 && matches!(entry.body, Body::Command(_)) {
+            entry.body = Body::Noop;
+        }
+        entry
+    });
+    *entries = skipped.collect();
+}
+
+/// A sabotaged driver takes the comparisons out of all transactions.
+pub(super) fn skip_compares(entries: &mut std::sync::Arc<[Entry]>) {
+    let skipped = entries.iter().cloned().map(|mut entry| {
+        if let Body::Command(body) = &mut entry.body
+            && let Ok((_, Command { tag, operation: Operation::Transaction(mut asked), .. })) =
+                command::decode_stamped(body.clone())
+        {
+            asked.when.clear();
+            let operation = WriteOperation::Transaction(asked);
+            let command = command::encode(&WriteRequest { tag, operation });
+            *body = [&body[..size_of::<u64>()], &command].concat().into();
+        }
+        entry
+    });
+    *entries = skipped.collect();
+}
