@@ -16,8 +16,9 @@ use std::fmt;
 
 use bytes::Bytes;
 use raft_rpc::{
-    Compare, CompareKeys, Condition, KeyRange, KeyValue, Request, Response, Transaction,
-    TransactionOperation, TransactionResult, WriteOperation,
+    Compare, CompareKeys, Condition, KeyRange, KeyValue, OrderedOperation, OrderedTransaction,
+    Request, Response, Transaction, TransactionOperation, TransactionResult, Update,
+    WriteOperation,
 };
 
 /// A point in the order of a history's events.
@@ -185,9 +186,32 @@ pub fn puts(operation: &WriteOperation) -> Vec<(&Bytes, &Bytes)> {
     match operation {
         WriteOperation::Put { key, value, .. } => found.push((key, value)),
         WriteOperation::Transaction(asked) => add(asked, &mut found),
+        WriteOperation::Ordered(asked) => {
+            let puts = ordered_puts(asked).into_iter().filter(|put| !put.keep_value);
+            found.extend(puts.map(|put| (&put.key, &put.value)));
+        }
         _ => {}
     }
     found
+}
+
+/// Returns whether a write contains a put, including one that keeps the value.
+#[must_use]
+pub fn may_put(operation: &WriteOperation) -> bool {
+    match operation {
+        WriteOperation::Update(_) => true,
+        WriteOperation::Ordered(asked) => !ordered_puts(asked).is_empty(),
+        _ => !puts(operation).is_empty(),
+    }
+}
+
+fn ordered_puts(asked: &OrderedTransaction) -> Vec<&Update> {
+    let puts = asked.operations().flat_map(|operation| match operation {
+        OrderedOperation::Put(put) => vec![put],
+        OrderedOperation::Transaction(nested) => ordered_puts(nested),
+        OrderedOperation::Delete(_) | OrderedOperation::Read(_) => Vec::new(),
+    });
+    puts.collect()
 }
 
 /// Whether the store is another one since this was answered to a write.

@@ -10,7 +10,7 @@
 //!    operations can only be in one order: by revision, a write before the reads at its revision.
 //!    `order` checks that this order respects real time, over all keys at once.
 //! 2. A range read is a read of each key it covers at one revision. A transaction is reads and comparisons of
-//!    the revision before it and, if it changed anything, writes at its own (`transaction`).
+//!    the revision before it and, if it changed anything, writes at its own (`transaction`, `ordered`).
 //! 3. What remains are operations with unknown outcomes. One whose value somebody saw took effect at
 //!    the revision that was seen with it. The others may be anywhere after their invocation, or
 //!    nowhere: `search` looks for places for them, per key, remembering configurations it has tried,
@@ -22,17 +22,22 @@
 //! The check is exact for what concerns one key: a history passes exactly if an order exists. What concerns several
 //! at once and is not known is taken key by key: range deletes and transactions of unknown outcome. Not looked at are a
 //! count of keys (`Projection::Count`), and why a transaction failed if it made several comparisons; the
-//! simulation compares them with its model.
+//! simulation compares them with its model. The same goes for the keys under [`UNCHECKED_PREFIX`].
 
 mod lease;
 mod observe;
 mod order;
+mod ordered;
 mod search;
 mod transaction;
 
 use std::fmt;
 
 use crate::history::{History, Moment, Operation};
+
+/// The prefix of keys that may be imported, or written several times in one revision. The search cannot represent either,
+/// so only the revisions of operations on these keys are checked.
+pub const UNCHECKED_PREFIX: &str = "x/";
 
 /// What was checked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]

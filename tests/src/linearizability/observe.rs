@@ -8,12 +8,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use raft_rpc::{
-    Check, Condition, Consistency, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
-    WriteOperation,
+    Check, Condition, Consistency, Import, KeyRange, KeyValue, Projection, RangeRequest, Request,
+    Response, WriteOperation,
 };
 
 use super::lease::{self, Attached};
-use super::{Violation, describe, earliest, transaction};
+use super::ordered::unordered;
+use super::{UNCHECKED_PREFIX, Violation, describe, earliest, transaction};
 use crate::history::{History, Moment, Operation, OperationId, Outcome, Text, puts};
 
 /// What a history says about its keys.
@@ -163,6 +164,7 @@ pub(super) fn observe(history: &History) -> Result<Observed, Violation> {
     }
     observer.perhaps_ended(history);
     let mut observed = observer.observed;
+    observed.keys.retain(|key, _operations| is_checked(key));
     pin(history, &mut observed)?;
     for placed in &observed.placed {
         if !placed.writes {
@@ -194,6 +196,9 @@ fn universe(history: &History) -> BTreeSet<Bytes> {
                     keys.insert(key.clone());
                 }
                 WriteOperation::Transaction(asked) => transaction::add_keys(asked, &mut keys),
+                WriteOperation::Ordered(asked) => {
+                    transaction::add_keys(&unordered(asked), &mut keys)
+                }
                 _ => {}
             },
             Request::Get(get) => {
@@ -211,7 +216,7 @@ fn universe(history: &History) -> BTreeSet<Bytes> {
 pub(super) struct Observer {
     observed: Observed,
     universe: BTreeSet<Bytes>,
-    /// Keys of leases of which it is not known yet how they ended.
+    /// Keys of leases that may have expired.
     pub(super) attached: Attached,
 }
 
@@ -232,6 +237,7 @@ impl Observer {
                 }
             }
             WriteOperation::Transaction(asked) => self.perhaps_transacted(operation, asked),
+            WriteOperation::Ordered(asked) => self.perhaps_transacted(operation, &unordered(asked)),
             _ => {}
         }
     }
@@ -363,8 +369,30 @@ impl Observer {
                 self.revoked(operation, *lease, *revision, *count);
                 Ok(())
             }
+            (WriteOperation::Ordered(asked), Response::Transaction { revision, result }) => {
+                self.transacted_in_order(operation, asked, *revision, result)
+            }
+            (
+                WriteOperation::Import(Import { revision: asked, .. })
+                | WriteOperation::RaiseRevision { revision: asked },
+                Response::Written { revision, previous: None },
+            ) if asked == revision => {
+                self.place(operation, *revision, true, true);
+                Ok(())
+            }
+            (
+                WriteOperation::Ordered(_)
+                | WriteOperation::GrantLeaseAs { .. }
+                | WriteOperation::Import(_)
+                | WriteOperation::RaiseRevision { .. },
+                Response::Refused { revision, current: None },
+            ) => {
+                self.place(operation, *revision, false, true);
+                Ok(())
+            }
             // They say nothing of a key.
             (WriteOperation::GrantLease { .. }, Response::Lease { .. })
+            | (WriteOperation::GrantLeaseAs { .. }, Response::Lease { .. })
             | (WriteOperation::Compact { .. }, Response::Compacted { .. }) => Ok(()),
             (_, _) => Err(nonsense(operation, "not an answer to what was asked")),
         }
@@ -400,7 +428,7 @@ impl Observer {
         let fresh = fresh(operation, asked.revision, asked.consistency, revision)?;
         let at = asked.revision.unwrap_or(revision);
         self.place(operation, at, false, fresh);
-        self.items(operation, asked, at, fresh, (items, more))
+        self.items(operation, asked, |_key| at, fresh, (items, more))
     }
 
     /// What a page says about every key that it covers.
@@ -408,7 +436,7 @@ impl Observer {
         &mut self,
         operation: &Operation,
         asked: &RangeRequest,
-        at: u64,
+        at: impl Fn(&Bytes) -> u64,
         fresh: bool,
         (items, more): (&[KeyValue], bool),
     ) -> Result<(), Violation> {
@@ -442,7 +470,7 @@ impl Observer {
         for key in keys {
             let seen = items.iter().find(|item| item.key == key);
             let seen = seen.map(|item| Seen::of(item, with_value));
-            self.read(operation, &key, at, seen, fresh)?;
+            self.read(operation, &key, at(&key), seen, fresh)?;
         }
         Ok(())
     }
@@ -483,6 +511,7 @@ impl Observer {
         fresh: bool,
     ) -> Result<(), Violation> {
         if let Some(seen) = &seen
+            && is_checked(key)
             && !(1 <= seen.create_revision
                 && seen.create_revision <= seen.mod_revision
                 && seen.mod_revision <= revision
@@ -646,6 +675,10 @@ fn holds(condition: &Condition, current: Option<&KeyValue>) -> bool {
             current.is_some_and(|found| found.mod_revision == *revision)
         }
     }
+}
+
+fn is_checked(key: &Bytes) -> bool {
+    !key.starts_with(UNCHECKED_PREFIX.as_bytes())
 }
 
 /// Whether a range holds a key.

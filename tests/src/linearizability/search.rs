@@ -15,7 +15,7 @@
 //!    leaves the key as it is could as well never take effect.
 
 use std::collections::{BTreeMap, HashSet};
-use std::hash::Hash;
+use std::hash::{BuildHasherDefault, Hash, Hasher};
 
 use bytes::Bytes;
 use raft_rpc::{Check, Condition, Relation};
@@ -103,6 +103,20 @@ impl Configuration {
     }
 }
 
+/// Uses eight bytes of a digest as its hash. Hashing it again took a tenth of the simulation's time.
+#[derive(Default)]
+struct DigestHasher(u64);
+
+impl Hasher for DigestHasher {
+    fn write(&mut self, bytes: &[u8]) {
+        self.0 ^= bytes.first_chunk().copied().map_or(0, u64::from_le_bytes);
+    }
+
+    fn finish(&self) -> u64 {
+        self.0
+    }
+}
+
 /// What may follow a configuration.
 struct Choice {
     operation: OperationId,
@@ -137,7 +151,7 @@ pub(super) fn check(
     let search = Search::new(operations);
     let start = Configuration { placed: 0, used: 0, revision: 0, holds: None };
     let mut deepest = (start.clone(), Vec::new());
-    let mut visited = HashSet::from([start.digest()]);
+    let mut visited = HashSet::<_, BuildHasherDefault<DigestHasher>>::from_iter([start.digest()]);
     let mut used = vec![0; search.classes.len()];
     let choices = search.choices(&start, &used);
     let mut path = vec![Frame { configuration: start, choices, by: None }];

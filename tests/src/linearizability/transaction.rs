@@ -146,7 +146,7 @@ impl Observer {
                     revision: None,
                     consistency: Consistency::Linearizable,
                 };
-                self.items(operation, &asked, before, true, (items, *more))
+                self.items(operation, &asked, |_key| before, true, (items, *more))
             }
             (
                 TransactionOperation::Transaction(nested),
@@ -157,7 +157,7 @@ impl Observer {
     }
 
     /// All comparisons held, or one did not: which one is known if there was only one.
-    fn compared(
+    pub(super) fn compared(
         &mut self,
         operation: &Operation,
         when: &[Compare],

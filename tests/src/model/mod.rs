@@ -11,6 +11,7 @@
 //! 2. A delete of nothing and a write whose condition fails change nothing.
 //! 3. A write of a session takes effect at most once; a repetition gets the first answer.
 
+mod ordered;
 #[cfg(test)]
 mod tests;
 
@@ -20,10 +21,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_server::state_machine::command::{Command, Operation};
 use raft_rpc::{
-    AdminResponse, Change, Check, CompareKeys, Condition, Consistency, GetRequest, KeyRange,
-    KeyValue, Nested, Projection, RangeRequest, Response, SessionTag, Transaction,
+    AdminResponse, Change, Check, Compare, CompareKeys, Condition, Consistency, GetRequest, Import,
+    KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, SessionTag, Transaction,
     TransactionOperation, TransactionResult, Update,
 };
+
+pub(crate) use self::ordered::range_request;
 
 /// A session idle for longer than this ends with the next tick, in milliseconds of cluster time.
 const SESSION_IDLE_MAX_MS: u64 = 60 * 60 * 1_000;
@@ -44,6 +47,8 @@ pub enum Told {
     LeaseNotFound,
     /// That revision is still to come.
     FutureRevision,
+    /// That revision is compacted.
+    Compacted,
 }
 
 /// The writes of a session.
@@ -145,6 +150,13 @@ impl Model {
     #[must_use]
     pub fn leases(&self) -> usize {
         self.leases.len()
+    }
+
+    /// Returns the number of keys that the newest revision changed.
+    #[must_use]
+    pub fn last_changed(&self) -> usize {
+        let newest = self.versions.values().filter_map(|versions| versions.last());
+        newest.filter(|(at, _)| *at == self.revision).count()
     }
 
     /// Everything that a key ever held, by rising revision.
@@ -290,13 +302,16 @@ impl Model {
             | Operation::RaiseLevel { .. }
             | Operation::Access(_)
             | Operation::Check(_)
-            | Operation::ScanRows(_)
-            | Operation::Ordered(_)
-            | Operation::GrantLeaseAs { .. }
-            | Operation::Import(_) => {
-                // None of them carries a tag in the simulation, so none comes here.
+            | Operation::ScanRows(_) => {
+                // None of them changes a key. The model has no users, so responses to `Access` are not compared.
                 Response::Session { id: self.applied }
             }
+            Operation::Ordered(transaction) => return self.transact_in_order(transaction),
+            Operation::Import(import) => self.import(import),
+            Operation::GrantLeaseAs { lease, ttl_ms } => match self.leases.insert(*lease) {
+                true => Response::Lease { lease: *lease, ttl_ms: *ttl_ms },
+                false => Response::Refused { revision: self.revision, current: None },
+            },
             Operation::Transaction(transaction) => return self.transact(transaction),
             Operation::GrantLease { ttl_ms } => {
                 self.leases.insert(self.applied);
@@ -394,6 +409,18 @@ impl Model {
         })
     }
 
+    fn import(&mut self, import: &Import) -> Response {
+        if import.after != self.revision {
+            return Response::Refused { revision: self.revision, current: None };
+        }
+        for Change { revision, key, now, .. } in &import.changes {
+            self.versions.entry(key.clone()).or_default().push((*revision, now.clone()));
+        }
+        self.revision = import.revision;
+        self.compacted = self.compacted.max(import.oldest.min(import.revision));
+        Response::Written { revision: self.revision, previous: None }
+    }
+
     /// The newest revision stores a value.
     fn store(&mut self, key: &Bytes, value: &Bytes, lease: u64, previous: Option<&KeyValue>) {
         let revision = self.revision;
@@ -459,17 +486,7 @@ impl Model {
         at: u64,
         writes: &mut BTreeMap<Bytes, Option<(Bytes, u64)>>,
     ) -> TransactionResult {
-        let succeeded = transaction.when.iter().all(|compare| {
-            let found = match &compare.keys {
-                CompareKeys::One(key) => self.at(key, at).into_iter().collect(),
-                CompareKeys::Range(range) => self.range_at(range, at),
-            };
-            let mut found: Vec<Option<KeyValue>> = found.into_iter().map(Some).collect();
-            if found.is_empty() {
-                found.push(None);
-            }
-            found.iter().all(|found| satisfies(&compare.check, found.as_ref()))
-        });
+        let succeeded = self.all_hold(&transaction.when, at);
         let chosen = if succeeded { &transaction.then } else { &transaction.otherwise };
         let revision = 0;
         let mut results = Vec::new();
@@ -514,6 +531,21 @@ impl Model {
             });
         }
         TransactionResult { succeeded, results }
+    }
+
+    /// Returns whether all comparisons hold at a revision.
+    fn all_hold(&self, when: &[Compare], at: u64) -> bool {
+        when.iter().all(|compare| {
+            let found = match &compare.keys {
+                CompareKeys::One(key) => self.at(key, at).into_iter().collect(),
+                CompareKeys::Range(range) => self.range_at(range, at),
+            };
+            let mut found: Vec<Option<KeyValue>> = found.into_iter().map(Some).collect();
+            if found.is_empty() {
+                found.push(None);
+            }
+            found.iter().all(|found| satisfies(&compare.check, found.as_ref()))
+        })
     }
 
     /// What a key holds.

@@ -26,6 +26,8 @@ pub(super) enum Caller {
     Keeper,
     /// A user with these rights.
     Guest,
+    /// The divergence check, which ignores responses.
+    Auditor,
     /// The caller of [`World::post`].
     Probe,
 }
@@ -221,6 +223,7 @@ impl World {
     pub(super) fn answer(&mut self, node: usize, token: Token, answer: Answer) {
         let Some(answer) = self.answer_operator(token, answer) else { return };
         self.trace.line(self.now, || format!("node {node} answers {token:?}"));
+        self.check_admission(node, token, &answer);
         let Some(waiting) = self.waiting.remove(&token) else {
             self.fail(format!("I26: {token:?} at node {node} is answered twice: {answer:?}"));
             return;

@@ -5,7 +5,8 @@
 use bytes::Bytes;
 use kv_server::state_machine::command;
 use raft_rpc::{
-    Request, Response, Transaction, TransactionOperation, WriteOperation, WriteRequest,
+    OrderedOperation, OrderedTransaction, Request, Response, Transaction, TransactionOperation,
+    WriteOperation, WriteRequest,
 };
 
 use super::world::World;
@@ -91,15 +92,15 @@ fn took_effect(asked: &WriteOperation, told: &Response) -> bool {
         | WriteOperation::GrantLease { .. }
         | WriteOperation::RevokeLease { .. }
         | WriteOperation::Compact { .. }
-        | WriteOperation::RaiseRevision { .. }
-        | WriteOperation::GrantLeaseAs { .. }
         | WriteOperation::Access(_) => true,
+        WriteOperation::GrantLeaseAs { .. } => matches!(told, Response::Lease { .. }),
         WriteOperation::Put { .. }
         | WriteOperation::Update(_)
         | WriteOperation::Delete { .. }
         | WriteOperation::DeleteRange { .. }
         | WriteOperation::Transaction(_)
         | WriteOperation::Ordered(_)
+        | WriteOperation::RaiseRevision { .. }
         | WriteOperation::Import(_) => has_changed(told),
     }
 }
@@ -117,8 +118,20 @@ fn stored<'a>(asked: &'a WriteOperation, told: &Response) -> Vec<&'a Bytes> {
             }
         }
     }
+    fn add_ordered<'a>(asked: &'a OrderedTransaction, told: &Response, found: &mut Vec<&'a Bytes>) {
+        let Response::Transaction { result, .. } = told else { return };
+        let chosen = if result.succeeded { &asked.then } else { &asked.otherwise };
+        for (operation, told) in chosen.iter().zip(&result.results) {
+            match operation {
+                OrderedOperation::Put(put) => found.push(&put.value),
+                OrderedOperation::Transaction(nested) => add_ordered(nested, told, found),
+                OrderedOperation::Delete(_) | OrderedOperation::Read(_) => {}
+            }
+        }
+    }
     let mut found = Vec::new();
     match (asked, told) {
+        (WriteOperation::Ordered(asked), told) => add_ordered(asked, told, &mut found),
         (WriteOperation::Put { value, .. }, Response::Written { .. }) => found.push(value),
         (WriteOperation::Update(update), Response::Written { .. }) if !update.keep_value => {
             found.push(&update.value);

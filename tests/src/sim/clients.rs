@@ -15,15 +15,19 @@ use raft_rpc::{
 
 use super::Sabotage;
 use super::calls::{Call, Caller, Reply};
-use super::plan::Plan;
+use super::plan::{Plan, Span};
 use super::random::Random;
 use super::world::{Event, World};
 use crate::history::{ClientId, OperationId};
+use crate::workload::lease::{Granter, Renewer};
 use crate::workload::lock::{GUARDED, Locker, fence_of};
 use crate::workload::{Repertoire, Workload};
 
 /// In microseconds.
 const SECOND: u64 = 1_000_000;
+
+/// The pause between two operations of a client of chosen leases: well below their TTLs.
+const LEASE_THINK: Span = Span { min: 20_000, max: 400_000 };
 
 /// A client.
 #[derive(Debug)]
@@ -35,6 +39,9 @@ pub(super) struct Client {
     wants_session: bool,
     session: Option<Session>,
     lanes: Vec<Lane>,
+    think: Span,
+    /// Operations it has begun.
+    begun: u32,
     /// Operations it has yet to begin.
     left: u64,
     /// The node it believes to lead.
@@ -138,7 +145,7 @@ fn in_short(request: Request) -> Request {
 impl World {
     /// Adds the clients of the plan; they begin at once.
     pub fn add_clients(&mut self) {
-        for number in 0..self.plan.clients + self.plan.lockers {
+        for number in 0..self.plan.all_clients() {
             let wants_session = !self.random.chance(self.plan.without_session);
             self.add_client(number, wants_session);
         }
@@ -147,15 +154,26 @@ impl World {
     }
 
     fn add_client(&mut self, number: usize, wants_session: bool) {
-        let Plan { keys, value_bytes_max, mix, operations, .. } = self.plan;
+        let Plan { keys, value_bytes_max, mix, mut operations, mut think, .. } = self.plan;
+        let lockers_end = self.plan.clients + self.plan.lockers;
         let id = u32::try_from(number).unwrap_or(u32::MAX);
         let (repertoire, lanes) = if number < self.plan.clients {
             let workload = Workload::new(id, keys, value_bytes_max, mix);
             (Repertoire::Everything(workload), self.plan.lanes)
-        } else {
+        } else if number < lockers_end {
             let is_fenced = self.sabotage != Sabotage::UnfencedWrites;
             (Repertoire::Lock(Locker::new(id, is_fenced)), 1)
+        } else if number == lockers_end {
+            (Repertoire::Grants(Granter::default()), 3)
+        } else {
+            (Repertoire::Renewals(Renewer::default()), 1)
         };
+        if number >= lockers_end {
+            think = LEASE_THINK;
+            operations = operations.min(lanes as u64 * self.plan.fault_time / think.max);
+        }
+        // Without a session, a blocked write is given up after one attempt, and the next one is sent.
+        let wants_session = wants_session && (number < lockers_end || self.random.chance(500));
         self.clients.push(Client {
             id: ClientId(id),
             repertoire,
@@ -163,11 +181,13 @@ impl World {
             wants_session,
             session: None,
             lanes: (0..lanes).map(|_| Lane::default()).collect(),
+            think,
+            begun: 0,
             left: operations,
             leader: None,
         });
         for lane in 0..lanes {
-            let delay = self.plan.think.draw(&mut self.random);
+            let delay = think.draw(&mut self.random);
             self.schedule(delay, Event::Lane { client: number, lane, serial: 0 });
         }
     }
@@ -220,8 +240,8 @@ impl World {
             self.run(number, lane, None, request);
             return true;
         }
-        let number_of_operation =
-            u32::try_from(self.plan.operations - client.left).unwrap_or(u32::MAX);
+        let number_of_operation = client.begun;
+        client.begun += 1;
         client.left -= 1;
         let mut request = client.repertoire.next(&mut client.random);
         if self.withheld.operation(client.id.0, number_of_operation) {
@@ -325,7 +345,7 @@ impl World {
                 self.probe = Some(reply);
                 return;
             }
-            Caller::Probe => return,
+            Caller::Probe | Caller::Auditor => return,
         };
         // An answer to an attempt that was given up is no longer heard.
         if !self.awaits(number, lane, call.attempt) {
@@ -457,7 +477,7 @@ impl World {
     }
 
     fn next(&mut self, number: usize, lane: usize) {
-        let delay = self.plan.think.draw(&mut self.random);
+        let delay = self.clients[number].think.draw(&mut self.random);
         let lane_state = &mut self.clients[number].lanes[lane];
         lane_state.serial += 1;
         let serial = lane_state.serial;
@@ -542,7 +562,7 @@ impl World {
     pub(super) fn locks(&self) -> (u64, u64) {
         let lockers = self.clients.iter().filter_map(|client| match &client.repertoire {
             Repertoire::Lock(locker) => Some((locker.acquired, locker.refused)),
-            Repertoire::Everything(_) => None,
+            Repertoire::Everything(_) | Repertoire::Grants(_) | Repertoire::Renewals(_) => None,
         });
         lockers.fold((0, 0), |sum, locker| (sum.0 + locker.0, sum.1 + locker.1))
     }

@@ -24,6 +24,12 @@ macro_rules! counts {
             pub fn named(&self) -> Vec<(&'static str, u64)> {
                 vec![$(($label, self.$name)),*]
             }
+
+            /// Returns the sum of both.
+            #[must_use]
+            pub const fn plus(&self, other: &Self) -> Self {
+                Self { $($name: self.$name + other.$name,)* }
+            }
         }
     };
 }
@@ -179,6 +185,80 @@ counts! {
     not_admitted: "messages between strangers by level",
     /// Lost members that were replaced, or removed, at last.
     replaced: "lost members replaced at the end",
+    /// Applied commands: register session.
+    register_session: "command: register session",
+    /// Applied commands: put.
+    put: "command: put",
+    /// Applied commands: update.
+    update: "command: update",
+    /// Applied commands: delete.
+    delete: "command: delete",
+    /// Applied commands: delete range.
+    delete_range: "command: delete range",
+    /// Applied commands: transaction.
+    transaction: "command: transaction",
+    /// Applied commands: ordered transaction.
+    ordered: "command: ordered transaction",
+    /// Applied commands: grant lease.
+    grant_lease: "command: grant lease",
+    /// Applied commands: grant lease with a chosen id.
+    grant_lease_as: "command: grant lease with a chosen id",
+    /// Applied commands: revoke lease.
+    revoke_lease: "command: revoke lease",
+    /// Applied commands: compact.
+    compact: "command: compact",
+    /// Applied commands: raise revision.
+    raise_revision: "command: raise revision",
+    /// Applied commands: import.
+    import: "command: import",
+    /// Applied commands: tick.
+    tick: "command: tick",
+    /// Applied commands: end leases.
+    end_leases: "command: end leases",
+    /// Applied commands: extend leases.
+    extend_leases: "command: extend leases",
+    /// Applied commands: raise level.
+    raise_level: "command: raise level",
+    /// Applied commands: access.
+    access: "command: access",
+    /// Applied commands: access, level 4.
+    access_level_4: "command: access, level 4",
+    /// Applied commands: check.
+    check: "command: check",
+    /// Applied commands: scan rows.
+    scan_rows: "command: scan rows",
+    /// Applied commands: signed by a user.
+    signed: "command: signed by a user",
+    /// Runs in which the cluster reached the newest level.
+    newest_level: "newest level reached",
+    /// Ordered transactions that changed several keys.
+    ordered_multi_key: "multi-key ordered transactions",
+    /// Imports that were not refused.
+    imports_accepted: "imports accepted",
+    /// Raised revisions that were not refused.
+    revisions_raised: "revisions raised",
+    /// Grants of an id whose previous lease had expired.
+    regrants_after_expiry: "lease ids reused after expiry",
+    /// Grants of an id whose previous lease was revoked.
+    regrants_after_revocation: "lease ids reused after revocation",
+    /// Renewals that reached a leader whose apply was stalled.
+    renewals_in_stall: "renewals during stalled apply",
+    /// Waiting watches whose position was compacted before they were served.
+    watches_overtaken: "waiting watches passed by compaction",
+    /// Revisions with several changes whose order was compared with an earlier response.
+    orders_compared: "event orders compared",
+    /// Appliers that were stalled for a while.
+    apply_stalls: "stalled appliers",
+    /// Periods in which all disks were slow.
+    all_disks_slow: "uniformly slow disks",
+    /// Writes that a leader over its quota refused.
+    refused_over_quota: "writes refused over the quota",
+    /// Drills with slow disks.
+    slow_disk_drills: "drills: slow disks",
+    /// Drills with a leader that cannot apply.
+    stalled_apply_drills: "drills: stalled apply",
+    /// Drills with an exceeded quota.
+    quota_drills: "drills: quota",
 }
 
 impl Counts {
@@ -199,7 +279,9 @@ impl Counts {
 }
 
 /// What has to happen in at least a third of the seeds.
-const OFTEN: [&str; 5] = [
+const OFTEN: [&str; 7] = [
+    "newest level reached",
+    "command: ordered transaction",
     "client operations",
     "elections",
     "crashes with lost unsynced data",

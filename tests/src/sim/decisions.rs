@@ -68,11 +68,17 @@ pub enum Feature {
     ShortHistory,
     /// Nodes run different releases.
     Releases,
+    /// The cluster moves to the newest level, and clients use the commands that this permits.
+    NewestLevel,
+    /// Clients use leases with chosen ids.
+    ChosenLeases,
+    /// Apply stalls, all disks are slow, or the quota is exceeded.
+    StorageFaults,
 }
 
 impl Feature {
     /// All of them, in the order of their numbers.
-    pub const ALL: [Self; 19] = [
+    pub const ALL: [Self; 22] = [
         Self::Lost,
         Self::Doubled,
         Self::Late,
@@ -92,6 +98,9 @@ impl Feature {
         Self::Watchers,
         Self::ShortHistory,
         Self::Releases,
+        Self::NewestLevel,
+        Self::ChosenLeases,
+        Self::StorageFaults,
     ];
 }
 

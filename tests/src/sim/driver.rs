@@ -31,13 +31,14 @@ use super::snapshots::SnapshotWork;
 use super::strangers::STRANGER;
 use super::tamper::{skip_commands, skip_compares};
 use super::trace::brief;
+use super::watchers::may_skip_revisions;
 use super::world::{Event, World};
 
 /// A crash in the middle of a write to the log is at one of so many calls. Most writes take two, those
 /// that begin a segment some more.
 const WRITE_CALLS_MAX: u64 = 4;
 
-/// A full disk is tried again after so many microseconds.
+/// A full disk or a stalled applier is tried again after so many microseconds.
 const FULL_DISK: u64 = 100_000;
 
 /// How often the log notes on disk how far it is durable, per thousand writes.
@@ -71,14 +72,23 @@ impl World {
         }
         machine.wake_at = None;
         let mut left = machine.inbox.len();
+        let is_over_quota = self.measure_usage(node);
         if left > 1 && self.random.chance(self.plan.partial_inbox) {
             left = self.random.index(left) + 1;
         }
         for _ in 0..left {
             let Some(machine) = self.machine(node, boot) else { return };
             let Some(input) = machine.inbox.pop_front() else { break };
+            if let ConsensusInput::KeepAlive { leases: Some(leases), .. } = &input {
+                let is_stalled = now < self.nodes[node].apply_stalled_until;
+                self.counts.renewals_in_stall += u64::from(is_stalled && self.checkers.leads(node));
+                self.checkers.renewal_arrived(node, leases, local);
+            }
+            // A leader that is handing over leaves the refusal to the core. Flush before a timer can end the transfer.
+            let must_refuse = is_over_quota && self.expect_refusals(node, &input);
+            let Some(machine) = self.machine(node, boot) else { return };
             machine.consensus.handle(local, input);
-            if self.random.chance(self.plan.flush_between) {
+            if self.random.chance(self.plan.flush_between) || must_refuse {
                 self.flush(node, boot);
             }
         }
@@ -165,8 +175,11 @@ impl World {
                 let Ok((_, command)) = command::decode_stamped(body.clone()) else { continue };
                 match command.operation {
                     Operation::EndLeases { .. } => {
-                        let clock = &self.nodes[node].clock;
-                        self.checkers.decided(pos.index.0, term.0, self.now, clock);
+                        let Node { clock, machine: Some(machine), .. } = &self.nodes[node] else {
+                            continue;
+                        };
+                        let applied = machine.state_reader.applied().index;
+                        self.checkers.decided(*pos, applied, self.now, clock);
                     }
                     Operation::RaiseLevel { level, .. } => {
                         self.raised_at.entry(level).or_insert(self.now);
@@ -424,7 +437,7 @@ impl World {
         let queued = machine.log_queue.len();
         let taken = if part { usize::try_from(drawn).unwrap_or(0) % queued + 1 } else { queued };
         machine.log_busy = machine.log_queue.drain(..taken).collect();
-        let delay = self.disk_time(node, self.plan.log_latency);
+        let delay = self.disk_time(node, self.plan.log_latency) + self.nodes[node].sync_delay;
         self.schedule(delay, Event::LogWritten { node, boot });
     }
 
@@ -538,15 +551,20 @@ impl World {
     }
 
     pub(super) fn applied(&mut self, node: usize, boot: u64) {
+        let is_stalled = self.now < self.nodes[node].apply_stalled_until;
         let Some(machine) = self.machine(node, boot) else { return };
-        if machine.applier.waits_for_space() {
+        if is_stalled || machine.applier.waits_for_space() {
             self.schedule(FULL_DISK, Event::Applied { node, boot });
             return;
         }
         let Some(job) = machine.apply_busy.take() else { return };
         let identity = self.identity_before(node);
         let Some(machine) = self.machine(node, boot) else { return };
+        let may_skip = may_skip_revisions(&job);
         let (mut done, answers) = machine.applier.handle(job);
+        if may_skip {
+            machine.skipped_to = machine.state_reader.applied().revision;
+        }
         let news = machine.applier.take_lease_news();
         self.put_identity_back(node, identity);
         if self.nodes[node].disk.has_stopped() {

@@ -26,6 +26,9 @@ impl World {
     /// What is planned begins: faults, and what is wanted of the cluster.
     pub fn begin_plan(&mut self) {
         self.faults_on = true;
+        if self.plan.has_audits {
+            self.schedule(0, Event::Audit);
+        }
         for (number, planned) in (0..).zip(self.plan.faults.clone()) {
             if !self.withheld.fault(number) {
                 self.schedule(planned.at, Event::Fault { planned });
@@ -159,6 +162,11 @@ impl World {
             FaultKind::AnswersHeld => self.hold_answers(&mut random),
             FaultKind::LeaderUnheard => self.part_from_leader(length),
             FaultKind::Stranger => self.hear_stranger(node, &mut random),
+            FaultKind::ApplyStalls => self.stall_apply(&[node], &mut random),
+            FaultKind::LeaderApplyStalls => self.stall_apply(leader.as_slice(), &mut random),
+            FaultKind::AllAppliesStall => self.stall_apply(&nodes, &mut random),
+            FaultKind::AllDisksSlow => self.slow_all_disks(&mut random),
+            FaultKind::Quota => self.impose_quota(length, &mut random),
         }
     }
 
@@ -283,9 +291,7 @@ impl World {
         self.network.set_all(calm.network);
         for node in 0..self.nodes.len() {
             let now = self.now;
-            self.nodes[node].disk_slowness = 1;
-            self.nodes[node].disk_stalled_until = 0;
-            self.nodes[node].disk.set_capacity(None);
+            self.nodes[node].heal_storage();
             self.nodes[node].clock.set_rate(now, 1000);
             let disk = &self.nodes[node].disk;
             // A sync that failed has lost what was unsynced: such a node cannot go on, and will see it.

@@ -9,8 +9,8 @@
 use kv_server::level::Level;
 use kv_server::server::UserPass;
 use raft_rpc::{
-    ANONYMOUS, AccessChange, Condition, KeyRange, Permission, ROOT, Request, Response, Secret,
-    SessionTag, WireError, WriteOperation, WriteRequest,
+    ANONYMOUS, AccessChange, Condition, KeyRange, Permission, ROOT, Redacted, Request, Response,
+    Secret, SessionTag, WireError, WriteOperation, WriteRequest,
 };
 
 use super::calls::{Call, Caller, Reply};
@@ -85,7 +85,8 @@ fn change(step: usize) -> AccessChange {
         5 => allow(Permission::Read(everything())),
         6 => allow(Permission::Write(everything())),
         7 => AccessChange::Enable { token_key: vec![7; 32] },
-        step if step % 2 == 0 => AccessChange::Grant { user, role },
+        8 => AccessChange::InitTokenKey { token_key: Redacted::new(vec![8; 32]) },
+        step if step % 2 == 1 => AccessChange::Grant { user, role },
         _ => AccessChange::Revoke { user, role },
     }
 }

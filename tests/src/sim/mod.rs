@@ -7,6 +7,7 @@
 //!   or both, or clogged;
 //! * each disk is slow, stalls, is full, fails a sync or a write, loses or tears any part of what was not synced at
 //!   a crash; bits flip, a write goes to the wrong place, all of it is lost;
+//! * apply stalls, all disks are slow at once, the quota is exceeded (`storage.rs`);
 //! * each node crashes, is stopped, has a clock that runs oddly or jumps;
 //! * somebody adds nodes with empty disks, promotes, demotes, replaces and removes members, several at once,
 //!   and moves leadership (`operator.rs`);
@@ -17,7 +18,7 @@
 //! In an eighth of them a user's rights come and go (`guests.rs`).
 //!
 //! Clients put, delete, read, compact history, do transactions and let keys hang on leases; some want a lock
-//! ([`crate::workload`]), and some watch (`watchers.rs`).
+//! ([`crate::workload`]), and some watch (`watchers.rs`). Every kind of command is generated (`commands.rs`).
 //!
 //! Then quiet (`quiet.rs`): everything is well again, and the cluster has to come back: one leader, lost
 //! members replaced, fresh writes and reads, all members equal, nothing acknowledged lost, leases that nobody keeps
@@ -47,6 +48,7 @@ mod calls;
 pub mod checkers;
 mod claims;
 mod clients;
+mod commands;
 pub mod coverage;
 pub mod decisions;
 mod disk;
@@ -63,6 +65,7 @@ pub mod random;
 pub mod reduce;
 mod releases;
 mod snapshots;
+pub mod storage;
 mod strangers;
 mod tamper;
 #[cfg(test)]
@@ -106,6 +109,12 @@ pub enum Sabotage {
     ChangeLeftOut,
     /// Watchers are told that they know less than they do.
     ChangeToldTwice,
+    /// Compaction cancels watches that are waiting for changes.
+    CompactionCancelsWatch,
+    /// One node reverses the changes within each revision.
+    ChangesReordered,
+    /// Consensus does not learn that the quota is exceeded.
+    QuotaIgnored,
     /// Who keeps a lease alive is told so, and nobody notes it.
     KeepAliveForgotten,
     /// Who holds a lock writes what it protects without comparing the fence.
@@ -218,10 +227,7 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
 
 fn run_once(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
     let mut random = Random::new(seed);
-    let mut plan = Plan::draw(&mut random, &options.withheld);
-    plan.mix_releases(seed, &options.withheld);
-    plan.add_strangers(seed);
-    plan.invite_guests(seed);
+    let plan = Plan::of_seed(seed, &mut random, &options.withheld);
     let described = format!("{plan:?}");
     let fault_time = plan.fault_time;
     let mut world = World::new(plan, random, options);

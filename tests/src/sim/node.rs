@@ -150,6 +150,10 @@ pub(super) struct Machine {
     pub(super) reads: Vec<(LogIndex, Token)>,
     /// Watchers that wait for something new.
     pub(super) watching: Vec<Token>,
+    /// When they are served next, if that is in the future.
+    pub(super) watches_due_at: u64,
+    /// The revision after the last snapshot, import or raised revision, which may have left a gap in its history.
+    pub(super) skipped_to: u64,
     /// The newest revision it served.
     pub(super) served: u64,
 }
@@ -220,6 +224,12 @@ pub(super) struct Node {
     pub(super) disk_slowness: u64,
     /// Nothing its disk is asked to do is finished before.
     pub(super) disk_stalled_until: u64,
+    /// Added to each sync of its log.
+    pub(super) sync_delay: u64,
+    /// Its applier finishes nothing before this time.
+    pub(super) apply_stalled_until: u64,
+    /// In bytes; 0 for none.
+    pub(super) quota: u64,
     pub(super) fate: Fate,
     /// The newest level that its program applies.
     pub(super) program: Level,
@@ -258,6 +268,9 @@ impl Node {
             paused: None,
             disk_slowness: 1,
             disk_stalled_until: 0,
+            sync_delay: 0,
+            apply_stalled_until: 0,
+            quota: 0,
             fate,
             program: Level::NEWEST,
             level: Level::ONE,
@@ -271,6 +284,18 @@ impl Node {
             refusal: None,
             faults_at_start: 0,
         }
+    }
+
+    /// Restores the speed and the capacity of the disk.
+    pub(super) fn heal_disk(&mut self) {
+        (self.disk_slowness, self.sync_delay, self.quota) = (1, 0, 0);
+        self.disk.set_capacity(None);
+    }
+
+    /// Heals the disk and ends all stalls.
+    pub(super) fn heal_storage(&mut self) {
+        self.heal_disk();
+        (self.disk_stalled_until, self.apply_stalled_until) = (0, 0);
     }
 
     /// Whether no damaged file is left, under whatever name, but for what was set aside.
@@ -340,6 +365,8 @@ impl Node {
             snapshot_answered: 0,
             reads: Vec::new(),
             watching: Vec::new(),
+            watches_due_at: 0,
+            skipped_to: 0,
             served: 0,
         };
         Ok(Opened { machine, entries, mended: report.mended })

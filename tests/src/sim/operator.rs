@@ -11,6 +11,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use kv_server::level::Level;
 use kv_server::replica::{Answer, ConsensusInput};
 use raft_core::{Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Voters};
 use raft_rpc::WireError;
@@ -186,6 +187,7 @@ impl World {
                 let to = random.chance(600).then(|| *random.pick(&ids));
                 return Some(Aim::Led(to));
             }
+            ErrandKind::Finish => return Some(Aim::Level(Level::NEWEST.get())),
             ErrandKind::Raise => {
                 let newest = self.plan.releases.iter().max().map_or(1, |level| level.get());
                 return Some(Aim::Level(random.between(2, newest.max(2).into()).try_into().ok()?));
@@ -248,7 +250,11 @@ impl World {
                 members.leave.insert(old);
                 members.vote.insert(new);
             }
-            ErrandKind::Several | ErrandKind::Move | ErrandKind::Transfer | ErrandKind::Raise => {}
+            ErrandKind::Several
+            | ErrandKind::Move
+            | ErrandKind::Transfer
+            | ErrandKind::Raise
+            | ErrandKind::Finish => {}
         }
     }
 

@@ -11,6 +11,7 @@ use kv_server::replica::HistoryConfig;
 use super::decisions::{Feature, Withheld, errand_number, fault_number};
 use super::network::{LinkQuality, Spread};
 use super::random::Random;
+use super::storage::Drill;
 
 /// Kinds of faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -67,6 +68,16 @@ pub enum FaultKind {
     LeaderUnheard,
     /// A node hears from somebody who is no member.
     Stranger,
+    /// A node applies nothing for a while, but still writes its log.
+    ApplyStalls,
+    /// The leader applies nothing for a while.
+    LeaderApplyStalls,
+    /// No node applies anything for a while, as during a large delete.
+    AllAppliesStall,
+    /// Log syncs are equally slow on all nodes for a while.
+    AllDisksSlow,
+    /// All nodes are at or over their quota for a while.
+    Quota,
 }
 
 impl FaultKind {
@@ -130,6 +141,8 @@ pub enum ErrandKind {
     Transfer,
     /// The log and the state may hold more.
     Raise,
+    /// The cluster moves to the newest level of this release.
+    Finish,
 }
 
 impl ErrandKind {
@@ -218,6 +231,12 @@ pub struct Mix {
     pub lease: u64,
     /// Puts in the form that needs a higher level.
     pub update: u64,
+    /// Ordered transactions.
+    pub ordered: u64,
+    /// Imports and raised revisions.
+    pub migration: u64,
+    /// Whether two further clients use leases with chosen ids, to which the others attach keys.
+    pub chosen_leases: bool,
 }
 
 /// Everything a seed decides beforehand.
@@ -289,6 +308,10 @@ pub struct Plan {
     pub releases: Vec<Level>,
     /// Whether a user's rights come and go.
     pub has_guests: bool,
+    /// Whether the commands of the divergence check are proposed.
+    pub has_audits: bool,
+    /// The fault that is injected at the end of the quiet phase.
+    pub drill: Option<Drill>,
     /// How often a node learns that the connection to another has broken, per thousand.
     pub breaks_noticed: u64,
     /// Limits of consensus.
@@ -330,6 +353,9 @@ impl Plan {
                 compact: 0,
                 lease: 0,
                 update: 0,
+                ordered: 0,
+                migration: 0,
+                chosen_leases: false,
             },
             without_session: 0,
             value_bytes_max: 64,
@@ -354,6 +380,8 @@ impl Plan {
             errands: Vec::new(),
             releases: Vec::new(),
             has_guests: false,
+            has_audits: false,
+            drill: None,
             breaks_noticed: 0,
             raft: raft_core::Config::default(),
             history: HistoryConfig::default(),
@@ -363,9 +391,25 @@ impl Plan {
         }
     }
 
-    /// The run of a seed, less what is withheld.
+    /// Draws the plan of a seed, less what is withheld. `random` is the generator of that seed.
     #[must_use]
-    pub fn draw(random: &mut Random, withheld: &Withheld) -> Self {
+    pub fn of_seed(seed: u64, random: &mut Random, withheld: &Withheld) -> Self {
+        let mut plan = Self::draw(random, withheld);
+        plan.mix_releases(seed, withheld);
+        plan.add_strangers(seed);
+        plan.invite_guests(seed);
+        plan.add_newer_commands(seed, withheld);
+        plan.add_storage_faults(seed, withheld);
+        plan
+    }
+
+    /// Returns the number of clients of all kinds.
+    #[must_use]
+    pub const fn all_clients(&self) -> usize {
+        self.clients + self.lockers + if self.mix.chosen_leases { 2 } else { 0 }
+    }
+
+    fn draw(random: &mut Random, withheld: &Withheld) -> Self {
         let spares = *random.pick(&[0, 0, 0, 1, 2, 3, 4, 4]);
         let nodes = match spares {
             0 | 1 => *random.pick(&[3, 3, 3, 4, 4, 5]),
@@ -414,6 +458,9 @@ impl Plan {
                 compact: *random.pick(&[0, 0, 1]),
                 lease: *random.pick(&[0, 1, 2]),
                 update: 0,
+                ordered: 0,
+                migration: 0,
+                chosen_leases: false,
             },
             without_session: *random.pick(&[0, 0, 300]),
             value_bytes_max: *random.pick(&[16, 64, 600]),
@@ -438,6 +485,8 @@ impl Plan {
             errands,
             releases: Vec::new(),
             has_guests: false,
+            has_audits: false,
+            drill: None,
             breaks_noticed: *random.pick(&[0, 500, 1_000]),
             raft: raft_core::Config { compaction, leases, ..Self::draw_raft(random) },
             history: *random.pick(&HISTORIES),
@@ -500,8 +549,11 @@ impl Plan {
                 Feature::Locks => self.lockers = 0,
                 Feature::Watchers => self.watchers = 0,
                 Feature::ShortHistory => self.history = calm.history,
-                // See `mix_releases`.
-                Feature::Releases => {}
+                // These are drawn afterwards; see `of_seed`.
+                Feature::Releases
+                | Feature::NewestLevel
+                | Feature::ChosenLeases
+                | Feature::StorageFaults => {}
             }
         }
     }

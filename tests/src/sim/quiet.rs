@@ -1,4 +1,4 @@
-//! The quiet phase: everything is well again, and the cluster has to come back (L1 to L10).
+//! The quiet phase: everything is well again, and the cluster has to come back (L1 to L13).
 //!
 //! Who has to come back are the members in force that have everything they had synced. Members that are lost
 //! are replaced, which has to succeed. Who was removed and may not know it has to hear of it.
@@ -19,11 +19,12 @@ const PATIENCE: u64 = 15_000_000;
 /// This long nothing may change in a quiet cluster, in microseconds.
 const QUIET: u64 = 3_000_000;
 
-/// The quiet phase: everything is well again, and the cluster has to come back (L1 to L10).
+/// The quiet phase: everything is well again, and the cluster has to come back (L1 to L13).
 pub fn settle(world: &mut World) {
     world.install_newest();
     world.heal();
     world.stop_clients();
+    world.guests = None;
     converge(world);
 }
 
@@ -70,6 +71,8 @@ pub(super) fn converge(world: &mut World) {
     check_watchers(world);
     check_equal(world);
     check_steady(world);
+    world.run_drill();
+    check_equal(world);
     world.check_nobody_waits();
     world.check_contents();
     world.check_claims();
@@ -91,6 +94,7 @@ pub(super) fn check_watchers(world: &mut World) {
         let what = "L9: everything is well again, but a watcher is not told everything";
         world.fail(what.to_owned());
     }
+    world.replay_history();
     world.watchers.clear();
     let waits = |world: &World| {
         world.waiting.values().any(|it| matches!(it.call.caller, Caller::Watcher(_)))

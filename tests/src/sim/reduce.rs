@@ -33,8 +33,8 @@ pub fn reduce(failure: &Failure, options: &Options) -> Reduced {
         best: failure.clone(),
         runs: 0,
     };
-    let plan = Plan::draw(&mut Random::new(failure.seed), &failure.withheld);
-    let clients = u32::try_from(plan.clients + plan.lockers).unwrap_or(0);
+    let plan = Plan::of_seed(failure.seed, &mut Random::new(failure.seed), &failure.withheld);
+    let clients = u32::try_from(plan.all_clients()).unwrap_or(0);
     let operations = u32::try_from(plan.operations).unwrap_or(0);
     let operations = (0..operations)
         .flat_map(|number| (0..clients).map(move |client| operation_number(client, number)));

@@ -4,8 +4,17 @@
 //! watcher is told has to be exactly what the model has changed since it was told something last, up to the revision that
 //! it is told. So all it was ever told, put together, is every change once, in order and without a gap, whoever
 //! answered, and whatever happened in between. In the quiet phase each of them comes to the end.
+//!
+//! * I33: compaction does not cancel a watch that is waiting at a node, nor one that starts at the compaction revision.
+//! * I34: the changes of one revision have the same order in every response, from memory or from history, on any node.
 
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use kv_server::replica::ApplyJob;
 use kv_server::state_machine::FIRST_REVISION;
+use kv_server::state_machine::command::{self, Operation};
+use raft_core::{Body, Entry};
 use raft_rpc::{Change, KeyRange, Request, Response, WatchRequest, WireError};
 
 use super::calls::{Call, Caller, Reply};
@@ -25,6 +34,10 @@ const PATIENCE: u64 = 300_000;
 /// Between an answer and the next question; some do not keep up.
 const PAUSE: Span = Span { min: 10, max: 300_000 };
 
+/// How often, per thousand, a node is late in serving its waiting watches, so that compaction can pass them.
+const BUSY: u64 = 100;
+const BUSY_FOR: Span = Span { min: 10_000, max: 500_000 };
+
 /// Somebody who watches.
 #[derive(Debug)]
 pub(super) struct Watcher {
@@ -37,6 +50,47 @@ pub(super) struct Watcher {
     serial: u64,
     /// The attempt that it waits for.
     attempt: u64,
+}
+
+/// By revision: the distinct sequences of keys that watchers have received. Each covers only the watched ranges.
+#[derive(Debug, Default)]
+pub(super) struct EventOrder(BTreeMap<u64, Vec<Vec<Bytes>>>);
+
+impl EventOrder {
+    /// Records the changes of one revision. Returns whether there was an earlier response to compare them with.
+    fn record(&mut self, changes: &[Change]) -> Result<bool, String> {
+        let [Change { revision, .. }, _, ..] = changes else { return Ok(false) };
+        let keys: Vec<_> = changes.iter().map(|change| change.key.clone()).collect();
+        let earlier = self.0.entry(*revision).or_default();
+        for other in &*earlier {
+            let common = keys.iter().filter(|key| other.contains(key));
+            if !common.eq(other.iter().filter(|key| keys.contains(key))) {
+                return Err(format!(
+                    "I34: the changes of revision {revision} are ordered {keys:?}, and also {other:?}"
+                ));
+            }
+        }
+        let is_compared = !earlier.is_empty();
+        if !earlier.contains(&keys) {
+            earlier.push(keys);
+        }
+        Ok(is_compared)
+    }
+}
+
+/// Returns whether a job may move the state past revisions that a waiting watch can then no longer read.
+pub(super) fn may_skip_revisions(job: &ApplyJob<Token>) -> bool {
+    let migrates = |entry: &Entry| {
+        let Body::Command(body) = &entry.body else { return false };
+        command::decode_stamped(body.clone()).is_ok_and(|(_stamp, command)| {
+            matches!(command.operation, Operation::Import(_) | Operation::RaiseRevision { .. })
+        })
+    };
+    match job {
+        ApplyJob::Entries { entries, .. } => entries.iter().any(migrates),
+        ApplyJob::Adopt { .. } => true,
+        ApplyJob::Flush => false,
+    }
 }
 
 impl World {
@@ -114,36 +168,75 @@ impl World {
             Ok(Response::Changes { revision, changes }) => {
                 self.counts.watch_answers += 1;
                 self.counts.changes_told += changes.len() as u64;
-                self.check_changes(number, after, *revision, changes);
+                let Watcher { ranges, previous, .. } = &self.watchers[number];
+                let (ranges, previous) = (ranges.clone(), *previous);
+                let request = WatchRequest { ranges, after, previous, wait_ms: 0 };
+                self.check_changes(&format!("watcher {number}"), &request, *revision, changes);
             }
             Err(WireError::Compacted { .. }) => {
                 self.counts.watches_compacted += 1;
                 let oldest = self.checkers.model.oldest();
-                if after >= oldest && self.checkers.enabled() {
+                if after + 1 >= oldest && self.checkers.enabled() {
                     let what =
                         format!("changes after {after} are compacted, but {oldest} is there");
-                    self.fail(format!("watcher {number} is told that {what}"));
+                    self.fail(format!("I33: watcher {number} is told that {what}"));
                 }
             }
             _ => {}
         }
     }
 
-    fn check_changes(&mut self, number: usize, after: u64, upto: u64, told: &[Change]) {
-        let Some(Watcher { ranges, previous, .. }) = self.watchers.get(number) else { return };
-        let model = &self.checkers.model;
-        let expected = model.changes(ranges, after, upto, *previous);
-        // Within a revision there is no order.
+    fn check_changes(&mut self, name: &str, request: &WatchRequest, upto: u64, told: &[Change]) {
+        if !self.checkers.enabled() {
+            return;
+        }
+        let (model, after) = (&self.checkers.model, request.after);
+        let mut expected = model.changes(&request.ranges, after, upto, request.previous);
+        // The order within a revision is not specified, and is checked below.
         let mut sorted = told.to_vec();
         sorted.sort_by(|a, b| a.key.cmp(&b.key));
         sorted.sort_by_key(|change| change.revision);
+        for (expected, change) in expected.iter_mut().zip(&sorted) {
+            // The previous values of the changes at the compaction revision may be gone.
+            if change.revision <= model.oldest() && change.previous.is_none() {
+                expected.previous = None;
+            }
+        }
         let is_right = told.is_sorted_by_key(|change| change.revision)
             && sorted == expected
             && (after..=model.revision().max(after)).contains(&upto);
-        if !is_right && self.checkers.enabled() {
+        if !is_right {
             self.fail(format!(
-                "watcher {number} is told up to {upto} after {after}: {told:?}, must be told {expected:?}"
+                "{name} is told up to {upto} after {after}: {told:?}, must be told {expected:?}"
             ));
+        }
+        for changes in told.chunk_by(|a, b| a.revision == b.revision) {
+            match self.event_order.record(changes) {
+                Ok(is_compared) => self.counts.orders_compared += u64::from(is_compared),
+                Err(what) => self.fail(what),
+            }
+        }
+    }
+
+    /// Watches all keys on every member from the compaction revision on. Members differ in what they have in memory.
+    pub(super) fn replay_history(&mut self) {
+        for node in
+            self.members().into_iter().filter(|_| self.plan.watchers > 0).collect::<Vec<_>>()
+        {
+            let Some(machine) = &self.nodes[node].machine else { continue };
+            let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
+            let after = (self.checkers.model.oldest() - 1).max(FIRST_REVISION);
+            let request = WatchRequest { ranges, after, previous: node % 2 == 0, wait_ms: 0 };
+            let name = format!("a new watcher at node {node}");
+            match machine.state_reader.changes(&request) {
+                Ok(Response::Changes { revision, changes }) => {
+                    self.check_changes(&name, &request, revision, &changes);
+                }
+                answer if self.checkers.enabled() => {
+                    self.fail(format!("I33: {name} after {after} is told {answer:?}"));
+                }
+                _ => {}
+            }
         }
     }
 
@@ -157,13 +250,31 @@ impl World {
     pub(super) fn serve_watcher(&mut self, node: usize, token: Token, mut request: WatchRequest) {
         let Some(machine) = &mut self.nodes[node].machine else { return };
         let mut answer = machine.state_reader.changes(&request);
+        let (after, oldest) = (request.after, machine.state_reader.applied().oldest_revision);
+        let is_caught_up = machine.watching.contains(&token) && after >= machine.skipped_to;
+        if is_caught_up && after + 1 < oldest {
+            self.counts.watches_overtaken += 1;
+            if self.sabotage == Sabotage::CompactionCancelsWatch {
+                answer = Err(WireError::Compacted { requested: after, oldest });
+            }
+        }
+        if is_caught_up
+            && matches!(answer, Err(WireError::Compacted { .. }))
+            && self.checkers.enabled()
+        {
+            return self.fail(format!("I33: node {node} cancels a watch that waits after {after}"));
+        }
         if let Ok(Response::Changes { revision, changes }) = &mut answer {
             if changes.is_empty() {
                 let begins = !machine.watching.contains(&token);
                 if begins {
                     machine.watching.push(token);
+                    let due_in = machine.watches_due_at.checked_sub(self.now);
                     let (boot, wait) = (self.nodes[node].boot, u64::from(request.wait_ms) * 1_000);
                     self.schedule(wait, Event::WatchOver { node, boot, token });
+                    if let Some(delay) = due_in {
+                        self.schedule(delay, Event::Serve { node, boot, token });
+                    }
                 }
                 request.after = *revision;
                 if let Some(waiting) = self.waiting.get_mut(&token) {
@@ -174,6 +285,9 @@ impl World {
             match self.sabotage {
                 Sabotage::ChangeLeftOut => drop(changes.pop()),
                 Sabotage::ChangeToldTwice => *revision -= 1,
+                Sabotage::ChangesReordered if node == 0 => {
+                    changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(<[_]>::reverse);
+                }
                 _ => {}
             }
         }
@@ -198,9 +312,18 @@ impl World {
 
     /// The state of a node is another one: whoever watches there may get something.
     pub(super) fn wake_watchers(&mut self, node: usize, boot: u64) {
+        let now = self.now;
+        if self
+            .machine(node, boot)
+            .is_none_or(|it| it.watching.is_empty() || now < it.watches_due_at)
+        {
+            return;
+        }
+        let latency = if self.random.chance(BUSY) { BUSY_FOR } else { self.plan.consensus_latency };
+        let delay = latency.draw(&mut self.random);
         let Some(machine) = self.machine(node, boot) else { return };
+        machine.watches_due_at = now + delay;
         for token in machine.watching.clone() {
-            let delay = self.plan.consensus_latency.draw(&mut self.random);
             self.schedule(delay, Event::Serve { node, boot, token });
         }
     }

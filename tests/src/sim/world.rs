@@ -8,7 +8,7 @@
 //! something holds. `driver` moves the nodes, `clients` the clients, `faults` draws what goes wrong.
 
 use std::cmp::{Ordering, Reverse};
-use std::collections::{BTreeMap, BinaryHeap};
+use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::time::Duration;
 
 use kv_server::identity::IdentityError;
@@ -31,7 +31,7 @@ use super::plan::{Plan, PlannedErrand, PlannedFault};
 use super::random::Random;
 use super::snapshots::{SnapshotAsked, SnapshotWork};
 use super::trace::Trace;
-use super::watchers::Watcher;
+use super::watchers::{EventOrder, Watcher};
 use super::{Options, Sabotage};
 use crate::history::History;
 
@@ -81,6 +81,8 @@ pub(super) enum Event {
     Keeper { serial: u64 },
     /// The guest asks.
     Guest { serial: u64 },
+    /// A command of the divergence check is proposed.
+    Audit,
     /// A watcher does not want to wait at a node any longer.
     WatchOver { node: usize, boot: u64, token: Token },
     /// A fault of the plan.
@@ -127,6 +129,7 @@ impl Event {
             | Self::Watcher { .. }
             | Self::Keeper { .. }
             | Self::Guest { .. }
+            | Self::Audit
             | Self::Fault { .. }
             | Self::Wanted { .. }
             | Self::Errand { .. }
@@ -169,6 +172,7 @@ impl Event {
             Self::WatchOver { node, .. } => [31, *node as u64],
             Self::Keeper { serial } => [32, *serial],
             Self::Guest { serial } => [33, *serial],
+            Self::Audit => [34, 0],
         }
     }
 }
@@ -215,9 +219,12 @@ pub struct World {
     pub(super) network: Network,
     pub(super) clients: Vec<Client>,
     pub(super) watchers: Vec<Watcher>,
+    pub(super) event_order: EventOrder,
     pub(super) guests: Option<Guests>,
     pub(super) operator: Operator,
     pub(super) waiting: BTreeMap<Token, Waiting>,
+    /// The waiting writes that add data and reached a leader over its quota.
+    pub(super) over_quota: BTreeSet<Token>,
     pub(super) tokens: u64,
     pub(super) attempts: u64,
     /// What clients asked and were told.
@@ -273,9 +280,11 @@ impl World {
             network,
             clients: Vec::new(),
             watchers: Vec::new(),
+            event_order: EventOrder::default(),
             guests: None,
             operator: Operator::default(),
             waiting: BTreeMap::new(),
+            over_quota: BTreeSet::new(),
             tokens: 0,
             attempts: 0,
             history: History::new(),
@@ -317,9 +326,7 @@ impl World {
             messages_lost: self.network.lost,
             messages_doubled: self.network.doubled,
             overtakings: self.network.overtakings,
-            leases_expired: self.checkers.leases_expired,
-            leases_extended: self.checkers.leases_extended,
-            ..self.counts
+            ..self.counts.plus(&self.checkers.counts)
         }
     }
 
@@ -457,6 +464,7 @@ impl World {
             Event::Watcher { number, serial } => self.watch(number, serial),
             Event::Keeper { serial } => self.keep_door(serial),
             Event::Guest { serial } => self.ask_as_guest(serial),
+            Event::Audit => self.audit(),
             Event::WatchOver { node, boot, token } => self.watch_over(node, boot, token),
             Event::Fault { planned } => self.fault(planned),
             Event::Wanted { planned } => self.begin_errand(planned),
@@ -478,10 +486,7 @@ impl World {
             }
             Event::Resume { node } => self.resume(node),
             Event::HealNetwork => self.network.heal(),
-            Event::HealDisk { node } => {
-                self.nodes[node].disk_slowness = 1;
-                self.nodes[node].disk.set_capacity(None);
-            }
+            Event::HealDisk { node } => self.nodes[node].heal_disk(),
         }
     }
 

@@ -3,6 +3,8 @@
 //! Unique values are what lets the checker of histories attribute what was seen to who wrote it.
 //! Conditions and comparisons refer to what the client last saw, so that some hold and some do not.
 
+mod etcd;
+pub mod lease;
 pub mod lock;
 mod transaction;
 
@@ -14,6 +16,7 @@ use raft_rpc::{
     RangeRequest, Request, Response, Update, WriteOperation, WriteRequest,
 };
 
+use self::lease::{CHOSEN_LEASES, Granter, Renewer};
 use self::lock::Locker;
 use crate::sim::plan::Mix;
 use crate::sim::random::Random;
@@ -32,6 +35,10 @@ pub enum Repertoire {
     Everything(Workload),
     /// It wants a lock.
     Lock(Locker),
+    /// It grants and revokes leases with chosen ids.
+    Grants(Granter),
+    /// It renews those leases.
+    Renewals(Renewer),
 }
 
 impl Repertoire {
@@ -40,6 +47,8 @@ impl Repertoire {
         match self {
             Self::Everything(workload) => workload.next(random),
             Self::Lock(locker) => locker.next(random),
+            Self::Grants(granter) => granter.next(random),
+            Self::Renewals(renewer) => renewer.next(random),
         }
     }
 
@@ -48,6 +57,7 @@ impl Repertoire {
         match self {
             Self::Everything(workload) => workload.learn(response),
             Self::Lock(locker) => locker.learn(response),
+            Self::Grants(_) | Self::Renewals(_) => {}
         }
     }
 
@@ -120,7 +130,7 @@ impl Workload {
     pub fn next(&mut self, random: &mut Random) -> Request {
         let Mix { put, put_if, delete, delete_range, get, get_stale, get_old, range, .. } =
             self.mix;
-        let Mix { transaction, compact, lease, update, .. } = self.mix;
+        let Mix { transaction, compact, lease, update, ordered, migration, .. } = self.mix;
         let key = self.key(random);
         let write = |operation| Request::Write(WriteRequest { tag: None, operation });
         let read =
@@ -129,7 +139,7 @@ impl Workload {
         let weights = [
             &[put, put_if, delete, delete_range][..],
             &reads,
-            &[transaction, compact, lease, update],
+            &[transaction, compact, lease, update, ordered, migration],
         ];
         match random.weighted(&weights.concat()) {
             0 => {
@@ -177,6 +187,8 @@ impl Workload {
                 let put = Update { key, value, condition, return_previous, ..Update::default() };
                 write(WriteOperation::Update(Growing(put)))
             }
+            12 => write(WriteOperation::Ordered(self.ordered(random))),
+            13 => write(self.migration(random)),
             _ => read(key, None, Consistency::Linearizable),
         }
     }
@@ -218,6 +230,9 @@ impl Workload {
 
     /// What a key hangs on: mostly nothing.
     fn lease(&self, random: &mut Random) -> u64 {
+        if self.mix.chosen_leases && random.chance(150) {
+            return random.pick(&CHOSEN_LEASES).0;
+        }
         if self.leases.is_empty() || random.chance(600) { 0 } else { *random.pick(&self.leases) }
     }
 

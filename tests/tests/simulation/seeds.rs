@@ -114,7 +114,7 @@ fn acknowledging_without_a_sync_is_noticed_at_once() {
 
 #[test]
 fn acknowledging_without_a_sync_is_noticed_by_what_clients_see() {
-    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 64..264, &["not linearizable"]);
+    assert_caught(Sabotage::AcknowledgeWithoutSync, false, 93..293, &["not linearizable"]);
 }
 
 #[test]
@@ -150,6 +150,21 @@ fn a_change_that_a_watcher_is_told_twice_is_noticed() {
 }
 
 #[test]
+fn a_waiting_watch_that_compaction_cancels_is_noticed() {
+    assert_caught(Sabotage::CompactionCancelsWatch, true, 20..220, &["I33:"]);
+}
+
+#[test]
+fn changes_whose_order_depends_on_the_node_are_noticed() {
+    assert_caught(Sabotage::ChangesReordered, true, 0..50, &["I34:"]);
+}
+
+#[test]
+fn a_write_that_is_logged_over_the_quota_is_noticed() {
+    assert_caught(Sabotage::QuotaIgnored, true, 0..100, &["I35:"]);
+}
+
+#[test]
 fn a_lease_that_ends_early_is_noticed() {
     assert_caught(Sabotage::KeepAliveForgotten, true, 0..50, &["I27:"]);
 }
@@ -161,7 +176,7 @@ fn a_lock_with_two_holders_is_noticed() {
 
 #[test]
 fn a_read_of_whoever_has_lost_the_right_to_it_is_noticed() {
-    assert_caught(Sabotage::RightsRemembered, true, 177..377, &["I31:"]);
+    assert_caught(Sabotage::RightsRemembered, true, 325..525, &["I31:"]);
 }
 
 #[test]

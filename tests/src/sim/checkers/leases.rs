@@ -7,8 +7,13 @@
 //!
 //! From level 2 on a lease has a bound by cluster time, which leaders take over from each other: then the clock of an
 //! earlier one may have been fast, or may have jumped.
+//!
+//! I32 does not depend on responses. A renewal counts once it has reached the leader, and a leader expires only leases
+//! whose grant it has applied: an expiry that ends any other was meant for an earlier lease with the same id.
 
 use std::collections::BTreeMap;
+
+use raft_core::{LogIndex, LogPos, Micros, RoleKind};
 
 use super::{Checked, Checkers};
 use crate::sim::node::Clock;
@@ -24,6 +29,12 @@ pub(super) struct LeaseTimes {
     promised: BTreeMap<u64, Promise>,
     /// By index and term of the entry that ends leases.
     decided: BTreeMap<(u64, u64), Decision>,
+    /// By id: the latest lease.
+    granted: BTreeMap<u64, Grant>,
+    /// By node: the term that it leads.
+    leading: BTreeMap<usize, u64>,
+    /// By term and lease: when the last renewal reached the leader, by its own clock.
+    renewed: BTreeMap<u64, BTreeMap<u64, Micros>>,
     /// By lease: what ended it.
     ended: BTreeMap<u64, (u64, u64)>,
     /// When a clock jumped, and by how much.
@@ -36,6 +47,20 @@ struct Promise {
     ttl: u64,
 }
 
+#[derive(Clone, Copy, Debug)]
+struct Grant {
+    index: u64,
+    /// In microseconds.
+    ttl: u64,
+}
+
+/// How a lease ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum End {
+    Expired,
+    Revoked,
+}
+
 /// A leader lets a lease end.
 #[derive(Debug)]
 struct Decision {
@@ -43,14 +68,57 @@ struct Decision {
     clock: Clock,
     /// Leases have bounds.
     by_cluster_time: bool,
+    /// The index that the leader had applied.
+    applied: u64,
+    /// By lease: when the last renewal had reached it.
+    renewed: BTreeMap<u64, Micros>,
 }
 
 impl LeaseTimes {
+    pub(super) fn note_role(&mut self, node: usize, role: RoleKind, term: u64) {
+        if role == RoleKind::Leader {
+            self.leading.insert(node, term);
+        }
+    }
+
+    /// Records a committed grant. Returns how the previous lease with that id ended, if there was one.
+    ///
+    /// Later promises are held against the new lease. That is sound because an id always has the same TTL.
+    pub(super) fn grant(&mut self, lease: u64, index: u64, ttl_ms: u64) -> Option<End> {
+        self.granted.insert(lease, Grant { index, ttl: ttl_ms * 1_000 })?;
+        self.promised.remove(&lease);
+        Some(if self.ended.remove(&lease).is_some() { End::Expired } else { End::Revoked })
+    }
+
     /// The entry that ends these leases is committed.
     pub(super) fn end(&mut self, index: u64, term: u64, leases: &[u64]) -> Checked {
         for lease in leases {
             self.ended.entry(*lease).or_insert((index, term));
+            self.check_expiry(*lease, index, term)?;
             self.check(*lease)?;
+        }
+        Ok(())
+    }
+
+    /// I32.
+    fn check_expiry(&self, lease: u64, index: u64, term: u64) -> Checked {
+        let (Some(grant), Some(decision)) =
+            (self.granted.get(&lease), self.decided.get(&(index, term)))
+        else {
+            return Ok(());
+        };
+        require!(
+            grant.index <= decision.applied,
+            "I32: the expiry at {index} was meant for an earlier lease {lease}, and ends the one granted at {}",
+            grant.index
+        );
+        if let Some(renewed_at) = decision.renewed.get(&lease) {
+            let passed = decision.clock.read(decision.at).0.saturating_sub(renewed_at.0);
+            require!(
+                passed >= grant.ttl,
+                "I32: lease {lease} of {} µs expires {passed} µs after a renewal reached the leader",
+                grant.ttl
+            );
         }
         Ok(())
     }
@@ -62,7 +130,7 @@ impl LeaseTimes {
         };
         let Some(decision) = self.decided.get(entry) else { return Ok(()) };
         let Promise { asked_at, ttl } = *promise;
-        let Decision { at, clock, by_cluster_time } = decision;
+        let Decision { at, clock, by_cluster_time, .. } = decision;
         let mut passed = clock.passed(asked_at, *at);
         if *by_cluster_time {
             let truly = at.saturating_sub(asked_at);
@@ -97,10 +165,23 @@ impl Checkers {
         self.leases.check(lease)
     }
 
+    /// A node handles a renewal of `leases` while its clock shows `local`.
+    pub fn renewal_arrived(&mut self, node: usize, leases: &[u64], local: Micros) {
+        if self.enabled
+            && self.leads(node)
+            && let Some(term) = self.leases.leading.get(&node)
+        {
+            let renewed = self.leases.renewed.entry(*term).or_default();
+            renewed.extend(leases.iter().map(|lease| (*lease, local)));
+        }
+    }
+
     /// A leader with this clock writes an entry that ends leases to its log.
-    pub fn decided(&mut self, index: u64, term: u64, at: u64, clock: &Clock) {
+    pub fn decided(&mut self, pos: LogPos, applied: LogIndex, at: u64, clock: &Clock) {
+        let (index, term, applied) = (pos.index.0, pos.term.0, applied.0);
+        let renewed = self.leases.renewed.get(&term).cloned().unwrap_or_default();
         let by_cluster_time = self.model.level() > 1;
-        let decision = || Decision { at, clock: clock.clone(), by_cluster_time };
+        let decision = || Decision { at, clock: clock.clone(), by_cluster_time, applied, renewed };
         self.leases.decided.entry((index, term)).or_insert_with(decision);
     }
 
@@ -120,9 +201,34 @@ mod tests {
     fn ended_by(clock: &Clock) -> Checked {
         let mut times = LeaseTimes::default();
         times.promised.insert(7, Promise { asked_at: 2 * SECOND, ttl: SECOND });
-        let decision = Decision { at: 3 * SECOND, clock: clock.clone(), by_cluster_time: false };
-        times.decided.insert((5, 1), decision);
+        times.decided.insert((5, 1), decision(clock));
         times.end(5, 1, &[7])
+    }
+
+    /// Returns a decision at 3 s by a leader that has applied index 3.
+    fn decision(clock: &Clock) -> Decision {
+        let (clock, renewed) = (clock.clone(), BTreeMap::new());
+        Decision { at: 3 * SECOND, clock, by_cluster_time: false, applied: 3, renewed }
+    }
+
+    #[test]
+    fn i32_fires_when_a_renewal_is_ignored_or_an_expiry_ends_a_later_lease() {
+        for (granted, renewed_at, holds) in
+            [(3, 2 * SECOND, true), (3, 2 * SECOND + 1, false), (4, 0, false)]
+        {
+            let mut times = LeaseTimes::default();
+            times.grant(7, granted, 1_000);
+            let renewed = BTreeMap::from([(7, Micros(renewed_at))]);
+            times
+                .decided
+                .insert((5, 1), Decision { renewed, ..decision(&Clock::new(0, 0, 1_000)) });
+            let fired = times.end(5, 1, &[7]).err();
+            assert_eq!(
+                fired.is_some_and(|what| what.starts_with("I32:")),
+                !holds,
+                "granted at {granted}"
+            );
+        }
     }
 
     #[test]

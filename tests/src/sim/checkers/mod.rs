@@ -29,6 +29,7 @@
 //! | I23 a match index is what is on the follower's disk | [`Checkers::send`] |
 //! | I24 who has lost something it had acknowledged helps nobody to lead whose log ends before that | [`Checkers::send`] |
 //! | I27 a lease lives for as long as somebody was told, by the clock of who ends it | [`Checkers::promised`] |
+//! | I32 a lease that is renewed in time does not expire, nor does one that the expiry was not meant for | [`Checkers::renewal_arrived`], [`Checkers::decided`] |
 //!
 //! I17 (leases end before another leader commits), further bounds of I22, I25 (determinism) and I26 (every caller
 //! is answered once) and I28 (who had a lock before writes nothing that it protects) are the world's.
@@ -52,16 +53,18 @@ mod view;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use kv_server::level::Level;
 use kv_server::replica::{Answer, Applied, ReplicaStatus};
-use kv_server::state_machine::command::{self, Operation};
+use kv_server::state_machine::command::{self, Command, Operation};
 use raft_core::{Body, Entry, Membership, RoleKind};
-use raft_rpc::{Response, WireError};
+use raft_rpc::{OrderedOperation, OrderedTransaction, Response, WireError};
 
-use self::leases::LeaseTimes;
+use self::leases::{End, LeaseTimes};
 use self::members::Asked;
 pub use self::members::{Wish, decides};
 use self::view::{Marks, View};
 use crate::model::{Model, Told};
+use crate::sim::coverage::Counts;
 use crate::sim::node::{Token, position};
 
 /// What a check finds: nothing, or what does not hold.
@@ -91,10 +94,10 @@ pub struct Checkers {
     /// How often a node cut entries off its log for a leader's.
     pub truncations: u64,
     leases: LeaseTimes,
-    /// Leases that ended since nobody kept them.
-    pub leases_expired: u64,
-    /// Leases that got a later bound.
-    pub leases_extended: u64,
+    /// The commands that were applied, and their effects.
+    pub counts: Counts,
+    /// By index: the oldest revision that an ordered transaction reads explicitly.
+    oldest_read: BTreeMap<u64, u64>,
     /// The highest index of a write that was acknowledged to a client.
     acknowledged: u64,
     /// Bytes of entries above the applied index beyond which a leader takes no further command.
@@ -132,8 +135,8 @@ impl Checkers {
             told: Vec::new(),
             truncations: 0,
             leases: LeaseTimes::default(),
-            leases_expired: 0,
-            leases_extended: 0,
+            counts: Counts::default(),
+            oldest_read: BTreeMap::new(),
             acknowledged: 0,
             unapplied_bytes_max: unapplied_bytes_max as u64,
         }
@@ -143,6 +146,12 @@ impl Checkers {
     #[must_use]
     pub const fn enabled(&self) -> bool {
         self.enabled
+    }
+
+    /// Returns whether the last role that a node reported is that of the leader.
+    #[must_use]
+    pub fn leads(&self, node: usize) -> bool {
+        self.views[node].leads
     }
 
     /// The highest index of a write that was acknowledged to a client.
@@ -174,6 +183,7 @@ impl Checkers {
     /// What does not hold.
     pub fn role(&mut self, node: usize, role: RoleKind, term: u64) -> Checked {
         self.views[node].leads = role == RoleKind::Leader;
+        self.leases.note_role(node, role, term);
         if role != RoleKind::Leader {
             return Ok(());
         }
@@ -236,20 +246,50 @@ impl Checkers {
                 let (cluster_time_ms, command) = command::decode_stamped(body.clone())
                     .map_err(|error| format!("the entry at {index} is no command: {error}"))?;
                 self.model.stamp(cluster_time_ms);
-                if let Operation::EndLeases { leases } = &command.operation {
-                    let ended = leases.iter().copied().filter(|it| self.model.has_lease(*it));
-                    let ended: Vec<u64> = ended.collect();
-                    self.leases_expired += ended.len() as u64;
-                    self.leases.end(index, entry.pos.term.0, &ended)?;
-                }
-                if let Operation::ExtendLeases { leases } = &command.operation {
-                    self.leases_extended += leases.len() as u64;
-                }
-                self.model.apply(index, Some(&command))
+                self.learn_command(index, entry.pos.term.0, &command)?
             }
         };
         self.told.push(told);
         Ok(())
+    }
+
+    fn learn_command(
+        &mut self,
+        index: u64,
+        term: u64,
+        command: &Command,
+    ) -> Result<Option<Told>, String> {
+        if let Operation::EndLeases { leases } = &command.operation {
+            let ended = leases.iter().copied().filter(|it| self.model.has_lease(*it));
+            let ended: Vec<u64> = ended.collect();
+            self.counts.leases_expired += ended.len() as u64;
+            self.leases.end(index, term, &ended)?;
+        }
+        let (revision, leases) = (self.model.revision(), self.model.leases());
+        let told = self.model.apply(index, Some(command));
+        let (counts, has_written) = (&mut self.counts, self.model.revision() > revision);
+        counts.count_command(command);
+        counts.newest_level = u64::from(self.model.level() >= Level::NEWEST.get());
+        match &command.operation {
+            Operation::ExtendLeases { leases } => counts.leases_extended += leases.len() as u64,
+            Operation::Import(_) => counts.imports_accepted += u64::from(has_written),
+            Operation::RaiseRevision { .. } => counts.revisions_raised += u64::from(has_written),
+            Operation::Ordered(transaction) => {
+                counts.ordered_multi_key += u64::from(has_written && self.model.last_changed() > 1);
+                self.oldest_read.extend(oldest_read(transaction).map(|oldest| (index, oldest)));
+            }
+            _ => {}
+        }
+        if let Some(Told::Response(Response::Lease { lease, ttl_ms })) = told
+            && self.model.leases() > leases
+        {
+            match self.leases.grant(lease, index, ttl_ms) {
+                Some(End::Expired) => counts.regrants_after_expiry += 1,
+                Some(End::Revoked) => counts.regrants_after_revocation += 1,
+                None => {}
+            }
+        }
+        Ok(told)
     }
 
     /// A node's state machine reports.
@@ -308,7 +348,8 @@ impl Checkers {
             (_, Err(WireError::Storage { .. })) => true,
             // It was executed, and what the answer has to show is no longer there.
             (Told::Response(told), Err(WireError::OutcomeUnknown { .. })) => {
-                shown_at(told).is_some_and(|shown| shown < self.model.oldest())
+                let read = self.oldest_read.get(&index).copied();
+                shown_at(told).into_iter().chain(read).any(|shown| shown < self.model.oldest())
             }
             (
                 Told::Response(Response::Refused { revision, .. }),
@@ -329,6 +370,7 @@ impl Checkers {
             }
             (Told::BadSequence, Err(error)) => matches!(error, WireError::BadSequence { .. }),
             (Told::LeaseNotFound, Err(error)) => matches!(error, WireError::LeaseNotFound { .. }),
+            (Told::Compacted, Err(error)) => matches!(error, WireError::Compacted { .. }),
             (Told::FutureRevision, Err(error)) => {
                 matches!(error, WireError::FutureRevision { .. })
             }
@@ -337,6 +379,7 @@ impl Checkers {
                 Told::SessionExpired
                 | Told::BadSequence
                 | Told::LeaseNotFound
+                | Told::Compacted
                 | Told::FutureRevision,
                 Ok(_),
             ) => false,
@@ -463,6 +506,15 @@ impl Checkers {
         );
         Ok(())
     }
+}
+
+fn oldest_read(transaction: &OrderedTransaction) -> Option<u64> {
+    let revisions = transaction.operations().filter_map(|operation| match operation {
+        OrderedOperation::Read(read) => read.revision,
+        OrderedOperation::Transaction(nested) => oldest_read(nested),
+        OrderedOperation::Put(_) | OrderedOperation::Delete(_) => None,
+    });
+    revisions.min()
 }
 
 /// The revision at which is read what the answer to a write shows beside its own.

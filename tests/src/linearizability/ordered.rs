@@ -1,0 +1,193 @@
+//! What an ordered transaction says about each key.
+//!
+//! It writes each checked key at most once. A read therefore sees a key as of the transaction's own revision if an earlier
+//! operation has written it, and as of the revision before otherwise.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use raft_rpc::{
+    Condition, Nested, OrderedOperation, OrderedTransaction, Response, Transaction,
+    TransactionOperation, TransactionResult, only,
+};
+
+use super::Violation;
+use super::observe::{Effect, Observer, Seen, What, nonsense};
+use crate::history::{Operation, has_changed};
+use crate::model::range_request;
+
+/// Returns a transaction with the same comparisons and writes, for checks that do not depend on their order.
+pub(super) fn unordered(asked: &OrderedTransaction) -> Transaction {
+    let convert = |operation: &OrderedOperation| match operation {
+        OrderedOperation::Put(put) => Some(TransactionOperation::Put {
+            key: put.key.clone(),
+            value: put.value.clone(),
+            lease: put.lease,
+            return_previous: put.return_previous,
+        }),
+        OrderedOperation::Delete(range) => {
+            Some(TransactionOperation::DeleteRange { range: range.clone() })
+        }
+        OrderedOperation::Read(_) => None,
+        OrderedOperation::Transaction(nested) => {
+            Some(TransactionOperation::Transaction(Nested::new(unordered(nested))))
+        }
+    };
+    Transaction {
+        when: asked.when.clone(),
+        then: asked.then.iter().filter_map(convert).collect(),
+        otherwise: asked.otherwise.iter().filter_map(convert).collect(),
+    }
+}
+
+/// The state of a transaction between two operations.
+struct Progress {
+    /// The revision before the transaction.
+    before: u64,
+    /// The revision that responses carry: the transaction's own from its first write on.
+    current: u64,
+    written: BTreeSet<Bytes>,
+}
+
+impl Progress {
+    fn revision_of(&self, key: &Bytes) -> u64 {
+        self.before + u64::from(self.written.contains(key))
+    }
+}
+
+impl Observer {
+    /// Records an ordered transaction that has a response.
+    pub(super) fn transacted_in_order(
+        &mut self,
+        operation: &Operation,
+        asked: &OrderedTransaction,
+        revision: u64,
+        result: &TransactionResult,
+    ) -> Result<(), Violation> {
+        let wrote = result.results.iter().any(has_changed);
+        let Some(before) = revision.checked_sub(u64::from(wrote)) else {
+            return Err(nonsense(operation, "a write at revision 0"));
+        };
+        self.place(operation, revision, wrote, true);
+        let mut progress = Progress { before, current: before, written: BTreeSet::new() };
+        self.branch(operation, asked, result, &mut progress)
+    }
+
+    fn branch(
+        &mut self,
+        operation: &Operation,
+        asked: &OrderedTransaction,
+        result: &TransactionResult,
+        at: &mut Progress,
+    ) -> Result<(), Violation> {
+        self.compared(operation, &asked.when, result.succeeded, at.before)?;
+        let chosen = if result.succeeded { &asked.then } else { &asked.otherwise };
+        if chosen.len() != result.results.len() {
+            return Err(nonsense(operation, "not one response for each operation"));
+        }
+        for (asked, response) in chosen.iter().zip(&result.results) {
+            if self.step(operation, asked, response, at)? != at.current {
+                return Err(nonsense(operation, "an operation with the wrong revision"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Records one operation, and returns the revision in its response.
+    fn step(
+        &mut self,
+        operation: &Operation,
+        asked: &OrderedOperation,
+        response: &Response,
+        at: &mut Progress,
+    ) -> Result<u64, Violation> {
+        let own = at.before + 1;
+        match (asked, response) {
+            (OrderedOperation::Put(put), Response::Written { revision, previous }) => {
+                if put.return_previous {
+                    let seen = previous.as_ref().map(|found| Seen::of(found, true));
+                    self.read(operation, &put.key, at.before, seen, true)?;
+                }
+                let effect = Effect::Put(put.value.clone(), put.lease);
+                self.note(operation, &put.key, own, What::changed(effect));
+                at.written.insert(put.key.clone());
+                at.current = own;
+                Ok(*revision)
+            }
+            (OrderedOperation::Delete(range), Response::Deleted { revision, count, .. }) => {
+                if *count > 0 && *range == only(&range.start) {
+                    let (effect, condition) = (Effect::Delete, Condition::Always);
+                    let what =
+                        What::Write { effect, condition, previous: None, existed: Some(true) };
+                    self.note(operation, &range.start, own, what);
+                } else {
+                    self.deleted(operation, range, at.before, own, *count)?;
+                }
+                if *count > 0 {
+                    at.written.extend(self.keys_in(range));
+                    at.current = own;
+                }
+                Ok(*revision)
+            }
+            (OrderedOperation::Read(_), Response::Count { revision, .. }) => Ok(*revision),
+            (OrderedOperation::Read(read), Response::Page { revision, items, more }) => {
+                let seen_at = |key: &Bytes| read.revision.unwrap_or_else(|| at.revision_of(key));
+                let fresh = read.revision.is_none();
+                self.items(operation, &range_request(read), seen_at, fresh, (items, *more))?;
+                Ok(*revision)
+            }
+            (OrderedOperation::Transaction(nested), Response::Transaction { revision, result }) => {
+                self.branch(operation, nested, result, at)?;
+                Ok(*revision)
+            }
+            (_, _) => Err(nonsense(operation, "a response that does not match its operation")),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_rpc::{
+        KeyValue, OrderedRead, Projection, Request, Update, WriteOperation, WriteRequest,
+    };
+
+    use super::*;
+    use crate::history::{ClientId, History};
+    use crate::linearizability::check;
+
+    #[test]
+    fn a_read_sees_the_earlier_writes_of_its_transaction_and_no_later_ones() {
+        let (key, value) = (Bytes::from("a"), Bytes::from("1"));
+        let read = OrderedOperation::Read(OrderedRead {
+            range: only(&key),
+            revision: None,
+            limit: None,
+            reverse: false,
+            projection: Projection::KeyValues,
+        });
+        let put = Update { key: key.clone(), value: value.clone(), ..Update::default() };
+        let then = vec![read.clone(), OrderedOperation::Put(put), read];
+        let operation = WriteOperation::Ordered(OrderedTransaction { then, ..Default::default() });
+        let item =
+            KeyValue { key, value, create_revision: 2, mod_revision: 2, version: 1, lease: 0 };
+        let page = |revision, is_found: bool| Response::Page {
+            revision,
+            items: is_found.then(|| item.clone()).into_iter().collect(),
+            more: false,
+        };
+        for (first, last, is_valid) in [
+            (page(1, false), page(2, true), true),
+            (page(1, false), page(2, false), false),
+            (page(1, true), page(2, true), false),
+            (page(2, false), page(2, true), false),
+        ] {
+            let mut history = History::new();
+            let request = WriteRequest { tag: None, operation: operation.clone() };
+            let id = history.invoke(ClientId(1), Request::Write(request));
+            let results = vec![first, Response::Written { revision: 2, previous: None }, last];
+            let result = Nested::new(TransactionResult { succeeded: true, results });
+            history.answer(id, Response::Transaction { revision: 2, result });
+            assert_eq!(check(&history).is_ok(), is_valid, "{}", history.operation(id));
+        }
+    }
+}

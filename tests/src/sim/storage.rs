@@ -1,0 +1,248 @@
+//! Storage that works, but not well: stalled apply, uniformly slow disks and an exceeded quota.
+//!
+//! In half of the runs these faults are mixed with all others, and the safety invariants have to hold:
+//! * I35: a leader over its quota logs no write that adds data, and no other write is refused for lack of space.
+//!
+//! Progress can be required only if nothing else is wrong, so some runs end with a [`Drill`] of one fault:
+//! * L11: if all disks are slow, writes succeed and the leader stays.
+//! * L12: a leader that cannot apply transfers leadership.
+//! * L13: over the quota, writes that free space succeed, and writes resume when the quota is lifted.
+
+use kv_server::replica::{Answer, ConsensusInput, Usage};
+use raft_core::Voters;
+use raft_rpc::{
+    Condition, OrderedOperation, OrderedTransaction, Request, Response, WireError, WriteOperation,
+    WriteRequest, only,
+};
+
+use super::decisions::{Feature, Withheld};
+use super::node::{Node, Token};
+use super::plan::{FaultKind, Plan, PlannedFault};
+use super::random::Random;
+use super::world::{Event, World};
+use super::{Sabotage, put};
+use crate::history::{ClientId, may_put};
+
+/// In microseconds.
+const SECOND: u64 = 1_000_000;
+
+/// The time that a drill waits for a response or a new leader.
+const PATIENCE: u64 = 15 * SECOND;
+
+/// A fault that is injected into a cluster that has recovered from all others.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Drill {
+    /// L11.
+    SlowDisks,
+    /// L12.
+    StalledApply,
+    /// L13.
+    Quota,
+}
+
+impl Plan {
+    pub(super) fn add_storage_faults(&mut self, seed: u64, withheld: &Withheld) {
+        let mut random = Random::new(seed ^ 0x5354_4f52_4147_4521);
+        if random.chance(500) || withheld.feature(Feature::StorageFaults) {
+            return;
+        }
+        self.drill = Some(*random.pick(&[Drill::SlowDisks, Drill::StalledApply, Drill::Quota]));
+        for _ in 0..random.between(2, 5) {
+            let kind = *random.pick(&[
+                FaultKind::ApplyStalls,
+                FaultKind::LeaderApplyStalls,
+                FaultKind::LeaderApplyStalls,
+                FaultKind::AllAppliesStall,
+                FaultKind::AllDisksSlow,
+                FaultKind::Quota,
+            ]);
+            let (at, seed) = (random.below(self.fault_time * 3 / 4), random.any());
+            self.faults.push(PlannedFault { at, kind, seed });
+        }
+    }
+}
+
+/// Returns whether a write may add data. Written independently of the server's classification.
+fn adds_data(operation: &WriteOperation) -> bool {
+    may_put(operation)
+        || matches!(
+            operation,
+            WriteOperation::GrantLease { .. }
+                | WriteOperation::GrantLeaseAs { .. }
+                | WriteOperation::Import(_)
+        )
+}
+
+impl World {
+    /// Stops the appliers of `nodes` for up to several lease TTLs. Their logs are still written.
+    pub(super) fn stall_apply(&mut self, nodes: &[usize], random: &mut Random) {
+        let until = self.now + random.between(SECOND / 4, 3 * SECOND);
+        for &node in nodes {
+            self.counts.apply_stalls += 1;
+            let stalled = &mut self.nodes[node].apply_stalled_until;
+            *stalled = until.max(*stalled);
+        }
+    }
+
+    /// Slows down every log sync on every node for a few syncs.
+    pub(super) fn slow_all_disks(&mut self, random: &mut Random) {
+        self.counts.all_disks_slow += 1;
+        let delay = random.between(SECOND / 10, 3 * SECOND / 2);
+        for node in 0..self.nodes.len() {
+            self.nodes[node].sync_delay = delay;
+            self.schedule(3 * delay, Event::HealDisk { node });
+        }
+    }
+
+    /// Gives every node a quota that it has exceeded, or is about to.
+    pub(super) fn impose_quota(&mut self, length: u64, random: &mut Random) {
+        let room = *random.pick(&[0, 500, 5_000]);
+        for node in 0..self.nodes.len() {
+            self.nodes[node].quota = (self.nodes[node].disk.used() + room).saturating_sub(1);
+            self.schedule(length, Event::HealDisk { node });
+        }
+    }
+
+    /// Reports the usage to consensus, as the server does on each turn. Returns whether the quota is exceeded.
+    ///
+    /// The bytes on the disk stand in for the size of the engine.
+    pub(super) fn measure_usage(&mut self, node: usize) -> bool {
+        let node = &mut self.nodes[node];
+        let used = if node.quota > 0 { node.disk.used() } else { 0 };
+        if let Some(machine) = &mut node.machine
+            && self.sabotage != Sabotage::QuotaIgnored
+        {
+            machine.consensus.set_usage(Usage::new(used, node.quota));
+        }
+        used > node.quota
+    }
+
+    /// Marks the writes in `input` that a node over its quota must not log. Returns whether there are any.
+    pub(super) fn expect_refusals(&mut self, node: usize, input: &ConsensusInput<Token>) -> bool {
+        let ConsensusInput::Propose(proposals) = input else { return false };
+        let before = self.over_quota.len();
+        for proposal in proposals.iter().filter(|_| self.checkers.leads(node)) {
+            if let Some(waiting) = self.waiting.get(&proposal.waiter)
+                && let Request::Write(write) = &waiting.call.request
+                && adds_data(&write.operation)
+            {
+                self.over_quota.insert(proposal.waiter);
+            }
+        }
+        self.over_quota.len() > before
+    }
+
+    /// I35, for a response that a node is about to send.
+    pub(super) fn check_admission(&mut self, node: usize, token: Token, answer: &Answer) {
+        let must_be_refused = self.over_quota.remove(&token);
+        let Some(waiting) = self.waiting.get(&token) else { return };
+        let Request::Write(WriteRequest { operation, .. }) = &waiting.call.request else { return };
+        let is_refused = matches!(answer, Err(WireError::NoSpace { .. }));
+        self.counts.refused_over_quota += u64::from(must_be_refused && is_refused);
+        if must_be_refused && waiting.applying.is_some() {
+            self.fail(format!("I35: node {node} is over its quota and logs {operation:?}"));
+        } else if is_refused && !adds_data(operation) {
+            self.fail(format!("I35: node {node} has no space for {operation:?}"));
+        }
+    }
+
+    /// Runs the plan's drill, if it has one.
+    pub(super) fn run_drill(&mut self) {
+        let (Some(drill), Some(leader)) = (self.plan.drill, self.leader()) else { return };
+        self.trace.line(self.now, || format!("drill: {drill:?}"));
+        let result = match drill {
+            Drill::SlowDisks => self.drill_slow_disks(leader),
+            Drill::StalledApply => self.drill_stalled_apply(leader),
+            Drill::Quota => self.drill_quota(leader),
+        };
+        self.check(result);
+        self.nodes.iter_mut().for_each(Node::heal_storage);
+    }
+
+    fn drill_slow_disks(&mut self, leader: usize) -> Result<(), String> {
+        self.counts.slow_disk_drills += 1;
+        let terms = self.checkers.terms_led();
+        // Longer than the time after which a leader's log counts as stalled.
+        let delay = self.random.between(6 * SECOND / 5, 2 * SECOND);
+        self.nodes.iter_mut().for_each(|node| node.sync_delay = delay);
+        for round in 0..2 {
+            let answer = self.drill_write(leader, put("drill", &format!("slow-{round}")));
+            if !matches!(answer, Some(Ok(_))) || self.checkers.terms_led() != terms {
+                let elected = self.checkers.terms_led() - terms;
+                return Err(format!(
+                    "L11: with slow disks a write ends with {answer:?}, after {elected} elections"
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn drill_stalled_apply(&mut self, leader: usize) -> Result<(), String> {
+        if !matches!(self.checkers.membership().1.voters(), Voters::Uniform(all) if all.len() > 1) {
+            return Ok(());
+        }
+        self.counts.stalled_apply_drills += 1;
+        self.nodes[leader].apply_stalled_until = u64::MAX;
+        let blocked = put("drill", "stalled");
+        self.history.invoke(ClientId(u32::MAX), blocked.clone());
+        self.post(leader, &blocked);
+        let successor = |world: &Self| world.leader().filter(|next| *next != leader);
+        self.run_until(PATIENCE, |world| successor(world).is_some());
+        let Some(next) = successor(self) else {
+            return Err(format!("L12: node {leader} cannot apply and has no successor"));
+        };
+        match self.drill_write(next, put("drill", "resumed")) {
+            Some(Ok(_)) => Ok(()),
+            answer => Err(format!("L12: a write at the successor ends with {answer:?}")),
+        }
+    }
+
+    fn drill_quota(&mut self, leader: usize) -> Result<(), String> {
+        self.counts.quota_drills += 1;
+        let write = |operation| Request::Write(WriteRequest { tag: None, operation });
+        let stored = [put("drill", "full"), put("drill-2", "also full")];
+        for request in stored {
+            self.expect_success(leader, request)?;
+        }
+        self.nodes.iter_mut().for_each(|node| node.quota = 1);
+        let answer = self.drill_write(leader, put("drill", "too much"));
+        if !matches!(answer, Some(Err(WireError::NoSpace { .. }))) {
+            return Err(format!("L13: over the quota a put ends with {answer:?}"));
+        }
+        let (key, condition) = ("drill".into(), Condition::Value("full".into()));
+        let mut freeing = vec![
+            WriteOperation::RegisterSession,
+            WriteOperation::Delete { key, condition, return_previous: false },
+            WriteOperation::Compact { revision: self.checkers.model.revision() },
+        ];
+        if self.checkers.model.level() >= 3 {
+            let then = vec![OrderedOperation::Delete(only(&"drill-2".into()))];
+            freeing
+                .push(WriteOperation::Ordered(OrderedTransaction { then, ..Default::default() }));
+        }
+        for operation in freeing {
+            self.expect_success(leader, write(operation))?;
+        }
+        self.nodes.iter_mut().for_each(|node| node.quota = 0);
+        self.expect_success(leader, put("drill", "recovered"))
+    }
+
+    fn expect_success(&mut self, node: usize, request: Request) -> Result<(), String> {
+        match self.drill_write(node, request.clone()) {
+            Some(Ok(response)) if !matches!(response, Response::Refused { .. }) => Ok(()),
+            answer => Err(format!("L13: {request:?} ends with {answer:?}")),
+        }
+    }
+
+    /// Sends a write once, and records it in the history.
+    fn drill_write(&mut self, node: usize, request: Request) -> Option<Answer> {
+        let id = self.history.invoke(ClientId(u32::MAX), request.clone());
+        let answer = self.ask(node, &request, PATIENCE);
+        match &answer {
+            Some(Ok(response)) => self.history.answer(id, response.clone()),
+            Some(Err(WireError::NoSpace { .. })) => self.history.no_effect(id),
+            Some(Err(_)) | None => {}
+        }
+        answer
+    }
+}

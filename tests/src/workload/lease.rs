@@ -1,0 +1,53 @@
+//! Clients of leases with chosen ids, as etcd allows them.
+//!
+//! Renewals come from a client of their own, so that they continue while writes are blocked. The other client grants the
+//! same few ids again and again, so that a grant often follows right after an expiry or a revocation.
+
+use raft_rpc::{AdminRequest, Request, WriteOperation, WriteRequest};
+
+use crate::sim::random::Random;
+
+/// The ids and their TTLs in milliseconds. No log index is that high. An id always has the same TTL, so a promise for one
+/// lease also holds for any later lease with that id.
+pub const CHOSEN_LEASES: [(u64, u64); 3] =
+    [(1 << 32, 600), ((1 << 32) + 1, 1_000), ((1 << 32) + 2, 1_800)];
+
+/// Grants and revokes the leases.
+#[derive(Clone, Debug, Default)]
+pub struct Granter {
+    /// The lease of the last request, if that was a revocation.
+    revoked: Option<(u64, u64)>,
+}
+
+impl Granter {
+    /// Returns the next request, without a tag.
+    pub fn next(&mut self, random: &mut Random) -> Request {
+        let revoked = self.revoked.take();
+        let (lease, ttl_ms) = revoked.unwrap_or(*random.pick(&CHOSEN_LEASES));
+        let operation = if revoked.is_none() && random.chance(150) {
+            self.revoked = Some((lease, ttl_ms));
+            WriteOperation::RevokeLease { lease }
+        } else {
+            WriteOperation::GrantLeaseAs { lease, ttl_ms }
+        };
+        Request::Write(WriteRequest { tag: None, operation })
+    }
+}
+
+/// Renews each lease for a while, then lets it expire.
+#[derive(Clone, Debug, Default)]
+pub struct Renewer {
+    is_neglected: [bool; CHOSEN_LEASES.len()],
+}
+
+impl Renewer {
+    /// Returns the next request.
+    pub fn next(&mut self, random: &mut Random) -> Request {
+        let mut leases = Vec::new();
+        for ((lease, _ttl_ms), is_neglected) in CHOSEN_LEASES.iter().zip(&mut self.is_neglected) {
+            *is_neglected ^= random.chance(120);
+            leases.extend((!*is_neglected).then_some(lease));
+        }
+        Request::Admin(AdminRequest::KeepAlive { leases })
+    }
+}
