@@ -1,6 +1,6 @@
 //! What the world itself checks, broken once by hand: bounds, answers, and the return of a quiet cluster.
 
-use raft_core::{LogIndex, MembershipChange, Micros, NodeChange, Term};
+use raft_core::{LogIndex, MembershipChange, Micros, NodeChange, RoleKind, Term};
 use raft_rpc::{Request, WriteOperation, WriteRequest};
 
 use super::calls::{Call, Caller, Waiting};
@@ -11,8 +11,9 @@ use super::quiet::{
     check_equal, check_leases, check_removed, check_steady, check_watchers, converge,
 };
 use super::random::Random;
+use super::storage::Drill;
 use super::world::World;
-use super::{Options, get, put};
+use super::{Options, Sabotage, get, put};
 use crate::workload::lock::GUARDED;
 
 const SECOND: u64 = 1_000_000;
@@ -116,6 +117,36 @@ fn l9_fires_when_a_watcher_is_not_told_everything() {
     (0..3).for_each(|node| world.pause(node));
     check_watchers(&mut world);
     assert_failed(&world, "L9:");
+}
+
+#[test]
+fn l11_fires_when_slow_disks_cost_the_leader() {
+    let (mut world, leader) = led();
+    world.plan.drill = Some(Drill::SlowDisks);
+    world.set_disk_slowness(leader, 100_000);
+    world.run_drill();
+    assert_failed(&world, "L11:");
+}
+
+#[test]
+fn l12_fires_when_a_leader_that_cannot_apply_keeps_leading() {
+    let (mut world, _) = led();
+    world.plan.drill = Some(Drill::StalledApply);
+    // No follower is faster, so there is no transfer.
+    world.nodes.iter_mut().for_each(|node| node.apply_stalled_until = u64::MAX);
+    world.run_drill();
+    assert_failed(&world, "L12:");
+}
+
+#[test]
+fn l13_fires_when_a_put_succeeds_over_the_quota() {
+    let (mut world, _) = led();
+    world.plan.drill = Some(Drill::Quota);
+    world.sabotage = Sabotage::QuotaIgnored;
+    // Otherwise I35 fires first.
+    world.checkers.role(world.leader().unwrap(), RoleKind::Follower, 1).unwrap();
+    world.run_drill();
+    assert_failed(&world, "L13:");
 }
 
 #[test]
