@@ -117,7 +117,8 @@ impl StateReader {
         let base = match pin.filter(is_usable) {
             Some(pin) => pin.clone(),
             None => {
-                let oldest = self.floor(&newest)?;
+                // After a restart, the engine's floor is ahead of the state's until the compaction is applied again.
+                let oldest = self.floor(&newest)?.max(self.engine().floor(DATA).0);
                 if after + 1 < oldest {
                     return Err(WireError::Compacted { requested: after, oldest });
                 }

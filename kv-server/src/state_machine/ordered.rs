@@ -313,6 +313,8 @@ impl Replay<'_> {
 
     fn read(&self, read: &OrderedRead) -> Answer {
         let found = match read.revision {
+            // Apply has checked the revision, and a compaction later in the same batch must not cost a write its response.
+            Some(revision) if self.wrote => self.play.read_past(&self.reader.past(revision)?, read),
             Some(revision) => self.play.read_past(&self.reader.view_of(revision)?, read),
             None => self.play.read(&self.view, read),
         };

@@ -124,3 +124,39 @@ fn a_pin_keeps_compacted_events_readable() {
     assert!(matches!(events(&reader, 3, Some(&pin)), Err(WireError::Compacted { .. })));
     assert!(matches!(events(&reader, 4, None), Err(WireError::Compacted { .. })));
 }
+
+#[test]
+fn a_watch_can_start_at_a_compaction_that_is_not_replayed_yet() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 1 << 20);
+    let compact = untagged(WriteOperation::Compact { revision: 5 });
+    let log = [put("a"), put("m"), put("z"), mixed_transaction(), compact];
+    apply(&mut applier, &log, 1, 4).unwrap();
+    applier.reader().engine().flush().unwrap();
+    apply(&mut applier, &log, 5, 1).unwrap();
+    drop(applier);
+
+    let reader = open(&vfs, 2, 1 << 20).reader();
+    assert_eq!(reader.applied().oldest_revision, 1);
+    assert_eq!(keys(&events(&reader, 4, None).unwrap()), "azmb");
+}
+
+#[test]
+fn a_write_that_reads_history_gets_its_response_despite_a_compaction_in_the_same_batch() {
+    let read = OrderedRead {
+        range: only(&"a".into()),
+        revision: Some(2),
+        limit: None,
+        reverse: false,
+        projection: Projection::KeyValues,
+    };
+    let then = vec![OrderedOperation::Read(read), OrderedOperation::Delete(only(&"a".into()))];
+    let transaction = OrderedTransaction { when: Vec::new(), then, otherwise: Vec::new() };
+    let compact = untagged(WriteOperation::Compact { revision: 4 });
+    let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];
+    let responses = apply(&mut open(&MemVfs::new(1), 1, 1 << 20), &log, 1, 4).unwrap();
+    assert!(
+        matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. })),
+        "{responses:?}"
+    );
+}
