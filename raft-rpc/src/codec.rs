@@ -30,13 +30,14 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
+use kv_types::decode_budget;
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
 use crate::{
-    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Since, items, request_memory::Room,
+    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Since, request_memory::Room,
 };
 
 /// The largest frame on a client port unless a configured request needs more, in bytes.
@@ -375,7 +376,7 @@ impl<Req: DeserializeOwned, Resp> Decoder for ServerCodec<Req, Resp> {
                     check_batch(body, length)?;
                 }
                 let context = context_for(Duration::from_millis(left_ms.into()));
-                let message = items::read_frame(length, || read_message(body, length))?;
+                let message = decode_budget::read_frame(length, || read_message(body, length))?;
                 ClientMessage::Request(RpcRequest { context, id, message })
             }
             KIND_CANCEL => ClientMessage::Cancel {

@@ -52,57 +52,47 @@
 
 #![deny(clippy::indexing_slicing)]
 
-mod access;
-mod admin;
 mod codec;
-mod error;
 #[cfg(feature = "etcd")]
 pub mod etcd;
 mod extension;
-mod gather;
-mod growing;
 pub mod handshake;
-mod inspection;
-mod items;
 mod kv;
 mod link;
-mod ordered;
 mod peer;
-mod redacted;
 mod refusal;
 mod request_memory;
 mod serve;
 mod since;
-mod snapshot;
 #[cfg(feature = "tls")]
 pub mod tls;
-mod transaction;
 mod transport;
-mod value;
-mod version;
+mod write_coalescing;
 
-pub use access::*;
-pub use admin::*;
 pub use codec::*;
-pub use error::*;
-pub use gather::{Gathered, Turns, gather};
-pub use growing::Growing;
 pub use handshake::{
     ClusterId, HELLO_BYTES_MAX, HELLO_TIMEOUT, HandshakeError, Hello, Port, Purpose, StorageId,
 };
-pub use inspection::*;
 pub use kv::*;
+pub use kv_types::{
+    ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
+    BCRYPT_COST_MAX, Change, Check, Compare, CompareKeys, Condition, Consistency,
+    DESCRIPTION_TABLE, GetRequest, Growing, Import, Inspection, KeyRange, KeyValue, LeaseStatus,
+    Levels, LoggedIn, Login, MemberChange, MemberStatus, NESTING_MAX, NEWEST_VERSION, Nested,
+    NodeDescription, NodeStatus, OLDEST_VERSION, OPERATOR, OrderedOperation, OrderedRead,
+    OrderedTransaction, PeerStatus, Permission, Projection, READER, RESTORE_MARKER, ROOT,
+    RangeRequest, Redacted, Relation, Request, Response, RestoreMode, Role, RoleReport, Secret,
+    SelfReport, SessionTag, Since, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart,
+    SnapshotRefusal, StorageState, TimedRequest, Transaction, TransactionOperation,
+    TransactionResult, UNNAMED_RELEASE, Update, UserBackup, UserReport, ValueError, Versions,
+    WatchRequest, WireError, WriteOperation, WriteRequest, bcrypt_cost, first_release,
+    is_valid_name, only,
+};
 pub use link::*;
-pub use ordered::*;
 pub use peer::*;
 pub use raft_core::NodeId;
-pub use redacted::Redacted;
 pub use refusal::*;
 pub use request_memory::RequestMemory;
 pub use serve::{AnswerDelay, DELIVER_ANSWER_DELAY, serve, serve_with_delay};
-pub use since::Since;
-pub use snapshot::*;
-pub use transaction::*;
 pub use transport::*;
-pub use value::ValueError;
-pub use version::*;
+pub use write_coalescing::{Gathered, Turns, gather};

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use raft_core::Envelope;
 use serde::{Deserialize, Serialize};
 
-use crate::{AdminRequest, Response, WireError};
+use crate::{AdminRequest, Response, SnapshotAsk, SnapshotPart, SnapshotRefusal, WireError};
 
 /// Consensus messages (handshake purpose `Raft`).
 #[tarpc::service]
@@ -34,4 +34,11 @@ pub struct ForwardedCommand {
     pub command: Bytes,
     /// Answer with what was there before. Not part of the command: it changes nothing.
     pub return_previous: bool,
+}
+
+/// Snapshots of the state (handshake purpose `Snapshot`).
+#[tarpc::service]
+pub trait Snapshots {
+    /// Answers one question of a receiver; it asks the next when it has the answer.
+    async fn fetch(ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal>;
 }

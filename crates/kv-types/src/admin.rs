@@ -14,7 +14,7 @@ pub enum AdminRequest {
     /// Change the membership, all of it at once.
     ChangeMembers {
         /// What shall become of which nodes. Each is named at most once.
-        #[serde(deserialize_with = "crate::items::counted")]
+        #[serde(deserialize_with = "crate::decode_budget::counted")]
         changes: Vec<MemberChange>,
     },
     /// Let another voter lead.
@@ -28,7 +28,7 @@ pub enum AdminRequest {
     /// Leases live their whole time again from now on.
     KeepAlive {
         /// Which.
-        #[serde(deserialize_with = "crate::items::counted")]
+        #[serde(deserialize_with = "crate::decode_budget::counted")]
         leases: Vec<u64>,
     },
     /// Which leases are there?

@@ -12,13 +12,13 @@ use crate::{Change, Compare, KeyRange, Nested, Projection, Update};
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OrderedTransaction {
     /// What is compared; nothing: it always holds.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub when: Vec<Compare>,
     /// Done if all comparisons hold.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub then: Vec<OrderedOperation>,
     /// Done if one does not.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub otherwise: Vec<OrderedOperation>,
 }
 
@@ -83,7 +83,7 @@ pub struct Import {
     /// This store's revision; refused if it is another one, since somebody else has written then.
     pub after: u64,
     /// By rising revision, all above `after`. What keys held before is not needed.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub changes: Vec<Change>,
     /// This store's revision from then on: that of the last change, or a later one.
     pub revision: u64,

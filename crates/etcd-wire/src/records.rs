@@ -44,12 +44,12 @@ pub fn revision(place: &[u8]) -> io::Result<u64> {
 ///
 /// # Errors
 /// It is none.
-pub fn change(place: &[u8], value: &[u8]) -> io::Result<crate::Change> {
+pub fn change(place: &[u8], value: &[u8]) -> io::Result<kv_types::Change> {
     let revision = revision(place)?;
     let item = KeyValue::decode(value).map_err(|_malformed| damaged("a change"))?;
     let (key, is_removed) = (item.key.clone(), place.get(17) == Some(&REMOVED));
-    let now = (!is_removed).then(|| crate::KeyValue::from(item));
-    Ok(crate::Change { revision, key, now, previous: None })
+    let now = (!is_removed).then(|| kv_types::KeyValue::from(item));
+    Ok(kv_types::Change { revision, key, now, previous: None })
 }
 
 /// A lease of the bucket `lease`, under its id.

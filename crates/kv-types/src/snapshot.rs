@@ -16,13 +16,6 @@ use bytes::Bytes;
 use raft_core::{LogIndex, LogPos};
 use serde::{Deserialize, Serialize};
 
-/// Snapshots of the state (handshake purpose `Snapshot`).
-#[tarpc::service]
-pub trait Snapshots {
-    /// Answers one question of a receiver; it asks the next when it has the answer.
-    async fn fetch(ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal>;
-}
-
 /// The table that stands for the store's own description of its tables.
 pub const DESCRIPTION_TABLE: u128 = 0;
 

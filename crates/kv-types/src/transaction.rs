@@ -20,13 +20,13 @@ pub const NESTING_MAX: u32 = 8;
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Transaction {
     /// What is compared; nothing: it always holds.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub when: Vec<Compare>,
     /// Done if all comparisons hold.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub then: Vec<TransactionOperation>,
     /// Done if one does not.
-    #[serde(deserialize_with = "crate::items::counted")]
+    #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub otherwise: Vec<TransactionOperation>,
 }
 

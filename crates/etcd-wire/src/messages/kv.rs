@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::etcd::json;
+use crate::json;
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 #[serde(default)]
@@ -334,8 +334,8 @@ pub struct HeaderResponse {
 pub struct Nothing {}
 
 /// Numbers of the store stay below 2^53, but for leases, whose ids are any 64 bits.
-impl From<crate::KeyValue> for KeyValue {
-    fn from(found: crate::KeyValue) -> Self {
+impl From<kv_types::KeyValue> for KeyValue {
+    fn from(found: kv_types::KeyValue) -> Self {
         Self {
             key: found.key,
             create_revision: found.create_revision.cast_signed(),
@@ -347,7 +347,7 @@ impl From<crate::KeyValue> for KeyValue {
     }
 }
 
-impl From<KeyValue> for crate::KeyValue {
+impl From<KeyValue> for kv_types::KeyValue {
     fn from(found: KeyValue) -> Self {
         Self {
             key: found.key,

@@ -7,13 +7,13 @@
 use std::{collections::BTreeMap, fmt, io};
 
 use bytes::Bytes;
-use prost::Message;
-
-use super::{bolt::Database, messages};
-use crate::{
+use kv_types::{
     ANONYMOUS, AccessBackup, BCRYPT_COST_MAX, KeyRange, OPERATOR, Permission, READER, ROOT,
     Redacted, RoleReport, UserBackup, bcrypt_cost, is_valid_name,
 };
+use prost::Message;
+
+use super::{bolt::Database, messages};
 
 /// The permission type for reading.
 pub const READ: i32 = 0;

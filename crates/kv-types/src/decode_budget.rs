@@ -24,7 +24,7 @@ thread_local! {
 }
 
 /// Reads a frame of `length` bytes, with no more items than that allows.
-pub(crate) fn read_frame<T>(length: usize, read: impl FnOnce() -> T) -> T {
+pub fn read_frame<T>(length: usize, read: impl FnOnce() -> T) -> T {
     LEFT.set(ITEMS + length / BYTES_OF_ITEM);
     let read = read();
     LEFT.set(usize::MAX);

@@ -1,0 +1,16 @@
+//! etcd's v3 messages and database files.
+//!
+//! * [`messages`]: the protobuf messages, with their JSON mapping; [`framed`] adds the gRPC prefix.
+//! * [`bolt`] reads and writes the files of `etcdctl snapshot`, and [`records`] the rows in them.
+//! * [`auth`] converts users and roles to and from etcd's.
+
+#![deny(clippy::indexing_slicing)]
+
+pub mod auth;
+pub mod bolt;
+mod frame;
+mod json;
+pub mod messages;
+pub mod records;
+
+pub use frame::{PREFIX_BYTES, framed};

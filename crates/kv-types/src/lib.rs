@@ -1,0 +1,35 @@
+//! The data model of the store: requests, responses and errors, and the protocol version of each.
+//!
+//! The order of enum variants and fields is the wire format, which `raft-rpc/PROTOCOL.md` describes. This crate has no
+//! transport, so the state machine can use it without depending on an async runtime.
+
+#![deny(clippy::indexing_slicing)]
+
+mod access;
+mod admin;
+pub mod decode_budget;
+mod error;
+mod growing;
+mod inspection;
+mod kv;
+mod ordered;
+mod redacted;
+pub mod since;
+mod snapshot;
+mod transaction;
+mod value;
+mod version;
+
+pub use access::*;
+pub use admin::*;
+pub use error::*;
+pub use growing::Growing;
+pub use inspection::*;
+pub use kv::*;
+pub use ordered::*;
+pub use redacted::Redacted;
+pub use since::Since;
+pub use snapshot::*;
+pub use transaction::*;
+pub use value::ValueError;
+pub use version::*;
