@@ -23,6 +23,7 @@
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use kv_client::Client;
+use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use raft_core::{NodeId, NodeInfo};
 use raft_rpc::{Connector, TcpConnector};
@@ -30,7 +31,6 @@ use tokio::sync::watch;
 
 use crate::{
     config::{OperationsConfig, ServerConfig},
-    level::Level,
     server::{Listeners, Server, ServerFailure, StartError, StopHandle},
 };
 

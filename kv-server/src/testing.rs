@@ -38,6 +38,7 @@ use futures::{
     future::{BoxFuture, join_all, try_join_all},
 };
 use kv_client::Client;
+use kv_state::level::Level;
 use parking_lot::Mutex;
 use raft_rpc::{Connector, Io, TcpConnector};
 use tempfile::TempDir;
@@ -45,7 +46,6 @@ use tokio::{io::copy_bidirectional, runtime::Builder, sync::watch, time::timeout
 
 use crate::{
     embed::{Node, NodeBuilder},
-    level::Level,
     server::{Listeners, ServerFailure, StartError},
 };
 

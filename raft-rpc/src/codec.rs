@@ -30,7 +30,7 @@ use std::{
 };
 
 use bytes::{Buf as _, BufMut as _, BytesMut};
-use kv_types::decode_budget;
+use kv_types::{CLIENT_FRAME_BYTES, decode_budget};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
 use tokio::sync::OwnedSemaphorePermit;
@@ -40,8 +40,6 @@ use crate::{
     Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Since, request_memory::Room,
 };
 
-/// The largest frame on a client port unless a configured request needs more, in bytes.
-pub const CLIENT_FRAME_BYTES: usize = 32 * 1024 * 1024;
 /// The largest frame on a peer port unless a single entry needs more, in bytes.
 pub const PEER_FRAME_BYTES: usize = 4 * 1024 * 1024;
 /// Room beside one entry in a frame of a peer port, in bytes.

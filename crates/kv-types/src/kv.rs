@@ -12,6 +12,9 @@ use crate::{
     Transaction, TransactionResult,
 };
 
+/// The largest frame on a client port unless a configured request needs more, in bytes.
+pub const CLIENT_FRAME_BYTES: usize = 32 * 1024 * 1024;
+
 /// A request and how long its caller will still wait.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimedRequest {

@@ -3,16 +3,14 @@
 use std::path::{Path, PathBuf};
 
 use clap::ArgMatches;
+use kv_replica::refuse_etcd_directory;
 use lsm_store::vfs::RealVfs;
 
 use super::{
     configure::{configure, report},
     exit, output,
 };
-use crate::{
-    config::{ConfigError, Missing, Origin, Resolved, variables::Variables},
-    replica::refuse_etcd_directory,
-};
+use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
 
 /// Checks the file by itself: what has no default may come from elsewhere and is only mentioned.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {

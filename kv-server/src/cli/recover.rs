@@ -8,13 +8,11 @@ use std::{
 
 use clap::ArgMatches;
 use kv_client::join_command;
+use kv_replica::{Recovery, recover};
 use lsm_store::vfs::{RealVfs, Vfs};
 
 use super::{exit, output};
-use crate::{
-    replica::{Recovery, recover},
-    server::keep_private,
-};
+use crate::server::keep_private;
 
 /// Recovers, says what was found, and prints the command that starts the new cluster's only node.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {

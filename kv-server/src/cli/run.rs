@@ -15,6 +15,7 @@ use std::{
 };
 
 use clap::ArgMatches;
+use kv_replica::{Progress, fd_budget};
 use parking_lot::Mutex;
 use tokio::{runtime, sync::oneshot};
 
@@ -31,8 +32,6 @@ use crate::{
         Missing, OperationsConfig, ServerConfig, TlsConfig,
         variables::{self, UnknownVariable},
     },
-    files,
-    replica::Progress,
     server::{Control, Server},
 };
 
@@ -58,7 +57,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         }
     };
     logging::abort_on_panic();
-    if let Err(error) = files::raise_limit() {
+    if let Err(error) = fd_budget::raise_limit() {
         tracing::warn!(%error, "cannot raise the limit on open files");
     }
     for UnknownVariable { name, nearest, .. } in unknown {

@@ -33,11 +33,12 @@ pub mod units;
 pub mod variables;
 
 pub use given::{ConfigError, Given, Origin};
+pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
 pub(crate) use operations::LiveOperations;
 pub use operations::{OperationsConfig, TlsConfig};
 pub(crate) use resolve::needing_restart;
 pub use resolve::{Missing, Resolved, from_variables, resolve, resolve_all};
-pub use server::{HistoryConfig, RaftSettings, ServerConfig, StorageSettings};
+pub use server::{RaftSettings, ServerConfig};
 
-pub use crate::limits::Limits;
+pub use kv_state::limits::Limits;

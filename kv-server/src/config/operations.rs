@@ -3,8 +3,7 @@
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
-
-use crate::level::Level;
+use kv_state::level::Level;
 
 /// The settings of a running node, some of which may change.
 pub(crate) type LiveOperations = Arc<ArcSwap<OperationsConfig>>;

@@ -4,9 +4,9 @@
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
+use kv_replica::{HistoryConfig, StorageSettings};
+use kv_state::limits::Limits;
 use raft_core::{NodeId, NodeInfo};
-
-use crate::limits::Limits;
 
 const MIB: usize = 1 << 20;
 
@@ -127,66 +127,6 @@ impl Default for RaftSettings {
             uncommitted_bytes_max: 64 * MIB,
             apply_bytes_max: 4 * MIB,
             waiting_reads_max: 16_384,
-        }
-    }
-}
-
-/// How much history is kept: whichever of the two is more. The current leader's settings count for all nodes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct HistoryConfig {
-    /// The number of past revisions that can be read.
-    pub revisions: usize,
-    /// How far back in time the store can be read, unless disk space is low.
-    pub time: Duration,
-}
-
-impl Default for HistoryConfig {
-    fn default() -> Self {
-        Self { revisions: 100_000, time: Duration::from_secs(60 * 60) }
-    }
-}
-
-/// Memory and file sizes of the log and the store.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct StorageSettings {
-    /// Size at which a memtable is frozen and written to a table.
-    pub memtable_bytes: usize,
-    /// Memory for blocks of tables read lately.
-    pub block_cache_bytes: usize,
-    /// Size of a segment of the replicated log.
-    pub log_segment_bytes: u64,
-    /// Bytes of log above what the tables hold at which a flush is asked for; bounds the replay at start.
-    pub flush_log_bytes: u64,
-    /// Entries at the end of the log that are always kept.
-    pub log_trailing_entries: usize,
-    /// Upper limit in bytes for `log_trailing_entries`.
-    pub log_trailing_bytes: u64,
-    /// Most bytes of log that a leader keeps for a peer that is behind; beyond it, the peer gets a snapshot.
-    pub log_lag_bytes: u64,
-    /// Most bytes a second that are sent of snapshots, to all nodes together.
-    pub snapshot_bytes_a_second: u64,
-    /// Idle time after which what is in memory is flushed.
-    pub flush_idle: Duration,
-    /// Writes are refused while less disk space is free, in bytes; 0: never.
-    pub reserve_bytes: u64,
-    /// Threads that serve reads, which may have to wait for the disk.
-    pub reader_threads: usize,
-}
-
-impl Default for StorageSettings {
-    fn default() -> Self {
-        Self {
-            memtable_bytes: 64 * MIB,
-            block_cache_bytes: 128 * MIB,
-            log_segment_bytes: 64 * (1 << 20),
-            flush_log_bytes: 256 * (1 << 20),
-            log_trailing_entries: 10_000,
-            log_trailing_bytes: 64 * (1 << 20),
-            log_lag_bytes: 256 * (1 << 20),
-            snapshot_bytes_a_second: 64 * (1 << 20),
-            flush_idle: Duration::from_secs(30),
-            reserve_bytes: 256 * (1 << 20),
-            reader_threads: 2,
         }
     }
 }

@@ -8,6 +8,11 @@ use std::{
     collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, path::PathBuf, time::Duration,
 };
 
+use kv_state::{
+    OPERATIONS_MAX,
+    level::Level,
+    limits::{Limits, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX},
+};
 use raft_core::{NodeId, NodeInfo};
 
 use super::{
@@ -15,11 +20,6 @@ use super::{
     TlsConfig, cluster,
     server::NETWORK_THREADS,
     units::{parse_duration, parse_size, show_duration, show_size},
-};
-use crate::{
-    level::Level,
-    limits::{Limits, TRANSACTION_BYTES_MAX, VALUE_BYTES_MAX},
-    state_machine::OPERATIONS_MAX,
 };
 
 const KIB: u64 = 1 << 10;

@@ -2,6 +2,8 @@
 
 use std::{io, net::IpAddr, sync::Arc, time::Duration};
 
+use kv_replica::{PeerPins, PeerRefused};
+use kv_state::level::Level;
 use raft_core::{NodeId, RoleKind};
 use raft_rpc::{
     DELIVER_ANSWER_DELAY, Forward as _, FrameError, HandshakeError, Hello, InProcessListener, Io,
@@ -14,26 +16,22 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{
-    level::Level,
-    replica::{PeerPins, PeerRefused},
-    server::{
-        access::{Caller, Identity, Visitor},
-        duplicates::PeerProcesses,
-        http::{self, HttpService, Trust},
-        idle_clients::Places,
-        kv_service::{KvService, overloaded_client},
-        metrics::exposition::Exposition,
-        peer_service::{ForwardService, PeerService, overloaded_forward, overloaded_peer},
-        plain_text::{Plain, Who},
-        replayed::replay,
-        router::Router,
-        shared::{Shared, Work},
-        snapshots::{QUESTIONS_MAX, SnapshotDoor},
-        status::StatusSource,
-        strangers::{Stranger, Strangers},
-        tls::NodeTls,
-    },
+use crate::server::{
+    access::{Caller, Identity, Visitor},
+    duplicates::PeerProcesses,
+    http::{self, HttpService, Trust},
+    idle_clients::Places,
+    kv_service::{KvService, overloaded_client},
+    metrics::exposition::Exposition,
+    peer_service::{ForwardService, PeerService, overloaded_forward, overloaded_peer},
+    plain_text::{Plain, Who},
+    replayed::replay,
+    router::Router,
+    shared::{Shared, Work},
+    snapshots::{QUESTIONS_MAX, SnapshotDoor},
+    status::StatusSource,
+    strangers::{Stranger, Strangers},
+    tls::NodeTls,
 };
 
 /// Connections of clients that have carried anything within this time stay open.
@@ -594,7 +592,7 @@ mod tests {
     use raft_rpc::{ClusterId, StorageId, Versions};
 
     use super::*;
-    use crate::level;
+    use kv_state::level;
 
     #[test]
     fn with_tls_a_node_has_to_be_the_one_that_its_certificate_names() {

@@ -20,8 +20,9 @@
 
 use std::{fmt, time::Duration};
 
+use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
+
 use super::{metrics::words, state_checks::Verdict};
-use crate::replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);

@@ -12,23 +12,20 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_replica::Answer;
+use kv_state::{command, first_key, is_response_lost, level::Level};
 use raft_core::{NodeId, RoleChange};
 use raft_rpc::{
     AdminRequest, Consistency, GetRequest, RangeRequest, Request, Response, TimedRequest,
     WireError, WriteOperation, WriteRequest,
 };
 
-use crate::{
-    level::Level,
-    replica::Answer,
-    server::{
-        access::{Event, Pass},
-        metrics::{Held, Operation},
-        router::Router,
-        slow_requests::Answered,
-        waiter::{Batch, ReadRequest, Stage},
-    },
-    state_machine::{command, first_key, is_response_lost},
+use crate::server::{
+    access::{Event, Pass},
+    metrics::{Held, Operation},
+    router::Router,
+    slow_requests::Answered,
+    waiter::{Batch, ReadRequest, Stage},
 };
 
 /// How often in a row a request follows the leader that an answer named before it waits for news.
@@ -410,7 +407,7 @@ mod tests {
     use raft_rpc::SessionTag;
 
     use super::*;
-    use crate::state_machine::Author;
+    use kv_state::Author;
 
     const UNKNOWN: WireError = WireError::OutcomeUnknown { node: 2, reason: String::new() };
 

@@ -11,15 +11,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::{ApplyJob, DiskReport, RESUME_PERCENT, Space, StateReader, Usage, WARN_PERCENT};
+use kv_state::{DATA, FIRST_REVISION};
 use lsm_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use crate::{
     config::LiveOperations,
-    replica::{ApplyJob, DiskReport, RESUME_PERCENT, Space, StateReader, Usage, WARN_PERCENT},
     server::{inbox::Inbox, router::Router, shared::Shared, waiter::Waiter},
-    state_machine::{DATA, FIRST_REVISION},
 };
 
 const POLL: Duration = Duration::from_millis(200);

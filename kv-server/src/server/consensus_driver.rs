@@ -24,31 +24,29 @@ use std::{
     time::Instant,
 };
 
+use kv_replica::{
+    self, Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
+};
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
 };
 use raft_rpc::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
 use tokio::sync::oneshot;
 
-use crate::{
-    replica::{
-        self, Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
-    },
-    server::{
-        consensus_queue::{After, Driver},
-        failure::ServerFailure,
-        founding::Founding,
-        held_writes::HeldWrites,
-        inbox::{Inbox, Load},
-        peers::PeerKeeper,
-        roles,
-        shared::{Shared, Work},
-        snapshots::SnapshotWork,
-        status::Replica,
-        storage_events,
-        storage_ids::StorageNotes,
-        waiter::{Slot, Stage, Waiter},
-    },
+use crate::server::{
+    consensus_queue::{After, Driver},
+    failure::ServerFailure,
+    founding::Founding,
+    held_writes::HeldWrites,
+    inbox::{Inbox, Load},
+    peers::PeerKeeper,
+    roles,
+    shared::{Shared, Work},
+    snapshots::SnapshotWork,
+    status::Replica,
+    storage_events,
+    storage_ids::StorageNotes,
+    waiter::{Slot, Stage, Waiter},
 };
 
 /// When a caller should ask again whether a change is complete, in milliseconds.
@@ -316,7 +314,7 @@ impl ConsensusDriver {
             ControlFlow::Break(Err(WireError::ChangeRefused { node, reason, retry_after_ms }))
         };
         let cluster = self.peers.cluster();
-        match replica::plan(cluster.membership(), changes) {
+        match kv_replica::plan(cluster.membership(), changes) {
             Err(reason) => refused(reason, 0),
             Ok(change) if !change.0.is_empty() => ControlFlow::Continue(change),
             Ok(_) if !cluster.is_settled() => {
@@ -324,7 +322,7 @@ impl ConsensusDriver {
             }
             Ok(_) => ControlFlow::Break(Ok(Response::Admin(AdminResponse::Members {
                 revision: self.shared.gate.applied().revision,
-                members: replica::members(cluster.membership()),
+                members: kv_replica::members(cluster.membership()),
             }))),
         }
     }

@@ -6,20 +6,18 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_state::level::RELEASE;
 use raft_rpc::{
     Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus, RESTORE_MARKER,
     Response, SelfReport,
 };
 
-use crate::{
-    level::RELEASE,
-    server::{
-        access::Pass,
-        shared::Shared,
-        state_checks::Verdict,
-        status::StatusSource,
-        waiter::{Batch, ReadJob, ReadRequest},
-    },
+use crate::server::{
+    access::Pass,
+    shared::Shared,
+    state_checks::Verdict,
+    status::StatusSource,
+    waiter::{Batch, ReadJob, ReadRequest},
 };
 
 /// A node must describe itself even if its disk hangs.

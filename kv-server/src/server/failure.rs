@@ -2,10 +2,9 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_replica::ReplicaFailure;
 use parking_lot::{Condvar, Mutex};
 use tokio::sync::watch;
-
-use crate::replica::ReplicaFailure;
 
 /// Why a node stopped by itself. One line; the program's exit code is 3.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]

@@ -17,6 +17,8 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream::FuturesUnordered};
+use kv_replica::Answer;
+use kv_state::Footprint;
 use raft_core::NodeId;
 use raft_rpc::{
     AdminRequest, CLIENT_FRAME_BYTES, ConnectOptions, Connection, Connector, ForwardClient,
@@ -25,11 +27,7 @@ use raft_rpc::{
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 
-use crate::{
-    replica::Answer,
-    server::{shared::Shared, waiter::Slot},
-    state_machine::Footprint,
-};
+use crate::server::{shared::Shared, waiter::Slot};
 
 /// Calls whose writes wait for one peer; beyond it they are answered "overloaded".
 const QUEUE_CALLS: usize = 1_024;

@@ -5,10 +5,11 @@
 
 use std::time::Duration;
 
+use kv_state::{FIRST_REVISION, jobs::Applied, level::Level};
 use raft_core::Micros;
 use tokio::time::timeout;
 
-use crate::{jobs::Applied, level::Level, server::shared::Shared, state_machine::FIRST_REVISION};
+use crate::server::shared::Shared;
 
 /// How often a leader looks whether all members are connected.
 const INTERVAL: Duration = Duration::from_millis(20);

@@ -8,11 +8,10 @@ use std::{
     time::{Duration, Instant},
 };
 
-use crate::{
-    replica::{Admission, Consensus, Proposal},
-    server::{shared::Shared, waiter::Waiter},
-    state_machine::adds_data,
-};
+use kv_replica::{Admission, Consensus, Proposal};
+use kv_state::adds_data;
+
+use crate::server::{shared::Shared, waiter::Waiter};
 
 /// A call waits for half of its remaining time, and at most this long.
 const HOLD_MAX: Duration = Duration::from_secs(3);

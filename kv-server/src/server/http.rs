@@ -12,21 +12,18 @@ use hyper::{
     body::Incoming,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
+use kv_state::{access::Need, level::RELEASE};
 use raft_rpc::Io;
 use tokio::sync::Notify;
 
-use crate::{
-    level::RELEASE,
-    server::{
-        access::{Visitor, refusal},
-        etcd::{self, Gateway},
-        health::{Health, Verdict},
-        http_connection,
-        metrics::{Format, exposition::Exposition},
-        page::Page,
-        shared::Shared,
-    },
-    state_machine::access::Need,
+use crate::server::{
+    access::{Visitor, refusal},
+    etcd::{self, Gateway},
+    health::{Health, Verdict},
+    http_connection,
+    metrics::{Format, exposition::Exposition},
+    page::Page,
+    shared::Shared,
 };
 
 /// How long the head of a probe's request may take to arrive, and how long its connection may idle.

@@ -5,26 +5,24 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::Answer;
+use kv_state::{access::Need, response_size::fit_frame};
 use raft_rpc::{
     AdminRequest, AdminResponse, Growing, Kv, KvRequest, KvResponse, LoggedIn, Login,
     NodeDescription, NodeStatus, Redacted, Request, Response, TimedRequest, WireError,
 };
 use tarpc::context::Context;
 
-use crate::{
-    replica::Answer,
-    server::{
-        access::{Event, Identity},
-        call::Call,
-        description::{Redact, describe},
-        founding,
-        inspection::{inspect, is_diagnostic, misdirected},
-        metrics::{Counter, Format, Operation, exposition::Exposition},
-        router::Router,
-        status::StatusSource,
-        waiter::overloaded,
-    },
-    state_machine::{access::Need, response_size::fit_frame},
+use crate::server::{
+    access::{Event, Identity},
+    call::Call,
+    description::{Redact, describe},
+    founding,
+    inspection::{inspect, is_diagnostic, misdirected},
+    metrics::{Counter, Format, Operation, exposition::Exposition},
+    router::Router,
+    status::StatusSource,
+    waiter::overloaded,
 };
 
 /// The service of one node; one clone per request.

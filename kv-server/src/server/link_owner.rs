@@ -3,16 +3,14 @@
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
+use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
 use raft_core::{Envelope, LogIndex, Message, NodeId, Term};
 use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
 
-use crate::{
-    replica::{ConsensusInput, PeerPins, ReplicaFailure},
-    server::{
-        accept,
-        peers::Cluster,
-        shared::{Shared, Work},
-    },
+use crate::server::{
+    accept,
+    peers::Cluster,
+    shared::{Shared, Work},
 };
 
 /// The node's side of its links.

@@ -91,21 +91,15 @@ use std::{
     time::{Duration, Instant},
 };
 
-pub use access::UserPass;
-pub(crate) use control::Control;
-pub use failure::ServerFailure;
-pub use listeners::Listeners;
+use kv_replica::{Progress, StartReport};
+use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use raft_core::RoleKind;
 use raft_rpc::{AdminRequest, Connector, InProcessConnector, TcpConnector};
-pub use start::StartError;
-pub(crate) use start::keep_private;
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use crate::{
     config::{OperationsConfig, ServerConfig},
-    level::Level,
-    replica::{Progress, StartReport},
     server::{
         failure::Lifecycle,
         shared::{Shared, Work},
@@ -113,6 +107,13 @@ use crate::{
         waiter::Batch,
     },
 };
+
+pub use access::UserPass;
+pub(crate) use control::Control;
+pub use failure::ServerFailure;
+pub use listeners::Listeners;
+pub use start::StartError;
+pub(crate) use start::keep_private;
 
 /// How long connections may take to answer what they were asked when the node stops.
 const WIND_DOWN: Duration = Duration::from_secs(2);

@@ -5,9 +5,9 @@ use std::{sync::Arc, time::Duration};
 use bytes::Bytes;
 use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming};
+use kv_state::StateReader;
 
 use super::{access::Visitor, http::Trust, shared::Shared, status::StatusSource};
-use crate::state_machine::StateReader;
 
 pub(super) type Body = Full<Bytes>;
 

@@ -6,6 +6,7 @@
 use std::{io, net::TcpListener, sync::Arc};
 
 use hyper::{Method, StatusCode};
+use kv_replica::Progress;
 use raft_rpc::{Hello, Port, Refusal, Refused, handshake, tcp_io};
 use tokio::{
     runtime::{Handle, Runtime},
@@ -14,14 +15,11 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    replica::Progress,
-    server::{
-        http::{self, etcd_health, refuse_method, reply, version},
-        http_connection,
-        replayed::replay,
-        tls::NodeTls,
-    },
+use crate::server::{
+    http::{self, etcd_health, refuse_method, reply, version},
+    http_connection,
+    replayed::replay,
+    tls::NodeTls,
 };
 
 /// Connections at once; the others wait in the queue of the port.

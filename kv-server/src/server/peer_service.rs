@@ -9,6 +9,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::Answer;
+use kv_state::response_size::fit_frame;
 use raft_core::{Envelope, NodeId};
 use raft_rpc::{
     AdminRequest, Forward, ForwardRequest, ForwardResponse, ForwardedCommand, Peer, PeerRequest,
@@ -16,18 +18,14 @@ use raft_rpc::{
 };
 use tarpc::context::Context;
 
-use crate::{
-    replica::Answer,
-    server::{
-        duplicates::ProcessConnection,
-        inbox::{Class, Load},
-        inspection,
-        router::Router,
-        shared::{Shared, Work},
-        status::StatusSource,
-        waiter::{Batch, overloaded},
-    },
-    state_machine::response_size::fit_frame,
+use crate::server::{
+    duplicates::ProcessConnection,
+    inbox::{Class, Load},
+    inspection,
+    router::Router,
+    shared::{Shared, Work},
+    status::StatusSource,
+    waiter::{Batch, overloaded},
 };
 
 /// Takes the messages of one peer.

@@ -13,18 +13,16 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use kv_replica::{InForce, PeerProgram};
 use raft_core::{LogIndex, Membership, NodeId};
 use raft_rpc::{Connector, Link, LinkOptions, LinkOwner, LinkStatus, LinkTask, Refusal};
 use tokio::runtime::Handle;
 
-use crate::{
-    replica::{InForce, PeerProgram},
-    server::{
-        forward::{ForwardTask, Forwarder},
-        inspection::Dialer,
-        shared::Shared,
-        start::entropy,
-    },
+use crate::server::{
+    forward::{ForwardTask, Forwarder},
+    inspection::Dialer,
+    shared::Shared,
+    start::entropy,
 };
 
 /// The most nodes that this one dials only because they have connected to it.

@@ -6,17 +6,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::Proposal;
+use kv_state::{Budget, Footprint, StateReader};
 use raft_rpc::WireError;
 use tokio::{sync::Semaphore, time::timeout_at};
 
-use crate::{
-    replica::Proposal,
-    server::{
-        inbox::{Class, Load},
-        shared::{Shared, Work},
-        waiter::{Waiter, overloaded},
-    },
-    state_machine::{Budget, Footprint, StateReader},
+use crate::server::{
+    inbox::{Class, Load},
+    shared::{Shared, Work},
+    waiter::{Waiter, overloaded},
 };
 
 /// A measurement that takes longer starts over in the slow lane, so that a lock never waits behind a large delete.

@@ -20,17 +20,15 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
+use kv_replica::{self, Answer, Applied, StateReader};
+use kv_state::answer_bytes;
 use parking_lot::{Mutex, RwLock};
 use raft_core::LogIndex;
 use raft_rpc::{AdminResponse, Growing, Response, WireError};
 
-use crate::{
-    replica::{self, Answer, Applied, StateReader},
-    server::{
-        shared::Shared,
-        waiter::{ReadJob, ReadRequest, overloaded},
-    },
-    state_machine::answer_bytes,
+use crate::server::{
+    shared::Shared,
+    waiter::{ReadJob, ReadRequest, overloaded},
 };
 
 /// Calls whose reads wait for a reader thread; beyond it they are answered "overloaded".
@@ -269,7 +267,7 @@ impl Reader {
             // What is applied is in the log, and a membership is in force from its append on.
             ReadRequest::Members => Ok(Response::Admin(AdminResponse::Members {
                 revision: self.state.applied().revision,
-                members: replica::members(shared.cluster.borrow().membership()),
+                members: kv_replica::members(shared.cluster.borrow().membership()),
             })),
         }
     }
@@ -299,10 +297,8 @@ mod tests {
     use raft_rpc::{Consistency, GetRequest};
 
     use super::*;
-    use crate::{
-        server::{access::Pass, waiter::Batch},
-        state_machine::access::LiveAccess,
-    };
+    use crate::server::{access::Pass, waiter::Batch};
+    use kv_state::access::LiveAccess;
 
     fn job(deadline: Instant) -> ReadJob {
         let get = GetRequest {

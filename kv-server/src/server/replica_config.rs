@@ -2,15 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use kv_replica::{ReplicaConfig, StorageConfig};
+use kv_state::{identity, level::Level};
 use raft_core::{Compaction, Leases, Membership};
 
-use crate::{
-    config::ServerConfig,
-    identity,
-    level::Level,
-    replica::{ReplicaConfig, StorageConfig},
-    server::StartError,
-};
+use crate::{config::ServerConfig, server::StartError};
 
 /// How long a leader waits for entries to bring the commit index to its followers, before it sends that alone. Longer than
 /// a round trip of a caller that writes without a pause, so that its next write brings the commit index of this one; short

@@ -20,29 +20,29 @@ use std::{
 
 use bytes::Bytes;
 use futures::future::{FusedFuture as _, FutureExt as _};
+use kv_replica::{Answer, Proposal};
+use kv_state::{
+    level::{self, Level},
+    limits::Limits,
+};
 use raft_core::{LogIndex, NodeId};
 use raft_rpc::{
     AdminRequest, Consistency, Request, Response, TimedRequest, WatchRequest, WireError,
 };
 use tokio::time::timeout;
 
-use crate::{
-    level::{self, Level},
-    limits::Limits,
-    replica::{Answer, Proposal},
-    server::{
-        access::Pass,
-        call::{Call, Open, What, consistency},
-        forward::{ForwardJob, Forwarded, Forwarder},
-        founding,
-        inbox::{Class, Load},
-        metrics::Operation,
-        preflight,
-        reads::check_age,
-        shared::{Shared, Work},
-        waiter::{Batch, ReadJob, ReadRequest, Slot, Waiter, overloaded},
-        watchers::Asked,
-    },
+use crate::server::{
+    access::Pass,
+    call::{Call, Open, What, consistency},
+    forward::{ForwardJob, Forwarded, Forwarder},
+    founding,
+    inbox::{Class, Load},
+    metrics::Operation,
+    preflight,
+    reads::check_age,
+    shared::{Shared, Work},
+    waiter::{Batch, ReadJob, ReadRequest, Slot, Waiter, overloaded},
+    watchers::Asked,
 };
 
 /// How long the changes of a watcher may take to be read beyond its time.

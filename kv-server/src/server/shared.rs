@@ -13,6 +13,12 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use kv_replica::{ConsensusInput, Proposal};
+use kv_state::{
+    access::{LiveAccess, NOBODY, SUPERUSER, UserId},
+    level::{self, Level},
+    limits::Limits,
+};
 use parking_lot::Mutex;
 use raft_core::{Envelope, LogIndex, Micros, NodeId, RoleChange, RoleKind, SnapshotMeta, Term};
 use raft_rpc::{ANONYMOUS, AccessChange, AdminRequest, Hello, Levels, Purpose, ROOT};
@@ -21,9 +27,6 @@ use tokio::sync::{oneshot, watch};
 
 use crate::{
     config::LiveOperations,
-    level::{self, Level},
-    limits::Limits,
-    replica::{ConsensusInput, Proposal},
     server::{
         access::{Audit, Event, Logins},
         addresses::Addresses,
@@ -44,7 +47,6 @@ use crate::{
         waiter::{ReadJob, Slot, Waiter},
         watchers::Watchers,
     },
-    state_machine::access::{LiveAccess, NOBODY, SUPERUSER, UserId},
 };
 
 /// Everything that can wake the consensus thread.

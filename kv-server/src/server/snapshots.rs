@@ -18,6 +18,10 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::{
+    ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews,
+    snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
+};
 use parking_lot::Mutex;
 use raft_core::{FetchId, NodeId};
 use raft_rpc::{
@@ -27,15 +31,11 @@ use raft_rpc::{
 use tarpc::context::Context;
 use tokio::sync::{mpsc, oneshot};
 
-use crate::{
-    replica::{ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews},
-    server::{
-        inbox::{Inbox, Taken},
-        metrics::Metrics,
-        shared::{Shared, Work},
-        waiter::Waiter,
-    },
-    snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
+use crate::server::{
+    inbox::{Inbox, Taken},
+    metrics::Metrics,
+    shared::{Shared, Work},
+    waiter::Waiter,
 };
 
 /// How long another node may take to make a snapshot: it waits for a flush.

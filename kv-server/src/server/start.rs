@@ -22,6 +22,12 @@ use std::{
 
 use arc_swap::ArcSwap;
 use crossbeam_channel::Receiver;
+use kv_replica::{
+    self, OpenError, Parts, PeerPins, Progress, ReplicaConfig, StateReader,
+    fd_budget::{HTTP_MAX, Shares},
+    snapshot::{SnapshotReceiver, SnapshotSource},
+};
+use kv_state::limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX};
 use lsm_store::{
     Executor,
     vfs::{RealVfs, Vfs, create_dir_durable},
@@ -42,9 +48,6 @@ use crate::{
         LiveOperations, OperationsConfig, ServerConfig,
         units::{show_duration, show_size},
     },
-    files::{HTTP_MAX, Shares},
-    limits::{KEY_BYTES_MAX, TRANSACTION_BYTES_MAX},
-    replica::{self, OpenError, Parts, PeerPins, Progress, ReplicaConfig, StateReader},
     server::{
         Server,
         accept::Acceptor,
@@ -87,7 +90,6 @@ use crate::{
         waiter::{ReadJob, Waiter},
         watchers::Watchers,
     },
-    snapshot::{SnapshotReceiver, SnapshotSource},
 };
 
 /// Bytes of clients' requests that wait for consensus.
@@ -174,7 +176,7 @@ pub(super) fn start(
     let opening = opening.map_err(|source| cannot_serve(config, source))?;
     let (executor, seed, now) = (Executor::Threads, entropy(), clock.now());
     let replica =
-        replica::open(Arc::clone(&vfs), &config.data_dir, &replica_config, executor, seed, now)?;
+        kv_replica::open(Arc::clone(&vfs), &config.data_dir, &replica_config, executor, seed, now)?;
 
     let (shared, read_jobs) = shared_state(config, live, replica_config, &replica, clock)?;
     let connector: Arc<dyn Connector> = match &tls {

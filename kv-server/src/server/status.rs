@@ -6,19 +6,17 @@ use std::{
     time::Duration,
 };
 
+use kv_replica::{self, ReplicaStatus, WARN_PERCENT};
 use lsm_store::vfs::Vfs;
 use parking_lot::Mutex;
 use raft_core::{Micros, NodeId, Quarantine, RoleKind};
 use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
 use tokio::sync::oneshot;
 
-use crate::{
-    replica::{self, ReplicaStatus, WARN_PERCENT},
-    server::{
-        alarms::{Kind, quota_exceeded},
-        inbox::{Class, Load},
-        shared::{Shared, Work},
-    },
+use crate::server::{
+    alarms::{Kind, quota_exceeded},
+    inbox::{Class, Load},
+    shared::{Shared, Work},
 };
 
 /// How long the consensus thread is waited for before the last known numbers are given instead.
@@ -177,7 +175,7 @@ impl StatusSource {
             role_changes: replica.role_changes,
             connection_changes: peers.iter().map(|peer| peer.changes).sum(),
             forwarded: self.shared.forwarded.load(Ordering::Relaxed),
-            members: replica::members(membership),
+            members: kv_replica::members(membership),
             peers,
         }
     }

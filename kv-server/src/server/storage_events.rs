@@ -7,17 +7,15 @@ use std::{
     sync::{Arc, Weak},
 };
 
+use kv_replica::{ConsensusInput, SetAside, Space, SpaceWatch};
 use lsm_store::events::{Event, EventSink, Listener};
 use parking_lot::Mutex;
 use raft_core::NodeId;
 
-use crate::{
-    replica::{ConsensusInput, SetAside, Space, SpaceWatch},
-    server::{
-        consensus_driver::ConsensusDriver,
-        consensus_queue::ConsensusQueue,
-        shared::{Shared, Work},
-    },
+use crate::server::{
+    consensus_driver::ConsensusDriver,
+    consensus_queue::ConsensusQueue,
+    shared::{Shared, Work},
 };
 
 /// Takes the engine's events.

@@ -5,9 +5,8 @@
 
 use std::time::Duration;
 
+use kv_replica::PeerPins;
 use raft_core::{Membership, MembershipChange, Micros, NodeChange, NodeId, NodeInfo};
-
-use crate::replica::PeerPins;
 
 /// How often a leader looks for storage ids to record.
 const INTERVAL: Duration = Duration::from_millis(200);

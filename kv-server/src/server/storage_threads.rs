@@ -6,17 +6,16 @@
 
 use std::time::{Duration, Instant};
 
-use crate::{
-    replica::{
-        Applied, Applier, ApplyDone, ApplyJob, ConsensusInput, FetchJob, LogDone, LogJob,
-        LogReader, LogWriter, SpaceWatch,
-    },
-    server::{
-        inbox::{Inbox, Taken},
-        shared::{Shared, Work},
-        storage_events::check_space,
-        waiter::{Stage, Waiter},
-    },
+use kv_replica::{
+    Applied, Applier, ApplyDone, ApplyJob, ConsensusInput, FetchJob, LogDone, LogJob, LogReader,
+    LogWriter, SpaceWatch,
+};
+
+use crate::server::{
+    inbox::{Inbox, Taken},
+    shared::{Shared, Work},
+    storage_events::check_space,
+    waiter::{Stage, Waiter},
 };
 
 /// How long the log has to be idle before it records on disk how far it is durable.

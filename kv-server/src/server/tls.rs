@@ -15,6 +15,7 @@ use std::{
 
 use arc_swap::ArcSwap;
 use futures::future::BoxFuture;
+use kv_state::access::LiveAccess;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_rpc::{
@@ -26,7 +27,6 @@ use tokio::time::timeout;
 use crate::{
     config::{LiveOperations, TlsConfig},
     server::failure::Lifecycle,
-    state_machine::access::LiveAccess,
 };
 
 /// How often the files are looked at.

@@ -18,12 +18,14 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::Answer;
+use kv_state::HistoryPin;
 use parking_lot::Mutex;
 use raft_rpc::{
     Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest, WireError,
 };
 
-use crate::{replica::Answer, server::access::Pass, state_machine::HistoryPin};
+use crate::server::access::Pass;
 
 /// The answer to a request that there is no room for: it may come again in a moment.
 pub(crate) const fn overloaded(node: u64) -> WireError {
@@ -247,8 +249,8 @@ impl Drop for ReadJob {
     }
 }
 
-/// A caller that waits for the replica: what [`Consensus`](crate::replica::Consensus) and
-/// [`Applier`](crate::replica::Applier) carry.
+/// A caller that waits for the replica: what [`Consensus`](kv_replica::Consensus) and
+/// [`Applier`](kv_replica::Applier) carry.
 #[derive(Debug)]
 pub(crate) enum Waiter {
     /// For a write.

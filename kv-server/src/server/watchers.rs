@@ -30,14 +30,11 @@ use std::{
 };
 
 use bytes::Bytes;
+use kv_replica::{Applied, StateReader};
+use kv_state::{HistoryPin, matches};
 use parking_lot::Mutex;
 use raft_rpc::{Change, KeyRange, WatchRequest};
 use tokio::sync::{Notify, oneshot};
-
-use crate::{
-    replica::{Applied, StateReader},
-    state_machine::{HistoryPin, matches},
-};
 
 /// All waiting watchers.
 #[derive(Debug)]

@@ -32,6 +32,7 @@ use std::{
 };
 
 use clap::{ArgMatches, parser::ValueSource};
+use kv_replica::refuse_etcd_directory;
 use lsm_store::vfs::RealVfs;
 use raft_core::NodeId;
 use raft_rpc::NodeStatus;
@@ -47,7 +48,6 @@ use self::{
     watch::{News, Watch},
 };
 use super::{exit, output, signals::StopSignals};
-use crate::replica::refuse_etcd_directory;
 
 /// Between two questions to a node while it is not known who leads.
 const POLL_UNSETTLED: Duration = Duration::from_millis(10);

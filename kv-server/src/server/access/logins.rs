@@ -9,6 +9,7 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_state::access::{Access, LiveAccess, Need, SUPERUSER};
 use parking_lot::Mutex;
 use raft_rpc::{
     AccessChange, BCRYPT_COST_MAX, LoggedIn, Login, Request, Secret, TimedRequest, WireError,
@@ -20,7 +21,6 @@ use super::{
     Caller, Pass, secrets,
     tokens::{self, LIFETIME, Token},
 };
-use crate::state_machine::access::{Access, LiveAccess, Need, SUPERUSER};
 
 /// Threads that hash passwords at the same time: each takes 19 MiB and a whole core.
 const THREADS_MAX: usize = 2;

@@ -22,7 +22,13 @@ use std::{fmt, sync::Arc};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use bytes::Bytes;
+use kv_state::{
+    access::{Access, Author, Keys, LiveAccess, NOBODY, Need, SUPERUSER, UserId, needs_of_ordered},
+    command,
+};
 use raft_rpc::{AdminRequest, Redacted, WireError, tls::Holder};
+
+use crate::server::waiter::ReadRequest;
 
 pub use self::user_pass::UserPass;
 pub(crate) use self::{
@@ -30,15 +36,6 @@ pub(crate) use self::{
     logins::Logins,
     token_key::maintain_token_key,
     web::{Visitor, refusal},
-};
-use crate::{
-    server::waiter::ReadRequest,
-    state_machine::{
-        access::{
-            Access, Author, Keys, LiveAccess, NOBODY, Need, SUPERUSER, UserId, needs_of_ordered,
-        },
-        command,
-    },
 };
 
 /// Who is at the other end of a connection.
@@ -186,7 +183,7 @@ impl Pass {
         }
         // What cannot be decoded is refused when it is proposed.
         let Ok(command) = command::decode(command.clone()) else { return Ok(()) };
-        let mut needs = crate::state_machine::access::needs(&command.operation);
+        let mut needs = kv_state::access::needs(&command.operation);
         if return_previous && let Some((key, _)) = command.operation.on_one_key() {
             needs.push(Need::Read(Keys::One(key)));
         }

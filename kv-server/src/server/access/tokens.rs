@@ -10,9 +10,8 @@
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use kv_state::access::UserId;
 use ring::hmac;
-
-use crate::state_machine::access::UserId;
 
 /// How long a token is valid.
 pub(super) const LIFETIME: Duration = Duration::from_secs(60 * 60);

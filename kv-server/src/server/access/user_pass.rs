@@ -3,13 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use kv_state::{StateReader, command};
 use raft_rpc::{GetRequest, WireError, WriteRequest};
 
 use super::{Caller, Pass};
-use crate::{
-    server::waiter::ReadRequest,
-    state_machine::{StateReader, command},
-};
+use crate::server::waiter::ReadRequest;
 
 /// See the module. Made when a request arrives, and asked again before a read is answered.
 #[derive(Clone, Debug)]

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use kv_state::matches;
 use prost::Message;
 use raft_rpc::{
     KeyRange,
@@ -22,7 +23,7 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 use super::find::Keys;
-use crate::{require, state_machine::matches, testing::TestCluster};
+use crate::{require, testing::TestCluster};
 
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 /// How long fewer requests with a difference are looked for.

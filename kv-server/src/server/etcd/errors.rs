@@ -2,10 +2,9 @@
 
 use std::fmt::Display;
 
+use kv_state::{is_response_lost, response_size::RESPONSE};
 use raft_rpc::WireError;
 use tonic::{Code, Status};
-
-use crate::state_machine::{is_response_lost, response_size::RESPONSE};
 
 /// An error of etcd's.
 pub(super) fn error(code: Code, text: &str) -> Status {

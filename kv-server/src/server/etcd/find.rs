@@ -1,13 +1,13 @@
 //! Ranges as etcd gives them: sorted, filtered and counted, from as many native pages as it takes.
 
 use bytes::Bytes;
+use kv_state::{response_size::RESPONSE, successor};
 use raft_rpc::{
     Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
     WireError, etcd::messages,
 };
 
 use super::{Caller, Outcome, errors, mismatch, signed, unsigned};
-use crate::state_machine::{response_size::RESPONSE, successor};
 
 /// The largest answer, in bytes of keys and values: a node holds more data than memory, and an answer is in memory as a whole.
 const ANSWER_BYTES_MAX: usize = 256 << 20;

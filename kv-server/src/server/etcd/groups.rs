@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use kv_replica::Answer;
 use parking_lot::Mutex;
 use raft_rpc::{
     OrderedOperation, Request, TimedRequest, WireError, WriteOperation, WriteRequest, only,
@@ -10,7 +11,6 @@ use raft_rpc::{
 use tokio::{sync::oneshot, task::yield_now};
 
 use super::{Caller, Outcome};
-use crate::replica::Answer;
 
 /// A transaction with more operations goes on alone.
 const OPERATIONS_MAX: usize = 16;

@@ -3,6 +3,11 @@
 use std::time::Duration;
 
 use futures::{Stream, StreamExt as _};
+use kv_state::{
+    LONG_TTL_MS_MAX, TTL_MS_MAX,
+    access::{Keys, Need},
+    level::Level,
+};
 use raft_rpc::{
     AdminRequest, AdminResponse, LeaseStatus, Request, Response, WriteOperation,
     etcd::messages::{
@@ -18,14 +23,7 @@ use super::{
     errors::{self, status_of},
     mismatch, signed,
 };
-use crate::{
-    level::Level,
-    server::start::entropy,
-    state_machine::{
-        LONG_TTL_MS_MAX, TTL_MS_MAX,
-        access::{Keys, Need},
-    },
-};
+use crate::server::start::entropy;
 
 /// As etcd's: shorter ones would end with every election.
 const TTL_MIN: i64 = 2;

@@ -1,5 +1,6 @@
 //! The state of a node, and what operators ask of it.
 
+use kv_state::{access::Need, successor};
 use raft_rpc::{
     AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, StorageState,
     etcd::messages::{
@@ -15,10 +16,7 @@ use super::{
     errors::{self, error},
     mismatch, signed, unsigned,
 };
-use crate::{
-    server::http::ETCD_SERVER,
-    state_machine::{access::Need, successor},
-};
+use crate::server::http::ETCD_SERVER;
 
 /// etcd's numbers of alarms.
 const NO_SPACE: i32 = 1;

@@ -5,6 +5,8 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica;
+use kv_state::access::Need;
 use raft_core::NodeId;
 use raft_rpc::{
     AdminRequest, AdminResponse, MemberChange, MemberStatus, Request, Response, WireError,
@@ -21,7 +23,6 @@ use super::{
     errors::{self, error},
     mismatch,
 };
-use crate::{replica, state_machine::access::Need};
 
 /// How often a member that is to vote is looked at, until it keeps up.
 const PROMOTE_EVERY: Duration = Duration::from_millis(250);
@@ -61,7 +62,7 @@ impl Caller {
             return Ok(list);
         }
         self.check(Need::Something)?;
-        let known = replica::members(shared.cluster.borrow().membership());
+        let known = kv_replica::members(shared.cluster.borrow().membership());
         Ok(self.list(known))
     }
 

@@ -56,26 +56,28 @@ use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
 use http_body_util::Full;
 use hyper::{Request, body::Incoming, header::CONTENT_TYPE};
+use kv_state::{
+    StateReader,
+    access::Need,
+    limits::{Limits, VALUE_BYTES_MAX},
+};
 use raft_rpc::{
     AdminRequest, Consistency, GetRequest, Response, WireError, WriteOperation, WriteRequest,
     etcd::messages::ResponseHeader,
 };
 use tokio::sync::Semaphore;
 use tonic::Status;
-pub(super) use tonic::body::Body;
 
 use self::{counts::Counts, errors::status_of, groups::Groups, sessions::Sessions};
-use crate::{
-    limits::{Limits, VALUE_BYTES_MAX},
-    server::{
-        access::{self, Pass, Visitor},
-        http::Trust,
-        router::Router,
-        shared::Shared,
-        status::StatusSource,
-    },
-    state_machine::{StateReader, access::Need},
+use crate::server::{
+    access::{self, Pass, Visitor},
+    http::Trust,
+    router::Router,
+    shared::Shared,
+    status::StatusSource,
 };
+
+pub(super) use tonic::body::Body;
 
 /// What a method ends with.
 type Outcome<T> = Result<T, Status>;

@@ -13,6 +13,8 @@ use std::{
 };
 
 use futures::future::join_all;
+use kv_replica::Answer;
+use kv_state::{IDLE_MAX_MS, NOBODY, OUTSTANDING_MAX, UserId};
 use parking_lot::Mutex;
 use raft_rpc::{
     Request, Response, SessionTag, TimedRequest, WireError, WriteOperation, WriteRequest,
@@ -20,11 +22,7 @@ use raft_rpc::{
 use tokio::time::{Instant, timeout_at};
 
 use super::Caller;
-use crate::{
-    replica::Answer,
-    server::waiter::overloaded,
-    state_machine::{IDLE_MAX_MS, NOBODY, OUTSTANDING_MAX, UserId},
-};
+use crate::server::waiter::overloaded;
 
 /// Sessions per user and node; the cluster has 100,000 in all.
 const SESSIONS_MAX: usize = 64;

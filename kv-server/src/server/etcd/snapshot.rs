@@ -5,22 +5,22 @@
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use kv_state::{Export, access::Need};
 use prost::Message;
-use raft_rpc::AccessBackup;
-use raft_rpc::etcd::{
-    auth,
-    bolt::{Elements, Layout},
-    messages::{KeyValue, Nothing, SnapshotResponse},
-    records::{self, place},
+use raft_rpc::{
+    AccessBackup,
+    etcd::{
+        auth,
+        bolt::{Elements, Layout},
+        messages::{KeyValue, Nothing, SnapshotResponse},
+        records::{self, place},
+    },
 };
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use super::{Caller, Outcome, errors::status_of, signed};
-use crate::{
-    server::http::ETCD_SERVER,
-    state_machine::{Export, access::Need},
-};
+use crate::server::http::ETCD_SERVER;
 
 /// Parts of the file that wait for the client.
 const PARTS_MAX: usize = 16;

@@ -3,6 +3,8 @@
 use std::{collections::BTreeSet, sync::Arc, vec};
 
 use bytes::Bytes;
+use kv_replica::Answer;
+use kv_state::matches;
 use raft_rpc::{
     Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
     OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
@@ -20,7 +22,6 @@ use super::{
     kv::{check_put, update, written},
     mismatch, signed, sorted_reads, unsigned,
 };
-use crate::{replica::Answer, state_machine::matches};
 
 impl Caller {
     pub(super) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {

@@ -4,6 +4,8 @@
 
 use std::{fs, path::PathBuf, sync::Arc};
 
+use kv_replica::{LOG_DIR, ReplicaStatus, StateReader};
+use kv_state::level::RELEASE;
 use lsm_store::{Work, events::StallCause};
 use raft_core::{NodeId, RoleKind};
 
@@ -13,14 +15,10 @@ use super::{
     process::Process,
     sheet::{Each, Format, Sheet, label},
 };
-use crate::{
-    level::RELEASE,
-    replica::{LOG_DIR, ReplicaStatus, StateReader},
-    server::{
-        shared::Shared,
-        status::{Replica, StatusSource},
-        tls::NodeTls,
-    },
+use crate::server::{
+    shared::Shared,
+    status::{Replica, StatusSource},
+    tls::NodeTls,
 };
 
 /// The help of metrics with a name of etcd's.

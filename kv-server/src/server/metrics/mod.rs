@@ -16,15 +16,15 @@ use std::{
     time::Duration,
 };
 
-pub(crate) use histogram::{Counts, Histogram};
+use kv_replica::Answer;
 use parking_lot::Mutex;
-pub(crate) use process::Process;
 use raft_core::NodeId;
 use raft_rpc::{Projection, RangeRequest, Request, WireError, WriteOperation, WriteRequest};
+
+pub(crate) use histogram::{Counts, Histogram};
+pub(crate) use process::Process;
 pub(crate) use sheet::Format;
 pub(crate) use traffic::{MeteredConnector, Traffic};
-
-use crate::replica::Answer;
 
 /// A number that only rises.
 #[derive(Debug, Default)]

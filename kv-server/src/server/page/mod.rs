@@ -15,23 +15,22 @@ use hyper::{
     body::Incoming,
     header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue},
 };
+use kv_state::access::Need;
 use raft_rpc::{Connector, WireError};
 use serde::Serialize;
 use tokio::sync::Mutex;
 
 use self::overview::Overview;
-pub(crate) use self::view::{Figures, NodeView};
-use crate::{
-    server::{
-        access::{Pass, refusal},
-        description::describe,
-        http::{Answer, JSON, TEXT, reply},
-        router::Router,
-        shared::Shared,
-        status::StatusSource,
-    },
-    state_machine::access::Need,
+use crate::server::{
+    access::{Pass, refusal},
+    description::describe,
+    http::{Answer, JSON, TEXT, reply},
+    router::Router,
+    shared::Shared,
+    status::StatusSource,
 };
+
+pub(crate) use self::view::{Figures, NodeView};
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       frame-ancestors 'none'; base-uri 'none'; form-action 'self'";

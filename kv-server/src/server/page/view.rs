@@ -2,13 +2,11 @@
 
 use std::time::Duration;
 
+use kv_state::level::RELEASE;
 use raft_rpc::{NodeDescription, NodeStatus, Role, StorageState};
 use serde::{Deserialize, Serialize};
 
-use crate::{
-    level::RELEASE,
-    server::{alarms::Alarm, shared::Shared},
-};
+use crate::server::{alarms::Alarm, shared::Shared};
 
 /// As JSON, from `/node.json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]

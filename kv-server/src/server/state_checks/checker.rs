@@ -6,21 +6,21 @@ use std::{
     time::{Duration, Instant},
 };
 
+use kv_replica::{ConsensusInput, condemn_store};
+use kv_state::{
+    command::{self, StateCheck},
+    level::Level,
+};
 use lsm_store::vfs::Vfs;
 use raft_core::Membership;
 use raft_rpc::AdminRequest;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use super::Verdict;
-use crate::{
-    level::Level,
-    replica::{ConsensusInput, condemn_store},
-    server::{
-        router::Router,
-        shared::{Shared, Work},
-        waiter::Batch,
-    },
-    state_machine::command::{self, StateCheck},
+use crate::server::{
+    router::Router,
+    shared::{Shared, Work},
+    waiter::Batch,
 };
 
 const TICK: Duration = Duration::from_millis(500);

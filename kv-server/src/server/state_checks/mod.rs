@@ -20,13 +20,13 @@ use std::{
 };
 
 use bytes::Bytes;
-use raft_core::{LogIndex, Membership, NodeId, Voters};
-
-pub(crate) use self::checker::StateChecker;
-use crate::state_machine::{
+use kv_state::{
     Checked, Digest, Slice,
     command::{RowScan, StateCheck},
 };
+use raft_core::{LogIndex, Membership, NodeId, Voters};
+
+pub(crate) use self::checker::StateChecker;
 
 /// The pause after a complete pass over the store.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);

@@ -13,6 +13,7 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
+use kv_state::access::{self, Need};
 use raft_rpc::{
     KeyRange,
     etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching},
@@ -27,7 +28,6 @@ use self::{
     progress::Progress,
 };
 use super::{Caller, Outcome, errors, find::Keys, signed};
-use crate::state_machine::access::{self, Need};
 
 /// Answers that wait for a client: each has up to a page of changes, for any number of watches.
 const ANSWERS_MAX: usize = 4;

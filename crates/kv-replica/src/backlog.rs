@@ -1,0 +1,173 @@
+//! [`Backlog`]: the lease commands and timestamps in the part of the log that is not applied yet.
+//!
+//! The state machine can be seconds behind the log. With this summary a leader renews and expires leases without waiting
+//! for it. Every node maintains one, since any node may be elected while it is behind.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use bytes::Bytes;
+use kv_state::command::{self, Operation};
+use raft_core::{Body, Entry, LogIndex, LogPos, Term};
+
+/// The limit on tracked changes. Beyond it, lease decisions wait for the state machine.
+const CHANGES_MAX: usize = 1 << 20;
+
+/// The effect that an entry may have on a lease. The state machine can still reject a grant or a revocation.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum LeaseChange {
+    Grant,
+    Revoke { term: Term },
+    Expire,
+    Extend { index: LogIndex, stamp_ms: u64 },
+}
+
+/// A summary of the unapplied entries.
+#[derive(Debug, Default)]
+pub(crate) struct Backlog {
+    /// Changes by lease, then by position in the log.
+    changes: BTreeMap<(u64, LogIndex), LeaseChange>,
+    /// The keys of `changes` in log order.
+    order: VecDeque<(u64, LogIndex)>,
+    /// Changes up to this index are unknown until they are applied.
+    untracked: Option<LogIndex>,
+    /// The highest stamp of a committed entry.
+    committed_ms: u64,
+    /// The higher stamps, which a truncation may remove, each with the first entry that has it.
+    stamps: VecDeque<(LogIndex, u64)>,
+}
+
+impl Backlog {
+    /// Records entries that were appended to the log.
+    pub(crate) fn append(&mut self, entries: &[Entry]) {
+        for entry in entries {
+            let Body::Command(body) = &entry.body else { continue };
+            if let Some(stamp_ms) = command::stamp_of(body).filter(|it| *it > self.latest_ms()) {
+                self.stamps.push_back((entry.pos.index, stamp_ms));
+            }
+            if command::changes_leases(body) {
+                self.track(entry.pos, body.clone());
+            }
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "`changes_leases` has selected the kinds")]
+    fn track(&mut self, LogPos { term, index }: LogPos, body: Bytes) {
+        // The state machine reports a malformed command.
+        let Ok((stamp_ms, command)) = command::decode_stamped(body) else { return };
+        let (leases, change) = match command.operation {
+            Operation::GrantLease { .. } => (vec![index.0], LeaseChange::Grant),
+            Operation::GrantLeaseAs { lease, .. } => (vec![lease], LeaseChange::Grant),
+            Operation::RevokeLease { lease } => (vec![lease], LeaseChange::Revoke { term }),
+            Operation::EndLeases { leases } => (leases, LeaseChange::Expire),
+            Operation::ExtendLeases { leases } => (leases, LeaseChange::Extend { index, stamp_ms }),
+            _ => return,
+        };
+        for lease in leases {
+            self.changes.insert((lease, index), change);
+            self.order.push_back((lease, index));
+        }
+        if self.order.len() > CHANGES_MAX {
+            self.forget_changes(index);
+        }
+    }
+
+    fn forget_changes(&mut self, upto: LogIndex) {
+        self.changes.clear();
+        self.order.clear();
+        self.untracked = Some(upto);
+    }
+
+    /// Removes the entries from `from` on.
+    pub(crate) fn truncate(&mut self, from: LogIndex) {
+        while let Some(key) = self.order.pop_back_if(|(_lease, index)| *index >= from) {
+            self.changes.remove(&key);
+        }
+        self.stamps.retain(|(index, _stamp)| *index < from);
+        self.untracked = self.untracked.map(|upto| upto.min(from));
+    }
+
+    /// Records that a snapshot at `index` has replaced the log.
+    pub(crate) fn on_snapshot(&mut self, index: LogIndex) {
+        self.stamps.clear();
+        self.forget_changes(index);
+    }
+
+    /// Records that the entries up to `upto` can no longer be truncated.
+    pub(crate) fn on_committed(&mut self, upto: LogIndex) {
+        while let Some((_, stamp_ms)) = self.stamps.pop_front_if(|(index, _)| *index <= upto) {
+            self.committed_ms = stamp_ms;
+        }
+    }
+
+    /// Drops the changes that the state machine has applied.
+    pub(crate) fn on_applied(&mut self, upto: LogIndex) {
+        while let Some(key) = self.order.pop_front_if(|(_lease, index)| *index <= upto) {
+            self.changes.remove(&key);
+        }
+        self.untracked = self.untracked.filter(|index| *index > upto);
+    }
+
+    /// Returns the highest stamp among the recorded entries.
+    pub(crate) fn latest_ms(&self) -> u64 {
+        self.stamps.back().map_or(self.committed_ms, |(_index, stamp_ms)| *stamp_ms)
+    }
+
+    /// Returns whether [`Self::changes`] covers every unapplied entry.
+    pub(crate) const fn is_complete(&self) -> bool {
+        self.untracked.is_none()
+    }
+
+    /// Returns the unapplied changes of `lease` in log order.
+    pub(crate) fn changes(&self, lease: u64) -> impl Iterator<Item = LeaseChange> {
+        let all = (lease, LogIndex(0))..=(lease, LogIndex(u64::MAX));
+        self.changes.range(all).map(|(_key, change)| *change)
+    }
+
+    pub(crate) fn contains(&self, lease: u64, change: LeaseChange) -> bool {
+        self.changes(lease).any(|it| it == change)
+    }
+
+    /// Returns whether the id of an applied lease may belong to another lease at the end of the log.
+    pub(crate) fn may_replace(&self, lease: u64) -> bool {
+        let ends = |it: &_| matches!(it, LeaseChange::Revoke { .. } | LeaseChange::Expire);
+        !self.is_complete()
+            || self.changes(lease).skip_while(|it| !ends(it)).any(|it| it == LeaseChange::Grant)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+
+    use super::*;
+
+    fn expiry(index: u64, stamp_ms: u64, lease: u64) -> Entry {
+        let mut body = BytesMut::new();
+        command::stamp_into(stamp_ms, &command::end_leases(&[lease]), &mut body);
+        let pos = LogPos { term: Term(1), index: LogIndex(index) };
+        Entry { pos, body: Body::Command(body.freeze()) }
+    }
+
+    #[test]
+    fn truncation_takes_back_changes_and_time() {
+        let mut backlog = Backlog::default();
+        backlog.append(&[expiry(1, 100, 7), expiry(2, 200, 8), expiry(3, 300, 9)]);
+        backlog.on_committed(LogIndex(2));
+        backlog.on_applied(LogIndex(1));
+        assert_eq!(backlog.latest_ms(), 300);
+        backlog.truncate(LogIndex(3));
+        assert_eq!(backlog.latest_ms(), 200);
+        let expiring = [7, 8, 9].map(|lease| backlog.contains(lease, LeaseChange::Expire));
+        assert_eq!(expiring, [false, true, false]);
+    }
+
+    #[test]
+    fn a_snapshot_may_replace_any_lease_until_it_is_applied() {
+        let mut backlog = Backlog::default();
+        backlog.on_snapshot(LogIndex(9));
+        backlog.on_applied(LogIndex(8));
+        assert!(backlog.may_replace(7));
+        backlog.on_applied(LogIndex(9));
+        assert!(!backlog.may_replace(7));
+    }
+}

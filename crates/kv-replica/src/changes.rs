@@ -1,0 +1,291 @@
+//! Changes of the membership and of the leader: the callers that wait for them, and why one is refused.
+//!
+//! The rules are those of consensus. This adds the numbers that tell an operator what to do: how many voters would be
+//! left, and how many of them answer.
+//!
+//! Invariant: a caller is kept from its request to the one outcome. Consensus has at most one change and
+//! one transfer under way and refuses others at once, so no more than what came since the last flush waits.
+
+use std::sync::Arc;
+
+use kv_types::{MemberChange, MemberStatus, WireError};
+use raft_core::{
+    ChangeError, LogIndex, Membership, MembershipChange, NodeChange, NodeId, NodeInfo, Reject,
+    Status, Ticket, Voters,
+};
+
+use crate::address::{MEMBERS_MAX, check_address};
+
+/// When to try again if something passes by itself: about the time an entry takes to be committed.
+const RETRY_AFTER_MS: u32 = 50;
+
+/// The membership in force.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct InForce {
+    /// Who belongs to the cluster.
+    pub membership: Arc<Membership>,
+    /// The log index of the entry that brought it; 0 if it is the first of all.
+    pub at: LogIndex,
+    /// Whether that is committed. Until then another leader may take it back.
+    pub is_committed: bool,
+}
+
+/// The callers that wait for a change of the membership, or for another leader.
+#[derive(Debug)]
+pub(crate) struct Changes<W> {
+    waiting: Vec<Waiting<W>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Waiting<W> {
+    ticket: Ticket,
+    /// `None`: leadership is to be handed over.
+    pub(crate) change: Option<MembershipChange>,
+    pub(crate) waiter: W,
+}
+
+impl<W> Changes<W> {
+    pub(crate) const fn new() -> Self {
+        Self { waiting: Vec::new() }
+    }
+
+    pub(crate) fn push(&mut self, ticket: Ticket, change: Option<MembershipChange>, waiter: W) {
+        self.waiting.push(Waiting { ticket, change, waiter });
+    }
+
+    pub(crate) fn take(&mut self, ticket: Ticket) -> Option<Waiting<W>> {
+        let at = self.waiting.iter().position(|waiting| waiting.ticket == ticket)?;
+        Some(self.waiting.swap_remove(at))
+    }
+
+    pub(crate) fn take_all(&mut self) -> impl Iterator<Item = W> + use<W> {
+        std::mem::take(&mut self.waiting).into_iter().map(|waiting| waiting.waiter)
+    }
+}
+
+/// What the caller of a refused change or transfer is told; `None` if the reason has nothing to do with
+/// the change itself.
+pub(crate) fn refusal(
+    change: Option<&MembershipChange>,
+    reject: Reject,
+    status: &Status<'_>,
+) -> Option<WireError> {
+    let (reason, retry_after_ms) = match reject {
+        Reject::Change(error @ (ChangeError::TooEarly | ChangeError::Pending { .. })) => {
+            (error.to_string(), RETRY_AFTER_MS)
+        }
+        Reject::Change(ChangeError::NoQuorum) => {
+            let short = change.and_then(|change| too_few_healthy(change, status));
+            (short.unwrap_or_else(|| ChangeError::NoQuorum.to_string()), 0)
+        }
+        Reject::Change(error) => (error.to_string(), 0),
+        Reject::Transfer(error) => (error.to_string(), 0),
+        Reject::Transferring { to } => {
+            (format!("leadership is being transferred to node {to}"), RETRY_AFTER_MS)
+        }
+        Reject::NotLeader { .. }
+        | Reject::Overloaded
+        | Reject::Empty
+        | Reject::NoQuorum
+        | Reject::Halted => return None,
+    };
+    Some(WireError::ChangeRefused { node: status.id.get(), reason, retry_after_ms })
+}
+
+/// Says how many voters would answer after `change`, if they are no majority.
+fn too_few_healthy(change: &MembershipChange, status: &Status<'_>) -> Option<String> {
+    let next = status.membership.changed_by(change).ok()?;
+    let (Voters::Uniform(voters) | Voters::Joint { new: voters, .. }) = next.voters();
+    let is_healthy =
+        |id| id == status.id || status.peers.iter().any(|peer| peer.id == id && peer.is_heard);
+    let healthy = voters.iter().filter(|id| is_healthy(**id)).count();
+    if healthy > voters.len() / 2 {
+        return None;
+    }
+    let what = match change.0.as_slice() {
+        [NodeChange::Remove(id)] => format!("removing node {id}"),
+        [NodeChange::Demote(id)] => format!("demoting node {id}"),
+        [NodeChange::Promote(id)] => format!("promoting node {id}"),
+        [NodeChange::Replace { remove, promote }] => {
+            format!("replacing node {remove} by node {promote}")
+        }
+        _ => "the change".to_owned(),
+    };
+    let s = if healthy == 1 { "" } else { "s" };
+    Some(format!(
+        "{what} would leave {healthy} healthy voter{s} of {}; nothing was changed",
+        voters.len()
+    ))
+}
+
+/// The members by id, as clients see them.
+pub fn members(membership: &Membership) -> Vec<MemberStatus> {
+    let nodes = membership.nodes().iter();
+    nodes
+        .map(|(id, info)| MemberStatus {
+            id: id.get(),
+            peer_addr: info.peer_addr.clone(),
+            client_addr: info.client_addr.clone(),
+            voter: membership.is_voter(*id),
+        })
+        .collect()
+}
+
+/// What consensus has to do so that `changes` are in force. Leaves out what is in force already, since a caller that got no
+/// answer asks again.
+///
+/// # Errors
+/// Why a change is impossible, if consensus itself would not refuse it.
+pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<MembershipChange, String> {
+    let mut planned = Vec::new();
+    let mut highest_id = membership.highest_id().get();
+    for change in changes {
+        match change {
+            MemberChange::Add { peer_addr, client_addr } => {
+                let is_it = |(id, info): &(&NodeId, &NodeInfo)| {
+                    info.peer_addr == *peer_addr
+                        && info.client_addr == *client_addr
+                        && info.storage_id.is_none()
+                        && !membership.is_voter(**id)
+                };
+                // It was added before, and has never been started.
+                if membership.nodes().iter().any(|node| is_it(&node)) {
+                    continue;
+                }
+                if membership.nodes().len() + planned.len() >= MEMBERS_MAX {
+                    return Err(format!("a cluster has at most {MEMBERS_MAX} members"));
+                }
+                highest_id += 1;
+                let id = node_id(highest_id)?;
+                let info = addresses(membership, id, peer_addr, client_addr)?;
+                planned.push(NodeChange::AddLearner { id, info });
+            }
+            MemberChange::Move { id, peer_addr, client_addr } => {
+                let id = node_id(*id)?;
+                let info = addresses(membership, id, peer_addr, client_addr)?;
+                let known = membership.nodes().get(&id);
+                let info = NodeInfo { storage_id: known.and_then(|it| it.storage_id), ..info };
+                if known != Some(&info) {
+                    planned.push(NodeChange::SetInfo { id, info });
+                }
+            }
+            MemberChange::Promote { id } => {
+                let id = node_id(*id)?;
+                if !membership.is_voter(id) {
+                    planned.push(NodeChange::Promote(id));
+                }
+            }
+            MemberChange::Demote { id } => {
+                let id = node_id(*id)?;
+                if !membership.learners().contains(&id) {
+                    planned.push(NodeChange::Demote(id));
+                }
+            }
+            MemberChange::Remove { id } => {
+                let id = node_id(*id)?;
+                if !membership.is_removed(id) {
+                    planned.push(NodeChange::Remove(id));
+                }
+            }
+            MemberChange::Replace { remove, promote } => {
+                let (remove, promote) = (node_id(*remove)?, node_id(*promote)?);
+                if !membership.is_removed(remove) || !membership.is_voter(promote) {
+                    planned.push(NodeChange::Replace { remove, promote });
+                }
+            }
+        }
+    }
+    Ok(MembershipChange(planned))
+}
+
+fn node_id(id: u64) -> Result<NodeId, String> {
+    NodeId::new(id).ok_or_else(|| "0 is not a node id".to_owned())
+}
+
+/// The addresses of `id`, which no other node may have.
+fn addresses(
+    membership: &Membership,
+    id: NodeId,
+    peer_addr: &str,
+    client_addr: &str,
+) -> Result<NodeInfo, String> {
+    if peer_addr == client_addr {
+        return Err(format!(
+            "clients and peers need different addresses, but both are {peer_addr}"
+        ));
+    }
+    for address in [peer_addr, client_addr] {
+        check_address(address)?;
+        let mut others = membership.nodes().iter().filter(|(other, _)| **other != id);
+        let taken = others
+            .find(|(_, info)| [&info.peer_addr, &info.client_addr].contains(&&address.to_owned()));
+        if let Some((other, _)) = taken {
+            return Err(format!("{address} is an address of node {other}"));
+        }
+    }
+    let (peer_addr, client_addr) = (peer_addr.to_owned(), client_addr.to_owned());
+    Ok(NodeInfo { peer_addr, client_addr, storage_id: None })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::{BTreeMap, BTreeSet};
+
+    use super::*;
+
+    fn id(id: u64) -> NodeId {
+        NodeId::new(id).unwrap()
+    }
+
+    /// Voters 1 and 2, learners 4 (which runs) and 5 (never started); 3 is gone.
+    fn membership() -> Membership {
+        let info = |number: u64| NodeInfo {
+            peer_addr: format!("h:433{number}"),
+            client_addr: format!("h:333{number}"),
+            storage_id: (number != 5).then_some(number.into()),
+        };
+        let nodes = [1, 2, 4, 5].map(|number| (id(number), info(number)));
+        let voters = Voters::Uniform(BTreeSet::from([id(1), id(2)]));
+        let learners = BTreeSet::from([id(4), id(5)]);
+        Membership::from_parts(voters, learners, BTreeSet::new(), BTreeMap::from(nodes), id(5))
+            .unwrap()
+    }
+
+    fn add(peer: &str, client: &str) -> MemberChange {
+        MemberChange::Add { peer_addr: peer.to_owned(), client_addr: client.to_owned() }
+    }
+
+    #[test]
+    fn changes_that_are_in_force_are_left_out() {
+        let (peer_addr, client_addr) = ("h:4331".to_owned(), "h:3331".to_owned());
+        let so = [
+            MemberChange::Remove { id: 3 },
+            MemberChange::Promote { id: 2 },
+            MemberChange::Demote { id: 4 },
+            MemberChange::Replace { remove: 3, promote: 1 },
+            MemberChange::Move { id: 1, peer_addr, client_addr },
+            add("h:4335", "h:3335"),
+        ];
+        assert_eq!(plan(&membership(), &so).unwrap().0, []);
+        let again = plan(&membership(), &[MemberChange::Replace { remove: 2, promote: 4 }]);
+        assert_eq!(again.unwrap().0, [NodeChange::Replace { remove: id(2), promote: id(4) }]);
+    }
+
+    #[test]
+    fn new_nodes_get_ids_and_addresses_that_nobody_has() {
+        let planned = plan(&membership(), &[add("h:1", "h:2"), add("h:3", "h:4")]).unwrap();
+        let ids = planned.0.iter().map(|change| {
+            let NodeChange::AddLearner { id, .. } = change else { panic!("{change:?}") };
+            id.get()
+        });
+        assert_eq!(ids.collect::<Vec<_>>(), [6, 7]);
+        for (peer, client, why) in [
+            ("h:4334", "h:3334", "h:4334 is an address of node 4"),
+            ("h:3331", "h:1", "h:3331 is an address of node 1"),
+            ("h:1", "h:1", "clients and peers need different addresses, but both are h:1"),
+            ("h", "h:1", "invalid address `h`: expected HOST:PORT"),
+        ] {
+            assert_eq!(plan(&membership(), &[add(peer, client)]).unwrap_err(), why);
+        }
+    }
+}

@@ -1,0 +1,167 @@
+//! What the state of the disk means to consensus: a full node accepts no new data, and a damaged engine is replaced.
+
+use bytes::Bytes;
+use kv_state::{adds_data, command::STAMP_BYTES};
+use kv_types::WireError;
+use raft_core::{Body, Entry, Envelope, Input, LogIndex, Message, Micros, RoleKind, codec};
+
+use super::Consensus;
+use crate::{DiskReport, Outputs, ReplicaFailure, Space, Usage, rebuild::is_only_voter};
+
+/// Entries that are taken together as long as there is any room to speak of.
+const SMALL_BYTES: usize = 4 << 10;
+
+/// A leader's verdict on writes that add data.
+#[derive(Debug)]
+pub enum Admission {
+    Open,
+    /// Writes in flight may use up the quota. That is known once they are applied.
+    BookedUp,
+    /// They are rejected with this error.
+    Full(WireError),
+}
+
+impl<W> Consensus<W> {
+    /// If the disk of a leader is full, another node may have space. Tried once: if all are full, this one keeps leading.
+    pub(super) fn on_space(&mut self, now: Micros, space: Space) {
+        self.is_short = space.is_short;
+        let was_full = self.space.is_some();
+        self.space = space.is_full.then_some(space);
+        if space.is_full && !was_full && self.role.role == RoleKind::Leader {
+            let ticket = self.ticket();
+            self.step(now, Input::TransferLeader { ticket, to: None });
+        }
+    }
+
+    /// Sets the size of the data and its quota. The size must include everything that was reported as applied.
+    pub const fn set_usage(&mut self, usage: Usage) {
+        self.quota.measured(usage);
+    }
+
+    /// Stops counting applied writes as in flight. Call it after the queued proposals have been logged.
+    pub(super) fn settle_quota(&mut self) {
+        if self.quota.has_in_flight() {
+            self.quota.advance(self.applied.index, self.raft.status().last.index);
+        }
+    }
+
+    /// Records a report, and returns the response to it.
+    pub(super) fn on_disk_report(&mut self, report: DiskReport) -> WireError {
+        let DiskReport { node, free, needed } = report;
+        if free < needed && node != self.node_id && self.membership.contains(node) {
+            self.full_peers.insert(node, (self.now.after(DiskReport::LIFETIME), report));
+        } else {
+            self.full_peers.remove(&node);
+        }
+        WireError::NoSpace { node: node.get(), free, needed }
+    }
+
+    /// Returns a voter with a full disk, if the reachable voters that have space are no quorum.
+    fn full_peer_in_quorum(&self) -> Option<DiskReport> {
+        let report = |id| {
+            let (expires_at, report) = self.full_peers.get(&id)?;
+            (self.now < *expires_at && self.membership.is_voter(id)).then_some(*report)
+        };
+        let full = self.full_peers.keys().copied().find_map(report)?;
+        let peers = self.raft.status().peers;
+        let is_up =
+            |id| id == self.node_id || peers.iter().any(|peer| peer.id == id && peer.is_heard);
+        let has_quorum = self.membership.quorum_value(|id| Some(is_up(id) && report(id).is_none()));
+        (!has_quorum).then_some(full)
+    }
+
+    /// Decides on writes that add data. A node that does not lead is open: the core redirects them.
+    pub fn admission(&self) -> Admission {
+        if self.role.role != RoleKind::Leader {
+            return Admission::Open;
+        }
+        let own =
+            self.space.or(self.imposed_limit).map(|space| DiskReport::new(self.node_id, space));
+        let error = match (own.or_else(|| self.full_peer_in_quorum()), self.quota.exceeded()) {
+            (Some(DiskReport { node, free, needed }), _) => {
+                WireError::NoSpace { node: node.get(), free, needed }
+            }
+            (None, Some(Usage { used, quota })) => WireError::NoSpace {
+                node: self.node_id.get(),
+                free: 0,
+                needed: used - quota / 20 * 19,
+            },
+            (None, None) if self.quota.is_booked_up() => return Admission::BookedUp,
+            (None, None) => return Admission::Open,
+        };
+        // The next leader may have space.
+        if self.raft.status().transferring_to.is_some() {
+            Admission::Open
+        } else {
+            Admission::Full(error)
+        }
+    }
+
+    /// Returns the error for `command` if there is no space for it.
+    pub(super) fn lacks_room_for(&self, command: &Bytes) -> Option<WireError> {
+        let error = match self.admission() {
+            Admission::Open => return None,
+            Admission::BookedUp => self.overloaded(),
+            Admission::Full(error) => error,
+        };
+        let is_exhausted = self.space.is_some_and(|space| !space.has_minimum());
+        (is_exhausted || adds_data(command)).then_some(error)
+    }
+
+    /// Whether a message may be taken: while the disk is nearly full, none that brings or asks for much new data.
+    /// It is as if it was lost; the leader asks again with its heartbeats.
+    pub(super) fn has_room_for(&self, envelope: &Envelope) -> bool {
+        let Some(space) = self.space.filter(|space| !space.has_half()) else { return true };
+        match &envelope.msg {
+            Message::Append { prev, entries, .. } => {
+                let bytes: usize = entries.iter().map(codec::encoded_len).sum();
+                let is_small = bytes == 0 || bytes <= SMALL_BYTES && space.has_quarter();
+                let is_cleanup =
+                    bytes > 0 && space.has_minimum() && !entries.iter().any(entry_adds_data);
+                is_cleanup || is_small && prev.index <= self.raft.status().last.index
+            }
+            Message::SnapshotOffer { .. } => false,
+            Message::AppendOk { .. }
+            | Message::AppendReject { .. }
+            | Message::Vote { .. }
+            | Message::VoteReply { .. }
+            | Message::ReadIndex { .. }
+            | Message::ReadIndexReply { .. }
+            | Message::TimeoutNow { .. }
+            | Message::Removed { .. }
+            | Message::Regressed { .. }
+            | Message::SnapshotUnderWay { .. } => true,
+        }
+    }
+
+    /// The next start replaces a damaged engine. Only if no other node has its data, the node keeps serving what is left.
+    pub(super) fn on_damage(&mut self, reason: String) {
+        let status = self.raft.status();
+        let is_only_copy =
+            is_only_voter(status.membership, self.node_id) && status.base.index > LogIndex(0);
+        if is_only_copy {
+            self.damage.get_or_insert(reason);
+        } else {
+            self.fail(ReplicaFailure::Damaged { reason });
+        }
+    }
+
+    /// Tells whether the node has everything that it once had.
+    pub(super) fn tell_whole(&mut self, out: &mut Outputs<W>) {
+        self.is_whole = match self.quarantine {
+            Some(_) => false,
+            None => self.is_whole || self.applied.index >= self.raft.status().commit,
+        };
+        if self.whole_told != self.is_whole {
+            self.whole_told = self.is_whole;
+            out.is_whole = Some(self.is_whole);
+        }
+    }
+}
+
+fn entry_adds_data(entry: &Entry) -> bool {
+    match &entry.body {
+        Body::Command(body) => adds_data(&body.slice(STAMP_BYTES.min(body.len())..)),
+        Body::Noop | Body::Config(_) => false,
+    }
+}

@@ -1,0 +1,103 @@
+//! The errors that callers get.
+
+use kv_types::WireError;
+use raft_core::{NodeId, Reject, RoleKind, Term};
+
+use super::{Consensus, RETRY_AFTER_MS};
+use crate::{ApplyJob, Outputs};
+
+impl<W> Consensus<W> {
+    pub(super) fn overloaded(&self) -> WireError {
+        WireError::Overloaded { node: self.node_id.get(), retry_after_ms: RETRY_AFTER_MS }
+    }
+
+    pub(super) fn outcome_unknown(&self) -> WireError {
+        WireError::OutcomeUnknown {
+            node: self.node_id.get(),
+            reason: "leadership was lost before the entry was known to be committed".to_owned(),
+        }
+    }
+
+    pub(super) fn not_leader(&self, hint: Option<NodeId>) -> WireError {
+        let node = self.node_id.get();
+        let Some(hint) = hint.filter(|hint| *hint != self.node_id) else {
+            return WireError::NoLeader { node };
+        };
+        let hint_addr = self.membership.nodes().get(&hint).map(|info| info.client_addr.clone());
+        WireError::NotLeader { node, hint: Some(hint.get()), hint_addr }
+    }
+
+    pub(super) fn rejection(&self, reject: Reject) -> WireError {
+        let node = self.node_id.get();
+        match reject {
+            Reject::NotLeader { hint } => self.not_leader(hint),
+            Reject::Overloaded => self.overloaded(),
+            // The next leader is not known yet.
+            Reject::NoQuorum | Reject::Transferring { .. } => WireError::NoLeader { node },
+            Reject::Empty => WireError::BadInput { reason: "an empty batch".to_owned() },
+            Reject::Halted => {
+                WireError::Storage { node, reason: "the node has stopped".to_owned() }
+            }
+            // Of changes and transfers alone; see `changes::refusal`.
+            Reject::Change(error) => WireError::BadInput { reason: error.to_string() },
+            Reject::Transfer(error) => WireError::BadInput { reason: error.to_string() },
+        }
+    }
+
+    /// After leadership is lost, callers whose entry is not known to be committed are told so at once.
+    pub(super) fn answer_lost(&mut self, out: &mut Outputs<W>) {
+        if self.pending.len() == 0 || self.role.role == RoleKind::Leader && out.events.is_empty() {
+            return;
+        }
+        let status = self.raft.status();
+        let current = match status.role {
+            RoleKind::Leader => status.ballot.term,
+            RoleKind::Follower
+            | RoleKind::PreCandidate
+            | RoleKind::Candidate
+            | RoleKind::Halted => Term(u64::MAX),
+        };
+        let error = self.outcome_unknown();
+        for waiter in self.pending.take_lost(current, status.commit) {
+            self.refused.push((waiter, error.clone()));
+        }
+    }
+
+    /// The node stops: all waiting callers are told why, and nothing else comes out.
+    pub(super) fn stop(&mut self, out: &mut Outputs<W>) {
+        let Some(failure) = self.failure.clone() else { return };
+        out.send.clear();
+        out.log.clear();
+        out.fetch.clear();
+        out.snapshot.clear();
+        out.reads_ready.drain(..).for_each(|ready| self.queued_reads.extend(ready.waiters));
+        for job in out.apply.drain(..) {
+            if let ApplyJob::Entries { waiters, .. } = job {
+                let unknown = self.outcome_unknown();
+                self.refused.extend(waiters.into_iter().map(|w| (w.waiter, unknown.clone())));
+            }
+        }
+        let unknown = WireError::Storage { node: self.node_id.get(), reason: failure.to_string() };
+        let mut waiting = self.pending.take_all();
+        waiting.extend(self.queued.drain(..).map(|proposal| proposal.waiter));
+        waiting.extend(self.raises.drain(..).filter_map(|(_level, waiter)| waiter));
+        for (_ticket, waiters) in self.proposed.drain(..) {
+            waiting.extend(waiters.into_iter().map(|(_previous, waiter)| waiter));
+        }
+        waiting.append(&mut self.queued_reads);
+        waiting.extend(self.changes.take_all());
+        let confirmed = self.confirmed_lease_requests.drain(..).map(|(_index, request)| request);
+        let asked = std::mem::take(&mut self.lease_requests).into_values().flatten();
+        let requests = self.queued_lease_requests.drain(..).chain(asked).chain(confirmed);
+        waiting.extend(requests.map(|request| request.waiter));
+        for (_ticket, waiters) in std::mem::take(&mut self.reads) {
+            waiting.extend(waiters);
+        }
+        self.waiting_reads = 0;
+        self.refused.extend(waiting.into_iter().map(|waiter| (waiter, unknown.clone())));
+        if !self.failure_told {
+            self.failure_told = true;
+            out.fatal = Some(failure);
+        }
+    }
+}

@@ -1,0 +1,32 @@
+//! The commands that the leader proposes by itself.
+
+use bytes::Bytes;
+use kv_state::command;
+use raft_core::{Micros, RoleKind};
+
+use super::Consensus;
+
+impl<W> Consensus<W> {
+    /// Returns when to log a tick. Sessions, history and leases expire by cluster time, even without writes.
+    pub(super) fn tick_at(&self) -> Option<Micros> {
+        let is_needed = self.applied.sessions > 0 || self.history.waits();
+        let regular = self.clock.tick_at().filter(|_at| is_needed);
+        let checkpoint = self.clock.checkpoint_at().filter(|_at| self.leases.has_bounds());
+        regular.into_iter().chain(checkpoint).min()
+    }
+
+    /// The commands that are due, each with its waiting caller.
+    pub(super) fn take_internal_commands(&mut self, now: Micros) -> Vec<(Bytes, Option<W>)> {
+        let ticks = self.leases.wants_time() || self.tick_at().is_some_and(|at| at <= now);
+        if ticks {
+            self.clock.ticked(now);
+        }
+        let [expiry, extension] = self.take_lease_commands();
+        let leads = self.role.role == RoleKind::Leader;
+        let oldest = if leads { self.history.take_due(self.is_short) } else { None };
+        let commands = [ticks.then(command::tick), expiry, extension, oldest.map(command::compact)];
+        let raises = std::mem::take(&mut self.raises).into_iter();
+        let raises = raises.map(|(level, waiter)| (command::raise_level(level), waiter));
+        commands.into_iter().flatten().map(|command| (command, None)).chain(raises).collect()
+    }
+}

@@ -1,0 +1,679 @@
+//! [`Consensus`]: raft-core and the callers that wait for it.
+//!
+//! What it adds to the core: it names proposals and reads by tickets, stamps commands with cluster time,
+//! keeps who waits for which entry, logs ticks, decides when the engine is flushed, and turns refusals
+//! into what callers are told.
+//!
+//! Invariants:
+//! 1. Every waiter that comes in goes out exactly once: in `answers`, in `reads_ready`, or with its entry
+//!    in an [`ApplyJob`].
+//! 2. What waits is bounded: callers by number, their bytes by the core, and nothing is kept
+//!    of a message.
+//! 3. Proposals and reads that came in since the last flush become one batch each: a thousand puts cost
+//!    one allocation for their entries, one log write and one message per follower.
+
+mod disk;
+mod errors;
+mod internal_commands;
+mod lease_requests;
+mod report;
+mod upgrade;
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use kv_state::{
+    command,
+    level::{self, Level},
+};
+use kv_types::{AdminResponse, Response, WireError};
+use raft_core::{
+    Body, Effect, Effects, Entry, FetchFailed, Input, LogIndex, LogPos, Membership, Micros, NodeId,
+    Outcome, Quarantine, Raft, RoleChange, RoleKind, SnapshotMeta, Ticket, codec,
+};
+
+use self::lease_requests::LeaseRequest;
+use crate::{
+    Applied, ApplyDone, ApplyJob, ConsensusInput, DiskReport, FetchDone, FetchError, FetchJob,
+    HistoryConfig, InForce, LogDone, LogJob, Outputs, Proposal, ReadsReady, ReplicaFailure,
+    SnapshotJob, SnapshotNews, Space, StorageConfig,
+    backlog::Backlog,
+    changes::{self, Changes},
+    cluster_clock::ClusterClock,
+    flush_policy::FlushPolicy,
+    history::HistoryPolicy,
+    leases::LeaseKeeper,
+    pending::Pending,
+    quota::Quota,
+};
+
+pub use disk::Admission;
+
+/// Commands are given to the core in batches of about this many bytes: a batch is taken or refused whole.
+const BATCH_BYTES: usize = 256 << 10;
+
+/// When an overloaded caller should try again.
+const RETRY_AFTER_MS: u32 = 50;
+
+/// The consensus core of one node with all waiting callers. Owned by one thread.
+#[derive(Debug)]
+pub struct Consensus<W> {
+    node_id: NodeId,
+    cluster_id: u128,
+    raft: Raft,
+    effects: Effects,
+    /// Callers beyond this are refused.
+    waiting_proposals_max: usize,
+    waiting_reads_max: usize,
+    clock: ClusterClock,
+    backlog: Backlog,
+    flush_policy: FlushPolicy,
+    history: HistoryPolicy,
+    membership: Arc<Membership>,
+    /// Whether the membership in force was reported, and if so, whether as committed.
+    membership_told: Option<bool>,
+    role: RoleChange,
+    role_changes: u64,
+    applied: Applied,
+    next_ticket: u64,
+    /// Came in since the last flush.
+    queued: Vec<Proposal<W>>,
+    queued_reads: Vec<W>,
+    /// Given to the core; its answer comes with the next flush.
+    proposed: VecDeque<(Ticket, Vec<(bool, W)>)>,
+    /// In the log, not yet applied.
+    pending: Pending<W>,
+    reads: BTreeMap<Ticket, Vec<W>>,
+    waiting_reads: usize,
+    changes: Changes<W>,
+    leases: LeaseKeeper,
+    /// Lease requests that came in since the last flush.
+    queued_lease_requests: Vec<LeaseRequest<W>>,
+    /// They wait until leadership is confirmed, and then until the response is known.
+    lease_requests: BTreeMap<Ticket, Vec<LeaseRequest<W>>>,
+    confirmed_lease_requests: Vec<(LogIndex, LeaseRequest<W>)>,
+    /// The newest level that this node applies.
+    newest_level: Level,
+    /// Levels to log, in order, and the caller that waits for the last of them.
+    raises: Vec<(Level, Option<W>)>,
+    /// The last time that was given.
+    now: Micros,
+    /// A write of the log that takes longer is a stall.
+    persist_stall: Duration,
+    /// While the disk has too little room for new entries.
+    space: Option<Space>,
+    /// The last [`ConsensusInput::Quota`].
+    imposed_limit: Option<Space>,
+    quota: Quota,
+    /// Followers with full disks, and when their reports expire.
+    full_peers: BTreeMap<NodeId, (Micros, DiskReport)>,
+    /// The disk has little room left: old history is not worth it.
+    is_short: bool,
+    /// Damage to the engine that no other node could repair.
+    damage: Option<String>,
+    quarantine: Option<Quarantine>,
+    is_whole: bool,
+    whole_told: bool,
+    /// Callers that get an error at the next flush.
+    refused: Vec<(W, WireError)>,
+    /// The index of a snapshot of which there are files, and which is not installed.
+    received: Option<LogIndex>,
+    failure: Option<ReplicaFailure>,
+    failure_told: bool,
+}
+
+/// What [`Consensus`] is made of.
+pub(crate) struct ConsensusParts {
+    pub(crate) node_id: NodeId,
+    pub(crate) cluster_id: u128,
+    pub(crate) raft: Raft,
+    pub(crate) membership: Arc<Membership>,
+    pub(crate) waiting_proposals_max: usize,
+    pub(crate) waiting_reads_max: usize,
+    pub(crate) storage: StorageConfig,
+    pub(crate) history: HistoryConfig,
+    pub(crate) applied: Applied,
+    /// The entries above the applied index.
+    pub(crate) backlog: Backlog,
+    /// Bytes of the log between the engine's durable position and the applied index.
+    pub(crate) replayed_bytes: u64,
+    /// The index of the snapshot that an earlier process has begun to receive.
+    pub(crate) received: Option<LogIndex>,
+    pub(crate) persist_stall: Duration,
+    pub(crate) newest_level: Level,
+    /// Nothing was set aside that is not here again.
+    pub(crate) is_whole: bool,
+}
+
+impl<W> Consensus<W> {
+    pub(crate) fn new(parts: ConsensusParts, now: Micros) -> Self {
+        let ConsensusParts { node_id, cluster_id, raft, membership, storage, .. } = parts;
+        let applied = parts.applied;
+        let mut flush_policy =
+            FlushPolicy::new(storage.flush_log_bytes, storage.flush_idle, applied.durable);
+        if parts.replayed_bytes > 0 {
+            flush_policy.on_apply(now, applied.index, parts.replayed_bytes, true);
+        }
+        let status = raft.status();
+        let role = RoleChange { role: status.role, term: status.ballot.term, leader: None };
+        let quarantine = status.quarantine;
+        Self {
+            node_id,
+            cluster_id,
+            raft,
+            effects: Effects::new(),
+            waiting_proposals_max: parts.waiting_proposals_max,
+            waiting_reads_max: parts.waiting_reads_max,
+            clock: ClusterClock::new(),
+            backlog: parts.backlog,
+            flush_policy,
+            history: HistoryPolicy::new(parts.history, &applied),
+            membership,
+            membership_told: None,
+            role,
+            role_changes: 0,
+            applied,
+            next_ticket: 0,
+            queued: Vec::new(),
+            queued_reads: Vec::new(),
+            proposed: VecDeque::new(),
+            pending: Pending::new(),
+            reads: BTreeMap::new(),
+            waiting_reads: 0,
+            changes: Changes::new(),
+            leases: LeaseKeeper::default(),
+            queued_lease_requests: Vec::new(),
+            lease_requests: BTreeMap::new(),
+            confirmed_lease_requests: Vec::new(),
+            newest_level: parts.newest_level,
+            raises: Vec::new(),
+            now,
+            persist_stall: parts.persist_stall,
+            space: None,
+            imposed_limit: None,
+            quota: Quota::default(),
+            full_peers: BTreeMap::new(),
+            is_short: false,
+            damage: None,
+            quarantine,
+            is_whole: parts.is_whole,
+            whole_told: parts.is_whole,
+            refused: Vec::new(),
+            received: parts.received,
+            failure: None,
+            failure_told: false,
+        }
+    }
+
+    /// Takes one input and marks the work that follows. Emits nothing and never blocks.
+    ///
+    /// `now` never goes back. Feed everything that is queued, since a heartbeat may be among it; then
+    /// [`ConsensusInput::Timer`] if [`Consensus::deadline`] has passed; then call [`Consensus::flush`].
+    pub fn handle(&mut self, now: Micros, input: ConsensusInput<W>) {
+        self.now = self.now.max(now);
+        match input {
+            ConsensusInput::Message(envelope) => {
+                if self.has_room_for(&envelope) {
+                    self.step(now, Input::Message(envelope));
+                }
+            }
+            ConsensusInput::Propose(proposals) => {
+                for proposal in proposals {
+                    self.queue(proposal);
+                }
+            }
+            ConsensusInput::Read(waiters) => {
+                for waiter in waiters {
+                    if self.waiting_reads() >= self.waiting_reads_max {
+                        let overloaded = self.overloaded();
+                        self.refused.push((waiter, overloaded));
+                    } else {
+                        self.queued_reads.push(waiter);
+                    }
+                }
+            }
+            ConsensusInput::Leases(news) => {
+                news.into_iter().for_each(|news| self.leases.learn(now, news));
+            }
+            ConsensusInput::KeepAlive { leases, waiter } => {
+                self.queue_lease_request(LeaseRequest { leases, arrived_at: now, waiter });
+            }
+            ConsensusInput::Timer => self.step(now, Input::Timer),
+            ConsensusInput::LogDone(LogDone::Persisted { upto }) => {
+                self.step(now, Input::Persisted { upto });
+            }
+            ConsensusInput::LogDone(LogDone::Failed { reason }) => {
+                self.step(now, Input::PersistFailed);
+                self.fail(ReplicaFailure::Log { reason });
+            }
+            ConsensusInput::ApplyDone(ApplyDone::Applied(applied)) => {
+                if applied.level != self.applied.level {
+                    self.leases.on_level(now, applied.level);
+                }
+                self.applied = applied;
+                self.flush_policy.on_durable(applied.durable);
+                self.history.observe(&applied);
+                // A snapshot has stamps of entries that this log never had.
+                self.clock.observe(now, applied.cluster_time_ms);
+                self.backlog.on_applied(applied.index);
+                self.step(now, Input::Applied { upto: applied.index });
+                self.step(now, Input::StateDurable { upto: applied.durable });
+            }
+            ConsensusInput::ApplyDone(ApplyDone::Failed { reason }) => {
+                self.fail(ReplicaFailure::Apply { reason });
+            }
+            ConsensusInput::ApplyDone(ApplyDone::Damaged { reason }) => {
+                self.fail(ReplicaFailure::Damaged { reason });
+            }
+            ConsensusInput::Space(space) => self.on_space(now, space),
+            ConsensusInput::Quota(space) => self.imposed_limit = space,
+            ConsensusInput::Damaged(reason) => self.on_damage(reason),
+            ConsensusInput::Fetched(done) => self.on_fetched(now, done),
+            ConsensusInput::Snapshot(news) => self.on_snapshot(now, news),
+            ConsensusInput::PeerUnreachable(peer) => {
+                self.step(now, Input::PeerUnreachable(peer));
+            }
+            ConsensusInput::PeerDisconnected(peer) => {
+                self.step(now, Input::PeerDisconnected(peer));
+            }
+            ConsensusInput::ChangeMembership { change, waiter } => {
+                let ticket = self.ticket();
+                self.changes.push(ticket, Some(change.clone()), waiter);
+                self.step(now, Input::ChangeMembership { ticket, change });
+            }
+            ConsensusInput::RaiseLevel { to, programs, waiter } => {
+                self.raise_level(to, &programs, waiter);
+            }
+            ConsensusInput::TransferLeader { to, waiter } => {
+                let ticket = self.ticket();
+                self.changes.push(ticket, None, waiter);
+                self.step(now, Input::TransferLeader { ticket, to });
+            }
+        }
+    }
+
+    /// Turns the marked work into the fewest outputs, appended to `out`.
+    pub fn flush(&mut self, now: Micros, out: &mut Outputs<W>) {
+        self.now = self.now.max(now);
+        if self.failure.is_none() {
+            self.propose_queued(now);
+            self.read_queued(now);
+            self.raft.flush(now, &mut self.effects);
+            let mut effects = std::mem::take(&mut self.effects);
+            for effect in effects.drain() {
+                self.perform(now, effect, out);
+            }
+            self.effects = effects;
+            self.settle_quota();
+            self.answer_lease_requests(out);
+            self.tell_membership(out);
+            self.tell_whole(out);
+            self.answer_lost(out);
+            if self.received.take_if(|at| *at <= self.applied.index).is_some() {
+                out.snapshot.push(SnapshotJob::Clear);
+            }
+            if self.failure.is_none() && self.flush_policy.is_due(now) {
+                out.apply.push(ApplyJob::Flush);
+            }
+        }
+        if self.failure.is_some() {
+            self.stop(out);
+        }
+        out.answers.extend(self.refused.drain(..).map(|(waiter, error)| (waiter, Err(error))));
+    }
+
+    /// When [`ConsensusInput::Timer`] is due.
+    #[must_use]
+    pub fn deadline(&self) -> Micros {
+        if self.failure.is_some() {
+            return Micros(u64::MAX);
+        }
+        [self.tick_at(), self.flush_policy.deadline(), self.leases.deadline(self.applied.index)]
+            .into_iter()
+            .flatten()
+            .fold(self.raft.deadline(), Ord::min)
+    }
+
+    /// How many leases there are.
+    #[must_use]
+    pub fn leases(&self) -> usize {
+        self.leases.count()
+    }
+
+    /// What a snapshot of the state as of `index` has to say to consensus; `None` if this node cannot tell.
+    #[must_use]
+    pub fn snapshot_meta(&self, index: LogIndex) -> Option<SnapshotMeta> {
+        self.raft.snapshot_meta(index)
+    }
+
+    /// Checks what must hold between any two calls. For tests.
+    ///
+    /// # Panics
+    /// If something does not hold.
+    pub fn check_invariants(&self) {
+        self.raft.check_invariants();
+        let reads: usize = self.reads.values().map(Vec::len).sum();
+        assert!(
+            reads == self.waiting_reads,
+            "{reads} reads wait, {} are counted",
+            self.waiting_reads
+        );
+    }
+
+    fn step(&mut self, now: Micros, input: Input) {
+        if self.failure.is_none() {
+            self.raft.step(now, input);
+        }
+    }
+
+    /// Takes one write of a [`ConsensusInput::Propose`].
+    pub fn queue(&mut self, proposal: Proposal<W>) {
+        // A command that no node could apply must not enter the log: every node would stop at it.
+        let refusal = if self.failure.is_some() {
+            None
+        } else if let Some(report) = DiskReport::decode(&proposal.command) {
+            Some(self.on_disk_report(report))
+        } else if let Some(full) = self.lacks_room_for(&proposal.command) {
+            Some(full)
+        } else if self.waiting_proposals() >= self.waiting_proposals_max {
+            Some(self.overloaded())
+        } else {
+            match command::validate(proposal.command.clone()) {
+                Ok(level) => level::check(self.node_id.get(), level, self.applied.level).err(),
+                Err(error) => Some(WireError::BadInput { reason: error.to_string() }),
+            }
+        };
+        match refusal {
+            Some(error) => self.refused.push((proposal.waiter, error)),
+            None => {
+                self.quota.admit(proposal.command.len());
+                self.queued.push(proposal);
+            }
+        }
+    }
+
+    fn on_snapshot(&mut self, now: Micros, news: SnapshotNews) {
+        let input = match news {
+            SnapshotNews::Progress { id, at } => {
+                self.received = Some(at);
+                Input::SnapshotProgress { id, at }
+            }
+            SnapshotNews::Staged { id, meta, .. } => Input::SnapshotStaged { id, meta },
+            SnapshotNews::Failed { id, .. } => Input::SnapshotFailed { id },
+        };
+        self.step(now, input);
+    }
+
+    fn on_fetched(&mut self, now: Micros, done: FetchDone) {
+        let result = match done.result {
+            Ok(entries) => Ok(entries),
+            Err(FetchError::Unavailable) => Err(FetchFailed::Unavailable),
+            Err(FetchError::Storage { reason }) => {
+                self.fail(ReplicaFailure::Fetch { reason });
+                return;
+            }
+            Err(FetchError::Damaged { reason }) => {
+                self.fail(ReplicaFailure::Damaged { reason });
+                return;
+            }
+        };
+        self.step(now, Input::Fetched { id: done.id, result });
+    }
+
+    /// Gives the core what came in since the last flush, stamped, in a few batches.
+    fn propose_queued(&mut self, now: Micros) {
+        let own = self.take_internal_commands(now);
+        if self.queued.is_empty() && own.is_empty() {
+            return;
+        }
+        let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
+        for (command, waiter) in own {
+            let mut body = BytesMut::new();
+            command::stamp_into(stamp_ms, &command, &mut body);
+            let ticket = self.ticket();
+            let waiter = waiter.map(|waiter| (false, waiter)).into_iter().collect();
+            self.proposed.push_back((ticket, waiter));
+            self.raft.step(now, Input::Propose { ticket, commands: vec![body.freeze()] });
+        }
+        let mut queued = std::mem::take(&mut self.queued);
+        let mut rest = queued.drain(..).peekable();
+        while rest.peek().is_some() {
+            let mut sizes = Vec::new();
+            let mut waiters = Vec::new();
+            let mut block = BytesMut::new();
+            while let Some(proposal) = rest.next_if(|_next| block.len() < BATCH_BYTES) {
+                let before = block.len();
+                command::stamp_into(stamp_ms, &proposal.command, &mut block);
+                sizes.push(block.len() - before);
+                waiters.push((proposal.return_previous, proposal.waiter));
+            }
+            let mut block = block.freeze();
+            let commands = sizes.into_iter().map(|size| block.split_to(size)).collect();
+            let ticket = self.ticket();
+            self.proposed.push_back((ticket, waiters));
+            self.raft.step(now, Input::Propose { ticket, commands });
+        }
+        drop(rest);
+        self.queued = queued;
+    }
+
+    /// One ticket, and one round, for all reads that came in since the last flush.
+    fn read_queued(&mut self, now: Micros) {
+        if self.queued_reads.is_empty() && self.queued_lease_requests.is_empty() {
+            return;
+        }
+        let waiters = std::mem::take(&mut self.queued_reads);
+        let ticket = self.ticket();
+        self.waiting_reads += waiters.len();
+        self.reads.insert(ticket, waiters);
+        if !self.queued_lease_requests.is_empty() {
+            self.lease_requests.insert(ticket, std::mem::take(&mut self.queued_lease_requests));
+        }
+        self.raft.step(now, Input::Read { ticket });
+    }
+
+    fn perform(&mut self, now: Micros, effect: Effect, out: &mut Outputs<W>) {
+        match effect {
+            Effect::Persist(write) => {
+                if let Some(from) = write.truncate_from {
+                    self.backlog.truncate(from);
+                }
+                self.backlog.append(&write.append);
+                self.backlog.on_committed(write.commit_hint);
+                out.log.push(LogJob::Write(write));
+            }
+            Effect::Send(envelope) => out.send.push(envelope),
+            Effect::Apply(entries) => self.apply(now, entries, out),
+            Effect::FetchLog { id, purpose, lo, hi, max_bytes } => {
+                out.fetch.push(FetchJob { id, purpose, lo, hi, max_bytes });
+            }
+            Effect::ReadReady { ticket, index } => {
+                let requests = self.lease_requests.remove(&ticket).unwrap_or_default();
+                self.confirmed_lease_requests.extend(requests.into_iter().map(|it| (index, it)));
+                let waiters = self.take_read(ticket);
+                if !waiters.is_empty() {
+                    out.reads_ready.push(ReadsReady { index, waiters });
+                }
+            }
+            Effect::Reply { ticket, outcome } => self.on_outcome(ticket, outcome, out),
+            Effect::Role(change) => self.on_role(now, change, out),
+            Effect::MembershipEffective(membership) => {
+                self.membership = membership;
+                self.membership_told = None;
+            }
+            Effect::Removed { at } => self.fail(ReplicaFailure::Removed { at }),
+            Effect::Fatal(error) => self.fail(ReplicaFailure::Consensus(error)),
+            Effect::CompactLog { upto } => out.log.push(LogJob::Compact { upto }),
+            Effect::Quarantine { seq, quarantine } => {
+                self.quarantine = quarantine;
+                out.log.push(LogJob::Quarantine { seq, quarantine });
+            }
+            Effect::InstallSnapshot { seq, ballot, meta, .. } => {
+                // The entries they wait for are in the snapshot, or lost: they will not be applied one by one here.
+                let unknown = self.outcome_unknown();
+                let passed_over = self.pending.take_all();
+                self.refused.extend(passed_over.into_iter().map(|w| (w, unknown.clone())));
+                self.received = None;
+                self.backlog.on_snapshot(meta.pos.index);
+                out.log.push(LogJob::Install { seq, ballot, meta });
+            }
+            Effect::FetchSnapshot { id, from, at_least } => {
+                out.snapshot.push(SnapshotJob::Fetch { id, from, at_least });
+            }
+            Effect::DiscardSnapshot { id } => out.snapshot.push(SnapshotJob::Discard { id }),
+            Effect::AdoptSnapshot { at } => out.apply.push(ApplyJob::Adopt { at }),
+        }
+    }
+
+    /// Returns the highest stamp in the log.
+    fn logged_time_ms(&self) -> u64 {
+        self.backlog.latest_ms().max(self.applied.cluster_time_ms)
+    }
+
+    fn apply(&mut self, now: Micros, entries: Arc<[Entry]>, out: &mut Outputs<W>) {
+        let Some(last) = entries.last() else { return };
+        let bytes: usize = entries.iter().map(codec::encoded_len).sum();
+        let has_writes = entries.iter().any(|entry| match &entry.body {
+            Body::Command(body) => !command::is_tick(body),
+            Body::Noop | Body::Config(_) => false,
+        });
+        self.flush_policy.on_apply(now, last.pos.index, bytes as u64, has_writes);
+        let (waiters, superseded) = self.pending.take(&entries);
+        for waiter in superseded {
+            let error = self.not_leader(self.role.leader);
+            self.refused.push((waiter, error));
+        }
+        out.apply.push(ApplyJob::Entries { entries, waiters });
+    }
+
+    /// Tells every membership once it is in force, and again when it is committed.
+    fn tell_membership(&mut self, out: &mut Outputs<W>) {
+        if self.membership_told == Some(true) {
+            return;
+        }
+        let status = self.raft.status();
+        let (at, is_committed) = (status.membership_at, status.membership_at <= status.commit);
+        if self.membership_told != Some(is_committed) {
+            self.membership_told = Some(is_committed);
+            let membership = Arc::clone(&self.membership);
+            out.membership = Some(InForce { membership, at, is_committed });
+        }
+    }
+
+    fn on_outcome(&mut self, ticket: Ticket, outcome: Outcome, out: &mut Outputs<W>) {
+        match outcome {
+            Outcome::Appended { first, count } => {
+                let Some(waiters) = self.take_proposed(ticket) else { return };
+                self.leases.logged(first.index);
+                // Nobody waits for what this node proposes by itself.
+                assert!(
+                    waiters.is_empty() || waiters.len() == count as usize,
+                    "{count} entries were appended for {} callers",
+                    waiters.len()
+                );
+                // Entries this node appended in an earlier term and lost, all within one flush.
+                let error = self.outcome_unknown();
+                for waiter in self.pending.take_from(first.index) {
+                    self.refused.push((waiter, error.clone()));
+                }
+                for (at, (return_previous, waiter)) in (0_u64..).zip(waiters) {
+                    let index = LogIndex(first.index.0 + at);
+                    let pos = LogPos { term: first.term, index };
+                    self.pending.push(pos, return_previous, waiter);
+                }
+            }
+            Outcome::Rejected(reject) => {
+                if let Some(asked) = self.changes.take(ticket) {
+                    let why = changes::refusal(asked.change.as_ref(), reject, &self.raft.status());
+                    let error = why.unwrap_or_else(|| self.rejection(reject));
+                    self.refused.push((asked.waiter, error));
+                    return;
+                }
+                let error = self.rejection(reject);
+                for (_previous, waiter) in self.take_proposed(ticket).into_iter().flatten() {
+                    self.refused.push((waiter, error.clone()));
+                }
+                for waiter in self.take_read(ticket) {
+                    self.refused.push((waiter, error.clone()));
+                }
+                for request in self.lease_requests.remove(&ticket).unwrap_or_default() {
+                    self.refused.push((request.waiter, error.clone()));
+                }
+            }
+            // Who waits in the log is told by `answer_lost`, entry by entry.
+            Outcome::Unknown => {
+                let error = self.outcome_unknown();
+                if let Some(asked) = self.changes.take(ticket) {
+                    self.refused.push((asked.waiter, error.clone()));
+                }
+                for (_previous, waiter) in self.take_proposed(ticket).into_iter().flatten() {
+                    self.refused.push((waiter, error.clone()));
+                }
+            }
+            Outcome::Done => {
+                let Some(asked) = self.changes.take(ticket) else { return };
+                let status = self.raft.status();
+                let answer = match asked.change {
+                    Some(_complete) => AdminResponse::Members {
+                        revision: self.applied.revision,
+                        members: changes::members(status.membership),
+                    },
+                    None => AdminResponse::HandedOver {
+                        leader: status.leader.map(NodeId::get),
+                        term: status.ballot.term.0,
+                    },
+                };
+                out.answers.push((asked.waiter, Ok(Response::Admin(answer))));
+            }
+        }
+    }
+
+    fn on_role(&mut self, now: Micros, change: RoleChange, out: &mut Outputs<W>) {
+        let newly_leads = change.role == RoleKind::Leader
+            && (self.role.role != RoleKind::Leader || self.role.term != change.term);
+        if newly_leads {
+            let reign = self.clock.start_leading(now, self.logged_time_ms());
+            self.leases.lead(reign, self.applied.level);
+        } else if change.role != RoleKind::Leader {
+            self.clock.stop_leading();
+            self.leases.stop_leading();
+        }
+        self.role_changes += u64::from(change.role != self.role.role);
+        self.role = change;
+        out.events.push(change);
+    }
+
+    /// The first failure is the one that counts.
+    fn fail(&mut self, failure: ReplicaFailure) {
+        self.failure.get_or_insert(failure);
+    }
+
+    const fn ticket(&mut self) -> Ticket {
+        self.next_ticket += 1;
+        Ticket(self.next_ticket)
+    }
+
+    fn take_proposed(&mut self, ticket: Ticket) -> Option<Vec<(bool, W)>> {
+        let at = self.proposed.iter().position(|(proposed, _waiters)| *proposed == ticket)?;
+        self.proposed.remove(at).map(|(_ticket, waiters)| waiters)
+    }
+
+    fn take_read(&mut self, ticket: Ticket) -> Vec<W> {
+        let waiters = self.reads.remove(&ticket).unwrap_or_default();
+        self.waiting_reads -= waiters.len();
+        waiters
+    }
+
+    fn waiting_proposals(&self) -> usize {
+        let proposed: usize = self.proposed.iter().map(|(_ticket, waiters)| waiters.len()).sum();
+        self.queued.len() + proposed + self.pending.len()
+    }
+
+    const fn waiting_reads(&self) -> usize {
+        self.queued_reads.len() + self.waiting_reads
+    }
+}

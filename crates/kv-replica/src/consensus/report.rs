@@ -1,0 +1,47 @@
+//! What consensus says of itself.
+
+use std::sync::Arc;
+
+use raft_core::RoleKind;
+
+use super::Consensus;
+use crate::ReplicaStatus;
+
+impl<W> Consensus<W> {
+    /// What can be seen from outside. Costs a few allocations; not for every request.
+    #[must_use]
+    pub fn status(&self) -> ReplicaStatus {
+        let raft = self.raft.status();
+        ReplicaStatus {
+            node_id: self.node_id,
+            cluster_id: self.cluster_id,
+            role: if self.failure.is_some() { RoleKind::Halted } else { raft.role },
+            term: raft.ballot.term,
+            leader: raft.leader,
+            last_index: raft.last.index,
+            durable_index: raft.durable,
+            commit_index: raft.commit,
+            applied: self.applied,
+            membership: Arc::clone(&self.membership),
+            elections: raft.counters.elections,
+            role_changes: self.role_changes,
+            waiting_proposals: self.waiting_proposals(),
+            waiting_reads: self.waiting_reads(),
+            failure: self.failure.as_ref().map(ToString::to_string),
+            quarantine: self.quarantine,
+            is_whole: self.is_whole,
+            lease_until: raft.lease_until,
+            space: self.space,
+            is_over_quota: self.quota.exceeded().is_some() || self.imposed_limit.is_some(),
+            damage: self.damage.clone(),
+            is_stalled: self.raft.is_apply_stalled()
+                || raft.oldest_write_at.is_some_and(|at| at.after(self.persist_stall) < self.now),
+        }
+    }
+
+    /// While this node leads: how far the others are.
+    #[must_use]
+    pub fn peers(&self) -> Vec<raft_core::PeerStatus> {
+        self.raft.status().peers
+    }
+}

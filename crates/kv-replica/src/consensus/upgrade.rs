@@ -1,0 +1,36 @@
+//! Raising the level of the cluster.
+
+use std::collections::BTreeMap;
+
+use kv_types::WireError;
+use raft_core::{NodeId, RoleKind};
+
+use super::Consensus;
+use crate::{PeerProgram, levels::steps};
+
+impl<W> Consensus<W> {
+    /// Has the levels up to `to` logged at the next flush, if every member knows them.
+    pub(super) fn raise_level(
+        &mut self,
+        to: u16,
+        programs: &BTreeMap<NodeId, PeerProgram>,
+        waiter: W,
+    ) {
+        let node = self.node_id.get();
+        if self.role.role != RoleKind::Leader {
+            let error = self.not_leader(self.role.leader);
+            return self.refused.push((waiter, error));
+        }
+        let (own, in_force) = ((self.node_id, self.newest_level), self.applied.level);
+        match steps(&self.membership, own, programs, in_force, to) {
+            Ok((below, last)) => {
+                self.raises.extend(below.into_iter().map(|level| (level, None)));
+                self.raises.push((last, Some(waiter)));
+            }
+            Err(reason) => {
+                let error = WireError::ChangeRefused { node, reason, retry_after_ms: 0 };
+                self.refused.push((waiter, error));
+            }
+        }
+    }
+}

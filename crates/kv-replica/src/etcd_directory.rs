@@ -1,0 +1,31 @@
+//! Detects etcd's data in a data directory. A node cannot read it, and would start healthy and empty beside it.
+
+use std::{io, path::Path};
+
+use kv_state::identity::IDENTITY_FILE;
+use lsm_store::vfs::Vfs;
+
+use super::OpenError;
+
+const HOW_TO_IMPORT: &str = "start the cluster on empty directories, then run `kvctl import --from-etcd-snapshot FILE` with a \
+    file from `etcdctl snapshot save`, or `kvctl import --from-etcd ADDRESS` against a running etcd";
+
+/// Refuses etcd's data directory and its `member/`. Only warns if a node already uses the directory, as earlier releases allowed.
+pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+    // Opening the directory reports I/O errors.
+    let holds = |name: &str| vfs.exists(&dir.join(name)).unwrap_or(false);
+    let found = if holds("member") {
+        "member/"
+    } else if holds("snap/db") || holds("snap") && holds("wal") {
+        "snap/"
+    } else {
+        return Ok(());
+    };
+    if holds(IDENTITY_FILE) {
+        tracing::warn!(target: "kv_server::replica::etcd_directory", dir = %dir.display(), "ignoring etcd's {found} in the data directory; to use its data, {HOW_TO_IMPORT}");
+        return Ok(());
+    }
+    let reason = format!("it holds etcd's {found}, which has to be imported: {HOW_TO_IMPORT}");
+    let source = io::Error::new(io::ErrorKind::InvalidData, reason);
+    Err(OpenError::Directory { operation: "use", dir: dir.to_owned(), source })
+}

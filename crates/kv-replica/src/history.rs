@@ -1,0 +1,164 @@
+//! [`HistoryPolicy`]: when old history is discarded.
+//!
+//! The leader decides by its settings and logs a compaction, like one that a client requests, so all nodes refuse the same
+//! reads whatever their settings are. Every node remembers the revisions at past cluster times, so that a new leader
+//! knows how old a revision is. A node does not know the times before its own start, and discards that history once the
+//! start is long enough ago.
+
+use std::collections::VecDeque;
+
+use crate::{Applied, config::HistoryConfig};
+
+/// How many times are remembered within the time that history is kept; it may be kept longer by one of these parts.
+const NOTES: u32 = 60;
+
+/// History is discarded in steps of this part of the revisions that are always kept: each step costs a log entry and a
+/// durable edit in the engine.
+const STEPS: u64 = 10;
+
+/// Decides how far history reaches. Pure: progress comes in.
+#[derive(Debug)]
+pub(crate) struct HistoryPolicy {
+    revisions: u64,
+    time_ms: u64,
+    now_ms: u64,
+    revision: u64,
+    /// Which revision there was at which cluster time, rising.
+    notes: VecDeque<(u64, u64)>,
+    /// Older history is discarded, or is about to be.
+    oldest: u64,
+}
+
+impl HistoryPolicy {
+    pub(crate) fn new(config: HistoryConfig, applied: &Applied) -> Self {
+        let time_ms = u64::try_from(config.time.as_millis()).unwrap_or(u64::MAX);
+        let (revisions, notes) = (config.revisions as u64, VecDeque::new());
+        let mut policy = Self { revisions, time_ms, now_ms: 0, revision: 0, notes, oldest: 0 };
+        policy.observe(applied);
+        policy
+    }
+
+    /// This much is applied.
+    pub(crate) fn observe(&mut self, applied: &Applied) {
+        self.now_ms = applied.cluster_time_ms;
+        self.revision = applied.revision;
+        self.oldest = self.oldest.max(applied.oldest_revision);
+        let is_due = |(at_ms, _revision): &(u64, u64)| {
+            self.now_ms.saturating_sub(*at_ms) >= self.time_ms / u64::from(NOTES)
+        };
+        if self.notes.back().is_none_or(is_due) {
+            self.notes.push_back((self.now_ms, self.revision));
+        }
+        // Of those that are old enough only the last one counts.
+        while self.notes.get(1).is_some_and(|(at_ms, _revision)| self.is_old(*at_ms)) {
+            self.notes.pop_front();
+        }
+    }
+
+    const fn is_old(&self, at_ms: u64) -> bool {
+        self.now_ms.saturating_sub(at_ms) >= self.time_ms
+    }
+
+    /// The oldest revision that has to be readable for its number alone, if that lets enough go.
+    fn by_number(&self) -> Option<u64> {
+        let oldest = self.revision.saturating_sub(self.revisions);
+        (oldest >= self.oldest + (self.revisions / STEPS).max(1)).then_some(oldest)
+    }
+
+    /// Whether something is to go as soon as enough time has passed.
+    pub(crate) fn waits(&self) -> bool {
+        self.by_number().is_some()
+    }
+
+    /// The revision to compact to now, once. `is_short`: the disk has little room, so that time does not count.
+    pub(crate) fn take_due(&mut self, is_short: bool) -> Option<u64> {
+        let by_number = self.by_number()?;
+        let by_time = self.notes.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
+        let oldest = match by_time {
+            _ if is_short => by_number,
+            Some((_at_ms, revision)) => by_number.min(*revision),
+            None => return None,
+        };
+        if oldest < self.oldest + (self.revisions / STEPS).max(1) {
+            return None;
+        }
+        self.oldest = oldest;
+        Some(oldest)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+
+    const HOUR_MS: u64 = 60 * 60 * 1000;
+
+    fn policy(revisions: usize, time: Duration) -> HistoryPolicy {
+        HistoryPolicy::new(HistoryConfig { revisions, time }, &Applied::default())
+    }
+
+    fn at(cluster_time_ms: u64, revision: u64) -> Applied {
+        Applied { cluster_time_ms, revision, ..Applied::default() }
+    }
+
+    #[test]
+    fn without_a_time_only_the_number_counts_and_goes_in_steps() {
+        let mut policy = policy(1_000, Duration::ZERO);
+        policy.observe(&at(1, 1_099));
+        assert_eq!((policy.waits(), policy.take_due(false)), (false, None));
+        policy.observe(&at(1, 1_100));
+        assert_eq!((policy.waits(), policy.take_due(false)), (true, Some(100)));
+        assert_eq!((policy.waits(), policy.take_due(false)), (false, None), "asked for once");
+        policy.observe(&Applied { oldest_revision: 1_500, ..at(1, 2_550) });
+        assert_eq!(policy.take_due(false), None, "somebody else has let go of more");
+        policy.observe(&at(1, 2_600));
+        assert_eq!(policy.take_due(false), Some(1_600));
+    }
+
+    #[test]
+    fn a_revision_goes_when_it_is_old_enough_and_there_are_enough_newer_ones() {
+        let mut policy = policy(1_000, Duration::from_secs(3_600));
+        // A thousand revisions a minute, for two hours.
+        for minute in 0..=120 {
+            policy.observe(&at(minute * 60_000, minute * 1_000));
+            let Some(oldest) = policy.take_due(false) else { continue };
+            let age_ms = minute * 60_000 - oldest * 60;
+            assert!(age_ms >= HOUR_MS, "{oldest} went after {age_ms} ms");
+            assert!(
+                age_ms <= HOUR_MS + 2 * HOUR_MS / u64::from(NOTES),
+                "{oldest} stayed {age_ms} ms"
+            );
+        }
+        assert!(policy.oldest >= 58_000, "{} at the end", policy.oldest);
+        assert!(policy.notes.len() <= NOTES as usize + 2, "{} notes", policy.notes.len());
+        // Then hardly anybody writes: age alone lets nothing go.
+        policy.observe(&at(4 * HOUR_MS, 120_100));
+        assert_eq!(
+            policy.take_due(false),
+            Some(119_100),
+            "what was there three hours ago, but for a thousand"
+        );
+        policy.observe(&at(9 * HOUR_MS, 120_150));
+        assert_eq!((policy.waits(), policy.take_due(false)), (false, None));
+    }
+
+    #[test]
+    fn who_was_just_started_knows_no_age_and_a_disk_without_room_does_not_wait() {
+        let begun = at(5 * HOUR_MS, 50_000);
+        let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
+        let mut policy = HistoryPolicy::new(config, &begun);
+        policy.observe(&at(6 * HOUR_MS - 1, 90_000));
+        assert_eq!(
+            (policy.waits(), policy.take_due(false)),
+            (true, None),
+            "it may be a minute old"
+        );
+        let mut short = HistoryPolicy::new(config, &begun);
+        short.observe(&at(5 * HOUR_MS, 90_000));
+        assert_eq!(short.take_due(true), Some(89_000));
+        policy.observe(&at(6 * HOUR_MS, 90_000));
+        assert_eq!(policy.take_due(false), Some(50_000), "what was there when it began");
+    }
+}

@@ -1,0 +1,402 @@
+//! [`LeaseKeeper`]: the leader's timers for leases.
+//!
+//! Every node knows all leases, but only the leader times them, in memory, and logs the expiry of those that are not
+//! renewed. A renewal therefore costs no log entry. A new leader does not know when a lease was last renewed and restarts
+//! its TTL.
+//!
+//! From level 2 on, each lease also has a *bound*: a cluster time past which a new leader does not restart it. Frequent
+//! elections thus cannot keep an abandoned lease alive. The leader extends the bound of a renewed lease through the log.
+//!
+//! Invariants
+//! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
+//! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
+//! 3. An expiry is logged only if the id still belongs to the same lease at the end of the log.
+//!
+//! None of them depends on the progress of the state machine: the [`Backlog`] covers what it has not applied.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use kv_state::{
+    LeaseNews,
+    lease::{bound_from, grant_index},
+    level::Level,
+};
+use kv_types::LeaseStatus;
+use raft_core::{LogIndex, Micros, Term};
+
+use crate::{
+    backlog::{Backlog, LeaseChange},
+    cluster_clock::Reign,
+};
+
+/// The most leases that one entry expires or extends.
+const BATCH_MAX: usize = 1_000;
+
+/// The delay before an expired lease is checked again, in case its expiry did not reach the log.
+const RECHECK_AFTER: Duration = Duration::from_secs(1);
+
+/// The time for which extensions are collected into one entry.
+const EXTEND_AFTER: Duration = Duration::from_millis(100);
+
+/// The longest that a renewal waits for the outcome of a concurrent revocation, delaying the other leases in its request.
+const REVOCATION_WAIT: Duration = Duration::from_millis(100);
+
+/// The leader's time and log, on which lease decisions depend.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct LeaderView<'a> {
+    pub(crate) now: Micros,
+    pub(crate) reign: Reign,
+    pub(crate) term: Term,
+    pub(crate) commit: LogIndex,
+    pub(crate) level: Level,
+    pub(crate) backlog: &'a Backlog,
+}
+
+#[derive(Debug)]
+struct Lease {
+    ttl: Duration,
+    /// The last grant or renewal under this leader.
+    renewed_at: Option<Micros>,
+    /// The applied bound, in cluster time.
+    bound_ms: Option<u64>,
+}
+
+impl Lease {
+    fn expires_at(&self, reign: Reign) -> Micros {
+        match (self.renewed_at, self.bound_ms) {
+            (Some(renewed_at), _) => renewed_at.after(self.ttl),
+            (None, Some(bound_ms)) => reign.began_at.after(self.ttl).min(reign.when(bound_ms)),
+            (None, None) => reign.began_at.after(self.ttl),
+        }
+    }
+
+    /// Returns the bound at the end of the log.
+    fn logged_bound_ms(&self, id: u64, backlog: &Backlog) -> Option<u64> {
+        backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
+            let LeaseChange::Extend { stamp_ms, .. } = change else { return bound_ms };
+            Some(bound_from(stamp_ms, millis(self.ttl)))
+        })
+    }
+
+    /// Returns the cluster time up to which the leader may promise the lease; `None` if there is no limit.
+    ///
+    /// A committed extension always counts. So does an uncommitted one that was logged a whole TTL before the previous
+    /// bound: a successor that lacks it resumes cluster time from an earlier entry, and so has a whole TTL left. Renewals
+    /// therefore need no disk. This takes level 4, because older releases also count time that was never logged.
+    fn safe_bound_ms(&self, id: u64, view: &LeaderView<'_>) -> Option<u64> {
+        let ttl_ms = millis(self.ttl);
+        view.backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
+            let LeaseChange::Extend { index, stamp_ms } = change else { return bound_ms };
+            let counts = bound_ms.is_none_or(|bound_ms| {
+                index <= view.commit || view.level >= Level::FOUR && stamp_ms + ttl_ms <= bound_ms
+            });
+            if counts { Some(bound_from(stamp_ms, ttl_ms)) } else { bound_ms }
+        })
+    }
+}
+
+/// The applied leases and, on the leader, their timers.
+#[derive(Debug, Default)]
+pub(crate) struct LeaseKeeper {
+    leases: BTreeMap<u64, Lease>,
+    is_leader: bool,
+    /// The first entry with this leader's cluster time. Once it is committed, successors continue from that time.
+    logged_at: Option<LogIndex>,
+    /// Whether a lease with a bound has been seen.
+    is_bounded: bool,
+    /// The next check of each lease, which may have been renewed by then.
+    due: BTreeSet<(Micros, u64)>,
+    /// The leases whose bound is to be extended at `extend_at`.
+    to_extend: BTreeSet<u64>,
+    extend_at: Option<Micros>,
+}
+
+impl LeaseKeeper {
+    pub(crate) fn count(&self) -> usize {
+        self.leases.len()
+    }
+
+    /// Returns whether any lease depends on cluster time.
+    pub(crate) fn has_bounds(&self) -> bool {
+        self.is_bounded && !self.leases.is_empty()
+    }
+
+    pub(crate) fn learn(&mut self, now: Micros, news: LeaseNews) {
+        match news {
+            LeaseNews::Granted { lease, ttl_ms } => self.add(now, lease, ttl_ms),
+            LeaseNews::Ended { lease } => drop(self.leases.remove(&lease)),
+            LeaseNews::All(all) => {
+                self.leases.clear();
+                self.due.clear();
+                for (lease, ttl_ms) in all {
+                    self.add(now, lease, ttl_ms);
+                }
+            }
+            LeaseNews::Bounds(bounds) => {
+                self.is_bounded |= !bounds.is_empty();
+                for (id, bound_ms) in bounds {
+                    if let Some(lease) = self.leases.get_mut(&id) {
+                        lease.bound_ms = Some(bound_ms);
+                    }
+                }
+            }
+        }
+    }
+
+    fn add(&mut self, now: Micros, id: u64, ttl_ms: u64) {
+        let ttl = Duration::from_millis(ttl_ms);
+        if self.is_leader {
+            self.due.insert((now.after(ttl), id));
+        }
+        self.leases.insert(id, Lease { ttl, renewed_at: Some(now), bound_ms: None });
+    }
+
+    /// Restarts the TTL of every lease, within its bound.
+    pub(crate) fn lead(&mut self, reign: Reign, level: Level) {
+        self.stop_leading();
+        self.is_leader = true;
+        for (id, lease) in &mut self.leases {
+            lease.renewed_at = None;
+            self.due.insert((lease.expires_at(reign), *id));
+        }
+        self.on_level(reign.began_at, level);
+    }
+
+    /// Schedules a first bound for the leases from before level 2.
+    pub(crate) fn on_level(&mut self, now: Micros, level: Level) {
+        if self.is_leader && level >= Level::TWO {
+            let unbounded = self.leases.iter().filter(|(_id, lease)| lease.bound_ms.is_none());
+            self.to_extend.extend(unbounded.map(|(id, _lease)| *id));
+            self.extend_at = (!self.to_extend.is_empty()).then_some(now);
+        }
+    }
+
+    pub(crate) fn stop_leading(&mut self) {
+        self.is_leader = false;
+        self.logged_at = None;
+        self.due.clear();
+        self.to_extend.clear();
+        self.extend_at = None;
+    }
+
+    /// Records that this leader has appended a command.
+    pub(crate) fn logged(&mut self, at: LogIndex) {
+        if self.is_leader {
+            self.logged_at.get_or_insert(at);
+        }
+    }
+
+    /// Returns whether the log up to `index` holds this leader's time and all bounds of its predecessors.
+    fn is_settled(&self, index: LogIndex) -> bool {
+        !self.is_bounded || self.logged_at.is_some_and(|at| at <= index)
+    }
+
+    /// Returns whether this leader has yet to log its cluster time.
+    pub(crate) const fn wants_time(&self) -> bool {
+        self.is_leader && self.is_bounded && self.logged_at.is_none()
+    }
+
+    /// Restarts the TTL of leases, and schedules an extension for those within two TTLs of their bound.
+    pub(crate) fn renew(&mut self, view: &LeaderView<'_>, ids: &[u64]) {
+        for id in ids {
+            let Some(lease) = self.leases.get_mut(id) else { continue };
+            lease.renewed_at = Some(view.now);
+            let is_near = lease
+                .logged_bound_ms(*id, view.backlog)
+                .is_none_or(|bound_ms| view.reign.when(bound_ms) < view.now.after(2 * lease.ttl));
+            if is_near && view.level >= Level::TWO {
+                self.to_extend.insert(*id);
+                self.extend_at.get_or_insert(view.now.after(EXTEND_AFTER));
+            }
+        }
+    }
+
+    /// Returns the TTL in milliseconds to promise to a renewal that arrived at `arrived_at`: 0 if the lease has ended, and
+    /// `None` if the response has to wait until more is committed or applied.
+    pub(crate) fn promise(
+        &self,
+        view: &LeaderView<'_>,
+        id: u64,
+        arrived_at: Micros,
+    ) -> Option<u64> {
+        let backlog = view.backlog;
+        if !self.is_settled(view.commit) || backlog.may_replace(id) {
+            return None;
+        }
+        let Some(lease) = self.leases.get(&id) else {
+            let is_granted = |id| backlog.contains(id, LeaseChange::Grant);
+            return (!is_granted(id) && !is_granted(grant_index(id))).then_some(0);
+        };
+        if backlog.contains(id, LeaseChange::Expire) {
+            return Some(0);
+        }
+        // An earlier leader may have acknowledged its revocations. This one has not, so the renewal can be ordered first.
+        let is_overdue = arrived_at.after(REVOCATION_WAIT) <= view.now;
+        let awaits_revocation = backlog.changes(id).any(
+            |change| matches!(change, LeaseChange::Revoke { term } if term < view.term || !is_overdue),
+        );
+        let is_safe = lease
+            .safe_bound_ms(id, view)
+            .is_none_or(|bound_ms| arrived_at.after(lease.ttl) <= view.reign.when(bound_ms));
+        (is_safe && !awaits_revocation).then(|| millis(lease.ttl))
+    }
+
+    pub(crate) fn list(&self, view: &LeaderView<'_>) -> Vec<LeaseStatus> {
+        let status = |(id, lease): (&u64, &Lease)| LeaseStatus {
+            lease: *id,
+            ttl_ms: millis(lease.ttl),
+            left_ms: match view.backlog.contains(*id, LeaseChange::Expire) {
+                true => 0,
+                false => millis(lease.expires_at(view.reign).since(view.now)),
+            },
+        };
+        self.leases.iter().map(status).collect()
+    }
+
+    /// Returns when to call [`Self::take_expired`] and [`Self::take_extended`].
+    pub(crate) fn deadline(&self, applied: LogIndex) -> Option<Micros> {
+        let due = self.due.first().filter(|_due| self.is_settled(applied));
+        due.map(|(at, _id)| *at).into_iter().chain(self.extend_at).min()
+    }
+
+    /// Returns the leases whose expiry must be the next lease command in the log.
+    pub(crate) fn take_expired(&mut self, view: &LeaderView<'_>, applied: LogIndex) -> Vec<u64> {
+        let mut expired = Vec::new();
+        while self.is_settled(applied)
+            && expired.len() < BATCH_MAX
+            && let Some((at, id)) = self.due.first().copied()
+            && at <= view.now
+        {
+            self.due.pop_first();
+            let Some(lease) = self.leases.get(&id) else { continue };
+            let expires_at = lease.expires_at(view.reign);
+            if expires_at > view.now {
+                self.due.insert((expires_at, id));
+                continue;
+            }
+            self.due.insert((view.now.after(RECHECK_AFTER), id));
+            if !view.backlog.contains(id, LeaseChange::Expire) && !view.backlog.may_replace(id) {
+                expired.push(id);
+            }
+        }
+        expired
+    }
+
+    /// Returns the leases whose extension must be logged now.
+    pub(crate) fn take_extended(&mut self, now: Micros) -> Vec<u64> {
+        if self.extend_at.is_none_or(|at| now < at) {
+            return Vec::new();
+        }
+        let batch = std::iter::from_fn(|| self.to_extend.pop_first()).take(BATCH_MAX).collect();
+        self.extend_at = (!self.to_extend.is_empty()).then_some(now);
+        batch
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::BytesMut;
+    use raft_core::{Body, Entry, LogPos};
+
+    use super::*;
+    use kv_state::command;
+
+    const APPLIED: LogIndex = LogIndex(5);
+    const REIGN: Reign = Reign { began_at: second(10), began_ms: 10_000 };
+
+    const fn second(seconds: u64) -> Micros {
+        Micros(seconds * 1_000_000)
+    }
+
+    fn at(seconds: u64, backlog: &Backlog) -> LeaderView<'_> {
+        let (now, term) = (second(seconds), Term(1));
+        LeaderView { now, reign: REIGN, term, commit: APPLIED, level: Level::FOUR, backlog }
+    }
+
+    /// Returns a leader with lease 1, whose TTL is two seconds.
+    fn leader(bound_ms: u64) -> LeaseKeeper {
+        let mut keeper = LeaseKeeper::default();
+        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.learn(second(0), LeaseNews::Bounds(vec![(1, bound_ms)]));
+        keeper.lead(REIGN, Level::FOUR);
+        keeper.logged(APPLIED);
+        keeper
+    }
+
+    fn backlog_of(command: &[u8], stamp_ms: u64) -> Backlog {
+        let mut body = BytesMut::new();
+        command::stamp_into(stamp_ms, command, &mut body);
+        let pos = LogPos { term: Term(1), index: APPLIED.next() };
+        let mut backlog = Backlog::default();
+        backlog.append(&[Entry { pos, body: Body::Command(body.freeze()) }]);
+        backlog
+    }
+
+    #[test]
+    fn a_lease_expires_one_ttl_after_its_last_renewal() {
+        let (mut keeper, empty) = (leader(90_000), Backlog::default());
+        keeper.renew(&at(11, &empty), &[1, 7]);
+        let promised = [1, 7].map(|id| keeper.promise(&at(11, &empty), id, second(11)));
+        assert_eq!(promised, [Some(2_000), Some(0)]);
+        assert_eq!(keeper.list(&at(12, &empty))[0].left_ms, 1_000);
+        assert_eq!(keeper.take_expired(&at(12, &empty), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(13, &empty), APPLIED), [1]);
+        assert_eq!(keeper.take_expired(&at(14, &empty), APPLIED), [1], "the proposal was rejected");
+        let logged = backlog_of(&command::end_leases(&[1]), 14_000);
+        assert_eq!(keeper.promise(&at(14, &logged), 1, second(14)), Some(0));
+    }
+
+    #[test]
+    fn a_new_leader_restarts_the_ttl_within_the_bound() {
+        assert_eq!(leader(90_000).deadline(APPLIED), Some(second(12)));
+        let mut keeper = leader(11_000);
+        assert_eq!(keeper.deadline(APPLIED), Some(second(11)));
+        keeper.stop_leading();
+        assert_eq!(keeper.deadline(APPLIED), None);
+    }
+
+    #[test]
+    fn a_leader_that_learns_of_bounds_late_logs_its_time_first() {
+        let (mut keeper, empty) = (LeaseKeeper::default(), Backlog::default());
+        keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
+        keeper.lead(REIGN, Level::ONE);
+        assert!(!keeper.wants_time());
+        keeper.learn(second(10), LeaseNews::Bounds(vec![(1, 20_000)]));
+        assert!(keeper.wants_time());
+        assert_eq!(keeper.promise(&at(10, &empty), 1, second(10)), None);
+        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [0; 0]);
+        keeper.logged(APPLIED);
+        assert_eq!(keeper.take_expired(&at(90, &empty), APPLIED), [1]);
+    }
+
+    #[test]
+    fn a_bound_is_extended_once_when_less_than_two_ttls_are_left() {
+        let (mut keeper, empty) = (leader(15_000), Backlog::default());
+        keeper.renew(&at(11, &empty), &[1]);
+        assert_eq!(keeper.take_extended(second(12)), [0; 0]);
+        keeper.renew(&at(12, &empty), &[1]);
+        assert_eq!(keeper.take_extended(second(12)), [0; 0], "extensions are batched");
+        assert_eq!(keeper.take_extended(second(13)), [1]);
+        keeper.renew(&at(13, &backlog_of(&command::extend_leases(&[1]), 13_000)), &[1]);
+        assert_eq!(keeper.take_extended(second(14)), [0; 0]);
+    }
+
+    #[test]
+    fn an_uncommitted_extension_counts_only_if_it_was_timely_and_at_level_4() {
+        let keeper = leader(15_000);
+        let promise = |view| keeper.promise(&view, 1, second(14));
+        let [timely, late] =
+            [13_000, 13_001].map(|ms| backlog_of(&command::extend_leases(&[1]), ms));
+        assert_eq!(promise(at(14, &timely)), Some(2_000));
+        assert_eq!(promise(LeaderView { level: Level::THREE, ..at(14, &timely) }), None);
+        assert_eq!(promise(at(14, &late)), None);
+        assert_eq!(promise(LeaderView { commit: APPLIED.next(), ..at(14, &late) }), Some(2_000));
+    }
+}

@@ -1,0 +1,121 @@
+//! Raising the level of the cluster: the conditions for the leader to log it.
+
+use std::collections::BTreeMap;
+
+use kv_state::level::Level;
+use kv_types::Levels;
+use raft_core::{Membership, NodeId};
+
+/// The program that a member runs, as its handshake says.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct PeerProgram {
+    /// Its release.
+    pub release: String,
+    /// The levels it can apply.
+    pub levels: Levels,
+}
+
+/// The levels to log, in order, to raise the cluster to `to`: those below it, and `to` itself. Every member has to be
+/// connected and to know them: one that is away may come back with an older program.
+///
+/// # Errors
+/// What prevents it, and what to do.
+pub(crate) fn steps(
+    membership: &Membership,
+    own: (NodeId, Level),
+    programs: &BTreeMap<NodeId, PeerProgram>,
+    in_force: Level,
+    to: u16,
+) -> Result<(Vec<Level>, Level), String> {
+    let (this, newest) = own;
+    let Some(target) = Level::new(to) else { return Err("there is no level 0".to_owned()) };
+    // Older programs do not know the command itself.
+    if target <= in_force {
+        return Err(format!("the cluster is at level {in_force} already"));
+    }
+    if target > newest {
+        return Err(format!(
+            "node {this} knows levels up to {newest}, not {target}: install {} or newer on it",
+            target.release()
+        ));
+    }
+    for id in membership.nodes().keys().filter(|id| **id != this) {
+        match programs.get(id) {
+            None => {
+                return Err(format!(
+                    "node {id} is not connected: start it, or remove it from the cluster with `kvctl members remove {id}`"
+                ));
+            }
+            Some(program) if program.levels.highest < to => {
+                return Err(format!(
+                    "node {id} runs release {}, which knows levels up to {}: install {} or newer on it",
+                    program.release,
+                    program.levels.highest,
+                    target.release()
+                ));
+            }
+            Some(_) => {}
+        }
+    }
+    let above = std::iter::successors(Some(in_force.next()), |level| Some(level.next()));
+    Ok((above.take_while(|level| *level < target).collect(), target))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use raft_core::{NodeInfo, Voters};
+
+    use super::*;
+    use kv_state::level;
+
+    fn id(id: u64) -> NodeId {
+        NodeId::new(id).unwrap()
+    }
+
+    /// Voters 1 and 2, learner 3.
+    fn membership() -> Membership {
+        let info = |at: u64| NodeInfo {
+            peer_addr: format!("h:433{at}"),
+            client_addr: format!("h:333{at}"),
+            storage_id: None,
+        };
+        let nodes = [1, 2, 3].map(|at| (id(at), info(at)));
+        let voters = Voters::Uniform(BTreeSet::from([id(1), id(2)]));
+        let learners = BTreeSet::from([id(3)]);
+        Membership::from_parts(voters, learners, BTreeSet::new(), BTreeMap::from(nodes), id(3))
+            .unwrap()
+    }
+
+    fn program(release: &str, highest: u16) -> PeerProgram {
+        let levels = level::told(Level::new(highest).unwrap(), Level::ONE);
+        PeerProgram { release: release.to_owned(), levels }
+    }
+
+    #[test]
+    fn every_member_has_to_be_connected_and_to_know_the_level() {
+        let mut programs = BTreeMap::from([(id(2), program("0.2.0", 2))]);
+        let plan = |programs: &_, in_force, to| {
+            steps(&membership(), (id(1), Level::TWO), programs, in_force, to)
+        };
+        let away = plan(&programs, Level::ONE, 2).unwrap_err();
+        assert!(away.starts_with("node 3 is not connected"), "a learner counts too: {away}");
+        programs.insert(id(3), program("0.1.0", 1));
+        assert_eq!(
+            plan(&programs, Level::ONE, 2).unwrap_err(),
+            "node 3 runs release 0.1.0, which knows levels up to 1: install 0.2.0 or newer on it"
+        );
+        programs.insert(id(3), program("0.3.0", 3));
+        assert_eq!(plan(&programs, Level::ONE, 2), Ok((Vec::new(), Level::TWO)));
+        assert!(plan(&programs, Level::TWO, 2).is_err(), "it is so already");
+        assert!(plan(&programs, Level::ONE, 3).is_err(), "the leader does not know it itself");
+    }
+
+    #[test]
+    fn no_level_is_left_out() {
+        let (three, alone) = (Level::new(3).unwrap(), Membership::unknown());
+        let steps = steps(&alone, (id(1), three), &BTreeMap::new(), Level::ONE, 3);
+        assert_eq!(steps, Ok((vec![Level::TWO], three)));
+    }
+}

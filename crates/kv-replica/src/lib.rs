@@ -1,0 +1,74 @@
+//! A node without threads, sockets and clocks: consensus, log and state machine as synchronous machines.
+//!
+//! [`open()`] gives the [`Parts`]: [`Consensus`] (raft-core and the waiting callers), [`LogWriter`] (append
+//! and sync), [`Applier`] (the state machine), [`LogReader`] (old entries), [`StateReader`] (reads), and for
+//! snapshots [`SnapshotSource`] and [`SnapshotReceiver`].
+//! They share nothing that changes but the published state, and exchange owned values ([`io`]). The server
+//! runs each on a thread of its own; the simulation runs those of many nodes in one thread.
+//!
+//! ```text
+//! loop {
+//!     for input in drained { consensus.handle(now, input) }      // messages and jobs first, then Timer
+//!     consensus.flush(now, &mut outputs);
+//!     hand over outputs; sleep until consensus.deadline() or the next input
+//! }
+//! ```
+//!
+//! Invariants:
+//! 1. A job list is done in order by one owner; nothing here waits, sleeps or spawns.
+//! 2. Every result depends on the inputs, the seed and the bytes on disk alone.
+//! 3. After [`Outputs::fatal`] nothing more comes out; the process has to stop.
+
+mod address;
+mod backlog;
+mod changes;
+mod cluster_clock;
+mod config;
+mod consensus;
+mod etcd_directory;
+pub mod fd_budget;
+mod flush_policy;
+mod history;
+pub mod io;
+mod leases;
+mod levels;
+mod open;
+mod peer_pins;
+mod pending;
+mod progress;
+mod quota;
+pub mod raft_log;
+mod rebuild;
+mod recover;
+pub mod snapshot;
+mod space;
+mod status;
+#[cfg(test)]
+mod testing;
+
+pub use changes::InForce;
+pub use changes::{members, plan};
+pub use config::*;
+pub use consensus::Admission;
+pub use consensus::Consensus;
+pub use etcd_directory::refuse_etcd_directory;
+pub use io::*;
+pub use levels::PeerProgram;
+pub use lsm_store::Executor;
+pub use open::LOG_DIR;
+pub use open::{OpenError, Parts, StartReport, open};
+pub use peer_pins::{PeerPins, PeerRefused};
+pub use progress::Progress;
+pub use quota::Usage;
+pub use quota::{RESUME_PERCENT, WARN_PERCENT};
+pub use rebuild::SetAside;
+pub use rebuild::condemn_store;
+pub use recover::{RecoverError, Recovery, recover};
+pub use space::{DiskReport, Space, SpaceWatch};
+pub use status::ReplicaStatus;
+
+pub use crate::raft_log::{LogReader, LogWriter};
+pub use crate::snapshot::{SnapshotReceiver, SnapshotSource};
+pub use address::{MEMBERS_MAX, check_address};
+pub use kv_state::jobs::*;
+pub use kv_state::{Applier, StateReader};

@@ -1,0 +1,515 @@
+//! [`open`]: from a directory to running machines.
+//!
+//! ```text
+//! DIR/LOCK        held while the process lives
+//! DIR/IDENTITY    whose directory it is; fsynced before anything else is written
+//! DIR/PEERS       the peers' pinned storage ids
+//! DIR/BALLOT      the last ballot, which the log has too
+//! DIR/raft-log/   the replicated log; `log` is free for what a process writes about itself
+//! DIR/store/      the engine; `incoming` in it holds a snapshot that is being received
+//! DIR/snapshot/   a snapshot that others fetch; removed at every start
+//! DIR/damaged/    what was damaged, until the node has everything again
+//! ```
+//!
+//! 1. Lock, then claim the identity.
+//! 2. Open log and engine, each bound to the storage id, and compare: log base ≤ engine position ≤ last
+//!    log index, commit hint ≤ last log index. Each mismatch refuses by name. If the log begins
+//!    after a snapshot that the engine had no time to take over, it does so before anything else.
+//! 3. Replay (engine position, commit hint] into the state machine.
+//! 4. Start consensus with commit = applied = max(commit hint, engine position).
+//! 5. If anything before was damaged, set it aside and begin again at 2 (`rebuild.rs`).
+//!
+//! A crash anywhere in here, and a second start, finds the same state: recovery writes only what is not
+//! there yet.
+
+use std::{
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use kv_state::{
+    ApplyError, StoreHome,
+    identity::{DirectoryState, Identity, IdentityError, IdentityFile, boot_seed},
+    small_file::SmallFileError,
+};
+use lsm_store::{
+    Executor, IncomingSnapshot, Options,
+    vfs::{Vfs, VfsLock, create_dir_durable},
+};
+use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, Recovered, StartError, codec};
+
+use crate::{
+    Applier, Consensus, ConsensusInput, FetchError, LogReader, LogWriter, PeerPins, ReplicaConfig,
+    SetAside, SpaceWatch, StateReader,
+    backlog::Backlog,
+    consensus::ConsensusParts,
+    fd_budget::Shares,
+    raft_log::{self, LogOptions, LogState, OpenedLog},
+    rebuild::{Damaged, acquit, check_condemned, finish_exchange},
+    snapshot::{SnapshotReceiver, SnapshotSource},
+};
+
+const LOCK_FILE: &str = "LOCK";
+pub const LOG_DIR: &str = "raft-log";
+pub(crate) const STORE_DIR: &str = "store";
+const SNAPSHOT_DIR: &str = "snapshot";
+
+/// After the second repair, both log and engine are new.
+const MENDED_MAX: usize = 3;
+
+/// The machines of one replica, and what the server needs beside them.
+#[derive(Debug)]
+pub struct Parts<W> {
+    /// Consensus and the waiting callers.
+    pub consensus: Consensus<W>,
+    /// Appends to the log and syncs it.
+    pub log_writer: LogWriter,
+    /// Applies committed entries.
+    pub applier: Applier,
+    /// Loads old entries; clone it for more than one reader.
+    pub log_reader: LogReader,
+    /// Reads the state; clone it freely.
+    pub state_reader: StateReader,
+    /// Makes snapshots and reads them for other nodes.
+    pub snapshot_source: SnapshotSource,
+    /// Receives snapshots of other nodes.
+    pub snapshot_receiver: SnapshotReceiver,
+    /// The peers' pinned storage ids.
+    pub peer_pins: PeerPins,
+    /// Watches the free disk space.
+    pub space: SpaceWatch,
+    /// The damaged files: to be removed when consensus reports that the node has recovered everything.
+    pub set_aside: SetAside,
+    /// The node that this directory belongs to.
+    pub identity: Identity,
+    /// What the start found.
+    pub report: StartReport,
+}
+
+/// What a start found on disk; one line in the log.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct StartReport {
+    /// Whether the directory was formatted by this start.
+    pub formatted: bool,
+    /// The last position in the log.
+    pub last: LogPos,
+    /// What the engine held in tables.
+    pub durable: LogIndex,
+    /// Entries applied from the log before the start was complete.
+    pub replayed: u64,
+    /// Where the last record of the log was incomplete and cut off, if it was: file, offset and bytes.
+    pub torn_tail: Option<String>,
+    /// What was damaged, where, and what was done about it.
+    pub mended: Vec<String>,
+}
+
+/// Why a replica does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum OpenError {
+    /// The directory cannot be made or locked.
+    #[error("cannot {operation} data directory {dir}: {source}")]
+    Directory {
+        /// What was tried.
+        operation: &'static str,
+        /// The directory.
+        dir: PathBuf,
+        /// What the file system said.
+        source: io::Error,
+    },
+    /// Another process uses the directory.
+    #[error("data directory {dir} is in use by another process: stop it first")]
+    InUse {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// The directory is not this node's.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The pinned peers cannot be read.
+    #[error(transparent)]
+    Peers(#[from] SmallFileError),
+    /// The engine or the log does not open: damage names file and offset.
+    #[error(transparent)]
+    Storage(#[from] lsm_store::Error),
+    /// The log cannot be read back.
+    #[error("the log cannot be replayed: {0}")]
+    Replay(#[from] FetchError),
+    /// The state machine cannot start with what the engine and the log hold.
+    #[error(transparent)]
+    Apply(#[from] ApplyError),
+    /// The log begins after a snapshot that the engine does not have.
+    #[error(
+        "the log in {dir} begins after index {}, but the tables hold only what is up to {applied}, and the snapshot between them is missing or incomplete", base.index
+    )]
+    SnapshotMissing {
+        /// The data directory.
+        dir: PathBuf,
+        /// The position before the first entry of the log.
+        base: LogPos,
+        /// What the engine holds.
+        applied: LogIndex,
+    },
+    /// Log, engine and settings do not fit together.
+    #[error(transparent)]
+    Consensus(#[from] StartError),
+    /// Something is damaged that no other node has.
+    #[error(
+        "{damage}; no other voter has the data, so this node does not set it aside: restore a backup, or save what is readable with `lsmctl repair {store} NEW_DIR --accept-loss`"
+    )]
+    OnlyCopy {
+        /// What.
+        damage: Box<Self>,
+        /// The engine's directory.
+        store: PathBuf,
+    },
+    /// The log is damaged, and the file that holds the ballot too.
+    #[error(
+        "{damage}; its promises to the other nodes are lost too, since BALLOT is missing or damaged, so it must not come back under its id: remove it with `kvctl members remove {node}`, then add a new one with `kvctl members add {addresses}`, which prints the command that starts it in an empty directory"
+    )]
+    BallotLost {
+        /// What.
+        damage: Box<Self>,
+        /// Which node.
+        node: NodeId,
+        /// Where peers and clients reach it.
+        addresses: String,
+    },
+}
+
+/// Opens the replica in `data_dir`, formatting an empty directory.
+///
+/// Blocks on the disk: it reads the whole log once and applies what is committed but not in tables.
+/// `seed` decides election timeouts and new storage ids: draw it from the operating system, anew at each
+/// start. `now` is the clock of all later calls.
+///
+/// # Errors
+/// [`OpenError`]: every reason not to start, by name.
+pub fn open<W>(
+    vfs: Arc<dyn Vfs>,
+    data_dir: &Path,
+    config: &ReplicaConfig,
+    executor: Executor,
+    seed: u64,
+    now: Micros,
+) -> Result<Parts<W>, OpenError> {
+    let node_id = config.node_id;
+    super::refuse_etcd_directory(&*vfs, data_dir)?;
+    let lock = lock_directory(&*vfs, data_dir)?;
+    refuse_unclaimed_data(&*vfs, data_dir)?;
+    let (cluster_id, newest) = (config.cluster_id, config.newest_level);
+    let identity = Identity::claim(&*vfs, data_dir, cluster_id, node_id, seed, newest)?;
+    let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
+    let peer_pins = PeerPins::open(Arc::clone(&vfs), data_dir)?;
+    finish_exchange(&*vfs, data_dir)?;
+    let mut mended = Vec::new();
+    loop {
+        let place = Place { vfs: &vfs, data_dir, config, executor, lock: &lock, seed, now };
+        let opened = check_condemned(&*vfs, data_dir)
+            .and_then(|()| place.open_machines(&identity, peer_pins.clone()));
+        let damage = match opened {
+            Ok(mut parts) => {
+                parts.report.mended = mended;
+                return Ok(parts);
+            }
+            Err(error) => error,
+        };
+        // Without quarantine the core would not get back what is set aside.
+        if !config.raft.quarantine || mended.len() >= MENDED_MAX {
+            return Err(damage);
+        }
+        let (vfs, lock) = (&vfs, &lock);
+        let identity = &identity.get();
+        let damaged = Damaged { vfs, dir: data_dir, config, identity, lock, seed };
+        mended.push(damaged.mend(damage)?);
+        acquit(&**vfs, data_dir)?;
+    }
+}
+
+/// Where a replica is opened, and how.
+struct Place<'a> {
+    vfs: &'a Arc<dyn Vfs>,
+    data_dir: &'a Path,
+    config: &'a ReplicaConfig,
+    executor: Executor,
+    lock: &'a Arc<dyn VfsLock>,
+    seed: u64,
+    now: Micros,
+}
+
+impl Place<'_> {
+    /// Steps 2 to 4.
+    fn open_machines<W>(
+        &self,
+        identity_file: &IdentityFile,
+        peer_pins: PeerPins,
+    ) -> Result<Parts<W>, OpenError> {
+        let Self { vfs, data_dir, config, executor, lock, seed, now } = *self;
+        let (node_id, identity) = (config.node_id, &identity_file.get());
+        let formatted = identity.state == DirectoryState::Formatting;
+        let first = formatted.then(|| LogState::bootstrap(config.initial_membership.clone()));
+        let helper = executor == Executor::Threads;
+        let log_options = log_options(config, identity, seed, first, helper);
+        let log_dir = data_dir.join(LOG_DIR);
+        let opened = raft_log::open(Arc::clone(vfs), &log_dir, log_options, Arc::clone(lock))?;
+        let Some(log) = opened else {
+            return Err(IdentityError::LogLost { dir: data_dir.to_owned() }.into());
+        };
+        let store_options = store_options(config, identity, seed);
+        let home = StoreHome::new(Arc::clone(vfs), &data_dir.join(STORE_DIR));
+        let store = home.open(store_options, executor, log.state.base)?;
+        let durable = LogIndex(store.now().durable_position().index);
+        if durable < log.state.base.index {
+            let (dir, base) = (data_dir.to_owned(), log.state.base);
+            return Err(OpenError::SnapshotMissing { dir, base, applied: durable });
+        }
+        check_fit(&log.state, durable)?;
+        let source_dir = data_dir.join(SNAPSHOT_DIR);
+        let snapshot_source = SnapshotSource::open(node_id.get(), store.clone(), source_dir)?;
+
+        let mut applier =
+            Applier::open(node_id.get(), store.clone(), &config.limits, identity_file.clone())?;
+        let replayed_bytes = replay(&log, &mut applier, config)?;
+        if formatted {
+            identity_file.set_ready()?;
+        }
+
+        let OpenedLog { mut writer, reader, state, bytes, torn_tail } = log;
+        writer.follow(identity_file.clone());
+        let applied = applier.applied();
+        let begun = begun_snapshot(&home, applied.index)?;
+        let (backlog, unapplied_bytes) =
+            read_backlog(&reader, applied.index, state.last.index, config)?;
+        let recovered = Recovered {
+            ballot: state.ballot,
+            base: state.base,
+            terms: state.terms,
+            last: state.last,
+            commit_hint: state.commit_hint,
+            applied: applied.index,
+            unapplied_bytes,
+            log_bytes: bytes,
+            quarantine: state.quarantine,
+            memberships: state.memberships.clone(),
+        };
+        let raft_seed = boot_seed(seed, node_id, "election timeouts");
+        let mut raft = Raft::new(node_id, config.raft.clone(), recovered, raft_seed, now)?;
+        raft.transfer_when_apply_stalls();
+        let membership = match state.memberships.last() {
+            Some((_index, membership)) => Arc::clone(membership),
+            None => Arc::new(Membership::unknown()),
+        };
+        let report = StartReport {
+            formatted,
+            last: state.last,
+            durable,
+            replayed: applied.index.0 - durable.0,
+            torn_tail,
+            mended: Vec::new(),
+        };
+        let set_aside = SetAside::new(Arc::clone(vfs), data_dir);
+        let mut consensus = Consensus::new(
+            ConsensusParts {
+                node_id,
+                cluster_id: identity.cluster_id,
+                raft,
+                membership,
+                waiting_proposals_max: config.limits.queue,
+                waiting_reads_max: config.raft.max_waiting_reads,
+                storage: config.storage.clone(),
+                history: config.history,
+                applied,
+                backlog,
+                replayed_bytes,
+                received: begun.map(|(_id, index)| index),
+                persist_stall: config.raft.persist_stall,
+                newest_level: config.newest_level,
+                is_whole: state.quarantine.is_none() && !set_aside.is_there()?,
+            },
+            now,
+        );
+        consensus.handle(now, ConsensusInput::Leases(applier.take_lease_news()));
+        Ok(Parts {
+            consensus,
+            log_writer: writer,
+            state_reader: applier.reader(),
+            applier,
+            log_reader: reader,
+            snapshot_source,
+            snapshot_receiver: SnapshotReceiver::new(
+                store,
+                begun.map(|(id, _index)| id),
+                identity_file.clone(),
+            ),
+            peer_pins,
+            space: SpaceWatch::new(Arc::clone(vfs), data_dir, config.storage.space_reserve_bytes),
+            set_aside,
+            identity: identity_file.get(),
+            report,
+        })
+    }
+}
+
+/// How the log is opened; `first` is what a new one begins with.
+pub(crate) fn log_options(
+    config: &ReplicaConfig,
+    identity: &Identity,
+    seed: u64,
+    first: Option<LogState>,
+    helper: bool,
+) -> LogOptions {
+    LogOptions {
+        store_id: identity.store_id(LOG_DIR),
+        segment_bytes: config.storage.log_segment_bytes,
+        epoch_seed: boot_seed(seed, config.node_id, "segment epochs"),
+        bootstrap: first,
+        helper,
+    }
+}
+
+/// How the engine is opened.
+pub(crate) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u64) -> Options {
+    let defaults = Options::new(identity.store_id(STORE_DIR), kv_state::partitions());
+    Options {
+        // Freeing space on a full disk rewrites one table at a time, inside the reserve.
+        table_bytes: match config.storage.space_reserve_bytes {
+            0 => defaults.table_bytes,
+            reserve => (reserve / 4).clamp(1 << 20, defaults.table_bytes),
+        },
+        uid_seed: boot_seed(seed, config.node_id, "table uids"),
+        memtable_bytes: staggered(config.storage.memtable_bytes, config.node_id),
+        cache_bytes: config.storage.block_cache_bytes,
+        space_reserve_bytes: Some(config.storage.space_reserve_bytes),
+        scrub_bytes_per_second: config.storage.scrub_bytes_per_second,
+        events: config.storage.events.clone(),
+        max_open_files: Shares::now().tables,
+        // A replica that cannot read all of its state cannot apply commands to it.
+        refuse_damaged: true,
+        ..defaults
+    }
+}
+
+/// All nodes apply the same. If their memtables were full at the same moment, all would flush at once, and every write would
+/// wait for a busy disk; so each has its own size, up to a quarter smaller.
+fn staggered(memtable_bytes: usize, node: NodeId) -> usize {
+    let sixteenths = usize::try_from(node.get() % 5).unwrap_or(0);
+    memtable_bytes - memtable_bytes / 16 * sixteenths
+}
+
+fn lock_directory(vfs: &dyn Vfs, dir: &Path) -> Result<Arc<dyn VfsLock>, OpenError> {
+    let failed =
+        |operation| move |source| OpenError::Directory { operation, dir: dir.to_owned(), source };
+    create_dir_durable(vfs, dir).map_err(failed("create"))?;
+    match vfs.lock(&dir.join(LOCK_FILE), b"kv-server\n") {
+        Ok(lock) => Ok(lock.into()),
+        Err(error) if error.kind() == io::ErrorKind::WouldBlock => {
+            Err(OpenError::InUse { dir: dir.to_owned() })
+        }
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory => {
+            let reason = "it is a file, not a directory";
+            Err(failed("use")(io::Error::new(io::ErrorKind::NotADirectory, reason)))
+        }
+        Err(error) => Err(failed("lock")(error)),
+    }
+}
+
+/// A directory with data but without `IDENTITY` has lost it: the file is older than the data.
+fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+    let exists = |name: &str| {
+        vfs.exists(&dir.join(name)).map_err(|source| OpenError::Directory {
+            operation: "look into",
+            dir: dir.to_owned(),
+            source,
+        })
+    };
+    if exists(kv_state::identity::IDENTITY_FILE)? {
+        return Ok(());
+    }
+    for (name, held) in [(LOG_DIR, "a log"), (STORE_DIR, "tables")] {
+        if exists(name)? {
+            return Err(IdentityError::Missing { dir: dir.to_owned(), held }.into());
+        }
+    }
+    Ok(())
+}
+
+/// Log and engine have to belong together before anything is replayed.
+fn check_fit(log: &LogState, durable: LogIndex) -> Result<(), StartError> {
+    if durable > log.last.index {
+        return Err(StartError::AppliedBeyondLog { applied: durable, last: log.last });
+    }
+    if log.commit_hint > log.last.index {
+        return Err(StartError::CommitBeyondLog { hint: log.commit_hint, last: log.last });
+    }
+    Ok(())
+}
+
+/// The snapshot that an earlier process has begun to receive, and its index. One that is no longer needed is removed.
+fn begun_snapshot(
+    home: &StoreHome,
+    applied: LogIndex,
+) -> Result<Option<(u128, LogIndex)>, OpenError> {
+    let Some(begun) = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir)? else {
+        return Ok(None);
+    };
+    let index = LogIndex(begun.position().index);
+    if index <= applied {
+        begun.abort()?;
+        return Ok(None);
+    }
+    Ok(Some((begun.id(), index)))
+}
+
+/// Applies what is committed but not in the engine. Returns its bytes.
+fn replay(
+    log: &OpenedLog,
+    applier: &mut Applier,
+    config: &ReplicaConfig,
+) -> Result<u64, OpenError> {
+    let mut bytes = 0;
+    let mut next = applier.applied().index.next();
+    let (begin, end) = (applier.applied().index, log.state.commit_hint);
+    while next <= end {
+        config.progress.set(LogIndex(next.0 - 1 - begin.0), LogIndex(end.0 - begin.0));
+        let entries = log.reader.fetch(next, end, config.storage.replay_chunk_bytes)?;
+        bytes += entries.iter().map(|entry| codec::encoded_len(entry) as u64).sum::<u64>();
+        applier.apply::<()>(&entries, &[])?;
+        next = applier.applied().index.next();
+    }
+    Ok(bytes)
+}
+
+/// Reads the entries above `applied`. Returns their summary and their encoded size.
+fn read_backlog(
+    reader: &LogReader,
+    applied: LogIndex,
+    last: LogIndex,
+    config: &ReplicaConfig,
+) -> Result<(Backlog, usize), OpenError> {
+    let mut backlog = Backlog::default();
+    let mut bytes = 0;
+    let mut next = applied.next();
+    while next <= last {
+        let entries = reader.fetch(next, last, config.storage.replay_chunk_bytes)?;
+        backlog.append(&entries);
+        for entry in &entries {
+            bytes += codec::encoded_len(entry);
+            next = entry.pos.index.next();
+        }
+    }
+    Ok((backlog, bytes))
+}
+
+#[cfg(test)]
+mod tests {
+    use lsm_store::vfs::RealVfs;
+
+    use super::*;
+
+    #[test]
+    fn a_file_in_place_of_the_data_directory_is_named_as_one() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let error = lock_directory(&RealVfs, file.path()).err().unwrap().to_string();
+        assert!(error.ends_with(": it is a file, not a directory"), "{error}");
+    }
+}

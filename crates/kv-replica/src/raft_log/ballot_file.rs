@@ -1,0 +1,300 @@
+//! A second copy of the last ballot: the file `BALLOT`, beside the log.
+//!
+//! A node whose log is damaged can get its entries again from its peers, but not its own promises: the term it has
+//! entered, and its vote in that term. So these are kept apart from the log.
+//!
+//! ```text
+//! 0     a small text file with its checksum, then zeros
+//! 4096  the same once more
+//! ```
+//!
+//! 1. A new ballot overwrites one copy in place, and that is synced before anything that depends on the ballot is
+//!    said to be durable. It costs one sync and needs no room on the disk.
+//! 2. The other copy follows without a sync of its own, and is the first to be overwritten by the next ballot. So
+//!    at any time one copy is on the disk whole, whatever a loss of power does to the other; the later one counts.
+//! 3. Damage to one copy at rest leaves the other.
+//! 4. A file that a newer program wrote is refused and never overwritten: this program cannot read the promises in it.
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use kv_state::small_file::{self, Fields, SmallFileError};
+use lsm_store::{
+    Error,
+    vfs::{Vfs, VfsFile},
+};
+use raft_core::{Ballot, NodeId, Term};
+
+const FILE: &str = "BALLOT";
+const NAME: &str = "kv-server ballot";
+const VERSION: u32 = 1;
+
+/// From one copy to the next: in no file system do they share a block.
+const COPY_BYTES: usize = 4096;
+
+/// The file of one log, open for writing.
+#[derive(Debug)]
+pub(crate) struct BallotFile {
+    file: Arc<dyn VfsFile>,
+    path: PathBuf,
+    log_id: u128,
+    /// Which copy is on the disk for certain.
+    synced: usize,
+}
+
+/// What the file says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Found {
+    /// The last ballot.
+    pub(crate) ballot: Ballot,
+    /// Both copies say so.
+    is_twice: bool,
+}
+
+impl BallotFile {
+    /// Opens the file beside the log in `log_dir`, whose own last ballot is `ballot`; rewrites it if it is
+    /// missing, damaged, or behind. Returns the later of both ballots, which is durable.
+    ///
+    /// # Errors
+    /// `UnknownVersion`, `UnknownFeature`; `Io`.
+    pub(crate) fn open(
+        vfs: &dyn Vfs,
+        log_dir: &Path,
+        log_id: u128,
+        ballot: Ballot,
+    ) -> Result<(Self, Ballot), Error> {
+        let path = log_dir.with_file_name(FILE);
+        let found = match read(vfs, log_dir, log_id) {
+            Err(newer) if newer.is_newer() => return Err(newer),
+            // The log is whole, so whatever else is wrong with the file costs nothing.
+            found => found.ok().flatten(),
+        };
+        let last = found.map_or(ballot, |found| later(found.ballot, ballot));
+        if found != Some(Found { ballot: last, is_twice: true }) {
+            small_file::replace(vfs, &path, &encode(log_id, last).repeat(2)).map_err(of_log)?;
+        }
+        let file = vfs.open_rw(&path).map_err(|source| Error::io("open", &path, source))?;
+        Ok((Self { file, path, log_id, synced: 0 }, last))
+    }
+
+    /// Makes `ballot` durable.
+    ///
+    /// # Errors
+    /// `Io`; final, as of the log.
+    pub(crate) fn write(&mut self, ballot: Ballot) -> Result<(), Error> {
+        let copy = encode(self.log_id, ballot);
+        let path = &self.path;
+        let failed = |operation| move |source| Error::io(operation, path, source);
+        let write = |at: usize| self.file.write_all_at(&copy, (at * COPY_BYTES) as u64);
+        let (first, second) = (1 - self.synced, self.synced);
+        write(first).map_err(failed("write"))?;
+        self.file.sync_data().map_err(failed("sync"))?;
+        write(second).map_err(failed("write"))?;
+        self.synced = first;
+        Ok(())
+    }
+}
+
+/// What the file beside the log in `log_dir` says; `None` if there is none.
+///
+/// # Errors
+/// `UnknownVersion` or `UnknownFeature` if a newer program wrote either copy; `Corruption` if neither can be read, or
+/// they belong to another log; `Io`.
+pub(crate) fn read(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<Option<Found>, Error> {
+    let path = log_dir.with_file_name(FILE);
+    let Some(bytes) = small_file::read_bytes(vfs, &path).map_err(of_log)? else { return Ok(None) };
+    let (first, second) = bytes.split_at(COPY_BYTES.min(bytes.len()));
+    match (decode(&path, first, log_id), decode(&path, second, log_id)) {
+        // The other copy may be from before, or what a crash left of a write.
+        (Err(newer), _) | (_, Err(newer)) if newer.is_newer() => Err(newer),
+        (Ok(first), Ok(second)) => {
+            Ok(Some(Found { ballot: later(first, second), is_twice: first == second }))
+        }
+        (Ok(ballot), Err(_)) | (Err(_), Ok(ballot)) => Ok(Some(Found { ballot, is_twice: false })),
+        (Err(error), Err(_)) => Err(error),
+    }
+}
+
+/// Refuses the file beside the log in `log_dir` if a newer program wrote it.
+pub(super) fn refuse_newer(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<(), Error> {
+    match read(vfs, log_dir, log_id) {
+        Err(newer) if newer.is_newer() => Err(newer),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// As an error of the log.
+fn of_log(error: SmallFileError) -> Error {
+    match error {
+        SmallFileError::Io { operation, path, source } => {
+            Error::io(operation, &path, std::io::Error::new(source.kind(), source))
+        }
+        SmallFileError::UnknownVersion { path, found, supported } => {
+            Error::UnknownVersion { file: path, found, supported }
+        }
+        SmallFileError::Damaged { ref path, .. } => Error::corruption(path, 0, error.to_string()),
+    }
+}
+
+fn decode(path: &Path, copy: &[u8], log_id: u128) -> Result<Ballot, Error> {
+    let text = copy.split(|byte| *byte == 0).next().unwrap_or_default();
+    let fields = match small_file::decode(path, text, NAME, VERSION) {
+        // The number itself may be what is damaged.
+        Err(SmallFileError::UnknownVersion { .. }) if !small_file::is_whole(text) => {
+            return Err(Error::corruption(path, 0, "the checksum does not match"));
+        }
+        fields => fields.map_err(of_log)?,
+    };
+    let (found, ballot, fields) = take_ballot(fields).map_err(of_log)?;
+    if found != log_id {
+        return Err(of_log(fields.damaged("it belongs to another log")));
+    }
+    // Under a checksum that is right.
+    fields.finish().map_err(|_more| Error::unknown_feature(path, 0, "another field"))?;
+    Ok(ballot)
+}
+
+/// The log that a copy belongs to, its ballot, and what else there is.
+fn take_ballot(mut fields: Fields) -> Result<(u128, Ballot, Fields), SmallFileError> {
+    let log = fields.take("log", |text| u128::from_str_radix(text, 16).ok())?;
+    let term = fields.take("term", |text| text.parse().ok().map(Term))?;
+    let voted_for = fields.take("voted_for", |text| match text {
+        "nobody" => Some(None),
+        id => NodeId::new(id.parse().ok()?).map(Some),
+    })?;
+    Ok((log, Ballot { term, voted_for }, fields))
+}
+
+/// One copy.
+fn encode(log_id: u128, ballot: Ballot) -> Vec<u8> {
+    let voted_for = ballot.voted_for.map_or_else(|| "nobody".to_owned(), |id| id.to_string());
+    let fields = [
+        ("log", format!("{log_id:032x}")),
+        ("term", ballot.term.to_string()),
+        ("voted_for", voted_for),
+    ];
+    let mut copy = small_file::encode(NAME, VERSION, &fields).into_bytes();
+    copy.resize(COPY_BYTES, 0);
+    copy
+}
+
+/// The later of two ballots of one node: a vote is given once in a term, and after entering it.
+fn later(one: Ballot, other: Ballot) -> Ballot {
+    let age = |ballot: Ballot| (ballot.term, ballot.voted_for.is_some());
+    if age(one) >= age(other) { one } else { other }
+}
+
+#[cfg(test)]
+mod tests {
+    use lsm_store::vfs::{CrashPolicy, MemVfs};
+
+    use super::*;
+
+    const LOG: &str = "/node/raft-log";
+    const PATH: &str = "/node/BALLOT";
+
+    fn ballot(term: u64, vote: u64) -> Ballot {
+        Ballot { term: Term(term), voted_for: NodeId::new(vote) }
+    }
+
+    fn disk() -> MemVfs {
+        let vfs = MemVfs::new(1);
+        lsm_store::vfs::create_dir_durable(&vfs, Path::new(LOG)).unwrap();
+        vfs
+    }
+
+    fn open(vfs: &MemVfs, of_log: Ballot) -> (BallotFile, Ballot) {
+        BallotFile::open(vfs, Path::new(LOG), 7, of_log).unwrap()
+    }
+
+    fn found(vfs: &MemVfs) -> Option<Ballot> {
+        read(vfs, Path::new(LOG), 7).unwrap().map(|found| found.ballot)
+    }
+
+    #[test]
+    fn the_later_of_the_log_s_ballot_and_the_file_s_counts_and_is_kept() {
+        let vfs = disk();
+        assert_eq!(found(&vfs), None, "no file");
+        for (of_log, expected) in [
+            (ballot(3, 0), ballot(3, 0)),
+            (ballot(3, 2), ballot(3, 2)),
+            (ballot(3, 0), ballot(3, 2)),
+            (ballot(2, 1), ballot(3, 2)),
+            (ballot(4, 0), ballot(4, 0)),
+        ] {
+            assert_eq!(open(&vfs, of_log).1, expected, "the log says {of_log:?}");
+            assert_eq!(found(&vfs), Some(expected), "the log says {of_log:?}");
+        }
+    }
+
+    #[test]
+    fn a_ballot_that_was_written_survives_every_crash_and_the_one_before_a_crash_in_the_write() {
+        for policy in CrashPolicy::ALL {
+            for call in 0..4 {
+                for seed in 0..8 {
+                    let vfs = disk();
+                    let (mut file, _) = open(&vfs, ballot(1, 1));
+                    file.write(ballot(2, 3)).unwrap();
+                    vfs.crash_at(vfs.mutating_calls() + call);
+                    let written = file.write(ballot(3, 0)).is_ok();
+                    vfs.crash(policy, seed);
+                    let after = found(&vfs);
+                    let known = [Some(ballot(3, 0)), Some(ballot(2, 3)).filter(|_| !written)];
+                    assert!(known.contains(&after), "{policy:?}, call {call}: {after:?}");
+                }
+            }
+        }
+    }
+
+    #[test]
+    fn a_flipped_bit_costs_nothing_and_both_copies_are_made_good() {
+        let vfs = disk();
+        let (file, _) = open(&vfs, ballot(5, 2));
+        drop(file);
+        let text = vfs.content(Path::new(PATH)).unwrap();
+        let used = text.iter().position(|byte| *byte == 0).unwrap();
+        for at in (0..used).chain(COPY_BYTES..COPY_BYTES + used) {
+            vfs.flip(Path::new(PATH), at as u64, 1 << (at % 8)).unwrap();
+            assert_eq!(found(&vfs), Some(ballot(5, 2)), "byte {at}");
+            open(&vfs, ballot(1, 0));
+            assert_eq!(vfs.content(Path::new(PATH)).unwrap(), text, "byte {at}: both are whole");
+        }
+        for at in [5, COPY_BYTES + 5] {
+            vfs.flip(Path::new(PATH), at as u64, 1).unwrap();
+        }
+        let error = read(&vfs, Path::new(LOG), 7).unwrap_err();
+        assert!(matches!(error, Error::Corruption { .. }), "neither is whole: {error}");
+        assert!(read(&vfs, Path::new(LOG), 8).is_err(), "another log's");
+    }
+
+    #[test]
+    fn a_newer_program_s_ballot_is_refused_and_never_written_over() {
+        let copy = |version, more: &[(&str, String)]| {
+            let fields = [("log", "7"), ("term", "9"), ("voted_for", "2")];
+            let fields = fields.map(|(field, value)| (field, value.to_owned()));
+            let text = small_file::encode(NAME, version, &[&fields[..], more].concat());
+            let mut copy = text.into_bytes();
+            copy.resize(COPY_BYTES, 0);
+            copy
+        };
+        let (old, next) = (copy(VERSION, &[]), copy(VERSION + 1, &[]));
+        let longer = copy(VERSION, &[("weight", "3".to_owned())]);
+        let torn = [&next[..30], &vec![0; COPY_BYTES - 30]].concat();
+        let path = Path::new(PATH);
+        for copies in
+            [[&next, &next], [&next, &old], [&old, &next], [&torn, &next], [&old, &longer]]
+        {
+            let vfs = disk();
+            let bytes = copies.map(Vec::as_slice).concat();
+            vfs.create_new(path).unwrap().write_all_at(&bytes, 0).unwrap();
+            let error = BallotFile::open(&vfs, Path::new(LOG), 7, ballot(20, 1)).unwrap_err();
+            assert!(error.is_newer() && error.to_string().contains(PATH), "{error}");
+            assert_eq!(vfs.content(path).unwrap(), bytes, "not a byte was changed");
+        }
+        let vfs = disk();
+        vfs.create_new(path).unwrap().write_all_at(&[torn, old].concat(), 0).unwrap();
+        assert_eq!(open(&vfs, ballot(1, 0)).1, ballot(9, 2), "a torn copy is no version");
+    }
+}

@@ -1,0 +1,77 @@
+//! Logs of which a newer program wrote a part, and of several versions.
+
+use std::{path::Path, sync::Arc};
+
+use kv_state::level::Level;
+use lsm_store::{
+    Error,
+    formats::Formats,
+    journal::{Journal, JournalOptions},
+    vfs::{MemVfs, Vfs},
+};
+use raft_core::{LogIndex, LogPos};
+
+use super::{
+    KIND_WRITES, OpenedLog, record,
+    salvage::SalvagedLog,
+    tests::{DIR, STORE, fetch, reopen, try_open, write_committed},
+};
+
+#[test]
+fn what_is_left_of_a_damaged_log_is_not_given_up_if_a_newer_program_wrote_some_of_it() {
+    let vfs = MemVfs::new(1);
+    let OpenedLog { mut writer, .. } = reopen(&vfs);
+    write_committed(&mut writer, 1..=30, &mut 0);
+    drop(writer);
+    vfs.kill();
+    let salvage = |vfs: &MemVfs| {
+        SalvagedLog::read(vfs, Path::new(DIR), STORE, LogPos::default()).map(|log| log.last)
+    };
+    assert!(salvage(&vfs).is_ok(), "all of it is of this program");
+    let state = reopen(&vfs.fork()).state;
+    let mut unit = Vec::new();
+    record::encode_write_into(None, None, LogIndex(0), &[], &mut unit);
+    unit[0] = record::RECORD_FORMAT + 1;
+    for (kind, unit) in [(KIND_WRITES, unit), (KIND_WRITES + 1, Vec::new())] {
+        let vfs = vfs.fork();
+        let as_dyn: Arc<dyn Vfs> = Arc::new(vfs.clone());
+        let options = JournalOptions::new(STORE, 9);
+        let (mut journal, recovery) = Journal::open(as_dyn, Path::new(DIR), options).unwrap();
+        assert!(recovery.count() > 30, "all are there");
+        let mut put_head = |out: &mut Vec<u8>| record::encode_head_into(&state, out);
+        journal.append(kind, 31, &[&unit], &mut put_head).unwrap();
+        journal.sync().unwrap();
+        drop(journal);
+        vfs.kill();
+        let newest = try_open(&vfs, None).unwrap_err();
+        assert!(newest.is_newer(), "not damaged: {newest}");
+        vfs.flip(Path::new("/node/log/0000000000000001.wal"), 2000, 1).unwrap();
+        let error = try_open(&vfs, None).unwrap_err();
+        assert!(matches!(error, Error::Corruption { .. }), "damage comes first: {error}");
+        let error = salvage(&vfs).unwrap_err();
+        assert!(error.is_newer(), "{error}");
+    }
+}
+
+#[test]
+fn a_raised_log_goes_on_in_the_new_version_and_reads_both() {
+    let vfs = MemVfs::new(1);
+    let OpenedLog { mut writer, .. } = reopen(&vfs);
+    let mut seq = 0;
+    write_committed(&mut writer, 1..=3, &mut seq);
+    let identity = crate::testing::identity_file(Arc::new(vfs.clone()), Path::new("/node"));
+    writer.follow(identity.clone());
+    write_committed(&mut writer, 4..=4, &mut seq);
+    identity.raise_level(Level::NEWEST.next()).unwrap();
+    write_committed(&mut writer, 5..=6, &mut seq);
+    drop(writer);
+    vfs.kill();
+    let version = |path: &Path| vfs.content(path).unwrap()[8..12].to_vec();
+    let mut segments = vfs.list(Path::new(DIR)).unwrap();
+    segments.retain(|path| path.extension().is_some());
+    let versions: Vec<_> = segments.iter().map(|path| version(path)).collect();
+    let expected = [Formats::OLDEST, Formats::PRETENDED];
+    assert_eq!(versions, expected.map(|formats| formats.number().to_le_bytes().to_vec()));
+    let OpenedLog { reader, .. } = reopen(&vfs);
+    assert_eq!(fetch(&reader, 1, 6, usize::MAX).unwrap().len(), 6, "old and new");
+}

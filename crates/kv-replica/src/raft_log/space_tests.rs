@@ -1,0 +1,51 @@
+//! Disks that refuse to be written to where space was reserved, as file systems do that never write in place.
+
+use std::sync::Arc;
+
+use kv_state::jobs::{LogDone, LogJob};
+use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
+use raft_core::{Ballot, LogIndex, PersistSeq, Term, WriteOp};
+
+use super::{
+    OpenedLog,
+    tests::{entry, reopen},
+};
+
+/// A unit of one entry, in a term of its own.
+fn unit(seq: u64) -> LogJob {
+    LogJob::Write(WriteOp {
+        seq: PersistSeq(seq),
+        ballot: Some(Ballot { term: Term(seq), voted_for: None }),
+        truncate_from: None,
+        append: Arc::from([entry(seq, seq, 100)]),
+        commit_hint: LogIndex(0),
+    })
+}
+
+#[test]
+fn what_the_disk_has_no_room_for_waits_and_is_written_later() {
+    for file in ["", ".wal", "BALLOT"] {
+        let vfs = MemVfs::new(1);
+        let OpenedLog { mut writer, .. } = reopen(&vfs);
+        assert_eq!(writer.handle(vec![unit(1)]), LogDone::Persisted { upto: PersistSeq(1) });
+        let full = Fault {
+            ops: OpSet::WRITES,
+            when: FaultWhen::Always,
+            kind: FaultKind::NoSpace,
+            path_contains: file.to_owned(),
+        };
+        vfs.add_fault(full);
+        for jobs in [vec![unit(2), unit(3)], vec![unit(4)], Vec::new()] {
+            assert_eq!(writer.handle(jobs), LogDone::Persisted { upto: PersistSeq(1) }, "{file}");
+            assert!(writer.lacks_room(), "{file}: it says that it waits");
+            writer.note_durable().unwrap();
+        }
+        vfs.clear_faults();
+        assert_eq!(writer.handle(Vec::new()), LogDone::Persisted { upto: PersistSeq(4) }, "{file}");
+        assert!(!writer.lacks_room(), "{file}");
+        drop(writer);
+        vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
+        let state = reopen(&vfs).state;
+        assert_eq!((state.last.index, state.ballot.term), (LogIndex(4), Term(4)), "{file}");
+    }
+}

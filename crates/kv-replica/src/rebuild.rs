@@ -1,0 +1,335 @@
+//! What a start does about damage: it sets the damaged part aside, and the node gets the data again from its peers.
+//!
+//! ```text
+//! damaged       the others                         what is done
+//! engine        the log begins at index 1          a new engine; the log is applied from its beginning
+//! engine        the log was cut                    a new engine and a new log
+//! log           the engine is intact, and the log  a new log that begins after what the engine holds
+//!               still tells its state there
+//! log           anything else                      a new engine and a new log
+//! log, ballot                                      the start is refused: the node's votes are lost
+//! ```
+//!
+//! 1. A new log begins in quarantine ([`raft_core::Quarantine`]), until it holds everything that the old one had or, if
+//!    that is not certain, until an entry of a later term is committed.
+//! 2. Nothing is set aside in a cluster without another voter, which would have the data.
+//! 3. Nothing is set aside if a newer program wrote any of it: that program can read it.
+//! 4. What is set aside goes to `damaged/` under a name of its own, and stays until the node has recovered everything.
+//! 5. After a crash at any point, the next start continues: the new log is complete before the old one is moved away, and
+//!    is then renamed. Any other intermediate state is repaired like the damage itself.
+
+use std::{
+    collections::BTreeSet,
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use kv_state::{
+    ApplyError,
+    damage::damaged_file,
+    identity::{Identity, IdentityError},
+    small_file::{self, SmallFileError},
+};
+use lsm_store::{
+    Error, Executor, Position, Store, formats,
+    vfs::{Vfs, VfsLock, create_dir_durable},
+};
+use raft_core::{LogIndex, LogPos, Membership, NodeId, Quarantine, StartError, Term, Voters};
+
+use crate::{
+    FetchError, OpenError, ReplicaConfig,
+    open::{LOG_DIR, STORE_DIR, log_options, store_options},
+    raft_log::{self, LogState, ballot_file, salvage::SalvagedLog},
+};
+
+/// The new log, until it has its name.
+const NEW_LOG_DIR: &str = "raft-log.new";
+const DAMAGED_DIR: &str = "damaged";
+/// While this file is there, the engine counts as damaged.
+const CONDEMNED_FILE: &str = "CONDEMNED";
+
+/// What was set aside in a data directory.
+#[derive(Clone, Debug)]
+pub struct SetAside {
+    vfs: Arc<dyn Vfs>,
+    dir: PathBuf,
+}
+
+impl SetAside {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, data_dir: &Path) -> Self {
+        Self { vfs, dir: data_dir.join(DAMAGED_DIR) }
+    }
+
+    /// Whether there is any.
+    pub(crate) fn is_there(&self) -> Result<bool, OpenError> {
+        self.vfs.exists(&self.dir).map_err(failed("look for", &self.dir))
+    }
+
+    /// Removes it, once the node has recovered everything. May block on the disk for long. What cannot be removed is
+    /// removed after the next start.
+    ///
+    /// # Errors
+    /// What the file system says.
+    pub fn remove(&self) -> io::Result<()> {
+        if !self.vfs.exists(&self.dir)? {
+            return Ok(());
+        }
+        remove_tree(&*self.vfs, &self.dir)?;
+        self.dir.parent().map_or(Ok(()), |parent| self.vfs.sync_dir(parent))
+    }
+}
+
+pub(crate) fn remove_tree(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
+    for path in vfs.list(dir)? {
+        if vfs.unlink(&path).is_err() {
+            remove_tree(vfs, &path)?;
+        }
+    }
+    vfs.remove_dir(dir)
+}
+
+/// Notes that the engine holds wrong data though its files are intact: the next start treats it as damaged.
+pub fn condemn_store(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), SmallFileError> {
+    small_file::replace(vfs, &data_dir.join(CONDEMNED_FILE), b"")
+}
+
+/// What [`condemn_store`] has noted, as damage.
+pub(crate) fn check_condemned(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
+    let note = data_dir.join(CONDEMNED_FILE);
+    if !vfs.exists(&note).map_err(failed("look for", &note))? {
+        return Ok(());
+    }
+    let detail = "the data differ from those of the other nodes";
+    Err(Error::corruption(&data_dir.join(STORE_DIR), 0, detail).into())
+}
+
+/// The engine was set aside.
+pub(crate) fn acquit(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
+    let note = data_dir.join(CONDEMNED_FILE);
+    match vfs.exists(&note).map_err(failed("look for", &note))? {
+        true => vfs.unlink(&note).map_err(failed("remove", &note)),
+        false => Ok(()),
+    }
+}
+
+/// A data directory whose replica is not open, because something in it is damaged.
+pub(crate) struct Damaged<'a> {
+    pub(crate) vfs: &'a Arc<dyn Vfs>,
+    pub(crate) dir: &'a Path,
+    pub(crate) config: &'a ReplicaConfig,
+    pub(crate) identity: &'a Identity,
+    pub(crate) lock: &'a Arc<dyn VfsLock>,
+    pub(crate) seed: u64,
+}
+
+/// Finishes the exchange of logs that a crash interrupted.
+pub(crate) fn finish_exchange(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+    let (log, new) = (dir.join(LOG_DIR), dir.join(NEW_LOG_DIR));
+    if !vfs.exists(&new).map_err(failed("look for", &new))? {
+        return Ok(());
+    }
+    if vfs.exists(&log).map_err(failed("look for", &log))? {
+        // It may be incomplete, and is created again if it is still needed.
+        return remove_tree(vfs, &new).map_err(failed("remove", &new));
+    }
+    vfs.rename(&new, &log).map_err(failed("rename", &new))?;
+    vfs.sync_dir(dir).map_err(failed("sync", dir))
+}
+
+impl Damaged<'_> {
+    /// Sets the damaged part aside, so that the replica opens at the next attempt. Returns a sentence that says what was
+    /// done.
+    ///
+    /// # Errors
+    /// The error itself if it is not damage; [`OpenError::OnlyCopy`], [`OpenError::BallotLost`]; that a newer program
+    /// wrote any of it.
+    pub(crate) fn mend(&self, damage: OpenError) -> Result<String, OpenError> {
+        let Some(part) = self.part_of(&damage) else { return Err(damage) };
+        for part in [LOG_DIR, STORE_DIR] {
+            formats::newest_in(&**self.vfs, &self.dir.join(part))?;
+        }
+        if part == STORE_DIR {
+            match self.open_log() {
+                Ok(Some(log)) => return self.replace_engine(damage, log),
+                Err(newer) if newer.is_newer() => return Err(newer.into()),
+                Ok(None) | Err(_) => {}
+            }
+        }
+        self.replace_log(damage)
+    }
+
+    /// Which directory is damaged, if that is what the error means.
+    fn part_of(&self, error: &OpenError) -> Option<&'static str> {
+        match error {
+            OpenError::Storage(error) | OpenError::Apply(ApplyError::Engine(error)) => {
+                let file = damaged_file(error)?;
+                let is_in = |part: &&str| file.starts_with(self.dir.join(part));
+                [LOG_DIR, STORE_DIR].into_iter().find(is_in)
+            }
+            // It has lost its end, or is an old copy.
+            OpenError::Replay(FetchError::Damaged { .. })
+            | OpenError::Identity(IdentityError::LogLost { .. })
+            | OpenError::Consensus(StartError::AppliedBeyondLog { .. }) => Some(LOG_DIR),
+            // The same of the engine.
+            OpenError::SnapshotMissing { .. } => Some(STORE_DIR),
+            OpenError::Directory { .. }
+            | OpenError::InUse { .. }
+            | OpenError::Identity(_)
+            | OpenError::Peers(_)
+            | OpenError::Replay(_)
+            | OpenError::Apply(_)
+            | OpenError::Consensus(_)
+            | OpenError::OnlyCopy { .. }
+            | OpenError::BallotLost { .. } => None,
+        }
+    }
+
+    fn open_log(&self) -> Result<Option<LogState>, Error> {
+        let options = log_options(self.config, self.identity, self.seed, None, false);
+        let dir = self.dir.join(LOG_DIR);
+        let opened = raft_log::open(Arc::clone(self.vfs), &dir, options, Arc::clone(self.lock))?;
+        Ok(opened.map(|log| log.state))
+    }
+
+    /// The log is intact.
+    fn replace_engine(&self, damage: OpenError, log: LogState) -> Result<String, OpenError> {
+        if log.base.index == LogIndex(0) {
+            self.set_aside(STORE_DIR)?;
+            return Ok(self.tell(&damage, "the state is rebuilt from the log"));
+        }
+        let membership = log.memberships.last().map(|(_at, membership)| membership);
+        let damage = self.check_for_others(membership.map(|it| &**it), damage)?;
+        let quarantine = quarantine(log.quarantine, Some(log.last.index), log.ballot.term);
+        self.set_aside(STORE_DIR)?;
+        self.exchange_log(LogState {
+            ballot: log.ballot,
+            quarantine: Some(quarantine),
+            ..self.first_state()
+        })?;
+        Ok(self.tell(&damage, "the data is recovered from the other nodes"))
+    }
+
+    fn replace_log(&self, damage: OpenError) -> Result<String, OpenError> {
+        let dir = self.dir.join(LOG_DIR);
+        let log_id = self.identity.store_id(LOG_DIR);
+        let ballot = match ballot_file::read(&**self.vfs, &dir, log_id) {
+            Ok(Some(found)) => found.ballot,
+            Err(newer) if newer.is_newer() => return Err(newer.into()),
+            Ok(None) | Err(_) => return Err(self.ballot_lost(damage)),
+        };
+        let held = self.engine_position()?;
+        let salvaged = SalvagedLog::read(&**self.vfs, &dir, log_id, held.unwrap_or_default())?;
+        let damage = self.check_for_others(salvaged.membership.as_deref(), damage)?;
+        let had = salvaged.last.map(|last| last.max(held.unwrap_or_default().index));
+        let quarantine = Some(quarantine(salvaged.quarantine, had, ballot.term));
+        if let Some(after) = salvaged.after {
+            let base = after.base.index;
+            self.exchange_log(LogState { ballot, quarantine, ..after })?;
+            let what = format!("everything after index {base} is recovered from the other nodes");
+            return Ok(self.tell(&damage, &what));
+        }
+        self.set_aside(STORE_DIR)?;
+        self.exchange_log(LogState { ballot, quarantine, ..self.first_state() })?;
+        Ok(self.tell(&damage, "the data is recovered from the other nodes"))
+    }
+
+    /// What the engine holds; `None` if it is damaged too.
+    fn engine_position(&self) -> Result<Option<LogPos>, OpenError> {
+        let options = store_options(self.config, self.identity, self.seed);
+        let dir = self.dir.join(STORE_DIR);
+        match Store::open(Arc::clone(self.vfs), &dir, options, Executor::Inline) {
+            Ok(store) => {
+                let Position { index, term, .. } = store.durable_position();
+                Ok(Some(LogPos { term: Term(term), index: LogIndex(index) }))
+            }
+            Err(newer) if newer.is_newer() => Err(newer.into()),
+            Err(_damaged) => Ok(None),
+        }
+    }
+
+    /// An empty log, as that of a new node.
+    fn first_state(&self) -> LogState {
+        LogState::bootstrap(self.config.initial_membership.clone())
+    }
+
+    /// Returns the damage if there is another voter, which has the data.
+    fn check_for_others(
+        &self,
+        known: Option<&Membership>,
+        damage: OpenError,
+    ) -> Result<OpenError, OpenError> {
+        let membership = known.unwrap_or(&self.config.initial_membership);
+        if is_only_voter(membership, self.config.node_id) {
+            let store = self.dir.join(STORE_DIR);
+            return Err(OpenError::OnlyCopy { damage: Box::new(damage), store });
+        }
+        Ok(damage)
+    }
+
+    fn ballot_lost(&self, damage: OpenError) -> OpenError {
+        let node = self.config.node_id;
+        let info = self.config.initial_membership.nodes().get(&node);
+        let addresses = info.map_or_else(
+            || "PEER_ADDR/CLIENT_ADDR".to_owned(),
+            |info| format!("{}/{}", info.peer_addr, info.client_addr),
+        );
+        OpenError::BallotLost { damage: Box::new(damage), node, addresses }
+    }
+
+    /// Puts a new log in the place of the damaged one.
+    fn exchange_log(&self, first: LogState) -> Result<(), OpenError> {
+        let new = self.dir.join(NEW_LOG_DIR);
+        let options = log_options(self.config, self.identity, self.seed, Some(first), false);
+        drop(raft_log::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?);
+        self.set_aside(LOG_DIR)?;
+        finish_exchange(&**self.vfs, self.dir)
+    }
+
+    fn set_aside(&self, part: &str) -> Result<(), OpenError> {
+        let from = self.dir.join(part);
+        let exists = |path: &Path| self.vfs.exists(path).map_err(failed("look for", path));
+        if !exists(&from)? {
+            return Ok(());
+        }
+        let aside = self.dir.join(DAMAGED_DIR);
+        create_dir_durable(&**self.vfs, &aside).map_err(failed("create", &aside))?;
+        let mut number = 1;
+        while exists(&aside.join(format!("{part}-{number}")))? {
+            number += 1;
+        }
+        let to = aside.join(format!("{part}-{number}"));
+        self.vfs.rename(&from, &to).map_err(failed("rename", &from))?;
+        self.vfs.sync_dir(&aside).map_err(failed("sync", &aside))?;
+        self.vfs.sync_dir(self.dir).map_err(failed("sync", self.dir))
+    }
+
+    fn tell(&self, damage: &OpenError, what: &str) -> String {
+        format!(
+            "{damage}; it was set aside in {}, and {what}",
+            self.dir.join(DAMAGED_DIR).display()
+        )
+    }
+}
+
+/// Whether no other node is certain to have everything that is committed.
+pub(crate) fn is_only_voter(membership: &Membership, node: NodeId) -> bool {
+    let is_only = |voters: &BTreeSet<NodeId>| voters.len() == 1 && voters.contains(&node);
+    match membership.voters() {
+        Voters::Uniform(voters) => is_only(voters),
+        Voters::Joint { old, new } => is_only(old) || is_only(new),
+    }
+}
+
+/// How long a node must not vote that had everything up to `had`, if that is known, and was in quarantine `before`.
+fn quarantine(before: Option<Quarantine>, had: Option<LogIndex>, term: Term) -> Quarantine {
+    match (before, had) {
+        (None, Some(had)) => Quarantine::Until(had),
+        (Some(Quarantine::Until(before)), Some(had)) => Quarantine::Until(before.max(had)),
+        (Some(Quarantine::After(_)), _) | (_, None) => Quarantine::After(term),
+    }
+}
+
+fn failed<'a>(operation: &'static str, path: &'a Path) -> impl FnOnce(io::Error) -> OpenError + 'a {
+    move |source| OpenError::Directory { operation, dir: path.to_owned(), source }
+}

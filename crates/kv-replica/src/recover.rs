@@ -1,0 +1,341 @@
+//! [`recover`]: makes a new cluster of one node from the data of one node of an old cluster whose majority is lost for
+//! good.
+//!
+//! ```text
+//! old directory                                    new directory, under another name until it is complete
+//! engine: what is in tables        ── copied ───►  engine
+//! log: everything after that       ── copied ───►  log: begins after the tables; this node is the only member
+//! ```
+//!
+//! 1. The old node is only opened, as at any start: it could still return to its cluster.
+//! 2. The rest of its log is copied whether or not it is known to be committed, since it holds every acknowledged write that
+//!    reached this node. Writes that did not reach it are lost.
+//! 3. The new cluster has an id of its own, so that it refuses nodes of the old one, and never reuses a node id.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    io,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use kv_state::{
+    identity::{IDENTITY_FILE, Identity, IdentityError},
+    level::Level,
+    limits::Limits,
+};
+use lsm_store::{Executor, vfs::Vfs};
+use raft_core::{
+    Ballot, Body, Entry, FetchId, LogIndex, LogPos, Membership, MembershipError, Micros, NodeId,
+    NodeInfo, PersistSeq, SnapshotMeta, WriteOp,
+};
+use xxhash_rust::xxh3::xxh3_128;
+
+use crate::{
+    ApplyDone, ApplyJob, FetchError, HistoryConfig, LogDone, LogJob, OpenError, Parts,
+    ReplicaConfig, SnapshotJob, SnapshotNews, StorageConfig, open,
+    rebuild::remove_tree,
+    snapshot::{Received, SnapshotAnswer},
+};
+
+/// The name of the new directory until it is complete, or the end of its name.
+const DRAFT: &str = ".incomplete";
+
+/// Entries copied at once, in bytes.
+const CHUNK_BYTES: usize = 4 << 20;
+
+/// A cluster that was made of one node's data.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Recovery {
+    /// Its only node; the id is as before.
+    pub node_id: NodeId,
+    /// Where it is reached, as before.
+    pub info: NodeInfo,
+    /// The id of the new cluster.
+    pub cluster_id: u128,
+    /// The last entry of the log that was found. The node where this is the latest, by term first, has the most.
+    pub last: LogPos,
+    /// How many entries at its end were not known to be committed.
+    pub uncertain: u64,
+    /// The store's revision.
+    pub revision: u64,
+    /// Whether the node had never lost data without recovering it; otherwise another node may have more.
+    pub was_whole: bool,
+}
+
+/// Why nothing was recovered. The old directory is as it was.
+#[derive(Debug, thiserror::Error)]
+pub enum RecoverError {
+    /// There is no node's data.
+    #[error("{dir} is not the data directory of a node: it has no IDENTITY file")]
+    Nothing {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// There is something in the new directory.
+    #[error("{dir} is not empty: name an empty directory, or one that does not exist")]
+    Exists {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// The node does not know who belongs to its cluster.
+    #[error("the node of {dir} never received the list of members: use another node's data")]
+    Stranger {
+        /// The directory.
+        dir: PathBuf,
+    },
+    /// A replica cannot be opened: damage is named.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The old identity cannot be read.
+    #[error(transparent)]
+    Identity(#[from] IdentityError),
+    /// The old log cannot be read.
+    #[error("the log cannot be copied: {0}")]
+    Log(#[from] FetchError),
+    /// The tables cannot be copied, or the new log not be written.
+    #[error("the data cannot be copied: {reason}")]
+    Copy {
+        /// What failed.
+        reason: String,
+    },
+    /// The new directory cannot get its name.
+    #[error("cannot {operation} {path}: {source}")]
+    Directory {
+        /// What was tried.
+        operation: &'static str,
+        /// With what.
+        path: PathBuf,
+        /// What the file system said.
+        source: io::Error,
+    },
+}
+
+/// Makes a cluster of one node in `to`, which must be empty or not exist, from the data of a stopped node in `from`.
+///
+/// Blocks for as long as it takes to copy everything. `seed` is as for [`open`].
+///
+/// # Errors
+/// [`RecoverError`]. After a crash there is no node in `to`, or it is complete.
+pub fn recover(
+    vfs: &Arc<dyn Vfs>,
+    from: &Path,
+    to: &Path,
+    seed: u64,
+) -> Result<Recovery, RecoverError> {
+    let failed = |operation, path: &Path| {
+        let path = path.to_owned();
+        move |source| RecoverError::Directory { operation, path, source }
+    };
+    let is_there = vfs.exists(to).map_err(failed("look for", to))?;
+    if is_there && !vfs.list(to).map_err(failed("list", to))?.iter().all(|path| is_nothing(path)) {
+        return Err(RecoverError::Exists { dir: to.to_owned() });
+    }
+    let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
+        super::refuse_etcd_directory(&**vfs, from)?;
+        return Err(RecoverError::Nothing { dir: from.to_owned() });
+    };
+    let node_id = identity.node_id;
+    let draft = match is_there {
+        // It may be a file system of its own: what is made beside it could not be moved there.
+        true => to.join(DRAFT),
+        false => {
+            let mut draft = to.as_os_str().to_owned();
+            draft.push(DRAFT);
+            PathBuf::from(draft)
+        }
+    };
+    if vfs.exists(&draft).map_err(failed("look for", &draft))? {
+        remove_tree(&**vfs, &draft).map_err(failed("remove", &draft))?;
+    }
+
+    let mut old =
+        open_replica(vfs, from, node_id, identity.cluster_id, Membership::unknown(), seed)?;
+    let (status, last) = (old.consensus.status(), old.report.last);
+    let Some(info) = status.membership.nodes().get(&node_id).cloned() else {
+        return Err(RecoverError::Stranger { dir: from.to_owned() });
+    };
+    let alone = alone(node_id, &info, status.membership.highest_id()).map_err(copy_failed)?;
+    let cluster_id = next_cluster_id(identity.cluster_id, status.last_index, seed);
+    let mut new = open_replica(vfs, &draft, node_id, cluster_id, alone.clone(), seed)?;
+
+    let ballot = Some(Ballot { term: status.term, voted_for: None });
+    let after = copy_tables(&mut old, &mut new, node_id, ballot, &alone)?;
+    copy_log(&old, &mut new, ballot, after, status.last_index)?;
+    drop((old, new));
+    // It is complete if it can be opened.
+    let new = open_replica(vfs, &draft, node_id, cluster_id, Membership::unknown(), seed)?;
+    let revision = new.consensus.status().applied.revision;
+    drop(new);
+    if is_there {
+        move_content(&**vfs, &draft, to)?;
+    } else {
+        vfs.rename(&draft, to).map_err(failed("rename", &draft))?;
+        let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
+        let parent = parent.unwrap_or_else(|| Path::new("."));
+        vfs.sync_dir(parent).map_err(failed("sync", parent))?;
+    }
+    Ok(Recovery {
+        node_id,
+        info,
+        cluster_id,
+        last,
+        uncertain: last.index.0 - status.commit_index.0,
+        revision,
+        was_whole: status.is_whole,
+    })
+}
+
+/// Whether a directory with nothing but this is empty: a new file system, or what an earlier attempt left.
+fn is_nothing(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name == "lost+found" || name == DRAFT)
+}
+
+/// Moves everything in `from` to `to`. The identity comes last: without it no node starts there.
+fn move_content(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), RecoverError> {
+    let failed = |operation, path: &Path| {
+        let path = path.to_owned();
+        move |source| RecoverError::Directory { operation, path, source }
+    };
+    let identity = from.join(IDENTITY_FILE);
+    let mut content = vfs.list(from).map_err(failed("list", from))?;
+    content.retain(|path| *path != identity);
+    for path in content.iter().chain([&identity]) {
+        if *path == identity {
+            vfs.sync_dir(to).map_err(failed("sync", to))?;
+        }
+        let name = path.file_name().unwrap_or_default();
+        vfs.rename(path, &to.join(name)).map_err(failed("rename", path))?;
+    }
+    vfs.remove_dir(from).map_err(failed("remove", from))?;
+    vfs.sync_dir(to).map_err(failed("sync", to))
+}
+
+fn copy_failed(error: impl ToString) -> RecoverError {
+    RecoverError::Copy { reason: error.to_string() }
+}
+
+/// The membership of one voter in which no id is given again that the old cluster gave.
+fn alone(
+    node_id: NodeId,
+    info: &NodeInfo,
+    highest_id: NodeId,
+) -> Result<Membership, MembershipError> {
+    let info = NodeInfo { storage_id: None, ..info.clone() };
+    let (nodes, voters) = (BTreeMap::from([(node_id, info)]), BTreeSet::from([node_id]));
+    let voters = raft_core::Voters::Uniform(voters);
+    Membership::from_parts(voters, BTreeSet::new(), BTreeSet::new(), nodes, highest_id)
+}
+
+fn next_cluster_id(old: u128, last: LogIndex, seed: u64) -> u128 {
+    let mut bytes = b"kv cluster, recovered\0".to_vec();
+    bytes.extend_from_slice(&old.to_le_bytes());
+    bytes.extend_from_slice(&last.0.to_le_bytes());
+    bytes.extend_from_slice(&seed.to_le_bytes());
+    xxh3_128(&bytes)
+}
+
+fn open_replica(
+    vfs: &Arc<dyn Vfs>,
+    dir: &Path,
+    node_id: NodeId,
+    cluster_id: u128,
+    initial_membership: Membership,
+    seed: u64,
+) -> Result<Parts<()>, OpenError> {
+    let config = ReplicaConfig {
+        progress: Arc::default(),
+        node_id,
+        cluster_id,
+        initial_membership,
+        // Damage is an error, not set aside: there is no other node to get the data from.
+        raft: raft_core::Config { quarantine: false, ..raft_core::Config::default() },
+        limits: Limits::default(),
+        history: HistoryConfig::default(),
+        storage: StorageConfig { space_reserve_bytes: 0, ..StorageConfig::default() },
+        newest_level: Level::NEWEST,
+    };
+    open(Arc::clone(vfs), dir, &config, Executor::Inline, seed, Micros(0))
+}
+
+/// Copies what is in tables, all that the old node knows to be committed, and begins the new log after it. Returns
+/// its end.
+fn copy_tables(
+    old: &mut Parts<()>,
+    new: &mut Parts<()>,
+    node_id: NodeId,
+    ballot: Option<Ballot>,
+    alone: &Membership,
+) -> Result<LogIndex, RecoverError> {
+    if old.applier.applied().index == LogIndex(0) {
+        return Ok(LogIndex(0));
+    }
+    let (done, _nobody) = old.applier.handle::<()>(ApplyJob::Flush);
+    if !matches!(done, ApplyDone::Applied(_)) {
+        return Err(copy_failed(done.reason()));
+    }
+    let (now, id) = (Micros(0), FetchId(0));
+    let fetch = SnapshotJob::Fetch { id, from: node_id, at_least: LogIndex(1) };
+    let mut received = new.snapshot_receiver.handle(fetch);
+    let meta = loop {
+        let Received { question, news } = received;
+        match (question, news) {
+            (_, Some(SnapshotNews::Staged { meta, .. })) => break meta,
+            (_, Some(SnapshotNews::Failed { reason, .. })) => return Err(copy_failed(reason)),
+            (None, _) => return Err(copy_failed("nothing is asked for")),
+            (Some(question), _) => {
+                let source = &mut old.snapshot_source;
+                if source.has_to_make(now, &question.ask) {
+                    let meta_of = |index| {
+                        let meta = old.consensus.snapshot_meta(index)?;
+                        Some(SnapshotMeta { membership: Arc::new(alone.clone()), ..meta })
+                    };
+                    source.make(now, meta_of).map_err(copy_failed)?;
+                }
+                let result = source.answer(now, question.ask).map_err(|error| error.to_string());
+                received = new.snapshot_receiver.answer(SnapshotAnswer { id, result });
+            }
+        }
+    };
+    // There is no one else to ask.
+    old.snapshot_source.expire(Micros(u64::MAX));
+    let after = meta.pos.index;
+    write(new, LogJob::Install { seq: PersistSeq(1), ballot, meta })?;
+    Ok(after)
+}
+
+/// Copies the entries after `after`, as committed. Who belonged to the old cluster is left out.
+fn copy_log(
+    old: &Parts<()>,
+    new: &mut Parts<()>,
+    ballot: Option<Ballot>,
+    after: LogIndex,
+    last: LogIndex,
+) -> Result<(), RecoverError> {
+    let (mut next, mut seq) = (after.next(), PersistSeq(2));
+    while next <= last {
+        let mut entries = old.log_reader.fetch(next, last, CHUNK_BYTES)?;
+        for entry in &mut entries {
+            if let Body::Config(_) = entry.body {
+                *entry = Entry { pos: entry.pos, body: Body::Noop };
+            }
+        }
+        let Some(commit_hint) = entries.last().map(|entry| entry.pos.index) else { break };
+        let append = entries.into();
+        write(
+            new,
+            LogJob::Write(WriteOp { seq, ballot, truncate_from: None, append, commit_hint }),
+        )?;
+        next = commit_hint.next();
+        seq = PersistSeq(seq.0 + 1);
+    }
+    Ok(())
+}
+
+fn write(new: &mut Parts<()>, job: LogJob) -> Result<(), RecoverError> {
+    match new.log_writer.handle(vec![job]) {
+        LogDone::Persisted { .. } if !new.log_writer.lacks_room() => Ok(()),
+        LogDone::Persisted { .. } => Err(copy_failed("the disk is full")),
+        LogDone::Failed { reason } => Err(copy_failed(reason)),
+    }
+}

@@ -1,0 +1,266 @@
+//! [`SnapshotReceiver`]: fetches a snapshot piece by piece and keeps it beside the live engine.
+//!
+//! ```text
+//! Describing ──► Listing: the engine's list of tables ──► Tables: one after the other ──► Staged
+//! ```
+//!
+//! One question is under way at a time. An error ends the request but keeps what was received: the next request begins
+//! with the same question, learns which snapshot there is, and continues if it is the same one.
+
+use kv_state::{
+    LiveStore,
+    identity::IdentityFile,
+    jobs::{SnapshotJob, SnapshotNews},
+    level::Level,
+    level_of,
+    small_file::SmallFileError,
+};
+use kv_types::{DESCRIPTION_TABLE, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart};
+use lsm_store::{Error, IncomingSnapshot, coding::DecodeError};
+use raft_core::{FetchId, LogIndex, NodeId, SnapshotMeta, codec};
+
+use crate::snapshot::chunk_digest;
+
+/// Asked for at once.
+const CHUNK_BYTES: u32 = 1 << 20;
+
+/// The longest list of tables that is believed: some million tables.
+const LISTING_BYTES_MAX: u64 = 1 << 30;
+
+/// A question to another node. It is answered by [`SnapshotReceiver::answer`], exactly once.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct SnapshotQuestion {
+    /// The request it belongs to.
+    pub id: FetchId,
+    /// The node to ask.
+    pub to: NodeId,
+    /// The question.
+    pub ask: SnapshotAsk,
+}
+
+/// The answer to a [`SnapshotQuestion`].
+#[derive(Clone, Debug)]
+pub struct SnapshotAnswer {
+    /// From the question.
+    pub id: FetchId,
+    /// The answer, or why there is none: a refusal, a broken connection, a timeout.
+    pub result: Result<SnapshotPart, String>,
+}
+
+/// What follows from an input.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct Received {
+    /// The next question.
+    pub question: Option<SnapshotQuestion>,
+    /// For consensus.
+    pub news: Option<SnapshotNews>,
+}
+
+/// Receives snapshots. Owned by one thread, which may block on the disk.
+#[derive(Debug)]
+pub struct SnapshotReceiver {
+    store: LiveStore,
+    /// It names the level of a snapshot before anything of that is on disk.
+    identity: IdentityFile,
+    /// Of this snapshot there is a part on disk.
+    begun: Option<u128>,
+    current: Option<Reception>,
+}
+
+#[derive(Debug)]
+struct Reception {
+    id: FetchId,
+    from: NodeId,
+    /// Bytes that came.
+    bytes: u64,
+    stage: Stage,
+}
+
+#[derive(Debug)]
+enum Stage {
+    Describing,
+    Listing { about: SnapshotDescription, meta: SnapshotMeta, listing: Vec<u8> },
+    Tables { snapshot: u128, meta: SnapshotMeta, incoming: Box<IncomingSnapshot> },
+    Staged,
+}
+
+/// Why a request ends.
+#[derive(Debug, thiserror::Error)]
+enum Trouble {
+    #[error("{0}")]
+    NoAnswer(String),
+    #[error("what came is not what was asked for: {0}")]
+    Nonsense(&'static str),
+    #[error(transparent)]
+    Membership(#[from] codec::DecodeError),
+    #[error(transparent)]
+    Position(#[from] DecodeError),
+    #[error("the snapshot is of level {level}, this program knows levels up to {newest}")]
+    Level { level: Level, newest: Level },
+    #[error(transparent)]
+    Identity(#[from] SmallFileError),
+    #[error(transparent)]
+    Engine(#[from] Error),
+}
+
+/// What a piece leads to.
+enum Step {
+    Ask(SnapshotAsk),
+    AskAndTell(SnapshotAsk, LogIndex),
+    Staged(SnapshotMeta),
+}
+
+impl SnapshotReceiver {
+    /// `begun` is the snapshot of which an earlier process has received something.
+    pub(crate) const fn new(store: LiveStore, begun: Option<u128>, identity: IdentityFile) -> Self {
+        Self { store, identity, begun, current: None }
+    }
+
+    /// Takes a job of consensus.
+    pub fn handle(&mut self, job: SnapshotJob) -> Received {
+        match job {
+            SnapshotJob::Fetch { id, from, at_least } => {
+                self.current = Some(Reception { id, from, bytes: 0, stage: Stage::Describing });
+                let ask = SnapshotAsk::Describe { at_least, begun: self.begun };
+                Received { question: Some(SnapshotQuestion { id, to: from, ask }), news: None }
+            }
+            SnapshotJob::Discard { id } => {
+                if self.current.take_if(|current| current.id == id).is_some() {
+                    self.remove();
+                }
+                Received::default()
+            }
+            SnapshotJob::Clear => {
+                if self.current.is_none() {
+                    self.remove();
+                }
+                Received::default()
+            }
+        }
+    }
+
+    /// Takes the answer to the last question of a request; that of an earlier request means nothing. Blocks on the
+    /// disk.
+    pub fn answer(&mut self, answer: SnapshotAnswer) -> Received {
+        let SnapshotAnswer { id, result } = answer;
+        let Some(current) = self.current.as_mut().filter(|current| current.id == id) else {
+            return Received::default();
+        };
+        let to = current.from;
+        let ask = |ask| Some(SnapshotQuestion { id, to, ask });
+        let step = result.map_err(Trouble::NoAnswer);
+        match step.and_then(|part| current.take(part, &self.store, &self.identity, &mut self.begun))
+        {
+            Ok(Step::Ask(next)) => Received { question: ask(next), news: None },
+            Ok(Step::AskAndTell(next, at)) => {
+                Received { question: ask(next), news: Some(SnapshotNews::Progress { id, at }) }
+            }
+            Ok(Step::Staged(meta)) => {
+                let news = SnapshotNews::Staged { id, meta, bytes: current.bytes };
+                Received { question: None, news: Some(news) }
+            }
+            Err(trouble) => {
+                self.current = None;
+                let news = SnapshotNews::Failed { id, reason: trouble.to_string() };
+                Received { question: None, news: Some(news) }
+            }
+        }
+    }
+
+    /// What cannot be removed now is at the next start.
+    fn remove(&mut self) {
+        self.begun = None;
+        let home = self.store.home();
+        let left = IncomingSnapshot::resume(std::sync::Arc::clone(&home.vfs), &home.dir);
+        if let Ok(Some(left)) = left {
+            let _removed_later = left.abort().is_err();
+        }
+    }
+}
+
+impl Reception {
+    fn take(
+        &mut self,
+        part: SnapshotPart,
+        store: &LiveStore,
+        identity: &IdentityFile,
+        begun: &mut Option<u128>,
+    ) -> Result<Step, Trouble> {
+        match (std::mem::replace(&mut self.stage, Stage::Staged), part) {
+            (Stage::Describing, SnapshotPart::Description(about)) => {
+                if about.description_bytes > LISTING_BYTES_MAX {
+                    return Err(Trouble::Nonsense("a list of tables without end"));
+                }
+                let membership = codec::decode_membership(about.membership.clone())?.into();
+                let (pos, membership_at) = (about.pos, about.membership_at);
+                let meta = SnapshotMeta { pos, membership, membership_at };
+                let ask = read(about.id, DESCRIPTION_TABLE, 0);
+                self.stage = Stage::Listing { about, meta, listing: Vec::new() };
+                Ok(Step::AskAndTell(ask, pos.index))
+            }
+            (Stage::Listing { about, meta, mut listing }, SnapshotPart::Chunk(chunk)) => {
+                self.check(DESCRIPTION_TABLE, listing.len() as u64, &chunk)?;
+                listing.extend_from_slice(&chunk.bytes);
+                let (snapshot, len) = (about.id, listing.len() as u64);
+                if len < about.description_bytes {
+                    self.stage = Stage::Listing { about, meta, listing };
+                    return Ok(Step::Ask(read(snapshot, DESCRIPTION_TABLE, len)));
+                }
+                let position = IncomingSnapshot::described_position(&listing)?;
+                if (position.index, position.term) != (meta.pos.index.0, meta.pos.term.0) {
+                    return Err(Trouble::Nonsense("the tables stand at another position"));
+                }
+                let level = level_of(&position)?;
+                if level > identity.newest_level() {
+                    return Err(Trouble::Level { level, newest: identity.newest_level() });
+                }
+                identity.raise_level(level)?;
+                let incoming = Box::new(store.now().receive(&listing)?);
+                *begun = Some(snapshot);
+                self.next(snapshot, meta, incoming)
+            }
+            (Stage::Tables { snapshot, meta, mut incoming }, SnapshotPart::Chunk(chunk)) => {
+                let Some(wanted) = incoming.wanted().first().copied() else {
+                    return Err(Trouble::Nonsense("more than everything"));
+                };
+                self.check(wanted.uid, wanted.offset, &chunk)?;
+                incoming.write(wanted.uid, wanted.offset, &chunk.bytes)?;
+                self.next(snapshot, meta, incoming)
+            }
+            (Stage::Describing | Stage::Staged, SnapshotPart::Chunk(_))
+            | (
+                Stage::Listing { .. } | Stage::Tables { .. } | Stage::Staged,
+                SnapshotPart::Description(_),
+            ) => Err(Trouble::Nonsense("an answer to another question")),
+        }
+    }
+
+    /// Asks for the next piece, or ends when there is none.
+    fn next(
+        &mut self,
+        snapshot: u128,
+        meta: SnapshotMeta,
+        incoming: Box<IncomingSnapshot>,
+    ) -> Result<Step, Trouble> {
+        if let Some(wanted) = incoming.wanted().first() {
+            let ask = read(snapshot, wanted.uid, wanted.offset);
+            self.stage = Stage::Tables { snapshot, meta, incoming };
+            return Ok(Step::Ask(ask));
+        }
+        // The applier finds it on the disk, as the next start would.
+        drop(incoming.finish()?);
+        Ok(Step::Staged(meta))
+    }
+
+    fn check(&mut self, table: u128, offset: u64, chunk: &SnapshotChunk) -> Result<(), Trouble> {
+        self.bytes += chunk.bytes.len() as u64;
+        if chunk.bytes.is_empty() || chunk.digest != chunk_digest(table, offset, &chunk.bytes) {
+            return Err(Trouble::Nonsense("bytes with another digest"));
+        }
+        Ok(())
+    }
+}
+
+const fn read(snapshot: u128, table: u128, offset: u64) -> SnapshotAsk {
+    SnapshotAsk::Read { snapshot, table, offset, max_bytes: CHUNK_BYTES }
+}

@@ -1,0 +1,239 @@
+//! [`SnapshotSource`]: one checkpoint of the engine, shared by all receivers.
+
+use std::{
+    collections::BTreeSet,
+    path::{Path, PathBuf},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use kv_state::{LiveStore, StoreHome};
+use kv_types::{
+    DESCRIPTION_TABLE, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart,
+    SnapshotRefusal,
+};
+use lsm_store::{Checkpoint, Error};
+use raft_core::{LogIndex, Micros, SnapshotMeta, codec};
+
+use crate::snapshot::chunk_digest;
+
+/// Most bytes in one answer: well below the frame limit of a peer port.
+const CHUNK_BYTES_MAX: u32 = 2 << 20;
+
+/// A receiver that has been silent for this long is gone, or starts again: it gets a fresh snapshot, so that it needs
+/// little log afterwards.
+const IN_USE: Duration = Duration::from_secs(10);
+
+/// An unused checkpoint is removed after this time: it keeps tables on disk that the engine has replaced.
+const KEPT_IDLE: Duration = Duration::from_secs(300);
+
+/// Makes, keeps and reads a checkpoint. Owned by one thread, which may block on the disk.
+#[derive(Debug)]
+pub struct SnapshotSource {
+    node: u64,
+    store: LiveStore,
+    /// Each checkpoint has a directory in it.
+    dir: PathBuf,
+    made: u64,
+    kept: Option<Kept>,
+}
+
+#[derive(Debug)]
+struct Kept {
+    checkpoint: Checkpoint,
+    meta: SnapshotMeta,
+    /// Tables that were compared with their digests.
+    checked: BTreeSet<u128>,
+    asked_at: Micros,
+}
+
+/// A snapshot that was made, in numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct MadeSnapshot {
+    /// The last index it covers.
+    pub index: LogIndex,
+    /// Its tables.
+    pub tables: usize,
+    /// Their bytes.
+    pub bytes: u64,
+}
+
+impl SnapshotSource {
+    /// Removes what an earlier process has left in `dir`.
+    pub(crate) fn open(node: u64, store: LiveStore, dir: PathBuf) -> Result<Self, Error> {
+        let vfs = &*store.home().vfs;
+        let io = |source| Error::Io { op: "list", path: dir.clone(), source };
+        if vfs.exists(&dir).map_err(io)? {
+            for left in vfs.list(&dir).map_err(io)? {
+                Checkpoint::discard(vfs, &left)?;
+            }
+        }
+        Ok(Self { node, store, dir, made: 0, kept: None })
+    }
+
+    /// Everything up to here is applied: what a snapshot can hold after a flush.
+    #[must_use]
+    pub fn applied(&self) -> LogIndex {
+        LogIndex(self.store.now().visible_position().index)
+    }
+
+    /// Waits until everything up to `index` is in tables. The caller has to flush the engine.
+    ///
+    /// # Errors
+    /// [`SnapshotRefusal::NotNow`] if that takes too long or fails.
+    pub fn wait_for_tables(&self, index: LogIndex) -> Result<(), SnapshotRefusal> {
+        let waited = self.store.now().wait_durable(index.0);
+        waited.map(drop).map_err(|error| self.refusal(&error))
+    }
+
+    /// Whether a new snapshot has to be [made](Self::make) before `ask` can be answered. Flush the engine
+    /// first, by [`ApplyJob::Flush`](crate::ApplyJob::Flush): a snapshot holds what is in tables.
+    #[must_use]
+    pub fn has_to_make(&self, now: Micros, ask: &SnapshotAsk) -> bool {
+        match *ask {
+            SnapshotAsk::Read { .. } => false,
+            SnapshotAsk::Describe { at_least, begun } => !self.kept.as_ref().is_some_and(|kept| {
+                let continued = begun == Some(kept.checkpoint.id());
+                let shared = now.since(kept.asked_at) < IN_USE;
+                kept.meta.pos.index >= at_least && (continued || shared)
+            }),
+        }
+    }
+
+    /// Makes a snapshot of what is in tables, in place of the one before. `meta_of` is
+    /// [`Consensus::snapshot_meta`](crate::Consensus::snapshot_meta). Blocks for links and a few syncs.
+    ///
+    /// # Errors
+    /// [`SnapshotRefusal::Damaged`] if the engine knows of damage, else [`SnapshotRefusal::NotNow`].
+    pub fn make(
+        &mut self,
+        now: Micros,
+        meta_of: impl FnOnce(LogIndex) -> Option<SnapshotMeta>,
+    ) -> Result<MadeSnapshot, SnapshotRefusal> {
+        self.remove();
+        self.made += 1;
+        let dir = self.dir.join(self.made.to_string());
+        let made = self.store.now().checkpoint(&dir);
+        let checkpoint = made.map_err(|error| self.refusal(&error))?;
+        let position = checkpoint.position();
+        let (index, term) = (LogIndex(position.index), position.term);
+        let Some(meta) = meta_of(index).filter(|meta| meta.pos.term.0 == term) else {
+            discard(self.store.home(), &dir);
+            let reason = format!("its log does not reach back to index {index}");
+            return Err(SnapshotRefusal::NotNow { node: self.node, reason });
+        };
+        let tables = checkpoint.tables();
+        let made = MadeSnapshot {
+            index,
+            tables: tables.len(),
+            bytes: tables.iter().map(|table| table.len).sum(),
+        };
+        self.kept = Some(Kept { checkpoint, meta, checked: BTreeSet::new(), asked_at: now });
+        Ok(made)
+    }
+
+    /// Answers a question. Blocks on the disk.
+    ///
+    /// # Errors
+    /// [`SnapshotRefusal`].
+    pub fn answer(
+        &mut self,
+        now: Micros,
+        ask: SnapshotAsk,
+    ) -> Result<SnapshotPart, SnapshotRefusal> {
+        let unknown = SnapshotRefusal::Unknown { node: self.node };
+        let Some(kept) = &mut self.kept else { return Err(unknown) };
+        kept.asked_at = now;
+        let (snapshot, table, offset, max_bytes) = match ask {
+            SnapshotAsk::Describe { at_least, .. } if kept.meta.pos.index >= at_least => {
+                return Ok(SnapshotPart::Description(kept.describe()));
+            }
+            SnapshotAsk::Describe { .. } => return Err(unknown),
+            SnapshotAsk::Read { snapshot, table, offset, max_bytes } => {
+                (snapshot, table, offset, max_bytes)
+            }
+        };
+        if snapshot != kept.checkpoint.id() {
+            return Err(unknown);
+        }
+        match kept.read(table, offset, max_bytes.min(CHUNK_BYTES_MAX)) {
+            Ok(bytes) if bytes.is_empty() => Err(unknown),
+            Ok(bytes) => {
+                let digest = chunk_digest(table, offset, &bytes);
+                Ok(SnapshotPart::Chunk(SnapshotChunk { bytes, digest }))
+            }
+            Err(error) => {
+                // The next one is made of what the engine has then.
+                let refusal = self.refusal(&error);
+                self.remove();
+                Err(refusal)
+            }
+        }
+    }
+
+    /// When [`SnapshotSource::expire`] is due.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Micros> {
+        self.kept.as_ref().map(|kept| kept.asked_at.after(KEPT_IDLE))
+    }
+
+    /// Removes the snapshot if it was not used for long.
+    pub fn expire(&mut self, now: Micros) {
+        if self.deadline().is_some_and(|due| due <= now) {
+            self.remove();
+        }
+    }
+
+    fn remove(&mut self) {
+        if let Some(kept) = self.kept.take() {
+            discard(self.store.home(), kept.checkpoint.dir());
+        }
+    }
+
+    fn refusal(&self, error: &Error) -> SnapshotRefusal {
+        let (node, reason) = (self.node, error.to_string());
+        if matches!(error, Error::Corruption { .. }) {
+            SnapshotRefusal::Damaged { node, reason }
+        } else {
+            SnapshotRefusal::NotNow { node, reason }
+        }
+    }
+}
+
+impl Kept {
+    fn describe(&self) -> SnapshotDescription {
+        let mut membership = Vec::new();
+        codec::encode_membership_into(&self.meta.membership, &mut membership);
+        SnapshotDescription {
+            id: self.checkpoint.id(),
+            pos: self.meta.pos,
+            membership: membership.into(),
+            membership_at: self.meta.membership_at,
+            description_bytes: self.checkpoint.description().len() as u64,
+        }
+    }
+
+    /// Some bytes; none behind the end.
+    fn read(&mut self, table: u128, offset: u64, max_bytes: u32) -> Result<Bytes, Error> {
+        if table == DESCRIPTION_TABLE {
+            let description = self.checkpoint.description();
+            let from = usize::try_from(offset).unwrap_or(usize::MAX).min(description.len());
+            let to = from.saturating_add(max_bytes as usize).min(description.len());
+            return Ok(Bytes::copy_from_slice(description.get(from..to).unwrap_or_default()));
+        }
+        // Its bytes are in memory afterwards, and read from the medium once.
+        if !self.checked.contains(&table) {
+            self.checkpoint.verify_table(table)?;
+            self.checked.insert(table);
+        }
+        let mut bytes = vec![0; max_bytes as usize];
+        let len = self.checkpoint.read(table, offset, &mut bytes)?;
+        bytes.truncate(len);
+        Ok(bytes.into())
+    }
+}
+
+/// What cannot be removed now is at the next start.
+fn discard(home: &StoreHome, dir: &Path) {
+    let _removed_later = Checkpoint::discard(&*home.vfs, dir).is_err();
+}

@@ -1,0 +1,199 @@
+//! Two engines on one simulated disk: what is sent, what is refused, and how a reception goes on.
+
+use std::{path::Path, sync::Arc};
+
+use kv_state::{
+    DATA, LiveStore, StoreHome,
+    jobs::{SnapshotJob, SnapshotNews},
+    partitions,
+};
+use kv_types::{SnapshotAsk, SnapshotPart, SnapshotRefusal};
+use lsm_store::{
+    Executor, IncomingSnapshot, Op, Options, Position, SequenceNumber,
+    vfs::{MemVfs, Vfs},
+};
+use raft_core::{
+    FetchId, LogIndex, LogPos, Membership, Micros, NodeId, NodeInfo, SnapshotMeta, Term,
+};
+
+use super::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource};
+
+const NOW: Micros = Micros(1_000_000);
+const SENDER: &str = "/sender";
+
+fn store(vfs: &MemVfs, dir: &str, id: u128) -> LiveStore {
+    let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
+    let options = Options { uid_seed: 5, ..Options::new(id, partitions()) };
+    let home = StoreHome::new(vfs, Path::new(dir));
+    home.open(options, Executor::Inline, LogPos::default()).unwrap()
+}
+
+/// Writes a table of about 100 KiB that ends at `index`.
+fn write_table(store: &LiveStore, index: u64) {
+    let store = store.now();
+    let mut run = store.begin_run(Position { index, term: 1, extra: Vec::new() }).unwrap();
+    for key in 0..100_u64 {
+        // Nothing that would be smaller compressed.
+        let value: Vec<u8> = (0..128_u64)
+            .flat_map(|at| {
+                (key * index * 7919 + at).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes()
+            })
+            .collect();
+        let op = Op::Put { key: &key.to_be_bytes(), value: &value };
+        run.apply(DATA, SequenceNumber(index * 100 + key), &[op]).unwrap();
+    }
+    run.publish().unwrap();
+    store.flush().unwrap();
+}
+
+fn meta(index: LogIndex) -> Option<SnapshotMeta> {
+    let nodes = [(NodeId::new(1).unwrap(), NodeInfo::default())];
+    let membership = Arc::new(Membership::of_voters(nodes.into()).unwrap());
+    let pos = LogPos { term: Term(1), index };
+    Some(SnapshotMeta { pos, membership, membership_at: LogIndex(0) })
+}
+
+fn source(store: &LiveStore) -> SnapshotSource {
+    SnapshotSource::open(1, store.clone(), "/snapshot".into()).unwrap()
+}
+
+fn receiver_for(live: &LiveStore, begun: Option<u128>) -> SnapshotReceiver {
+    let identity = crate::testing::identity_file(Arc::clone(&live.home().vfs), Path::new("/data"));
+    SnapshotReceiver::new(live.clone(), begun, identity)
+}
+
+const fn job(id: u64) -> SnapshotJob {
+    let from = NodeId::new(1).unwrap();
+    SnapshotJob::Fetch { id: FetchId(id), from, at_least: LogIndex(1) }
+}
+
+fn ask(source: &mut SnapshotSource, ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal> {
+    if source.has_to_make(NOW, &ask) {
+        source.make(NOW, meta)?;
+    }
+    source.answer(NOW, ask)
+}
+
+/// Carries questions and answers until something ends the request or `limit` questions were answered.
+fn carry(
+    source: &mut SnapshotSource,
+    receiver: &mut SnapshotReceiver,
+    begun: Received,
+    mut limit: u32,
+) -> (Option<SnapshotNews>, Option<SnapshotQuestion>) {
+    let mut received = begun;
+    while let Some(question) = received.question {
+        if limit == 0 {
+            return (None, Some(question));
+        }
+        limit -= 1;
+        let result = ask(source, question.ask).map_err(|refusal| refusal.to_string());
+        received = receiver.answer(SnapshotAnswer { id: question.id, result });
+    }
+    (received.news, None)
+}
+
+#[test]
+fn a_reception_that_broke_off_goes_on_where_it_was_and_so_does_one_of_a_new_process() {
+    let vfs = MemVfs::new(1);
+    let (sender, live) = (store(&vfs, SENDER, 7), store(&vfs, "/receiver", 8));
+    for index in 1..=3 {
+        write_table(&sender, index);
+    }
+    let mut source = source(&sender);
+    let mut receiver = receiver_for(&live, None);
+    let begun = receiver.handle(job(1));
+    let (news, open) = carry(&mut source, &mut receiver, begun, 3);
+    assert_eq!(news, None, "one of three tables is there");
+    let broken = SnapshotAnswer { id: open.unwrap().id, result: Err("cut".to_owned()) };
+    let failed = receiver.answer(broken.clone()).news;
+    assert_eq!(failed, Some(SnapshotNews::Failed { id: FetchId(1), reason: "cut".to_owned() }));
+    assert_eq!(receiver.answer(broken), Received::default(), "told once");
+
+    let home = live.home();
+    let resumed = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir).unwrap().unwrap();
+    assert_eq!(resumed.wanted().len(), 2, "the others are left");
+    let mut receiver = receiver_for(&live, Some(resumed.id()));
+    drop(resumed);
+    // The sender has more by now, and nobody else has asked for long: it still has the one that was begun.
+    write_table(&sender, 4);
+    let begun = receiver.handle(job(2));
+    let (news, _) = carry(&mut source, &mut receiver, begun, u32::MAX);
+    let Some(SnapshotNews::Staged { id: FetchId(2), meta: staged, bytes }) = news else {
+        panic!("{news:?}")
+    };
+    assert_eq!(Some(staged), meta(LogIndex(3)), "the one that was begun");
+    assert!((200 << 10..250 << 10).contains(&bytes), "{bytes} bytes came for two tables");
+    let staged = home.staged(meta(LogIndex(3)).unwrap().pos).unwrap();
+    assert!(staged.is_some(), "it waits beside the engine");
+    receiver.handle(SnapshotJob::Discard { id: FetchId(2) });
+    let left = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir).unwrap();
+    assert!(left.is_none(), "removed when it is not wanted");
+}
+
+#[test]
+fn a_damaged_table_is_not_sent_but_named_and_a_wrong_chunk_is_not_taken() {
+    let vfs = MemVfs::new(1);
+    let (sender, live) = (store(&vfs, SENDER, 7), store(&vfs, "/receiver", 8));
+    write_table(&sender, 1);
+    let mut source = source(&sender);
+    let mut receiver = receiver_for(&live, None);
+    let begun = receiver.handle(job(1));
+    let (_, open) = carry(&mut source, &mut receiver, begun, 2);
+    let question = open.unwrap();
+    let Ok(SnapshotPart::Chunk(mut chunk)) = ask(&mut source, question.ask) else {
+        panic!("no chunk")
+    };
+    chunk.digest ^= 1;
+    let result = Ok(SnapshotPart::Chunk(chunk));
+    let news = receiver.answer(SnapshotAnswer { id: question.id, result }).news;
+    let Some(SnapshotNews::Failed { reason, .. }) = news else { panic!("{news:?}") };
+    assert!(reason.contains("another digest"), "{reason}");
+
+    let mut source = self::source(&sender);
+    let tables = vfs.files().into_iter().filter(|path| path.starts_with("/sender/sst"));
+    for table in tables {
+        vfs.flip(&table, 1000, 1).unwrap();
+    }
+    let begun = receiver.handle(job(2));
+    let (news, _) = carry(&mut source, &mut receiver, begun, u32::MAX);
+    let Some(SnapshotNews::Failed { reason, .. }) = news else { panic!("{news:?}") };
+    assert!(reason.contains("/snapshot/1/sst/"), "names the file: {reason}");
+}
+
+#[test]
+fn one_checkpoint_is_shared_and_goes_when_nobody_asks_or_the_process_is_another() {
+    let vfs = MemVfs::new(1);
+    let sender = store(&vfs, SENDER, 7);
+    write_table(&sender, 1);
+    let mut source = source(&sender);
+    let files = |vfs: &MemVfs| vfs.files().iter().filter(|p| p.starts_with("/snapshot")).count();
+    let describe = |source: &mut SnapshotSource, at_least, now| {
+        let question = SnapshotAsk::Describe { at_least: LogIndex(at_least), begun: None };
+        let made = source.has_to_make(now, &question);
+        if made {
+            source.make(now, meta).unwrap();
+        }
+        match source.answer(now, question) {
+            Ok(SnapshotPart::Description(about)) => (made, about.pos.index.0),
+            other => panic!("{other:?}"),
+        }
+    };
+    assert_eq!(describe(&mut source, 1, NOW), (true, 1), "the first makes it");
+    write_table(&sender, 2);
+    assert_eq!(describe(&mut source, 1, NOW), (false, 1), "the second shares it");
+    assert_eq!(describe(&mut source, 2, NOW), (true, 2), "the third needs more");
+    let one = files(&vfs);
+    write_table(&sender, 3);
+    let later = NOW.after(std::time::Duration::from_secs(60));
+    assert_eq!(describe(&mut source, 1, later), (true, 3), "whoever comes later gets a fresh one");
+    assert!(files(&vfs) <= one + 2, "and the one before is gone");
+    source.expire(later);
+    assert!(files(&vfs) > 0, "it is in use");
+    source.expire(source.deadline().unwrap());
+    assert_eq!((files(&vfs), source.deadline()), (0, None), "nobody asks any more");
+
+    describe(&mut source, 1, later);
+    drop(self::source(&sender));
+    assert_eq!(files(&vfs), 0, "what another process has left goes at the start");
+}

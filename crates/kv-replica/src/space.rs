@@ -1,0 +1,178 @@
+//! Free disk space: new entries are accepted only while a reserve is free.
+//!
+//! The reserve is for what must not fail: entries that were already accepted, ballots, flushes, and freeing space.
+//!
+//! | free | a leader accepts | a follower accepts |
+//! |---|---|---|
+//! | less than the reserve | commands that add no data | everything, and sends a [`DiskReport`] |
+//! | less than half of it | the same | entries that add no data, and small ones |
+//! | less than a quarter | the same | entries that add no data |
+//! | less than a 64th | nothing | nothing |
+
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use kv_state::command::KIND_DISK_REPORT;
+use lsm_store::vfs::Vfs;
+use raft_core::NodeId;
+
+/// Writes are accepted again when the reserve and this part of it are free: otherwise every deleted file would let in
+/// a few writes.
+const MORE: u64 = 8;
+
+/// Space is low while less than this many reserves are free: enough is left to free some more.
+const SHORT: u64 = 4;
+
+/// Free disk space, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Space {
+    /// Free for this node.
+    pub free: u64,
+    /// What has to be free before new entries are accepted.
+    pub needed: u64,
+    /// Whether new entries are refused.
+    pub is_full: bool,
+    /// Whether space is low.
+    pub is_short: bool,
+}
+
+impl Space {
+    /// Whether there is enough for entries that others have accepted.
+    pub(crate) const fn has_half(&self) -> bool {
+        self.free >= self.needed / 2
+    }
+
+    /// Whether there is enough for small entries.
+    pub(crate) const fn has_quarter(&self) -> bool {
+        self.free >= self.needed / 4
+    }
+
+    /// Returns whether there is enough for entries that add no data.
+    pub(crate) const fn has_minimum(&self) -> bool {
+        self.free >= self.needed / 64
+    }
+
+    const fn part(&self) -> [bool; 5] {
+        [self.is_short, self.is_full, self.has_half(), self.has_quarter(), self.has_minimum()]
+    }
+}
+
+/// A follower's notice to the leader that its disk is full, or no longer is.
+///
+/// A leader that kept accepting data for a quorum without space would append entries that cannot be committed, and no delete
+/// could get past them. The report is forwarded like a command, and the leader consumes it instead of logging it. Releases
+/// before 0.4.0 reject it as an unknown command, so it is safe at every feature level.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct DiskReport {
+    pub(crate) node: NodeId,
+    pub(crate) free: u64,
+    pub(crate) needed: u64,
+}
+
+impl DiskReport {
+    /// The time between reports while the disk is full.
+    pub const INTERVAL: Duration = Duration::from_millis(500);
+    /// The time after which the leader ignores a report.
+    pub(crate) const LIFETIME: Duration = Duration::from_secs(5);
+    /// The command version that introduced reports, and their kind.
+    const HEADER: [u8; 2] = [6, KIND_DISK_REPORT];
+
+    /// Describes the disk of `node`.
+    #[must_use]
+    pub const fn new(node: NodeId, space: Space) -> Self {
+        Self { node, free: space.free, needed: space.needed }
+    }
+
+    /// Encodes the report as the command of a [`Proposal`](crate::Proposal). The response has no meaning.
+    #[must_use]
+    pub fn encode(self) -> Bytes {
+        let mut out = BytesMut::from(&Self::HEADER[..]);
+        for number in [self.node.get(), self.free, self.needed] {
+            out.put_u64_le(number);
+        }
+        out.freeze()
+    }
+
+    pub(crate) fn decode(command: &[u8]) -> Option<Self> {
+        let mut fields = command.strip_prefix(&Self::HEADER)?;
+        let mut next = || fields.try_get_u64_le().ok();
+        Some(Self { node: NodeId::new(next()?)?, free: next()?, needed: next()? })
+    }
+}
+
+/// Measures the free space. Owned by the thread that writes the log.
+#[derive(Debug)]
+pub struct SpaceWatch {
+    vfs: Arc<dyn Vfs>,
+    dir: PathBuf,
+    reserve: u64,
+    /// The last measurement.
+    told: Space,
+}
+
+impl SpaceWatch {
+    pub(crate) fn new(vfs: Arc<dyn Vfs>, dir: &Path, reserve: u64) -> Self {
+        let told = Space { free: reserve, needed: reserve, is_full: false, is_short: false };
+        Self { vfs, dir: dir.to_owned(), reserve, told }
+    }
+
+    /// Whether the disk was full at the last measurement: then it has to be measured again even if nothing is written.
+    #[must_use]
+    pub const fn is_full(&self) -> bool {
+        self.told.is_full
+    }
+
+    /// Measures. Returns the result if consensus has to know it: if more or less is accepted than before, or space has
+    /// become low or is no longer. A measurement that fails changes nothing.
+    pub fn measure(&mut self) -> Option<Space> {
+        if self.reserve == 0 {
+            return None;
+        }
+        let free = self.vfs.free_space(&self.dir).ok()?;
+        let needed = if self.told.is_full {
+            self.reserve.saturating_add(self.reserve / MORE)
+        } else {
+            self.reserve
+        };
+        let (is_full, is_short) = (free < needed, free < self.reserve.saturating_mul(SHORT));
+        let space = Space { free, needed, is_full, is_short };
+        let is_news = space.part() != self.told.part();
+        self.told = space;
+        is_news.then_some(space)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use lsm_store::vfs::MemVfs;
+
+    use super::*;
+
+    #[test]
+    fn the_change_is_told_once_and_goes_back_only_with_some_room_to_spare() {
+        let vfs = MemVfs::new(1);
+        let mut watch = SpaceWatch::new(Arc::new(vfs.clone()), Path::new("/"), 800);
+        for (free, expected) in [
+            (10_000, None),
+            (3_199, Some(Space { free: 3_199, needed: 800, is_full: false, is_short: true })),
+            (800, None),
+            (799, Some(Space { free: 799, needed: 800, is_full: true, is_short: true })),
+            (500, None),
+            (449, Some(Space { free: 449, needed: 900, is_full: true, is_short: true })),
+            (224, Some(Space { free: 224, needed: 900, is_full: true, is_short: true })),
+            (14, None),
+            (0, Some(Space { free: 0, needed: 900, is_full: true, is_short: true })),
+            (899, Some(Space { free: 899, needed: 900, is_full: true, is_short: true })),
+            (900, Some(Space { free: 900, needed: 900, is_full: false, is_short: true })),
+            (800, None),
+            (3_200, Some(Space { free: 3_200, needed: 800, is_full: false, is_short: false })),
+        ] {
+            vfs.set_capacity(Some(free));
+            assert_eq!(watch.measure(), expected, "{free} bytes are free");
+        }
+    }
+}

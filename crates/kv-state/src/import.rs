@@ -1,0 +1,124 @@
+//! Changes that were made in another store, at the revisions that they had there.
+
+use bytes::Bytes;
+use kv_types::{Change, Import};
+use lsm_store::{Op, Run, SequenceNumber};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{
+    ApplyError, DATA,
+    applier::{Applier, Effect, MetaRow, outcome, write_rows},
+    chunk::Slots,
+    command::{CommandError, REVISION_RAISED_MAX, check_key, check_value},
+    lease::attachment,
+    row::{Row, RowHeader},
+    session::Reply,
+    state::StateChange,
+    transaction,
+    writes::detached,
+};
+
+/// Checks what every node has to be able to apply.
+pub(crate) fn check_import(import: &Import) -> Result<(), CommandError> {
+    let bad = |field| Err(CommandError::Malformed { field });
+    let mut last: (u64, Option<&Bytes>) = (import.after, None);
+    for change in &import.changes {
+        check_key(&change.key)?;
+        let is_later = change.revision > last.0
+            || last.1.is_some_and(|key| change.revision == last.0 && change.key > *key);
+        if !is_later {
+            return bad("import: changes are not in the order of revisions and keys");
+        }
+        last = (change.revision, Some(&change.key));
+        if let Some(now) = &change.now {
+            check_value(&now.value)?;
+            let created = 1..=change.revision;
+            if !created.contains(&now.create_revision) || now.version == 0 {
+                return bad("import: a key's numbers");
+            }
+        }
+    }
+    if import.revision < last.0 || import.revision > REVISION_RAISED_MAX {
+        return bad("import: revision");
+    }
+    Ok(())
+}
+
+impl Applier {
+    pub(crate) fn import(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        import: &Import,
+    ) -> Result<Effect, ApplyError> {
+        if import.after != self.state.revision {
+            return Ok(self.refused(None));
+        }
+        // There may be gaps between the revisions, which only history can tell from what was forgotten.
+        self.changes = None;
+        let mut others = 0;
+        for changes in import.changes.chunk_by(|a, b| a.revision == b.revision) {
+            others = self.import_revision(run, slots, changes, others)?;
+        }
+        if import.revision > self.state.revision {
+            run.apply(DATA, SequenceNumber(import.revision), &[])?;
+            self.state.revision = import.revision;
+        }
+        let revision = self.state.revision;
+        self.state.compacted = self.state.compacted.max(import.oldest.min(revision));
+        let count = import.changes.len() as u64;
+        let change = StateChange {
+            outcome: outcome::IMPORTED,
+            revision,
+            count,
+            others,
+            ..StateChange::default()
+        };
+        Ok(Effect::of(change, Some(Reply::Written { revision })))
+    }
+
+    /// Returns the hash over everything that was imported so far.
+    fn import_revision(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        changes: &[Change],
+        mut hash: u64,
+    ) -> Result<u64, ApplyError> {
+        let Some(revision) = changes.first().map(|change| change.revision) else { return Ok(hash) };
+        let (mut rows, mut meta) = (Vec::with_capacity(changes.len()), Vec::<MetaRow>::new());
+        for (ordinal, Change { key, now, .. }) in (0..).zip(changes) {
+            let left = transaction::row(run, key)?.map_or(0, |row| row.header.lease);
+            let lease = now.as_ref().map_or(0, |now| now.lease);
+            if left != lease {
+                meta.extend(detached(key, left));
+                // An old version may name one that had ended when the copy was made.
+                if self.leases.exists(lease) {
+                    meta.push((attachment(lease, key), Some(Vec::new())));
+                }
+            }
+            rows.push(now.as_ref().map(|now| {
+                let (create_revision, version) = (now.create_revision, now.version);
+                let header = RowHeader { create_revision, version, lease, ordinal };
+                header.encode_with(&now.value, &mut self.row);
+                hash = xxh3_64_with_seed(&self.row, hash);
+                slots.set(
+                    key,
+                    Some(Row { header, mod_revision: revision, value: now.value.clone() }),
+                );
+                self.row.clone()
+            }));
+            if now.is_none() {
+                slots.set(key, None);
+            }
+        }
+        let ops = changes.iter().zip(&rows).map(|(change, row)| match row {
+            Some(row) => Op::Put { key: &change.key, value: row },
+            None => Op::Delete { key: &change.key },
+        });
+        run.apply(DATA, SequenceNumber(revision), &ops.collect::<Vec<_>>())?;
+        write_rows(run, &meta)?;
+        self.state.revision = revision;
+        Ok(hash)
+    }
+}

@@ -1,0 +1,132 @@
+//! What the engine holds under a key of the `data` partition: a small header, then the value.
+//!
+//! ```text
+//! row   format u8 = 1 | create revision varint | version varint | lease varint | ordinal varint | value
+//! ```
+//!
+//! The `mod_revision` is not in it: it is the engine's own sequence number. A removed key is a tombstone
+//! of the engine. The ordinal is the place of the operation among those of its revision, from 0.
+
+use bytes::Bytes;
+use kv_types::KeyValue;
+use lsm_store::coding::{DecodeError, Reader, put_varint};
+
+/// The newest format that this program reads, and the one it writes.
+const FORMAT: u8 = 1;
+
+/// The header of a row.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct RowHeader {
+    pub(crate) create_revision: u64,
+    pub(crate) version: u64,
+    pub(crate) lease: u64,
+    pub(crate) ordinal: u64,
+}
+
+/// Takes the format off the front of a row of the engine, whose tables have checksums: what is unknown in one was
+/// written by a newer program.
+pub(crate) fn take_format(reader: &mut Reader<'_>, newest: u8) -> Result<u8, DecodeError> {
+    let at = reader.clone();
+    match reader.u8()? {
+        0 => Err(at.error("a row without a format")),
+        format if format > newest => Err(at.error(NEWER)),
+        format => Ok(format),
+    }
+}
+
+/// What is said of a row that a newer program wrote.
+pub(crate) const NEWER: &str = "a row that a newer program wrote: start that program";
+
+/// A live key's row with the revision that wrote it.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Row {
+    pub(crate) header: RowHeader,
+    pub(crate) mod_revision: u64,
+    pub(crate) value: Bytes,
+}
+
+impl RowHeader {
+    /// Of a put at `revision`, the key having been as `before`.
+    pub(crate) fn after(before: Option<&Row>, revision: u64, lease: u64, ordinal: u64) -> Self {
+        let before = before.map(|row| row.header);
+        Self {
+            create_revision: before.map_or(revision, |header| header.create_revision),
+            version: before.map_or(1, |header| header.version + 1),
+            lease,
+            ordinal,
+        }
+    }
+
+    /// Replaces the content of `out` by the row of this header and `value`.
+    pub(crate) fn encode_with(&self, value: &[u8], out: &mut Vec<u8>) {
+        out.clear();
+        out.push(FORMAT);
+        for number in [self.create_revision, self.version, self.lease, self.ordinal] {
+            put_varint(out, number);
+        }
+        out.extend_from_slice(value);
+    }
+
+    /// Reads a header; the value begins at the returned offset.
+    pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, usize), DecodeError> {
+        let mut reader = Reader::new(bytes);
+        take_format(&mut reader, FORMAT)?;
+        let header = Self {
+            create_revision: reader.varint()?,
+            version: reader.varint()?,
+            lease: reader.varint()?,
+            ordinal: reader.varint()?,
+        };
+        Ok((header, reader.position()))
+    }
+}
+
+impl Row {
+    /// Of a key that is to be removed, where nothing but its lease matters.
+    pub(crate) const fn unread(lease: u64) -> Self {
+        let header = RowHeader { create_revision: 0, version: 0, lease, ordinal: 0 };
+        Self { header, mod_revision: 0, value: Bytes::new() }
+    }
+
+    /// Reads a row; the value shares the memory of `bytes`.
+    pub(crate) fn decode(bytes: &Bytes, mod_revision: u64) -> Result<Self, DecodeError> {
+        let (header, at) = RowHeader::decode(bytes)?;
+        Ok(Self { header, mod_revision, value: bytes.slice(at..) })
+    }
+
+    /// The row as clients see it.
+    pub(crate) fn key_value(&self, key: Bytes) -> KeyValue {
+        KeyValue {
+            key,
+            value: self.value.clone(),
+            create_revision: self.header.create_revision,
+            mod_revision: self.mod_revision,
+            version: self.header.version,
+            lease: self.header.lease,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_row_has_these_bytes_and_reads_back() {
+        let header = RowHeader { create_revision: 300, version: 2, lease: 0, ordinal: 1 };
+        let mut bytes = Vec::new();
+        header.encode_with(b"v", &mut bytes);
+        assert_eq!(bytes, [1, 0xac, 2, 2, 0, 1, b'v'], "format, 300, 2, 0, 1, value");
+        let row = Row::decode(&Bytes::from(bytes), 301).unwrap();
+        assert_eq!(row, Row { header, mod_revision: 301, value: Bytes::from_static(b"v") });
+    }
+
+    #[test]
+    fn a_row_of_another_format_or_a_cut_one_is_refused() {
+        for bytes in [&[0_u8, 1, 1, 0, 0][..], &[1, 1, 1], &[]] {
+            assert_ne!(RowHeader::decode(bytes).unwrap_err().what, NEWER, "{bytes:?}");
+        }
+        let error = RowHeader::decode(&[2, 1, 1, 0, 0]).unwrap_err();
+        assert_eq!(error.what, NEWER, "it says what to do");
+    }
+}

@@ -1,0 +1,208 @@
+//! The state in numbers: revision, cluster time, state hash. Kept with every published run in the
+//! engine's position, so that a restart finds them together with what they describe.
+//!
+//! ```text
+//! extra   format u8 | cluster time in ms u64 | state hash u64 | session changes u64 | sessions u64 | compacted u64
+//!         | level u16
+//! ```
+//!
+//! Format 1 ends before `compacted`, format 2 before `level`. Format 3 is written from level 2 on.
+
+use lsm_store::{
+    Position,
+    coding::{DecodeError, Reader},
+};
+use raft_core::{LogIndex, LogPos, Term};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
+
+use crate::{jobs::Applied, level::Level};
+
+/// The newest format that this program reads.
+const NEWEST_FORMAT: u8 = 3;
+
+/// The revision of a store nobody has written to; the first write makes the next one.
+pub const FIRST_REVISION: u64 = 1;
+
+/// The state in numbers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct State {
+    /// The last entry applied.
+    pub(crate) pos: LogPos,
+    /// The store's revision.
+    pub(crate) revision: u64,
+    /// Cluster time in milliseconds (`replica/cluster_clock.rs`); never falls.
+    pub(crate) cluster_time_ms: u64,
+    /// Chained over every command and what it changed. Equal on all nodes at equal positions.
+    pub(crate) hash: u64,
+    /// How often the session table changed. Rows of sessions carry it too: see `session`.
+    pub(crate) session_changes: u64,
+    /// Open sessions.
+    pub(crate) sessions: u64,
+    /// Everything older than this revision was let go of; 0 at first.
+    pub(crate) compacted: u64,
+    /// What the log and the state may hold.
+    pub(crate) level: Level,
+}
+
+/// What a command changed, as it enters the state hash.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub(crate) struct StateChange {
+    /// Which outcome; never renumbered.
+    pub(crate) outcome: u64,
+    pub(crate) revision: u64,
+    pub(crate) count: u64,
+    pub(crate) create_revision: u64,
+    pub(crate) version: u64,
+    /// A hash over keys or sessions that the command's own bytes do not name.
+    pub(crate) others: u64,
+}
+
+/// The level of the state that stands at a position; that of an engine without one is the first.
+pub fn level_of(position: &Position) -> Result<Level, DecodeError> {
+    match position.extra.is_empty() {
+        true => Ok(Level::ONE),
+        false => State::load(position, 0).map(|state| state.level),
+    }
+}
+
+impl State {
+    /// The state a store was opened with.
+    pub(crate) fn load(position: &Position, data_sequence: u64) -> Result<Self, DecodeError> {
+        let mut state = Self {
+            pos: LogPos { term: Term(position.term), index: LogIndex(position.index) },
+            revision: data_sequence.max(FIRST_REVISION),
+            cluster_time_ms: 0,
+            hash: 0,
+            session_changes: 0,
+            sessions: 0,
+            compacted: 0,
+            level: Level::ONE,
+        };
+        if position.index == 0 && position.extra.is_empty() {
+            return Ok(state);
+        }
+        let mut reader = Reader::new(&position.extra);
+        let format = reader.u8()?;
+        if !(1..=NEWEST_FORMAT).contains(&format) {
+            return Err(reader.error("a position of another format"));
+        }
+        state.cluster_time_ms = reader.u64()?;
+        state.hash = reader.u64()?;
+        state.session_changes = reader.u64()?;
+        state.sessions = reader.u64()?;
+        if format > 1 {
+            state.compacted = reader.u64()?;
+        }
+        if format > 2 {
+            let level = u16::from_le_bytes(reader.array()?);
+            state.level = Level::new(level).ok_or_else(|| reader.error("a level of 0"))?;
+        }
+        reader.finish()?;
+        Ok(state)
+    }
+
+    /// What a position carries beside index and term.
+    pub(crate) fn extra(&self) -> Vec<u8> {
+        let Self { cluster_time_ms, hash, session_changes, sessions, compacted, level, .. } = *self;
+        let mut extra = Vec::with_capacity(43);
+        extra.push(if level < Level::TWO { 2 } else { 3 });
+        for number in [cluster_time_ms, hash, session_changes, sessions, compacted] {
+            extra.extend_from_slice(&number.to_le_bytes());
+        }
+        if level >= Level::TWO {
+            extra.extend_from_slice(&level.get().to_le_bytes());
+        }
+        extra
+    }
+
+    /// The same as others see it; what is in tables reaches up to `durable`.
+    pub(crate) fn applied(&self, durable: LogIndex) -> Applied {
+        Applied {
+            index: self.pos.index,
+            durable,
+            revision: self.revision,
+            state_hash: self.hash,
+            cluster_time_ms: self.cluster_time_ms,
+            sessions: self.sessions,
+            oldest_revision: self.floor(),
+            level: self.level,
+        }
+    }
+
+    /// The oldest revision that can be read.
+    pub(crate) fn floor(&self) -> u64 {
+        self.compacted.max(FIRST_REVISION)
+    }
+
+    /// Chains one command and what it changed into the hash.
+    pub(crate) fn fold(&mut self, index: LogIndex, body: &[u8], change: &StateChange) {
+        let StateChange { outcome, revision, count, create_revision, version, others } = *change;
+        let body_hash = xxh3_64_with_seed(body, self.hash);
+        let mut bytes = [0; 64];
+        for (slot, number) in bytes.chunks_exact_mut(8).zip([
+            body_hash,
+            index.0,
+            outcome,
+            revision,
+            count,
+            create_revision,
+            version,
+            others,
+        ]) {
+            slot.copy_from_slice(&number.to_le_bytes());
+        }
+        self.hash = xxh3_64(&bytes);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_numbers_survive_the_position() {
+        for (level, format, length) in [(Level::ONE, 2, 41), (Level::TWO, 3, 43)] {
+            let state = State {
+                pos: LogPos { term: Term(3), index: LogIndex(9) },
+                revision: 7,
+                cluster_time_ms: 11,
+                hash: 13,
+                session_changes: 17,
+                sessions: 19,
+                compacted: 5,
+                level,
+            };
+            let extra = state.extra();
+            assert_eq!((extra[0], extra.len()), (format, length), "older programs read level 1");
+            let position = Position { index: 9, term: 3, extra };
+            assert_eq!(State::load(&position, 7).unwrap(), state, "nothing is lost");
+        }
+        let newer = Position { index: 9, term: 3, extra: vec![4; 43] };
+        assert!(State::load(&newer, 7).is_err(), "another format is refused");
+    }
+
+    #[test]
+    fn every_part_of_a_change_enters_the_hash() {
+        let fresh = State::load(&Position::default(), 0).unwrap();
+        let hash = |index: u64, body: &[u8], change: StateChange| {
+            let mut state = fresh;
+            state.fold(LogIndex(index), body, &change);
+            state.hash
+        };
+        let base = StateChange::default();
+        let mut seen = vec![hash(1, b"a", base), hash(2, b"a", base), hash(1, b"b", base)];
+        for change in [
+            StateChange { outcome: 1, ..base },
+            StateChange { revision: 1, ..base },
+            StateChange { count: 1, ..base },
+            StateChange { create_revision: 1, ..base },
+            StateChange { version: 1, ..base },
+            StateChange { others: 1, ..base },
+        ] {
+            seen.push(hash(1, b"a", change));
+        }
+        seen.sort_unstable();
+        seen.dedup();
+        assert_eq!(seen.len(), 9, "two different changes have the same hash");
+    }
+}

@@ -1,0 +1,201 @@
+//! What a command may do that was permitted when it was taken, and is applied later.
+
+use kv_types::{AccessChange, Permission, RESTORE_MARKER, ROOT, Redacted, RestoreMode, Secret};
+
+use super::*;
+use crate::{
+    access::{Author, NOBODY, SUPERUSER, UserId},
+    level::Level,
+};
+
+/// Applies commands, each signed by its author.
+struct Signed {
+    applier: Applier,
+    index: u64,
+}
+
+impl Signed {
+    fn new(vfs: &MemVfs) -> Self {
+        Self { applier: open(vfs, 1, 1 << 20), index: 0 }
+    }
+
+    fn epoch(&self) -> u64 {
+        self.applier.access.epoch()
+    }
+
+    fn ask(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
+        let command = command::encode(request);
+        let command = author.map_or_else(|| command.clone(), |it| command::sign(&command, it));
+        self.apply(&command, command::returns_previous(request))
+    }
+
+    fn apply(&mut self, command: &[u8], return_previous: bool) -> Answer {
+        self.index += 1;
+        let mut body = BytesMut::new();
+        command::stamp_into(0, command, &mut body);
+        let pos = LogPos { term: Term(1), index: LogIndex(self.index) };
+        let entries = [Entry { pos, body: Body::Command(body.freeze()) }];
+        let waiters = vec![ApplyWaiter { index: pos.index, return_previous, waiter: () }];
+        let job = ApplyJob::Entries { entries: entries.into(), waiters };
+        self.applier.handle(job).1.pop().expect("somebody waits").1
+    }
+
+    fn write(&mut self, author: Option<Author>, operation: WriteOperation) -> Answer {
+        self.ask(author, &WriteRequest { tag: None, operation })
+    }
+
+    fn change(&mut self, change: AccessChange) {
+        let author = Author { user: SUPERUSER, epoch: self.epoch() };
+        self.write(Some(author), WriteOperation::Access(change)).expect("it is possible");
+    }
+
+    /// Alice is root, and ci may read and write a.
+    fn enabled() -> Self {
+        let mut store = Self::new(&MemVfs::new(1));
+        let (alice, ci) = ("alice".to_owned(), "ci".to_owned());
+        let a = || KeyRange { start: "a".into(), end: Some("b".into()) };
+        let allow = |permission| AccessChange::Allow { role: "a".to_owned(), permission };
+        for change in [
+            AccessChange::AddUser { user: alice.clone(), secret: Secret::None },
+            AccessChange::Grant { user: alice, role: ROOT.to_owned() },
+            AccessChange::AddUser { user: ci.clone(), secret: Secret::None },
+            AccessChange::AddRole { role: "a".to_owned() },
+            allow(Permission::Read(a())),
+            allow(Permission::Write(a())),
+            AccessChange::Grant { user: ci, role: "a".to_owned() },
+            AccessChange::Enable { token_key: vec![0; 32] },
+        ] {
+            store.change(change);
+        }
+        store
+    }
+}
+
+const CI: UserId = 2;
+
+fn put(key: &'static str) -> WriteOperation {
+    WriteOperation::Put {
+        key: key.into(),
+        value: "v".into(),
+        condition: Condition::Always,
+        return_previous: true,
+    }
+}
+
+fn is_denied(answer: &Answer) -> bool {
+    matches!(answer, Err(WireError::Denied { .. }))
+}
+
+#[test]
+fn a_permission_that_was_withdrawn_meanwhile_does_not_count() {
+    let mut store = Signed::enabled();
+    let taken = Some(Author { user: CI, epoch: store.epoch() });
+    assert!(store.write(taken, put("a")).is_ok());
+    assert!(store.write(taken, put("x")).is_ok(), "the node that took it has looked");
+    let (user, role) = ("ci".to_owned(), "a".to_owned());
+    store.change(AccessChange::Revoke { user, role });
+    let revision = store.applier.applied().revision;
+    assert!(is_denied(&store.write(taken, put("a"))));
+    assert!(is_denied(&store.write(Some(Author { user: NOBODY, epoch: 0 }), put("a"))));
+    assert!(is_denied(&store.write(None, put("a"))), "a node that knew of no users");
+    assert_eq!(store.applier.applied().revision, revision, "nothing has happened");
+    assert!(store.write(None, WriteOperation::Compact { revision: 2 }).is_ok(), "the leader's own");
+}
+
+#[test]
+fn a_repeated_write_is_not_called_without_effect() {
+    let mut store = Signed::enabled();
+    let author = Some(Author { user: CI, epoch: store.epoch() });
+    let Ok(Response::Session { id: session }) =
+        store.write(author, WriteOperation::RegisterSession)
+    else {
+        panic!("no session")
+    };
+    let tag = Some(SessionTag { session, sequence: 1, lowest_unacknowledged: 1 });
+    let request = WriteRequest { tag, operation: put("a") };
+    assert!(store.ask(author, &request).is_ok());
+    let other = Some(Author { user: 1, epoch: store.epoch() });
+    let stolen = store.ask(other, &request);
+    assert_eq!(stolen, Err(WireError::SessionExpired { session }), "it belongs to ci");
+    store.change(AccessChange::RemoveUser { user: "ci".to_owned() });
+    let repeated = store.ask(author, &request);
+    assert!(matches!(repeated, Err(WireError::OutcomeUnknown { .. })), "{repeated:?}");
+}
+
+#[test]
+fn a_lease_belongs_to_whoever_has_asked_for_it() {
+    let mut store = Signed::enabled();
+    let ci = Some(Author { user: CI, epoch: store.epoch() });
+    let granted = store.write(ci, WriteOperation::GrantLease { ttl_ms: 500 });
+    let Ok(Response::Lease { lease, .. }) = granted else { panic!("{granted:?}") };
+    assert_eq!(store.applier.live_access.lease_owner(lease), CI);
+    let attach = |key: &'static str| {
+        WriteOperation::Update(Growing(Update { key: key.into(), lease, ..Update::default() }))
+    };
+    assert!(store.write(ci, attach("a")).is_ok());
+    let (user, secret) = ("bob".to_owned(), Secret::None);
+    store.change(AccessChange::AddUser { user: user.clone(), secret });
+    store.change(AccessChange::Grant { user: user.clone(), role: "a".to_owned() });
+    let bob = Some(Author { user: 3, epoch: store.epoch() });
+    assert!(is_denied(&store.write(bob, attach("a1"))));
+    assert!(is_denied(&store.write(bob, WriteOperation::RevokeLease { lease })));
+    store.change(AccessChange::Grant { user, role: kv_types::OPERATOR.to_owned() });
+    let operator = Some(Author { user: 3, epoch: store.epoch() });
+    assert!(store.write(operator, WriteOperation::RevokeLease { lease }).is_ok());
+    assert_eq!(store.applier.live_access.lease_owner(lease), NOBODY);
+}
+
+#[test]
+fn users_roles_and_owners_survive_a_restart() {
+    let vfs = MemVfs::new(1);
+    let mut store = Signed::new(&vfs);
+    store.change(AccessChange::AddUser { user: "ci".to_owned(), secret: Secret::None });
+    let author = Some(Author { user: 1, epoch: store.epoch() });
+    store.write(author, WriteOperation::GrantLease { ttl_ms: 500 }).unwrap();
+    let (access, hash) = (Arc::clone(&store.applier.access), store.applier.applied().state_hash);
+    store.applier.close().unwrap();
+    let again = open(&vfs, 2, 1 << 20);
+    assert_eq!((&again.access, again.applied().state_hash), (&access, hash));
+    assert_eq!(again.live_access.now().report(), access.report());
+    assert_eq!(again.live_access.lease_owner(2), 1);
+}
+
+#[test]
+fn the_entry_that_raises_the_level_to_four_discards_the_token_key() {
+    let mut store = Signed::enabled();
+    let raise =
+        |store: &mut Signed, level| store.apply(&command::raise_level(level), false).unwrap();
+    raise(&mut store, Level::TWO);
+    raise(&mut store, Level::THREE);
+    assert_eq!(store.applier.access.token_key(), [0; 32]);
+    raise(&mut store, Level::FOUR);
+    assert!(store.applier.live_access.now().needs_token_key());
+
+    // Two leaders may both propose a key, and both raise the level.
+    for byte in [201, 202] {
+        store.change(AccessChange::InitTokenKey { token_key: Redacted::new(vec![byte; 32]) });
+    }
+    raise(&mut store, Level::FOUR);
+    assert_eq!(store.applier.access.token_key(), [201; 32]);
+    assert!(!format!("{:?}", store.applier.access).contains("201"));
+}
+
+#[test]
+fn a_restore_enables_authentication_only_together_with_releasing_its_claim() {
+    let backup = Signed::enabled().applier.access.backup();
+    let restore =
+        |mode| WriteOperation::Access(AccessChange::Restore { backup: backup.clone(), mode });
+    let finish = |claim: &str| restore(RestoreMode::Finish { claim: claim.to_owned() });
+    let mut store = Signed::new(&MemVfs::new(1));
+    store.write(None, put(RESTORE_MARKER)).unwrap();
+    store.write(None, restore(RestoreMode::DryRun)).unwrap();
+    store.write(None, finish("another file")).unwrap_err();
+    assert!(store.applier.access.backup().is_empty());
+
+    assert_eq!(
+        store.write(None, finish("v")),
+        Ok(Response::Written { revision: 3, previous: None })
+    );
+    assert_eq!(store.applier.access.backup(), backup);
+    assert!(store.applier.access.needs_token_key());
+}

@@ -1,0 +1,177 @@
+//! Limits on the work and the response of one command.
+
+use super::*;
+use crate::{Budget, Footprint, level::Level};
+
+const BUDGET: Budget = Budget {
+    read_entries: 100,
+    read_bytes: 1 << 20,
+    deleted_keys: 50,
+    deleted_key_bytes: 1 << 20,
+    unlisted_bytes: 1 << 10,
+};
+
+struct Node(Applier);
+
+impl Node {
+    fn at(level: Level) -> Self {
+        let mut node = Self(open(&MemVfs::new(1), 1, 64 << 20));
+        while node.0.state.level < level {
+            node.apply(&command::raise_level(node.0.state.level.next())).unwrap();
+        }
+        node
+    }
+
+    fn apply(&mut self, command: &[u8]) -> Answer {
+        let mut body = BytesMut::new();
+        command::stamp_into(0, command, &mut body);
+        let pos = LogPos { term: Term(1), index: self.0.state.pos.index.next() };
+        let entries = [Entry { pos, body: Body::Command(body.freeze()) }];
+        let waiter = ApplyWaiter { index: pos.index, return_previous: false, waiter: () };
+        self.0.apply(&entries, &[waiter]).unwrap().remove(0)
+    }
+
+    fn write(&mut self, operation: WriteOperation) -> Answer {
+        self.apply(&encode(operation))
+    }
+
+    fn fill(&mut self, keys: usize, value_bytes: usize, lease: u64) {
+        let value = Bytes::from(vec![7; value_bytes]);
+        let put = |key| Update { key, value: value.clone(), lease, ..Update::default() };
+        self.write(ordered((0..keys).map(key).map(put).map(OrderedOperation::Put))).unwrap();
+    }
+
+    fn check(&self, operation: WriteOperation, budget: Budget) -> Result<(), WireError> {
+        Footprint::of(&encode(operation)).unwrap().check(&self.0.reader(), budget, &|| false)
+    }
+
+    fn admits(&self, operation: WriteOperation) -> bool {
+        let verdict = self.check(operation, BUDGET);
+        assert!(matches!(verdict, Ok(()) | Err(WireError::BadInput { .. })), "{verdict:?}");
+        verdict.is_ok()
+    }
+}
+
+fn encode(operation: WriteOperation) -> Bytes {
+    command::encode(&WriteRequest { tag: None, operation })
+}
+
+fn key(number: usize) -> Bytes {
+    format!("k/{number:03}").into()
+}
+
+fn all() -> KeyRange {
+    KeyRange { start: Bytes::new(), end: None }
+}
+
+fn ordered(then: impl IntoIterator<Item = OrderedOperation>) -> WriteOperation {
+    let then = then.into_iter().collect();
+    WriteOperation::Ordered(OrderedTransaction { then, ..OrderedTransaction::default() })
+}
+
+fn plain(then: impl IntoIterator<Item = TransactionOperation>) -> WriteOperation {
+    let then = then.into_iter().collect();
+    WriteOperation::Transaction(Transaction { then, ..Transaction::default() })
+}
+
+fn read(range: KeyRange, projection: Projection, limit: Option<u64>) -> OrderedOperation {
+    OrderedOperation::Read(OrderedRead { range, revision: None, limit, reverse: false, projection })
+}
+
+fn comparisons(check: Check, count: usize) -> WriteOperation {
+    let when = vec![Compare { keys: CompareKeys::Range(all()), check }; count];
+    WriteOperation::Transaction(Transaction { when, ..Transaction::default() })
+}
+
+/// Returns transactions of each shape that scan all keys `times` times.
+fn scans(times: usize) -> [WriteOperation; 4] {
+    let projection = Projection::Count;
+    let counts = vec![read(all(), projection, None); times];
+    let inner = OrderedTransaction { otherwise: counts.clone(), ..OrderedTransaction::default() };
+    let count =
+        TransactionOperation::Range { range: all(), limit: None, reverse: false, projection };
+    [
+        ordered(counts),
+        ordered([OrderedOperation::Transaction(Nested::new(inner))]),
+        plain(vec![count; times]),
+        comparisons(Check::Exists, times),
+    ]
+}
+
+#[test]
+fn scans_are_charged_for_keys_bytes_and_tombstones() {
+    for (keys, value_bytes, are_deleted) in [(40, 1, false), (4, 100 << 10, false), (40, 1, true)] {
+        let mut node = Node::at(Level::FOUR);
+        node.fill(keys, value_bytes, 0);
+        if are_deleted {
+            node.write(WriteOperation::DeleteRange { range: all() }).unwrap();
+        }
+        assert_eq!(scans(1).map(|it| node.admits(it)), [true; 4]);
+        assert_eq!(scans(3).map(|it| node.admits(it)), [false; 4]);
+    }
+}
+
+#[test]
+fn a_scan_that_ends_early_is_charged_only_for_what_it_reads() {
+    let mut node = Node::at(Level::FOUR);
+    node.fill(200, 1, 0);
+    assert!(node.admits(comparisons(Check::Absent, 10)));
+    assert!(node.admits(ordered([read(all(), Projection::KeyValues, Some(5))])));
+}
+
+#[test]
+fn deletes_are_limited_by_their_keys_and_not_by_their_values() {
+    let mut node = Node::at(Level::FOUR);
+    node.write(WriteOperation::GrantLeaseAs { lease: 9, ttl_ms: 1_000 }).unwrap();
+    for (keys, is_admitted) in [(50, true), (51, false)] {
+        node.fill(keys, 100 << 10, 9);
+        for delete in [
+            WriteOperation::DeleteRange { range: all() },
+            ordered([OrderedOperation::Delete(all())]),
+            plain([TransactionOperation::DeleteRange { range: all() }]),
+        ] {
+            assert_eq!(node.admits(delete), is_admitted);
+            assert_eq!(node.0.listings.take(&all()).is_some(), is_admitted);
+        }
+        assert_eq!(node.admits(WriteOperation::RevokeLease { lease: 9 }), is_admitted);
+    }
+}
+
+#[test]
+fn transactions_on_a_few_keys_are_not_measured() {
+    let put = OrderedOperation::Put(Update { key: key(1), ..Update::default() });
+    let get = read(only(&key(1)), Projection::KeyValues, None);
+    let update = ordered([put, get, OrderedOperation::Delete(only(&key(2)))]);
+    assert!(Footprint::of(&encode(update)).is_none());
+}
+
+#[test]
+fn a_transaction_whose_response_is_too_large_has_no_effect() {
+    let mut node = Node::at(Level::FOUR);
+    node.fill(17, 1 << 20, 0);
+    let revision = node.0.state.revision;
+    let keys = || (0..17).map(key);
+    let replace = |key| Update { key, return_previous: true, ..Update::default() };
+    for drain in [
+        ordered([read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())]),
+        ordered(keys().map(replace).map(OrderedOperation::Put)),
+        plain(keys().map(|key| TransactionOperation::Delete { key, return_previous: true })),
+    ] {
+        let verdict = node.check(drain.clone(), Budget::default());
+        assert!(matches!(verdict, Err(WireError::TooLarge { .. })), "{verdict:?}");
+        // As if the keys had been written after the leader's check.
+        let applied = node.write(drain).map(drop);
+        assert!(matches!(applied, Err(WireError::TooLarge { .. })), "{applied:?}");
+        assert_eq!(node.0.state.revision, revision);
+    }
+}
+
+#[test]
+fn below_level_4_a_logged_transaction_is_applied_whatever_its_response() {
+    let mut node = Node::at(Level::THREE);
+    node.fill(17, 1 << 20, 0);
+    let drain = [read(all(), Projection::KeyValues, None), OrderedOperation::Delete(all())];
+    let error = node.write(ordered(drain)).map(drop).unwrap_err();
+    assert!(crate::is_response_lost(&error), "{error}");
+    assert_eq!(node.0.state.revision, 3);
+}

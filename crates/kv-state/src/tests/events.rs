@@ -1,0 +1,162 @@
+//! Watch events are the same from the cache and from history, and survive a compaction.
+
+use lsm_store::Store;
+
+use super::*;
+use crate::HistoryPin;
+
+fn request(after: u64) -> WatchRequest {
+    let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
+    WatchRequest { ranges, after, previous: true, wait_ms: 0 }
+}
+
+/// Reads all events after a revision, page by page.
+fn events(
+    reader: &StateReader,
+    mut after: u64,
+    pin: Option<&HistoryPin>,
+) -> Result<Vec<Change>, WireError> {
+    let mut all = Vec::new();
+    while after < reader.applied().revision {
+        let Response::Changes { revision, changes } =
+            reader.changes_until(&request(after), pin, None)?
+        else {
+            unreachable!("a watch returns changes")
+        };
+        all.extend(changes);
+        after = revision;
+    }
+    Ok(all)
+}
+
+fn untagged(operation: WriteOperation) -> Logged {
+    Logged { stamp_ms: 0, request: Some(WriteRequest { tag: None, operation }) }
+}
+
+fn put(key: &'static str) -> Logged {
+    let (key, value, condition) = (key.into(), "v".into(), Condition::Always);
+    untagged(WriteOperation::Put { key, value, condition, return_previous: false })
+}
+
+/// Deletes `z`, puts `m`, deletes `a` and puts `b`.
+fn mixed_transaction() -> Logged {
+    let delete = |key: &'static str| TransactionOperation::Delete {
+        key: key.into(),
+        return_previous: false,
+    };
+    let put = |key: &'static str| TransactionOperation::Put {
+        key: key.into(),
+        value: "new".into(),
+        lease: 0,
+        return_previous: false,
+    };
+    let then = vec![delete("z"), put("m"), delete("a"), put("b")];
+    untagged(WriteOperation::Transaction(Transaction {
+        when: Vec::new(),
+        then,
+        otherwise: Vec::new(),
+    }))
+}
+
+fn keys(changes: &[Change]) -> String {
+    changes.iter().map(|change| String::from_utf8_lossy(&change.key)).collect()
+}
+
+fn drop_compacted_versions(applier: &mut Applier, store: &Store) {
+    applier.handle::<()>(ApplyJob::Flush);
+    store.compact_all().unwrap();
+}
+
+#[test]
+fn cache_and_history_return_the_same_events_in_the_same_order() {
+    let mut mixed_revisions = 0;
+    for seed in (0..40).step_by(2) {
+        let mut generator = Generator::new(seed);
+        let log: Vec<Logged> = (1..=300).map(|index| generator.next(index).0).collect();
+        let [mut watched, mut unwatched] = [0, 1].map(|_| open(&MemVfs::new(seed), 1, 3000));
+        watched.reader().changes(&request(1)).unwrap();
+        apply(&mut watched, &log, 1, 300).unwrap();
+        apply(&mut unwatched, &log, 1, 300).unwrap();
+        assert!(watched.reader().recent_changes(&request(1)).is_some(), "seed {seed}");
+        assert!(unwatched.reader().recent_changes(&request(1)).is_none(), "seed {seed}");
+
+        let cached = events(&watched.reader(), 1, None).unwrap();
+        assert_eq!(events(&unwatched.reader(), 1, None).unwrap(), cached, "seed {seed}");
+        let revisions = cached.chunk_by(|a, b| a.revision == b.revision);
+        mixed_revisions += revisions.filter(|it| !it.is_sorted_by_key(|it| &it.key)).count();
+    }
+    assert!(mixed_revisions > 10, "only {mixed_revisions} revisions are not in key order");
+}
+
+#[test]
+fn a_watch_can_start_at_the_compaction_revision_even_after_a_restart() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 1 << 20);
+    let compact = untagged(WriteOperation::Compact { revision: 5 });
+    let log = [put("a"), put("m"), put("z"), mixed_transaction(), put("m"), compact];
+    apply(&mut applier, &log, 1, 6).unwrap();
+    let store = applier.reader().engine();
+    drop_compacted_versions(&mut applier, &store);
+    drop((applier, store));
+
+    let reader = open(&vfs, 2, 1 << 20).reader();
+    let changes = events(&reader, 4, None).unwrap();
+    assert_eq!(keys(&changes), "azmbm");
+    let has_previous: Vec<bool> = changes.iter().map(|it| it.previous.is_some()).collect();
+    assert_eq!(has_previous, [false, false, false, false, true]);
+    assert_eq!(events(&reader, 3, None), Err(WireError::Compacted { requested: 3, oldest: 5 }));
+}
+
+#[test]
+fn a_pin_keeps_compacted_events_readable() {
+    let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
+    let compact = untagged(WriteOperation::Compact { revision: 6 });
+    let log = [put("a"), put("m"), put("z"), mixed_transaction(), put("m"), compact];
+    apply(&mut applier, &log, 1, 3).unwrap();
+    let reader = applier.reader();
+    let pin = reader.pin_history();
+    apply(&mut applier, &log, 4, 3).unwrap();
+    drop_compacted_versions(&mut applier, &reader.engine());
+
+    let changes = events(&reader, 4, Some(&pin)).unwrap();
+    assert_eq!(keys(&changes), "azmbm");
+    assert_eq!(changes.iter().filter(|it| it.previous.is_some()).count(), 4);
+    assert!(matches!(events(&reader, 3, Some(&pin)), Err(WireError::Compacted { .. })));
+    assert!(matches!(events(&reader, 4, None), Err(WireError::Compacted { .. })));
+}
+
+#[test]
+fn a_watch_can_start_at_a_compaction_that_is_not_replayed_yet() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 1 << 20);
+    let compact = untagged(WriteOperation::Compact { revision: 5 });
+    let log = [put("a"), put("m"), put("z"), mixed_transaction(), compact];
+    apply(&mut applier, &log, 1, 4).unwrap();
+    applier.reader().engine().flush().unwrap();
+    apply(&mut applier, &log, 5, 1).unwrap();
+    drop(applier);
+
+    let reader = open(&vfs, 2, 1 << 20).reader();
+    assert_eq!(reader.applied().oldest_revision, 1);
+    assert_eq!(keys(&events(&reader, 4, None).unwrap()), "azmb");
+}
+
+#[test]
+fn a_write_that_reads_history_gets_its_response_despite_a_compaction_in_the_same_batch() {
+    let read = OrderedRead {
+        range: only(&"a".into()),
+        revision: Some(2),
+        limit: None,
+        reverse: false,
+        projection: Projection::KeyValues,
+    };
+    let then = vec![OrderedOperation::Read(read), OrderedOperation::Delete(only(&"a".into()))];
+    let transaction = OrderedTransaction { when: Vec::new(), then, otherwise: Vec::new() };
+    let compact = untagged(WriteOperation::Compact { revision: 4 });
+    let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];
+    let responses = apply(&mut open(&MemVfs::new(1), 1, 1 << 20), &log, 1, 4).unwrap();
+    assert!(
+        matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. })),
+        "{responses:?}"
+    );
+}

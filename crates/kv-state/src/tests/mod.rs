@@ -1,0 +1,513 @@
+//! The state machine against a model, and across crashes at every point of apply.
+
+mod access;
+mod cost;
+mod digest;
+mod events;
+mod generator;
+mod model;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::Path,
+    sync::Arc,
+};
+
+use bytes::{Bytes, BytesMut};
+use kv_types::{
+    Change, Check, Compare, CompareKeys, Condition, Consistency, GetRequest, Growing, Import,
+    KeyRange, KeyValue, Nested, OrderedOperation, OrderedRead, OrderedTransaction, Projection,
+    RangeRequest, Relation, Response, SessionTag, Transaction, TransactionOperation,
+    TransactionResult, Update, WatchRequest, WireError, WriteOperation, WriteRequest, only,
+};
+use lsm_store::{
+    Executor, Options,
+    rng::SplitMix64,
+    vfs::{CrashPolicy, MemVfs, Vfs},
+};
+use raft_core::{Body, Entry, LogIndex, LogPos, Term};
+
+use self::{generator::Generator, model::Model};
+use super::{
+    Applier, IDLE_MAX_MS, LEASES_MAX, LONG_TTL_MS_MAX, StateReader, StoreHome, command, partitions,
+};
+use crate::{
+    identity::IdentityFile,
+    jobs::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
+    limits::Limits,
+};
+
+const NODE: u64 = 7;
+
+fn open(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
+    let options = Options {
+        uid_seed: boot,
+        memtable_bytes,
+        cache_bytes: 1 << 20,
+        ..Options::new(11, partitions())
+    };
+    let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
+    let identity = IdentityFile::for_tests(Arc::clone(&vfs), Path::new("/data"));
+    let home = StoreHome::new(vfs, Path::new("/data/store"));
+    let store = home.open(options, Executor::Inline, LogPos::default()).unwrap();
+    let limits = Limits { page_bytes: 400, ..Limits::default() };
+    Applier::open(NODE, store, &limits, identity).unwrap()
+}
+
+/// A logged command, and what its caller wants to know.
+#[derive(Clone, Debug)]
+struct Logged {
+    stamp_ms: u64,
+    request: Option<WriteRequest>,
+}
+
+impl Logged {
+    fn entry(&self, index: u64) -> Entry {
+        let command = self.request.as_ref().map_or_else(command::tick, command::encode);
+        let mut body = BytesMut::new();
+        command::stamp_into(self.stamp_ms, &command, &mut body);
+        let pos = LogPos { term: Term(1 + index / 50), index: LogIndex(index) };
+        Entry { pos, body: Body::Command(body.freeze()) }
+    }
+
+    fn wants_previous(&self) -> bool {
+        self.request.as_ref().is_some_and(command::returns_previous)
+    }
+}
+
+/// Applies entries `first..`, and returns the answers by index.
+fn apply(
+    applier: &mut Applier,
+    log: &[Logged],
+    first: u64,
+    count: u64,
+) -> Result<Vec<(u64, Answer)>, String> {
+    let indexes = first..first + count;
+    let logged = |index: u64| &log[usize::try_from(index - 1).unwrap()];
+    let entries: Vec<Entry> = indexes.clone().map(|index| logged(index).entry(index)).collect();
+    let waiters = indexes.map(|index| ApplyWaiter {
+        index: LogIndex(index),
+        return_previous: logged(index).wants_previous(),
+        waiter: index,
+    });
+    let job = ApplyJob::Entries { entries: entries.into(), waiters: waiters.collect() };
+    let (done, answers) = applier.handle(job);
+    match done {
+        ApplyDone::Applied(applied) => {
+            assert_eq!(applied.index, LogIndex(first + count - 1), "everything is applied");
+            assert_eq!(answers.len() as u64, count, "everybody is answered");
+            Ok(answers)
+        }
+        ApplyDone::Failed { reason } | ApplyDone::Damaged { reason } => {
+            let told = answers.iter().all(|(_, a)| matches!(a, Err(WireError::Storage { .. })));
+            assert!(told && answers.len() as u64 == count, "everybody is told of the failure");
+            Err(reason)
+        }
+    }
+}
+
+fn same(found: &Answer, expected: &Answer) -> bool {
+    match (found, expected) {
+        (
+            Err(WireError::BadSequence { session, sequence, .. }),
+            Err(WireError::BadSequence { session: s, sequence: q, .. }),
+        ) => (session, sequence) == (s, q),
+        _ => found == expected,
+    }
+}
+
+fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
+    let (oldest, revision) = (generator.model.oldest, generator.model.revision());
+    for _ in 0..10 {
+        let span = revision + 1 - oldest;
+        let at = generator.rng.chance(2, 3).then(|| oldest + generator.rng.below(span));
+        let key = generator.key();
+        let request =
+            GetRequest { key, revision: at, consistency: Consistency::Stale { max_age_ms: None } };
+        let read_at = at.unwrap_or(revision);
+        let found = generator.model.at(read_at).get(&request.key).cloned();
+        let expected = Ok(Response::Value { revision: read_at, found });
+        assert_eq!(reader.get(&request), expected, "{request:?}, {context}");
+
+        let projection = match generator.rng.below(3) {
+            0 => Projection::Count,
+            1 => Projection::KeysOnly,
+            _ => Projection::KeyValues,
+        };
+        let request = RangeRequest {
+            range: generator.range(),
+            limit: generator.rng.chance(1, 2).then(|| generator.rng.below(6)),
+            reverse: generator.rng.chance(1, 2),
+            projection,
+            revision: at,
+            consistency: Consistency::Stale { max_age_ms: None },
+        };
+        let expected = Ok(generator.model.page(&request));
+        assert_eq!(reader.range(&request), expected, "{request:?}, {context}");
+    }
+    let get_at = |revision| {
+        reader.get(&GetRequest {
+            key: Bytes::from_static(b"a"),
+            revision: Some(revision),
+            consistency: Consistency::Stale { max_age_ms: None },
+        })
+    };
+    let expected =
+        Err(WireError::FutureRevision { node: NODE, requested: revision + 1, current: revision });
+    assert_eq!(get_at(revision + 1), expected, "{context}");
+    if oldest > 1 {
+        let expected = Err(WireError::Compacted { requested: oldest - 1, oldest });
+        assert_eq!(get_at(oldest - 1), expected, "{context}");
+        let everything = KeyRange { start: Bytes::new(), end: None };
+        for after in [1, 812, oldest - 20_000, oldest - 2] {
+            let (ranges, wait_ms) = (vec![everything.clone()], 0);
+            let found = reader.changes(&WatchRequest { ranges, after, previous: false, wait_ms });
+            assert!(
+                matches!(found, Err(WireError::Compacted { .. })),
+                "a watcher from before is told, {context}: {found:?}"
+            );
+        }
+    }
+}
+
+#[test]
+fn answers_revisions_and_reads_are_those_of_the_model() {
+    for seed in 0..30 {
+        let vfs = MemVfs::new(seed);
+        let mut applier = open(&vfs, 1, 3000);
+        let reader = applier.reader();
+        let mut generator = Generator::new(seed);
+        let mut log = Vec::new();
+        let mut expected = Vec::new();
+        let mut next = 1;
+        while next <= 300 {
+            let count = 1 + generator.rng.below(12);
+            for index in next..next + count {
+                let (logged, answer) = generator.next(index);
+                log.push(logged);
+                expected.push(answer);
+            }
+            let context = format!("seed {seed}, entries {next}.. {count}");
+            for (index, answer) in apply(&mut applier, &log, next, count).unwrap() {
+                let at = usize::try_from(index - 1).unwrap();
+                assert!(
+                    same(&answer, &expected[at]),
+                    "entry {index} {:?}: answered {answer:?}, model {:?}, {context}",
+                    log[at],
+                    expected[at]
+                );
+            }
+            next += count;
+            check_reads(&mut generator, &reader, &context);
+            let applied = reader.applied();
+            assert_eq!(
+                applied,
+                applier.applied(),
+                "what readers see is what was applied, {context}"
+            );
+            assert_eq!(applied.sessions, generator.model.sessions.len() as u64, "{context}");
+        }
+    }
+}
+
+#[test]
+fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
+    let mut removed = 0;
+    for seed in 0..60 {
+        let open = || open(&MemVfs::new(seed), 1, 3000);
+        let (mut plain, mut listed) = (open(), open());
+        let reader = listed.reader();
+        let mut generator = Generator::new(seed);
+        let (log, _) = generator.log(200);
+        let mut next = 1;
+        while next <= 200 {
+            let count = (1 + generator.rng.below(12)).min(201 - next);
+            // Ranges of commands that come now or later: meanwhile their keys change, and history is let go.
+            let ahead = usize::try_from(next + generator.rng.below(20)).unwrap().min(log.len());
+            if let Some(WriteRequest { operation: WriteOperation::DeleteRange { range }, .. }) =
+                log.get(ahead - 1).and_then(|logged| logged.request.as_ref())
+            {
+                let listing = super::listing::Listing::of(&reader.newest().0, range, |_, _| true);
+                reader.listings().insert(listing.unwrap().unwrap());
+                removed += 1;
+            }
+            let context = format!("seed {seed}, entries {next}.. {count}");
+            let answers = apply(&mut listed, &log, next, count).unwrap();
+            assert_eq!(answers, apply(&mut plain, &log, next, count).unwrap(), "{context}");
+            let hashes = [&listed, &plain].map(|applier| applier.applied().state_hash);
+            assert_eq!(hashes[0], hashes[1], "{context}");
+            next += count;
+        }
+    }
+    assert!(removed > 50, "{removed} ranges were listed");
+}
+
+#[test]
+fn a_crash_at_any_point_of_apply_and_a_replay_give_the_same_state() {
+    const COUNT: u64 = 120;
+    for seed in 0..3 {
+        let mut generator = Generator::new(seed);
+        let (log, expected) = generator.log(COUNT);
+        let vfs = MemVfs::new(seed);
+        let mut whole = open(&vfs, 1, 700);
+        let calls_at_open = vfs.mutating_calls();
+        for index in 1..=COUNT {
+            apply(&mut whole, &log, index, 1).unwrap();
+        }
+        let reference = whole.applied();
+        let calls = vfs.mutating_calls() - calls_at_open;
+        assert!(calls > 20, "seed {seed}: only {calls} places to crash at: nothing is flushed");
+
+        for call in 0..calls {
+            let context = format!("seed {seed}, crash at call {call} of {calls}");
+            let mut rng = SplitMix64::new(seed ^ (call << 8));
+            let vfs = MemVfs::new(call);
+            let mut applier = open(&vfs, 2, 700);
+            vfs.crash_at(vfs.mutating_calls() + call);
+            let mut next = 1;
+            let mut boots = 2;
+            while next <= COUNT {
+                let count = (1 + rng.below(7)).min(COUNT + 1 - next);
+                match apply(&mut applier, &log, next, count) {
+                    Ok(answers) => {
+                        for (index, answer) in answers {
+                            let model = &expected[usize::try_from(index - 1).unwrap()];
+                            // A flush may have met the crash, and what an answer shows is read after it.
+                            let is_lost = vfs.has_stopped()
+                                && matches!(answer, Err(WireError::Storage { .. }));
+                            assert!(
+                                is_lost || same(&answer, model),
+                                "entry {index}: {answer:?}, {context}"
+                            );
+                        }
+                        next += count;
+                    }
+                    Err(reason) => {
+                        assert!(vfs.has_stopped(), "{reason}, {context}");
+                        let policy = CrashPolicy::ALL[usize::try_from(rng.below(8)).unwrap()];
+                        drop(applier);
+                        vfs.crash(policy, rng.next_u64());
+                        boots += 1;
+                        applier = open(&vfs, boots, 700);
+                        let durable = applier.applied();
+                        assert_eq!(durable.index, durable.durable, "starts from tables, {context}");
+                        next = durable.index.0 + 1;
+                    }
+                }
+            }
+            let mut applied = applier.applied();
+            applied.durable = reference.durable;
+            assert_eq!(applied, reference, "{context}");
+            if vfs.has_stopped() {
+                // It was in a flush after the last answer: there is no disk to read from.
+                continue;
+            }
+            check_reads(&mut generator, &applier.reader(), &context);
+        }
+    }
+}
+
+#[test]
+fn a_command_of_the_next_version_stops_the_state_machine_by_name() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 1 << 20);
+    let mut body = BytesMut::new();
+    let mut newer = command::tick().to_vec();
+    newer[0] = command::COMMAND_VERSION + 1;
+    command::stamp_into(0, &newer, &mut body);
+    let pos = LogPos { term: Term(1), index: LogIndex(1) };
+    let entry = Entry { pos, body: Body::Command(body.freeze()) };
+    let job = || ApplyJob::Entries {
+        entries: Arc::from([entry.clone()]),
+        waiters: vec![ApplyWaiter { index: LogIndex(1), return_previous: false, waiter: () }],
+    };
+    let expected = "entry 1 of the log: a command of version 7, this program applies up to 6: start the newer program";
+    for _ in 0..2 {
+        let (done, answers) = applier.handle(job());
+        assert_eq!(done, ApplyDone::Failed { reason: expected.to_owned() }, "and again");
+        assert!(matches!(answers[..], [((), Err(WireError::Storage { .. }))]), "{answers:?}");
+    }
+    assert_eq!(applier.reader().applied().index, LogIndex(0), "nothing was applied");
+}
+
+#[test]
+fn history_below_the_floor_is_refused_by_naming_the_floor() {
+    let mut applier = open(&MemVfs::new(1), 1, 4 << 20);
+    let write =
+        |tag, operation| Logged { stamp_ms: 0, request: Some(WriteRequest { tag, operation }) };
+    let put = |tag| {
+        let (key, value) = (Bytes::from_static(b"k"), Bytes::from_static(b"v"));
+        let condition = Condition::Always;
+        write(tag, WriteOperation::Put { key, value, condition, return_previous: true })
+    };
+    let first = Some(SessionTag { session: 1, sequence: 1, lowest_unacknowledged: 1 });
+    let log = [
+        write(None, WriteOperation::RegisterSession),
+        put(first),
+        put(None),
+        put(None),
+        write(None, WriteOperation::Compact { revision: 3 }),
+        put(first),
+    ];
+    let get = |reader: &StateReader, revision| {
+        reader.get(&GetRequest {
+            key: Bytes::from_static(b"k"),
+            revision: Some(revision),
+            consistency: Consistency::Stale { max_age_ms: None },
+        })
+    };
+    apply(&mut applier, &log, 1, 4).unwrap();
+    let reader = applier.reader();
+    assert_eq!(reader.applied().oldest_revision, 1);
+    assert!(get(&reader, 1).is_ok(), "everything can be read");
+    apply(&mut applier, &log, 5, 1).unwrap();
+    assert_eq!(reader.applied().oldest_revision, 3);
+    let refused = Err(WireError::Compacted { requested: 2, oldest: 3 });
+    assert_eq!(get(&reader, 2), refused, "below the floor");
+    assert!(get(&reader, 3).is_ok(), "at the floor");
+
+    // A retry of the first write: it was applied, but what was there before is gone.
+    let (_, answer) = apply(&mut applier, &log, 6, 1).unwrap().remove(0);
+    let Err(WireError::OutcomeUnknown { reason, .. }) = answer else { panic!("{answer:?}") };
+    assert!(reason.starts_with("applied at revision 2"), "{reason}");
+    assert_eq!(reader.applied().revision, 4, "and not applied again");
+}
+
+#[test]
+fn a_raised_revision_is_in_the_tables_of_a_store_that_holds_nothing_else() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 1 << 20);
+    let raise = |revision| Logged {
+        stamp_ms: 0,
+        request: Some(WriteRequest {
+            tag: None,
+            operation: WriteOperation::RaiseRevision { revision },
+        }),
+    };
+    let changes = |reader: &StateReader| {
+        let ranges = vec![KeyRange { start: Bytes::new(), end: None }];
+        reader.changes(&WatchRequest { ranges, after: 5, previous: false, wait_ms: 0 })
+    };
+    let reader = applier.reader();
+    assert!(changes(&reader).is_ok(), "somebody waits here for what another store has told");
+    let answers = apply(&mut applier, &[raise(812), raise(812)], 1, 2).unwrap();
+    let compacted = Err(WireError::Compacted { requested: 5, oldest: 812 });
+    assert_eq!(changes(&reader), compacted, "and is not told that nothing has happened");
+    let refused = Response::Refused { revision: 812, current: None };
+    assert_eq!(answers[0].1, Ok(Response::Written { revision: 812, previous: None }));
+    assert_eq!(answers[1].1, Ok(refused), "it is not above the store's");
+    applier.handle::<()>(ApplyJob::Flush);
+    drop((applier, reader));
+    let applied = open(&vfs, 2, 1 << 20).applied();
+    assert_eq!((applied.revision, applied.durable), (812, LogIndex(2)), "nothing is replayed");
+}
+
+#[test]
+fn a_transaction_is_answered_though_history_goes_right_after_it() {
+    let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
+    let key = Bytes::from_static(b"k");
+    let then = vec![
+        TransactionOperation::Get { key: key.clone() },
+        TransactionOperation::Put { key: key.clone(), value: key, lease: 0, return_previous: true },
+    ];
+    let transaction = Transaction { then, ..Transaction::default() };
+    let requests = [
+        WriteOperation::Transaction(transaction.clone()),
+        WriteOperation::Transaction(transaction),
+        WriteOperation::Compact { revision: 3 },
+    ];
+    let log = requests.map(|operation| Logged {
+        stamp_ms: 0,
+        request: Some(WriteRequest { tag: None, operation }),
+    });
+    let answers = apply(&mut applier, &log, 1, 3).unwrap();
+    assert_eq!(applier.reader().applied().oldest_revision, 3);
+    let Ok(Response::Transaction { revision: 3, result }) = &answers[1].1 else {
+        panic!("{answers:?}")
+    };
+    assert!(matches!(result.results[0], Response::Value { revision: 2, found: Some(_) }));
+}
+
+#[test]
+fn a_lease_that_there_was_no_room_for_is_refused_again_when_the_request_is_repeated() {
+    let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
+    for lease in 0..LEASES_MAX as u64 {
+        applier.leases.begin(1_000 + lease, 500, 0);
+    }
+    let grant = SessionTag { session: 1, sequence: 1, lowest_unacknowledged: 1 };
+    let requests = [
+        (None, WriteOperation::RegisterSession),
+        (Some(grant), WriteOperation::GrantLease { ttl_ms: 500 }),
+        (Some(grant), WriteOperation::GrantLease { ttl_ms: 500 }),
+    ];
+    let log = requests.map(|(tag, operation)| Logged {
+        stamp_ms: 0,
+        request: Some(WriteRequest { tag, operation }),
+    });
+    let answers = apply(&mut applier, &log, 1, 3).unwrap();
+    assert!(answers[1].1.is_err(), "{answers:?}");
+    assert_eq!(answers[1].1, answers[2].1, "the first answer");
+}
+
+#[test]
+fn an_import_keeps_revisions_versions_and_leases() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 3000);
+    let item = |revision, version, lease| KeyValue {
+        key: "a".into(),
+        value: "v".into(),
+        create_revision: 5,
+        mod_revision: revision,
+        version,
+        lease,
+    };
+    let change = |key: &'static str, revision, now: Option<KeyValue>| {
+        let key = Bytes::from(key);
+        let now = now.map(|now| KeyValue { key: key.clone(), ..now });
+        Change { revision, key, now, previous: None }
+    };
+    let changes = vec![
+        change("a", 5, Some(item(5, 1, 0))),
+        change("b", 5, Some(item(5, 1, 3))),
+        change("a", 9, Some(item(9, 2, 7))),
+        change("b", 9, None),
+    ];
+    let import = Import { after: 1, changes, revision: 12, oldest: 4 };
+    let put = WriteOperation::Put {
+        key: "c".into(),
+        value: Bytes::new(),
+        condition: Condition::Always,
+        return_previous: false,
+    };
+    let log = [
+        WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 },
+        WriteOperation::Import(import.clone()),
+        WriteOperation::Import(import),
+        put,
+        WriteOperation::RevokeLease { lease: 7 },
+    ];
+    let log = log.map(|operation| Logged {
+        stamp_ms: 0,
+        request: Some(WriteRequest { tag: None, operation }),
+    });
+    let answers = apply(&mut applier, &log, 1, 4).unwrap();
+    let answers: Vec<Answer> = answers.into_iter().map(|(_index, answer)| answer).collect();
+    assert_eq!(answers[1], Ok(Response::Written { revision: 12, previous: None }));
+    assert_eq!(answers[2], Ok(Response::Refused { revision: 12, current: None }), "not twice");
+    assert_eq!(answers[3], Ok(Response::Written { revision: 13, previous: None }), "it goes on");
+
+    let reader = applier.reader();
+    let get = |key: &'static str, revision| {
+        let consistency = Consistency::Linearizable;
+        reader.get(&GetRequest { key: key.into(), revision, consistency })
+    };
+    let value = |revision, found| Ok(Response::Value { revision, found });
+    assert_eq!(get("a", Some(8)), value(8, Some(item(5, 1, 0))));
+    assert_eq!(get("a", None), value(13, Some(item(9, 2, 7))));
+    assert_eq!(get("b", Some(9)), value(9, None));
+    assert!(matches!(get("a", Some(3)), Err(WireError::Compacted { oldest: 4, .. })));
+
+    let revoked = apply(&mut applier, &log, 5, 1).unwrap();
+    let expected = Response::Deleted { revision: 14, count: 1, previous: None };
+    assert_eq!(revoked[0].1, Ok(expected), "the key hangs on its lease");
+}

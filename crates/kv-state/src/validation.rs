@@ -1,0 +1,397 @@
+//! Checks of requests: made once, by the first node that sees one, before anything is encoded.
+//!
+//! The state machine knows none of them: apply has to give the same result on nodes with different
+//! settings. An exceeded limit is a typed error that names the setting, never a closed socket.
+
+use kv_types::{
+    AccessChange, Check, Compare, CompareKeys, Condition, GetRequest, Import, KeyRange,
+    OrderedOperation, OrderedTransaction, RangeRequest, Request, Transaction, TransactionOperation,
+    Update, WatchRequest, WireError, WriteOperation, WriteRequest,
+};
+
+use crate::{
+    LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN,
+    access::check_change,
+    command::{REVISION_RAISED_MAX, encode},
+    limits::{KEY_BYTES_MAX, Limits},
+    written_twice,
+};
+
+impl Limits {
+    /// Checks a request of any kind.
+    ///
+    /// # Errors
+    /// [`WireError::TooLarge`] or [`WireError::BadInput`], said in the name of `node`.
+    pub fn check(&self, node: u64, request: &Request) -> Result<(), WireError> {
+        match request {
+            Request::Write(write) => self.check_write(node, write),
+            Request::Get(get) => Self::check_get(node, get),
+            Request::Range(range) => Self::check_range(node, range),
+            Request::Admin(_) => Ok(()),
+            Request::Watch(watch) => Self::check_watch(node, watch),
+        }
+    }
+
+    /// Checks a write.
+    ///
+    /// # Errors
+    /// As [`Limits::check`].
+    pub fn check_write(&self, node: u64, request: &WriteRequest) -> Result<(), WireError> {
+        let registers = matches!(request.operation, WriteOperation::RegisterSession);
+        match request.tag {
+            Some(_) if registers => {
+                return bad("a session is registered without a session tag");
+            }
+            Some(tag) if tag.session == 0 => return bad("sessions are numbered from 1"),
+            Some(tag) if tag.sequence == 0 => {
+                return bad("the writes of a session are numbered from 1");
+            }
+            Some(tag) if tag.lowest_unacknowledged > tag.sequence => {
+                return bad("a write cannot be acknowledged before it is answered");
+            }
+            Some(_) | None => {}
+        }
+        match &request.operation {
+            WriteOperation::RegisterSession => Ok(()),
+            WriteOperation::Put { key, value, condition, .. } => {
+                check_key(node, key)?;
+                self.check_value(node, value.len())?;
+                self.check_condition(node, condition)
+            }
+            WriteOperation::Delete { key, condition, .. } => {
+                check_key(node, key)?;
+                self.check_condition(node, condition)
+            }
+            WriteOperation::Update(update) => {
+                self.check_update(node, update)?;
+                self.check_condition(node, &update.condition)
+            }
+            WriteOperation::DeleteRange { range } => check_key_range(node, range),
+            WriteOperation::Transaction(transaction) => self.check_transaction(node, transaction),
+            WriteOperation::GrantLease { ttl_ms: TTL_MS_MIN..=TTL_MS_MAX } => Ok(()),
+            WriteOperation::GrantLease { .. } => bad("a lease lives 500 ms to 366 days"),
+            WriteOperation::Ordered(transaction) => self.check_ordered(node, transaction),
+            WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
+            WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),
+            WriteOperation::GrantLeaseAs { .. } => bad("a lease lives 500 ms to 285 years"),
+            WriteOperation::Import(import) => self.check_import(node, import),
+            WriteOperation::RevokeLease { .. } => Ok(()),
+            WriteOperation::Compact { revision } => check_revision(Some(*revision)),
+            WriteOperation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
+            // Secrets are hashed before.
+            WriteOperation::Access(change) => {
+                if let AccessChange::Restore { .. } = change {
+                    self.check_size(node, "restore of users and roles", encode(request).len())?;
+                }
+                check_change(change).or_else(bad)
+            }
+            WriteOperation::RaiseRevision { revision } => bad(&format!(
+                "the revision cannot be raised to {revision}: {REVISION_RAISED_MAX} is the highest"
+            )),
+        }
+    }
+
+    /// Checks a read of one key.
+    ///
+    /// # Errors
+    /// As [`Limits::check`].
+    pub fn check_get(node: u64, request: &GetRequest) -> Result<(), WireError> {
+        check_key(node, &request.key)?;
+        check_revision(request.revision)
+    }
+
+    /// Checks a read of a range.
+    ///
+    /// # Errors
+    /// As [`Limits::check`].
+    pub fn check_range(node: u64, request: &RangeRequest) -> Result<(), WireError> {
+        check_key_range(node, &request.range)?;
+        check_revision(request.revision)
+    }
+
+    /// Checks what somebody watches.
+    ///
+    /// # Errors
+    /// As [`Limits::check`].
+    pub fn check_watch(node: u64, request: &WatchRequest) -> Result<(), WireError> {
+        if request.ranges.is_empty() {
+            return bad("a watcher has at least one range");
+        }
+        request.ranges.iter().try_for_each(|range| check_key_range(node, range))
+    }
+
+    fn check_update(&self, node: u64, update: &Update) -> Result<(), WireError> {
+        check_key(node, &update.key)?;
+        self.check_value(node, update.value.len())?;
+        if update.keep_value && !update.value.is_empty() {
+            return bad("a value is given and the old one is kept");
+        }
+        if update.keep_lease && update.lease > 0 {
+            return bad("a lease is given and the old one is kept");
+        }
+        Ok(())
+    }
+
+    fn check_count(&self, node: u64, operations: usize) -> Result<(), WireError> {
+        let limit = self.operations;
+        if operations <= limit {
+            return Ok(());
+        }
+        bad(&format!(
+            "{operations} operations are in a transaction, limit is {limit} (limits.operations on node {node})"
+        ))
+    }
+
+    fn check_size(&self, node: u64, what: &str, bytes: usize) -> Result<(), WireError> {
+        let limit = self.transaction_bytes;
+        if bytes <= limit {
+            return Ok(());
+        }
+        Err(too_large(node, what, bytes, limit, "limits.transaction"))
+    }
+
+    fn check_import(&self, node: u64, import: &Import) -> Result<(), WireError> {
+        let mut bytes = 0;
+        for change in &import.changes {
+            check_key(node, &change.key)?;
+            // What the other store took is not held to `limits.value`.
+            bytes += change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len());
+        }
+        self.check_size(node, "import", bytes)
+    }
+
+    fn check_ordered(&self, node: u64, asked: &OrderedTransaction) -> Result<(), WireError> {
+        self.check_count(node, asked.operation_count())?;
+        let bytes = self.check_ordered_operations(node, asked)?;
+        self.check_size(node, "transaction", bytes)
+    }
+
+    /// Returns the bytes of keys and values.
+    fn check_ordered_operations(
+        &self,
+        node: u64,
+        asked: &OrderedTransaction,
+    ) -> Result<usize, WireError> {
+        let mut bytes = self.check_comparisons(node, &asked.when)?;
+        for operation in asked.operations() {
+            match operation {
+                OrderedOperation::Put(update) => {
+                    self.check_update(node, update)?;
+                    bytes += update.key.len() + update.value.len();
+                }
+                OrderedOperation::Delete(range) => check_key_range(node, range)?,
+                OrderedOperation::Read(read) => {
+                    check_key_range(node, &read.range)?;
+                    check_revision(read.revision)?;
+                }
+                OrderedOperation::Transaction(nested) => {
+                    bytes += self.check_ordered_operations(node, nested)?;
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn check_transaction(&self, node: u64, transaction: &Transaction) -> Result<(), WireError> {
+        self.check_count(node, transaction.operation_count())?;
+        let bytes = self.check_operations(node, transaction)?;
+        self.check_size(node, "transaction", bytes)?;
+        match written_twice(transaction) {
+            Some(key) => {
+                let key = key.escape_ascii();
+                bad(&format!(
+                    "key {key} is written twice in a transaction: all its writes happen at once"
+                ))
+            }
+            None => Ok(()),
+        }
+    }
+
+    /// Returns the bytes of keys and values.
+    fn check_comparisons(&self, node: u64, when: &[Compare]) -> Result<usize, WireError> {
+        let mut bytes = 0;
+        for compare in when {
+            match &compare.keys {
+                CompareKeys::One(key) => check_key(node, key)?,
+                CompareKeys::Range(range) => check_key_range(node, range)?,
+            }
+            if let Check::Value(_relation, value) = &compare.check {
+                self.check_value(node, value.len())?;
+                bytes += value.len();
+            }
+        }
+        Ok(bytes)
+    }
+
+    /// Returns the bytes of keys and values.
+    fn check_operations(&self, node: u64, transaction: &Transaction) -> Result<usize, WireError> {
+        let mut bytes = self.check_comparisons(node, &transaction.when)?;
+        for operation in transaction.then.iter().chain(&transaction.otherwise) {
+            match operation {
+                TransactionOperation::Put { key, value, .. } => {
+                    check_key(node, key)?;
+                    self.check_value(node, value.len())?;
+                    bytes += key.len() + value.len();
+                }
+                TransactionOperation::Delete { key, .. } | TransactionOperation::Get { key } => {
+                    check_key(node, key)?;
+                    bytes += key.len();
+                }
+                TransactionOperation::DeleteRange { range }
+                | TransactionOperation::Range { range, .. } => check_key_range(node, range)?,
+                TransactionOperation::Transaction(nested) => {
+                    bytes += self.check_operations(node, nested)?;
+                }
+            }
+        }
+        Ok(bytes)
+    }
+
+    fn check_value(&self, node: u64, size: usize) -> Result<(), WireError> {
+        if size > self.value_bytes {
+            return Err(too_large(node, "value", size, self.value_bytes, "limits.value"));
+        }
+        Ok(())
+    }
+
+    fn check_condition(&self, node: u64, condition: &Condition) -> Result<(), WireError> {
+        match condition {
+            Condition::Value(value) => self.check_value(node, value.len()),
+            Condition::Revision(revision) => check_revision(Some(*revision)),
+            Condition::Always | Condition::Absent => Ok(()),
+        }
+    }
+}
+
+fn check_key(node: u64, key: &[u8]) -> Result<(), WireError> {
+    if key.is_empty() {
+        return bad("a key has at least one byte");
+    }
+    if key.len() > KEY_BYTES_MAX {
+        return Err(too_large(node, "key", key.len(), KEY_BYTES_MAX, "fixed"));
+    }
+    Ok(())
+}
+
+/// The ends of a range are bounds, not keys: empty is fine, and one byte more than a key may have, so
+/// that the successor of the longest key can be named.
+fn check_key_range(node: u64, range: &KeyRange) -> Result<(), WireError> {
+    for bound in [Some(&range.start), range.end.as_ref()].into_iter().flatten() {
+        if bound.len() > KEY_BYTES_MAX + 1 {
+            return Err(too_large(node, "key", bound.len(), KEY_BYTES_MAX, "fixed"));
+        }
+    }
+    Ok(())
+}
+
+fn check_revision(revision: Option<u64>) -> Result<(), WireError> {
+    match revision {
+        Some(0) => bad("revisions start at 1"),
+        Some(_) | None => Ok(()),
+    }
+}
+
+fn bad(reason: &str) -> Result<(), WireError> {
+    Err(WireError::BadInput { reason: reason.to_owned() })
+}
+
+fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) -> WireError {
+    WireError::TooLarge {
+        node,
+        what: what.to_owned(),
+        size: size as u64,
+        limit: limit as u64,
+        setting: setting.to_owned(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use kv_types::{Consistency, Projection, SessionTag};
+
+    use super::*;
+
+    fn put(key: usize, value: usize) -> Request {
+        Request::Write(WriteRequest {
+            tag: None,
+            operation: WriteOperation::Put {
+                key: Bytes::from(vec![b'k'; key]),
+                value: Bytes::from(vec![b'v'; value]),
+                condition: Condition::Always,
+                return_previous: false,
+            },
+        })
+    }
+
+    #[test]
+    fn the_largest_key_and_value_pass_and_one_byte_more_is_named_with_its_limit() {
+        let limits = Limits::default();
+        assert_eq!(limits.check(2, &put(KEY_BYTES_MAX, 1 << 20)), Ok(()), "the largest");
+        let error = limits.check(2, &put(1, (1 << 20) + 1)).unwrap_err();
+        assert_eq!(
+            error.to_string(),
+            "value is 1048577 bytes, limit is 1048576 (limits.value on node 2)",
+            "a value"
+        );
+        let error = limits.check(2, &put(KEY_BYTES_MAX + 1, 0)).unwrap_err();
+        assert!(error.to_string().starts_with("key is 4097 bytes, limit is 4096"), "{error}");
+        assert!(limits.check(2, &put(0, 0)).is_err(), "an empty key");
+    }
+
+    #[test]
+    fn a_transaction_with_too_much_in_it_is_refused_by_the_name_of_the_setting() {
+        let limits = Limits { transaction_bytes: 5, operations: 2, ..Limits::default() };
+        let check = |keys: &[&'static str]| {
+            let put = |key: &&'static str| TransactionOperation::Put {
+                key: Bytes::from_static(key.as_bytes()),
+                value: Bytes::from_static(b"v"),
+                lease: 0,
+                return_previous: false,
+            };
+            let then = keys.iter().map(put).collect();
+            let operation =
+                WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
+            limits.check(2, &Request::Write(WriteRequest { tag: None, operation }))
+        };
+        assert_eq!(check(&["a", "bb"]), Ok(()));
+        let error = check(&["aa", "bb"]).unwrap_err().to_string();
+        assert_eq!(error, "transaction is 6 bytes, limit is 5 (limits.transaction on node 2)");
+        let error = check(&["a", "b", "c"]).unwrap_err().to_string();
+        assert!(error.ends_with("limit is 2 (limits.operations on node 2)"), "{error}");
+    }
+
+    #[test]
+    fn requests_that_make_no_sense_are_bad_input() {
+        let limits = Limits::default();
+        let key = Bytes::from_static(b"k");
+        let tagged = |session, sequence, lowest_unacknowledged, operation| {
+            let tag = Some(SessionTag { session, sequence, lowest_unacknowledged });
+            Request::Write(WriteRequest { tag, operation })
+        };
+        let delete = || WriteOperation::Delete {
+            key: key.clone(),
+            condition: Condition::Always,
+            return_previous: false,
+        };
+        let range = RangeRequest {
+            range: KeyRange { start: Bytes::new(), end: None },
+            limit: None,
+            reverse: false,
+            projection: Projection::Count,
+            revision: Some(0),
+            consistency: Consistency::Linearizable,
+        };
+        for request in [
+            tagged(0, 1, 1, delete()),
+            tagged(1, 0, 0, delete()),
+            tagged(1, 1, 2, delete()),
+            tagged(1, 1, 1, WriteOperation::RegisterSession),
+            Request::Range(range),
+        ] {
+            let error = limits.check(1, &request).unwrap_err();
+            assert!(matches!(error, WireError::BadInput { .. }), "{request:?}: {error}");
+        }
+        assert_eq!(limits.check(1, &tagged(1, 1, 1, delete())), Ok(()), "a sensible one");
+    }
+}

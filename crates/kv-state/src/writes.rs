@@ -1,0 +1,462 @@
+//! What each command does to the engine, within the run of its chunk.
+//!
+//! Whoever changes a key keeps three things up to date beside it: the rows of the chunk's keys ([`Slots`]), the keys that
+//! hang on leases, and the changes for those who watch.
+
+use bytes::Bytes;
+use kv_types::{Change, Condition, KeyRange, Transaction, TransactionOperation, Update};
+use lsm_store::{Op, Run, SequenceNumber};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{
+    ApplyError, DATA,
+    applier::{Applier, Effect, MetaRow, outcome, write_meta, write_rows},
+    chunk::Slots,
+    lease::{LeaseNews, attachment, lease_key},
+    level::Level,
+    removal::Removed,
+    response_size,
+    row::{Row, RowHeader},
+    session::Reply,
+    state::StateChange,
+    transaction::{self, Course, decide},
+};
+
+/// A value to be stored.
+pub(crate) struct Put<'a> {
+    key: &'a Bytes,
+    value: &'a Bytes,
+    pub(crate) header: RowHeader,
+    before: Option<Row>,
+}
+
+impl<'a> Put<'a> {
+    /// The key becomes this row.
+    pub(crate) const fn of_row(key: &'a Bytes, row: &'a Row, before: Option<Row>) -> Self {
+        Self { key, value: &row.value, header: row.header, before }
+    }
+}
+
+impl Applier {
+    pub(crate) fn put(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        value: &Bytes,
+        condition: &Condition,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        if !holds(condition, before.as_ref()) {
+            return Ok(self.refused(before));
+        }
+        self.store(run, slots, slot, value, 0)
+    }
+
+    /// Writes a value, attached to a lease or to none, in a revision of its own.
+    fn store(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        value: &Bytes,
+        lease: u64,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        let revision = self.next_revision();
+        let header = RowHeader::after(before.as_ref(), revision, lease, 0);
+        let put = Put { key: &slots.keys[slot], value, header, before: before.clone() };
+        let meta = self.encode_row(&put);
+        let op = Op::Put { key: put.key, value: &self.row };
+        run.apply(DATA, SequenceNumber(revision), &[op])?;
+        write_rows(run, &meta)?;
+        let row = Row { header, mod_revision: revision, value: value.clone() };
+        self.tell(revision, put.key, Some(&row), before.as_ref());
+        slots.rows[slot] = Some(row);
+        Ok(Effect {
+            change: StateChange {
+                outcome: outcome::WRITTEN,
+                revision,
+                create_revision: header.create_revision,
+                version: header.version,
+                ..StateChange::default()
+            },
+            reply: Some(Reply::Written { revision }),
+            before,
+            course: Course::default(),
+        })
+    }
+
+    /// A put that can keep the value or the lease of the key.
+    pub(crate) fn update(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        update: &Update,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        if !holds(&update.condition, before.as_ref()) || update.keep_value && before.is_none() {
+            return Ok(self.refused(before));
+        }
+        let lease = match &before {
+            Some(row) if update.keep_lease => row.header.lease,
+            None if update.keep_lease => 0,
+            Some(_) | None => update.lease,
+        };
+        if lease > 0 && !self.leases.exists(lease) {
+            return Ok(no_lease(lease));
+        }
+        let value = match &before {
+            Some(row) if update.keep_value => row.value.clone(),
+            Some(_) | None => update.value.clone(),
+        };
+        self.store(run, slots, slot, &value, lease)
+    }
+
+    pub(crate) fn delete(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        condition: &Condition,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        if !holds(condition, before.as_ref()) {
+            return Ok(self.refused(before));
+        }
+        let Some(row) = before.clone() else { return Ok(self.deleted(0, 0, None)) };
+        let rows = [(slots.keys[slot].clone(), row)];
+        self.remove(run, slots, &rows, &mut Removed::default())?;
+        Ok(self.deleted(1, 0, before))
+    }
+
+    pub(crate) fn delete_range(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        range: &KeyRange,
+    ) -> Result<Effect, ApplyError> {
+        let mut removed = Removed::default();
+        self.remove_range(run, slots, range, &mut removed)?;
+        Ok(self.deleted(removed.count, removed.hash, None))
+    }
+
+    pub(crate) fn transact(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        transaction: &Transaction,
+    ) -> Result<Effect, ApplyError> {
+        let (mut chosen, mut course) = (Vec::new(), Course::default());
+        let succeeded = decide(transaction, run, &mut chosen, &mut course)?;
+        let missing = chosen.iter().find_map(|operation| {
+            let TransactionOperation::Put { lease, .. } = operation else { return None };
+            Some(*lease).filter(|lease| *lease > 0 && !self.leases.exists(*lease))
+        });
+        if let Some(lease) = missing {
+            return Ok(no_lease(lease));
+        }
+        if self.state.level >= Level::FOUR
+            && let Some(bytes) = response_size::excess(run, &chosen)?
+        {
+            return Ok(self.undone(Reply::ResponseTooLarge { bytes }));
+        }
+        // No key is written twice, so it does not matter what comes first.
+        let (mut puts, mut removed) = (Vec::new(), Removed::default());
+        let revision = self.state.revision + 1;
+        for operation in chosen {
+            match operation {
+                TransactionOperation::Put { key, value, lease, .. } => {
+                    let before = transaction::row(run, key)?.map(|row| self.as_previous(row));
+                    let ordinal = puts.len() as u64;
+                    let header = RowHeader::after(before.as_ref(), revision, *lease, ordinal);
+                    puts.push(Put { key, value, header, before });
+                }
+                TransactionOperation::Delete { key, .. } => {
+                    if let Some(row) = transaction::row(run, key)? {
+                        let row = self.as_previous(row);
+                        self.remove(run, slots, &[(key.clone(), row)], &mut removed)?;
+                    }
+                }
+                TransactionOperation::DeleteRange { range } => {
+                    let others = removed.count;
+                    self.remove_range(run, slots, range, &mut removed)?;
+                    course.removed.push(removed.count - others);
+                }
+                TransactionOperation::Get { .. }
+                | TransactionOperation::Range { .. }
+                | TransactionOperation::Transaction(_) => {}
+            }
+        }
+        self.finish_transaction(run, slots, (&puts, &removed), (succeeded, course))
+    }
+
+    /// Writes the puts of a transaction that has removed something before, or not.
+    pub(crate) fn finish_transaction(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        (puts, removed): (&[Put<'_>], &Removed),
+        (succeeded, course): (bool, Course),
+    ) -> Result<Effect, ApplyError> {
+        let (count, mut others) = (puts.len() as u64 + removed.count, removed.hash);
+        let wrote = !puts.is_empty() || removed.revision.is_some();
+        if !puts.is_empty() {
+            let revision = removed.revision.unwrap_or_else(|| self.next_revision());
+            let mut rows = Vec::with_capacity(puts.len());
+            let mut meta = Vec::new();
+            for put in puts {
+                meta.append(&mut self.encode_row(put));
+                others = xxh3_64_with_seed(&self.row, others);
+                rows.push(self.row.clone());
+            }
+            let ops = puts.iter().zip(&rows);
+            let ops: Vec<Op<'_>> =
+                ops.map(|(put, row)| Op::Put { key: put.key, value: row }).collect();
+            match removed.revision {
+                Some(_begun) => run.apply_more(DATA, &ops)?,
+                None => run.apply(DATA, SequenceNumber(revision), &ops)?,
+            }
+            write_rows(run, &meta)?;
+            for put in puts {
+                let Put { key, value, header, before } = put;
+                let row =
+                    Row { header: *header, mod_revision: revision, value: Bytes::clone(value) };
+                self.tell(revision, key, Some(&row), before.as_ref());
+                slots.set(key, Some(row));
+            }
+        }
+        let revision = self.state.revision;
+        Ok(Effect {
+            change: StateChange {
+                outcome: outcome::TRANSACTED,
+                revision,
+                count,
+                others,
+                version: u64::from(succeeded),
+                ..StateChange::default()
+            },
+            reply: Some(Reply::Transacted { revision, wrote }),
+            before: None,
+            course,
+        })
+    }
+
+    /// Nothing has happened, for this reason.
+    pub(crate) fn undone(&self, reply: Reply) -> Effect {
+        Effect { reply: Some(reply), ..self.refused(None) }
+    }
+
+    pub(crate) fn grant(
+        &mut self,
+        run: &mut Run,
+        lease: u64,
+        ttl_ms: u64,
+    ) -> Result<Effect, ApplyError> {
+        if self.leases.exists(lease) {
+            return Ok(self.refused(None));
+        }
+        if self.leases.is_full() {
+            return Ok(no_lease(lease));
+        }
+        let row = self.leases.begin(lease, ttl_ms, self.user);
+        self.live_access.lease_begins(lease, self.user);
+        self.lease_news.push(LeaseNews::Granted { lease, ttl_ms });
+        if self.state.level >= Level::TWO {
+            self.extend(run, &[lease])?;
+        } else {
+            write_meta(run, &[Op::Put { key: &lease_key(lease), value: &row }])?;
+        }
+        let effect = Effect::of_ids(outcome::LEASED, &[lease]);
+        Ok(Effect { reply: Some(Reply::Leased { lease }), ..effect })
+    }
+
+    pub(crate) fn revoke(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        lease: u64,
+    ) -> Result<Effect, ApplyError> {
+        if !self.leases.exists(lease) {
+            return Ok(no_lease(lease));
+        }
+        let count = self.end_lease(run, slots, lease)?;
+        Ok(self.deleted(count, lease, None))
+    }
+
+    /// The leader has found that nobody keeps them alive.
+    pub(crate) fn end_leases(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        leases: &[u64],
+    ) -> Result<Effect, ApplyError> {
+        let mut ended = Vec::new();
+        for lease in leases {
+            if self.leases.exists(*lease) {
+                self.end_lease(run, slots, *lease)?;
+                ended.push(*lease);
+            }
+        }
+        let mut effect = Effect::of_ids(outcome::LEASES_ENDED, &ended);
+        effect.change.revision = self.state.revision;
+        Ok(effect)
+    }
+
+    /// The leader has found that somebody keeps them alive.
+    pub(crate) fn extend_leases(
+        &mut self,
+        run: &mut Run,
+        leases: &[u64],
+    ) -> Result<Effect, ApplyError> {
+        let extended = self.extend(run, leases)?;
+        Ok(Effect::of_ids(outcome::LEASES_EXTENDED, &extended))
+    }
+
+    /// Gives leases a later bound. Returns those there are.
+    fn extend(&mut self, run: &mut Run, leases: &[u64]) -> Result<Vec<u64>, ApplyError> {
+        let (mut bounds, mut rows) = (Vec::new(), Vec::new());
+        for lease in leases {
+            let extended = self.leases.extend(*lease, self.state.cluster_time_ms);
+            let Some((bound_ms, row)) = extended else { continue };
+            bounds.push((*lease, bound_ms));
+            rows.push((lease_key(*lease), Some(row)));
+        }
+        write_rows(run, &rows)?;
+        let extended = bounds.iter().map(|(lease, _bound)| *lease).collect();
+        self.lease_news.push(LeaseNews::Bounds(bounds));
+        Ok(extended)
+    }
+
+    pub(crate) fn compact(&mut self, requested: u64) -> Effect {
+        let current = self.state.revision;
+        let reply = if requested > current {
+            Reply::Future { requested, current }
+        } else {
+            self.state.compacted = self.state.compacted.max(requested);
+            Reply::Compacted { oldest: self.state.floor() }
+        };
+        let revision = self.state.compacted;
+        let change =
+            StateChange { outcome: outcome::COMPACTED, revision, ..StateChange::default() };
+        Effect::of(change, Some(reply))
+    }
+
+    /// The store takes over what another one held: from now on its revisions are above all that the other has given out,
+    /// and who asks about one of those is told that it is compacted.
+    pub(crate) fn raise(&mut self, run: &mut Run, revision: u64) -> Result<Effect, ApplyError> {
+        let everything = KeyRange { start: Bytes::new(), end: None };
+        let mut has_keys = false;
+        transaction::rows(run, &everything, |_key, _row| {
+            has_keys = true;
+            false
+        })?;
+        if has_keys || revision <= self.state.revision {
+            return Ok(self.refused(None));
+        }
+        // The revision is the engine's number, also where nothing is written under it.
+        run.apply(DATA, SequenceNumber(revision), &[])?;
+        self.state.revision = revision;
+        self.state.compacted = revision;
+        // Who watches has to ask history, which refuses: nothing was noted between the two revisions.
+        self.changes = None;
+        let change = StateChange { outcome: outcome::RAISED, revision, ..StateChange::default() };
+        Ok(Effect::of(change, Some(Reply::Written { revision })))
+    }
+
+    /// Makes the row of a value in `self.row`. Returns what changes about the leases it hangs on.
+    fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
+        let lease = put.header.lease;
+        put.header.encode_with(put.value, &mut self.row);
+        let left = put.before.as_ref().map_or(0, |row| row.header.lease);
+        if left == lease {
+            return Vec::new();
+        }
+        let mut meta: Vec<MetaRow> = detached(put.key, left).into_iter().collect();
+        if lease > 0 {
+            meta.push((attachment(lease, put.key), Some(Vec::new())));
+        }
+        meta
+    }
+
+    /// What is kept of a row that is about to be replaced: its value only for those who watch, and no more of them than
+    /// they would be shown from memory.
+    pub(crate) fn as_previous(&mut self, row: Row) -> Row {
+        if self.changes.as_mut().is_some_and(|noted| noted.takes(row.value.len())) {
+            return row;
+        }
+        self.changes = None;
+        Row { value: Bytes::new(), ..row }
+    }
+
+    /// Notes a change for those who watch.
+    pub(crate) fn tell(
+        &mut self,
+        revision: u64,
+        key: &Bytes,
+        now: Option<&Row>,
+        before: Option<&Row>,
+    ) {
+        if let Some(noted) = &mut self.changes {
+            let show = |row: &Row| row.key_value(key.clone());
+            let (now, previous) = (now.map(show), before.map(show));
+            noted.push(Change { revision, key: key.clone(), now, previous });
+        }
+    }
+
+    pub(crate) fn next_revision(&mut self) -> u64 {
+        self.state.revision += 1;
+        assert!(
+            self.state.revision <= SequenceNumber::MAX.0,
+            "revision {} is above what the engine can number",
+            self.state.revision
+        );
+        self.state.revision
+    }
+
+    pub(crate) fn refused(&self, before: Option<Row>) -> Effect {
+        let revision = self.state.revision;
+        Effect {
+            change: StateChange { outcome: outcome::REFUSED, revision, ..StateChange::default() },
+            reply: Some(Reply::Refused { revision }),
+            before,
+            course: Course::default(),
+        }
+    }
+
+    fn deleted(&self, count: u64, others: u64, before: Option<Row>) -> Effect {
+        let revision = self.state.revision;
+        Effect {
+            change: StateChange {
+                outcome: outcome::DELETED,
+                revision,
+                count,
+                others,
+                ..StateChange::default()
+            },
+            reply: Some(Reply::Deleted { revision, count }),
+            before,
+            course: Course::default(),
+        }
+    }
+}
+
+/// What ends the attachment of a key to a lease.
+pub(crate) fn detached(key: &[u8], lease: u64) -> Option<MetaRow> {
+    (lease > 0).then(|| (attachment(lease, key), None))
+}
+
+fn no_lease(lease: u64) -> Effect {
+    let effect = Effect::of_ids(outcome::LEASE_UNKNOWN, &[lease]);
+    Effect { reply: Some(Reply::NoLease { lease }), ..effect }
+}
+
+fn holds(condition: &Condition, row: Option<&Row>) -> bool {
+    match condition {
+        Condition::Always => true,
+        Condition::Absent => row.is_none(),
+        Condition::Value(value) => row.is_some_and(|row| row.value == *value),
+        Condition::Revision(revision) => row.is_some_and(|row| row.mod_revision == *revision),
+    }
+}
