@@ -1,6 +1,6 @@
-//! How long does the core take for one proposal, from `step` to the batch handed to the state
-//! machine, without any I/O? Four nodes; the time is that of the leader alone, answers of the
-//! followers included. Run with `cargo bench -p raft-core`.
+//! Measures the core's time per proposal, from `step` to the batch dispatched to the state machine, without I/O. The
+//! cluster has four nodes; only the leader is timed, including its handling of the followers' responses. Run with
+//! `cargo bench -p raft-core`.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -16,10 +16,10 @@ use raft_core::{
     NodeInfo, Raft, Recovered, RoleKind, Ticket, VoteKind,
 };
 
-/// Rounds of a row: the median of them is what it shows.
+/// The number of rounds per row. The row shows their median.
 const ROUNDS: usize = 21;
 
-/// A round takes at least so long.
+/// The minimum duration of a round.
 const ROUND: Duration = Duration::from_millis(50);
 
 fn main() {
@@ -31,7 +31,7 @@ fn main() {
     }
 }
 
-/// Prints what one of `batch` inputs costs that `give` gives a leader, until nothing is left to do.
+/// Prints the cost per input of submitting `batch` inputs to a leader and running it until it is idle.
 fn measure(name: &str, batch: u64, give: fn(&mut Leader, Ticket)) {
     let mut leader = Leader::elected();
     let mut rounds: Vec<f64> = Vec::new();
@@ -61,7 +61,7 @@ fn id(number: u64) -> NodeId {
     NodeId::new(number).expect("numbered from 1")
 }
 
-/// A leader of four, and what stands in for the other three: they have everything at once.
+/// The leader of four nodes, with simulated followers that acknowledge everything immediately.
 struct Leader {
     raft: Raft,
     effects: Effects,
@@ -83,7 +83,7 @@ impl Leader {
         leader
     }
 
-    /// One flush, and the answers to it. Whether there was anything to do.
+    /// Flushes once and feeds the responses back. Returns whether there were any.
     fn turn(&mut self) -> bool {
         self.raft.flush(self.now, &mut self.effects);
         for effect in self.effects.drain() {

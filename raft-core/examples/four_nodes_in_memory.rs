@@ -1,5 +1,5 @@
-//! Four nodes in one thread: a leader is elected, takes commands, dies; another is elected and nothing
-//! is lost. Shows all a driver has to do, with a network and disks that are vectors.
+//! Four nodes in one thread: a leader is elected, accepts commands and fails; another is elected and no command is
+//! lost. Shows a complete driver, with vectors for the network and the disks.
 //!
 //! `cargo run -p raft-core --example four_nodes_in_memory`
 
@@ -38,14 +38,14 @@ impl Cluster {
         let mut nodes = Vec::new();
         for id in ids {
             let recovered = Recovered::bootstrap(Arc::clone(&membership));
-            // The seed differs from node to node, else elections tie.
+            // Each node needs a different seed, or elections end in split votes.
             let raft = Raft::new(id, Config::default(), recovered, id.get(), Micros(0))?;
             nodes.push(Node { raft, applied: Vec::new(), alive: true });
         }
         Ok(Self { nodes, network: VecDeque::new(), effects: Effects::new(), now: Micros(0) })
     }
 
-    /// Gives one input to a node and does what follows.
+    /// Passes one input to a node and performs the resulting effects.
     fn input(&mut self, at: usize, input: Input) {
         let Self { nodes, network, effects, now } = self;
         let node = &mut nodes[at];
@@ -55,7 +55,7 @@ impl Cluster {
             node.raft.flush(*now, effects);
             for effect in effects.drain() {
                 match effect {
-                    // A real driver writes and syncs before it says so.
+                    // A real driver writes and syncs before it reports completion.
                     Effect::Persist(op) => inputs.push_back(Input::Persisted { upto: op.seq }),
                     Effect::Send(envelope) => network.push_back(envelope),
                     Effect::Apply(entries) => {
@@ -73,7 +73,7 @@ impl Cluster {
                     | Effect::Role(_)
                     | Effect::MembershipEffective(_)
                     | Effect::Removed { .. }
-                    // The log keeps all, so nobody needs a snapshot.
+                    // Compaction is off, so no snapshot is ever needed.
                     | Effect::CompactLog { .. }
                     | Effect::Quarantine { .. }
                     | Effect::FetchSnapshot { .. }
@@ -118,7 +118,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     let mut out = stdout();
     let mut cluster = Cluster::new(4)?;
     cluster.run(Micros(0).after(Duration::from_secs(1)));
-    let first = cluster.leader().ok_or("nobody leads after a second")?;
+    let first = cluster.leader().ok_or("no leader after one second")?;
     writeln!(out, "node {} leads", first + 1)?;
 
     let commands = vec!["key-01 = content 01".into(), "key-02 = content 02".into()];
@@ -131,7 +131,7 @@ pub(crate) fn main() -> Result<(), Box<dyn Error>> {
     while cluster.leader().is_none() {
         cluster.run(cluster.now.after(Duration::from_millis(1)));
     }
-    let second = cluster.leader().ok_or("someone leads")?;
+    let second = cluster.leader().ok_or("no leader after the failover")?;
     writeln!(out, "node {} leads, {:?} later", second + 1, cluster.now.since(died))?;
 
     let commands = vec!["key-03 = content 03".into()];

@@ -1,11 +1,11 @@
-//! Handing committed entries to the state machine: in order, once, and never before they are durable on this node.
+//! Dispatches committed entries to the state machine: in order, once, and only when they are locally durable.
 //!
 //! Invariants
-//! 1. `applied <= sent`, and entries are handed over consecutively after `sent`.
-//! 2. `sent` never passes `min(commit, durable)`: after a crash, the state machine may not be ahead of the log.
+//! 1. `applied <= sent`, and entries are dispatched consecutively after `sent`.
+//! 2. `sent` never exceeds `min(commit, durable)`: after a crash, the state machine must not be ahead of the log.
 //! 3. At most [`MAX_BATCHES`] batches are not yet reported as applied.
-//! 4. A snapshot is adopted in order with the batches, and only once the log on disk begins after it, so the applied
-//!    index never falls.
+//! 4. A snapshot is adopted in order with the batches, and only after the log on disk has been reset to it, so the
+//!    applied index never decreases.
 
 use alloc::{collections::VecDeque, sync::Arc};
 
@@ -14,23 +14,23 @@ use crate::{
     progress::Fetch,
 };
 
-/// The number of batches handed over and not yet reported as applied: enough that the state machine never idles, few
-/// enough that a slow one holds up little memory.
+/// The maximum number of batches in flight: enough to keep the state machine busy, few enough that a slow one pins
+/// little memory.
 const MAX_BATCHES: usize = 4;
 
 /// The progress of the state machine.
 #[derive(Debug)]
 pub(crate) struct Apply {
     pub(crate) applied: LogIndex,
-    /// The last index handed over.
+    /// The last index dispatched.
     pub(crate) sent: LogIndex,
     /// The time since which entries have been ready without any being applied.
     pub(crate) waiting_since: Option<Micros>,
     /// The last index of each batch that is not yet reported as applied.
     batches: VecDeque<LogIndex>,
-    /// Entries that left memory before they were applied.
+    /// The fetch of entries that were evicted before they were applied.
     pub(crate) fetch: Fetch,
-    /// The snapshot to be adopted next, instead of entries, once this write is durable.
+    /// The snapshot to adopt before any further entries, and the write that must be durable first.
     adopt: Option<(PersistSeq, LogPos)>,
 }
 
@@ -47,11 +47,11 @@ impl Apply {
         }
     }
 
-    /// The state machine has applied everything up to `upto`.
+    /// Records that the state machine has applied all entries up to `upto`.
     pub(crate) fn on_applied(&mut self, upto: LogIndex) {
         assert!(
             upto <= self.sent,
-            "{upto} is reported as applied, but only {} was handed over",
+            "{upto} is reported as applied, but only {} was dispatched",
             self.sent
         );
         if upto > self.applied {
@@ -63,17 +63,17 @@ impl Apply {
         }
     }
 
-    /// The log was replaced, and does not hold the entries requested.
+    /// Abandons the pending fetch after a snapshot has replaced the log.
     pub(crate) fn forget_fetch(&mut self) {
         self.fetch = Fetch::Idle;
     }
 
-    /// Once the write `seq` is durable, the log begins after `at`; then the state machine adopts the snapshot there.
+    /// Schedules the adoption of the snapshot at `at` for when write `seq`, which resets the log, is durable.
     pub(crate) fn adopt_after(&mut self, seq: PersistSeq, at: LogPos) {
         self.adopt = Some((seq, at));
     }
 
-    /// When to request entries again that could not be loaded.
+    /// Returns when to retry a failed fetch.
     pub(crate) const fn retry_at(&self) -> Option<Micros> {
         match self.fetch {
             Fetch::RetryAfter(at) => Some(at),
@@ -81,7 +81,7 @@ impl Apply {
         }
     }
 
-    /// Hands over the next batch, at most up to `upto`, or requests it from disk; or the snapshot that comes first.
+    /// Dispatches the pending snapshot if there is one. Otherwise dispatches or fetches the next batch, up to `upto`.
     #[expect(
         clippy::too_many_arguments,
         reason = "parts of `Common`, borrowed one by one at the only call"
@@ -153,10 +153,10 @@ impl Apply {
     pub(crate) fn check_invariants(&self, limit: LogIndex) {
         assert!(
             self.applied <= self.sent && self.sent <= limit,
-            "applied {}, handed over {}, committed and durable {limit}",
+            "applied {}, dispatched {}, committed and durable {limit}",
             self.applied,
             self.sent
         );
-        assert!(self.batches.len() <= MAX_BATCHES, "{} batches wait", self.batches.len());
+        assert!(self.batches.len() <= MAX_BATCHES, "{} batches in flight", self.batches.len());
     }
 }

@@ -1,4 +1,4 @@
-//! Membership changes (Raft §6): what one asks for, why it is refused, and its two steps.
+//! Membership changes (Raft §6): requests, validation errors, and the two steps of a change.
 //!
 //! ```text
 //!              changed_by                          leave_joint
@@ -11,8 +11,8 @@
 //! membership, in which a decision needs a majority of both sets; so majorities of consecutive memberships always
 //! overlap. Learners that join or leave change no majority, and need one step.
 //!
-//! This file computes memberships only. Whether the state of the log and of the peers admits a change is decided in
-//! `role/reconfigure.rs`.
+//! This file only computes memberships. `role/reconfigure.rs` decides whether the state of the log and the peers admits
+//! a change.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -21,39 +21,39 @@ use alloc::{
 
 use crate::{LogIndex, Membership, MembershipError, NodeId, NodeInfo, Voters};
 
-/// What becomes of one node.
+/// A change to one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NodeChange {
-    /// A new node begins to receive the log. It votes once it is promoted.
+    /// Adds a node that receives the log but does not vote until it is promoted.
     AddLearner {
-        /// Its id, above every id ever given ([`Membership::highest_id`]).
+        /// The node's id, which must be above [`Membership::highest_id`].
         id: NodeId,
-        /// Its addresses.
+        /// The node's addresses.
         info: NodeInfo,
     },
-    /// A member has new addresses, or its storage id became known.
+    /// Updates a member's addresses, or records its storage id.
     SetInfo {
         /// The member.
         id: NodeId,
-        /// Its addresses from now on.
+        /// The member's new addresses and storage id.
         info: NodeInfo,
     },
     /// A learner becomes a voter.
     Promote(NodeId),
     /// A voter becomes a learner.
     Demote(NodeId),
-    /// A member leaves for good. Its id is never reused.
+    /// A member is removed permanently. Its id is never reused.
     Remove(NodeId),
-    /// A learner becomes a voter in the place of another member, which leaves for good.
+    /// A learner is promoted and another member is removed permanently.
     Replace {
-        /// The member that leaves.
+        /// The member to remove.
         remove: NodeId,
-        /// The learner that votes instead.
+        /// The learner to promote.
         promote: NodeId,
     },
 }
 
-/// Changes of some nodes, made all at once. A node is named at most once.
+/// A set of node changes that are applied atomically. Each node may appear at most once.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MembershipChange(pub Vec<NodeChange>);
 
@@ -64,7 +64,7 @@ impl From<NodeChange> for MembershipChange {
 }
 
 impl MembershipChange {
-    /// The learners that become voters.
+    /// Returns the learners that this change promotes.
     pub fn promoted(&self) -> impl Iterator<Item = NodeId> + '_ {
         self.0.iter().filter_map(|change| match change {
             NodeChange::Promote(id) | NodeChange::Replace { promote: id, .. } => Some(*id),
@@ -76,7 +76,7 @@ impl MembershipChange {
     }
 }
 
-/// Why a membership change is refused. Nothing happened.
+/// The reason for rejecting a membership change. A rejected change has no effect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ChangeError {
     /// The change is empty.
@@ -91,12 +91,12 @@ pub enum ChangeError {
     /// A node to be added is already a member.
     #[error("node {0} is a member already")]
     AlreadyMember(NodeId),
-    /// An id was used before. Its node may come back, with its old votes, so no other may have the id.
+    /// The id was used before. Ids cannot be reused, because the old node may return with its old votes.
     #[error("id {id} was used before: the next free id is {}", highest.get() + 1)]
     IdUsed {
-        /// The id asked for.
+        /// The requested id.
         id: NodeId,
-        /// The highest id ever given.
+        /// The highest id ever assigned.
         highest: NodeId,
     },
     /// A voter cannot be promoted.
@@ -105,23 +105,23 @@ pub enum ChangeError {
     /// Only a voter can be demoted.
     #[error("node {0} is a learner already")]
     AlreadyLearner(NodeId),
-    /// The storage id of a member is known, and differs.
+    /// The member already has a different storage id.
     #[error("node {0} has another storage id: new storage needs a new node id")]
     OtherStorage(NodeId),
     /// The change would leave no voter.
     #[error("no voter would be left")]
     NoVoters,
-    /// The last membership change is not committed yet, or has not taken its second step.
+    /// The previous membership change is uncommitted or still joint.
     #[error("the change at index {at} is still under way")]
     Pending {
         /// The index of the latest membership in the log.
         at: LogIndex,
     },
-    /// The leader has committed nothing in its term yet. Until then it cannot know whether an
-    /// earlier change is still under way elsewhere.
+    /// The leader has not committed an entry in its term yet, so it cannot know whether an earlier change is still in
+    /// progress elsewhere.
     #[error("the leader has not committed an entry of its own term yet: try again in a moment")]
     TooEarly,
-    /// A learner has not answered within the shortest election timeout.
+    /// A learner has not responded within the minimum election timeout.
     #[error("learner {0} does not answer: as a voter it would only hold up the others")]
     LearnerSilent(NodeId),
     /// A learner has not kept up with the log for long enough.
@@ -129,13 +129,13 @@ pub enum ChangeError {
     LearnerBehind {
         /// The learner.
         id: NodeId,
-        /// Up to here it has the log.
+        /// The learner's match index.
         matched: LogIndex,
-        /// The end of the log.
+        /// The leader's last index.
         last: LogIndex,
     },
-    /// No majority of the old or of the new voters has answered within the shortest election
-    /// timeout, so the change could not finish.
+    /// A majority of the old or the new voters has not responded within the minimum election timeout, so the change
+    /// could not complete.
     #[error("no majority of the voters before and after the change answers: it could not finish")]
     NoQuorum,
     /// There is no joint membership to leave.
@@ -156,7 +156,7 @@ struct Draft {
 }
 
 impl Draft {
-    /// A member, named for the first time.
+    /// Checks that `id` is a member and has not appeared earlier in the change.
     fn member(&mut self, id: NodeId) -> Result<NodeId, ChangeError> {
         if !self.nodes.contains_key(&id) {
             return Err(ChangeError::NotMember(id));
@@ -224,12 +224,12 @@ impl Draft {
 }
 
 impl Membership {
-    /// The membership that begins `change`. If the set of voters changes, it is a joint one, in which the nodes to be
-    /// demoted still vote in the old set.
+    /// Returns the membership for the first step of `change`. If the set of voters changes, the result is joint, and
+    /// nodes to be demoted still vote in the old set.
     ///
     /// # Errors
-    /// The first rule that `change` breaks; [`ChangeError::Pending`] at index 0 if this membership
-    /// is joint itself.
+    /// Returns the first rule that `change` violates, or [`ChangeError::Pending`] at index 0 if this membership is
+    /// already joint.
     pub fn changed_by(&self, change: &MembershipChange) -> Result<Self, ChangeError> {
         let Voters::Uniform(old) = self.voters() else {
             return Err(ChangeError::Pending { at: LogIndex(0) });
@@ -265,10 +265,10 @@ impl Membership {
         Ok(Self::from_parts(voters, learners, demoted, nodes, highest_id)?)
     }
 
-    /// The membership that ends the change which this joint one began.
+    /// Returns the uniform membership that follows this joint one.
     ///
     /// # Errors
-    /// [`ChangeError::NotJoint`] if no change is under way.
+    /// Returns [`ChangeError::NotJoint`] if this membership is not joint.
     pub fn leave_joint(&self) -> Result<Self, ChangeError> {
         let Voters::Joint { new, .. } = self.voters() else {
             return Err(ChangeError::NotJoint);

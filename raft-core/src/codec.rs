@@ -1,21 +1,20 @@
-//! The bytes of entries, the same on disk and on the wire.
+//! The binary encoding of entries, used both on disk and on the wire.
 //!
-//! Little-endian, fixed widths, no padding. Versions are carried by what holds the bytes: the log's records
-//! and the handshake. Nothing is added within one of those. So where a checksum says that the bytes are what was
-//! written, a kind, a form or a field that is not known here is a newer program's: see [`DecodeError::is_newer`].
+//! Little-endian, fixed widths, no padding. The version is carried by the container (log records and the handshake),
+//! and the format never changes within a version. If a checksum shows that the bytes are intact, an unknown kind, form
+//! or field was therefore written by a newer release: see [`DecodeError::is_newer`].
 //!
 //! ```text
 //! entry       term u64 | index u64 | kind u8 | length u32 | body
 //! kind        1 no-op (empty body)   2 command (opaque)   3 membership
 //! membership  highest id u64 | form u8 (1 uniform, 2 joint) | set (twice if joint) |
 //!             learners set | demote-on-leave set | count u32 | node…
-//! set         count u32 | id u64…            rising
+//! set         count u32 | id u64…            ascending
 //! node        id u64 | peer address | client address | has storage id u8 | [storage id u128]
 //! address     length u32 | UTF-8
 //! ```
 //!
-//! Decoding never allocates from a length before the bytes are there, and shares the body's bytes
-//! with the input.
+//! Decoding never allocates based on an unchecked length, and bodies share memory with the input.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -30,7 +29,7 @@ use crate::{
     Body, Entry, LogIndex, LogPos, Membership, MembershipError, NodeId, NodeInfo, Term, Voters,
 };
 
-/// Bytes of an entry before its body.
+/// The size of an entry's header in bytes.
 pub const ENTRY_HEADER_BYTES: usize = 8 + 8 + 1 + 4;
 
 const KIND_NOOP: u8 = 1;
@@ -39,44 +38,44 @@ const KIND_CONFIG: u8 = 3;
 const FORM_UNIFORM: u8 = 1;
 const FORM_JOINT: u8 = 2;
 
-/// Bytes that are no entry, or no membership.
+/// An error from decoding an entry or a membership.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum DecodeError {
     /// The input ends inside a field.
     #[error("the input ends inside {field}")]
     Truncated {
-        /// Which.
+        /// The name of the field.
         field: &'static str,
     },
-    /// A number stands where it has no meaning.
+    /// A field has an unknown value.
     #[error("{field} is {value}, which means nothing here")]
     Unknown {
-        /// Which field.
+        /// The name of the field.
         field: &'static str,
-        /// The number.
+        /// The unknown value.
         value: u64,
     },
     /// Bytes are left after the last field.
     #[error("{count} bytes are left after the last field")]
     Trailing {
-        /// How many.
+        /// The number of trailing bytes.
         count: usize,
     },
     /// An address is not UTF-8.
     #[error("an address is not UTF-8")]
     NotUtf8,
-    /// The membership is none.
+    /// The membership is invalid.
     #[error(transparent)]
     Membership(#[from] MembershipError),
 }
 
 impl DecodeError {
-    /// Whether this is what a newer program's bytes look like: a kind or a form that is not known here, or more fields.
-    /// That they are not damaged has to be known from elsewhere, such as a checksum.
+    /// Returns whether the input looks like that of a newer release: it has an unknown kind or form, or extra fields.
+    /// The caller must rule out corruption by other means, such as a checksum.
     #[must_use]
     pub const fn is_newer(&self) -> bool {
         match self {
-            // No kind has the number 0, nor has a node.
+            // 0 is never a valid kind or node id.
             Self::Unknown { value, .. } => *value != 0,
             Self::Trailing { .. } => true,
             Self::Truncated { .. } | Self::NotUtf8 | Self::Membership(_) => false,
@@ -84,7 +83,7 @@ impl DecodeError {
     }
 }
 
-/// Appends the bytes of `entries` to `out`.
+/// Appends the encoding of `entries` to `out`.
 pub fn encode_entries_into(entries: &[Entry], out: &mut Vec<u8>) {
     for entry in entries {
         out.put_u64_le(entry.pos.term.0);
@@ -111,7 +110,7 @@ pub fn encode_entries_into(entries: &[Entry], out: &mut Vec<u8>) {
     }
 }
 
-/// The bytes of `entries`.
+/// Encodes `entries` into a new buffer.
 #[must_use]
 pub fn encode_entries(entries: &[Entry]) -> Vec<u8> {
     let size = entries.iter().map(encoded_len).sum();
@@ -120,7 +119,7 @@ pub fn encode_entries(entries: &[Entry]) -> Vec<u8> {
     out
 }
 
-/// The bytes `entry` takes; for a membership, a lower bound.
+/// Returns the encoded size of `entry`; for a membership, a lower bound.
 #[must_use]
 pub fn encoded_len(entry: &Entry) -> usize {
     ENTRY_HEADER_BYTES
@@ -130,10 +129,10 @@ pub fn encoded_len(entry: &Entry) -> usize {
         }
 }
 
-/// Reads entries until the end of `input`. Bodies share `input`'s memory.
+/// Decodes entries until the end of `input`. Bodies share `input`'s memory.
 ///
 /// # Errors
-/// The first thing that is wrong; nothing is returned of what came before it.
+/// Returns the first error, and discards the entries decoded before it.
 pub fn decode_entries(mut input: Bytes) -> Result<Vec<Entry>, DecodeError> {
     let mut entries = Vec::new();
     while !input.is_empty() {
@@ -155,7 +154,7 @@ pub fn decode_entries(mut input: Bytes) -> Result<Vec<Entry>, DecodeError> {
     Ok(entries)
 }
 
-/// Appends the bytes of `membership` to `out`.
+/// Appends the encoding of `membership` to `out`.
 pub fn encode_membership_into(membership: &Membership, out: &mut Vec<u8>) {
     out.put_u64_le(membership.highest_id().get());
     match membership.voters() {
@@ -188,10 +187,10 @@ pub fn encode_membership_into(membership: &Membership, out: &mut Vec<u8>) {
     }
 }
 
-/// Reads a membership that fills all of `input`, through the checked constructor.
+/// Decodes and validates a membership that spans all of `input`.
 ///
 /// # Errors
-/// What is wrong with the bytes, or with the membership they describe.
+/// Fails if the encoding is malformed or the membership is invalid.
 pub fn decode_membership(mut input: Bytes) -> Result<Membership, DecodeError> {
     let input = &mut input;
     let highest_id = get_id(input, "the highest id")?;
@@ -234,7 +233,7 @@ pub fn decode_membership(mut input: Bytes) -> Result<Membership, DecodeError> {
     Ok(Membership::from_parts(voters, learners, demote_on_leave, nodes, highest_id)?)
 }
 
-/// Lengths fit: a body is at most the largest request, far below 4 GiB, and a membership is small.
+/// Converts a length to `u32`. Bodies are bounded by the request size, far below 4 GiB, and memberships are small.
 #[expect(clippy::cast_possible_truncation, reason = "checked by the assert")]
 fn length(len: usize) -> u32 {
     assert!(len <= u32::MAX as usize, "a field of {len} bytes does not fit its length");
@@ -269,7 +268,7 @@ fn get_id(input: &mut Bytes, field: &'static str) -> Result<NodeId, DecodeError>
     NodeId::new(get_u64(input, field)?).ok_or(DecodeError::Unknown { field, value: 0 })
 }
 
-/// A length and that many bytes, shared with the input.
+/// Reads a length-prefixed byte string without copying it.
 fn take(input: &mut Bytes, field: &'static str) -> Result<Bytes, DecodeError> {
     let len = get_u32(input, field)? as usize;
     if len > input.len() {
@@ -283,7 +282,7 @@ fn get_address(input: &mut Bytes) -> Result<String, DecodeError> {
     core::str::from_utf8(&bytes).map(String::from).map_err(|_not| DecodeError::NotUtf8)
 }
 
-/// How serde-based formats carry entries: as one byte string, in this module's encoding.
+/// A serde adapter that represents entries as one byte string in this module's encoding.
 pub(crate) mod serde_entries {
     use alloc::{sync::Arc, vec::Vec};
     use core::fmt;

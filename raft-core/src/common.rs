@@ -1,4 +1,4 @@
-//! The state that every role has: ballot, log, durability, commit index, apply, and the effects to be emitted.
+//! State shared by all roles: ballot, log, durability, commit index, apply progress and pending effects.
 //!
 //! Nothing here depends on a role. Roles change this state through the methods below, which keep the log, its
 //! writes and the count of unapplied bytes consistent.
@@ -24,11 +24,11 @@ use crate::{
     writer::Writer,
 };
 
-/// Selects a sequence of the random generator; the seed is the caller's.
+/// The stream selector of the random generator. The caller supplies the seed.
 const RNG_STREAM: u64 = 0x5241_4654;
 
-/// Requests to the leader are numbered from a random multiple of 2^24 on: an answer that is still on its way when the
-/// node restarts must not be taken for the answer to a request made since.
+/// Ids of requests to the leader start at a random multiple of 2^24, so that a response in flight across a restart is
+/// not mistaken for the response to a newer request.
 const FIRST_REQUEST_MASK: u64 = 0x7FFF_FFFF_FF00_0000;
 
 /// The state shared by all roles.
@@ -38,42 +38,42 @@ pub(crate) struct Common {
     pub(crate) config: Config,
     pub(crate) now: Micros,
     pub(crate) ballot: Ballot,
-    /// No write holds the ballot yet.
+    /// True if the ballot is not part of any issued write yet.
     ballot_unwritten: bool,
     pub(crate) log: Log,
     pub(crate) writer: Writer,
-    /// The log up to here is in writes that were issued.
+    /// The last index covered by issued writes.
     written: LogIndex,
-    /// The next write has to truncate the log from here on first.
+    /// The index from which the next write must truncate the log.
     truncate_from: Option<LogIndex>,
-    /// The next write has to replace the log by this snapshot first.
+    /// The snapshot to which the next write must reset the log.
     install: Option<(FetchId, SnapshotMeta)>,
     pub(crate) quarantine: Option<Quarantine>,
-    /// No write holds it yet.
+    /// True if the quarantine state is not part of any issued write yet.
     quarantine_unwritten: bool,
     pub(crate) loss: Loss,
-    /// The promise that the leader's lease rests on.
+    /// The promise that backs the leader's lease.
     pub(crate) promise: Option<Promise>,
-    /// How much longer a candidate waits for votes because its own took long to reach the disk, at most.
+    /// The cap on the extra time that a candidate waits for votes when its own vote was slow to persist.
     pub(crate) votes_may_take: Duration,
     pub(crate) receiver: Receiver,
-    /// The size of the log, which decides how much is compacted.
+    /// The size of the log, which determines how much is compacted.
     pub(crate) sizes: Sizes,
-    /// The state machine holds everything up to here even after a crash.
+    /// The index up to which the state machine survives a crash.
     pub(crate) state_durable: LogIndex,
     pub(crate) commit: LogIndex,
-    /// The index of the committed membership that removed this node, once it knows.
+    /// The index of the committed membership that removed this node, once known.
     pub(crate) removed: Option<LogIndex>,
     pub(crate) apply: Apply,
     pub(crate) transfers_when_apply_stalls: bool,
     pub(crate) unapplied: Unapplied,
-    /// Proposals appended by this node and not yet handed to the state machine, by their last index.
+    /// Proposals appended by this node and not yet dispatched to the state machine, by their last index.
     tickets: VecDeque<(LogIndex, Ticket)>,
     pub(crate) outbox: Outbox,
     replies: Vec<Effect>,
     pub(crate) counters: Counters,
     pub(crate) next_fetch: FetchId,
-    /// The number of this boot's only request about a loss (`quarantine.rs`); those for read indexes follow it.
+    /// The id of this boot's only log-end request (`quarantine.rs`). Read index requests use the following ids.
     pub(crate) first_request: Ticket,
     pub(crate) last_request: Ticket,
     pub(crate) no_entries: Arc<[Entry]>,
@@ -114,7 +114,7 @@ impl Common {
                 granule(config.compaction),
             ),
             state_durable: recovered.base.index,
-            // What is applied was committed, even if the hint is older.
+            // Applied entries are committed, even if the hint is older.
             commit: recovered.commit_hint.max(recovered.applied),
             removed: None,
             apply: Apply::new(recovered.applied),
@@ -137,49 +137,48 @@ impl Common {
         }
     }
 
-    /// The term this node is in.
     pub(crate) const fn term(&self) -> Term {
         self.ballot.term
     }
 
-    /// The membership in force.
+    /// Returns the effective membership.
     pub(crate) fn membership(&self) -> &Arc<Membership> {
         self.log.membership().1
     }
 
-    /// The index of the committed membership, if `id` was removed. Ids are never reused, so no later membership
-    /// can bring it back.
+    /// Returns the index of the committed membership if `id` has been removed. Ids are never reused, so the removal is
+    /// final.
     pub(crate) fn removed_at(&self, id: NodeId) -> Option<LogIndex> {
         let (at, membership) = self.log.membership_at(self.commit)?;
         membership.is_removed(id).then_some(at)
     }
 
-    /// Whether `id` is a member by any membership that may be in force. A node that has none yet believes everybody.
+    /// Returns whether `id` is in any membership that may be effective. A node without a membership accepts every id.
     pub(crate) fn knows(&self, id: NodeId) -> bool {
         let memberships = self.log.memberships_from(self.commit);
         memberships.iter().all(|(_, it)| it.nodes().is_empty())
             || memberships.iter().any(|(_, it)| it.contains(id))
     }
 
-    /// This node was removed by the committed membership at `at`.
+    /// Records that the committed membership at `at` has removed this node.
     pub(crate) fn note_removal(&mut self, at: LogIndex) {
         self.removed.get_or_insert(at);
     }
 
-    /// A random time, at least `low` and below `high`.
+    /// Returns a random duration in `low..high`.
     pub(crate) fn draw(&mut self, low: Duration, high: Duration) -> Duration {
         let span = u64::try_from(high.saturating_sub(low).as_micros()).unwrap_or(u64::MAX).max(1);
-        // The bias of a remainder is below one in a million for a span of hours.
+        // The modulo bias is below one in a million for a span of hours.
         low + Duration::from_micros(self.rng.next_u64() % span)
     }
 
-    /// A random time without a leader before an election (Raft §5.2).
+    /// Returns a randomized election timeout (Raft §5.2).
     pub(crate) fn draw_election_timeout(&mut self) -> Duration {
         let low = self.config.election_min;
         self.draw(low, low + self.config.election_jitter)
     }
 
-    /// A random time before an election is tried again.
+    /// Returns a randomized delay before an election is retried.
     pub(crate) fn draw_retry(&mut self) -> Duration {
         self.draw(self.config.heartbeat, self.config.election_jitter)
     }
@@ -201,7 +200,7 @@ impl Common {
         }
     }
 
-    /// Whether the current ballot is on disk.
+    /// Returns whether the current ballot is on disk.
     pub(crate) fn ballot_is_durable(&self) -> bool {
         !self.ballot_unwritten && self.writer.ballot_gate().is_none()
     }
@@ -252,12 +251,12 @@ impl Common {
         self.commit = self.commit.max(to);
     }
 
-    /// Remembers that the proposal `ticket` ends at `last`.
+    /// Records that the proposal `ticket` ends at index `last`.
     pub(crate) fn remember_ticket(&mut self, last: LogIndex, ticket: Ticket) {
         self.tickets.push_back((last, ticket));
     }
 
-    /// Leadership is lost: the outcome of proposals that are not known to be committed is unknown.
+    /// Reports `Unknown` for proposals that are not known to be committed. Called when leadership is lost.
     pub(crate) fn forget_uncommitted_tickets(&mut self) {
         while self.tickets.back().is_some_and(|(last, _)| *last > self.commit)
             && let Some((_, ticket)) = self.tickets.pop_back()
@@ -266,7 +265,8 @@ impl Common {
         }
     }
 
-    /// The node halts, or a snapshot replaces the log: no proposal left will be seen to be applied here.
+    /// Reports `Unknown` for all pending proposals. After a halt or a snapshot install, none of them is applied
+    /// locally.
     pub(crate) fn forget_all_tickets(&mut self) {
         while let Some((_, ticket)) = self.tickets.pop_front() {
             self.reply(ticket, Outcome::Unknown);
@@ -290,14 +290,14 @@ impl Common {
         self.replies.push(Effect::ReadReady { ticket, index });
     }
 
-    /// The snapshot of request `id` has replaced the log in memory; on disk the next write does.
+    /// Schedules the write for snapshot request `id`, which has already replaced the log in memory.
     pub(crate) fn begin_install(&mut self, id: FetchId, meta: SnapshotMeta) {
         self.truncate_from = None;
         self.written = meta.pos.index;
         self.install = Some((id, meta));
     }
 
-    /// Issues one write for everything that changed, and one before it if a snapshot replaced the log.
+    /// Issues one write for all pending changes, preceded by another if a snapshot has replaced the log.
     pub(crate) fn flush_write(&mut self, out: &mut Effects) {
         if let Some((id, meta)) = self.install.take() {
             let seq = self.writer.issue(meta.pos.index, self.ballot_unwritten, self.now);
@@ -329,7 +329,7 @@ impl Common {
         self.written = last;
     }
 
-    /// Enters, prolongs or ends quarantine; the next flush writes it.
+    /// Enters, extends or ends the quarantine. The next flush persists the change.
     pub(crate) fn set_quarantine(&mut self, quarantine: Option<Quarantine>) {
         if quarantine != self.quarantine {
             self.quarantine = quarantine;
@@ -374,10 +374,10 @@ impl Common {
         self.log.evict(self.config.max_tail_bytes, durable.min(self.written));
     }
 
-    /// Checks that fetched `entries` are those of the log from `lo` on.
+    /// Checks that the fetched `entries` match the log starting at `lo`.
     ///
     /// # Errors
-    /// The first entry that is not.
+    /// Returns the first mismatch.
     pub(crate) fn check_fetched(&self, lo: LogIndex, entries: &[Entry]) -> Result<(), FatalError> {
         let mut index = lo;
         for entry in entries {

@@ -1,6 +1,6 @@
-//! The settings of a node: timeouts and limits, checked together at the start.
+//! Node configuration: timeouts and limits, validated together at startup.
 //!
-//! Every queue and buffer of the core has its limit here. Nothing in this file changes while a node runs.
+//! The limits of the core's queues and buffers are defined here. The configuration is immutable while a node runs.
 
 use core::time::Duration;
 
@@ -9,58 +9,60 @@ use crate::{Compaction, Leases};
 /// Timeouts and limits. The defaults suit a local network.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Config {
-    /// How often a leader sends every peer a message, and a pre-candidate repeats its request. 50 ms.
+    /// The interval between a leader's heartbeats, and between a pre-candidate's retries. Default: 50 ms.
     pub heartbeat: Duration,
-    /// The shortest election timeout: a follower that does not hear from the leader for less than this does not stand
-    /// for election, and votes for nobody else. Also how long a leader leads without hearing from a quorum. At least
-    /// three heartbeats. 300 ms.
+    /// The minimum election timeout. For this long after it last heard from the leader, a follower neither campaigns
+    /// nor votes for another node. A leader steps down after this long without a response from a quorum. At least three
+    /// heartbeats. Default: 300 ms.
     pub election_min: Duration,
-    /// The upper limit of the random time added to `election_min`. At least one heartbeat. 300 ms.
+    /// The maximum random delay added to `election_min`. At least one heartbeat. Default: 300 ms.
     pub election_jitter: Duration,
-    /// Whether a follower takes [`Input::PeerDisconnected`](crate::Input::PeerDisconnected) as a hint
-    /// that its leader is gone. Without effect with `leases`, whose promise outlives the connection. On.
+    /// Makes a follower treat [`Input::PeerDisconnected`](crate::Input::PeerDisconnected) as a hint that its leader has
+    /// failed. Ignored with `leases`, because a lease promise outlives the connection. Default: on.
     pub fast_failover: bool,
-    /// Lease reads: a leader serves reads without asking the others while these promise to elect nobody else, and asks
-    /// them otherwise. The price is trust in clocks: stale reads are possible if one drifts more than [`Leases`]
-    /// says, or stands still while its machine sleeps. A node with leases neither votes nor stands for election in the
-    /// first `election_min` after its start. Before it is started without leases, or with a shorter `election_min`, it
-    /// has to have been down for the old one. Each node has its own setting, which holds while it follows and while it
-    /// leads. `None`.
+    /// Enables lease reads: a leader serves reads locally while a quorum has promised not to elect another node, and
+    /// falls back to a confirmation round otherwise. Leases rely on clocks: stale reads are possible if a clock drifts
+    /// more than [`Leases`] allows, or stops while its machine is suspended. A node with leases neither votes nor
+    /// campaigns for `election_min` after it starts. Before a node is restarted without leases or with a shorter
+    /// `election_min`, it must stay down for the old `election_min`. The setting is per node, and applies to it both as
+    /// follower and as leader. Default: `None`.
     pub leases: Option<Leases>,
-    /// A leader whose oldest write is unfinished for longer than this falls silent, so that it is replaced within two
-    /// election timeouts, provided that a quorum of the other nodes has written the same entries much faster. 1 s.
+    /// The stall threshold. A leader whose oldest write has been pending for longer stops sending, so that it is
+    /// replaced within two election timeouts, provided that a quorum of the other nodes has written the same entries
+    /// much faster. Default: 1 s.
     pub persist_stall: Duration,
-    /// How long a new commit index may wait for the next entries that carry it to the followers, before it is sent in a
-    /// message of its own. A caller that waits for each write before the next then costs half the messages. The
-    /// messages that confirm a read carry the commit index too, so reads do not wait for it. 0.
+    /// The maximum time for which a new commit index waits to be piggybacked on entries before it is sent in a separate
+    /// message. This halves the messages for a caller that writes sequentially. Read confirmation rounds also carry the
+    /// commit index, so reads are not delayed. Default: 0.
     pub commit_delay: Duration,
-    /// Limit on the encoded entries of one append message; one entry always fits. 1 MiB.
+    /// The maximum encoded size of the entries in one append message; one entry always fits. Default: 1 MiB.
     pub max_append_bytes: usize,
-    /// Limit on unanswered append messages to one peer. 64.
+    /// The maximum number of append messages in flight to one peer. Default: 64.
     pub max_inflight_messages: usize,
-    /// Limit on the bytes in unanswered append messages to one peer; one message always fits. 8 MiB.
+    /// The maximum number of bytes in flight to one peer; one message always fits. Default: 8 MiB.
     pub max_inflight_bytes: usize,
-    /// Limit on the encoded entries above the applied index; beyond it proposals are refused.
-    /// When there are none, one proposal of any size is taken. 64 MiB.
+    /// The maximum encoded size of the entries above the applied index; proposals beyond it are rejected. If there are
+    /// no such entries, one proposal of any size is accepted. Default: 64 MiB.
     pub max_unapplied_bytes: usize,
-    /// Limit on the encoded entries of one [`Effect::Apply`](crate::Effect::Apply); one entry
-    /// always fits. At most four such batches are unanswered at a time. 4 MiB.
+    /// The maximum encoded size of one [`Effect::Apply`](crate::Effect::Apply); one entry always fits. At most four
+    /// batches are in flight at a time. Default: 4 MiB.
     pub max_apply_bytes: usize,
-    /// Limit on reads waiting for their index. 16,384.
+    /// The maximum number of reads waiting for a read index. Default: 16,384.
     pub max_waiting_reads: usize,
-    /// Limit on entries kept in memory; older ones are loaded by
-    /// [`Effect::FetchLog`](crate::Effect::FetchLog). Entries that are not yet durable stay beyond it. 32 MiB.
+    /// The maximum size of the entries cached in memory; older ones are loaded with
+    /// [`Effect::FetchLog`](crate::Effect::FetchLog). Entries that are not yet durable are never evicted. Default: 32
+    /// MiB.
     pub max_tail_bytes: usize,
-    /// Whether a leader tells a follower that it has lost entries it had acknowledged, and whether a follower that is
-    /// told so goes into quarantine. Without it a leader does not notice such a loss, and a node that starts in
-    /// quarantine gets what it lacks only from a later leader. The driver has to handle
-    /// [`Effect::Quarantine`](crate::Effect::Quarantine) then, which is never emitted otherwise, unless the node starts
-    /// in quarantine. Off.
+    /// Makes a leader notify a follower that has lost acknowledged entries, and makes a notified follower enter
+    /// quarantine. Without it, a leader does not detect such a loss, and a node that starts in quarantine receives the
+    /// missing entries only from a later leader. The driver must handle
+    /// [`Effect::Quarantine`](crate::Effect::Quarantine), which is otherwise emitted only if the node starts in
+    /// quarantine. Default: off.
     pub quarantine: bool,
-    /// How the log is compacted, as far as the state machine no longer needs it after a crash; `None` keeps all of it.
-    /// With it the driver has to support snapshots, since a peer may need entries that are gone:
+    /// The policy for compacting entries that the state machine no longer needs for recovery; `None` keeps the whole
+    /// log. Compaction requires a driver that supports snapshots, since a peer may need compacted entries. Without it,
     /// [`FetchSnapshot`](crate::Effect::FetchSnapshot), [`InstallSnapshot`](crate::Effect::InstallSnapshot) and
-    /// [`CompactLog`](crate::Effect::CompactLog) are never emitted otherwise. `None`.
+    /// [`CompactLog`](crate::Effect::CompactLog) are never emitted. Default: `None`.
     pub compaction: Option<Compaction>,
 }
 
@@ -87,21 +89,21 @@ impl Default for Config {
     }
 }
 
-/// Settings that do not work together.
+/// An invalid configuration.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ConfigError {
     /// The heartbeat is shorter than a millisecond.
     #[error("heartbeat is {heartbeat:?}: it must be at least 1 ms")]
     HeartbeatTooShort {
-        /// The setting.
+        /// The configured value.
         heartbeat: Duration,
     },
-    /// A follower could miss its leader because of one late heartbeat.
+    /// One late heartbeat could trigger an election.
     #[error(
         "election_min is {election_min:?}: it must be at least three heartbeats ({heartbeat:?} each)"
     )]
     ElectionTooShort {
-        /// The setting.
+        /// The configured value.
         election_min: Duration,
         /// The heartbeat.
         heartbeat: Duration,
@@ -111,17 +113,17 @@ pub enum ConfigError {
         "election_jitter is {election_jitter:?}: it must be at least one heartbeat ({heartbeat:?})"
     )]
     JitterTooShort {
-        /// The setting.
+        /// The configured value.
         election_jitter: Duration,
         /// The heartbeat.
         heartbeat: Duration,
     },
-    /// A lease ends before the next heartbeat can renew it.
+    /// A lease would expire before the next heartbeat can renew it.
     #[error(
         "leases last {lease:?} after drift and margin: it must be more than two heartbeats ({heartbeat:?} each)"
     )]
     LeaseTooShort {
-        /// What is left of `election_min`.
+        /// The lease duration: `election_min` minus drift and margin.
         lease: Duration,
         /// The heartbeat.
         heartbeat: Duration,
@@ -129,27 +131,27 @@ pub enum ConfigError {
     /// A timeout is longer than a day.
     #[error("{name} is {value:?}: it must be at most a day")]
     TooLong {
-        /// Which setting.
+        /// The name of the setting.
         name: &'static str,
-        /// Its value.
+        /// The configured value.
         value: Duration,
     },
     /// A limit is zero.
     #[error("{name} is 0: it must be at least 1")]
     ZeroLimit {
-        /// Which setting.
+        /// The name of the setting.
         name: &'static str,
     },
 }
 
-/// No timeout may be longer: sums of a few of them and any clock then never overflow.
+/// The upper bound on any timeout, so that adding a few timeouts to a clock reading cannot overflow.
 const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Config {
-    /// Checks that the settings work together.
+    /// Validates the configuration.
     ///
     /// # Errors
-    /// The first rule that does not hold.
+    /// Returns the first violated constraint.
     pub fn validate(&self) -> Result<(), ConfigError> {
         let Self { heartbeat, election_min, election_jitter, persist_stall, .. } = *self;
         if heartbeat < Duration::from_millis(1) {

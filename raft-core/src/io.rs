@@ -1,4 +1,4 @@
-//! What goes into the core and what comes out of it: [`Input`]s and [`Effect`]s, plain data.
+//! The core's interface to its driver: [`Input`]s and [`Effect`]s, as plain data.
 //!
 //! The driver's contract is in the crate's documentation.
 
@@ -11,141 +11,141 @@ use crate::{
     NodeId, PersistSeq, Quarantine, SnapshotMeta, Term, Ticket,
 };
 
-/// Everything the core learns. Each is given to [`Raft::step`](crate::Raft::step) with the time.
+/// An event passed to [`Raft::step`](crate::Raft::step), together with the current time.
 #[derive(Clone, Debug)]
 pub enum Input {
-    /// A message from a peer, already checked to come from who it says.
+    /// A message from a peer. The driver has already authenticated the sender.
     Message(Envelope),
-    /// Commands to append, in order; all are taken or none is.
+    /// Commands to append in order. Either all are accepted or none.
     Propose {
-        /// The caller's name for them.
+        /// The caller's id for the proposal.
         ticket: Ticket,
         /// The commands.
         commands: Vec<Bytes>,
     },
-    /// From which index on may a linearizable read be served?
+    /// A request for the index at which a linearizable read can be served.
     Read {
-        /// The caller's name for the question.
+        /// The caller's id for the read.
         ticket: Ticket,
     },
-    /// Change the membership: at once into the log, if this node leads and nothing speaks against it.
-    /// A joint membership is left by the core itself.
+    /// A membership change, appended immediately if this node is the leader and the change is admissible. The core
+    /// leaves a joint membership automatically.
     ChangeMembership {
-        /// The caller's name for it.
+        /// The caller's id for the change.
         ticket: Ticket,
-        /// What shall become of which nodes.
+        /// The changes to make.
         change: MembershipChange,
     },
-    /// Hand leadership to another voter. Until that has happened or was given up, after one
-    /// shortest election timeout, proposals and changes are refused.
+    /// A request to transfer leadership to another voter. Proposals and membership changes are rejected until the
+    /// transfer completes or times out, after one minimum election timeout (longer on slow disks).
     TransferLeader {
-        /// The caller's name for it.
+        /// The caller's id for the transfer.
         ticket: Ticket,
-        /// To whom; `None` lets the core choose whoever has most of the log.
+        /// The target. With `None`, the core picks the voter with the highest match index.
         to: Option<NodeId>,
     },
-    /// Time has moved; the core compares it with its own deadlines.
+    /// A timer tick. The core compares the current time with its deadlines.
     Timer,
     /// Every [`WriteOp`] up to and including `upto` is durable.
     Persisted {
-        /// The last of them.
+        /// The last durable write.
         upto: PersistSeq,
     },
-    /// A write or a sync failed. Never retried: the core halts.
+    /// A write or a sync failed. The core halts and never retries.
     PersistFailed,
-    /// The state machine holds everything up to `upto`.
+    /// The state machine has applied all entries up to `upto`.
     Applied {
         /// The last applied index.
         upto: LogIndex,
     },
-    /// The state machine keeps everything up to `upto` over any crash, without the log. Applied already.
+    /// The state machine is durable up to `upto` without the log. `upto` must already be applied.
     StateDurable {
-        /// The last index kept.
+        /// The last index that survives a crash.
         upto: LogIndex,
     },
-    /// The answer to [`Effect::FetchLog`].
+    /// The response to [`Effect::FetchLog`].
     Fetched {
-        /// From the request.
+        /// The request id.
         id: FetchId,
-        /// Consecutive entries from the index asked for: at least one, and perhaps fewer than asked.
+        /// Consecutive entries starting at the requested index: at least one, but possibly fewer than requested.
         result: Result<Arc<[Entry]>, FetchFailed>,
     },
-    /// Of the snapshot asked for by [`Effect::FetchSnapshot`] it is known where it stands. May be left out;
-    /// it lets the leader cut its log up to there meanwhile.
+    /// The index of the snapshot requested by [`Effect::FetchSnapshot`] is now known. Optional; it lets the leader
+    /// compact its log up to that index during the transfer.
     SnapshotProgress {
-        /// From the request.
+        /// The request id.
         id: FetchId,
-        /// The last index it covers.
+        /// The last index that the snapshot covers.
         at: LogIndex,
     },
-    /// That snapshot is here as a whole: verified, synced, beside the live state and not yet part of it.
-    /// [`Effect::InstallSnapshot`] or [`Effect::DiscardSnapshot`] says what becomes of it.
+    /// The requested snapshot is complete, verified and synced, but still separate from the live state. The core
+    /// responds with [`Effect::InstallSnapshot`] or [`Effect::DiscardSnapshot`].
     SnapshotStaged {
-        /// From the request.
+        /// The request id.
         id: FetchId,
-        /// What the one who made it says of it: [`Raft::snapshot_meta`](crate::Raft::snapshot_meta).
+        /// The metadata from the sender's [`Raft::snapshot_meta`](crate::Raft::snapshot_meta).
         meta: SnapshotMeta,
     },
-    /// That snapshot cannot be had now: the connection broke, nothing came for too long, it was damaged. What
-    /// came of it may be kept, to go on from there at the next request.
+    /// The requested snapshot could not be fetched: the connection broke, the transfer timed out, or the data was
+    /// corrupt. The driver may keep partial data to resume from on the next request.
     SnapshotFailed {
-        /// From the request.
+        /// The request id.
         id: FetchId,
     },
     /// The connection to a peer broke, or its queue was full and messages to it were dropped.
     PeerUnreachable(NodeId),
-    /// The connection that a peer's messages come over broke; to be given after all that came over it.
-    /// The end of a process is noticed at once that way, long before its silence is. If it was the leader, a follower
-    /// starts a pre-vote at once, and votes for others until it hears from the leader again. Nodes that still hear from
-    /// the leader refuse their votes, so a single broken link changes nothing.
+    /// The inbound connection from a peer broke. Report it after all messages received on that connection. This reveals
+    /// a process exit long before a timeout would. If the peer was the leader, a follower starts a pre-vote promptly
+    /// and grants votes to others until it hears from the leader again. Nodes that still hear from the leader withhold
+    /// their votes, so a single broken link has no effect.
     PeerDisconnected(NodeId),
 }
 
-/// Entries asked for could not be loaded.
+/// A failure to load the requested entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FetchFailed {
-    /// They are no longer in the log, or not yet on disk, or the disk is busy; asking again later may succeed.
+    /// The entries are no longer in the log or not yet on disk, or the disk is busy. A retry may succeed.
     Unavailable,
 }
 
-/// One durable unit. The order inside it is ballot, truncation, entries, commit hint; units are FIFO.
+/// One durable write. Its parts take effect in the order ballot, truncation, entries, commit hint; writes are FIFO.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct WriteOp {
-    /// Its number in the stream.
+    /// The sequence number of this write.
     pub seq: PersistSeq,
     /// The new ballot, if it changed.
     pub ballot: Option<Ballot>,
-    /// Remove this index and everything after it, first.
+    /// The first index to remove, along with all later ones, before appending.
     pub truncate_from: Option<LogIndex>,
-    /// Append these entries.
+    /// The entries to append.
     pub append: Arc<[Entry]>,
-    /// A hint for recovery: everything up to here is committed. Never above the last entry of the stream so far.
+    /// A lower bound on the commit index, for recovery. Never above the last entry written so far.
     pub commit_hint: LogIndex,
 }
 
-/// Why the core wants old entries.
+/// The purpose for which the core loads old entries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FetchFor {
-    /// To send them to this peer.
+    /// Replication to this peer.
     Peer(NodeId),
-    /// To apply them.
+    /// Application to the state machine.
     Apply,
 }
 
-/// What the driver has to do. Effects come out of [`Raft::flush`](crate::Raft::flush) in order.
+/// An action for the driver to perform. [`Raft::flush`](crate::Raft::flush) emits effects in order.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Effect {
-    /// Make this durable, in order, then report [`Input::Persisted`].
+    /// Persist this write, in order, then report [`Input::Persisted`].
     Persist(WriteOp),
-    /// Send this; it is legal to send at once. It may be dropped.
+    /// Send this message. It is safe to send immediately, and may be dropped.
     Send(Envelope),
-    /// Apply these: committed, durable here, consecutive, in order. Then report [`Input::Applied`].
+    /// Apply these consecutive entries, which are committed and locally durable, then report [`Input::Applied`].
     Apply(Arc<[Entry]>),
     /// Load the entries `lo..=hi`, at most `max_bytes` of them but at least one.
     FetchLog {
-        /// Names the request in [`Input::Fetched`].
+        /// The request id, to be returned in [`Input::Fetched`].
         id: FetchId,
-        /// Whom they are for.
+        /// The purpose of the entries.
         purpose: FetchFor,
         /// First index.
         lo: LogIndex,
@@ -154,116 +154,116 @@ pub enum Effect {
         /// Limit on the sum of the bodies' lengths, in bytes.
         max_bytes: usize,
     },
-    /// Entries up to `upto` are needed no more, here and as far as is known by peers: the log may begin
-    /// after any position up to there. In order with [`Effect::Persist`]; nothing is to be reported.
+    /// Neither this node nor, as far as it knows, any peer needs the entries up to `upto`; any prefix of them can be
+    /// removed. Ordered with [`Effect::Persist`]. No completion is reported.
     CompactLog {
-        /// The last position that may go.
+        /// The last position that can be removed.
         upto: LogPos,
     },
-    /// Fetch a snapshot that covers at least `at_least` from the driver of node `from`, while everything else
-    /// goes on: the most recent that it can make is best. A newer request replaces an older one. Report
-    /// [`Input::SnapshotStaged`] or [`Input::SnapshotFailed`].
+    /// Fetch a snapshot that covers `at_least` from the driver of node `from`, in the background. The most recent
+    /// snapshot available is best. A newer request replaces an older one. Report [`Input::SnapshotStaged`] or
+    /// [`Input::SnapshotFailed`].
     FetchSnapshot {
-        /// Names the request.
+        /// The request id.
         id: FetchId,
-        /// The leader who offers it.
+        /// The leader that offered the snapshot.
         from: NodeId,
-        /// It has to cover this.
+        /// The minimum index that the snapshot must cover.
         at_least: LogIndex,
     },
-    /// The snapshot of request `id` is not wanted, or not any more. What has come of it may be removed.
+    /// The snapshot of request `id` is no longer needed. Any data received for it can be deleted.
     DiscardSnapshot {
-        /// From the request.
+        /// The request id.
         id: FetchId,
     },
-    /// Make it durable that the log is empty and begins after `meta.pos`, with the membership of `meta`:
-    /// one unit, in order with [`Effect::Persist`] and numbered with it, reported by [`Input::Persisted`].
-    /// The staged snapshot stays where it is until [`Effect::AdoptSnapshot`]. Who finds at the start that
-    /// the log begins after what the state machine holds adopts it then, before the core is started.
+    /// Durably reset the log to be empty, with base `meta.pos` and the membership of `meta`. This is a single write,
+    /// ordered and numbered with [`Effect::Persist`] and reported with [`Input::Persisted`]. The snapshot remains
+    /// staged until [`Effect::AdoptSnapshot`]. If the log's base is beyond the applied index at startup, the driver
+    /// must adopt the snapshot before it starts the core.
     InstallSnapshot {
-        /// Its number in the stream.
+        /// The sequence number of this write.
         seq: PersistSeq,
-        /// From the request.
+        /// The request id.
         id: FetchId,
-        /// The new ballot, if it changed; before the rest.
+        /// The new ballot, if it changed. Must be written first.
         ballot: Option<Ballot>,
-        /// What the log begins with.
+        /// The new base of the log and its membership.
         meta: SnapshotMeta,
     },
-    /// The state machine has to become that of the staged snapshot, in order with [`Effect::Apply`]. The
-    /// log on disk begins after it already. Then report [`Input::Applied`].
+    /// Replace the state machine's contents with the staged snapshot, in order with [`Effect::Apply`], then report
+    /// [`Input::Applied`]. The log on disk has already been reset.
     AdoptSnapshot {
-        /// Where it stands.
+        /// The last position that the snapshot covers.
         at: LogPos,
     },
-    /// Make it durable that the node is in quarantine, or no longer is, in order with [`Effect::Persist`] and
-    /// numbered with it, reported by [`Input::Persisted`]: the next start needs it as
-    /// [`Recovered::quarantine`](crate::Recovered::quarantine).
+    /// Persist the node's quarantine state, which the next start needs as
+    /// [`Recovered::quarantine`](crate::Recovered::quarantine). Ordered and numbered with [`Effect::Persist`] and
+    /// reported with [`Input::Persisted`].
     Quarantine {
-        /// Its number in the stream.
+        /// The sequence number of this write.
         seq: PersistSeq,
-        /// What is to be found at the next start.
+        /// The state to persist; `None` ends the quarantine.
         quarantine: Option<Quarantine>,
     },
-    /// The read named by `ticket` may be served once `index` is applied.
+    /// The read identified by `ticket` can be served once `index` is applied.
     ReadReady {
         /// From [`Input::Read`].
         ticket: Ticket,
         /// The read index.
         index: LogIndex,
     },
-    /// What became of a proposal, a read, a change or a transfer.
+    /// The outcome of a proposal, read, membership change or leadership transfer.
     Reply {
-        /// From the input.
+        /// The ticket of the input.
         ticket: Ticket,
-        /// What became of it.
+        /// The outcome.
         outcome: Outcome,
     },
     /// The role, the term or the known leader changed.
     Role(RoleChange),
-    /// This membership is in force now.
+    /// This membership has taken effect.
     MembershipEffective(Arc<Membership>),
-    /// This node was removed from the cluster by the committed membership at `at`, for good: it
-    /// votes for others if asked, but never stands for election. It may be stopped: everything it
-    /// knows to be committed is applied, and nothing of this flush has to leave. Told once a boot.
+    /// The committed membership at `at` has permanently removed this node. It still responds to vote requests but never
+    /// campaigns. It can be stopped: all entries that it knows to be committed are applied, and no message of this
+    /// flush needs to be sent. Emitted once per boot.
     Removed {
-        /// Where that membership stands in the log.
+        /// The log index of that membership.
         at: LogIndex,
     },
-    /// The node has to stop: continuing could lose data.
+    /// The node must stop: continuing could lose data.
     Fatal(FatalError),
 }
 
-/// The effects of one or several calls of [`Raft::flush`](crate::Raft::flush), owned by the driver
-/// and used again: draining keeps the memory.
+/// A reusable buffer for the effects of one or more calls to [`Raft::flush`](crate::Raft::flush). Draining it keeps the
+/// allocation.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Effects(Vec<Effect>);
 
 impl Effects {
-    /// No effects.
+    /// Creates an empty buffer.
     #[must_use]
     pub const fn new() -> Self {
         Self(Vec::new())
     }
 
-    /// Whether there are none.
+    /// Returns whether the buffer is empty.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// How many there are.
+    /// Returns the number of effects.
     #[must_use]
     pub const fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Takes them out in order.
+    /// Removes and yields the effects in order.
     pub fn drain(&mut self) -> alloc::vec::Drain<'_, Effect> {
         self.0.drain(..)
     }
 
-    /// Looks at them in order.
+    /// Iterates over the effects in order.
     pub fn iter(&self) -> core::slice::Iter<'_, Effect> {
         self.0.iter()
     }
@@ -291,144 +291,144 @@ impl<'a> IntoIterator for &'a Effects {
     }
 }
 
-/// What became of a proposal, a read, a change of the membership or a transfer.
+/// The outcome of a proposal, read, membership change or leadership transfer.
 ///
-/// Every ticket gets exactly one final outcome. Of a change or a transfer it is one of `Done`,
-/// `Rejected` and `Unknown`. Of a read that is [`Effect::ReadReady`] or
-/// `Rejected`. Of a proposal it is `Rejected`, or, after `Appended`, either `Unknown` or the
-/// [`Effect::Apply`] that holds its last entry with the same term: a leader that loses its place
-/// reports `Unknown` just for the tickets whose last entry it does not know to be committed, and
-/// the committed ones are applied here whoever leads. An entry whose ticket got `Unknown` may still
-/// come out of `Apply` later. A node that halts reports `Unknown` for every ticket not yet in an
-/// `Apply`.
+/// Every ticket gets exactly one final outcome:
+/// * A change or a transfer ends with `Done`, `Rejected` or `Unknown`.
+/// * A read ends with [`Effect::ReadReady`] or `Rejected`.
+/// * A proposal is either `Rejected` or `Appended`. An appended proposal ends with `Unknown`, or with the
+///   [`Effect::Apply`] that contains its last entry with the same term.
+///
+/// A deposed leader reports `Unknown` only for proposals whose last entry it does not know to be committed; committed
+/// ones are applied locally under any leader. An entry reported as `Unknown` may still appear in a later `Apply`. A
+/// node that halts reports `Unknown` for every ticket not yet in an `Apply`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// In the leader's log from `first` on, `count` entries; not yet committed.
+    /// The proposal is in the leader's log as `count` entries starting at `first`, but is not yet committed.
     Appended {
         /// Position of the first entry.
         first: LogPos,
-        /// How many.
+        /// Number of entries.
         count: u32,
     },
-    /// Not taken; nothing happened.
+    /// The request was rejected and had no effect.
     Rejected(Reject),
-    /// It was appended, then leadership was lost: it may still commit.
+    /// Leadership was lost after the append; the entries may still commit.
     Unknown,
-    /// Of a change: the membership asked for is committed and in force, and no longer joint. Of a
-    /// transfer: the other node was told to stand for election, and this one has given up its place
-    /// since, mostly to that node's later term.
+    /// For a change: the requested membership is committed, effective and no longer joint. For a transfer: the target
+    /// was sent `TimeoutNow` and this node has since stepped down, usually because of the target's higher term.
     Done,
 }
 
-/// Why a proposal, a read, a change or a transfer was not taken.
+/// The reason for rejecting a proposal, read, membership change or leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reject {
-    /// This node does not lead.
+    /// This node is not the leader.
     NotLeader {
-        /// The leader it knows of.
+        /// The current leader, if known.
         hint: Option<NodeId>,
     },
-    /// Too much is waiting already.
+    /// Too many requests are pending.
     Overloaded,
     /// A proposal without a command.
     Empty,
-    /// Leadership was lost, or no quorum answered in time, before a read could be confirmed.
+    /// Leadership was lost, or no quorum responded in time, before a read could be confirmed.
     NoQuorum,
     /// The node has halted.
     Halted,
-    /// Leadership is being handed over: ask again in a moment, perhaps there.
+    /// A leadership transfer is in progress. Retry shortly, possibly on the target.
     Transferring {
-        /// To whom.
+        /// The target of the transfer.
         to: NodeId,
     },
-    /// The membership cannot be changed so, or not now.
+    /// The membership change is invalid or not currently admissible.
     Change(ChangeError),
-    /// Leadership was not handed over.
+    /// The leadership transfer failed.
     Transfer(TransferError),
 }
 
-/// Why leadership was not handed over. This node led before and after, unless its place was lost otherwise.
+/// The reason for a failed leadership transfer. This node remains the leader unless it was deposed for another reason.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TransferError {
-    /// The node does not vote, so it cannot lead.
+    /// The target is not a voter, so it cannot lead.
     #[error("node {0} is no voter")]
     NotVoter(NodeId),
-    /// The node has not answered within the shortest election timeout.
+    /// The target has not responded within the minimum election timeout.
     #[error("node {0} does not answer")]
     Silent(NodeId),
-    /// No other voter has answered within the shortest election timeout.
+    /// No other voter has responded within the minimum election timeout.
     #[error("no other voter answers")]
     NoTarget,
-    /// The node did not get the log, or did not win its election, within one shortest election timeout.
+    /// The target did not catch up, or did not win its election, before the transfer timed out.
     #[error("node {0} did not take over in time")]
     TimedOut(NodeId),
-    /// Leadership was lost before the node was told to take over.
+    /// Leadership was lost before the target was sent `TimeoutNow`.
     #[error("leadership was lost before it could be handed to node {0}")]
     Interrupted(NodeId),
 }
 
-/// A node's part in the protocol.
+/// A node's role in the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RoleKind {
     /// Follows a leader, or waits for one.
     Follower,
-    /// Asks whether an election would succeed.
+    /// Runs a pre-vote to find out whether an election would succeed.
     PreCandidate,
-    /// Runs in an election.
+    /// Campaigns in an election.
     Candidate,
-    /// Leads.
+    /// Leads the cluster.
     Leader,
-    /// Has stopped for good after a failed write.
+    /// Has stopped permanently after a [`FatalError`].
     Halted,
 }
 
-/// The role, the term or the known leader after a change.
+/// The role, term and known leader after one of them has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RoleChange {
-    /// The role now.
+    /// The current role.
     pub role: RoleKind,
-    /// The term now.
+    /// The current term.
     pub term: Term,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
 }
 
-/// Why a node has halted: an invariant is broken, and continuing could lose data.
+/// The reason for a halt: an invariant is violated, and continuing could lose data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FatalError {
     /// A write to the log failed.
     #[error("the log could not be written")]
     PersistFailed,
-    /// A leader asked to overwrite an entry that is committed here.
+    /// A leader tried to overwrite an entry that is committed on this node.
     #[error(
         "leader {leader} of term {term} asks to overwrite index {index}, committed up to {commit}"
     )]
     CommittedConflict {
-        /// Who asked.
+        /// The leader that sent the conflicting entry.
         leader: NodeId,
-        /// In which term.
+        /// The leader's term.
         term: Term,
         /// The first index that differs.
         index: LogIndex,
-        /// The commit index here.
+        /// The local commit index.
         commit: LogIndex,
     },
-    /// Two nodes lead in one term.
+    /// Two nodes claim leadership of the same term.
     #[error("nodes {one} and {other} both lead in term {term}")]
     TwoLeaders {
-        /// The leader known.
+        /// The known leader.
         one: NodeId,
-        /// The one who spoke as leader too.
+        /// The other node that claimed leadership.
         other: NodeId,
         /// The term.
         term: Term,
     },
-    /// Entries loaded from the log are not those that were written.
+    /// Entries loaded from the log differ from those that were written.
     #[error("loading index {index} of the log gave the entry at index {} of term {}", found.index, found.term)]
     WrongEntryFetched {
-        /// The index asked for.
+        /// The requested index.
         index: LogIndex,
-        /// The position of the entry that came.
+        /// The position of the entry that was returned.
         found: LogPos,
     },
 }

@@ -1,33 +1,33 @@
-//! Lease reads: while a quorum of voters has promised not to elect anybody else, the leader knows without asking
-//! that it still leads (thesis §6.4.1).
+//! Lease reads (thesis §6.4.1): while a quorum of voters has promised not to elect another node, the leader needs no
+//! round trip to confirm its leadership.
 //!
-//! A follower makes the promise with every acknowledgement: for one shortest election timeout of its own, from the
-//! arrival of the acknowledged message on, it neither votes for another node nor stands for election. The leader
-//! counts from when it *sent* that message, which was earlier, and subtracts the possible clock drift and a margin.
-//! While a quorum of such promises lasts, nobody else can have been elected: an election needs at least one of the
-//! voters that promised.
+//! Every acknowledgement carries a promise: for the follower's minimum election timeout, measured from the arrival of
+//! the request, the follower neither campaigns nor votes for another node. The leader measures from the earlier time at
+//! which it *sent* the request, and subtracts the maximum clock drift and a margin. While a quorum of promises holds,
+//! no other node can be elected, because any election needs one of those voters.
 //!
-//! What would break a promise, and why it does not:
+//! Promises are protected against these hazards:
 //!
-//! | what | answer |
+//! | hazard | safeguard |
 //! |---|---|
-//! | the follower sees a higher term, and forgets its leader | the promise is kept apart from the role |
-//! | it restarts, and forgets the promise | after every start it votes for nobody for as long |
-//! | it takes a broken connection for the end of its leader | with leases on, it does not (`Config::fast_failover`) |
-//! | the leader hands over, and its successor needs no pre-vote | a leader that has sent `TimeoutNow` has no lease for the rest of its term, since the message may arrive much later |
+//! | the follower sees a higher term and forgets its leader | the promise is stored outside the role |
+//! | the follower restarts and forgets the promise | a node grants no vote for the same period after every start |
+//! | the follower treats a disconnect as a leader failure | leases disable `Config::fast_failover` |
+//! | the target of a leadership transfer needs no pre-vote | a leader that has sent `TimeoutNow` has no lease for the rest of its term, since the message may arrive much later |
 //!
-//! What counts are the promises of the followers, not the leader's own settings: a node with leases off makes none.
+//! A lease depends on the followers' promises, not only on the leader's settings: a node with leases off promises
+//! nothing.
 
 use core::time::Duration;
 
 use crate::{Config, Micros, NodeId, common::Common, role::Leader};
 
-/// How far the clocks of the members can be trusted. See [`Config::leases`](crate::Config::leases).
+/// Bounds on the clock error of the members. See [`Config::leases`](crate::Config::leases).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Leases {
-    /// No member's clock gains or loses more than this, in parts per million. 500.
+    /// The maximum drift of any member's clock, in parts per million. Default: 500.
     pub max_drift_ppm: u32,
-    /// Subtracted from every lease besides, in case a clock is read a little before the message has arrived. 10 ms.
+    /// A margin subtracted from every lease, in case a clock is read just before a message arrives. Default: 10 ms.
     pub margin: Duration,
 }
 
@@ -38,7 +38,7 @@ impl Default for Leases {
 }
 
 impl Leases {
-    /// How long, by its own clock, a leader relies on a promise that a follower keeps for `promise` by its clock.
+    /// Converts a promise on the follower's clock into the duration that the leader can rely on by its own clock.
     pub(crate) fn rely_on(self, promise: Duration) -> Duration {
         // This clock may be slow and the other fast: (1 - d) / (1 + d) is more than 1 - 2 d.
         let kept = 1_000_000 - 2 * u64::from(self.max_drift_ppm.min(500_000));
@@ -49,8 +49,7 @@ impl Leases {
     }
 }
 
-/// Before `until` this node neither stands for election nor votes for any node but `to`; for none at all if that is
-/// `None`.
+/// A promise not to campaign before `until`, and to vote only for `to`, or for no node if `to` is `None`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Promise {
     to: Option<NodeId>,
@@ -58,22 +57,22 @@ pub(crate) struct Promise {
 }
 
 impl Promise {
-    /// What a node may have promised before it restarted.
+    /// Returns a promise that covers any promise made before the restart.
     pub(crate) fn of_earlier_boot(config: &Config, now: Micros) -> Option<Self> {
         config.leases.map(|_| Self { to: None, until: now.after(config.election_min) })
     }
 }
 
 impl Common {
-    /// Until when a leader relies on `promise`, which came with the answer to a message sent at `sent_at`.
+    /// Returns when the leader must stop relying on `promise`, received in response to a message sent at `sent_at`.
     pub(crate) fn relied_until(&self, sent_at: Micros, promise: Duration) -> Micros {
-        // More need not be believed: heartbeats renew the lease long before it ends.
+        // A longer promise is not needed: heartbeats renew the lease long before it expires.
         let promise = promise.min(self.config.election_min);
         let relied = self.config.leases.map_or(Duration::ZERO, |it| it.rely_on(promise));
         if relied.is_zero() { Micros(0) } else { sent_at.after(relied) }
     }
 
-    /// The leader was heard: the promise that the answer makes begins now.
+    /// Starts the promise that the response to the leader's message will carry.
     pub(crate) fn promise_to(&mut self, leader: NodeId) {
         if self.config.leases.is_some() {
             let until = self.now.after(self.config.election_min);
@@ -81,22 +80,22 @@ impl Common {
         }
     }
 
-    /// Whether a promise forbids a vote for `candidate`.
+    /// Returns whether a promise forbids voting for `candidate`.
     pub(crate) fn has_promised_another(&self, candidate: NodeId) -> bool {
         self.promise.is_some_and(|it| it.until > self.now && it.to != Some(candidate))
     }
 }
 
 impl Leader {
-    /// Until when no other node can lead; that time may have passed. `None` without a lease.
+    /// Returns the expiry of the lease, which may be in the past, or `None` if there is no lease.
     pub(crate) fn lease_until(&self, common: &Common) -> Option<Micros> {
         common.config.leases?;
-        // Before the first entry of its term is committed, a leader does not know what else is (Raft §8).
+        // A leader does not know the commit index until the first entry of its term is committed (Raft §8).
         if self.has_sent_timeout_now || common.commit < self.first_own {
             return None;
         }
         Some(common.membership().quorum_value(|voter| {
-            // If it votes for another node, its role ends, and the lease with it.
+            // The leader's own promise never expires: it steps down before it votes for another node.
             if voter == common.id {
                 Some(Micros(u64::MAX))
             } else {

@@ -1,10 +1,10 @@
 //! The Raft consensus state machine: pure, deterministic, without any I/O.
 //!
-//! [`Raft`] is one node. It learns through [`Raft::step`] (messages, proposals, reads, the passing of
-//! time, what the disk and the state machine have finished), and says what to do through
-//! [`Raft::flush`]. Between the two it only marks work, so a thousand proposals cost one write and one
-//! message for each follower. It has no clock, no thread and no randomness but its seed: the same
-//! inputs at the same times give the same effects, bit for bit, so what happened can be replayed.
+//! [`Raft`] is one node. It receives inputs through [`Raft::step`] (messages, proposals, reads, timers, and completions
+//! from the disk and the state machine) and emits effects through [`Raft::flush`]. `step` only records pending work, so
+//! a thousand proposals cost one write and one message per follower. The core has no clock, no thread and no source of
+//! randomness other than its seed: the same inputs at the same times produce the same effects, bit for bit, so any run
+//! can be replayed.
 //!
 //! ```text
 //!              Input                                   Effect
@@ -17,91 +17,88 @@
 //!  Applied, Fetched ►└──────────────────────────┘────────► ReadReady, Reply, Role, Removed, Fatal
 //! ```
 //!
-//! With [`Config::compaction`] also `StateDurable` in and `CompactLog` out, and what a snapshot needs:
-//! `FetchSnapshot`, `InstallSnapshot`, `AdoptSnapshot`, `DiscardSnapshot`.
+//! [`Config::compaction`] adds the input `StateDurable`, the effect `CompactLog`, and the snapshot effects
+//! `FetchSnapshot`, `InstallSnapshot`, `AdoptSnapshot` and `DiscardSnapshot`.
 //!
-//! # The contract of whoever drives it
+//! # Driver contract
 //!
-//! 1. Perform [`Effect::Persist`] in the order emitted. Many may share one write and one sync. Report
+//! 1. Perform [`Effect::Persist`] in the order emitted. Several may share one write and one sync. Report
 //!    [`Input::Persisted`] only after the sync has returned. If a write or a sync fails, report
-//!    [`Input::PersistFailed`], never try again, and end the process: what is on disk is unknown.
-//! 2. Perform [`Effect::Apply`] in the order emitted, on one state machine, and report
-//!    [`Input::Applied`]. What it holds must survive a crash as a prefix of the log: it is given at
-//!    the next start as [`Recovered::applied`].
-//! 3. [`Effect::Send`] is legal to perform at once: whatever depends on the disk has been held back.
-//!    Messages may be lost, repeated and reordered; they must not be altered, and must come from who
-//!    they say. Never wait for a slow peer: drop, and report [`Input::PeerUnreachable`]. If the
-//!    connection breaks over which a peer's messages come, report [`Input::PeerDisconnected`].
-//! 4. Give inputs one at a time, with a clock that does not go back. Read everything that has arrived
-//!    before [`Input::Timer`], which is due at [`Raft::deadline`]. Call [`Raft::flush`] at least after
-//!    each batch of inputs.
-//! 5. Never call it from two threads, and do no I/O between `step` and the end of `flush`.
-//! 6. Start it with another seed at every boot of every node, from a disk that no other node uses.
-//!    An id that was removed, or whose disk was lost, is never used again.
+//!    [`Input::PersistFailed`], do not retry, and exit the process: the state of the disk is unknown.
+//! 2. Perform [`Effect::Apply`] in the order emitted, on one state machine, and report [`Input::Applied`]. After a
+//!    crash, the state machine must reflect a prefix of the log; pass the end of that prefix as [`Recovered::applied`]
+//!    at the next start.
+//! 3. [`Effect::Send`] is safe to perform immediately: the core holds back messages that depend on a pending write.
+//!    Messages may be lost, duplicated and reordered, but they must not be altered and their sender must be authentic.
+//!    Never wait for a slow peer: drop the message and report [`Input::PeerUnreachable`]. If the inbound connection
+//!    from a peer breaks, report [`Input::PeerDisconnected`].
+//! 4. Pass inputs one at a time, with a monotonic clock. Deliver all received messages before [`Input::Timer`], which
+//!    is due at [`Raft::deadline`]. Call [`Raft::flush`] at least once after each batch of inputs.
+//! 5. Never call the core from two threads, and do no I/O between `step` and the end of `flush`.
+//! 6. Use a different seed for every boot of every node, and a disk that no other node uses. Never reuse the id of a
+//!    node that was removed or has lost its disk.
 //!
-//! # What it promises
+//! # Guarantees
 //!
-//! Every election begins with a pre-vote, a leader that no quorum answers steps down, and votes are refused
-//! while a leader is heard: always, not by option. A leader whose process ends is replaced within about a
-//! heartbeat if the end of its connections is reported; one that falls silent, within two election timeouts.
-//! An entry is applied only when it is committed and durable on this node. Every ticket ends exactly once
-//! ([`Outcome`]). Everything is bounded by [`Config`]. No message of a peer makes it panic; a message that
-//! proves lost or forked data halts it ([`Effect::Fatal`]).
+//! Pre-vote, the quorum check and leader stickiness are always on: every election begins with a pre-vote, a leader
+//! steps down if no quorum responds, and a node that hears from a leader grants no votes. A leader whose process exits
+//! is replaced within about one heartbeat if its disconnection is reported; an unresponsive leader is replaced within
+//! two election timeouts. An entry is applied only when it is committed and durable on this node. Every ticket
+//! completes exactly once ([`Outcome`]). All queues are bounded by [`Config`]. No message from a peer causes a panic; a
+//! message that proves data loss or a forked log halts the node ([`Effect::Fatal`]).
 //!
-//! # The life of a member
+//! # Membership lifecycle
 //!
-//! A new node starts with [`Recovered::joining`]: it follows the leader that sends it the log, and does not
-//! stand for election before it is a voter. It is added as a learner, with an id above every one ever used,
-//! and promoted once it keeps up; [`ChangeError`] says what is missing. Any number of nodes can change at
-//! once ([`MembershipChange`]). A membership is in force from its append on; if the voters change, a joint
-//! membership comes first, which the core leaves by itself. [`Outcome::Done`] comes when the last step is
-//! committed. A leader that is no voter any more then hands over and steps down. A removed node is told
-//! ([`Effect::Removed`]) by the leader, or when it next asks for a vote, and may be stopped; its id is never
+//! A new node starts with [`Recovered::joining`]: it follows the leader that sends it the log, and does not campaign
+//! until it is a voter. It is added as a learner, with an id above every id used before, and can be promoted once it
+//! has caught up; [`ChangeError`] reports any unmet precondition. A [`MembershipChange`] can affect any number of
+//! nodes. A membership takes effect as soon as it is appended. If the voters change, the cluster passes through a joint
+//! membership, which the core leaves automatically. [`Outcome::Done`] is reported when the last step is committed. A
+//! leader that is no longer a voter then transfers leadership and steps down. A removed node is notified
+//! ([`Effect::Removed`]) by the leader, or when it next requests a vote, and can then be stopped; its id is never
 //! reused.
 //!
-//! Of two voters, one can leave only while both answer: until the change is committed, the old majority
-//! needs both. If the one that leaves dies before that, there is no leader until it is back.
+//! One of two voters can leave only while both respond, because the old majority needs both until the change is
+//! committed. If the departing voter fails before that, there is no leader until it returns.
 //!
-//! # The log's beginning, and snapshots
+//! # Compaction and snapshots
 //!
-//! Without [`Config::compaction`] the log only grows. With it, the driver reports what its state machine
-//! holds even after a crash, without the log ([`Input::StateDurable`]), and is told how much of the log may
-//! be removed ([`Effect::CompactLog`]). The newest entries always stay, and so does what a peer lacks, if it
-//! is not too much. A follower that needs entries that are gone is offered a snapshot, and its driver is told
-//! to fetch it ([`Effect::FetchSnapshot`]) from the leader's driver, by means of its own. The drivers have to
-//! * serve a checkpoint of the state machine as of some applied index, with the [`Raft::snapshot_meta`] of
-//!   that index;
-//! * stage what is fetched beside the live state, resume a broken transfer, give up one that stands still
-//!   ([`Input::SnapshotFailed`]; the next offer begins another), verify, sync, and only then report
+//! Without [`Config::compaction`] the log only grows. With it, the driver reports the index up to which its state
+//! machine is durable without the log ([`Input::StateDurable`]), and the core reports how much of the log can be
+//! removed ([`Effect::CompactLog`]). The newest entries are always retained, as are those that a lagging peer needs, up
+//! to a limit. A follower that needs compacted entries is offered a snapshot, and its driver is instructed to fetch it
+//! ([`Effect::FetchSnapshot`]) out of band from the leader's driver. A driver must
+//! * serve a checkpoint of the state machine at some applied index, with the [`Raft::snapshot_meta`] of that index;
+//! * stage a fetched snapshot alongside the live state, resume an interrupted transfer, abort a stalled one
+//!   ([`Input::SnapshotFailed`]; the next offer starts another), verify, sync, and only then report
 //!   [`Input::SnapshotStaged`];
-//! * perform [`Effect::InstallSnapshot`] in order with [`Effect::Persist`], and [`Effect::AdoptSnapshot`]
-//!   in order with [`Effect::Apply`]; and if at a start the log begins after what the state machine holds,
-//!   adopt the staged snapshot before anything else.
+//! * perform [`Effect::InstallSnapshot`] in order with [`Effect::Persist`], and [`Effect::AdoptSnapshot`] in order with
+//!   [`Effect::Apply`]. If the log's base is beyond the applied index at startup, adopt the staged snapshot first.
 //!
-//! A crash anywhere leaves the old log and state or the new ones.
+//! A crash at any point leaves either the old log and state or the new ones.
 //!
-//! # Loss
+//! # Log loss
 //!
-//! A node whose log has lost entries that it had acknowledged may be started in quarantine
-//! ([`Recovered::quarantine`]): it follows and acknowledges what it has, but does not stand for election until
-//! it has everything again, and votes only for candidates whose logs are at least as up to date as its own can
-//! have been. So the loss elects nobody who lacks a committed entry. How much was lost the leader says, if the
-//! disk does not. With [`Config::quarantine`], a leader also notices a loss that the node itself did not, and
-//! tells it. That fails if a disk is restored from an older copy while every node is away that has the entries
-//! the copy lacks. A node that has lost its *ballot* may have voted for anybody: it must not be started, and
-//! comes back under a new id.
+//! A node that has lost acknowledged entries can be started in quarantine ([`Recovered::quarantine`]). It follows the
+//! leader and acknowledges the entries it has, but does not campaign until it has recovered the rest, and votes only
+//! for candidates whose logs are at least as up to date as its own could have been. The loss therefore cannot elect a
+//! leader that lacks a committed entry. If the extent of the loss is not recorded on disk, the leader supplies a bound.
+//! With [`Config::quarantine`], a leader also detects a loss that the node itself missed, and notifies the node.
+//! Detection fails if a disk is restored from an older copy while all nodes that have the missing entries are
+//! unreachable. A node that has lost its *ballot* may have voted for any candidate: it must not be restarted, and
+//! rejoins under a new id.
 //!
 //! # Reads
 //!
-//! Reads are linearizable on every member: [`Effect::ReadReady`] names the index that has to be applied first.
-//! The leader asks a quorum whether it still leads, once for all reads that wait. With [`Config::leases`] it
-//! need not ask while a quorum has promised to elect nobody else, and asks otherwise. That relies on clocks:
-//! they have to run on while a machine sleeps, and drift no more than [`Leases`] says, and the time given with
-//! an input has to be read after the input has arrived.
+//! Reads are linearizable on every member: [`Effect::ReadReady`] carries the index that must be applied first. The
+//! leader confirms its leadership with a quorum, in one round for all pending reads. With [`Config::leases`] it skips
+//! that round while a quorum has promised not to elect another node. Leases depend on clocks: these must keep running
+//! while a machine is suspended and drift no more than [`Leases`] allows, and the time passed with an input must be
+//! read after the input has arrived.
 //!
 //! # Example
 //!
-//! A single node, with a disk that is always fast:
+//! A single node whose writes complete immediately:
 //!
 //! ```
 //! use std::{collections::BTreeMap, sync::Arc};

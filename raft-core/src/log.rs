@@ -1,9 +1,9 @@
-//! The replicated log as the core sees it: all terms, the newest entries, the memberships in it.
+//! The core's in-memory view of the replicated log: all terms, the newest entries and the memberships.
 //!
-//! The log begins after `base`: position 0 at first, later the position up to which it was compacted or that a
-//! snapshot covers. The terms of all entries are kept, as runs, so that log matching, conflict hints and votes never
-//! read storage. Entries are kept in blocks that are shared, never copied, with the writes, messages and applies made
-//! from them; old blocks are dropped from memory and loaded again with [`FetchLog`](crate::Effect::FetchLog).
+//! The log starts after `base`: initially position 0, later the last position compacted or covered by a snapshot. The
+//! terms of all entries are kept as runs, so that log matching, conflict hints and votes never read storage. Entries
+//! are kept in blocks that writes, messages and apply batches share without copying. Old blocks are evicted and
+//! reloaded with [`FetchLog`](crate::Effect::FetchLog).
 //!
 //! ```text
 //!  base          first in memory                             last
@@ -13,10 +13,10 @@
 //! ```
 //!
 //! Invariants
-//! 1. Indexes are consecutive from `base + 1` to `last`; terms never fall.
+//! 1. Indexes are consecutive from `base + 1` to `last`; terms never decrease.
 //! 2. The entries in memory are a suffix of the log, without gaps.
-//! 3. `memberships` holds the one in force at `base`, unless this node joined with an empty log, and all later ones in
-//!    the log, in order; the last is in force, committed or not (Raft §6).
+//! 3. `memberships` holds the one effective at `base`, unless this node joined with an empty log, followed by all later
+//!    ones in log order. The last is effective, whether or not it is committed (Raft §6).
 
 use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
 
@@ -24,10 +24,10 @@ use crate::{
     Body, Entry, LogIndex, LogPos, Membership, Recovered, SnapshotMeta, Term, codec::encoded_len,
 };
 
-/// The memory that a block takes besides its entries, so that many small blocks count too.
+/// The memory overhead of a block, so that many small blocks count toward the limit.
 const BLOCK_OVERHEAD_BYTES: usize = 64;
 
-/// Consecutive entries, shared.
+/// A shared run of consecutive entries.
 #[derive(Debug)]
 struct Block {
     first: LogIndex,
@@ -48,7 +48,6 @@ pub(crate) struct Slice {
     pub(crate) bytes: usize,
 }
 
-/// The log.
 #[derive(Debug)]
 pub(crate) struct Log {
     base: LogPos,
@@ -57,10 +56,10 @@ pub(crate) struct Log {
     blocks: VecDeque<Block>,
     fresh: Vec<Entry>,
     fresh_bytes: usize,
-    /// Of `blocks` and `fresh`, with overhead.
+    /// The size of `blocks` and `fresh`, including overhead.
     tail_bytes: usize,
     memberships: Vec<(LogIndex, Arc<Membership>)>,
-    /// In force while `memberships` is empty.
+    /// The effective membership while `memberships` is empty.
     unknown: Arc<Membership>,
 }
 
@@ -79,7 +78,7 @@ impl Log {
         }
     }
 
-    /// The position before the first entry.
+    /// Returns the position before the first entry.
     pub(crate) const fn base(&self) -> LogPos {
         self.base
     }
@@ -92,7 +91,7 @@ impl Log {
         self.tail_bytes
     }
 
-    /// The term of the entry at `index`; `None` outside the log. At `base` it is known too.
+    /// Returns the term at `index`, or `None` outside `base..=last`.
     pub(crate) fn term_at(&self, index: LogIndex) -> Option<Term> {
         if index > self.last.index || index < self.base.index {
             return None;
@@ -101,13 +100,13 @@ impl Log {
         Some(if run == 0 { self.base.term } else { self.runs[run - 1].term })
     }
 
-    /// The position at `index`, if it is in the log.
+    /// Returns the position at `index`, if it is in the log.
     pub(crate) fn position(&self, index: LogIndex) -> Option<LogPos> {
         self.term_at(index).map(|term| LogPos { term, index })
     }
 
-    /// The last position whose term and index are both at most those of `asked`, which is in another log. Up to there
-    /// the logs may agree, above it they cannot (Raft §5.3: one rejection for each conflicting term).
+    /// Returns the last position whose term and index are both at most those of `other`, a position in another log. The
+    /// logs can match up to that position but not beyond it (Raft §5.3: one rejection per conflicting term).
     pub(crate) fn hint(&self, asked: LogPos) -> LogPos {
         let mut index = asked.index.min(self.last.index).max(self.base.index);
         let later = self.runs.partition_point(|run| run.term <= asked.term);
@@ -117,7 +116,7 @@ impl Log {
         self.position(index).unwrap_or(self.base)
     }
 
-    /// The membership in force and the index of its entry.
+    /// Returns the effective membership and the index of its entry.
     pub(crate) fn membership(&self) -> (LogIndex, &Arc<Membership>) {
         match self.memberships.last() {
             Some((at, membership)) => (*at, membership),
@@ -125,13 +124,13 @@ impl Log {
         }
     }
 
-    /// The membership that was in force at `index`, and every later one.
+    /// Returns the membership effective at `index` and all later ones.
     pub(crate) fn memberships_from(&self, index: LogIndex) -> &[(LogIndex, Arc<Membership>)] {
         let later = self.memberships.partition_point(|(at, _)| *at <= index);
         &self.memberships[later.saturating_sub(1)..]
     }
 
-    /// The membership that was in force at `index` and the index of its entry, if known.
+    /// Returns the membership effective at `index` and the index of its entry, if known.
     pub(crate) fn membership_at(&self, index: LogIndex) -> Option<(LogIndex, &Arc<Membership>)> {
         let (at, membership) = self.memberships_from(index).first()?;
         (*at <= index).then_some((*at, membership))
@@ -159,7 +158,7 @@ impl Log {
         bytes
     }
 
-    /// Turns the entries appended one by one into a block.
+    /// Moves the individually appended entries into a block.
     pub(crate) fn seal(&mut self) {
         let Some(first) = self.fresh.first().map(|entry| entry.pos.index) else { return };
         let bytes = core::mem::take(&mut self.fresh_bytes);
@@ -190,7 +189,7 @@ impl Log {
         while self.runs.last().is_some_and(|run| run.index >= from) {
             self.runs.pop();
         }
-        // There may be several. The one in force at `base` always stays.
+        // Several may be truncated at once. The membership effective at `base` always remains.
         while self.memberships.last().is_some_and(|(at, _)| *at >= from) {
             self.memberships.pop();
         }
@@ -224,7 +223,7 @@ impl Log {
         }
     }
 
-    /// Becomes empty, beginning after a snapshot.
+    /// Empties the log and moves its base to the snapshot.
     pub(crate) fn reset(&mut self, snapshot: &SnapshotMeta) {
         (self.base, self.last) = (snapshot.pos, snapshot.pos);
         self.runs.clear();
@@ -235,7 +234,7 @@ impl Log {
         self.memberships = Vec::from([(snapshot.membership_at, membership)]);
     }
 
-    /// The first index whose entry is in memory; one after the last if none is.
+    /// Returns the first index in memory, or the index after the last entry if none is in memory.
     pub(crate) fn first_in_memory(&self) -> LogIndex {
         let first = self.blocks.front().map(|block| block.first);
         first
@@ -243,15 +242,15 @@ impl Log {
             .unwrap_or_else(|| self.last.index.next())
     }
 
-    /// Entries from `lo` on, up to `hi` and `max_bytes` at most, but at least one. `None` if `lo` is not in memory.
-    /// Everything must be sealed.
+    /// Returns entries from `lo` up to `hi`, limited to `max_bytes` but at least one, or `None` if `lo` is not in
+    /// memory. The log must be sealed.
     pub(crate) fn slice(&self, lo: LogIndex, hi: LogIndex, max_bytes: usize) -> Option<Slice> {
         if lo > hi || hi > self.last.index {
             return None;
         }
         let at = self.blocks.partition_point(|block| block.first <= lo).checked_sub(1)?;
         let block = &self.blocks[at];
-        // The usual case: the block of one flush, shared as it is.
+        // Fast path: share the block of a single flush without copying.
         let whole = block.first == lo && block.last() <= hi && block.bytes <= max_bytes;
         if whole {
             let next = self.blocks.get(at + 1);
@@ -386,7 +385,7 @@ mod tests {
         Entry { pos: LogPos { term: Term(term), index: LogIndex(index) }, body: Body::Noop }
     }
 
-    /// The runs, the blocks and the hint against a plain vector of terms.
+    /// Compares runs, blocks and hints with a plain vector of terms.
     #[test]
     fn log_answers_like_a_plain_vector_of_terms() {
         let mut x = 0xDEAD_BEEF_CAFE_F00D_u64;

@@ -1,4 +1,4 @@
-//! Who belongs to the cluster, and the one quorum function.
+//! Cluster membership and the quorum function.
 
 use alloc::{
     collections::{BTreeMap, BTreeSet},
@@ -11,14 +11,14 @@ use serde::{Deserialize, Serialize};
 
 use crate::NodeId;
 
-/// What is known of a member besides its id. Opaque to consensus.
+/// A member's addresses and storage id. Opaque to consensus.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeInfo {
-    /// Where its peers reach it.
+    /// The address for peer connections.
     pub peer_addr: String,
-    /// Where clients reach it.
+    /// The address for client connections.
     pub client_addr: String,
-    /// The random id that its storage got when it was formatted, once known.
+    /// The random id assigned to the member's storage when it was formatted, once known.
     pub storage_id: Option<u128>,
 }
 
@@ -37,7 +37,7 @@ pub enum Voters {
 }
 
 impl Voters {
-    /// The set, or the old and the new one.
+    /// Returns the only set, or the old and the new set.
     fn halves(&self) -> (&BTreeSet<NodeId>, Option<&BTreeSet<NodeId>>) {
         match self {
             Self::Uniform(voters) => (voters, None),
@@ -46,28 +46,28 @@ impl Voters {
     }
 }
 
-/// Why a membership is invalid.
+/// The reason why a membership is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembershipError {
     /// A set of voters is empty.
     #[error("a membership needs at least one voter")]
     NoVoters,
-    /// A member is not in the list of nodes, or the list holds one that is no member.
+    /// A member is missing from the node list, or the list contains a non-member.
     #[error("node {0} is a member without an entry in the list of nodes, or the other way round")]
     Unlisted(NodeId),
     /// A node is both voter and learner.
     #[error("node {0} is both voter and learner")]
     VoterAndLearner(NodeId),
-    /// A node to be demoted is not a voter of the old set alone, or no change is under way.
+    /// A node to be demoted is not exclusively in the old set, or the membership is not joint.
     #[error("node {0} is to become a learner but is no voter of the old set")]
     NotDemotable(NodeId),
-    /// An id is above the highest ever given.
+    /// An id is above the highest id ever assigned.
     #[error("node {0} is above the highest id ever given")]
     AboveHighest(NodeId),
 }
 
-/// The members of the cluster. Checked at construction: no empty set of voters, voters and learners disjoint, every
-/// member listed with its addresses. How it changes is in `change.rs`.
+/// The members of the cluster. Validated on construction: no voter set is empty, voters and learners are disjoint, and
+/// every member is listed with its addresses. Transitions are in `change.rs`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Membership {
     voters: Voters,
@@ -78,7 +78,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// The membership of a new cluster: all of `nodes` are voters.
+    /// Creates the membership of a new cluster, in which all `nodes` are voters.
     ///
     /// # Errors
     /// [`MembershipError::NoVoters`] if `nodes` is empty.
@@ -88,8 +88,8 @@ impl Membership {
         Self::from_parts(voters, BTreeSet::new(), BTreeSet::new(), nodes, highest_id)
     }
 
-    /// The membership of a node that joins a cluster and has not received its log yet: no members, so no quorum, and
-    /// nothing is ever decided by it. It is in no log, and cannot be decoded.
+    /// Returns the placeholder for a joining node that has not received the log yet. It has no members and therefore no
+    /// quorum. It never appears in a log and cannot be decoded.
     #[must_use]
     pub const fn unknown() -> Self {
         Self {
@@ -101,10 +101,10 @@ impl Membership {
         }
     }
 
-    /// A membership from its parts, checked.
+    /// Creates and validates a membership from its parts.
     ///
     /// # Errors
-    /// The rule that does not hold.
+    /// Returns the first violated rule.
     pub fn from_parts(
         voters: Voters,
         learners: BTreeSet<NodeId>,
@@ -148,14 +148,14 @@ impl Membership {
         }
     }
 
-    /// The largest value that a quorum has reached: in every set of voters, a majority has at least this value. A
-    /// voter without a value counts as the default, the smallest.
+    /// Returns the largest value that a majority of every voter set has reached. A voter without a value counts as
+    /// `T::default()`, which must be the minimum.
     ///
-    /// This is the only quorum arithmetic of the crate: commits (Raft §5.3), votes (§5.2), read confirmation (§8),
-    /// leases and the quorum check all use it, so a joint membership (§6) holds for all of them alike.
+    /// This is the crate's only quorum computation. Commits (Raft §5.3), votes (§5.2), read confirmation (§8), leases
+    /// and the quorum check all use it, so all of them respect a joint membership (§6).
     pub fn quorum_value<T: Ord + Copy + Default>(&self, value: impl Fn(NodeId) -> Option<T>) -> T {
         let of_majority = |voters: &BTreeSet<NodeId>| {
-            // Sorted each time: for a handful of values that is cheap, and there is no order to maintain.
+            // Sorting a handful of values on every call is cheap, and avoids maintaining an order.
             let mut few = [T::default(); 7];
             let mut many = Vec::new();
             let values = match few.get_mut(..voters.len()) {
@@ -179,57 +179,57 @@ impl Membership {
         }
     }
 
-    /// Whether `id` votes, in either set of a joint membership.
+    /// Returns whether `id` is a voter, in either set of a joint membership.
     #[must_use]
     pub fn is_voter(&self, id: NodeId) -> bool {
         let (first, second) = self.voters.halves();
         first.contains(&id) || second.is_some_and(|set| set.contains(&id))
     }
 
-    /// Whether a change is under way: there are two sets of voters.
+    /// Returns whether a change is in progress, with two sets of voters.
     #[must_use]
     pub const fn is_joint(&self) -> bool {
         matches!(self.voters, Voters::Joint { .. })
     }
 
-    /// Whether `id` was a member and is gone for good: it is below the highest id ever given, and
-    /// ids are never given twice.
+    /// Returns whether `id` has been removed permanently: it is not a member, and is at most the highest id ever
+    /// assigned. Ids are never reused.
     #[must_use]
     pub fn is_removed(&self, id: NodeId) -> bool {
         !self.nodes.is_empty() && id <= self.highest_id && !self.contains(id)
     }
 
-    /// Whether `id` is a member, voter or learner.
+    /// Returns whether `id` is a voter or a learner.
     #[must_use]
     pub fn contains(&self, id: NodeId) -> bool {
         self.nodes.contains_key(&id)
     }
 
-    /// The voters.
+    /// Returns the voters.
     #[must_use]
     pub const fn voters(&self) -> &Voters {
         &self.voters
     }
 
-    /// The learners.
+    /// Returns the learners.
     #[must_use]
     pub const fn learners(&self) -> &BTreeSet<NodeId> {
         &self.learners
     }
 
-    /// Voters of the old set that become learners when the change is done.
+    /// Returns the voters of the old set that become learners when the change completes.
     #[must_use]
     pub const fn demote_on_leave(&self) -> &BTreeSet<NodeId> {
         &self.demote_on_leave
     }
 
-    /// Every member with its addresses.
+    /// Returns all members with their addresses.
     #[must_use]
     pub const fn nodes(&self) -> &BTreeMap<NodeId, NodeInfo> {
         &self.nodes
     }
 
-    /// The highest id ever given; an absent id at or below it is gone for good.
+    /// Returns the highest id ever assigned. A non-member at or below it has been removed permanently.
     #[must_use]
     pub const fn highest_id(&self) -> NodeId {
         self.highest_id

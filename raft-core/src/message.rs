@@ -1,7 +1,7 @@
-//! The messages between nodes. Data only: how they are handled is in `raft.rs` and `role/`.
+//! Messages between nodes. Data only; the handlers are in `raft.rs` and `role/`.
 //!
-//! They are not requests with responses: each is an envelope of its own, and may be lost, repeated or reordered
-//! without harm to the protocol.
+//! Messages are one-way, not RPCs: each travels in its own envelope, and the protocol tolerates loss, duplication and
+//! reordering.
 
 use alloc::sync::Arc;
 use core::time::Duration;
@@ -17,13 +17,13 @@ pub struct Envelope {
     pub from: NodeId,
     /// The receiver.
     pub to: NodeId,
-    /// The sender's term; for [`Message::Vote`] the term being asked for.
+    /// The sender's term or, for [`Message::Vote`], the term in which the vote is requested.
     pub term: Term,
-    /// Its content.
+    /// The message.
     pub msg: Message,
 }
 
-/// The kinds of messages. The order of the variants is part of the wire format and never changes.
+/// A protocol message. The order of the variants is part of the wire format and must not change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Message {
     /// Leader to follower: entries after `prev`, possibly none (a heartbeat).
@@ -35,109 +35,108 @@ pub enum Message {
         entries: Arc<[Entry]>,
         /// The leader's commit index.
         commit: LogIndex,
-        /// Identifies this message; the answer returns it.
+        /// The id of this message, echoed in the response.
         probe: ProbeId,
-        /// The leader's clock when it was sent; the answer returns it, so it is never compared with another clock.
+        /// The send time on the leader's clock. Echoed in the response, so it is never compared with another clock.
         sent_at: Micros,
         /// The highest read round issued so far.
         read: ReadSeq,
     },
     /// Follower to leader: the log matches the leader's up to `matched`, durably.
     AppendOk {
-        /// The last index known to be equal to the leader's and durable on the follower.
+        /// The last index that is known to match the leader's log and is durable on the follower.
         matched: LogIndex,
-        /// From the answered message.
+        /// The request's `probe`.
         probe: ProbeId,
-        /// `sent_at` of the answered message.
+        /// The request's `sent_at`.
         echo: Micros,
-        /// `read` of the answered message.
+        /// The request's `read`.
         read: ReadSeq,
-        /// For this long from the arrival of the answered message on, by its own clock, the follower neither votes for
-        /// another node nor stands for election, even after a restart. Zero if it promises nothing.
+        /// The period, measured on the follower's clock from the arrival of the request, during which the follower
+        /// neither campaigns nor votes for another node, even after a restart. Zero if it makes no promise.
         promise: Duration,
     },
     /// Follower to leader: no entry at `prev` with that term.
     AppendReject {
-        /// From the answered message.
+        /// The request's `probe`.
         probe: ProbeId,
-        /// The largest position in this log whose term is at most the one asked for and whose
-        /// index is at most the one asked for.
+        /// The highest position in the follower's log whose term and index are both at most those of `prev`.
         hint: LogPos,
-        /// `sent_at` of the answered message.
+        /// The request's `sent_at`.
         echo: Micros,
-        /// `read` of the answered message.
+        /// The request's `read`.
         read: ReadSeq,
     },
-    /// A candidate asks for a vote.
+    /// A candidate's vote request.
     Vote {
         /// Pre-vote, election, or transfer.
         kind: VoteKind,
         /// The last position in the candidate's log.
         last: LogPos,
     },
-    /// The answer to [`Message::Vote`]; the envelope carries the replier's own term.
+    /// The response to [`Message::Vote`]. The envelope carries the voter's own term.
     VoteReply {
-        /// From the answered message.
+        /// The request's `kind`.
         kind: VoteKind,
-        /// Whether the vote was given.
+        /// True if the vote was granted.
         granted: bool,
-        /// The term that was asked for.
+        /// The term in which the vote was requested.
         asked: Term,
     },
-    /// Follower to leader: from which index on may a linearizable read be served?
+    /// Follower to leader: requests a read index for linearizable reads.
     ///
-    /// Leader to follower: up to which index have you applied the log? Releases before 0.4.0 do not respond.
+    /// Leader to follower: requests the follower's applied index. Releases before 0.4.0 do not respond.
     ReadIndex {
-        /// The sender's id of the request.
+        /// The request id, chosen by the sender.
         id: Ticket,
     },
-    /// The answer to [`Message::ReadIndex`], and to a follower's [`Message::Regressed`].
+    /// The response to [`Message::ReadIndex`], and to a follower's [`Message::Regressed`].
     ReadIndexReply {
-        /// From the request.
+        /// The request id.
         id: Ticket,
-        /// The read may be served once this index is applied. Of a loss: the entries lost are at most up to here.
-        /// From a follower: its applied index, or 0 if it is unfit to lead.
+        /// The read index. In response to `Regressed`: an upper bound on the lost entries. From a follower: its applied
+        /// index, or 0 if it is unfit to lead.
         index: LogIndex,
     },
-    /// Leader to follower: stand for election at once (thesis §3.10). Its log is equal to the leader's.
+    /// Leader to follower: campaign immediately (thesis §3.10). The follower's log matches the leader's.
     TimeoutNow {
         /// The last position in the leader's log.
         at: LogPos,
     },
-    /// To a node that was removed from the cluster for good, and may stop.
+    /// Notifies a node that it has been permanently removed from the cluster and can stop.
     Removed {
-        /// The index of a committed membership without it.
+        /// The index of a committed membership that excludes the node.
         at: LogIndex,
     },
-    /// Leader to follower: the entry you need next was compacted away; fetch a snapshot.
+    /// Leader to follower: the next entry that the follower needs is compacted, so it must fetch a snapshot.
     SnapshotOffer {
-        /// The position before the first entry of the leader's log: the snapshot has to cover it.
+        /// The base of the leader's log, which the snapshot must cover.
         at: LogPos,
     },
     /// Follower to leader: a snapshot is being fetched.
     SnapshotUnderWay {
-        /// The last index it covers; 0 while that is not known.
+        /// The last index that the snapshot covers, or 0 if not yet known.
         at: LogIndex,
     },
-    /// Leader to follower: you have lost entries that you had acknowledged; go into quarantine until you have them
-    /// again.
+    /// Leader to follower: the follower has lost acknowledged entries and must enter quarantine until it has recovered
+    /// them.
     ///
-    /// Follower to leader: I have lost entries that I had acknowledged; where does your log end? The answer is a
-    /// [`Message::ReadIndexReply`]. A leader of release 0.1.0 does not answer.
+    /// Follower to leader: reports such a loss and requests the leader's last index. The response is a
+    /// [`Message::ReadIndexReply`]. A leader of release 0.1.0 does not respond.
     Regressed {
-        /// From the leader: the entries lost are at most up to here. From the follower: its id of the request.
+        /// From the leader: an upper bound on the lost entries. From the follower: the request id.
         had: LogIndex,
     },
 }
 
-/// Why a vote is asked for.
+/// The kind of a vote request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum VoteKind {
-    /// A pre-vote: would you vote for me? (thesis §9.6). It changes nothing at the voter.
+    /// A pre-vote (thesis §9.6), which changes no state on the voter.
     Pre,
     /// A vote in a real election.
     Real,
-    /// A vote in an election that the leader itself asked for, so that voters may grant it although they hear a leader
+    /// A vote in an election that the leader initiated, which voters may grant even while they hear from a leader
     /// (thesis §4.2.3).
     Transfer,
 }

@@ -1,16 +1,16 @@
-//! Messages that must not leave before a write is durable, and the acknowledgement being formed.
+//! Outgoing messages, held back until the writes they depend on are durable, and the pending acknowledgement.
 //!
-//! A crash forgets what is not on disk, so nothing may leave that promises it (Raft §3.8 of the
-//! thesis). The core holds such messages back itself; what comes out of `flush` is legal to send.
+//! A crash loses all unsynced state, so no message may promise such state (thesis §3.8). The core holds these messages
+//! back itself; everything that `flush` emits is safe to send.
 //!
 //! | message | waits for |
 //! |---|---|
 //! | `AppendOk(m)` | the log up to `m` and the ballot |
 //! | `AppendReject`, `VoteReply` | the ballot |
-//! | `Vote` of a real election | everything written so far: the ballot, and the log it boasts of |
+//! | `Vote` of a real election | everything written so far: the ballot, and the log it advertises |
 //!
-//! A message of an older term is dropped, not sent late: the node has promised otherwise since.
-//! Nothing is unbounded: beyond a limit messages are dropped, as a network may do.
+//! A held message from an older term is dropped rather than sent late, because the node has made newer promises since.
+//! All queues are bounded: excess messages are dropped, as a network might drop them.
 
 use alloc::vec::Vec;
 use core::time::Duration;
@@ -20,10 +20,10 @@ use crate::{
     ReadSeq, Term, writer::Writer,
 };
 
-/// More messages are never held back. A leader's window keeps far below it.
+/// The maximum number of held messages. A leader's window stays far below it.
 const MAX_GATED: usize = 1_024;
 
-/// The answer to all appends since the last flush.
+/// The coalesced response to all appends since the last flush.
 #[derive(Clone, Copy, Debug)]
 struct Ack {
     to: NodeId,
@@ -32,8 +32,7 @@ struct Ack {
     probe: ProbeId,
     echo: Micros,
     read: ReadSeq,
-    /// A message without entries is among those answered: the leader wants to know now that this
-    /// node lives, however slow its disk is.
+    /// True if one of the appends was a heartbeat, which needs an immediate response however slow the disk is.
     at_once: bool,
 }
 
@@ -44,21 +43,21 @@ impl Ack {
     }
 }
 
-/// What waits.
+/// The queues of outgoing messages.
 #[derive(Debug)]
 pub(crate) struct Outbox {
     id: NodeId,
-    /// What every acknowledgement promises (`lease.rs`).
+    /// The lease promise carried by every acknowledgement (`lease.rs`).
     promise: Duration,
     ack: Option<Ack>,
-    /// The highest read round answered in `answered_term`.
+    /// The highest read round acknowledged in `acked_term`.
     answered_read: ReadSeq,
     answered_term: Term,
     free: Vec<Envelope>,
     after_ballot: Vec<Envelope>,
     after_stream: Vec<Envelope>,
     gated: Vec<(PersistSeq, Envelope)>,
-    /// Messages dropped for want of space.
+    /// The number of messages dropped because a queue was full.
     pub(crate) overflowed: u64,
 }
 
@@ -96,8 +95,8 @@ impl Outbox {
         Self::put(&mut self.after_stream, envelope, &mut self.overflowed);
     }
 
-    /// Owes the leader `to` an answer: the logs are equal up to `matched`. Answers since the last
-    /// flush become one.
+    /// Queues an acknowledgement to the leader `to` that the logs match up to `matched`. Acknowledgements since the
+    /// last flush are coalesced.
     #[expect(
         clippy::too_many_arguments,
         reason = "the fields of one message, named at the only call"
@@ -122,8 +121,8 @@ impl Outbox {
         self.ack = Some(ack);
     }
 
-    /// Emits what may leave now and gates the rest. To be called after the write of this flush was
-    /// given out, so that every promise has a write to wait for.
+    /// Emits the messages that are safe to send and gates the rest. Must be called after this flush's write has been
+    /// issued, so that every gated message has a write to wait for.
     pub(crate) fn flush(&mut self, ballot: Ballot, writer: &Writer, out: &mut Effects) {
         if self.answered_term != ballot.term {
             self.answered_term = ballot.term;
@@ -179,7 +178,7 @@ impl Outbox {
             && last.to == envelope.to
             && matches!(last.msg, Message::AppendOk { .. })
         {
-            // Waiting for the same write: the later answer says all that the earlier one does.
+            // Both wait for the same write, and the later response subsumes the earlier one.
             *last = envelope;
         } else if self.gated.len() < MAX_GATED {
             self.gated.push((gate, envelope));
@@ -188,18 +187,18 @@ impl Outbox {
         }
     }
 
-    /// The candidacy is over: nobody needs to hear of it any more.
+    /// Drops unsent vote requests when a candidacy ends.
     pub(crate) fn withdraw_votes(&mut self) {
         self.after_stream.clear();
         self.gated.retain(|(_, envelope)| !matches!(envelope.msg, Message::Vote { .. }));
     }
 
-    /// Messages held back.
+    /// Returns the number of held messages.
     pub(crate) fn gated(&self) -> usize {
         self.gated.len()
     }
 
-    /// Drops everything: the node has halted.
+    /// Drops all messages when the node halts.
     pub(crate) fn clear(&mut self) {
         self.ack = None;
         for queue in [&mut self.free, &mut self.after_ballot, &mut self.after_stream] {
@@ -221,7 +220,7 @@ impl Outbox {
         for (gate, envelope) in &self.gated {
             assert!(
                 *gate <= writer.issued(),
-                "{envelope:?} waits for write {gate}, only {} were given out",
+                "{envelope:?} waits for write {gate}, only {} were issued",
                 writer.issued()
             );
         }

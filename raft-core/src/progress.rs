@@ -1,4 +1,4 @@
-//! What a leader knows of one peer, and how it replicates to it.
+//! The leader's replication state for one peer.
 //!
 //! ```text
 //!             any success up to the probed position
@@ -7,18 +7,18 @@
 //!   └───────┘ ◄───────────────────────────────────── └───────────┘
 //!             rejection of a message in the window, or the peer is unreachable
 //!
-//!   ┌──────────┐  from either, when the entry it needs next was compacted away; until its answers
-//!   │ Snapshot │  show that the log is enough again, however it got there
+//!   ┌──────────┐  from either, when the entry it needs next is compacted; until its responses
+//!   │ Snapshot │  show that it can be served from the log again
 //!   └──────────┘
 //! ```
 //!
-//! Every message has a [`ProbeId`]. A rejection counts only if it answers the awaited probe or a message still
-//! in the window; any other is late and shows only that the peer is alive. Successes are cumulative, and true
-//! whatever they answer.
+//! Every message has a [`ProbeId`]. A rejection counts only if it refers to the outstanding probe or to a message still
+//! in the window; any other is stale and shows only that the peer is alive. Acknowledgements are cumulative, and valid
+//! regardless of the message they refer to.
 //!
-//! Lost messages are found with the help of heartbeats: an answer to a message sent after the oldest unanswered
-//! one shows that the latter is lost, or not yet durable at the peer. One empty message, at most one per
-//! heartbeat, then asks which.
+//! Heartbeats detect lost messages: a response to a message sent after the oldest one in flight shows that the older
+//! message is either lost or not yet durable on the peer. An empty append, at most one per heartbeat, then
+//! distinguishes the two cases.
 //!
 //! Invariant: `matched < next`, and everything in the window lies between them.
 
@@ -34,21 +34,21 @@ use crate::{
 #[derive(Debug)]
 pub(crate) struct Progress {
     pub(crate) id: NodeId,
-    /// The match index: up to here the peer's log is durable and equal to the leader's.
+    /// The match index: the peer's log is durable and matches the leader's up to this index.
     pub(crate) matched: LogIndex,
-    /// The last commit index it was sent.
+    /// The last commit index sent to the peer.
     pub(crate) sent_commit: LogIndex,
-    /// When the newest message that it answered was sent.
+    /// The send time of the newest message that the peer has responded to.
     pub(crate) answered_at: Micros,
-    /// Until then, by this node's clock, it neither votes for another node nor stands for election.
+    /// The time, on the leader's clock, until which the peer neither campaigns nor votes for another node.
     pub(crate) promised_until: Micros,
-    /// The highest read round it has confirmed.
+    /// The highest read round that the peer has confirmed.
     pub(crate) acked_read: ReadSeq,
     pub(crate) flow: Flow,
     pub(crate) fetch: Fetch,
-    /// It has answered in this term.
+    /// True once the peer has responded in this term.
     heard: bool,
-    /// It has lost entries that it had acknowledged.
+    /// Set if the peer has lost acknowledged entries.
     loss: Option<PeerLoss>,
     catch_up: CatchUp,
 }
@@ -56,35 +56,35 @@ pub(crate) struct Progress {
 /// Acknowledged entries that a peer has lost.
 #[derive(Clone, Copy, Debug)]
 struct PeerLoss {
-    /// They were at most up to here: the peer's quarantine ends when it has them again.
+    /// An upper bound on the lost entries. The peer's quarantine ends when it reaches this index.
     had: LogIndex,
-    /// The last message sent before the loss was known. Rejections of those up to it are about the same loss.
+    /// The last message sent before the loss was detected. Rejections up to this id refer to the same loss.
     last_probe: ProbeId,
 }
 
-/// How well the peer keeps up (thesis §4.2.1). A round ends when the peer has everything that was in the log
-/// when the round began. A learner whose rounds each take less than an election timeout would not hold up
-/// commits for longer than that as a voter. A time means the same at any load; a number of entries would not.
+/// Catch-up tracking (thesis §4.2.1). A round ends when the peer has all entries that were in the log when the round
+/// began. A learner whose rounds are shorter than an election timeout would not delay commits for longer than that as a
+/// voter. Unlike an entry count, a duration means the same at any load.
 #[derive(Clone, Copy, Debug)]
 struct CatchUp {
-    /// The round ends when the peer has the log up to here.
+    /// The index that ends the current round.
     upto: LogIndex,
     began: Micros,
-    /// Rounds in a row that were short.
+    /// The number of consecutive short rounds.
     short_rounds: u8,
 }
 
-/// Short rounds in a row after which a peer has caught up.
+/// The number of consecutive short rounds after which a peer counts as caught up.
 const CAUGHT_UP_ROUNDS: u8 = 3;
 
-/// How entries are sent.
+/// The replication mode.
 #[derive(Debug)]
 pub(crate) enum Flow {
     /// One message at a time, until the last common entry is found.
     Probe(Probe),
     /// Pipelined, within a window.
     Replicate(Replicate),
-    /// Not at all: the next entry was compacted away.
+    /// Paused, because the next entry is compacted.
     Snapshot(Offer),
 }
 
@@ -92,27 +92,27 @@ pub(crate) enum Flow {
 #[derive(Debug)]
 pub(crate) struct Probe {
     pub(crate) next: LogIndex,
-    /// The message whose answer is awaited, and when it was sent. Without an id nothing was sent; any answer to
-    /// a later message shows that the peer can be reached again.
+    /// The outstanding probe and its send time. The id is `None` if the peer was unreachable and no probe was sent; a
+    /// response to any later message shows that it is reachable again.
     pub(crate) awaited: Option<(Option<ProbeId>, Micros)>,
-    /// The next probe carries no entries, since the last one may have been lost with them.
+    /// True if the next probe must carry no entries, since the last one may have been lost along with its entries.
     pub(crate) is_bare: bool,
 }
 
-/// The window.
+/// The window of in-flight messages.
 #[derive(Debug)]
 pub(crate) struct Replicate {
     pub(crate) next: LogIndex,
     pub(crate) inflight: VecDeque<Inflight>,
     pub(crate) inflight_bytes: usize,
-    /// The empty message that asks whether the window has arrived.
+    /// The empty append that checks whether the window has arrived.
     pub(crate) check: Option<ProbeId>,
     pub(crate) check_due: bool,
-    /// No further check before this.
+    /// The earliest time for the next check.
     pub(crate) check_after: Micros,
 }
 
-/// An unanswered message with entries.
+/// An in-flight message that carries entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Inflight {
     pub(crate) last: LogIndex,
@@ -121,26 +121,26 @@ pub(crate) struct Inflight {
     pub(crate) sent_at: Micros,
 }
 
-/// Old entries being loaded from disk.
+/// The state of a request to load old entries from disk.
 #[derive(Debug)]
 pub(crate) enum Fetch {
-    /// None are needed.
+    /// No entries are needed.
     Idle,
     /// Requested from the driver.
     Loading {
-        /// The request.
+        /// The request id.
         id: FetchId,
         /// The first index requested.
         lo: LogIndex,
     },
-    /// Here, for the next flush.
+    /// Loaded, to be used by the next flush.
     Loaded(Arc<[Entry]>),
-    /// Not available; to be requested again at this time.
+    /// Unavailable; retry at this time.
     RetryAfter(Micros),
 }
 
 impl Progress {
-    /// A peer of which nothing is known yet; the leader's log ends before `next`.
+    /// Creates the state for a peer whose log is unknown. `next` is the index after the leader's last entry.
     pub(crate) const fn new(id: NodeId, next: LogIndex, now: Micros) -> Self {
         Self {
             id,
@@ -157,27 +157,27 @@ impl Progress {
         }
     }
 
-    /// The peer answered a message sent at `echo`.
+    /// Records a response to a message sent at `echo`.
     pub(crate) fn on_answer(&mut self, echo: Micros, read: ReadSeq) {
         self.heard = true;
         self.answered_at = self.answered_at.max(echo);
         self.acked_read = self.acked_read.max(read);
     }
 
-    /// Whether the peer has answered something sent in the last `span`.
+    /// Returns whether the peer has responded to a message sent within the last `span`.
     pub(crate) fn is_heard(&self, now: Micros, span: Duration) -> bool {
         self.heard && self.answered_at.after(span) >= now
     }
 
-    /// Whether the peer has lately had everything within `span` of its being appended.
+    /// Returns whether the peer has recently replicated all entries within `span` of their append.
     pub(crate) fn is_caught_up(&self, now: Micros, span: Duration) -> bool {
         self.catch_up.short_rounds >= CAUGHT_UP_ROUNDS
             && self.catch_up.began.after(span) >= now
             && self.is_heard(now, span)
     }
 
-    /// The match index has risen. Ends the round if the peer has caught up with it; the next one lasts until it
-    /// has everything up to `last`, the end of the log. A round of at most `span` is short.
+    /// Ends the catch-up round if the match index has reached its target, and starts the next with target `last`. A
+    /// round counts as short if it took at most `span`.
     pub(crate) fn measure_round(&mut self, last: LogIndex, now: Micros, span: Duration) {
         let CatchUp { upto, began, short_rounds } = self.catch_up;
         if self.matched >= upto {
@@ -187,7 +187,7 @@ impl Progress {
         }
     }
 
-    /// The next index to send.
+    /// Returns the next index to send.
     pub(crate) const fn next(&self) -> LogIndex {
         match &self.flow {
             Flow::Probe(probe) => probe.next,
@@ -196,8 +196,7 @@ impl Progress {
         }
     }
 
-    /// The peer's log is durable and equal up to `matched`; it answered a message sent at `echo`. The leader's log
-    /// begins after `base`.
+    /// Handles an acknowledgement up to `matched` for a message sent at `echo`. `base` is the base of the leader's log.
     pub(crate) fn on_ok(&mut self, matched: LogIndex, echo: Micros, base: LogIndex, now: Micros) {
         self.matched = self.matched.max(matched);
         let matched = self.matched;
@@ -219,7 +218,7 @@ impl Progress {
                 window.next = window.next.max(matched.next());
                 window.check_if_lost(echo, now);
             }
-            // The log is enough again, whatever became of the snapshot.
+            // The peer can be served from the log again, whether or not the snapshot arrived.
             Flow::Snapshot(_) if matched >= base => {
                 self.flow = Flow::Replicate(Replicate::after(matched, now));
             }
@@ -227,20 +226,20 @@ impl Progress {
         }
     }
 
-    /// Offers the peer a snapshot if the entry it needs next is gone from a log that begins after `base`.
+    /// Switches to snapshot mode if the next entry that the peer needs is at or below `base`.
     pub(crate) fn offer_if_behind(&mut self, base: LogIndex) {
         if self.next() <= base && !matches!(self.flow, Flow::Snapshot(_)) {
             self.flow = Flow::Snapshot(Offer::new());
             self.fetch = Fetch::Idle;
             self.sent_commit = LogIndex(0);
         }
-        // The entries requested were compacted away meanwhile.
+        // The requested entries have been compacted in the meantime.
         if matches!(self.fetch, Fetch::Loading { lo, .. } if lo <= base) {
             self.fetch = Fetch::Idle;
         }
     }
 
-    /// The peer needs no entries up to here. The log begins after `base`.
+    /// Returns the last index that the peer no longer needs. `base` is the base of the leader's log.
     pub(crate) fn needs_none_up_to(&self, base: LogIndex) -> LogIndex {
         match &self.flow {
             Flow::Probe(_) | Flow::Replicate(_) => self.matched,
@@ -248,15 +247,15 @@ impl Progress {
         }
     }
 
-    /// The peer rejected message `id`, which was sent at `echo`. By the peer's hint and the leader's own log, `next`
-    /// is the first index at which the logs may differ.
+    /// Handles the rejection of message `id`, sent at `echo`. `next` is the first index at which the logs may differ,
+    /// derived from the peer's hint and the leader's log.
     pub(crate) fn on_reject(&mut self, id: ProbeId, next: LogIndex, echo: Micros) {
         let lowest = self.matched.next();
         match &mut self.flow {
             Flow::Probe(probe) => {
                 let awaited = probe.awaited.is_some_and(|(awaited, _)| awaited == Some(id));
                 if awaited && probe.next > lowest {
-                    // Always further down, so the search ends whatever the peer answers.
+                    // Always move down, so that the search terminates whatever the peer responds.
                     let next = next.clamp(lowest, probe.next.prev());
                     *probe = Probe { next, awaited: None, is_bare: false };
                 } else {
@@ -275,14 +274,14 @@ impl Progress {
         }
     }
 
-    /// Whether the rejection of message `id` proves that the peer has lost entries it had acknowledged: it had
-    /// acknowledged the entry at `prev` before the message was sent. Having acknowledged it since would prove
-    /// nothing, since answers overtake each other.
+    /// Returns whether the rejection of message `id` proves that the peer has lost acknowledged entries, that is,
+    /// whether it had acknowledged `prev` before the message was sent. A later acknowledgement would prove nothing,
+    /// since responses can be reordered.
     pub(crate) fn shows_loss(&self, id: ProbeId) -> bool {
         id.prev_was_acknowledged() && self.loss.is_none_or(|loss| id > loss.last_probe)
     }
 
-    /// The peer has lost acknowledged entries. They were at most up to `had`; its log may differ from `next` on.
+    /// Records that the peer has lost acknowledged entries, up to `had` at most, and resumes probing at `next`.
     /// `last_probe` is the last message sent so far.
     pub(crate) fn on_loss(&mut self, had: LogIndex, next: LogIndex, last_probe: ProbeId) {
         self.matched = LogIndex(0);
@@ -293,17 +292,17 @@ impl Progress {
         self.fetch = Fetch::Idle;
     }
 
-    /// The index that the peer has to reach to end its quarantine.
+    /// Returns the index that the peer still has to reach to end its quarantine.
     pub(crate) fn lacks(&self) -> Option<LogIndex> {
         self.loss.map(|loss| loss.had).filter(|had| *had > self.matched)
     }
 
-    /// Messages to the peer are being dropped. It is sent only heartbeats until it answers one.
+    /// Handles dropped messages: the peer is sent only heartbeats until it responds to one.
     pub(crate) fn on_unreachable(&mut self, now: Micros) {
         let next = match &self.flow {
             Flow::Probe(probe) => Some(probe.next),
             Flow::Replicate(_) => Some(self.matched.next()),
-            // Offers go on: the snapshot is fetched by other means, which may still work.
+            // Keep offering: the snapshot is fetched out of band, which may still work.
             Flow::Snapshot(_) => None,
         };
         if let Some(next) = next {
@@ -350,7 +349,7 @@ impl Progress {
             );
             assert!(
                 window.inflight.len() <= max_messages,
-                "peer {id}: {} messages in flight, at most {max_messages} may be",
+                "peer {id}: {} messages in flight, the limit is {max_messages}",
                 window.inflight.len()
             );
             let mut previous = matched;
@@ -367,7 +366,7 @@ impl Progress {
 }
 
 impl Fetch {
-    /// The first index that request `id` was to load; `None` if it is not awaited.
+    /// Returns the first index of request `id`, or `None` if that request is not outstanding.
     pub(crate) fn awaits(&self, id: FetchId) -> Option<LogIndex> {
         match self {
             Self::Loading { id: awaited, lo } if *awaited == id => Some(*lo),
@@ -375,7 +374,7 @@ impl Fetch {
         }
     }
 
-    /// Request `id` has ended, with entries or without.
+    /// Completes request `id` with `entries`, or schedules a retry if there are none.
     pub(crate) fn finish(&mut self, id: FetchId, entries: Option<Arc<[Entry]>>, retry: Micros) {
         if self.awaits(id).is_some() {
             *self = entries.map_or(Self::RetryAfter(retry), Self::Loaded);
@@ -384,7 +383,7 @@ impl Fetch {
 }
 
 impl Probe {
-    /// The peer answered a message sent after the probe, but not the probe: another is sent, without entries.
+    /// Schedules an empty probe if the peer has responded to a later message but not to the outstanding probe.
     fn repeat_if_lost(&mut self, echo: Micros) {
         if self.awaited.is_some_and(|(_, sent_at)| sent_at < echo) {
             self.awaited = None;
@@ -394,7 +393,7 @@ impl Probe {
 }
 
 impl Replicate {
-    /// An empty window after `matched`.
+    /// Creates an empty window that starts after `matched`.
     const fn after(matched: LogIndex, now: Micros) -> Self {
         Self {
             next: matched.next(),
@@ -406,7 +405,7 @@ impl Replicate {
         }
     }
 
-    /// Whether one more message may leave.
+    /// Returns whether the window admits another message.
     pub(crate) fn has_room(&self, max_messages: usize, max_bytes: usize) -> bool {
         self.inflight.len() < max_messages
             && (self.inflight_bytes < max_bytes || self.inflight.is_empty())

@@ -1,24 +1,25 @@
-//! Quarantine: a node that has lost entries it had acknowledged votes for nobody who may lack them.
+//! Quarantine: a node that has lost acknowledged entries does not vote for a candidate that may lack them.
 //!
 //! An entry is committed when a quorum has acknowledged it. If a node of that quorum loses the entry and then votes as
 //! if it had never had it, a candidate without the entry can be elected, and a committed entry is lost. As long as the
-//! ballot is intact, such an election is all that a shortened log endangers. So the node follows, and acknowledges
-//! what it has; but it does not stand for election until it has everything again, and votes only for candidates whose
-//! logs are at least as up to date as its own can have been (Raft §5.4.1 asks no more of a vote).
+//! ballot is intact, this is the only risk of a shortened log. The node therefore follows the leader and acknowledges
+//! the entries it has, but does not campaign until it has recovered the rest, and votes only for candidates whose logs
+//! are at least as up to date as its own could have been (Raft §5.4.1 requires no more).
 //!
-//! Where its log ended may still be on disk. If it is not, the node asks its leader, which has everything that is
-//! committed (Raft §5.4.3) and everything it has sent itself: the end of its log, at any time after the loss, covers
-//! all that matters. That answer also replaces what the disk said, since an end that no leader has would never be
-//! reached. A committed entry of a later term than any before the loss ends the quarantine as well: its leader was
-//! elected without this node. That is how it ends under a leader of release 0.1.0, which does not answer.
+//! The former end of the log may still be recorded on disk. If not, the node requests the last index of its leader,
+//! which has all committed entries (Raft §5.4.3) and all entries that it has sent itself: its last index at any time
+//! after the loss covers every entry that matters. The response also overrides the index on disk, since an index that
+//! no leader has would never be reached. A committed entry from a term later than any before the loss also ends the
+//! quarantine, because its leader was elected without this node. This is how a quarantine ends under a leader of
+//! release 0.1.0, which does not respond.
 //!
-//! A leader notices a loss when a follower rejects a message about an entry that it had acknowledged *before* the
-//! message was sent (`progress.rs`); heartbeats ask about the last such entry. It tells the follower with every
-//! heartbeat until that has caught up, since a message may be lost. A node that leads again still knows what the others
-//! had acknowledged when it led last, as far as that is committed.
+//! A leader detects a loss when a follower rejects a message whose `prev` it had acknowledged *before* the message was
+//! sent (`progress.rs`); heartbeats use the last acknowledged entry as `prev`. Since messages can be lost, the leader
+//! repeats the notification with every heartbeat until the follower has caught up. A re-elected leader remembers the
+//! match indexes from its previous term, up to the commit index.
 //!
-//! One loss goes unnoticed: a disk is restored from an older copy, ballot included, while every node is away that has
-//! the lost entries. With a node that never had them it makes a quorum like any other.
+//! One loss goes undetected: a disk, including its ballot, is restored from an older copy while all nodes that have the
+//! lost entries are unreachable. The node then forms an ordinary quorum with one that never had them.
 
 use alloc::vec::Vec;
 
@@ -26,56 +27,57 @@ use crate::{
     LogIndex, LogPos, Message, NodeId, Term, Ticket, common::Common, raft::Raft, role::Role,
 };
 
-/// Until when a node that has lost a part of its log restricts its votes.
+/// The condition that ends the voting restriction of a node that has lost part of its log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Quarantine {
-    /// Until its log is durable and equal to a leader's up to this index, the last that it may have acknowledged.
+    /// Lasts until the log is durable and matches a leader's up to this index, the last that the node may have
+    /// acknowledged.
     Until(LogIndex),
-    /// It is not known how long the log was: until the leader has said so, or until this node has an entry of a later
-    /// term than this that is durable here and known to be committed. The term is that of the ballot at the first
+    /// The former length of the log is unknown. Lasts until the leader supplies a bound, or until an entry of a later
+    /// term than this one is locally durable and known to be committed. The term is that of the ballot at the first
     /// start after the loss.
     After(Term),
 }
 
-/// What a node knows of its own loss, and of what its peers must have.
+/// A node's record of its own log loss, and of the entries that its peers must have.
 #[derive(Debug)]
 pub(crate) struct Loss {
-    /// No lost entry is of a later term.
+    /// An upper bound on the terms of the lost entries.
     term: Term,
-    /// The leader of the current term has shown the log to be equal to its own up to here.
+    /// The index up to which the log is known to match that of the current term's leader.
     equal: LogIndex,
-    /// The leader of the current term has said where its log ends.
+    /// True once the current term's leader has reported its last index.
     is_answered: bool,
-    /// What each peer had acknowledged when this node led last, as far as it is committed.
+    /// Each peer's match index from this node's last term as leader, capped at the commit index.
     acknowledged: Vec<(NodeId, LogIndex)>,
 }
 
 impl Loss {
-    /// The state of a node that starts with a ballot of `term`.
+    /// Creates the state for a node that starts with a ballot of `term`.
     pub(crate) const fn before(term: Term) -> Self {
         Self { term, equal: LogIndex(0), is_answered: false, acknowledged: Vec::new() }
     }
 
-    /// The next leader may have another log.
+    /// Resets the per-term state, since the next leader may have a different log.
     pub(crate) const fn begin_term(&mut self) {
         self.equal = LogIndex(0);
         self.is_answered = false;
     }
 
-    /// The leader's log is equal up to `index`.
+    /// Records that the log matches the leader's up to `index`.
     pub(crate) fn show_equal(&mut self, index: LogIndex) {
         self.equal = self.equal.max(index);
     }
 }
 
 impl Common {
-    /// Up to here the log is durable and equal to the leader's.
+    /// Returns the index up to which the log is durable and matches the leader's.
     fn recovered(&self) -> LogIndex {
         let durable = self.writer.durable_index();
         self.loss.equal.max(self.commit).min(durable)
     }
 
-    /// The highest last position that this node's log can ever have had: a candidate's must be at least that.
+    /// Returns an upper bound on the last position that this log has ever had. A candidate's log must reach it.
     pub(crate) fn had_at_most(&self) -> LogPos {
         let last = self.log.last();
         match self.quarantine {
@@ -87,7 +89,7 @@ impl Common {
         }
     }
 
-    /// Ends the quarantine if everything lost is here again.
+    /// Ends the quarantine if all lost entries have been recovered.
     pub(super) fn end_quarantine(&mut self) {
         let is_over = match self.quarantine {
             None => return,
@@ -102,13 +104,13 @@ impl Common {
         }
     }
 
-    /// The id of the request that asks the leader where its log ends. No other request has it, not even one of an
-    /// earlier boot, whose answer might be older than the loss.
+    /// Returns the id of the log-end request. It is unique across boots, because a response to an earlier boot's
+    /// request might predate the loss.
     pub(crate) const fn loss_request(&self) -> Ticket {
         self.first_request
     }
 
-    /// Asks the leader where its log ends: with every heartbeat, until it has answered.
+    /// Requests the leader's last index. Called on every heartbeat until the leader responds.
     pub(crate) fn ask_about_loss(&mut self, leader: NodeId) {
         if self.quarantine.is_some() && !self.loss.is_answered {
             let had = LogIndex(self.loss_request().0);
@@ -116,7 +118,7 @@ impl Common {
         }
     }
 
-    /// The leader has answered: its log ended at `end`, after the loss.
+    /// Handles the leader's response: its last index was `end` at some time after the loss.
     pub(crate) fn on_log_end(&mut self, end: LogIndex) {
         if self.quarantine.is_some() {
             self.set_quarantine(Some(Quarantine::Until(end)));
@@ -125,20 +127,20 @@ impl Common {
         }
     }
 
-    /// This node no longer leads; `matched` are the match indexes of its peers.
+    /// Saves the peers' match indexes when this node steps down.
     pub(crate) fn remember_acknowledged(
         &mut self,
         matched: impl Iterator<Item = (NodeId, LogIndex)>,
     ) {
         let commit = self.commit;
-        // Another leader may remove what is not committed.
+        // Another leader may truncate uncommitted entries.
         self.loss.acknowledged = matched.map(|(id, upto)| (id, upto.min(commit))).collect();
     }
 
-    /// What a peer must have, since it acknowledged it when this node led before.
+    /// Returns the index that `peer` acknowledged during this node's last term as leader.
     pub(crate) fn acknowledged_by(&self, peer: NodeId) -> LogIndex {
         if !self.config.quarantine {
-            // A loss would not be noticed then, and the peer never get what it lacks.
+            // A loss would go undetected, and the peer would never receive the missing entries.
             return LogIndex(0);
         }
         let known = self.loss.acknowledged.iter().find(|(id, _)| *id == peer);
@@ -147,8 +149,8 @@ impl Common {
 }
 
 impl Raft {
-    /// From the leader: this node has lost acknowledged entries, at most up to `had`. From a follower to the leader:
-    /// it has lost some, and asks where the leader's log ends; `had` is the id of the request.
+    /// Handles [`Message::Regressed`]. From the leader, `had` bounds the entries that this node has lost. From a
+    /// follower, the message requests the leader's last index, and `had` is the request id.
     pub(crate) fn on_regressed(&mut self, from: NodeId, had: LogIndex) {
         let common = &mut self.common;
         let term = common.term();
@@ -167,7 +169,7 @@ impl Raft {
                 common.set_quarantine(match common.quarantine {
                     None => Some(Quarantine::Until(had)),
                     Some(Quarantine::Until(before)) => Some(Quarantine::Until(before.max(had))),
-                    // The message may be about an earlier loss. The answer to this boot's own request cannot.
+                    // The message may refer to an earlier loss, unlike the response to this boot's own request.
                     Some(Quarantine::After(term)) => Some(Quarantine::After(term)),
                 });
             }

@@ -1,10 +1,10 @@
-//! The entry to the state machine: [`Raft`] takes inputs, routes them by kind and role, and emits effects. What a
-//! role does is in `role/`; what all roles share is in `common`.
+//! The entry point: [`Raft`] takes inputs, routes them by kind and role, and emits effects. Role-specific logic is in
+//! `role/`, shared state in `common`.
 //!
 //! Invariants
-//! 1. `step` emits nothing and `flush` takes no input: however inputs are grouped between flushes, every effect
-//!    is legal.
-//! 2. The same inputs at the same times with the same seed give the same effects, bit for bit.
+//! 1. `step` emits nothing and `flush` takes no input: every effect is safe, however inputs are batched between
+//!    flushes.
+//! 2. The same inputs at the same times with the same seed produce the same effects, bit for bit.
 
 use core::time::Duration;
 
@@ -19,33 +19,33 @@ use crate::{
     role::{ElectionTimer, Follower, Role, leader::Answer},
 };
 
-/// A message whose term is further ahead is invalid: so many elections take decades, and a node that adopted the
-/// highest term could never stand for election again.
+/// The maximum lead of a message's term over the local term. That many elections take decades, and a node that adopted
+/// the highest possible term could never campaign again.
 const TERMS_AHEAD_MAX: u64 = 1 << 32;
 
-/// One node's consensus state machine. See the [crate's documentation](crate) for the contract of
-/// whoever drives it.
+/// One node's consensus state machine. See the [crate documentation](crate) for the driver contract.
 #[derive(Debug)]
 pub struct Raft {
     pub(crate) common: Common,
     pub(crate) role: Role,
     pub(crate) fatal: Option<FatalError>,
-    /// The deadline as of the last flush: a timer far behind it shows that the process stood still.
+    /// The deadline as of the last flush. A timer that fires long after it shows that the process was paused.
     last_deadline: Micros,
-    /// The last timer was late.
+    /// True if the last timer fired late.
     was_late: bool,
-    /// What the driver was told last.
+    /// The state last reported to the driver.
     reported: RoleChange,
     reported_membership: Arc<Membership>,
     removal_reported: bool,
 }
 
 impl Raft {
-    /// Starts a node as a follower, from what was found on disk. `seed` decides the random timeouts: give every
-    /// node and every boot a different one, or elections end in split votes again and again.
+    /// Starts a node as a follower from its recovered state. `seed` determines the randomized timeouts: use a different
+    /// one for every node and every boot, or elections repeatedly end in split votes.
     ///
     /// # Errors
-    /// The settings, or the parts of what was found, do not fit together. The node must not start then.
+    /// Fails if the configuration is invalid or the recovered state is inconsistent. The node must not start in that
+    /// case.
     pub fn new(
         id: NodeId,
         config: Config,
@@ -57,7 +57,7 @@ impl Raft {
         recovered.validate()?;
         let mut common = Common::new(id, config, &recovered, seed, now);
         let timeout = common.draw_election_timeout();
-        // The only voter has no leader to wait for and stands at once, unless it may have promised not to.
+        // A sole voter has no leader to wait for and campaigns immediately, unless a lease promise may forbid it.
         let is_quorum = common.membership().quorum_value(|voter| Some(voter == id));
         let stands_at_once = is_quorum && common.promise.is_none();
         let wait = if stands_at_once { Duration::ZERO } else { timeout };
@@ -69,7 +69,7 @@ impl Raft {
             role: Role::Follower(follower),
             fatal: None,
             last_deadline: now,
-            // However late its first timer is, no message of a leader can be waiting: this one is not forgiven.
+            // No leader's message can be queued for a sole voter, so a late first timer gets no grace period.
             was_late: stands_at_once,
             reported,
             reported_membership,
@@ -79,11 +79,11 @@ impl Raft {
         Ok(raft)
     }
 
-    /// Takes one input and marks the work that follows. Emits nothing; cheap.
+    /// Processes one input and records the resulting work. Cheap, and emits nothing.
     ///
     /// # Panics
-    /// If the driver reports what cannot be: a write as durable that was never issued, or an entry as applied that
-    /// was never emitted. No message of a peer makes it panic.
+    /// Panics if the driver reports a write as durable that was never issued, or an entry as applied that was never
+    /// emitted. No message from a peer causes a panic.
     pub fn step(&mut self, now: Micros, input: Input) {
         self.common.now = self.common.now.max(now);
         match input {
@@ -147,8 +147,8 @@ impl Raft {
         }
     }
 
-    /// Turns the marked work into the fewest effects: at most one write, one message for each free place in a
-    /// peer's window, one batch to apply. A second call right after it emits nothing.
+    /// Emits the pending work as a minimal set of effects: at most one write, one message per free slot in a peer's
+    /// window, and one batch to apply. An immediate second call emits nothing.
     pub fn flush(&mut self, now: Micros, out: &mut Effects) {
         self.common.now = self.common.now.max(now);
         if !matches!(self.role, Role::Halted) {
@@ -175,7 +175,7 @@ impl Raft {
         self.last_deadline = self.deadline();
     }
 
-    /// When [`Input::Timer`] is due. Reporting a timer that is due moves the deadline on.
+    /// Returns when [`Input::Timer`] is next due. Delivering a due timer advances the deadline.
     #[must_use]
     pub fn deadline(&self) -> Micros {
         let role = match &self.role {
@@ -188,7 +188,7 @@ impl Raft {
         self.common.apply.retry_at().map_or(role, |retry| retry.min(role))
     }
 
-    /// The state of the node, for operators and tests.
+    /// Returns the state of the node, for operators and tests.
     #[must_use]
     pub fn status(&self) -> Status<'_> {
         let common = &self.common;
@@ -242,10 +242,10 @@ impl Raft {
         }
     }
 
-    /// Checks the invariants that hold between any two calls. For tests: it walks over everything in memory.
+    /// Checks the invariants that hold between any two calls. Intended for tests: it scans all in-memory state.
     ///
     /// # Panics
-    /// If one does not hold.
+    /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
         self.common.check_invariants();
         match &self.role {
@@ -331,15 +331,15 @@ impl Raft {
         }
     }
 
-    /// Compares the sender's term with this node's, before anything else in a message counts (Raft §5.1).
-    /// Returns whether the message is to be handled.
+    /// Compares the sender's term with the local term, before the rest of the message is considered (Raft §5.1).
+    /// Returns whether the message should be handled.
     ///
     /// A node adopts a higher term from
     /// * the leader of that term (`recognise_leader`),
     /// * a candidate of that term, unless it still hears from a leader (`on_vote`),
-    /// * a member that refuses an append, a vote or a pre-vote (here).
+    /// * a member that rejects an append, a vote or a pre-vote (here).
     ///
-    /// A request for a pre-vote raises no term, and neither does a pre-vote that was granted.
+    /// Neither a pre-vote request nor a granted pre-vote raises the term.
     fn compare_terms(&mut self, from: NodeId, term: Term, msg: &Message) -> bool {
         let own = self.common.term();
         match msg {
@@ -349,7 +349,7 @@ impl Raft {
                 self.adopt_higher_term(from, term);
                 false
             }
-            // Between a leader and its followers, and void when the term is over.
+            // These pass between a leader and its followers, and are valid only within the term.
             Message::AppendOk { .. }
             | Message::AppendReject { .. }
             | Message::ReadIndex { .. }
@@ -357,7 +357,7 @@ impl Raft {
             | Message::TimeoutNow { .. }
             | Message::Regressed { .. }
             | Message::SnapshotUnderWay { .. } => term == own,
-            // An old leader or candidate is told the new term; a removal holds in every term.
+            // A stale leader or candidate must learn the new term, and a removal is valid in every term.
             Message::Append { .. }
             | Message::SnapshotOffer { .. }
             | Message::Vote { .. }
@@ -366,15 +366,14 @@ impl Raft {
         }
     }
 
-    /// A refusal shows that there is a higher term. Only a member's counts: a node that was removed must not
-    /// depose a leader.
+    /// Adopts the higher term of a rejection, but only from a member: a removed node must not depose a leader.
     fn adopt_higher_term(&mut self, from: NodeId, term: Term) {
         if self.common.membership().contains(from) {
             self.become_follower(term, None, ElectionTimer::Keep);
         }
     }
 
-    /// Compacts the log; a leader keeps what its peers still need.
+    /// Compacts the log. A leader retains the entries that its peers still need.
     fn flush_compaction(&mut self, out: &mut Effects) {
         match &mut self.role {
             Role::Leader(leader) => leader.flush_compaction(&mut self.common, out),
@@ -398,8 +397,8 @@ impl Raft {
 
     fn on_timer(&mut self) {
         let now = self.common.now;
-        // The process stood still: messages that would have reset the timer may be waiting to be read. So it gets
-        // one more timeout; but only one, so that a machine that is always late still holds elections.
+        // After a process pause, messages that would have reset the timer may still be queued, so allow one more
+        // timeout. Allow only one, so that a machine that is always late still holds elections.
         let is_late = now > self.last_deadline.after(self.common.config.election_min / 2);
         let forgive = is_late && !self.was_late;
         self.was_late = is_late;
@@ -411,7 +410,7 @@ impl Raft {
                     return;
                 }
                 if self.common.ballot.voted_for.is_some() && !self.common.ballot_is_durable() {
-                    // The candidate that has this vote still waits for it.
+                    // The candidate is still waiting for this node's vote to become durable.
                     follower.restart_timeout(now);
                     return;
                 }
@@ -449,7 +448,7 @@ impl Raft {
             Role::Halted => return,
         };
         let Some(lo) = awaited.or_else(|| self.common.apply.fetch.awaits(id)) else {
-            // The role that needed them is gone, and the log may have changed since.
+            // The role that requested the entries has ended, and the log may have changed since.
             return;
         };
         let entries = match result {
@@ -469,7 +468,7 @@ impl Raft {
         self.common.apply.fetch.finish(id, entries, retry);
     }
 
-    /// Refuses what only a leader can do.
+    /// Rejects a request that only a leader can serve.
     fn reject_as_not_leader(&mut self, ticket: Ticket) {
         let why = match &self.role {
             Role::Halted => Reject::Halted,
@@ -500,8 +499,8 @@ impl Raft {
         {
             self.common.note_removal(at);
         }
-        // The driver may stop the node then. Nothing is lost by it: the last messages of a leader have left with
-        // an earlier flush, and the callers of all entries committed here have had their answers.
+        // The driver may stop the node on `Removed`. That loses nothing: a leader's last messages were emitted by an
+        // earlier flush, and the callers of all locally committed entries have received their responses.
         let has_answered_all =
             |at| self.common.commit < at || self.common.apply.applied >= self.common.commit;
         if let Some(at) = self.common.removed

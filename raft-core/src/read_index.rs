@@ -1,20 +1,19 @@
-//! Linearizable reads without a log entry (Raft §8, thesis §6.4): rounds of confirmation.
+//! Confirmation rounds for linearizable reads without a log entry (Raft §8, thesis §6.4).
 //!
-//! A leader numbers the rounds. Every append message carries the highest number announced, and every answer
-//! returns it; a read is confirmed when a quorum has returned its number or a higher one, in this term. A late
-//! answer to an older message carries an older number, so it confirms no read that came after that message.
-//! Reads that arrive before their number is announced share it; so no message carries a number to which reads
-//! may still be added.
+//! The leader numbers the rounds. Every append carries the highest announced number, and every response echoes it. A
+//! read is confirmed when a quorum has echoed its number, or a higher one, in this term. A delayed response to an older
+//! message carries an older number, so it cannot confirm a read that arrived after that message. Reads share a round
+//! until it is announced, so no message carries the number of a round that is still open.
 
 use alloc::collections::VecDeque;
 
 use crate::{LogIndex, NodeId, ReadSeq, Ticket};
 
-/// Rounds in flight at a time. Further reads gather for the next round: they wait for a quarter of a round trip at
-/// most, and messages stay few however many reads come.
+/// The maximum number of rounds in flight. Further reads are batched into the next round: they wait for at most a
+/// quarter of a round trip, and the message count stays low at any read rate.
 const MAX_ROUNDS: u64 = 4;
 
-/// Who waits for a read index.
+/// The origin of a read index request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Requester {
     /// A caller on this node.
@@ -27,12 +26,12 @@ pub(crate) enum Requester {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WaitingRead {
     seq: ReadSeq,
-    /// The read index: it may be served once this is applied.
+    /// The read index, which must be applied before the read is served.
     pub(crate) index: LogIndex,
     pub(crate) requester: Requester,
 }
 
-/// The reads of a leader, in the order of their numbers.
+/// The leader's pending reads, ordered by round.
 #[derive(Debug, Default)]
 pub(crate) struct ReadQueue {
     issued: ReadSeq,
@@ -42,7 +41,7 @@ pub(crate) struct ReadQueue {
 }
 
 impl ReadQueue {
-    /// Adds a read that may be served from `index` on.
+    /// Adds a read with read index `index`.
     pub(crate) fn add(&mut self, requester: Requester, index: LogIndex) {
         if self.issued == self.announced {
             self.issued = ReadSeq(self.issued.0 + 1);
@@ -50,31 +49,31 @@ impl ReadQueue {
         self.waiting.push_back(WaitingRead { seq: self.issued, index, requester });
     }
 
-    /// The highest number of a read. Further reads may still get it.
+    /// Returns the latest round, which may still be open to new reads.
     pub(crate) const fn issued(&self) -> ReadSeq {
         self.issued
     }
 
-    /// The highest number that no further read gets: the one that messages carry.
+    /// Returns the latest closed round, which is the one that messages carry.
     pub(crate) const fn announced(&self) -> ReadSeq {
         self.announced
     }
 
-    /// Whether a round has to be sent now.
+    /// Returns whether a new round should be sent now.
     pub(crate) const fn round_due(&self) -> bool {
         self.issued.0 > self.announced.0 && self.announced.0 - self.confirmed.0 < MAX_ROUNDS
     }
 
-    /// The highest number is being sent to every voter.
+    /// Closes the latest round, which is about to be sent to every voter.
     pub(crate) const fn announce(&mut self) {
         self.announced = self.issued;
     }
 
-    /// A quorum has returned `seq`, or this node has a lease.
+    /// Confirms all rounds up to `seq`, because a quorum has echoed it or this node holds a lease.
     pub(crate) fn confirm(&mut self, seq: ReadSeq) {
         assert!(
             seq <= self.issued,
-            "read round {seq} is confirmed, but only {} were begun",
+            "read round {seq} is confirmed, but only {} were started",
             self.issued
         );
         self.confirmed = self.confirmed.max(seq);
@@ -82,13 +81,13 @@ impl ReadQueue {
         self.announced = self.announced.max(self.confirmed);
     }
 
-    /// The next read that is confirmed.
+    /// Removes and returns the next confirmed read.
     pub(crate) fn pop_confirmed(&mut self) -> Option<WaitingRead> {
         let confirmed = self.confirmed;
         self.waiting.pop_front_if(|read| read.seq <= confirmed)
     }
 
-    /// Removes and returns all that wait.
+    /// Removes and returns all pending reads.
     pub(crate) fn take_all(&mut self) -> VecDeque<WaitingRead> {
         core::mem::take(&mut self.waiting)
     }

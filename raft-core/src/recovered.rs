@@ -1,41 +1,41 @@
-//! What a node finds on its disk when it starts, and why it may refuse to start with it.
+//! The state that a node recovers from disk at startup, and its validation.
 
 use alloc::{sync::Arc, vec::Vec};
 
 use crate::{Ballot, ConfigError, LogIndex, LogPos, Membership, Quarantine, Term};
 
-/// What was found on disk. All of it is durable.
+/// The state recovered from disk. All of it is durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovered {
     /// The last ballot written.
     pub ballot: Ballot,
     /// The position before the first entry kept; zero for a log that begins at index 1.
     pub base: LogPos,
-    /// The first position of every term in the log after `base`, rising.
+    /// The first position of every term in the log after `base`, ascending.
     pub terms: Vec<LogPos>,
     /// The last position in the log; `base` if it is empty.
     pub last: LogPos,
-    /// The highest commit hint in the stream.
+    /// The highest commit hint written.
     pub commit_hint: LogIndex,
-    /// The last index that the state machine holds.
+    /// The state machine's applied index.
     pub applied: LogIndex,
     /// The encoded bytes of the entries above `applied` ([`codec::encoded_len`](crate::codec::encoded_len)).
     pub unapplied_bytes: usize,
     /// The approximate size in bytes of all entries after `base`. Only used for
     /// [`Config::compaction`](crate::Config::compaction).
     pub log_bytes: u64,
-    /// Set if the node has lost a part of its log and not recovered it yet: as written for
-    /// [`Effect::Quarantine`](crate::Effect::Quarantine), or as the driver has just found out and made durable before
-    /// this start. `commit_hint` is then at most the end of what is left of the log.
+    /// Set if the node has lost part of its log and not yet recovered it. This is either the state persisted for
+    /// [`Effect::Quarantine`](crate::Effect::Quarantine), or a loss that the driver has detected and persisted before
+    /// this start. `commit_hint` must not exceed the end of the remaining log.
     pub quarantine: Option<Quarantine>,
-    /// The memberships with the index of each one's entry, rising: the first is the one in force at `base`, the others
-    /// are in the log after it. May be empty if the log begins at index 1: such a node joins a cluster, and does not
-    /// stand for election before it has received a membership.
+    /// The memberships with the indexes of their entries, ascending: the one effective at `base`, followed by those in
+    /// the log. May be empty if the log starts at index 1: such a node is joining a cluster, and does not campaign
+    /// until it has received a membership.
     pub memberships: Vec<(LogIndex, Arc<Membership>)>,
 }
 
 impl Recovered {
-    /// A new node of a new cluster: an empty log, and the membership everyone starts with.
+    /// Returns the state for bootstrapping a new cluster: an empty log and the initial membership.
     #[must_use]
     pub fn bootstrap(membership: Arc<Membership>) -> Self {
         Self {
@@ -52,7 +52,7 @@ impl Recovered {
         }
     }
 
-    /// A new node that joins a cluster: an empty log, and no membership until one is received.
+    /// Returns the state for joining a cluster: an empty log and no membership.
     #[must_use]
     pub const fn joining() -> Self {
         Self {
@@ -69,7 +69,7 @@ impl Recovered {
         }
     }
 
-    /// Checks that the parts fit together.
+    /// Checks that the fields are consistent.
     pub(crate) fn validate(&self) -> Result<(), StartError> {
         let Self { base, last, .. } = *self;
         if self.commit_hint > last.index {
@@ -113,10 +113,10 @@ impl Recovered {
     }
 }
 
-/// Why a node cannot start with what it was given.
+/// The reason why a node cannot start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StartError {
-    /// The settings do not work together.
+    /// The configuration is invalid.
     #[error(transparent)]
     Config(#[from] ConfigError),
     /// The commit hint lies beyond the log: committed entries are missing.
@@ -135,7 +135,7 @@ pub enum StartError {
         /// The last position.
         last: LogPos,
     },
-    /// The log begins after what the state machine needs next.
+    /// The log starts after the next entry that the state machine needs.
     #[error("the log begins after index {} but only {applied} is applied: entries between are missing", base.index)]
     AppliedBelowLog {
         /// The applied index.
@@ -143,7 +143,7 @@ pub enum StartError {
         /// The position before the first entry.
         base: LogPos,
     },
-    /// An entry has a term this node never promised.
+    /// An entry has a higher term than the ballot.
     #[error("the log ends in term {} but the ballot is of term {}: the ballot is missing", last.term, ballot.term)]
     LogAheadOfBallot {
         /// The last position.
@@ -151,16 +151,16 @@ pub enum StartError {
         /// The ballot.
         ballot: Ballot,
     },
-    /// The terms do not rise, or do not cover the log.
+    /// The term runs are not ascending, or do not cover the log.
     #[error("the run of term {} at index {} does not fit the log", run.term, run.index)]
     TermRuns {
-        /// The run that does not fit.
+        /// The offending run.
         run: LogPos,
     },
-    /// There is no membership, though the log begins after one.
+    /// The log is compacted, but there is no membership at its base.
     #[error("no membership was found at the base of the log")]
     NoMembership,
-    /// The memberships do not rise or are not in the log.
+    /// The memberships are not ascending, or lie outside the log.
     #[error("the memberships do not fit the log")]
     Memberships,
 }

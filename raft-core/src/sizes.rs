@@ -1,19 +1,19 @@
-//! The size of the log after any index, which decides how much of it is compacted.
+//! Tracks the size of the log after any index, which determines how much of it is compacted.
 //!
-//! The running total is marked at intervals, so that a few hundred numbers are enough instead of one for each entry.
-//! Between two marks the size is rounded up, by their distance at most.
+//! The running total is sampled at intervals, so a few hundred marks suffice instead of one number per entry. Between
+//! two marks the size is rounded up, by at most their distance.
 
 use alloc::collections::VecDeque;
 
 use crate::LogIndex;
 
-/// Marks set for the log that a node finds on its disk, of which it knows only the total size.
+/// The number of marks for a recovered log, of which only the total size is known.
 const RECOVERED_MARKS: u64 = 64;
 
 /// The running total of bytes in the log, marked at some indexes.
 #[derive(Debug)]
 pub(crate) struct Sizes {
-    /// An index and the total before it, both rising.
+    /// Pairs of an index and the total before it, both ascending.
     marks: VecDeque<(LogIndex, u64)>,
     total: u64,
     /// Bytes between two marks.
@@ -21,7 +21,7 @@ pub(crate) struct Sizes {
 }
 
 impl Sizes {
-    /// A log after `base` up to `last` of `bytes` in total, assumed to be spread evenly.
+    /// Creates the marks for a log from `base` to `last` whose `bytes` are assumed to be spread evenly.
     pub(crate) fn new(base: LogIndex, last: LogIndex, bytes: u64, granule: u64) -> Self {
         let entries = last.0 - base.0;
         let marks = RECOVERED_MARKS.min(entries);
@@ -33,7 +33,7 @@ impl Sizes {
         Self { marks: (0..marks).map(at).collect(), total: bytes, granule: granule.max(1) }
     }
 
-    /// Entries of `bytes` were appended, the first at `first`.
+    /// Records an append of `bytes` starting at index `first`.
     pub(crate) fn appended(&mut self, first: LogIndex, bytes: usize) {
         if self.marks.back().is_none_or(|&(_, before)| self.total - before >= self.granule) {
             self.marks.push_back((first, self.total));
@@ -41,7 +41,7 @@ impl Sizes {
         self.total += bytes as u64;
     }
 
-    /// The log now ends before `from`.
+    /// Records the removal of the entries at and after `from`.
     pub(crate) fn truncated(&mut self, from: LogIndex) {
         while let Some(&(first, before)) = self.marks.back()
             && first >= from
@@ -51,27 +51,26 @@ impl Sizes {
         }
     }
 
-    /// The log now begins after `base`.
+    /// Records the removal of the entries up to `base`.
     pub(crate) fn compacted(&mut self, base: LogIndex) {
         while self.marks.get(1).is_some_and(|&(next, _)| next <= base.next()) {
             self.marks.pop_front();
         }
     }
 
-    /// The log is empty.
     pub(crate) fn clear(&mut self) {
         self.marks.clear();
         self.total = 0;
     }
 
-    /// Bytes of the entries after `index`, rounded up.
+    /// Returns the size of the entries after `index`, rounded up.
     pub(crate) fn above(&self, index: LogIndex) -> u64 {
         let later = self.marks.partition_point(|&(first, _)| first <= index.next());
         let mark = self.marks.get(later.saturating_sub(1));
         mark.map_or(0, |&(_, before)| self.total - before)
     }
 
-    /// The highest marked index with at least `bytes` after it; 0 if the log has fewer.
+    /// Returns the highest marked index with at least `bytes` after it, or 0 if the log is smaller.
     pub(crate) fn index_below(&self, bytes: u64) -> LogIndex {
         let enough = self.marks.partition_point(|&(_, before)| self.total - before >= bytes);
         let mark = enough.checked_sub(1).and_then(|at| self.marks.get(at));

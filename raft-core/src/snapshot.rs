@@ -1,9 +1,9 @@
-//! Snapshots, as far as consensus is concerned: when one is needed, which index it covers, what it replaces.
+//! The consensus side of snapshots: when one is needed, which index it covers, and what it replaces.
 //!
-//! The core never sees their bytes. A leader that has compacted away what a follower needs next offers a snapshot
-//! with every heartbeat, until the follower's answers show that the log is enough again. The follower's driver
-//! fetches it from the leader's driver, by means of their own, and reports when all of it is verified and synced
-//! beside the live state.
+//! The core never sees snapshot data. A leader that has compacted the next entry that a follower needs offers a
+//! snapshot with every heartbeat, until the follower's responses show that it can be served from the log again. The
+//! follower's driver fetches the snapshot out of band from the leader's driver, and reports when it is verified and
+//! synced alongside the live state.
 //!
 //! ```text
 //!  leader                               follower's core           its driver
@@ -12,19 +12,19 @@
 //!    │                                    │◄─────────── SnapshotStaged│
 //!    │                                    │ InstallSnapshot ────────► resets the log on disk, syncs
 //!    │                                    │◄──────────────── Persisted│
-//!    │                                    │ AdoptSnapshot ──────────► the state machine takes it over
+//!    │                                    │ AdoptSnapshot ──────────► the state machine adopts it
 //!    │◄────────────── AppendOk            │◄────────────────── Applied│
 //! ```
 //!
 //! Invariants
-//! 1. A staged snapshot replaces nothing until the log on disk begins after it. A crash before that leaves the old
-//!    log and the old state; a crash after it leaves the new log, whose base shows that the staged state has to be
+//! 1. A staged snapshot replaces nothing until the log on disk has been reset to it. A crash before that leaves the old
+//!    log and the old state; a crash after it leaves the new log, whose base shows that the staged state must be
 //!    adopted.
-//! 2. A snapshot covers committed entries only, so it is valid whichever leader sent it, and in whichever term. One
-//!    that does not reach above the commit index is discarded.
-//! 3. If the log has the snapshot's last entry, it has everything before it too, and stays. Otherwise the *whole* log
-//!    is removed: what it has above the snapshot follows entries that differ from the committed ones.
-//! 4. One is fetched at a time, and each has an id: a late report about an earlier one is ignored.
+//! 2. A snapshot covers only committed entries, so it is valid regardless of the leader and term that sent it. A
+//!    snapshot at or below the commit index is discarded.
+//! 3. If the log contains the snapshot's last entry, it also contains all earlier ones, and is kept. Otherwise the
+//!    *whole* log is removed: its entries above the snapshot follow entries that conflict with committed ones.
+//! 4. Only one snapshot is fetched at a time. Each fetch has an id, so late reports about earlier fetches are ignored.
 
 use alloc::sync::Arc;
 
@@ -36,12 +36,12 @@ use crate::{
     role::{ElectionTimer, Role},
 };
 
-/// What consensus has to know of a snapshot. [`codec`](crate::codec) encodes the membership.
+/// The consensus metadata of a snapshot. [`codec`](crate::codec) encodes the membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SnapshotMeta {
-    /// The last entry it covers; committed.
+    /// The last entry that the snapshot covers, which is committed.
     pub pos: LogPos,
-    /// The membership in force there.
+    /// The membership effective at `pos`.
     pub membership: Arc<Membership>,
     /// The index of that membership's entry; never above `pos`, since later entries may still be removed.
     pub membership_at: LogIndex,
@@ -56,11 +56,11 @@ impl SnapshotMeta {
     }
 }
 
-/// The snapshot that is being fetched, if one is.
+/// The follower's snapshot fetch state.
 #[derive(Debug, Default)]
 pub(crate) struct Receiver {
     current: Option<SnapshotFetch>,
-    /// After a failure, no fetch begins before this.
+    /// The earliest time for the next fetch after a failure.
     not_before: Micros,
 }
 
@@ -68,7 +68,7 @@ pub(crate) struct Receiver {
 struct SnapshotFetch {
     id: FetchId,
     at_least: LogIndex,
-    /// The last index it covers; 0 until the driver has reported it.
+    /// The last index that the snapshot covers, or 0 until the driver reports it.
     at: LogIndex,
 }
 
@@ -79,11 +79,11 @@ impl Receiver {
 }
 
 impl Common {
-    /// The log of the leader `from` begins after `at`.
+    /// Handles an offer from the leader `from`, whose log has base `at`.
     fn on_offer(&mut self, from: NodeId, at: LogPos) -> Result<(), FatalError> {
         let here = self.log.position(at.index);
         if at.index <= self.commit {
-            // A late offer, or the leader does not know yet what this node has: the answers to heartbeats tell it.
+            // Either the offer is stale, or the leader has yet to learn this node's progress from heartbeat responses.
             return match here.filter(|here| *here != at) {
                 Some(_) => Err(FatalError::CommittedConflict {
                     leader: from,
@@ -100,7 +100,7 @@ impl Common {
             return Ok(());
         }
         if self.config.compaction.is_none() {
-            // This node's driver does not know snapshots.
+            // This node's driver does not support snapshots.
             return Ok(());
         }
         let under_way = if let Some(fetch) = &self.receiver.current {
@@ -120,26 +120,26 @@ impl Common {
         Ok(())
     }
 
-    /// The driver knows which index the snapshot covers that it is fetching.
+    /// Records the last index covered by the snapshot being fetched.
     pub(crate) fn on_snapshot_progress(&mut self, id: FetchId, at: LogIndex) {
         if let Some(fetch) = self.receiver.current.as_mut().filter(|it| it.id == id) {
             fetch.at = at;
         }
     }
 
-    /// The snapshot could not be fetched. After a pause, the next offer begins another fetch.
+    /// Handles a failed fetch. After a backoff, the next offer starts a new one.
     pub(crate) fn on_snapshot_failed(&mut self, id: FetchId) {
         if self.receiver.take(id).is_some() {
             self.receiver.not_before = self.now.after(self.config.election_min);
         }
     }
 
-    /// Whether the state machine has yet to adopt the snapshot that the log begins after.
+    /// Returns whether the state machine has yet to adopt the snapshot at the log's base.
     pub(crate) fn is_adopting(&self) -> bool {
         self.apply.applied < self.log.base().index
     }
 
-    /// Discards the snapshot being fetched if the log has reached what it was needed for.
+    /// Discards the snapshot being fetched if the commit index has caught up without it.
     pub(crate) fn end_needless_fetch(&mut self) {
         let commit = self.commit;
         if let Some(fetch) = self.receiver.current.take_if(|it| it.at_least <= commit) {
@@ -147,7 +147,7 @@ impl Common {
         }
     }
 
-    /// Replaces the log by a snapshot, in memory now and on disk with the next write.
+    /// Replaces the log with a snapshot, in memory now and on disk with the next write.
     fn install(&mut self, id: FetchId, meta: SnapshotMeta) {
         let pos = meta.pos;
         assert!(
@@ -156,7 +156,7 @@ impl Common {
             self.commit,
             self.term()
         );
-        // The snapshot may hold the effects of these proposals, but nothing shows it here.
+        // The snapshot may include these proposals, but this node cannot verify that.
         self.forget_all_tickets();
         self.writer.overwrite(self.commit.next());
         self.log.reset(&meta);
@@ -174,12 +174,12 @@ impl Common {
         let by_entries = LogIndex(last.0.saturating_sub(limits.trailing_entries));
         let window = by_entries.max(self.sizes.index_below(limits.trailing_bytes));
         let upto = self.state_durable.min(window).min(needed.unwrap_or(last));
-        // A node that joined does not know the membership before the first one in its log, so the log cannot begin
+        // A node that joined does not know the membership before the first one in its log, so it cannot place the base
         // there.
         if upto <= base || self.log.membership_at(upto).is_none() {
             return;
         }
-        // Only in large steps: the driver removes whole files, and each time writes where the log begins.
+        // Compact in large steps only: the driver removes whole files, and persists the new base each time.
         let bytes = self.sizes.above(base) - self.sizes.above(upto);
         let entries = upto.0 - base.0;
         if entries < (limits.trailing_entries / 8).max(1) && bytes < limits.trailing_bytes / 8 {
@@ -193,9 +193,9 @@ impl Common {
 }
 
 impl Raft {
-    /// The metadata for a snapshot of the state machine as of index `at`. The driver asks for it when it makes one,
-    /// while it holds the state of exactly that index. `None` if the log does not reach so far back, if `at` is not
-    /// applied, or if this node does not know the membership there yet.
+    /// Returns the metadata for a snapshot of the state machine at index `at`. The driver calls this while it holds the
+    /// state at exactly that index. Returns `None` if `at` is before the log's base or not yet applied, or if this node
+    /// does not know the membership at `at`.
     #[must_use]
     pub fn snapshot_meta(&self, at: LogIndex) -> Option<SnapshotMeta> {
         let common = &self.common;
@@ -212,7 +212,7 @@ impl Raft {
             self.common.counters.invalid_messages += 1;
             return;
         }
-        // An old leader learns the higher term by the answer to its heartbeat.
+        // A stale leader learns the higher term from the response to its heartbeat.
         if term < self.common.term() || !self.recognise_leader(from, term) {
             return;
         }
@@ -221,7 +221,7 @@ impl Raft {
         }
     }
 
-    /// A snapshot is complete, verified and synced beside the live state.
+    /// Installs or discards a snapshot that is complete, verified and synced.
     pub(crate) fn on_snapshot_staged(&mut self, id: FetchId, meta: SnapshotMeta) {
         let common = &mut self.common;
         let is_awaited = common.receiver.take(id).is_some();
@@ -241,7 +241,7 @@ impl Raft {
             if meta.pos.term > common.term() {
                 self.become_follower(meta.pos.term, None, ElectionTimer::Keep);
             } else if !matches!(self.role, Role::Follower(_)) {
-                // It asked for votes with a log that it now loses.
+                // This node campaigned with a log that is about to be replaced.
                 self.become_follower(self.common.term(), None, ElectionTimer::Reset);
             }
             self.common.install(id, meta);
@@ -254,9 +254,9 @@ impl Raft {
 /// A leader's offer to a peer.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offer {
-    /// The last index covered by the snapshot that the peer is fetching; 0 until it has said.
+    /// The last index covered by the snapshot that the peer is fetching, or 0 until the peer reports it.
     pub(crate) under_way: LogIndex,
-    /// The next flush sends the offer.
+    /// True if the next flush must send the offer.
     pub(crate) is_due: bool,
 }
 
@@ -266,15 +266,15 @@ impl Offer {
     }
 }
 
-/// How much of the log is kept. See [`Config::compaction`](crate::Config::compaction).
+/// The log retention policy. See [`Config::compaction`](crate::Config::compaction).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Compaction {
-    /// The number of entries that always stay at the end of the log, unless they exceed `trailing_bytes`. 10,000.
+    /// The number of most recent entries to retain, unless they exceed `trailing_bytes`. Default: 10,000.
     pub trailing_entries: u64,
-    /// The number of bytes at the end of the log that are enough, even if they are fewer entries. 64 MiB.
+    /// The number of most recent bytes that suffices even if it covers fewer than `trailing_entries`. Default: 64 MiB.
     pub trailing_bytes: u64,
-    /// A leader keeps what a peer lacks, alive or not, as long as that is at most this many bytes of log; a peer that
-    /// lacks more gets a snapshot. A peer that is fetching a snapshot lacks only what comes after it. 256 MiB.
+    /// The maximum number of bytes that a leader retains for a lagging peer, reachable or not. A peer that lags further
+    /// gets a snapshot. For a peer that is fetching a snapshot, only the entries after it count. Default: 256 MiB.
     pub lag_bytes_max: u64,
 }
 
@@ -284,7 +284,7 @@ impl Default for Compaction {
     }
 }
 
-/// How far apart, in bytes, the marks of the log's size are (`sizes.rs`).
+/// Returns the distance in bytes between the size marks of the log (`sizes.rs`).
 pub(crate) fn granule(compaction: Option<Compaction>) -> u64 {
     compaction.map_or(u64::MAX, |it| it.trailing_bytes.min(it.lag_bytes_max) / 64)
 }

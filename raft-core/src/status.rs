@@ -1,23 +1,23 @@
-//! The state of a node as operators and tests see it.
+//! Node status for operators and tests.
 
 use alloc::vec::Vec;
 
 use crate::{Ballot, LogIndex, LogPos, Membership, Micros, NodeId, Quarantine, RoleKind};
 
-/// The state of a node. Taken between two calls; costs an allocation on a leader.
+/// The state of a node between two calls. Building it allocates on a leader.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Status<'a> {
-    /// This node.
+    /// This node's id.
     pub id: NodeId,
-    /// Its role.
+    /// The current role.
     pub role: RoleKind,
-    /// Its term and its vote in it.
+    /// The current term and vote.
     pub ballot: Ballot,
     /// The leader of that term, if known.
     pub leader: Option<NodeId>,
-    /// The position before the first entry of its log.
+    /// The position before the first entry of the log.
     pub base: LogPos,
-    /// The last position in its log.
+    /// The last position in the log.
     pub last: LogPos,
     /// The last index that is durable on this node.
     pub durable: LogIndex,
@@ -25,17 +25,17 @@ pub struct Status<'a> {
     pub commit: LogIndex,
     /// The applied index.
     pub applied: LogIndex,
-    /// The membership in force.
+    /// The effective membership.
     pub membership: &'a Membership,
-    /// The index of its entry.
+    /// The index of the membership's entry.
     pub membership_at: LogIndex,
     /// The index of the committed membership that removed this node, if one did.
     pub removed_at: Option<LogIndex>,
-    /// Set if it has lost acknowledged entries and restricts its votes.
+    /// Set if this node has lost acknowledged entries and restricts its votes.
     pub quarantine: Option<Quarantine>,
-    /// The target of a leadership transfer under way.
+    /// The target of the leadership transfer in progress.
     pub transferring_to: Option<NodeId>,
-    /// Until when a leader may serve reads without asking the others.
+    /// The expiry of the leader's lease, until which it serves reads without a confirmation round.
     pub lease_until: Option<Micros>,
     /// Encoded bytes of entries above `applied`; may be rounded up.
     pub unapplied_bytes: usize,
@@ -45,11 +45,11 @@ pub struct Status<'a> {
     pub waiting_reads: usize,
     /// Messages held back until a write is durable.
     pub gated_messages: usize,
-    /// When the oldest unfinished write was issued.
+    /// The issue time of the oldest pending write.
     pub oldest_write_at: Option<Micros>,
     /// A leader's view of the other nodes; empty otherwise.
     pub peers: Vec<PeerStatus>,
-    /// Events since the start.
+    /// Event counts since startup.
     pub counters: Counters,
 }
 
@@ -58,51 +58,51 @@ pub struct Status<'a> {
 pub struct PeerStatus {
     /// The peer.
     pub id: NodeId,
-    /// How entries are sent to it.
+    /// The replication mode.
     pub flow: FlowKind,
-    /// The match index: up to here its log is durable and equal to the leader's.
+    /// The match index: the peer's log is durable and matches the leader's up to this index.
     pub matched: LogIndex,
     /// The next index to send.
     pub next: LogIndex,
-    /// Unanswered append messages with entries.
+    /// The number of in-flight append messages that carry entries.
     pub inflight_messages: usize,
-    /// Bytes in them.
+    /// The size of the entries in flight.
     pub inflight_bytes: usize,
-    /// When the latest message that it has answered was sent.
+    /// The send time of the latest message that the peer has responded to.
     pub answered_at: Micros,
-    /// Whether that was within the shortest election timeout.
+    /// True if `answered_at` is within the minimum election timeout.
     pub is_heard: bool,
-    /// Whether it has kept up with the log lately, so that it could be promoted.
+    /// True if the peer has recently kept up with the log, so that it could be promoted.
     pub is_caught_up: bool,
 }
 
-/// How entries are sent to a peer.
+/// The replication mode for a peer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FlowKind {
     /// One message at a time, until the last common entry is found.
     Probe,
-    /// As many as the window admits, without waiting for answers.
+    /// Pipelined: as many messages as the window admits, without waiting for responses.
     Replicate,
-    /// Not at all: the entry it needs next was compacted away, and it is offered a snapshot.
+    /// Paused: the next entry that the peer needs is compacted, and it is offered a snapshot.
     Snapshot,
 }
 
-/// Events since the start.
+/// Event counts since startup.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Counters {
-    /// Pre-votes begun.
+    /// Pre-votes started.
     pub pre_elections: u64,
-    /// Elections begun.
+    /// Elections started.
     pub elections: u64,
     /// Elections won.
     pub elections_won: u64,
-    /// Times a leader stepped down because no quorum answered.
+    /// Times a leader stepped down because no quorum responded.
     pub quorum_lost: u64,
     /// Probes sent to find the last entry that a peer has in common with the leader.
     pub probes: u64,
-    /// Peers that a leader noticed to have lost acknowledged entries.
+    /// Times a leader detected that a peer had lost acknowledged entries.
     pub losses: u64,
-    /// Messages received that broke a rule of the protocol, and were dropped.
+    /// Received messages that violated the protocol and were dropped.
     pub invalid_messages: u64,
     /// Messages and reads dropped because too many were already waiting.
     pub overflowed_messages: u64,

@@ -1,6 +1,6 @@
-//! The vocabulary: terms, indexes, positions, entries. Plain data, without rules of the protocol.
+//! Basic types: terms, indexes, positions and entries. Plain data, without protocol logic.
 //!
-//! Every quantity has a type of its own, so that a term cannot be passed where an index is meant.
+//! Each quantity is a newtype, so that a term cannot be passed where an index is expected.
 
 use alloc::sync::Arc;
 use core::num::NonZeroU64;
@@ -32,84 +32,83 @@ number! {
     Term,
     /// A position in the replicated log. 0 is before the first entry; the first entry is 1.
     LogIndex,
-    /// The number of a [`WriteOp`](crate::WriteOp) in the durable stream of one boot, from 1, without gaps.
+    /// The sequence number of a [`WriteOp`](crate::WriteOp) within one boot. Starts at 1 and has no gaps.
     PersistSeq,
-    /// The number of a round of read confirmation, issued by a leader within its term.
+    /// The sequence number of a read confirmation round within a leader's term.
     ReadSeq,
-    /// Identifies one append message, so that a late answer can be told from the awaited one. Followers return
-    /// it as it is; only the leader that made it reads it.
+    /// The id of an append message, which distinguishes a stale response from the expected one. Followers echo it
+    /// unchanged; only the leader that issued it interprets it.
     ProbeId,
-    /// The caller's id of a proposal or a read. The core returns it and never looks inside.
+    /// The caller's id for a proposal or a read. Opaque to the core.
     Ticket,
-    /// Identifies one request of the core to load old entries or a snapshot.
+    /// The id of a request to load old entries or a snapshot.
     FetchId,
-    /// Monotonic time in microseconds since an arbitrary start; always given by the caller.
+    /// Monotonic time in microseconds since an arbitrary epoch, always supplied by the caller.
     Micros,
 }
 
 impl Term {
-    /// The term after this one.
     pub(crate) const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 }
 
 impl LogIndex {
-    /// The index after this one. The highest number has none; no log reaches it.
+    /// Returns the next index, saturating at a maximum that no log reaches.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The index before this one. Before the first entry it is 0, and 0 stays 0.
+    /// Returns the previous index, saturating at 0.
     #[must_use]
     pub const fn prev(self) -> Self {
         Self(self.0.saturating_sub(1))
     }
 }
 
-/// The lowest bit says whether the peer may lack the entry at the message's `prev`; the bits above it count the
-/// leader's messages. Nodes of other releases make and return the same bits.
+/// The lowest bit records whether the peer may lack the entry at the message's `prev`; the other bits count the
+/// leader's messages. Other releases use the same layout.
 impl ProbeId {
-    /// Set if the peer may lack that entry: a rejection then tells where the logs differ. Clear if the peer had
-    /// acknowledged it when the message was sent: a rejection then proves that the peer has lost it.
+    /// The flag for an unacknowledged `prev`. If it is set, a rejection only locates a conflict. If it is clear, the
+    /// peer had acknowledged the entry before the message was sent, and a rejection proves that the peer has lost it.
     const MAY_BE_LACKING: u64 = 1;
 
-    /// The id of no message. As an answer it proves nothing.
+    /// An id that matches no message. A response that carries it proves nothing.
     pub(crate) const NONE: Self = Self(Self::MAY_BE_LACKING);
 
-    /// The id of the message after this one.
+    /// Returns the id of the next message.
     pub(crate) const fn next(self, prev_was_acknowledged: bool) -> Self {
         let count = (self.0 >> 1) + 1;
         Self((count << 1) | if prev_was_acknowledged { 0 } else { Self::MAY_BE_LACKING })
     }
 
-    /// Whether the peer had acknowledged the entry at `prev` when the message was sent.
+    /// Returns whether the peer had acknowledged the entry at `prev` when the message was sent.
     pub(crate) const fn prev_was_acknowledged(self) -> bool {
         self.0 & Self::MAY_BE_LACKING == 0
     }
 }
 
 impl Micros {
-    /// This instant plus `duration`, saturating.
+    /// Returns this instant plus `duration`, saturating.
     #[must_use]
     pub fn after(self, duration: Duration) -> Self {
         Self(self.0.saturating_add(u64::try_from(duration.as_micros()).unwrap_or(u64::MAX)))
     }
 
-    /// The time from `earlier` to this instant; zero if `earlier` is later.
+    /// Returns the time elapsed since `earlier`, or zero if `earlier` is later.
     #[must_use]
     pub const fn since(self, earlier: Self) -> Duration {
         Duration::from_micros(self.0.saturating_sub(earlier.0))
     }
 }
 
-/// A node's id: never 0, and never given to another node, even after this one was removed.
+/// A node id. Never 0, and never reused, even after the node is removed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct NodeId(pub NonZeroU64);
 
 impl NodeId {
-    /// The node numbered `id`, or `None` for 0.
+    /// Creates a node id, or returns `None` if `id` is 0.
     #[must_use]
     pub const fn new(id: u64) -> Option<Self> {
         match NonZeroU64::new(id) {
@@ -118,7 +117,7 @@ impl NodeId {
         }
     }
 
-    /// The number itself.
+    /// Returns the id as an integer.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0.get()
@@ -139,45 +138,44 @@ impl fmt::Debug for NodeId {
 
 /// The position of an entry: its term and its index.
 ///
-/// The order of the fields is the up-to-date rule of Raft §5.4.1 (term first, then index), which
-/// the derived `Ord` gives.
+/// The derived `Ord` compares the term first, then the index, which is the up-to-date rule of Raft §5.4.1.
 #[derive(
     Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default, Serialize, Deserialize,
 )]
 pub struct LogPos {
-    /// The term of the leader that made the entry.
+    /// The term of the leader that created the entry.
     pub term: Term,
     /// The entry's index.
     pub index: LogIndex,
 }
 
-/// A node's current term and its vote in it (Raft's `currentTerm` and `votedFor`). A vote means nothing without
-/// its term, so they are kept and written together.
+/// A node's current term and its vote in that term (Raft's `currentTerm` and `votedFor`). A vote is meaningless without
+/// its term, so both are persisted together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Ballot {
     /// The highest term this node has seen.
     pub term: Term,
-    /// The candidate that got its vote in that term.
+    /// The candidate that this node voted for in `term`.
     pub voted_for: Option<NodeId>,
 }
 
-/// What an entry holds.
+/// The payload of an entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Body {
-    /// The no-op entry by which a new leader commits what came before it (Raft §8).
+    /// The no-op entry with which a new leader commits the entries of earlier terms (Raft §8).
     Noop,
     /// A command, opaque to consensus.
     Command(Bytes),
-    /// A membership, in force from the moment it is in the log.
+    /// A membership, effective as soon as it is appended.
     Config(Arc<Membership>),
 }
 
 /// One entry of the replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Entry {
-    /// Its index and term.
+    /// The entry's index and term.
     pub pos: LogPos,
-    /// Its content.
+    /// The entry's payload.
     pub body: Body,
 }
 
@@ -185,7 +183,7 @@ pub struct Entry {
 mod tests {
     use super::ProbeId;
 
-    /// Nodes of other releases return these numbers, and lead by the same ones.
+    /// The bit layout is shared with other releases.
     #[test]
     fn probe_id_holds_a_count_and_in_its_lowest_bit_what_a_rejection_means() {
         let first = ProbeId(0).next(true);
@@ -193,6 +191,6 @@ mod tests {
         let third = second.next(true);
         assert_eq!([first, second, third], [ProbeId(2), ProbeId(5), ProbeId(6)]);
         assert_eq!([first, second, third].map(ProbeId::prev_was_acknowledged), [true, false, true]);
-        assert!(!ProbeId::NONE.prev_was_acknowledged(), "an answer to no message proves a loss");
+        assert!(!ProbeId::NONE.prev_was_acknowledged(), "a response to no message proves a loss");
     }
 }

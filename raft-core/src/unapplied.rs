@@ -1,9 +1,8 @@
 //! The size of the entries after the applied index.
 //!
-//! Entries may leave memory before they are applied, so their sizes cannot be summed on demand. Instead the running
-//! total is marked at intervals. Between two marks the size is rounded up, never down, so a limit on it holds; it is
-//! exact again when everything is applied. It is counted over the whole log, not for each term: a new leader inherits
-//! it.
+//! Entries may be evicted before they are applied, so their sizes cannot be summed on demand. Instead, the running
+//! total is sampled at intervals. Between two marks the size is rounded up, never down, so a limit on it holds; it is
+//! exact again once all entries are applied. It covers the whole log rather than one term, so a new leader inherits it.
 
 use alloc::collections::VecDeque;
 
@@ -12,18 +11,18 @@ use crate::LogIndex;
 /// The running total of bytes appended, marked at some indexes.
 #[derive(Debug)]
 pub(crate) struct Unapplied {
-    /// An index and the total before it, both rising.
+    /// Pairs of an index and the total before it, both ascending.
     marks: VecDeque<(LogIndex, u64)>,
-    /// The total of everything.
+    /// The total bytes appended.
     total: u64,
-    /// The total of what is known to be applied.
+    /// The total bytes known to be applied.
     applied: u64,
     /// Bytes between two marks.
     granule: u64,
 }
 
 impl Unapplied {
-    /// Entries of `bytes` from `first` on are not applied yet. A mark is set every 1/64 of `limit`.
+    /// Starts with `bytes` of unapplied entries from index `first`. Marks are 1/64 of `limit` apart.
     pub(crate) fn new(first: LogIndex, bytes: usize, limit: usize) -> Self {
         let mut unapplied = Self {
             marks: VecDeque::new(),
@@ -37,7 +36,7 @@ impl Unapplied {
         unapplied
     }
 
-    /// Entries of `bytes` were appended, the first at `first`.
+    /// Records an append of `bytes` starting at index `first`.
     pub(crate) fn appended(&mut self, first: LogIndex, bytes: usize) {
         if self.marks.back().is_none_or(|&(_, before)| self.total - before >= self.granule) {
             self.marks.push_back((first, self.total));
@@ -45,7 +44,7 @@ impl Unapplied {
         self.total += bytes as u64;
     }
 
-    /// The log now ends before `from`.
+    /// Records the removal of the entries at and after `from`.
     pub(crate) fn truncated(&mut self, from: LogIndex, applied: LogIndex) {
         while let Some(&(first, before)) = self.marks.back()
             && first >= from
@@ -56,13 +55,13 @@ impl Unapplied {
         self.forget_if_empty(applied, from.prev());
     }
 
-    /// The log is empty.
+    /// Resets the unapplied size to zero.
     pub(crate) fn clear(&mut self) {
         self.marks.clear();
         self.applied = self.total;
     }
 
-    /// Everything up to `upto` is applied; the log ends at `last`.
+    /// Records that all entries up to `upto` are applied. `last` is the end of the log.
     pub(crate) fn applied(&mut self, upto: LogIndex, last: LogIndex) {
         while let Some(&(next, before)) = self.marks.get(1)
             && next <= upto.next()
@@ -73,7 +72,7 @@ impl Unapplied {
         self.forget_if_empty(upto, last);
     }
 
-    /// Bytes above the applied index, rounded up.
+    /// Returns the size of the entries above the applied index, rounded up.
     pub(crate) fn bytes(&self) -> usize {
         usize::try_from(self.total - self.applied).unwrap_or(usize::MAX)
     }
@@ -126,7 +125,11 @@ mod tests {
                 let exact: usize = sizes[applied..].iter().sum();
                 assert!(count.bytes() >= exact, "{} is below {exact}", count.bytes());
                 if exact == 0 {
-                    assert_eq!(count.bytes(), 0, "nothing is left but bytes are");
+                    assert_eq!(
+                        count.bytes(),
+                        0,
+                        "all entries are applied but the count is not zero"
+                    );
                 }
             }
         }

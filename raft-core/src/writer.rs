@@ -1,28 +1,27 @@
-//! Which prefix of the log is on this node's disk, while writes overlap.
+//! Tracks the durable prefix of the log while writes overlap.
 //!
-//! Writes are asynchronous and may overwrite each other: the completion of a write says nothing
-//! about an index that a later, unfinished write changes again, even if index and term look the
-//! same. So writes are known by number, and each unfinished one remembers the last index it still
-//! vouches for; an overwrite lowers that.
+//! Writes are asynchronous and may overwrite each other: the completion of a write says nothing about an index that a
+//! later, pending write changes again, even if index and term are the same. Writes are therefore identified by sequence
+//! number, and each pending write records the last index that it still covers. An overwrite lowers that index.
 //!
 //! Invariants
-//! 1. Everything up to `durable_index` is on disk, equal to memory, and no unfinished write touches it.
-//! 2. `vouches_for` never falls along the queue, and is never below `durable_index`.
-//! 3. When no write is unfinished, `durable_index` is the end of what was written.
+//! 1. All entries up to `durable_index` are on disk and match memory, and no pending write touches them.
+//! 2. `covers` never decreases along the queue, and is never below `durable_index`.
+//! 3. When no write is pending, `durable_index` is the last index written.
 
 use alloc::collections::VecDeque;
 use core::time::Duration;
 
 use crate::{LogIndex, Micros, PersistSeq};
 
-/// An unfinished write.
+/// A write in flight.
 #[derive(Clone, Copy, Debug)]
 struct Pending {
     seq: PersistSeq,
     /// The last index that is durable once this write is, unless a later one overwrites it.
     vouches_for: LogIndex,
     issued_at: Micros,
-    /// On a leader: when a quorum of the other nodes had the same entries.
+    /// On a leader: the time at which a quorum of the other nodes had the same entries.
     replicated_at: Option<Micros>,
 }
 
@@ -42,7 +41,7 @@ pub(crate) struct Writer {
 }
 
 impl Writer {
-    /// Everything up to `last` is on disk.
+    /// Creates a writer for a log that is durable up to `last`.
     pub(crate) const fn new(last: LogIndex) -> Self {
         Self {
             issued: PersistSeq(0),
@@ -55,7 +54,7 @@ impl Writer {
         }
     }
 
-    /// The log is about to change from index `from` on: no earlier write vouches for it any more.
+    /// Records that the log is about to change at `from`, so earlier writes no longer cover that index or later ones.
     pub(crate) fn overwrite(&mut self, from: LogIndex) {
         let kept = from.prev();
         self.durable_index = self.durable_index.min(kept);
@@ -64,7 +63,7 @@ impl Writer {
         }
     }
 
-    /// Numbers a write after which the log ends at `last`.
+    /// Assigns a sequence number to a write after which the log ends at `last`.
     pub(crate) fn issue(&mut self, last: LogIndex, has_ballot: bool, now: Micros) -> PersistSeq {
         self.issued = PersistSeq(self.issued.0 + 1);
         if has_ballot {
@@ -73,7 +72,7 @@ impl Writer {
         let previous = self.pending.back().map_or(self.durable_index, |write| write.vouches_for);
         assert!(
             last >= previous,
-            "write {} ends at {last}, but earlier ones vouch for {previous}",
+            "write {} ends at {last}, but earlier ones cover {previous}",
             self.issued
         );
         self.pending.push_back(Pending {
@@ -85,11 +84,11 @@ impl Writer {
         self.issued
     }
 
-    /// Every write up to `upto` is on disk.
+    /// Records that all writes up to `upto` are durable.
     pub(crate) fn persisted(&mut self, upto: PersistSeq, now: Micros) {
         assert!(
             upto <= self.issued,
-            "write {upto} is reported durable but only {} were given out",
+            "write {upto} is reported durable but only {} were issued",
             self.issued
         );
         if let Some(oldest) = self.pending.front().filter(|write| write.seq <= upto) {
@@ -105,40 +104,40 @@ impl Writer {
         }
     }
 
-    /// Up to here the log is on disk.
+    /// Returns the index up to which the log is durable.
     pub(crate) const fn durable_index(&self) -> LogIndex {
         self.durable_index
     }
 
-    /// Writes up to here are on disk.
+    /// Returns the last durable write.
     pub(crate) const fn durable(&self) -> PersistSeq {
         self.durable
     }
 
-    /// The newest write given out.
+    /// Returns the last issued write.
     pub(crate) const fn issued(&self) -> PersistSeq {
         self.issued
     }
 
-    /// The write to wait for until the current ballot is on disk; `None` if it is.
+    /// Returns the write that makes the current ballot durable, or `None` if it already is.
     pub(crate) fn ballot_gate(&self) -> Option<PersistSeq> {
         (self.ballot > self.durable).then_some(self.ballot)
     }
 
-    /// The earliest write to wait for until the log up to `index` is on disk; `None` if it is.
+    /// Returns the earliest write that makes the log durable up to `index`, or `None` if it already is.
     pub(crate) fn log_gate(&self, index: LogIndex) -> Option<PersistSeq> {
         if index <= self.durable_index {
             return None;
         }
         let at = self.pending.partition_point(|write| write.vouches_for < index);
         let Some(write) = self.pending.get(at) else {
-            // The log ends before `index`: only a write that is still to come can vouch for it.
+            // The log ends before `index`, so only a future write can cover it.
             return Some(PersistSeq(self.issued.0 + 1));
         };
         Some(write.seq)
     }
 
-    /// When the oldest unfinished write was given out.
+    /// Returns when the oldest pending write was issued.
     pub(crate) fn oldest_issued_at(&self) -> Option<Micros> {
         self.pending.front().map(|write| write.issued_at)
     }
@@ -151,7 +150,7 @@ impl Writer {
         }
     }
 
-    /// Returns when the oldest unfinished write was [replicated](Self::replicated).
+    /// Returns when the oldest pending write was [replicated](Self::replicated).
     pub(crate) fn oldest_replicated_at(&self) -> Option<Micros> {
         self.pending.front()?.replicated_at
     }
@@ -161,18 +160,18 @@ impl Writer {
         self.sync_times[0].min(self.sync_times[1])
     }
 
-    /// Checks the invariants that can be seen from memory.
+    /// Checks the invariants that can be verified without the disk.
     pub(crate) fn check_invariants(&self, last: LogIndex) {
         let mut previous = (self.durable, self.durable_index);
         for write in &self.pending {
             let this = (write.seq, write.vouches_for);
             assert!(
                 this.0 > previous.0 && this.1 >= previous.1,
-                "unfinished writes are out of order: {this:?} after {previous:?}"
+                "pending writes are out of order: {this:?} after {previous:?}"
             );
             previous = this;
         }
-        assert!(previous.1 <= last, "a write vouches for {}, the log ends at {last}", previous.1);
+        assert!(previous.1 <= last, "a write covers {}, the log ends at {last}", previous.1);
     }
 }
 
@@ -183,8 +182,8 @@ mod tests {
     use super::Writer;
     use crate::{LogIndex, Micros, PersistSeq};
 
-    /// A random schedule of overlapping writes against a disk. Terms are drawn from {0, 1}, so that
-    /// an overwritten entry often looks like its successor.
+    /// Runs random schedules of overlapping writes against a model disk. Terms are drawn from {0, 1}, so that an
+    /// overwritten entry often looks like its replacement.
     #[test]
     fn durable_index_never_lies_and_never_sticks_under_overlapping_writes() {
         let mut x = 0x9E37_79B9_7F4A_7C15_u64;
@@ -222,13 +221,24 @@ mod tests {
                 writer.check_invariants(index(memory.len()));
                 let durable = usize::try_from(writer.durable_index().0).unwrap();
                 assert!(durable <= disk.len() && durable <= memory.len(), "beyond the log");
-                assert_eq!(disk[..durable], memory[..durable], "the durable index lies");
+                assert_eq!(
+                    disk[..durable],
+                    memory[..durable],
+                    "the durable prefix differs from memory"
+                );
                 let mut after_crash = disk.clone();
                 for (_, from, added) in &writes {
                     after_crash.truncate(from - 1);
                     after_crash.extend(added);
-                    assert!(durable <= after_crash.len(), "an unfinished write cuts it");
-                    assert_eq!(after_crash[..durable], memory[..durable], "a crash changes it");
+                    assert!(
+                        durable <= after_crash.len(),
+                        "a pending write truncates the durable prefix"
+                    );
+                    assert_eq!(
+                        after_crash[..durable],
+                        memory[..durable],
+                        "a crash changes the durable prefix"
+                    );
                 }
                 // The gate of every index is the first write after whose completion it is durable.
                 for wanted in 1..=memory.len() {
@@ -241,7 +251,11 @@ mod tests {
                     }
                 }
                 if writes.is_empty() {
-                    assert_eq!(durable, memory.len(), "nothing is pending but the tail sticks");
+                    assert_eq!(
+                        durable,
+                        memory.len(),
+                        "no write is pending but the tail is not durable"
+                    );
                     fully_durable += 1;
                 }
                 let same = disk.iter().zip(&memory).take_while(|(a, b)| a == b).count();
@@ -249,7 +263,10 @@ mod tests {
             }
         }
         assert!(fully_durable > 1_000, "the schedule hardly ever drained: {fully_durable}");
-        assert!(would_overclaim > 1_000, "the schedule never tempted: {would_overclaim}");
+        assert!(
+            would_overclaim > 1_000,
+            "the schedule hardly ever risked overclaiming: {would_overclaim}"
+        );
     }
 
     #[test]

@@ -1,13 +1,13 @@
-//! Standing for election: a pre-vote (thesis §9.6), then the election itself (Raft §5.2).
+//! Campaigning: a pre-vote (thesis §9.6), followed by the election (Raft §5.2).
 //!
-//! A pre-vote raises no term, so a node that was cut off cannot disturb the others when it returns. The
-//! pre-candidate repeats its request every heartbeat, with jitter, until a quorum, a leader or a higher term
-//! answers. An election that fails starts over with a pre-vote after a random time. A node that the leader
-//! has told to take its place stands at once, without a pre-vote (thesis §3.10).
+//! A pre-vote raises no term, so a partitioned node cannot disrupt the cluster when it returns. The pre-candidate
+//! retries every heartbeat, with jitter, until it wins a quorum, hears from a leader or sees a higher term. A failed
+//! election restarts with a pre-vote after a random delay. The target of a leadership transfer campaigns immediately,
+//! without a pre-vote (thesis §3.10).
 //!
 //! Invariants
-//! 1. Votes are asked for only once the candidate's ballot and log are durable: after a crash it might stand
-//!    again in the same term with a shorter log, and be elected by the earlier answers.
+//! 1. Votes are requested only once the candidate's ballot and log are durable. Otherwise it could crash, campaign
+//!    again in the same term with a shorter log, and be elected by the earlier responses.
 //! 2. The candidate's own vote counts only once it is durable.
 
 use alloc::{boxed::Box, collections::BTreeMap, vec::Vec};
@@ -16,37 +16,37 @@ use core::time::Duration;
 use super::{Leader, Role};
 use crate::{Ballot, Membership, Message, Micros, NodeId, Term, VoteKind, raft::Raft};
 
-/// A pre-vote under way.
+/// A pre-vote in progress.
 #[derive(Debug)]
 pub(crate) struct PreCandidacy {
     votes: BTreeMap<NodeId, bool>,
-    /// The election of this term, which has timed out. Votes that slow disks have delayed can still win it.
+    /// This term's election, which has timed out. Votes delayed by slow disks can still win it.
     election: Option<Candidacy>,
-    /// Asks again then.
+    /// The time of the next attempt.
     pub(crate) retry_at: Micros,
 }
 
-/// An election under way.
+/// An election in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Candidacy {
-    /// Real, or a transfer that the leader asked for.
+    /// `Real`, or `Transfer` if the leader initiated the election.
     kind: VoteKind,
     votes: BTreeMap<NodeId, bool>,
     since: Micros,
-    /// How long it waits for votes.
+    /// The time to wait for votes.
     patience: Duration,
-    /// Starts over then, if its own vote is durable: before that, nobody was asked.
+    /// The time of the next attempt. Postponed until the node's own vote is durable, since no request is sent before
+    /// that.
     pub(crate) retry_at: Micros,
 }
 
 impl Candidacy {
-    /// From this time on.
     pub(crate) fn go_on_waiting(&mut self, from: Micros) {
         self.retry_at = from.after(self.patience);
     }
 }
 
-/// Whether a quorum has voted for `candidate`, whose own vote is `own`.
+/// Returns whether a quorum has voted for `candidate`, whose own vote is `own`.
 fn is_won(
     membership: &Membership,
     votes: &BTreeMap<NodeId, bool>,
@@ -61,12 +61,12 @@ fn is_won(
 }
 
 impl Raft {
-    /// Whether this node may stand for election: it is a voter in the committed membership or in a later one,
-    /// in either set of a joint one, was not removed, is not in quarantine, and a term is left.
+    /// Returns whether this node can campaign: it is a voter (in either set) of the committed membership or a later
+    /// one, is neither removed nor in quarantine, and has not reached the maximum term.
     ///
-    /// A node without a vote in the latest membership has to stand until that is committed, though it does not
-    /// count itself then (thesis §4.2.2): it may be the only one with the entry, while the others still need
-    /// its vote and cannot get it with their shorter logs.
+    /// A node that is not a voter in the latest membership must still campaign until that membership is committed,
+    /// without counting its own vote (thesis §4.2.2). It may be the only node with the entry, while the others still
+    /// need its vote and cannot get it with their shorter logs.
     pub(crate) fn may_stand(&self) -> bool {
         let memberships = self.common.log.memberships_from(self.common.commit);
         let id = self.common.id;
@@ -76,7 +76,7 @@ impl Raft {
             && memberships.iter().any(|(_, it)| it.is_voter(id))
     }
 
-    /// Asks whether an election would succeed.
+    /// Starts a pre-vote.
     pub(crate) fn start_pre_election(&mut self) {
         let heartbeat = self.common.config.heartbeat;
         let pause = self.common.draw(heartbeat, heartbeat + heartbeat / 2);
@@ -93,16 +93,16 @@ impl Raft {
         self.count_votes();
     }
 
-    /// No leader is heard, and this node may not stand for election. Perhaps it was removed and missed the
-    /// message: whoever knows of that answers every request for a vote with it. Nothing else comes of the
-    /// request, since a follower counts no votes.
+    /// Sends a pre-vote request on behalf of a node that has no leader and cannot campaign. The node may have missed
+    /// its removal, and any peer that knows of it responds with `Removed`. The request has no other effect, since a
+    /// follower counts no votes.
     pub(crate) fn ask_whether_removed(&mut self) {
         if self.common.removed.is_none() {
             self.ask_for_votes(VoteKind::Pre, self.common.term().next());
         }
     }
 
-    /// Enters the next term and stands for election in it; `kind` is real or transfer.
+    /// Enters the next term and campaigns in it. `kind` is `Real` or `Transfer`.
     pub(crate) fn start_election(&mut self, kind: VoteKind) {
         let term = self.common.term().next();
         self.common.set_ballot(Ballot { term, voted_for: Some(self.common.id) });
@@ -114,12 +114,13 @@ impl Raft {
         self.ask_for_votes(kind, term);
     }
 
-    /// The ballot is on disk: the request of a candidate leaves, or the answer to one.
+    /// Restarts the election timer once the ballot is durable, which is when a vote request or response is sent.
     ///
-    /// The others have to make their votes durable, too, and their disks may be as slow as the candidate's: they get as long
-    /// before the election starts over. At first not longer than an election timeout, since a disk that was full or stalled
-    /// for a while says nothing about others, and four times longer after each election without a leader. If the disk is
-    /// consistently slow, they get twice as long at once. A voter waits for its candidate from here on.
+    /// The voters must persist their votes too, and their disks may be as slow as the candidate's, so the candidate
+    /// extends its timeout by the time that its own write took. The extension is initially capped at one election
+    /// timeout, since a disk that was briefly full or stalled says nothing about the others; the cap quadruples after
+    /// each failed election. If the disk is consistently slow, the extension is twice the write time from the start. A
+    /// voter starts waiting for its candidate at this point.
     pub(crate) fn on_ballot_durable(&mut self) {
         let (now, longest) = (self.common.now, self.common.votes_may_take);
         match &mut self.role {
@@ -139,8 +140,8 @@ impl Raft {
         let last = self.common.log.last();
         let id = self.common.id;
         let membership = self.common.membership();
-        // A pre-vote is asked of learners too. Their votes do not count, but if this node was removed, they may
-        // be the only ones it knows that are still there to say so.
+        // Pre-vote requests also go to learners. Their votes do not count, but if this node was removed, they may be
+        // the only remaining nodes that can notify it.
         let is_asked = |node: &NodeId| kind == VoteKind::Pre || membership.is_voter(*node);
         let others = membership.nodes().keys().copied().filter(|node| *node != id);
         let asked_nodes: Vec<NodeId> = others.filter(is_asked).collect();
@@ -155,7 +156,7 @@ impl Raft {
         }
     }
 
-    /// Takes the answer of a voter that is in `term` itself. Refusals because of a higher term never come here.
+    /// Handles the response of a voter whose own term is `term`. Rejections with a higher term are handled earlier.
     pub(crate) fn on_vote_reply(
         &mut self,
         from: NodeId,
@@ -169,8 +170,8 @@ impl Raft {
         }
         let own = self.common.term();
         let votes = match (&mut self.role, kind) {
-            // The voter may be in the term asked for already. Its pre-vote counts all the same: the node with the
-            // longest log may be the only one that asks (Raft §5.4.1).
+            // The voter may already be in the requested term. Its pre-vote still counts: the node with the longest log
+            // may be the only one campaigning (Raft §5.4.1).
             (Role::PreCandidate(pre), VoteKind::Pre) if asked == own.next() && term <= asked => {
                 &mut pre.votes
             }
@@ -192,7 +193,7 @@ impl Raft {
         self.count_votes();
     }
 
-    /// Stands for election after a pre-vote that was won, and leads after an election that was won.
+    /// Starts the election if the pre-vote is won, and becomes leader if the election is won.
     pub(crate) fn count_votes(&mut self) {
         let id = self.common.id;
         let membership = self.common.membership();

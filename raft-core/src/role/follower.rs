@@ -1,10 +1,10 @@
-//! The follower: appends the leader's entries, acknowledges them, and asks the leader for read indexes.
+//! The follower: appends and acknowledges the leader's entries, and requests read indexes from the leader.
 //!
 //! Invariants
-//! 1. A committed entry is never removed: a leader that asks for it has forked the log, and the node halts.
-//! 2. Entries that match stay as they are; the log is cut only at the first conflict. So an old message that
-//!    arrives late removes nothing (Raft §5.3).
-//! 3. The commit index moves only as far as this leader has shown the log to match.
+//! 1. A committed entry is never removed: a leader that tries to overwrite one has forked the log, and the node halts.
+//! 2. Matching entries are kept; the log is truncated only at the first conflict. A delayed message therefore removes
+//!    nothing (Raft §5.3).
+//! 3. The commit index advances only as far as the log is known to match the current leader's.
 
 use alloc::{collections::VecDeque, sync::Arc, vec::Vec};
 use core::time::Duration;
@@ -15,33 +15,33 @@ use crate::{
     Ticket, common::Common, raft::Raft,
 };
 
-/// What only a follower has.
+/// Follower state.
 #[derive(Debug)]
 pub(crate) struct Follower {
     /// The leader of this term, if known.
     pub(crate) leader: Option<KnownLeader>,
-    /// The election timeout, drawn anew with every change of role.
+    /// The election timeout, randomized again on every role change.
     timeout: Duration,
-    /// It stands for election then.
+    /// The election deadline.
     pub(crate) election_at: Micros,
     reads: ForwardedReads,
 }
 
-/// The leader and when it was last heard: until then and a little longer, others get no vote (`vote.rs`).
+/// The leader and the time of its last message. Other nodes get no vote while that is recent (`vote.rs`).
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KnownLeader {
     pub(crate) id: NodeId,
     pub(crate) last_contact: Micros,
-    /// The connection has not been reported broken since.
+    /// False if a disconnect has been reported since `last_contact`.
     pub(crate) is_connected: bool,
 }
 
-/// Reads of this node that need a read index from the leader; one request serves all of a flush.
+/// Local reads that need a read index from the leader. One request serves all reads of a flush.
 #[derive(Debug, Default)]
 struct ForwardedReads {
     unsent: Vec<Ticket>,
     requests: VecDeque<ReadIndexRequest>,
-    /// The reads in both.
+    /// The total number of reads in `unsent` and `requests`.
     count: usize,
 }
 
@@ -52,7 +52,7 @@ struct ReadIndexRequest {
     expires_at: Micros,
 }
 
-/// The parts of [`Message::Append`], with who sent it.
+/// The fields of [`Message::Append`], with the sender and its term.
 #[derive(Debug)]
 pub(crate) struct Append {
     pub(crate) from: NodeId,
@@ -66,7 +66,7 @@ pub(crate) struct Append {
 }
 
 impl Append {
-    /// Whether a node that follows the protocol can have sent this.
+    /// Returns whether a correct leader could have sent this message.
     fn is_well_formed(&self) -> bool {
         let mut previous = self.prev;
         let zero = (previous.index == LogIndex(0)) == (previous.term == Term(0));
@@ -88,18 +88,18 @@ impl Follower {
         Self { leader, timeout, election_at, reads: ForwardedReads::default() }
     }
 
-    /// Whether `id` is known to lead this term.
+    /// Returns whether `id` is the known leader of this term.
     pub(crate) fn follows(&self, id: NodeId) -> bool {
         self.leader.is_some_and(|leader| leader.id == id)
     }
 
-    /// A leader was heard, or a candidate got this node's vote.
+    /// Restarts the election timer after a message from the leader or a granted vote.
     pub(crate) fn restart_timeout(&mut self, now: Micros) {
         self.election_at = now.after(self.timeout);
     }
 
-    /// The connection to a peer broke. If that is the leader, the next election is due within a heartbeat, at
-    /// a random moment, lest all followers stand together and split the vote.
+    /// Handles a disconnect. If the peer is the leader, schedules an election within one heartbeat, at a random time to
+    /// avoid a split vote.
     pub(crate) fn on_disconnected(&mut self, common: &mut Common, id: NodeId) {
         if !common.config.fast_failover || common.config.leases.is_some() {
             return;
@@ -120,7 +120,7 @@ impl Follower {
         self.reads.count
     }
 
-    /// Takes a read; the next flush asks the leader for its read index.
+    /// Queues a read. The next flush requests its read index from the leader.
     pub(crate) fn on_read(&mut self, common: &mut Common, ticket: Ticket) {
         if self.leader.is_none() {
             common.reject(ticket, Reject::NotLeader { hint: None });
@@ -132,8 +132,8 @@ impl Follower {
         }
     }
 
-    /// The leader's answer to request `id`: its reads may be served from `index` on. So may those of earlier
-    /// requests, whose own read indexes would not have been higher.
+    /// Handles the leader's response to request `id`. `index` also serves all earlier requests, whose own read indexes
+    /// cannot be higher.
     pub(crate) fn on_read_index(&mut self, common: &mut Common, id: Ticket, index: LogIndex) {
         if id <= common.first_request || id > common.last_request {
             common.counters.invalid_messages += 1;
@@ -147,7 +147,7 @@ impl Follower {
         }
     }
 
-    /// Fails the reads whose request has had no answer for too long.
+    /// Fails the reads whose request has timed out.
     pub(crate) fn expire_reads(&mut self, common: &mut Common) {
         let now = common.now;
         while let Some(request) = self.reads.requests.pop_front_if(|it| it.expires_at <= now) {
@@ -158,7 +158,7 @@ impl Follower {
         }
     }
 
-    /// Asks the leader for one read index for all new reads.
+    /// Requests one read index for all new reads.
     pub(crate) fn flush(&mut self, common: &mut Common) {
         let Some(leader) = self.leader else { return };
         if self.reads.unsent.is_empty() {
@@ -172,7 +172,7 @@ impl Follower {
         common.outbox.send(leader.id, common.term(), Message::ReadIndex { id });
     }
 
-    /// The role ends, and its reads with it.
+    /// Rejects all pending reads when the role ends.
     pub(crate) fn close(self, common: &mut Common, why: Reject) {
         let sent = self.reads.requests.into_iter().flat_map(|request| request.tickets);
         for ticket in sent.chain(self.reads.unsent) {
@@ -183,13 +183,16 @@ impl Follower {
     pub(crate) fn check_invariants(&self, common: &Common) {
         let sent: usize = self.reads.requests.iter().map(|request| request.tickets.len()).sum();
         let count = sent + self.reads.unsent.len();
-        assert!(count == self.reads.count, "{count} reads wait, {} counted", self.reads.count);
+        assert!(count == self.reads.count, "{count} reads pending, {} counted", self.reads.count);
         assert!(
             count <= common.config.max_waiting_reads,
-            "{count} reads wait, at most {} may",
+            "{count} reads pending, the limit is {}",
             common.config.max_waiting_reads
         );
-        assert!(count == 0 || self.leader.is_some(), "{count} reads wait, but no leader is known");
+        assert!(
+            count == 0 || self.leader.is_some(),
+            "{count} reads pending, but no leader is known"
+        );
         if let Some(promise) = &common.promise {
             assert!(
                 self.election_at >= promise.until,
@@ -210,8 +213,8 @@ impl Raft {
         }
         let Append { from, term, .. } = append;
         if term < self.common.term() {
-            // The old leader learns the term and steps down. By the time the answer arrives it may lead again, and
-            // in that very term: so nothing in it may look like an answer to a message it has sent since.
+            // Make the stale leader step down. It may have been re-elected in this very term by the time the response
+            // arrives, so the response must not match any message that it has sent since.
             let (probe, hint, echo) = (ProbeId::NONE, LogPos::default(), Micros(0));
             let msg = Message::AppendReject { probe, hint, echo, read: ReadSeq(0) };
             self.common.outbox.send_after_ballot(from, self.common.term(), msg);
@@ -225,8 +228,8 @@ impl Raft {
         }
     }
 
-    /// Follows `from`, which claims to lead in `term`; that is this node's term or a later one. Returns whether
-    /// the claim stands.
+    /// Follows `from`, which claims leadership of `term`, the current term or a later one. Returns whether the claim is
+    /// accepted.
     pub(crate) fn recognise_leader(&mut self, from: NodeId, term: Term) -> bool {
         let now = self.common.now;
         let known = match &mut self.role {
@@ -250,7 +253,7 @@ impl Raft {
         match known {
             None => self.become_follower(term, Some(from), ElectionTimer::Reset),
             Some(id) if id == from => {}
-            // The first claim came from a stranger, this one comes from a member.
+            // A member's claim overrides an earlier claim by a non-member.
             Some(one)
                 if one != self.common.id && !self.common.knows(one) && self.common.knows(from) =>
             {
@@ -267,7 +270,7 @@ impl Raft {
 }
 
 impl Common {
-    /// Makes the log equal to the leader's as far as `append` reaches, and has the next flush answer.
+    /// Makes the log match the leader's up to the end of `append`, and queues the response.
     fn append_from_leader(&mut self, append: Append) -> Result<(), FatalError> {
         let Append { from, term, prev, entries, commit, probe, sent_at, read } = append;
         if entries.is_empty() {
@@ -289,7 +292,7 @@ impl Common {
         }
         let shown = LogIndex(prev.index.0 + entries.len() as u64);
         let at_once = entries.is_empty();
-        // The first entry that is not here yet; usually all are new.
+        // Find the first entry that is not in the log yet; usually all are new.
         let mut new_from = entries.len();
         for (at, entry) in entries.iter().enumerate() {
             match self.log.term_at(entry.pos.index) {
@@ -302,7 +305,7 @@ impl Common {
                     new_from = at;
                     break;
                 }
-                // Before the beginning of the log, so it was committed and applied here.
+                // The entry precedes the log's base, so it is already committed and applied.
                 None if entry.pos.index <= self.commit => {}
                 None => {
                     new_from = at;
@@ -317,8 +320,8 @@ impl Common {
         }
         self.loss.show_equal(shown);
         self.commit_to(commit.min(shown));
-        // What is committed here matches too: that saves the leader the search for it. Only what is already
-        // durable of it is acknowledged, so that the answer need not wait for the disk.
+        // Committed entries match as well, which saves the leader some probing. Acknowledge only the durable ones, so
+        // that the response need not wait for the disk.
         let matched = shown.max(self.commit.min(self.writer.durable_index()));
         self.outbox.acknowledge(from, term, matched, probe, sent_at, read, at_once);
         Ok(())

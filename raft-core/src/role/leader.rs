@@ -1,11 +1,11 @@
-//! The leader: appends, replicates, commits, confirms reads, and steps down when no quorum answers.
+//! The leader: appends, replicates, commits, confirms reads, and steps down when no quorum responds.
 //!
 //! Invariants
 //! 1. A leader never removes or rewrites an entry of its own log (Raft §5.3).
-//! 2. The commit index moves only to an entry of the leader's own term (Raft §5.4.2).
+//! 2. The commit index advances only to an entry of the leader's own term (Raft §5.4.2).
 //! 3. A leader counts itself only up to its durable index, even as the only voter; its messages need not
 //!    wait for its disk (thesis §10.2.1).
-//! 4. A leader whose disk alone stalls falls silent altogether, so that the others replace it (`stall.rs`).
+//! 4. A leader stops sending altogether if only its own disk stalls, so that the others replace it (`stall.rs`).
 //!
 //! Membership changes are in `reconfigure.rs`, leadership transfers in `transfer.rs`.
 
@@ -24,38 +24,38 @@ use crate::{
     role::Role,
 };
 
-/// What only a leader has.
+/// Leader state.
 #[derive(Debug)]
 pub(crate) struct Leader {
     pub(super) term: Term,
-    /// The first entry of its term. Reads are served from there on at the earliest: only then is
-    /// everything that earlier terms committed known to be committed (Raft §8).
+    /// The index of the first entry of this term, and the minimum read index: all entries committed in earlier terms
+    /// are known to be committed only once this entry is (Raft §8).
     pub(crate) first_own: LogIndex,
-    /// All other nodes of the committed membership and of later ones, by id.
+    /// All other nodes of the committed membership and of later ones, sorted by id.
     pub(crate) peers: Vec<Progress>,
     heartbeat_at: Micros,
     heartbeat_due: bool,
-    /// Followers that lack nothing but the latest commit index are sent it then.
+    /// The time at which to send the commit index to followers that are otherwise up to date.
     commit_notice_at: Option<Micros>,
     quorum_check_at: Micros,
     pub(super) elected_at: Micros,
-    /// Whether it has stopped sending because its log is stalled.
+    /// True if the leader has stopped sending because its log is stalled.
     pub(super) is_silent: bool,
     pub(super) apply_stall: Option<ApplyStall>,
     reads: ReadQueue,
     last_probe: ProbeId,
-    /// The membership change under way.
+    /// The ticket of the membership change in progress.
     pub(super) change: Option<Ticket>,
-    /// Where the committed membership stood in the log when `peers` was last matched with it.
+    /// The index of the committed membership when `peers` was last synced with it.
     pub(super) settled: LogIndex,
     pub(super) transfer: Option<Transfer>,
-    /// A `TimeoutNow` was sent in this term: it may arrive, and depose this leader, at any time.
+    /// True once `TimeoutNow` has been sent in this term. It may arrive, and depose this leader, at any time.
     pub(crate) has_sent_timeout_now: bool,
-    /// This node is no voter in a committed membership, and steps down by then.
+    /// The deadline for stepping down, set when this node is not a voter in the committed membership.
     pub(super) leave_by: Option<Micros>,
 }
 
-/// What every answer of a peer to an append message says.
+/// The fields common to all responses to an append.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Answer {
     pub(crate) from: NodeId,
@@ -65,7 +65,7 @@ pub(crate) struct Answer {
 }
 
 impl Leader {
-    /// Begins to lead by appending a no-op entry (Raft §8).
+    /// Takes over as leader and appends a no-op entry (Raft §8).
     pub(crate) fn new(common: &mut Common) -> Self {
         assert!(
             common.ballot.voted_for == Some(common.id),
@@ -158,7 +158,7 @@ impl Leader {
         }
     }
 
-    /// Takes a read; it is served once a quorum has confirmed that this node still leads.
+    /// Queues a read until a quorum has confirmed that this node is still the leader.
     pub(crate) fn on_read(&mut self, common: &mut Common, requester: Requester) {
         if self.reads.len() < common.config.max_waiting_reads {
             self.reads.add(requester, common.commit.max(self.first_own));
@@ -171,7 +171,7 @@ impl Leader {
         }
     }
 
-    /// Handles a success: the peer's log is durable and equal to this one up to `matched`.
+    /// Handles an acknowledgement: the peer's log is durable and matches up to `matched`.
     pub(crate) fn on_ok(
         &mut self,
         common: &mut Common,
@@ -189,10 +189,10 @@ impl Leader {
         }
     }
 
-    /// Handles a rejection: the peer's log is equal up to `hint` at most.
+    /// Handles a rejection: the peer's log matches up to `hint` at most.
     pub(crate) fn on_reject(&mut self, common: &mut Common, answer: Answer, hint: LogPos) {
-        // Both sides go back by whole terms: one round trip for each term that differs, not for each entry.
-        // Before the beginning of the log nothing can be compared.
+        // Both sides skip whole terms, so probing takes one round trip per conflicting term rather than per entry.
+        // Entries before the log's base cannot be compared.
         let is_before_log = hint.index < common.log.base().index;
         let same = if is_before_log { hint } else { common.log.hint(hint) };
         let next = same.index.next();
@@ -208,7 +208,7 @@ impl Leader {
         }
     }
 
-    /// A peer says that it is fetching the snapshot it was offered, which covers the log up to `at`.
+    /// Records that a peer is fetching the offered snapshot, which covers the log up to `at`.
     pub(crate) fn on_under_way(&mut self, common: &mut Common, from: NodeId, at: LogIndex) {
         if at > common.commit {
             common.counters.invalid_messages += 1;
@@ -219,7 +219,7 @@ impl Leader {
         }
     }
 
-    /// Compacts the log, except for what peers still need that are not too far behind.
+    /// Compacts the log, retaining the entries needed by peers that are not too far behind.
     pub(crate) fn flush_compaction(&mut self, common: &mut Common, out: &mut Effects) {
         let Some(limits) = common.config.compaction else { return };
         if common.commit < self.first_own {
@@ -236,8 +236,8 @@ impl Leader {
         }
     }
 
-    /// Notes what every answer says: the peer is alive, and which reads it confirms. `None` if the sender is no
-    /// peer, or answers what was never sent.
+    /// Records that the peer is alive and which reads it confirms. Returns `None` if the sender is not a peer or the
+    /// response matches no message sent.
     fn note_answer(
         &mut self,
         common: &mut Common,
@@ -264,7 +264,7 @@ impl Leader {
         }
     }
 
-    /// The first index that fetch `id` was to load for a peer; `None` if no peer waits for it.
+    /// Returns the first index of fetch `id`, or `None` if no peer is waiting for it.
     pub(crate) fn awaits(&self, id: FetchId) -> Option<LogIndex> {
         self.peers.iter().find_map(|peer| peer.fetch.awaits(id))
     }
@@ -280,8 +280,8 @@ impl Leader {
         }
     }
 
-    /// Does what is due by now. Returns whether no quorum has answered for too long. With `forgive`, a late timer
-    /// is no proof of that.
+    /// Runs the timers that are due. Returns whether the quorum check has failed. With `after_pause` the check passes,
+    /// since responses may still be queued.
     #[must_use]
     pub(crate) fn on_timer(&mut self, common: &mut Common, forgive: bool) -> bool {
         let now = common.now;
@@ -308,12 +308,12 @@ impl Leader {
         !forgive && heard.after(common.config.election_min) < now
     }
 
-    /// Commits entries and confirms reads as far as a quorum has answered. Returns whether to step down.
+    /// Commits entries and confirms reads that a quorum has acknowledged. Returns whether to step down.
     #[must_use]
     pub(crate) fn advance(&mut self, common: &mut Common) -> bool {
         self.advance_commit(common);
         if self.follow_membership(common) {
-            // Another quorum counts from here on, and may hold more.
+            // The new membership has a different quorum, which may have replicated more.
             self.advance_commit(common);
         }
         self.confirm_reads(common);
@@ -343,8 +343,8 @@ impl Leader {
         });
         let has_lease = self.lease_until(common).is_some_and(|until| common.now < until);
         self.reads.confirm(if has_lease { issued } else { confirmed });
-        // Until an entry of this term is committed, another leader may overwrite `first_own` with a shorter log,
-        // and the read would wait for ever. Held back here, it fails with this leader (Raft §8).
+        // Until an entry of this term is committed, another leader may overwrite `term_start` with a shorter log, and
+        // the read would wait forever. Holding it here makes it fail when this leader steps down (Raft §8).
         if common.commit < self.first_own {
             return;
         }
@@ -360,7 +360,7 @@ impl Leader {
         }
     }
 
-    /// Sends entries, heartbeats, commit indexes and read rounds, whatever is due for each peer.
+    /// Sends each peer the entries, heartbeats, commit index and read rounds that are due.
     pub(crate) fn flush(&mut self, common: &mut Common, out: &mut Effects) {
         let heartbeat = core::mem::take(&mut self.heartbeat_due);
         if self.check_log_stall(common) {
@@ -384,7 +384,7 @@ impl Leader {
             let idle_commit = common.commit.min(peer.next().prev());
             if !sent && wants_commit(peer, idle_commit) {
                 if notice_at <= common.now {
-                    // No entries left for a while that could have carried the commit index.
+                    // No entries were sent during the delay that could have carried the commit index.
                     let prev = common.log.position(peer.next().prev());
                     sender.append(common, peer, prev, None);
                     peer.sent_commit = idle_commit;
@@ -398,7 +398,7 @@ impl Leader {
                 sender.send(common, peer.id, Message::Regressed { had });
             }
             if heartbeat || (asked && !sent) {
-                // `prev` is acknowledged, so the peer can answer without waiting for its disk.
+                // `prev` is acknowledged, so the peer can respond without waiting for its disk.
                 let prev = common.log.position(peer.matched);
                 sender.append(common, peer, prev, None);
             }
@@ -407,7 +407,7 @@ impl Leader {
         self.commit_notice_at = notice_waits.then_some(notice_at);
     }
 
-    /// The role ends.
+    /// Completes all pending requests when the role ends.
     pub(crate) fn close(mut self, common: &mut Common, why: Reject) {
         common.forget_uncommitted_tickets();
         common.remember_acknowledged(self.peers.iter().map(|peer| (peer.id, peer.matched)));
@@ -445,14 +445,14 @@ impl Leader {
         );
         assert!(
             self.reads.len() <= common.config.max_waiting_reads,
-            "{} reads wait, at most {} may",
+            "{} reads pending, the limit is {}",
             self.reads.len(),
             common.config.max_waiting_reads
         );
     }
 }
 
-/// Whether the peer has acknowledged all it was sent, and lacks only the latest commit index.
+/// Returns whether the peer has nothing in flight and lacks only the latest commit index.
 fn wants_commit(peer: &Progress, commit: LogIndex) -> bool {
     match &peer.flow {
         Flow::Replicate(window) => window.inflight.is_empty() && peer.sent_commit < commit,
@@ -468,7 +468,7 @@ struct Sender<'a> {
 }
 
 impl Sender<'_> {
-    /// Sends what the flow to `peer` admits. Returns whether an append message left.
+    /// Sends as much to `peer` as flow control admits. Returns whether an append was sent.
     fn replicate(&mut self, common: &mut Common, peer: &mut Progress) -> bool {
         let last = common.log.last().index;
         let config = &common.config;
@@ -480,7 +480,7 @@ impl Sender<'_> {
             if core::mem::take(&mut offer.is_due) {
                 self.send(common, peer.id, Message::SnapshotOffer { at: common.log.base() });
             }
-            // An offer is no append message: heartbeats are still due.
+            // An offer is not an append, so heartbeats are still due.
             return false;
         }
         if let Flow::Probe(probe) = &peer.flow {
@@ -533,7 +533,7 @@ impl Sender<'_> {
         sent
     }
 
-    /// The entries from `next` on and their size, from memory or as fetched; `None` while they are being fetched.
+    /// Returns the entries starting at `next` and their size, or `None` while they are being fetched from disk.
     fn take_entries(
         &mut self,
         common: &mut Common,
@@ -600,13 +600,13 @@ impl Sender<'_> {
 }
 
 impl Raft {
-    /// No quorum has answered, so another leader may be elected by now (thesis §6.2).
+    /// Steps down after a failed quorum check, since another leader may have been elected (thesis §6.2).
     pub(crate) fn step_down_without_quorum(&mut self) {
         self.common.counters.quorum_lost += 1;
         self.become_follower(self.common.term(), None, ElectionTimer::Reset);
     }
 
-    /// The leader's part of [`Raft::flush`] before the write is issued.
+    /// Runs the leader's part of [`Raft::flush`] that precedes the write.
     pub(crate) fn advance_leader(&mut self) {
         if let Role::Leader(leader) = &mut self.role
             && leader.advance(&mut self.common)

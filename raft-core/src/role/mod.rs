@@ -1,4 +1,4 @@
-//! The roles, each with the state that exists only in it, and the changes between them.
+//! The roles, their role-specific state, and the transitions between them.
 //!
 //! ```text
 //!              timeout                 quorum would vote           quorum voted
@@ -7,17 +7,17 @@
 //!  └──────────┘ ◄────── └──────────────┘ ◄────── └───────────┘         └────────┘
 //!        ▲   a leader of the term, or a higher term        retry              │
 //!        └────────────────────────────────────────────────────────────────────┘
-//!             a higher term, no answer from a quorum for `election_min`, or a committed
-//!             membership in which it is no voter
+//!             a higher term, no response from a quorum for `election_min`, or a committed
+//!             membership in which it is not a voter
 //!
-//!  Follower ──► Candidate as well, without a pre-vote, when the leader hands over (`transfer.rs`).
+//!  Follower ──► Candidate as well, without a pre-vote, on a leadership transfer (`transfer.rs`).
 //! ```
 //!
-//! A node always starts as a follower, and becomes leader only by counting votes in memory. A role is
-//! replaced as a whole, so nothing of it survives: a leader that steps down cannot send another
-//! heartbeat, a pre-candidate knows no leader.
+//! A node always starts as a follower, and becomes leader only by counting votes in memory. A transition replaces the
+//! whole role, so none of its state survives: a leader that steps down cannot send another heartbeat, and a
+//! pre-candidate has no known leader.
 //!
-//! When a node adopts a higher term is decided in `raft.rs`, how it votes in `vote.rs`.
+//! `raft.rs` decides when a node adopts a higher term, and `vote.rs` how it votes.
 
 mod candidate;
 mod follower;
@@ -57,18 +57,18 @@ impl Role {
     }
 }
 
-/// What becomes of the election timer when a node becomes a follower.
+/// The handling of the election timer when a node becomes a follower.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ElectionTimer {
-    /// It starts again with a full timeout: there is a leader, or a candidate that got this node's vote.
+    /// Restart with a full timeout, because there is a leader or this node has granted a vote.
     Reset,
-    /// It runs on: nothing happened that would be a reason to wait longer. A node that was no follower
-    /// has none, and waits as before another try.
+    /// Keep the timer running, because there is no reason to wait longer. A node that was not a follower has no timer,
+    /// and uses the election retry delay.
     Keep,
 }
 
 impl Raft {
-    /// Becomes a follower in `term`, which is this one or a later one.
+    /// Becomes a follower in `term`, which is the current term or a later one.
     pub(crate) fn become_follower(
         &mut self,
         term: Term,
@@ -96,7 +96,7 @@ impl Raft {
         self.change_role(Role::Follower(Follower::new(leader, timeout, election_at)));
     }
 
-    /// Stops for good.
+    /// Halts the node permanently.
     pub(crate) fn halt(&mut self, error: FatalError) {
         if !matches!(self.role, Role::Halted) {
             self.change_role(Role::Halted);
@@ -106,8 +106,8 @@ impl Raft {
         }
     }
 
-    /// A node that claims to lead has sent what contradicts this node's log or its leader. If it is a
-    /// member, data is at stake and the node halts; a stranger cannot stop it.
+    /// Handles a self-declared leader whose message contradicts the local log or the known leader. If the sender is a
+    /// member, data is at risk and the node halts. A non-member cannot halt it.
     pub(crate) fn halt_if_member(&mut self, from: NodeId, error: FatalError) {
         if self.common.knows(from) {
             self.halt(error);
@@ -116,7 +116,7 @@ impl Raft {
         }
     }
 
-    /// Replaces the role. Whoever waits for an answer from the old one gets it.
+    /// Replaces the role and completes the old role's pending requests.
     pub(crate) fn change_role(&mut self, role: Role) {
         let why = match role {
             Role::Halted => Reject::Halted,
@@ -132,7 +132,7 @@ impl Raft {
         }
     }
 
-    /// The leader of this term, if known.
+    /// Returns the leader of the current term, if known.
     pub(crate) fn leader(&self) -> Option<NodeId> {
         match &self.role {
             Role::Follower(follower) => follower.leader.map(|leader| leader.id),
@@ -141,15 +141,15 @@ impl Raft {
         }
     }
 
-    /// Another node says that a committed membership removed this one for good. The driver may stop the
-    /// node then, so only a member or the leader is believed.
+    /// Handles a notification that a committed membership has removed this node. The driver may stop the node as a
+    /// result, so only a member or the leader is trusted.
     pub(crate) fn on_removed(&mut self, from: NodeId, at: LogIndex) {
         if !self.common.knows(from) && self.leader() != Some(from) {
             self.common.counters.invalid_messages += 1;
             return;
         }
         match &self.role {
-            // A leader knows better, or soon will: its membership is the newest that can be committed.
+            // A leader has the newest membership that can be committed, so it knows better or soon will.
             Role::Leader(_) | Role::Halted => {}
             Role::Follower(_) => self.common.note_removal(at),
             Role::PreCandidate(_) | Role::Candidate(_) => {
@@ -160,7 +160,7 @@ impl Raft {
     }
 }
 
-/// The earliest of some deadlines.
+/// Returns the earliest of `deadlines`.
 pub(crate) fn earliest<const N: usize>(deadlines: [Option<Micros>; N]) -> Micros {
     deadlines.into_iter().flatten().min().unwrap_or(Micros(u64::MAX))
 }

@@ -1,18 +1,17 @@
 //! The leader's part in a membership change (Raft §6, thesis §4).
 //!
-//! A change that is admitted is appended, and in force from then on. The leader leaves a joint membership by
-//! itself, once both sets of voters have committed it, and reports the change as done when the last step is
-//! committed.
+//! An admitted change is appended and takes effect immediately. The leader leaves a joint membership automatically once
+//! both voter sets have committed it, and reports the change as done when the last step is committed.
 //!
 //! Invariants
-//! 1. No change begins before an entry of the leader's own term is committed, and every earlier membership in
-//!    the log. Without the first, two leaders could each commit a change of their own with majorities that do
-//!    not overlap (Ongaro, raft-dev, 10 July 2015).
+//! 1. No change starts until an entry of the leader's own term and all earlier memberships are committed. Without the
+//!    first condition, two leaders could each commit a change with disjoint majorities (Ongaro, raft-dev, 10 July
+//!    2015).
 //! 2. A joint membership is left only after both sets have committed it, even if the leader inherited it.
 //! 3. A removed node receives the log until its removal is committed: another leader may still undo the change,
 //!    and need the node.
-//! 4. A leader that is no voter any more leads until that is committed, without counting itself; then it hands
-//!    over and steps down.
+//! 4. A leader that is no longer a voter keeps leading, without counting itself, until the change is committed. It then
+//!    transfers leadership and steps down.
 
 use alloc::{collections::BTreeSet, sync::Arc};
 
@@ -22,7 +21,7 @@ use crate::{
     Ticket, common::Common, progress::Progress,
 };
 
-/// The nodes that a leader sends the log to: all others of the committed membership and of later ones.
+/// Returns the replication targets: all other nodes of the committed membership and of later ones.
 pub(super) fn replicated_to(common: &Common) -> BTreeSet<NodeId> {
     let memberships = common.log.memberships_from(common.commit);
     let ids = memberships.iter().flat_map(|(_, membership)| membership.nodes().keys());
@@ -30,7 +29,7 @@ pub(super) fn replicated_to(common: &Common) -> BTreeSet<NodeId> {
 }
 
 impl Leader {
-    /// Begins a change, or refuses it with the reason.
+    /// Starts or rejects a membership change.
     pub(crate) fn on_change(
         &mut self,
         common: &mut Common,
@@ -50,7 +49,7 @@ impl Leader {
         }
     }
 
-    /// The membership that begins `change`, if nothing speaks against it now.
+    /// Returns the membership for the first step of `change`, if the change is currently admissible.
     fn admit(&self, common: &Common, change: &MembershipChange) -> Result<Membership, ChangeError> {
         let (at, membership) = common.log.membership();
         if common.commit < self.first_own {
@@ -85,8 +84,8 @@ impl Leader {
         self.match_peers(common);
     }
 
-    /// Takes the next step of a change once the last one is committed. Returns whether that put another
-    /// membership in force.
+    /// Takes the next step of a change once the previous one is committed. Returns whether a new membership took
+    /// effect.
     pub(super) fn follow_membership(&mut self, common: &mut Common) -> bool {
         if common.commit < self.first_own {
             return false;
@@ -116,7 +115,7 @@ impl Leader {
         }
     }
 
-    /// Matches the peers again if a later membership is committed since the last time.
+    /// Syncs the peers if a newer membership has been committed since the last sync.
     fn note_commit(&mut self, common: &mut Common) {
         let settled = common.log.membership_at(common.commit).map_or(LogIndex(0), |(at, _)| at);
         if settled > self.settled {
@@ -125,8 +124,8 @@ impl Leader {
         }
     }
 
-    /// Makes the peers those of the memberships that may be in force. A node whose removal is committed is told,
-    /// once; if that message is lost, it learns of it when it asks for a vote.
+    /// Updates the peers to match the memberships that may be effective. A node whose removal is committed is notified
+    /// once; if that message is lost, it finds out when it requests a vote.
     fn match_peers(&mut self, common: &mut Common) {
         let wanted = replicated_to(common);
         let (settled, term) = (self.settled, common.term());

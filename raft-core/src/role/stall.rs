@@ -5,7 +5,7 @@
 //!
 //! | stalled | evidence | reaction |
 //! |---|---|---|
-//! | a log write | a quorum without the leader has the entries on disk | fall silent, so that the followers elect another leader |
+//! | a log write | a quorum without the leader has the entries on disk | stop sending, so that the followers elect another leader |
 //! | apply | a voter has applied the entries | transfer leadership to that voter |
 //!
 //! To learn a follower's applied index, the leader sends it a [`Message::ReadIndex`]. Releases before 0.4.0 ignore that.
@@ -28,7 +28,7 @@ const SLOWDOWN_MAX: u32 = 4;
 /// The limit on any allowance for slow storage, in multiples of `persist_stall`.
 const ALLOWANCE_MAX: u32 = 10;
 
-/// The syncs that a peer may need before it can vote or stand: those in progress, and several for its ballot.
+/// The syncs that a peer may need before it can vote or campaign: those in progress, and several for its ballot.
 const SYNCS_PER_BALLOT: u32 = 6;
 
 /// Returns when a leader is too slow with work that began at `began_at` and that others had finished at `finished_at`.

@@ -1,13 +1,12 @@
-//! Leadership transfer (thesis §3.10), because the caller asks for it or because the leader is no voter any
-//! more.
+//! Leadership transfer (thesis §3.10), on request or because the leader is no longer a voter.
 //!
-//! During a transfer the leader appends nothing, so its log has a fixed end. Once the target has all of it,
-//! durably, it is sent `TimeoutNow` and stands for election at once. It needs no pre-vote, and the others vote
-//! for it although they hear a leader, since that leader itself wants it. Until this node sees a higher term it
-//! still leads; if that takes longer than the shortest election timeout (more on slow disks), it goes on as before.
+//! During a transfer the leader appends nothing, so the end of its log is fixed. Once the target has the whole log on
+//! disk, it is sent `TimeoutNow` and campaigns immediately. It skips the pre-vote, and the others vote for it despite
+//! having a leader, since that leader initiated the election. This node remains the leader until it sees a higher term.
+//! If that takes longer than the minimum election timeout (more on slow disks), it aborts the transfer.
 //!
-//! A leader that is no voter does the same, but waits until everything is committed and then steps down for
-//! good, so that no caller is left without an answer.
+//! A leader that is no longer a voter does the same, but waits until all entries are committed, so that every caller
+//! gets a response, and then steps down unconditionally.
 
 use super::{Role, leader::Leader};
 use crate::{
@@ -15,28 +14,28 @@ use crate::{
     Voters, common::Common, raft::Raft,
 };
 
-/// A transfer under way.
+/// A transfer in progress.
 #[derive(Debug)]
 pub(super) struct Transfer {
     to: NodeId,
-    /// The caller's; `None` if the transfer is the leader's own decision.
+    /// The caller's ticket, or `None` if the leader initiated the transfer.
     ticket: Option<Ticket>,
     /// The end of the log, beyond which nothing is appended.
     fence: LogIndex,
     pub(super) give_up_at: Micros,
-    /// `TimeoutNow` is to be sent, or sent again.
+    /// True if `TimeoutNow` must be sent or resent.
     pub(super) is_due: bool,
-    /// `TimeoutNow` was sent at least once.
+    /// True once `TimeoutNow` has been sent.
     is_sent: bool,
 }
 
 impl Leader {
-    /// The target of the transfer under way.
+    /// Returns the target of the transfer in progress.
     pub(crate) fn transferring_to(&self) -> Option<NodeId> {
         self.transfer.as_ref().map(|transfer| transfer.to)
     }
 
-    /// Begins a transfer, or refuses it with the reason.
+    /// Starts or rejects a transfer.
     pub(crate) fn on_transfer(&mut self, common: &mut Common, ticket: Ticket, to: Option<NodeId>) {
         if let Some(to) = self.transferring_to() {
             common.reject(ticket, Reject::Transferring { to });
@@ -52,7 +51,7 @@ impl Leader {
         }
     }
 
-    /// The node to take over: `wanted` if it can, otherwise the one with the highest match index.
+    /// Validates the target `wanted` or, if none is given, picks the voter with the highest match index.
     fn successor(&self, common: &Common, wanted: Option<NodeId>) -> Result<NodeId, TransferError> {
         let (now, span) = (common.now, common.config.election_min);
         let votes = |id| common.membership().is_voter(id);
@@ -87,7 +86,8 @@ impl Leader {
             Some(Transfer { to, ticket, fence, give_up_at, is_due: true, is_sent: false });
     }
 
-    /// This node is no voter in a committed membership: it hands over and steps down.
+    /// Starts transferring leadership and stepping down, because the committed membership excludes this node from the
+    /// voters.
     pub(super) fn begin_to_leave(&mut self, common: &Common) {
         if self.leave_by.is_none() {
             self.leave_by = Some(common.now.after(common.config.election_min));
@@ -124,7 +124,7 @@ impl Leader {
         is_late || (leaves && transfer.is_sent)
     }
 
-    /// Gives up a transfer that takes too long.
+    /// Aborts a transfer that has timed out.
     pub(super) fn expire_transfer(&mut self, common: &mut Common) {
         let now = common.now;
         if let Some(Transfer { to, ticket, .. }) =
@@ -135,7 +135,7 @@ impl Leader {
         }
     }
 
-    /// The role ends. If `TimeoutNow` was sent and the term is higher now, the transfer has succeeded.
+    /// Completes the transfer when the role ends. It has succeeded if `TimeoutNow` was sent and the term has increased.
     pub(super) fn close_transfer(&mut self, common: &mut Common, why: Reject) {
         let is_deposed = self.term < common.term();
         let Some(Transfer { to, ticket: Some(ticket), is_sent, .. }) = self.transfer.take() else {
@@ -152,13 +152,13 @@ impl Leader {
 }
 
 impl Raft {
-    /// The leader asks this node to take over.
+    /// Handles the leader's request to take over.
     pub(crate) fn on_timeout_now(&mut self, from: NodeId, at: LogPos) {
         let led_by_sender = match &self.role {
             Role::Follower(follower) => follower.follows(from),
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) | Role::Halted => false,
         };
-        // With less than the leader's whole log it could not be sure to win.
+        // Without the leader's whole log, this node might lose the election.
         if led_by_sender && self.may_stand() && self.common.log.last() == at {
             // The leader releases this node from its promise.
             self.common.promise = None;

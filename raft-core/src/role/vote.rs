@@ -1,32 +1,32 @@
-//! Voting: how a node answers a candidate (Raft §5.2, §5.4.1), and when it does not answer at all.
+//! Voting: how a node responds to a candidate (Raft §5.2, §5.4.1), and when it ignores the request.
 //!
-//! Members and strangers, voters and learners are answered alike, since the candidate may know a newer
-//! membership than this node. In this order:
-//! 1. A node that was removed for good is told so.
-//! 2. A candidate of an earlier term is refused, and learns the term.
-//! 3. While a leader is heard, or was promised a lease, everybody else is ignored (Raft §6, thesis §4.2.3):
-//!    a node that lost touch with the leader must not depose it. Only a voter that the leader itself has told
-//!    to stand may pass (thesis §3.10).
+//! Members and non-members, voters and learners are treated alike, since the candidate may know a newer membership than
+//! this node. The rules apply in this order:
+//! 1. A removed node is notified of its removal.
+//! 2. A candidate of an earlier term is rejected, and learns the current term.
+//! 3. While this node hears from a leader or has promised it a lease, other candidates are ignored (Raft §6, thesis
+//!    §4.2.3): a node that has lost contact with the leader must not depose it. The only exception is a voter that is
+//!    the target of a leadership transfer (thesis §3.10).
 //! 4. The vote goes to the first candidate of the term whose log is at least as up to date as this node's.
 //!
-//! Answers wait until the ballot is durable (`outbox.rs`).
+//! Responses wait until the ballot is durable (`outbox.rs`).
 
 use super::{ElectionTimer, Follower, Role};
 use crate::{Ballot, LogPos, Message, NodeId, Term, VoteKind, raft::Raft};
 
 impl Raft {
-    /// Answers a candidate that asks for a vote in term `asked`, with a log that ends at `last`.
+    /// Handles a request for a vote in term `asked` from a candidate whose log ends at `last`.
     pub(crate) fn on_vote(&mut self, from: NodeId, asked: Term, kind: VoteKind, last: LogPos) {
         if let Some(at) = self.common.removed_at(from) {
-            // It missed its removal, and would ask for ever.
+            // The candidate has missed its removal, and would retry forever.
             let term = self.common.term();
             self.common.outbox.send(from, term, Message::Removed { at });
             return;
         }
         let own = self.common.term();
         if asked < own {
-            // Without this answer, a group with the higher term and one with the longer log would refuse
-            // each other for ever.
+            // Without this response, a group with the higher term and a group with the longer log would reject each
+            // other forever.
             self.answer_vote(from, kind, asked, false);
             return;
         }
@@ -39,7 +39,7 @@ impl Raft {
         match kind {
             VoteKind::Pre => {
                 let free = asked > own || self.may_vote_for(from);
-                // A delayed grant would disrupt the election that has finished meanwhile. The request is repeated.
+                // A delayed grant would disrupt the election that has finished meanwhile. The request is retried.
                 if self.common.can_vote_promptly() {
                     self.answer_vote(from, kind, asked, free && up_to_date);
                 }
@@ -64,13 +64,13 @@ impl Raft {
         }
     }
 
-    /// Whether a leader other than `candidate` is heard: this node leads itself, or has heard from the leader
-    /// within the shortest election timeout, over a connection that has not broken since.
+    /// Returns whether there is an active leader other than `candidate`: either this node, or one that it has heard
+    /// from within the minimum election timeout over a connection that is still up.
     fn is_sticky(&self, candidate: NodeId) -> bool {
         match &self.role {
             Role::Leader(_) => true,
             Role::Follower(Follower { leader: Some(leader), .. }) => {
-                // A leader that asks for votes has stepped down.
+                // A leader that requests votes has stepped down.
                 leader.id != candidate
                     && leader.is_connected
                     && leader.last_contact.after(self.common.config.election_min) > self.common.now
@@ -79,7 +79,7 @@ impl Raft {
         }
     }
 
-    /// Whether the vote of this term is free, or `candidate` has it already.
+    /// Returns whether this node has not voted in this term, or has voted for `candidate`.
     fn may_vote_for(&self, candidate: NodeId) -> bool {
         self.common.ballot.voted_for.is_none_or(|voted| voted == candidate)
     }
