@@ -1,4 +1,4 @@
-//! When a follower that misses nothing but a higher commit index is told it.
+//! Propagation of the commit index to followers that are otherwise up to date.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ fn propose(cluster: &mut Cluster) {
     cluster.propose(node_id(1), vec![Bytes::from_static(b"command")]);
 }
 
-/// §5.3: followers learn the commit index with the next entries; if none come within the commit
-/// delay, in a message of their own; and one that asked for a read index at once.
+/// §5.3: followers learn the commit index with the next entries, or in a separate message if none are sent within the
+/// commit delay. A follower that requests a read index learns it immediately.
 #[test]
 fn commit_index_rides_on_the_next_entries_or_comes_after_the_commit_delay() {
     let delay = Duration::from_millis(2);
@@ -28,11 +28,15 @@ fn commit_index_rides_on_the_next_entries_or_comes_after_the_commit_delay() {
 
     propose(&mut cluster);
     cluster.settle();
-    assert_eq!(known(&cluster, 1), before.next(), "a quorum has it");
+    assert_eq!(known(&cluster, 1), before.next(), "a quorum has the entry");
     assert_eq!(known(&cluster, 2), before, "nothing was sent for the commit index alone");
     propose(&mut cluster);
     cluster.settle();
-    assert_eq!(known(&cluster, 2), before.next(), "it came with the next entries");
+    assert_eq!(
+        known(&cluster, 2),
+        before.next(),
+        "the commit index is piggybacked on the next entries"
+    );
 
     cluster.read(node_id(2));
     cluster.settle();
@@ -43,5 +47,5 @@ fn commit_index_rides_on_the_next_entries_or_comes_after_the_commit_delay() {
     cluster.run_until(cluster.now.after(delay));
     cluster.settle();
     let last = known(&cluster, 1);
-    assert_eq!((known(&cluster, 2), known(&cluster, 3)), (last, last), "told after the delay");
+    assert_eq!((known(&cluster, 2), known(&cluster, 3)), (last, last), "sent after the delay");
 }

@@ -1,5 +1,4 @@
-//! How soon a leader is replaced: one whose connections break, and one whose disk stalls; and how
-//! little a broken link or a slow follower disturbs.
+//! Failover time after a leader's disconnect or disk stall, and tolerance of broken links and slow followers.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -17,7 +16,7 @@ fn disconnect(cluster: &mut Cluster, at: u64, from: u64) {
     cluster.input(n(at), Input::PeerDisconnected(n(from)));
 }
 
-/// Whether `at` grants `from` a pre-vote for the next term.
+/// Returns whether `at` grants `from` a pre-vote for the next term.
 fn votes(cluster: &mut Cluster, at: u64, from: u64) -> bool {
     let status = cluster.status(n(at));
     let msg = Message::Vote { kind: VoteKind::Pre, last: status.last };
@@ -41,7 +40,7 @@ fn leader_whose_process_ends_is_replaced_within_two_heartbeats() {
         disconnect(&mut cluster, 2, 1);
         disconnect(&mut cluster, 3, 1);
         run(&mut cluster, 100);
-        assert_eq!(cluster.leaders().len(), 1, "seed {seed}: nobody leads 100 ms later");
+        assert_eq!(cluster.leaders().len(), 1, "seed {seed}: no leader 100 ms later");
     }
 }
 
@@ -58,7 +57,7 @@ fn single_broken_link_disturbs_nothing() {
     run(&mut cluster, 100);
     assert_eq!(end(&cluster, ticket), Some(End::Applied));
     assert_eq!((cluster.leaders(), cluster.status(n(1)).ballot.term), (vec![n(1)], term));
-    assert_eq!(cluster.status(n(2)).role, RoleKind::PreCandidate, "it asks and is refused");
+    assert_eq!(cluster.status(n(2)).role, RoleKind::PreCandidate, "its pre-votes fail");
     cluster.cut.clear();
     run(&mut cluster, 200);
     assert_eq!(cluster.status(n(2)).leader, Some(n(1)));
@@ -69,11 +68,11 @@ fn single_broken_link_disturbs_nothing() {
 fn follower_is_loyal_again_once_it_hears_of_its_leader() {
     let mut cluster = led(3);
     run(&mut cluster, 200);
-    assert!(!votes(&mut cluster, 2, 3), "it hears the leader");
+    assert!(!votes(&mut cluster, 2, 3), "the leader is active");
     disconnect(&mut cluster, 2, 3);
-    assert!(!votes(&mut cluster, 2, 3), "the connection to another does not matter");
+    assert!(!votes(&mut cluster, 2, 3), "a disconnect from another follower is ignored");
     disconnect(&mut cluster, 2, 1);
-    assert!(votes(&mut cluster, 2, 3), "it has no connection to a leader");
+    assert!(votes(&mut cluster, 2, 3), "the leader is disconnected");
     let until = cluster.now.after(Duration::from_millis(200));
     while cluster.now < until {
         cluster.timeout(n(1));
@@ -94,7 +93,7 @@ fn broken_connection_means_nothing_where_the_hint_is_off() {
         let before = cluster.node(n(2)).due();
         disconnect(&mut cluster, 2, 1);
         assert_eq!(cluster.node(n(2)).due(), before);
-        assert!(!votes(&mut cluster, 2, 3), "it stays loyal");
+        assert!(!votes(&mut cluster, 2, 3), "the follower stays sticky");
     }
 }
 
@@ -106,11 +105,11 @@ fn who_is_a_quorum_alone_leads_at_once_however_long_its_start_took() {
         cluster.now = cluster.now.after(config.election_min);
         cluster.input(n(1), Input::Timer);
         cluster.settle();
-        assert_eq!(cluster.leaders(), leaders, "it may have promised to help nobody: {config:?}");
+        assert_eq!(cluster.leaders(), leaders, "a lease promise may predate the start: {config:?}");
     }
 }
 
-/// tikv/raft-rs#84: a pre-candidate has given up its leader, and votes for others that ask.
+/// tikv/raft-rs#84: a pre-candidate has no leader, and grants pre-votes to others.
 #[test]
 fn two_that_ask_in_trial_help_each_other() {
     let mut cluster = led(3);
@@ -142,7 +141,7 @@ fn learner_without_a_leader_still_does_not_stand() {
     assert_eq!(cluster.status(id).counters.pre_elections, 0);
 }
 
-/// Runs the cluster for so long. `sync_ms` says how long the disk of a node takes for all that waits when it begins.
+/// Runs the cluster for `millis`. `sync_ms` gives each node's sync time; a sync covers the writes pending at its start.
 fn run_with_disks(cluster: &mut Cluster, millis: u64, sync_ms: impl Fn(u64) -> u64) {
     run_with_load(cluster, millis, sync_ms, |_cluster| {});
 }
@@ -186,7 +185,7 @@ fn run_with_load(
     }
 }
 
-/// The writes of one node never end.
+/// Runs the cluster while the writes of node `stalled` never complete.
 fn run_with_stalled_disk(cluster: &mut Cluster, stalled: u64, millis: u64) {
     run_with_disks(cluster, millis, |id| if id == stalled { 1_000_000 } else { 0 });
 }
@@ -204,7 +203,7 @@ fn slow_disks_delay_an_election_and_do_not_prevent_it() {
             assert_eq!(
                 cluster.leaders().len(),
                 1,
-                "{nodes} nodes, {sync_ms} ms a sync, seed {seed}: {elections} elections"
+                "{nodes} nodes, {sync_ms} ms per sync, seed {seed}: {elections} elections"
             );
         }
     }
@@ -221,8 +220,8 @@ fn an_election_follows_soon_when_stalled_disks_go_on() {
     }
 }
 
-/// hashicorp/raft#503: the leader's process runs, its disk does not. `leader_disk_stall` of the
-/// transcripts shows its silence; here it is replaced, steps down, and writes go on.
+/// hashicorp/raft#503: the leader's process runs but its disk stalls. The `leader_disk_stall` transcript shows that it
+/// stops sending; this test checks that it is replaced, steps down, and writes resume.
 #[test]
 fn leader_disk_stall_moves_leadership() {
     let mut cluster = led(3);
@@ -253,11 +252,11 @@ fn follower_disk_stall_holds_up_nobody() {
     let last = last.expect("300 were proposed");
     run_with_stalled_disk(&mut cluster, 3, 100);
     assert_eq!(end(&cluster, last), Some(End::Applied), "the others are a quorum");
-    assert_eq!(cluster.leaders(), [n(1)], "and the slow one disturbs nobody");
+    assert_eq!(cluster.leaders(), [n(1)], "the slow follower causes no election");
     let status = cluster.status(n(1));
     let slow = status.peers.iter().find(|peer| peer.id == n(3)).expect("a peer");
     assert!(slow.inflight_messages <= 4, "{slow:?}");
-    assert!(cluster.node(n(3)).writes.len() <= 10, "what it has to write is bounded");
+    assert!(cluster.node(n(3)).writes.len() <= 10, "its write queue is bounded");
     run(&mut cluster, 1_000);
     let end_of = |id| cluster.status(n(id)).last;
     assert_eq!((end_of(3), cluster.status(n(3)).durable), (end_of(1), end_of(1).index));

@@ -1,8 +1,9 @@
-//! Random schedules of small clusters: messages lost, repeated and reordered, nodes cut off, disks
-//! slow, crashes that lose unfinished writes, restarts, changes of the membership, transfers, logs cut off,
-//! snapshots, ends of logs lost. The checks look after every flush; at the end everything heals, and the cluster must come to rest with one leader and equal logs.
+//! Random schedules for small clusters: lost, duplicated and reordered messages, partitions, slow disks, crashes that
+//! lose pending writes, restarts, membership changes, transfers, compaction, snapshots and lost log suffixes. The
+//! checks run after every flush. Finally all faults heal, and the cluster must converge on one leader and identical
+//! logs.
 //!
-//! `SEED=n` runs just that seed, `SEEDS=n` as many as asked for.
+//! `SEED=n` runs only that seed; `SEEDS=n` runs `n` seeds.
 
 use std::{
     env,
@@ -32,7 +33,7 @@ impl Draw {
     }
 }
 
-/// A joint membership of up to five nodes, both halves drawn.
+/// Returns a random joint membership of up to five nodes.
 fn joint(draw: &mut Draw) -> Arc<Membership> {
     let count = 2 + draw.below(4) as u64;
     let set = |draw: &mut Draw| {
@@ -80,7 +81,7 @@ fn small_config(draw: &mut Draw) -> Config {
     }
 }
 
-/// A change that a leader with `membership` may be asked for; mostly a possible one.
+/// Returns a random change to `membership`, usually a valid one.
 fn any_change(draw: &mut Draw, membership: &Membership) -> MembershipChange {
     let of = |draw: &mut Draw, ids: Vec<NodeId>| {
         let at = draw.below(ids.len());
@@ -111,7 +112,7 @@ fn any_change(draw: &mut Draw, membership: &Membership) -> MembershipChange {
     MembershipChange(changes)
 }
 
-/// Asks a leader for a change of the membership that is mostly possible; who is added starts.
+/// Requests a membership change that is usually valid, and starts any node that it adds.
 fn ask_for_change(draw: &mut Draw, cluster: &mut Cluster, leader: NodeId) {
     let membership = cluster.status(leader).membership.clone();
     let mut change = any_change(draw, &membership);
@@ -131,11 +132,11 @@ fn ask_for_change(draw: &mut Draw, cluster: &mut Cluster, leader: NodeId) {
     cluster.change(leader, change);
 }
 
-/// The end of a node's log is gone when it starts again, and it knows. A minority at most is in that state at
-/// a time: what a majority has lost nobody may be elected to bring back.
+/// Drops a suffix of a stopped node's log and quarantines the node. At most a minority is affected at a time, because
+/// no leader could be elected to restore entries that a majority has lost.
 fn lose_something(draw: &mut Draw, cluster: &mut Cluster, id: NodeId) {
     let ids = cluster.ids();
-    // Who lost something and has not all of the longest log may yet be told by a leader to get that first.
+    // A node that has lost entries and is behind the longest log may still be quarantined by a leader.
     let longest = cluster.nodes.iter().map(|node| node.disk.log.len()).max();
     let lacking = |id: &NodeId| {
         let node = cluster.node(*id);
@@ -164,10 +165,10 @@ fn lose_something(draw: &mut Draw, cluster: &mut Cluster, id: NodeId) {
     }
 }
 
-/// Runs one schedule and returns a fingerprint of everything emitted, and what was met.
+/// Runs one schedule. Returns a fingerprint of all effects and the coverage counts.
 fn run(seed: u64) -> (u64, Tally) {
     let mut draw = Draw(Pcg32::new(seed, 7));
-    // Some disks lose what was synced, and not everything at once.
+    // In some runs disks lose synced entries, but never a majority at once.
     let lossy = draw.one_in(4);
     let membership = if lossy {
         voters(3 + draw.below(3) as u64)
@@ -181,7 +182,7 @@ fn run(seed: u64) -> (u64, Tally) {
     let mut cluster = Cluster::new(membership, &config, seed);
     cluster.keep_journal = true;
     let mut ids = cluster.ids();
-    // Clocks as bad as the leases expect them to be.
+    // Clocks drift as much as the lease settings allow.
     if let Some(leases) = config.leases {
         let drift = u64::from(leases.max_drift_ppm);
         for id in &ids {
@@ -189,7 +190,7 @@ fn run(seed: u64) -> (u64, Tally) {
             cluster.set_rate(*id, rate);
         }
     }
-    // Some clusters change often, some never.
+    // Some clusters change their membership often, some never.
     let changes = if lossy { 0 } else { [0, 1, 2, 8][draw.below(4)] };
     let loss = 4 + draw.below(60);
     let crashes = 50 + draw.below(if lossy { 200 } else { 1_000 });
@@ -197,8 +198,8 @@ fn run(seed: u64) -> (u64, Tally) {
     let mut fingerprint = 0xCBF2_9CE4_8422_2325_u64;
     for step in 1..=3_000 {
         if step % 500 == 0 && draw.one_in(2) {
-            // What needs a while without trouble gets as far as that: learners catch up, all is given back
-            // that was lost. Then it begins anew, in the middle of something.
+            // Allow a fault-free period, so that learners catch up and lost entries are recovered. Faults then resume
+            // in the middle of a change or a transfer.
             calm(&mut cluster, Duration::from_secs(2));
             for leader in cluster.leaders() {
                 if changes > 0 && !draw.one_in(3) {
@@ -244,7 +245,7 @@ fn run(seed: u64) -> (u64, Tally) {
                     && draw.one_in(8)
                 {
                     cluster.input(id, Input::SnapshotFailed { id: fetch });
-                    // What a failed fetch reports once more means nothing.
+                    // The failure is final, so the driver must not report on this fetch again.
                     let slot = crate::cluster::slot(id);
                     if cluster.nodes[slot].staged.is_none() {
                         cluster.nodes[slot].fetching = None;
@@ -258,7 +259,7 @@ fn run(seed: u64) -> (u64, Tally) {
                 let commands = (0..1 + draw.below(3))
                     .map(|_| Bytes::from(vec![b'x'; draw.below(120)]))
                     .collect();
-                // Mostly at a leader, else all are refused.
+                // Usually propose at a leader, or almost all proposals would be rejected.
                 let leaders = cluster.leaders();
                 let leader = leaders.get(draw.below(leaders.len())).copied().unwrap_or(id);
                 let target = if draw.one_in(8) { id } else { leader };
@@ -290,7 +291,7 @@ fn run(seed: u64) -> (u64, Tally) {
                 match draw.below(6) {
                     0..=2 => cluster.cut.clear(),
                     3 => {
-                        // The leader alone, so that another is elected while it still appends.
+                        // Isolate the leader, so that another is elected while it still appends.
                         for leader in cluster.leaders() {
                             for other in &ids {
                                 cluster.cut.insert((leader, *other));
@@ -331,8 +332,8 @@ fn run(seed: u64) -> (u64, Tally) {
                 }
             }
             _ => {
-                // While messages are under way time creeps; else it goes to what is due next,
-                // sometimes far beyond.
+                // Advance time slowly while messages are in flight. Otherwise jump to the next deadline, or
+                // occasionally far beyond it.
                 let due = cluster.nodes.iter().filter_map(Node::due);
                 let next = due.min().unwrap_or(cluster.now).max(cluster.now);
                 let writing = cluster.nodes.iter().any(|node| !node.writes.is_empty());
@@ -361,7 +362,7 @@ fn run(seed: u64) -> (u64, Tally) {
     (fingerprint, cluster.checks.tally)
 }
 
-/// All faults end, for so long.
+/// Clears all faults and runs the cluster for `time`.
 fn calm(cluster: &mut Cluster, time: Duration) {
     cluster.cut.clear();
     cluster.network.clear();
@@ -376,7 +377,7 @@ fn calm(cluster: &mut Cluster, time: Duration) {
     cluster.run_until(until);
 }
 
-/// All faults have ended; the cluster has to come to rest and to work.
+/// Clears all faults and checks that the cluster converges and serves requests.
 fn heal(cluster: &mut Cluster) {
     let rest = |cluster: &mut Cluster| calm(cluster, Duration::from_secs(10));
     rest(cluster);
@@ -384,7 +385,7 @@ fn heal(cluster: &mut Cluster) {
     let seen = || cluster.ids().into_iter().map(|id| cluster.status(id)).collect::<Vec<_>>();
     assert!(leaders.len() == 1, "after ten quiet seconds {leaders:?} lead: {:#?}", seen());
     let proposal = cluster.propose(leaders[0], vec![Bytes::from_static(b"after the storm")]);
-    // One after another: the limit of waiting reads may be that of two.
+    // Read sequentially: `max_waiting_reads` may be as low as two.
     let mut reads = Vec::new();
     let members = cluster.status(leaders[0]).membership.clone();
     for id in cluster.ids() {
@@ -403,26 +404,31 @@ fn heal(cluster: &mut Cluster) {
     }
     assert!(
         cluster.checks.unfinished() == 0,
-        "I26: {} tickets never ended",
+        "I26: {} tickets never completed",
         cluster.checks.unfinished()
     );
     let last = cluster.status(leaders[0]);
     let members = last.membership.clone();
-    assert!(!members.is_joint(), "the change to {members:?} does not end");
-    assert!(members.is_voter(leaders[0]), "{} leads without a vote", leaders[0]);
+    assert!(!members.is_joint(), "the change to {members:?} never completes");
+    assert!(members.is_voter(leaders[0]), "{} leads but is not a voter", leaders[0]);
     let first = cluster.node(leaders[0]);
     for node in &cluster.nodes {
         if !members.contains(node.id) {
-            // It may not even know that it was ever a member; if it would vote, it knows better.
+            // The node may never have learned that it was a member. If it considers itself a voter, it must be
+            // notified.
             let status = cluster.status(node.id);
             let would_stand = status.membership.is_voter(node.id);
-            assert!(!would_stand || node.removed.is_some(), "{} is not told it is gone", node.id);
+            assert!(
+                !would_stand || node.removed.is_some(),
+                "{} was not notified of its removal",
+                node.id
+            );
             continue;
         }
         let quarantine = cluster.status(node.id).quarantine;
-        assert!(quarantine.is_none(), "{} does not vote yet: {quarantine:?}", node.id);
-        assert!(node.state == first.state, "{} applied other entries", node.id);
-        assert!(node.disk.log == first.disk.log, "{} has another log", node.id);
+        assert!(quarantine.is_none(), "{} is still in quarantine: {quarantine:?}", node.id);
+        assert!(node.state == first.state, "{} applied different entries", node.id);
+        assert!(node.disk.log == first.disk.log, "{} has a different log", node.id);
     }
 }
 
@@ -444,7 +450,7 @@ fn invariants_hold_under_random_schedules_and_the_cluster_heals() {
             Err(_) => panic!("seed {seed} fails: run it alone with SEED={seed}"),
         }
     }
-    // Schedules that meet nothing prove nothing: an average run must see some of everything.
+    // Guard against vacuous schedules: the average run must cover every kind of event.
     let runs = seeds.len();
     println!("{met:?} in {runs} runs");
     if runs >= 100 {
@@ -476,5 +482,5 @@ fn same_seed_gives_the_same_effects_bit_for_bit() {
     for seed in 0..8 {
         assert_eq!(run(seed).0, run(seed).0, "seed {seed} differs between two runs");
     }
-    assert_ne!(run(1).0, run(2).0, "the fingerprint sees nothing");
+    assert_ne!(run(1).0, run(2).0, "the fingerprint does not depend on the seed");
 }

@@ -1,4 +1,4 @@
-//! Reads by lease as scenarios: when a leader may answer alone, and what must end that in time.
+//! Lease read scenarios: when a leader can serve reads locally, and which events must end the lease.
 
 use std::{
     panic::{self, AssertUnwindSafe},
@@ -16,14 +16,14 @@ use crate::{
     membership::{end, learner, run},
 };
 
-/// Clocks are equal here, and messages take no time.
+/// Lease settings for identical clocks and zero message latency.
 const EXACT: Leases = Leases { max_drift_ppm: 0, margin: Duration::ZERO };
 
 fn config(leases: Leases) -> Config {
     Config { leases: Some(leases), ..Config::default() }
 }
 
-/// `count` voters, led by the first, whose lease has begun.
+/// Returns `count` voters led by node 1, which holds a lease.
 fn led(config: &Config, count: u64, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(voters(count), config, seed);
     lead(&mut cluster, n(1));
@@ -38,7 +38,7 @@ fn lead(cluster: &mut Cluster, id: NodeId) {
         cluster.timeout(id);
         cluster.settle();
     }
-    assert_eq!(cluster.leaders(), [id], "nobody else asked");
+    assert_eq!(cluster.leaders(), [id], "no other node campaigned");
 }
 
 fn part(cluster: &mut Cluster, one: u64, others: &[u64]) {
@@ -56,15 +56,15 @@ fn is_ready(cluster: &Cluster, ticket: Ticket) -> bool {
 fn leader_with_a_lease_answers_reads_alone_and_asks_as_ever_without() {
     let mut cluster = led(&config(EXACT), 3, 5);
     let ticket = cluster.read(n(1));
-    assert!(is_ready(&cluster, ticket) && cluster.network.is_empty(), "at once, without a message");
+    assert!(is_ready(&cluster, ticket) && cluster.network.is_empty(), "served without a message");
     let ticket = cluster.read(n(2));
-    let question = cluster.network.pop_front().expect("a follower asks the leader");
+    let question = cluster.network.pop_front().expect("the follower requests a read index");
     cluster.deliver(question);
-    let answer = cluster.network.pop_front().expect("which knows");
+    let answer = cluster.network.pop_front().expect("the leader responds immediately");
     assert!(cluster.network.is_empty() && matches!(answer.msg, Message::ReadIndexReply { .. }));
     cluster.deliver(answer);
     assert!(is_ready(&cluster, ticket));
-    // The lease runs out on time; then a read waits for a quorum again, and fails with the leader.
+    // The lease expires on time. A read then waits for a quorum again, and fails when the leader steps down.
     part(&mut cluster, 1, &[2, 3]);
     let until = cluster.status(n(1)).lease_until.expect("a lease");
     let heard = cluster.status(n(1)).peers.iter().map(|peer| peer.answered_at).max();
@@ -79,7 +79,7 @@ fn leader_with_a_lease_answers_reads_alone_and_asks_as_ever_without() {
     assert_eq!(end(&cluster, ticket), Some(End::Reply(Outcome::Rejected(Reject::NoQuorum))));
 }
 
-/// sofa-jraft#34: answers that were long on their way prolong nothing.
+/// sofa-jraft#34: delayed responses do not extend the lease.
 #[test]
 fn lease_is_counted_from_the_sending_of_what_was_answered() {
     let mut cluster = led(&config(EXACT), 3, 5);
@@ -95,7 +95,7 @@ fn lease_is_counted_from_the_sending_of_what_was_answered() {
     assert_eq!(lease, Some(asked.after(Duration::from_millis(300))));
 }
 
-/// The promises of a quorum are what counts, and none of them but the leader's own wish is a setting of its own.
+/// A lease needs promises from a quorum; the leader's own setting is not enough.
 #[test]
 fn lease_needs_a_quorum_that_promises() {
     for (promising, has_lease) in [(vec![1, 2, 3], true), (vec![1, 2], true), (vec![1], false)] {
@@ -109,11 +109,11 @@ fn lease_needs_a_quorum_that_promises() {
         let ticket = cluster.read(n(1));
         assert_eq!(is_ready(&cluster, ticket), has_lease);
         cluster.settle();
-        assert!(is_ready(&cluster, ticket), "by lease or by asking");
+        assert!(is_ready(&cluster, ticket), "served by lease or by a confirmation round");
     }
 }
 
-/// Before that the leader does not know all that is committed (Raft §8).
+/// Until then, the leader does not know the commit index (Raft §8).
 #[test]
 fn lease_begins_with_a_committed_entry_of_the_own_term() {
     let mut cluster = Cluster::new(voters(3), &config(EXACT), 5);
@@ -123,7 +123,7 @@ fn lease_begins_with_a_committed_entry_of_the_own_term() {
             cluster.timeout(n(1));
         }
     }
-    // Heartbeats are answered, but no entry arrives.
+    // Heartbeats are acknowledged, but no entry arrives.
     for _ in 0..10 {
         cluster.now = cluster.now.after(Duration::from_millis(10));
         cluster.input(n(1), Input::Timer);
@@ -141,8 +141,8 @@ fn lease_begins_with_a_committed_entry_of_the_own_term() {
     assert!(is_ready(&cluster, ticket) && cluster.status(n(1)).lease_until.is_some());
 }
 
-/// The leader is cut off and its clock is slow, those of the others are fast: whoever they elect commits a
-/// write as early as can be, while the old leader is read from all the time.
+/// Reads continuously from a partitioned leader with a slow clock, while the others, with fast clocks, elect a new
+/// leader and commit a write as early as possible.
 fn read_from_a_cut_off_leader(leases: Leases, seed: u64) {
     let jitter = Duration::from_millis(50);
     let config = Config { election_jitter: jitter, ..config(leases) };
@@ -164,8 +164,8 @@ fn read_from_a_cut_off_leader(leases: Leases, seed: u64) {
         let ticket = cluster.read(n(1));
         served += usize::from(is_ready(&cluster, ticket));
     }
-    assert!(served > 150, "the lease was of use for {served} ms only");
-    assert!(cluster.leaders().iter().any(|id| *id != n(1)), "another leads");
+    assert!(served > 150, "the lease served reads for only {served} ms");
+    assert!(cluster.leaders().iter().any(|id| *id != n(1)), "a new leader is elected");
 }
 
 #[test]
@@ -174,7 +174,7 @@ fn lease_clock_skew() {
     for seed in 0..20 {
         let honest = Leases { max_drift_ppm: 100_000, margin: Duration::from_millis(1) };
         read_from_a_cut_off_leader(honest, seed);
-        // Clocks are worse than the settings say: the checks have to see it.
+        // The clocks drift more than configured, which the checks must detect.
         let run = || read_from_a_cut_off_leader(EXACT, seed);
         if let Err(why) = panic::catch_unwind(AssertUnwindSafe(run)) {
             let why = why.downcast_ref::<String>().map_or("", String::as_str);
@@ -185,11 +185,11 @@ fn lease_clock_skew() {
     assert!(caught >= 10, "only {caught} of 20 schedules show a stale read");
 }
 
-/// The leader told another node to take over, and gave that up. The message is still on its way.
+/// Starts a transfer and lets it time out. Returns its undelivered `TimeoutNow`.
 fn hand_over_late(cluster: &mut Cluster) -> Envelope {
     let ticket = cluster.transfer(n(1), Some(n(2)));
     let told = |it: &&Envelope| matches!(it.msg, Message::TimeoutNow { .. });
-    let late = cluster.network.iter().find(told).expect("it has the whole log").clone();
+    let late = cluster.network.iter().find(told).expect("the target has the whole log").clone();
     let until = cluster.now.after(Duration::from_millis(400));
     while cluster.now < until {
         cluster.network.retain(|it| !matches!(it.msg, Message::TimeoutNow { .. }));
@@ -197,8 +197,8 @@ fn hand_over_late(cluster: &mut Cluster) -> Envelope {
         cluster.now = cluster.now.after(Duration::from_millis(5));
         cluster.input(n(1), Input::Timer);
     }
-    assert!(end(cluster, ticket).is_some(), "the transfer is given up");
-    assert_eq!(cluster.leaders(), [n(1)], "it leads on");
+    assert!(end(cluster, ticket).is_some(), "the transfer has timed out");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 is still the leader");
     late
 }
 
@@ -208,13 +208,13 @@ fn lease_transfer() {
     assert!(cluster.status(n(1)).lease_until.is_some());
     let _late = hand_over_late(&mut cluster);
     let ticket = cluster.read(n(1));
-    assert_eq!(end(&cluster, ticket), None, "for the rest of the term it asks");
+    assert_eq!(end(&cluster, ticket), None, "no lease for the rest of the term");
     run(&mut cluster, 100);
     assert!(is_ready(&cluster, ticket) && cluster.status(n(1)).lease_until.is_none());
     let _transfer = cluster.transfer(n(1), Some(n(2)));
     run(&mut cluster, 200);
     assert_eq!(cluster.leaders(), [n(2)]);
-    assert!(cluster.status(n(2)).lease_until.is_some(), "the next leader has one again");
+    assert!(cluster.status(n(2)).lease_until.is_some(), "the next leader has a lease");
 }
 
 #[test]
@@ -226,22 +226,22 @@ fn late_timeout_now() {
     cluster.deliver(late);
     part(&mut cluster, 1, &[2, 3]);
     cluster.settle();
-    assert_eq!(cluster.leaders(), [n(1), n(2)], "both, and the old one does not know");
+    assert_eq!(cluster.leaders(), [n(1), n(2)], "the old leader is unaware of the new one");
     let write = cluster.propose(n(2), vec![Bytes::from_static(b"x")]);
     cluster.settle();
     assert_eq!(end(&cluster, write), Some(End::Applied));
     let ticket = cluster.read(n(1));
-    assert_eq!(end(&cluster, ticket), None, "it would be stale");
+    assert_eq!(end(&cluster, ticket), None, "a lease read would be stale");
 }
 
-/// The voter that the lease rests on restarts, and another asks for its vote all the time.
+/// The voter that backs the lease restarts while another node keeps requesting its vote.
 #[test]
 fn lease_voter_restart() {
     let mut cluster = led(&config(EXACT), 3, 5);
     part(&mut cluster, 3, &[1]);
     run(&mut cluster, 1_000);
     assert_eq!(cluster.leaders(), [n(1)]);
-    assert_eq!(cluster.status(n(3)).role, RoleKind::PreCandidate, "it asks, node 2 refuses");
+    assert_eq!(cluster.status(n(3)).role, RoleKind::PreCandidate, "node 2 withholds its pre-vote");
     part(&mut cluster, 1, &[2]);
     cluster.crash(n(2), usize::MAX);
     cluster.restart(n(2));
@@ -252,16 +252,16 @@ fn lease_voter_restart() {
     }
     let took = cluster.now.since(restarted);
     assert!(took >= Duration::from_millis(300), "node 2 voted {took:?} after its start");
-    assert!(took <= Duration::from_millis(500), "but it does vote: {took:?}");
+    assert!(took <= Duration::from_millis(500), "node 2 must vote eventually: {took:?}");
 }
 
-/// What a follower promised does not end when it hears of a higher term and no longer knows who leads.
+/// A follower's promise holds even after a higher term has cleared its known leader.
 #[test]
 fn promise_outlasts_the_knowledge_of_the_leader() {
     let mut cluster = led(&config(EXACT), 3, 5);
     let heard = cluster.now;
     let term = Term(cluster.status(n(2)).ballot.term.0 + 1);
-    // An answer to a pre-vote of long ago, by a node that has stood for election since.
+    // A stale pre-vote response from a node that has campaigned since.
     let msg = Message::VoteReply { kind: VoteKind::Pre, granted: false, asked: Term(1) };
     cluster.input(n(2), Input::Message(Envelope { from: n(3), to: n(2), term, msg }));
     assert_eq!((cluster.status(n(2)).leader, cluster.status(n(2)).ballot.term), (None, term));
@@ -274,12 +274,12 @@ fn promise_outlasts_the_knowledge_of_the_leader() {
     };
     assert!(!votes(&mut cluster, n(3)), "its promise holds");
     let mut other = led(&config(EXACT), 3, 5);
-    assert!(votes(&mut other, n(1)), "the one it was given to has given up its place if it asks");
+    assert!(votes(&mut other, n(1)), "the promise does not block a vote for the leader itself");
     cluster.now = heard.after(Duration::from_millis(300));
-    assert!(votes(&mut cluster, n(3)), "it is over");
+    assert!(votes(&mut cluster, n(3)), "the promise has expired");
 }
 
-/// Who has no vote promises too, and that does not help.
+/// Learners make promises too, but are not part of the quorum.
 #[test]
 fn promise_of_a_learner_does_not_count() {
     let mut cluster = led(&config(EXACT), 3, 5);

@@ -1,5 +1,5 @@
-//! The tests of the core: transcripts of whole scenarios, the paper's rules, properties, and random
-//! schedules under the invariants. All drive the public interface only.
+//! Tests of the core: scenario transcripts, the paper's rules, properties, and random schedules under invariant checks.
+//! All use only the public interface.
 
 mod cluster;
 mod commit_delay;
@@ -25,5 +25,5 @@ mod four_nodes_in_memory;
 
 #[test]
 fn example_elects_twice_and_loses_nothing() {
-    four_nodes_in_memory::main().expect("it says what is wrong");
+    four_nodes_in_memory::main().expect("the example succeeds");
 }

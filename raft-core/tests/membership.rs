@@ -1,5 +1,4 @@
-//! Changes of the membership as scenarios: who may join, vote and leave, what a crash at any moment
-//! leaves behind, and what is refused.
+//! Membership change scenarios: joining, voting and leaving, crashes at every step, and rejected changes.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,12 +11,12 @@ use raft_core::{
 
 use crate::cluster::{Cluster, Disk, End, log_of, node_id as n, voters};
 
-/// `count` voters, led by the first, with something committed.
+/// Returns `count` voters led by node 1, with a committed entry.
 pub(crate) fn led(count: u64) -> Cluster {
     let mut cluster = Cluster::new(voters(count), &Config::default(), 5);
     cluster.timeout(n(1));
     run(&mut cluster, 100);
-    assert_eq!(cluster.leaders(), [n(1)], "the first leads");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
     cluster
 }
 
@@ -40,12 +39,12 @@ fn add(id: NodeId) -> NodeChange {
     NodeChange::AddLearner { id, info: NodeInfo::default() }
 }
 
-/// Another node joins, is added as a learner and catches up.
+/// Starts a new node, adds it as a learner and lets it catch up.
 pub(crate) fn learner(cluster: &mut Cluster, leader: NodeId) -> NodeId {
     let id = cluster.join();
     let ticket = cluster.change(leader, add(id));
     run(cluster, 400);
-    assert_eq!(end(cluster, ticket), DONE, "it is added");
+    assert_eq!(end(cluster, ticket), DONE, "the learner is added");
     id
 }
 
@@ -53,7 +52,7 @@ fn set(ids: &[u64]) -> std::collections::BTreeSet<NodeId> {
     ids.iter().copied().map(n).collect()
 }
 
-/// Links between the two groups lose everything.
+/// Cuts all links between the two groups.
 fn part(cluster: &mut Cluster, one: &[u64], other: &[u64]) {
     for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (n(*a), n(*b)))) {
         cluster.cut.insert((a, b));
@@ -65,7 +64,7 @@ fn write(cluster: &mut Cluster, leader: NodeId) -> Ticket {
     cluster.propose(leader, vec![Bytes::from_static(b"x")])
 }
 
-/// Every member has this uniform membership, and a write goes through.
+/// Asserts that all `voters` have this uniform membership and that a write succeeds.
 fn works_with(cluster: &mut Cluster, voters: &[u64]) {
     let leaders = cluster.leaders();
     assert_eq!(leaders.len(), 1, "{leaders:?} lead");
@@ -76,10 +75,10 @@ fn works_with(cluster: &mut Cluster, voters: &[u64]) {
     for id in voters {
         assert_eq!(*cluster.status(n(*id)).membership.voters(), wanted, "node {id}");
     }
-    assert!(voters.contains(&leaders[0].get()), "{leaders:?} leads without a vote");
+    assert!(voters.contains(&leaders[0].get()), "{leaders:?} leads but is not a voter");
 }
 
-/// One small step of whoever has something to do: a write, an applied batch, one message.
+/// Completes one write, batch, fetch or message on any node. Returns whether there was one.
 fn small_step(cluster: &mut Cluster) -> bool {
     for id in cluster.ids() {
         if cluster.is_up(id) && !cluster.node(id).writes.is_empty() {
@@ -110,7 +109,7 @@ fn new_node_joins_catches_up_and_votes() {
     let id = learner(&mut cluster, n(1));
     let status = cluster.status(n(1));
     assert!(status.membership.learners().contains(&id) && !status.membership.is_voter(id));
-    assert_eq!(cluster.node(id).state, cluster.node(n(1)).state, "it has all of the log");
+    assert_eq!(cluster.node(id).state, cluster.node(n(1)).state, "the learner has the whole log");
     let promoted = cluster.change(n(1), NodeChange::Promote(id));
     let second = cluster.change(n(1), NodeChange::Remove(n(2)));
     run(&mut cluster, 200);
@@ -120,7 +119,7 @@ fn new_node_joins_catches_up_and_votes() {
     }))));
     assert_eq!(end(&cluster, second), pending, "one change at a time");
     works_with(&mut cluster, &[1, 2, 3, 4]);
-    assert_eq!(cluster.checks.tally.joint, 1, "the way led through a joint membership");
+    assert_eq!(cluster.checks.tally.joint, 1, "the change passed through a joint membership");
 }
 
 #[test]
@@ -134,7 +133,7 @@ fn whole_membership_is_replaced_at_once() {
     assert_eq!(end(&cluster, ticket), DONE);
     works_with(&mut cluster, &[4, 5, 6]);
     for id in 1..=3 {
-        assert!(cluster.node(n(id)).removed.is_some(), "node {id} does not know that it is gone");
+        assert!(cluster.node(n(id)).removed.is_some(), "node {id} was not notified of its removal");
     }
 }
 
@@ -147,7 +146,7 @@ fn membership_is_in_force_from_its_append_on() {
     assert!(cluster.status(n(2)).membership_at == LogIndex(0));
     let envelopes = core::mem::take(&mut cluster.network);
     envelopes.into_iter().for_each(|envelope| cluster.deliver(envelope));
-    assert!(cluster.status(n(2)).membership.is_joint(), "also at who received it");
+    assert!(cluster.status(n(2)).membership.is_joint(), "effective on a follower once received");
 }
 
 /// etcd `campaign_learner_must_vote`: the promotion is committed, but the learner does not know.
@@ -159,7 +158,7 @@ fn learner_must_vote() {
     let ticket = cluster.change(n(1), NodeChange::Promote(id));
     run(&mut cluster, 100);
     assert_eq!(end(&cluster, ticket), DONE);
-    assert!(!cluster.status(id).membership.is_voter(id), "it does not know");
+    assert!(!cluster.status(id).membership.is_voter(id), "the learner is unaware of its promotion");
     cluster.crash(n(1), usize::MAX);
     cluster.cut.clear();
     run(&mut cluster, 2_000);
@@ -180,11 +179,11 @@ fn removed_node_returns() {
     cluster.restart(n(3));
     run(&mut cluster, 3_000);
     assert_eq!(cluster.leaders(), [n(1)]);
-    assert_eq!(cluster.status(n(1)).ballot.term, term, "it disturbs nobody");
-    assert!(cluster.node(n(3)).removed.is_some(), "it is told");
+    assert_eq!(cluster.status(n(1)).ballot.term, term, "the removed node causes no election");
+    assert!(cluster.node(n(3)).removed.is_some(), "the removed node is notified");
     let status = cluster.status(n(3));
     assert_eq!((status.role, status.counters.elections), (RoleKind::Follower, 0));
-    // Also a new leader, who never sent it anything, tells it.
+    // A new leader that never replicated to the node notifies it too.
     cluster.crash(n(3), usize::MAX);
     let _transfer = cluster.transfer(n(1), Some(n(2)));
     run(&mut cluster, 300);
@@ -194,7 +193,7 @@ fn removed_node_returns() {
     assert!(cluster.node(n(3)).removed.is_some());
 }
 
-/// Nobody sends it anything any more, and it never asks for a vote: it would wait for ever.
+/// Such a node receives no more messages and never campaigns, so without a probe it would wait forever.
 #[test]
 fn who_may_not_stand_hears_of_its_removal_too() {
     let mut cluster = led(3);
@@ -209,16 +208,16 @@ fn who_may_not_stand_hears_of_its_removal_too() {
         }
         cluster.restart(id);
         run(&mut cluster, 3_000);
-        assert!(cluster.node(id).removed.is_some(), "node {id} is not told");
+        assert!(cluster.node(id).removed.is_some(), "node {id} was not notified");
         let counters = cluster.status(id).counters;
-        assert_eq!((counters.pre_elections, counters.elections), (0, 0), "node {id} stood");
-        assert_eq!(cluster.leaders(), [n(1)], "it disturbs nobody");
+        assert_eq!((counters.pre_elections, counters.elections), (0, 0), "node {id} campaigned");
+        assert_eq!(cluster.leaders(), [n(1)], "the removed node causes no election");
     }
 }
 
-/// Ongaro, raft-dev, 10 July 2015: a leader appends a change and is cut off; the next one, before it
-/// has committed anything of its own term, must not begin another. Adding and removing, two
-/// additions, two removals.
+/// Ongaro, raft-dev, 10 July 2015: a leader appends a change and is partitioned. Its successor must not start another
+/// change before it has committed an entry of its own term. Covers an addition with a removal, two additions and two
+/// removals.
 #[test]
 fn one_add_one_remove_bug() {
     let promote = || NodeChange::Promote(n(5));
@@ -276,9 +275,9 @@ fn recovered_joint() {
     let mut cluster = Cluster::with_states(Arc::new(base), &Config::default(), 5, disks, &[0; 5]);
     cluster.timeout(n(1));
     while cluster.status(n(1)).role != RoleKind::Leader {
-        assert!(small_step(&mut cluster), "it is elected by both halves");
+        assert!(small_step(&mut cluster), "node 1 is elected by both halves");
     }
-    // Now only the new half is reached.
+    // Now only the new half is reachable.
     part(&mut cluster, &[1], &[2, 3]);
     cluster.network.retain(|it| it.to.get() > 3 || it.from.get() > 3);
     for _ in 0..200 {
@@ -286,7 +285,7 @@ fn recovered_joint() {
     }
     let status = cluster.status(n(1));
     assert_eq!((status.commit, status.membership_at), (LogIndex(0), LogIndex(2)));
-    assert_eq!(status.last.index, LogIndex(3), "its own first entry, and not the second step");
+    assert_eq!(status.last.index, LogIndex(3), "the no-op is appended, but not the second step");
     cluster.cut.clear();
     run(&mut cluster, 1_000);
     works_with(&mut cluster, &[1, 4, 5]);
@@ -301,8 +300,8 @@ fn config_entry(term: u64, index: u64, membership: &Membership) -> Entry {
     Entry { pos, body: Body::Config(Arc::new(membership.clone())) }
 }
 
-/// scylladb PR#30936: see also `membership_follows_the_log_forward_and_back` in `paper.rs`. Here the
-/// node has none below those that are taken back, since it joined.
+/// scylladb PR#30936; see also `membership_follows_append_and_truncation` in `paper.rs`. Here the node has joined, so
+/// it has no membership below the truncated ones.
 #[test]
 fn two_configs_truncated() {
     let mut cluster = led(3);
@@ -321,18 +320,22 @@ fn two_configs_truncated() {
         cluster.input(id, raft_core::Input::Message(envelope));
     };
     let memberships = [config_entry(2, 1, &voters(4)), config_entry(2, 2, &voters(5))];
-    // These messages are made up: whom they name as leaders never led, and nobody checks acks.
+    // These messages are synthetic: their senders never led, so the acknowledgements are dropped.
     cluster.cut.extend((1..=3).map(|to| (id, n(to))));
     say(&mut cluster, 2, LogPos::default(), &memberships);
     assert_eq!(*cluster.status(id).membership, *voters(5));
     let noop = Entry { pos: LogPos { term: Term(3), index: LogIndex(1) }, body: Body::Noop };
     say(&mut cluster, 3, LogPos::default(), &[noop]);
-    assert_eq!(*cluster.status(id).membership, Membership::unknown(), "as before it received any");
+    assert_eq!(*cluster.status(id).membership, Membership::unknown(), "back to no membership");
     run(&mut cluster, 2_000);
-    assert_eq!(cluster.status(id).counters.pre_elections, 0, "so it never stands");
+    assert_eq!(
+        cluster.status(id).counters.pre_elections,
+        0,
+        "a node without a membership never campaigns"
+    );
 }
 
-/// With writes under way; the leader is removed, or replaced by a learner.
+/// The leader is removed, or replaced by a learner, while writes are in flight.
 #[test]
 fn self_removal_and_replace_leader() {
     for replace in [false, true] {
@@ -348,15 +351,15 @@ fn self_removal_and_replace_leader() {
         let after: Vec<Ticket> = (0..3).map(|_| write(&mut cluster, n(1))).collect();
         let hands_over = |it: &raft_core::Envelope| matches!(it.msg, Message::TimeoutNow { .. });
         while !cluster.network.iter().any(hands_over) {
-            assert!(small_step(&mut cluster), "it hands over");
+            assert!(small_step(&mut cluster), "the leader starts a transfer");
         }
-        assert_eq!(cluster.node(n(1)).removed, None, "a driver that stops must not swallow that");
+        assert_eq!(cluster.node(n(1)).removed, None, "`Removed` must not precede the `TimeoutNow`");
         run(&mut cluster, 1_000);
         assert_eq!(end(&cluster, ticket), DONE);
         for write in before.into_iter().chain(after) {
             assert_eq!(end(&cluster, write), Some(End::Applied), "no write is lost");
         }
-        // The word that it may stop comes after what others still need of it.
+        // `Removed` is emitted only after the last `Apply`.
         let journal = &cluster.journal;
         let place = |wanted: fn(&Effect) -> bool| {
             journal.iter().rposition(|(id, effect)| *id == n(1) && wanted(effect))
@@ -366,14 +369,14 @@ fn self_removal_and_replace_leader() {
         assert!(told.is_some() && applied < told, "{applied:?} {told:?}");
         let elections: u64 =
             cluster.ids().iter().map(|id| cluster.status(*id).counters.elections).sum();
-        assert_eq!(elections, 2, "the first, and one hand-over");
+        assert_eq!(elections, 2, "the initial election and one transfer");
         assert!(cluster.node(n(1)).removed.is_some());
         works_with(&mut cluster, if replace { &[2, 3, 4] } else { &[2, 3] });
     }
 }
 
-/// scylladb#10618: {1} becomes {2}; the leader is cut off with the joint membership, stands for
-/// election when it is back, and the change finishes.
+/// scylladb#10618: {1} becomes {2}. The leader is partitioned with the joint membership, campaigns when it returns, and
+/// the change completes.
 #[test]
 fn leader_demotes_self_partitioned() {
     let mut cluster = led(1);
@@ -382,13 +385,13 @@ fn leader_demotes_self_partitioned() {
     let change = MembershipChange(vec![NodeChange::Demote(n(1)), NodeChange::Promote(id)]);
     let ticket = cluster.change(n(1), change);
     run(&mut cluster, 2_000);
-    assert_eq!(cluster.leaders(), [], "neither half alone");
+    assert_eq!(cluster.leaders(), [], "neither half can elect a leader alone");
     assert_eq!(end(&cluster, ticket), Some(End::Reply(Outcome::Unknown)));
     cluster.cut.clear();
     run(&mut cluster, 2_000);
     works_with(&mut cluster, &[2]);
     assert!(cluster.status(id).membership.learners().contains(&n(1)));
-    assert_eq!(cluster.node(n(1)).removed, None, "it was not removed");
+    assert_eq!(cluster.node(n(1)).removed, None, "node 1 was demoted, not removed");
 }
 
 /// Thesis §4.2.2: only the removed leader has the last step in its log. Its vote is still needed, and
@@ -409,8 +412,8 @@ fn removed_leader_leads_again_while_its_removal_is_not_committed() {
     assert!(cluster.node(n(1)).removed.is_some());
 }
 
-/// The other voter is in the next term already, without a vote in it, and has the shorter log. It can
-/// neither win nor refuse, so its pre-vote has to count as it is.
+/// The other voter is already in the next term, has not voted in it, and has the shorter log. It can neither win nor
+/// reject, so its pre-vote must count.
 #[test]
 fn trial_vote_of_a_node_that_is_a_term_ahead_counts() {
     let ahead = Disk { log: log_of(&[1]), ballot: ballot(2), ..Disk::default() };
@@ -418,12 +421,12 @@ fn trial_vote_of_a_node_that_is_a_term_ahead_counts() {
     let disks = vec![behind, ahead];
     let mut cluster = Cluster::with_states(voters(2), &Config::default(), 5, disks, &[0, 0]);
     run(&mut cluster, 3_000);
-    assert_eq!(cluster.leaders(), [n(1)], "only it can win");
-    assert_eq!(cluster.status(n(1)).ballot.term, Term(2), "in the term that it asked for");
+    assert_eq!(cluster.leaders(), [n(1)], "only node 1 can win");
+    assert_eq!(cluster.status(n(1)).ballot.term, Term(2), "in the requested term");
 }
 
-/// The survivor leads; the one that leaves is alive, or dies after each small step. Then either the
-/// change finishes, or nobody leads until it is back, since the old majority needs it.
+/// The remaining node leads, and the departing node crashes after each possible step. Either the change completes, or
+/// there is no leader until that node returns, since the old majority needs it.
 #[test]
 fn two_member_shrink() {
     let mut finished = 0;
@@ -453,10 +456,14 @@ fn two_member_shrink() {
     cluster.crash(n(2), 0);
     cluster.now = cluster.now.after(Duration::from_millis(301));
     let ticket = cluster.change(n(1), NodeChange::Remove(n(2)));
-    assert_eq!(end(&cluster, ticket), refused(ChangeError::NoQuorum), "it could not finish");
+    assert_eq!(
+        end(&cluster, ticket),
+        refused(ChangeError::NoQuorum),
+        "the change could not complete"
+    );
 }
 
-/// Whether the change was kept: a crash of the leaver may also have taken back nothing at all.
+/// Returns whether the change is still in node 1's log.
 fn is_change_kept(cluster: &Cluster) -> bool {
     cluster.node(n(1)).written.iter().any(|entry| matches!(entry.body, Body::Config(_)))
 }
@@ -473,7 +480,7 @@ fn dead_learner_never_promoted() {
     let ticket = cluster.change(n(1), NodeChange::Promote(id));
     assert_eq!(end(&cluster, ticket), refused(ChangeError::LearnerSilent(id)));
     cluster.cut.clear();
-    // It answers, but has had no time to show that it keeps up.
+    // The learner responds, but has had no time to show that it keeps up.
     let mut behind = None;
     for _ in 0..500 {
         let ticket = cluster.change(n(1), NodeChange::Promote(id));
@@ -505,7 +512,7 @@ fn learner_that_stops_keeping_up_is_not_promoted() {
     let mut cluster = led(3);
     let id = learner(&mut cluster, n(1));
     assert!(cluster.status(n(1)).peers.iter().any(|peer| peer.id == id && peer.is_caught_up));
-    // It answers heartbeats, but none of its writes ends.
+    // The learner responds to heartbeats, but none of its writes completes.
     for round in 0..40 {
         if round % 8 == 0 {
             write(&mut cluster, n(1));
@@ -572,7 +579,7 @@ fn joint_partition_either_half() {
         }
         part(&mut cluster, &[1, 2, 3], &[4, 5, 6]);
         run(&mut cluster, 3_000);
-        assert_eq!(cluster.leaders(), [], "half a majority elects nobody");
+        assert_eq!(cluster.leaders(), [], "one half cannot elect a leader");
         assert_eq!(end(&cluster, ticket), Some(End::Reply(Outcome::Unknown)));
         for id in cluster.ids() {
             assert!(cluster.status(id).commit <= commit, "{id} commits with one half");
@@ -583,7 +590,7 @@ fn joint_partition_either_half() {
     }
 }
 
-/// scylladb PR#29226: who is being demoted counts for reads as it does for commits.
+/// scylladb PR#29226: an outgoing voter counts for reads as it does for commits.
 #[test]
 fn read_in_a_joint_membership_needs_both_halves() {
     let mut cluster = led(3);
@@ -654,7 +661,7 @@ fn crash_every_step_of_change() {
     assert!(steps > 60, "the whole change took {steps} steps");
 }
 
-/// camunda#57386: the one that is removed may be needed again if its removal is taken back.
+/// camunda#57386: the removed node may be needed again if its removal is rolled back.
 #[test]
 fn removed_node_receives_the_log_until_its_removal_commits() {
     let mut cluster = led(3);
@@ -673,10 +680,10 @@ fn removed_node_receives_the_log_until_its_removal_commits() {
     run(&mut cluster, 200);
     assert_eq!(end(&cluster, ticket), DONE);
     assert!(cluster.status(n(1)).peers.iter().all(|peer| peer.id != n(3)));
-    assert!(cluster.node(n(3)).removed.is_some(), "it is told at once");
+    assert!(cluster.node(n(3)).removed.is_some(), "the removed node is notified immediately");
 }
 
-/// etcd#4246: with the last other voter gone, what waited for it is committed.
+/// etcd#4246: removing the only other voter commits the entries that were waiting for it.
 #[test]
 fn commit_is_looked_at_again_when_the_voters_become_fewer() {
     let mut cluster = led(2);

@@ -1,6 +1,6 @@
-//! A test of the tests: with any of the known bugs of `mutants/mutants.patch` in the core, some of them have to fail.
+//! Mutation testing: for each known bug in `mutants/mutants.patch`, at least one test must fail.
 //!
-//! `mutants/run` puts the bugs into a copy of the sources and runs them there.
+//! `mutants/run` applies the patch to a copy of the sources and runs the tests there.
 
 use std::{
     env,
@@ -9,10 +9,10 @@ use std::{
     process::{Command, Stdio},
 };
 
-/// Names the bug that is active in this process.
+/// The environment variable that names the active mutant.
 const ACTIVE: &str = "MUTANT";
 
-/// Lists all bugs. Only set where they are in the sources.
+/// The environment variable that lists all mutants. Set only when the patch is applied.
 const ALL: &str = "MUTANTS";
 
 #[test]
@@ -29,10 +29,13 @@ fn patch_with_the_mutants_fits_the_sources() {
         .output()
         .expect("git is installed");
     let errors = String::from_utf8_lossy(&checked.stderr);
-    assert!(checked.status.success(), "{errors}raft-core/tests/mutants/run says how to renew it");
+    assert!(
+        checked.status.success(),
+        "{errors}raft-core/tests/mutants/run explains how to regenerate the patch"
+    );
 }
 
-/// The first of all tests that fails with this bug, or without any.
+/// Runs all tests with `mutant` active, if any, and returns the first that fails.
 fn first_failure(mutant: Option<&str>) -> Option<String> {
     let program = env::current_exe().expect("a test program has a path");
     let mut run = Command::new(program)
@@ -41,21 +44,21 @@ fn first_failure(mutant: Option<&str>) -> Option<String> {
         .stderr(Stdio::null())
         .spawn()
         .expect("the test program starts");
-    let lines = BufReader::new(run.stdout.take().expect("it is piped")).lines();
+    let lines = BufReader::new(run.stdout.take().expect("stdout is piped")).lines();
     let failed = lines.map_while(Result::ok).find_map(|line| {
         line.strip_prefix("test ")?.strip_suffix(" ... FAILED").map(str::to_owned)
     });
-    // Other tests may still run, and with the bug they may never end.
-    run.kill().expect("it is this test's own");
-    run.wait().expect("it has ended");
+    // Other tests may still be running, and the mutant may make them hang.
+    run.kill().expect("the child can be killed");
+    run.wait().expect("the child has exited");
     failed
 }
 
 #[test]
-#[ignore = "needs the bugs in the sources: start it with tests/mutants/run"]
+#[ignore = "needs the mutants patch: run it with tests/mutants/run"]
 fn every_mutant_is_killed() {
-    let mutants = env::var(ALL).expect("tests/mutants/run lists the bugs");
-    assert_eq!(first_failure(None), None, "all tests pass without a bug");
+    let mutants = env::var(ALL).expect("tests/mutants/run lists the mutants");
+    assert_eq!(first_failure(None), None, "all tests pass without a mutant");
     let mut survivors = Vec::new();
     for mutant in mutants.split_whitespace() {
         match first_failure(Some(mutant)) {
@@ -63,5 +66,5 @@ fn every_mutant_is_killed() {
             None => survivors.push(mutant),
         }
     }
-    assert!(!mutants.is_empty() && survivors.is_empty(), "no test notices {survivors:?}");
+    assert!(!mutants.is_empty() && survivors.is_empty(), "no test kills {survivors:?}");
 }

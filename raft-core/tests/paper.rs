@@ -61,7 +61,7 @@ fn append(prev: LogPos, entries: &[Entry], commit: u64) -> Message {
     }
 }
 
-/// The answers to a vote request that are in flight from `from`.
+/// Takes the results of the vote responses in flight from `from`.
 fn answers(cluster: &mut Cluster, from: u64) -> Vec<bool> {
     cluster.persist(n(from), usize::MAX);
     let answers = cluster
@@ -80,7 +80,7 @@ fn commands(count: usize) -> Vec<Bytes> {
     (0..count).map(|at| Bytes::from(format!("command {at}"))).collect()
 }
 
-/// §5.1: a node starts as a follower, whatever it was before.
+/// §5.1: a node starts as a follower, regardless of its previous role.
 #[test]
 fn node_starts_as_follower() {
     let mut cluster = led(3);
@@ -90,7 +90,7 @@ fn node_starts_as_follower() {
     assert_eq!(cluster.status(n(1)).ballot, Ballot { term: Term(1), voted_for: Some(n(1)) });
 }
 
-/// §5.1: a leader or candidate that hears of a higher term from a leader becomes a follower in it.
+/// §5.1: a leader or candidate that receives an append with a higher term becomes a follower in that term.
 #[test]
 fn append_of_a_higher_term_makes_anyone_a_follower_of_it() {
     let mut cluster = led(3);
@@ -102,7 +102,7 @@ fn append_of_a_higher_term_makes_anyone_a_follower_of_it() {
     );
 }
 
-/// §5.1: a message of an old term is refused, and the answer carries the current term.
+/// §5.1: a message with a stale term is rejected, and the response carries the current term.
 #[test]
 fn append_of_an_old_term_is_refused_with_the_current_one() {
     let mut cluster = cluster_of(vec![disk(&[], 4), disk(&[], 4), disk(&[], 4)]);
@@ -114,7 +114,7 @@ fn append_of_an_old_term_is_refused_with_the_current_one() {
     assert_eq!(cluster.status(n(1)).leader, None);
 }
 
-/// §5.2: a message of an old term does not put off an election.
+/// §5.2: a message with a stale term does not postpone an election.
 #[test]
 fn append_of_an_old_term_does_not_reset_the_election_timer() {
     let mut cluster = cluster_of(vec![disk(&[], 4), disk(&[], 4), disk(&[], 4)]);
@@ -124,19 +124,19 @@ fn append_of_an_old_term_does_not_reset_the_election_timer() {
     assert_eq!(cluster.node(n(1)).raft.as_ref().unwrap().deadline(), before);
 }
 
-/// §5.2: a follower that hears nothing for an election timeout stands for election.
+/// §5.2: a follower campaigns after an election timeout without a leader.
 #[test]
 fn follower_without_leader_stands_for_election_and_votes_for_itself() {
     let mut cluster = fresh(3);
     cluster.timeout(n(1));
     assert_eq!(cluster.status(n(1)).role, RoleKind::PreCandidate);
-    assert_eq!(cluster.status(n(1)).ballot.term, Term(0), "a trial raises no term");
+    assert_eq!(cluster.status(n(1)).ballot.term, Term(0), "a pre-vote raises no term");
     cluster.settle();
     assert_eq!(cluster.status(n(1)).ballot, Ballot { term: Term(1), voted_for: Some(n(1)) });
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader);
 }
 
-/// §5.2: heartbeats keep followers followers.
+/// §5.2: heartbeats prevent elections.
 #[test]
 fn heartbeats_keep_the_leader_in_place() {
     let mut cluster = led(4);
@@ -146,8 +146,8 @@ fn heartbeats_keep_the_leader_in_place() {
     assert!(cluster.ids().iter().all(|id| cluster.status(*id).ballot.term == Term(1)));
 }
 
-/// §5.2: a node votes for at most one candidate in a term, first come, first served; asked again by
-/// the same one it answers the same.
+/// §5.2: a node votes for at most one candidate per term, first come, first served. A retry from the same candidate
+/// gets the same response.
 #[test]
 fn node_votes_once_in_a_term_and_repeats_its_answer() {
     let mut cluster = fresh(3);
@@ -160,7 +160,7 @@ fn node_votes_once_in_a_term_and_repeats_its_answer() {
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
     say(&mut cluster, 3, 1, 1, vote(pos(0, 0)));
-    assert_eq!(answers(&mut cluster, 1), [false], "the vote is remembered over a restart");
+    assert_eq!(answers(&mut cluster, 1), [false], "the vote survives a restart");
 }
 
 /// §5.2: becoming a follower of the leader of the same term keeps the vote.
@@ -172,7 +172,7 @@ fn vote_is_kept_when_a_leader_of_the_term_appears() {
     assert_eq!(cluster.status(n(1)).ballot.voted_for, Some(n(2)));
 }
 
-/// §5.2: a candidate that hears from the leader of its term gives in.
+/// §5.2: a candidate steps down when it hears from the leader of its term.
 #[test]
 fn candidate_becomes_follower_when_another_leads_its_term() {
     let mut cluster = fresh(3);
@@ -203,7 +203,7 @@ fn election_timeouts_are_spread_over_their_range() {
     assert!((60..140).contains(&early), "{early} of 200 in the first half");
 }
 
-/// §5.3: a follower refuses entries whose predecessor it lacks or has with another term.
+/// §5.3: a follower rejects entries whose predecessor is missing or has a different term.
 #[test]
 fn follower_rejects_append_when_previous_term_differs() {
     let mut cluster = cluster_of(vec![disk(&[1, 1, 2], 3), disk(&[], 3), disk(&[], 3)]);
@@ -215,20 +215,24 @@ fn follower_rejects_append_when_previous_term_differs() {
         };
         assert_eq!(got, hint, "after {prev:?}");
     }
-    assert_eq!(cluster.status(n(1)).last, pos(2, 3), "a refusal removes nothing");
+    assert_eq!(cluster.status(n(1)).last, pos(2, 3), "a rejection removes nothing");
 }
 
-/// §5.3: a conflicting entry and all that follow it are removed, matching ones stay.
+/// §5.3: a conflicting entry and all that follow it are removed; matching entries are kept.
 #[test]
 fn follower_cuts_its_log_at_the_first_conflict_only() {
     let mut cluster = cluster_of(vec![disk(&[1, 1, 2, 2], 3), disk(&[1, 1, 3], 3), disk(&[], 3)]);
     let entries = log_of(&[1, 1, 3]);
     say(&mut cluster, 2, 1, 3, append(pos(0, 0), &entries[..2], 0));
-    assert_eq!(cluster.status(n(1)).last, pos(2, 4), "matching entries cut nothing");
+    assert_eq!(cluster.status(n(1)).last, pos(2, 4), "matching entries truncate nothing");
     say(&mut cluster, 2, 1, 3, append(pos(1, 1), &entries[1..], 0));
     assert_eq!(cluster.status(n(1)).last, pos(3, 3));
     let Some(Write::Unit(op)) = cluster.node(n(1)).writes.back() else { panic!("no write") };
-    assert_eq!((op.truncate_from, op.append.len()), (Some(LogIndex(3)), 1), "one unit does both");
+    assert_eq!(
+        (op.truncate_from, op.append.len()),
+        (Some(LogIndex(3)), 1),
+        "one write truncates and appends"
+    );
 }
 
 /// §5.3: the commit index follows the leader's, but only as far as the message shows the logs to match.
@@ -242,7 +246,7 @@ fn follower_commits_no_further_than_the_message_reaches() {
     assert_eq!(cluster.status(n(1)).commit, LogIndex(1));
 }
 
-/// §5.3: a leader that asks to overwrite what is committed has forked the log: the node stops.
+/// §5.3: a leader that tries to overwrite a committed entry has forked the log, so the node halts.
 #[test]
 fn committed_entry_is_never_removed_and_the_node_stops_instead() {
     let mut cluster = led(3);
@@ -262,7 +266,7 @@ fn committed_entry_is_never_removed_and_the_node_stops_instead() {
     assert_eq!(raft.status().role, RoleKind::Halted);
 }
 
-/// §5.3: replication is repeated until every follower has everything.
+/// §5.3: replication is retried until every follower has all entries.
 #[test]
 fn follower_that_was_away_catches_up() {
     let mut cluster = led(3);
@@ -278,8 +282,7 @@ fn follower_that_was_away_catches_up() {
     assert_eq!(cluster.node(n(3)).state, cluster.node(n(1)).state);
 }
 
-/// §5.4.1: a vote is refused to a candidate whose log is less up to date: by the last term, then by
-/// the length.
+/// §5.4.1: a candidate whose log is less up to date, by last term and then by length, gets no vote.
 #[test]
 fn vote_goes_only_to_a_log_at_least_as_up_to_date() {
     for (last, granted) in [
@@ -296,7 +299,7 @@ fn vote_goes_only_to_a_log_at_least_as_up_to_date() {
     }
 }
 
-/// §5.4.2: an entry of an older term is not committed by counting its copies.
+/// §5.4.2: an entry of an older term is not committed by counting replicas.
 #[test]
 fn leader_commits_old_entries_only_under_one_of_its_own_term() {
     let mut cluster = cluster_of(vec![disk(&[1, 1], 1), disk(&[1, 1], 1), disk(&[1, 1], 1)]);
@@ -323,8 +326,8 @@ fn leader_commits_old_entries_only_under_one_of_its_own_term() {
     assert_eq!(cluster.status(n(1)).commit, LogIndex(3));
 }
 
-/// §5.4.3, thesis §10.2.1: the leader counts itself only as far as its own disk has it, but the
-/// others can commit without it; nothing is applied before it is durable here.
+/// §5.4.3, thesis §10.2.1: the leader counts itself only up to its durable index, but the others can commit without it.
+/// It applies no entry before that entry is locally durable.
 #[test]
 fn entry_can_commit_before_the_leader_has_it_on_disk_but_is_not_applied_there() {
     let mut cluster = led(3);
@@ -344,7 +347,7 @@ fn entry_can_commit_before_the_leader_has_it_on_disk_but_is_not_applied_there() 
     assert_eq!(cluster.node(n(1)).to_apply.len(), 1);
 }
 
-/// §5.4.3: alone, a leader commits only what is on its disk.
+/// §5.4.3: a sole voter commits only entries that are on its disk.
 #[test]
 fn single_node_commits_nothing_before_its_own_disk_has_it() {
     let mut cluster = led(1);
@@ -355,7 +358,7 @@ fn single_node_commits_nothing_before_its_own_disk_has_it() {
     assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied));
 }
 
-/// §5.5: a lost message is sent again; repeated ones do no harm.
+/// §5.5: lost messages are resent, and duplicates are harmless.
 #[test]
 fn every_message_may_come_twice() {
     let mut cluster = fresh(3);
@@ -374,8 +377,8 @@ fn every_message_may_come_twice() {
     assert_eq!(cluster.status(n(1)).commit, LogIndex(1));
 }
 
-/// §6, thesis §4.2.3: who has heard from a leader within the election timeout ignores requests for
-/// votes, even of a higher term; and so does the leader.
+/// §6, thesis §4.2.3: the leader, and any node that has heard from it within the election timeout, ignore vote
+/// requests, even with a higher term.
 #[test]
 fn requests_for_votes_are_ignored_while_a_leader_is_heard() {
     let mut cluster = led(3);
@@ -389,8 +392,8 @@ fn requests_for_votes_are_ignored_while_a_leader_is_heard() {
     assert_eq!(answers(&mut cluster, 2), [true]);
 }
 
-/// Thesis §4.2.3: the known leader itself is not refused: if it asks, it has given up its place, and
-/// nobody needs to wait out its last heartbeat.
+/// Thesis §4.2.3: stickiness does not apply to the known leader itself. If it requests a vote, it has stepped down, so
+/// there is no need to wait out its last heartbeat.
 #[test]
 fn leader_that_lost_its_place_is_granted_a_trial_at_once() {
     let mut cluster = led(3);
@@ -402,14 +405,17 @@ fn leader_that_lost_its_place_is_granted_a_trial_at_once() {
     say(&mut cluster, 3, 1, 5, refusal);
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
     cluster.timeout(n(1));
-    assert!(cluster.now < heard.after(Config::default().election_min), "it asks in time");
+    assert!(
+        cluster.now < heard.after(Config::default().election_min),
+        "the pre-vote starts within the election timeout"
+    );
     cluster.network.retain(|it| it.to == n(2));
     let asked = cluster.network.pop_front().unwrap();
     cluster.deliver(asked);
     assert_eq!(answers(&mut cluster, 2), [true]);
 }
 
-/// §5.2: a candidacy that ended while its ballot was being written asks nobody any more.
+/// §5.2: a candidacy that ends while its ballot is being written sends no vote requests.
 #[test]
 fn candidacy_that_is_over_asks_for_no_votes() {
     let mut cluster = fresh(3);
@@ -426,13 +432,13 @@ fn candidacy_that_is_over_asks_for_no_votes() {
     assert!(!cluster.network.iter().any(asks), "{:?}", cluster.network);
 }
 
-/// §5.2: a candidate's own vote counts once its ballot is on disk, also when it is alone.
+/// §5.2: a candidate's own vote counts only once its ballot is on disk, even if it is the sole voter.
 #[test]
 fn own_vote_counts_only_when_it_is_durable() {
     let mut cluster = led(1);
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
-    // An earlier write is unfinished when the candidacy begins: its end proves nothing for the vote.
+    // An earlier write is pending when the candidacy starts. Its completion does not make the vote durable.
     say(&mut cluster, 2, 1, 5, vote(pos(0, 0)));
     cluster.timeout(n(1));
     cluster.persist(n(1), 1);
@@ -441,7 +447,7 @@ fn own_vote_counts_only_when_it_is_durable() {
     assert_eq!(cluster.status(n(1)).role, RoleKind::Leader);
 }
 
-/// Thesis §6.4: the answer to a question of an earlier boot answers none of this one.
+/// Thesis §6.4: a response to a request from an earlier boot completes no read of the current boot.
 #[test]
 fn late_answer_to_an_earlier_boot_serves_no_read() {
     let mut cluster = led(3);
@@ -464,13 +470,17 @@ fn late_answer_to_an_earlier_boot_serves_no_read() {
     assert_eq!(cluster.status(n(2)).leader, Some(n(1)));
     let read = cluster.read(n(2));
     cluster.deliver(late);
-    assert_eq!(cluster.checks.outcomes.get(&read), None, "it was asked after the commit of 2");
+    assert_eq!(
+        cluster.checks.outcomes.get(&read),
+        None,
+        "the read started after index 2 was committed"
+    );
     cluster.settle();
     assert_eq!(cluster.checks.outcomes.get(&read), Some(&End::Ready(LogIndex(2))));
 }
 
-/// §6: the latest membership in the log is in force, committed or not, and goes when its entry goes,
-/// however many are stacked.
+/// §6: the latest membership in the log is effective, committed or not. Truncation rolls back any number of
+/// memberships.
 #[test]
 fn membership_follows_the_log_forward_and_back() {
     let with = |count: u64| Entry { pos: pos(1, count), body: Body::Config(voters(count)) };
@@ -486,14 +496,18 @@ fn membership_follows_the_log_forward_and_back() {
     first.log = log;
     let disks = vec![first, disk(&[1], 2), disk(&[1], 2), disk(&[1], 2)];
     let mut cluster = Cluster::with_states(base.clone(), &Config::default(), 3, disks, &[0; 4]);
-    assert_eq!(*cluster.status(n(1)).membership, *voters(3), "it is taken from the disk");
+    assert_eq!(*cluster.status(n(1)).membership, *voters(3), "recovered from disk");
     let entry = Entry { pos: pos(2, 2), body: Body::Noop };
     say(&mut cluster, 2, 1, 2, append(pos(1, 1), &[entry], 0));
     assert_eq!(*cluster.status(n(1)).membership, *base, "both are rolled back at once");
     assert_eq!(cluster.status(n(1)).membership_at, LogIndex(0));
     let entry = Entry { pos: pos(2, 3), body: Body::Config(voters(4)) };
     say(&mut cluster, 2, 1, 2, append(pos(2, 2), &[entry], 0));
-    assert_eq!(*cluster.status(n(1)).membership, *voters(4), "a new one holds on append");
+    assert_eq!(
+        *cluster.status(n(1)).membership,
+        *voters(4),
+        "a new membership takes effect on append"
+    );
 }
 
 /// §6: an election in a joint membership needs a majority of both halves.
@@ -521,8 +535,8 @@ fn joint_membership_elects_only_with_both_halves() {
     assert_eq!(cluster.leaders().len(), 1, "a majority of both");
 }
 
-/// Thesis §4.2.1: a learner follows but never stands for election; asked for its vote, it answers,
-/// since the asker may know a newer membership.
+/// Thesis §4.2.1: a learner never campaigns, but it responds to vote requests, since the candidate may know a newer
+/// membership.
 #[test]
 fn learner_never_campaigns_but_votes_when_asked() {
     let nodes = (1..=2).map(|id| (n(id), NodeInfo::default())).collect();
@@ -537,7 +551,7 @@ fn learner_never_campaigns_but_votes_when_asked() {
     assert_eq!(answers(&mut cluster, 2), [true]);
 }
 
-/// Thesis §6.2: a leader that no quorum answers for an election timeout steps down.
+/// Thesis §6.2: a leader steps down after an election timeout without a response from a quorum.
 #[test]
 fn leader_without_a_quorum_steps_down_and_falls_silent() {
     let mut cluster = led(3);
@@ -552,7 +566,10 @@ fn leader_without_a_quorum_steps_down_and_falls_silent() {
     while cluster.status(n(1)).role == RoleKind::Leader {
         cluster.timeout(n(1));
     }
-    assert!(cluster.now.since(started) <= 2 * Config::default().election_min, "it took too long");
+    assert!(
+        cluster.now.since(started) <= 2 * Config::default().election_min,
+        "stepping down took too long"
+    );
     assert_eq!(cluster.status(n(1)).counters.quorum_lost, 1);
     assert!(matches!(
         cluster.checks.outcomes.get(&ticket),
@@ -561,14 +578,14 @@ fn leader_without_a_quorum_steps_down_and_falls_silent() {
     assert!(matches!(cluster.checks.outcomes.get(&read), Some(End::Reply(_))));
 }
 
-/// §8: a new leader begins with an empty entry of its own term.
+/// §8: a new leader starts by appending a no-op entry.
 #[test]
 fn leader_begins_with_an_empty_entry() {
     let cluster = led(3);
     assert_eq!(cluster.node(n(1)).written, [Entry { pos: pos(1, 1), body: Body::Noop }]);
 }
 
-/// §8, thesis §6.4: a read is served only after a quorum has answered a message sent after it.
+/// §8, thesis §6.4: a read is served only after a quorum has acknowledged a message sent after it.
 #[test]
 fn read_waits_for_a_quorum_to_confirm_the_leader() {
     let mut cluster = led(3);
@@ -578,7 +595,7 @@ fn read_waits_for_a_quorum_to_confirm_the_leader() {
     assert_eq!(cluster.checks.outcomes.get(&read), Some(&End::Ready(LogIndex(1))));
 }
 
-/// Thesis §6.4: reads at a follower go to the leader as one question, whatever their number.
+/// Thesis §6.4: a follower batches any number of reads into one read index request.
 #[test]
 fn reads_of_a_follower_are_asked_about_together() {
     let mut cluster = led(3);
@@ -594,7 +611,7 @@ fn reads_of_a_follower_are_asked_about_together() {
     }
 }
 
-/// Thesis §6.4: a question without an answer is given up, so no read waits for ever.
+/// Thesis §6.4: a read index request times out, so no read waits forever.
 #[test]
 fn read_of_a_follower_ends_when_no_answer_comes() {
     let mut cluster = led(3);
@@ -607,7 +624,7 @@ fn read_of_a_follower_ends_when_no_answer_comes() {
     assert_eq!(end, Some(&End::Reply(no_quorum)));
 }
 
-/// Thesis §9.6: a trial changes nothing at the one who is asked.
+/// Thesis §9.6: a pre-vote changes no state on the voter.
 #[test]
 fn pre_vote_changes_nothing_at_the_voter() {
     let mut cluster = fresh(3);
@@ -619,7 +636,7 @@ fn pre_vote_changes_nothing_at_the_voter() {
     assert_eq!(cluster.node(n(1)).raft.as_ref().unwrap().deadline(), deadline);
 }
 
-/// Thesis §9.6: a refusal with a higher term is adopted from a member, and from nobody else.
+/// Thesis §9.6: the higher term of a rejection is adopted only from a member.
 #[test]
 fn refusal_raises_the_term_only_when_a_member_sends_it() {
     let refusal = Message::VoteReply { kind: VoteKind::Pre, granted: false, asked: Term(1) };
@@ -633,7 +650,11 @@ fn refusal_raises_the_term_only_when_a_member_sends_it() {
     let mut cluster = fresh(5);
     cluster.timeout(n(1));
     say(&mut cluster, 2, 1, 8, granted);
-    assert_eq!(cluster.status(n(1)).ballot.term, Term(0), "a granted trial never raises it");
+    assert_eq!(
+        cluster.status(n(1)).ballot.term,
+        Term(0),
+        "a granted pre-vote never raises the term"
+    );
 }
 
 /// Thesis §10.2.1: the leader sends entries before its own disk has them.
@@ -645,8 +666,7 @@ fn leader_sends_before_its_own_disk_is_done() {
     assert_eq!(cluster.network.len(), 2);
 }
 
-/// Thesis §10.2.2: one flush gives one write and one message for each follower, however many
-/// proposals came.
+/// Thesis §10.2.2: one flush emits one write and one message per follower for any number of proposals.
 #[test]
 fn thousand_proposals_cost_one_write_and_one_message_for_each_follower() {
     let mut cluster = led(4);
@@ -661,7 +681,7 @@ fn thousand_proposals_cost_one_write_and_one_message_for_each_follower() {
     assert_eq!(cluster.status(n(4)).applied, LogIndex(1_001));
 }
 
-/// Thesis §10.2.2: the window bounds what is unanswered, in messages and in bytes.
+/// Thesis §10.2.2: the window bounds the messages and bytes in flight.
 #[test]
 fn window_bounds_unanswered_messages_and_bytes() {
     for (messages, bytes, expected) in [(3, 1 << 20, 3), (64, 500, 5)] {
@@ -682,8 +702,8 @@ fn window_bounds_unanswered_messages_and_bytes() {
     }
 }
 
-/// A leader whose disk stalls says nothing at all, so the others replace it; it cannot win again
-/// while the disk stalls, since votes are asked for only after its ballot is durable.
+/// A leader whose disk stalls stops sending, so the others replace it. It cannot be re-elected during the stall, since
+/// it requests votes only after its ballot is durable.
 #[test]
 fn leader_with_a_stalled_disk_falls_silent() {
     let mut cluster = led(3);
@@ -705,7 +725,7 @@ fn leader_with_a_stalled_disk_falls_silent() {
 fn slow_disk_of_a_follower_does_not_hold_back_reads() {
     let mut cluster = led(3);
     cluster.crash(n(3), 0);
-    // Both leave in one message: its entries wait for the follower's disk, its read number does not.
+    // Both go out in one message. The entries wait for the follower's disk, but the read round does not.
     let proposal = cluster.ticket(n(1), true);
     cluster.step(n(1), Input::Propose { ticket: proposal, commands: commands(1) });
     let read = cluster.read(n(1));
@@ -718,7 +738,7 @@ fn slow_disk_of_a_follower_does_not_hold_back_reads() {
     assert_eq!(cluster.checks.outcomes.get(&read), Some(&End::Ready(LogIndex(1))));
 }
 
-/// Bytes above the applied index are limited over terms: a new leader counts what it inherits.
+/// The limit on unapplied bytes spans terms: a new leader counts the entries it inherits.
 #[test]
 fn limit_of_unapplied_bytes_holds_across_terms() {
     let config = Config { max_unapplied_bytes: 1_000, ..Config::default() };
@@ -738,7 +758,7 @@ fn limit_of_unapplied_bytes_holds_across_terms() {
     assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied));
 }
 
-/// Memory holds no more of the log than the limit, and old entries are loaded for whoever needs them.
+/// The in-memory log stays within its limit, and evicted entries are loaded on demand.
 #[test]
 fn old_entries_leave_memory_and_are_loaded_for_a_late_follower() {
     let config = Config { max_tail_bytes: 2_000, max_append_bytes: 500, ..Config::default() };

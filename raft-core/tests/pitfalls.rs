@@ -1,4 +1,4 @@
-//! `PITFALLS.md` cannot rot: every pitfall and every scenario has its row, and every test named there exists.
+//! Keeps `PITFALLS.md` current: every pitfall and scenario has a row, and every test named there exists.
 
 use std::{
     collections::BTreeMap,
@@ -6,27 +6,27 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// How many pitfalls there are, and how many scenarios.
+/// The number of pitfalls and the number of scenarios.
 const ROWS: [usize; 2] = [97, 66];
 
 fn crate_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The rows of the tables in one part of the text: number, and the tests in the last column.
+/// Returns the number of each table row in `text` and the tests in its last column.
 fn rows(text: &str) -> Vec<(usize, Vec<String>)> {
     let mut rows = Vec::new();
     for line in text.lines().filter(|line| line.starts_with("| ")) {
         let columns: Vec<&str> = line.trim_matches('|').split(" | ").map(str::trim).collect();
         let Ok(number) = columns[0].parse() else { continue };
-        assert_eq!(columns.len(), 4, "number, two of text, tests: {line}");
+        assert_eq!(columns.len(), 4, "expected a number, two text columns and the tests: {line}");
         let tests = columns[3].split("<br>").map(|test| test.trim().trim_matches('`').to_owned());
         rows.push((number, tests.collect()));
     }
     rows
 }
 
-/// Whether `text` has a test of this name: a function behind an attribute that makes it one.
+/// Returns whether `text` defines a function `name` with a test attribute.
 fn has_test(text: &str, name: &str) -> bool {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let heads = [format!("fn {name}("), format!("async fn {name}(")];
@@ -54,14 +54,14 @@ fn every_pitfall_and_scenario_has_its_row_and_every_test_named_there_exists() {
             let text = files.entry(file.to_owned()).or_insert_with(|| {
                 fs::read_to_string(crate_dir().join(Path::new(file))).unwrap_or_default()
             });
-            // Every transcript is played by the test of its name.
+            // Every transcript is run by the test of its name.
             let is_transcript = name.is_empty() && file.starts_with("tests/transcripts/");
             if text.is_empty() || !(is_transcript || has_test(text, name)) {
                 missing.push(format!("{number}: {test}"));
             }
         }
     }
-    assert!(missing.is_empty(), "not there:\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "missing tests:\n{}", missing.join("\n"));
 }
 
 #[test]

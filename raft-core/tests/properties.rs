@@ -1,7 +1,6 @@
-//! Properties of the parts that can be seen from outside: the quorum function against brute force,
-//! the codec against damage, messages through a serde format. The term runs, the writer and the
-//! count of unapplied bytes have theirs beside them in `src`; that nothing leaves before its write is
-//! durable is I12 of the checks, on every random schedule.
+//! Property tests of the public interface: the quorum function against brute force, the codec against corruption, and
+//! messages through a serde format. The term runs, the writer and the unapplied byte count have unit tests in `src`.
+//! Invariant I12, checked on every random schedule, ensures that no message precedes its write.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -31,7 +30,7 @@ fn joint(old: &BTreeSet<NodeId>, new: &BTreeSet<NodeId>) -> Membership {
         .expect("a valid membership")
 }
 
-/// The largest value that a majority of `set` has reached, by trying them all.
+/// Returns the largest value that a majority of `set` has reached, by exhaustive search.
 fn brute_force(set: &BTreeSet<NodeId>, values: &BTreeMap<NodeId, u8>) -> u8 {
     let reached = |value: u8| {
         set.iter().filter(|id| values.get(id).copied().unwrap_or(0) >= value).count() * 2
@@ -40,7 +39,7 @@ fn brute_force(set: &BTreeSet<NodeId>, values: &BTreeMap<NodeId, u8>) -> u8 {
     (0..=u8::MAX).rev().find(|value| reached(*value)).unwrap_or(0)
 }
 
-/// All assignments of 0, 1, 2 to `count` nodes.
+/// Returns all assignments of 0, 1 and 2 to `count` nodes.
 fn assignments(count: u32) -> impl Iterator<Item = BTreeMap<NodeId, u8>> {
     (0..3_u32.pow(count)).map(move |mut code| {
         (1..=u64::from(count))
@@ -75,7 +74,7 @@ fn quorum_value_of_a_joint_membership_needs_both_halves_for_all_pairs_up_to_four
             (0..4).filter(|bit| bits >> bit & 1 == 1).map(|bit| node_id(from + bit)).collect()
         })
     };
-    // Overlapping in full, by half, and not at all.
+    // Fully overlapping, half overlapping, and disjoint.
     for (old_from, new_from) in [(1, 1), (1, 3), (1, 5)] {
         for old in sets(old_from) {
             for new in sets(new_from) {
@@ -229,8 +228,7 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
     ]
 }
 
-/// Every set of voters that can decide, by trying them all: the members of each half that are in
-/// favour are more than half of it.
+/// Returns every quorum as a bit set, by exhaustive search. A quorum has a majority of each half.
 fn deciding_sets(membership: &Membership) -> Vec<u32> {
     let halves: Vec<&BTreeSet<NodeId>> = match membership.voters() {
         Voters::Uniform(voters) => vec![voters],
@@ -244,7 +242,7 @@ fn deciding_sets(membership: &Membership) -> Vec<u32> {
     (0..1 << 10_u32).filter(|bits| decides(*bits)).collect()
 }
 
-/// A uniform membership of 1 to 7 voters and up to 2 learners among the nodes 1 to 9.
+/// Generates a uniform membership of 1 to 7 voters and up to 2 learners among the nodes 1 to 9.
 fn any_uniform() -> impl Strategy<Value = Membership> {
     (proptest::sample::subsequence((1..=7_u64).collect::<Vec<_>>(), 1..=7), 0..=2_u64).prop_map(
         |(voting, learning)| {
@@ -276,7 +274,7 @@ fn any_changes() -> impl Strategy<Value = MembershipChange> {
     proptest::collection::vec(one, 0..5).prop_map(MembershipChange)
 }
 
-/// What a change says about its nodes, one after the other on plain sets.
+/// Applies `change` step by step to plain sets of voters and learners, as a reference model.
 fn by_hand(
     membership: &Membership,
     change: &MembershipChange,
@@ -303,7 +301,7 @@ fn by_hand(
             NodeChange::Promote(id) => (id, learners.remove(&id) && voters.insert(id)),
             NodeChange::Demote(id) => (id, voters.remove(&id) && learners.insert(id)),
             NodeChange::Remove(id) => (id, voters.remove(&id) || learners.remove(&id)),
-            NodeChange::Replace { .. } => unreachable!("taken apart above"),
+            NodeChange::Replace { .. } => unreachable!("flattened above"),
         };
         if !possible || !named.insert(id) {
             return None;
@@ -330,13 +328,13 @@ proptest! {
                 prop_assert_eq!(
                     first.changed_by(&change), Err(ChangeError::Pending { at: LogIndex(0) })
                 );
-                // Who only votes in the old set learns afterwards or is gone.
+                // A node that votes only in the old set becomes a learner later, or is removed.
                 prop_assert!(first.demote_on_leave().is_disjoint(first.learners()));
                 last
             }
             Err(error) => {
                 prop_assert_eq!(error, ChangeError::NotJoint);
-                prop_assert_eq!(before.voters(), first.voters(), "no other set of voters");
+                prop_assert_eq!(before.voters(), first.voters(), "the voters are unchanged");
                 first.clone()
             }
         };
@@ -348,7 +346,7 @@ proptest! {
         for id in before.nodes().keys() {
             prop_assert_eq!(last.is_removed(*id), !last.contains(*id));
         }
-        // Two that may be in force at the same time never decide apart.
+        // The quorums of memberships that can be effective at the same time always intersect.
         for (one, other) in [(&before, &first), (&first, &first), (&first, &last)] {
             let others = deciding_sets(other);
             for bits in deciding_sets(one) {
@@ -386,7 +384,7 @@ proptest! {
             id: one,
             info: NodeInfo { storage_id, ..NodeInfo::default() },
         };
-        let known = refused(&[stored(Some(7))]).expect("it was not known before");
+        let known = refused(&[stored(Some(7))]).expect("the storage id was unknown");
         let other = known.changed_by(&stored(Some(8)).into());
         prop_assert_eq!(other, Err(ChangeError::OtherStorage(one)));
     }
@@ -400,7 +398,7 @@ fn unknown_kinds_forms_and_fields_are_a_newer_program_s_and_missing_bytes_are_no
     };
     let noop = entries(Body::Noop);
     let config = entries(Body::Config(voters(1)));
-    // Term, index, kind, length; then of a membership the highest id and its form.
+    // The layout is term, index, kind and length, followed for a membership by the highest id and the form.
     let cases = [
         (&noop, 16, 4, true),
         (&noop, 16, 0, false),
@@ -419,7 +417,7 @@ fn unknown_kinds_forms_and_fields_are_a_newer_program_s_and_missing_bytes_are_no
     let error = codec::decode_entries(longer.into()).expect_err("one more field");
     assert!(error.is_newer(), "{error}");
     let cut = codec::decode_entries(config[..config.len() - 1].to_vec().into());
-    assert!(!cut.expect_err("cut off").is_newer());
+    assert!(!cut.expect_err("truncated").is_newer());
 }
 
 proptest! {
@@ -436,7 +434,7 @@ proptest! {
         prop_assert_eq!(codec::decode_membership(bytes.into()), Ok(membership));
     }
 
-    /// A cut anywhere but between two entries is an error; never a panic.
+    /// Truncation anywhere but between two entries is an error, never a panic.
     #[test]
     fn cut_entries_are_an_error_or_a_prefix(entries in any_entries(), at in any::<prop::sample::Index>()) {
         let bytes = codec::encode_entries(&entries);
@@ -450,7 +448,7 @@ proptest! {
         }
     }
 
-    /// A flipped byte gives other entries or an error; never a panic, never more bytes than came in.
+    /// A flipped byte yields different entries or an error, never a panic.
     #[test]
     fn damaged_entries_never_panic(
         entries in any_entries(),
@@ -489,7 +487,7 @@ proptest! {
         prop_assert_eq!(postcard::from_bytes::<Envelope>(&bytes).unwrap(), envelope);
     }
 
-    /// Whatever a peer says, the node survives it and keeps its invariants.
+    /// No message from a peer makes a node panic or violate its invariants.
     #[test]
     fn no_message_makes_a_node_panic(
         messages in proptest::collection::vec((any_message(), 0..4_u64, 2..4_u64), 1..30),

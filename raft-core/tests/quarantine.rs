@@ -1,4 +1,4 @@
-//! Lost ends of logs as scenarios: who notices, who does not vote, and when that ends.
+//! Log loss scenarios: detection, voting restrictions, and the end of a quarantine.
 
 use std::time::Duration;
 
@@ -18,12 +18,12 @@ fn run(cluster: &mut Cluster, millis: u64) {
     cluster.run_until(until);
 }
 
-/// `count` voters, led by the first, with `writes` writes everywhere.
+/// Returns `count` voters led by node 1, with `writes` writes replicated to all.
 fn led(config: &Config, count: u64, writes: usize) -> Cluster {
     let mut cluster = Cluster::new(voters(count), config, 17);
     cluster.timeout(n(1));
     run(&mut cluster, 100);
-    assert_eq!(cluster.leaders(), [n(1)], "the first leads");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
     for _ in 0..writes {
         write(&mut cluster, n(1));
     }
@@ -42,7 +42,7 @@ fn isolate(cluster: &mut Cluster, id: NodeId) {
     }
 }
 
-/// A node goes down, loses what is after its first `left` entries, and starts again.
+/// Crashes a node, drops all but its first `left` entries, and restarts it.
 fn lose(cluster: &mut Cluster, id: NodeId, left: usize, quarantine: Option<Quarantine>) {
     cluster.crash(id, usize::MAX);
     cluster.lose(id, left, quarantine);
@@ -56,8 +56,8 @@ fn votes_of(cluster: &Cluster, id: NodeId) -> usize {
     cluster.network.iter().filter(is_grant).count()
 }
 
-/// Two of three have a write; one of them loses it. With the third, which never had it, it must not elect
-/// anybody: rather nobody leads than somebody without the write.
+/// Two of three nodes have a write, and one of them loses it. That node must not elect the third, which never had the
+/// write: having no leader is better than having one without the write.
 #[test]
 fn lost_suffix_election_guard() {
     for (quarantine, safe) in [
@@ -72,14 +72,18 @@ fn lost_suffix_election_guard() {
             write(&mut cluster, n(1));
         }
         run(&mut cluster, 100);
-        assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "two have it");
-        assert_eq!(cluster.status(n(2)).last.index, LogIndex(6), "what it had");
+        assert_eq!(
+            cluster.checks.outcomes.get(&ticket),
+            Some(&End::Applied),
+            "two nodes have the write"
+        );
+        assert_eq!(cluster.status(n(2)).last.index, LogIndex(6), "the last index before the loss");
         cluster.crash(n(1), usize::MAX);
         lose(&mut cluster, n(2), 2, quarantine);
         cluster.cut.clear();
         let last = cluster.status(n(3)).last.index;
-        assert_eq!(last, LogIndex(2), "it never had the write");
-        // Not through the checks: without quarantine they would rightly stop the test.
+        assert_eq!(last, LogIndex(2), "node 3 never had the write");
+        // Inject the request directly: without quarantine, a real election would fail the invariant checks.
         let term = Term(cluster.status(n(2)).ballot.term.0 + 1);
         let last = cluster.status(n(3)).last;
         let msg = Message::Vote { kind: raft_core::VoteKind::Real, last };
@@ -89,26 +93,26 @@ fn lost_suffix_election_guard() {
         if safe {
             cluster.network.clear();
             run(&mut cluster, 5_000);
-            assert!(cluster.leaders().is_empty(), "nobody may lead");
-            assert_eq!(cluster.status(n(2)).counters.pre_elections, 0, "nor does it ask");
+            assert!(cluster.leaders().is_empty(), "no leader may be elected");
+            assert_eq!(cluster.status(n(2)).counters.pre_elections, 0, "node 2 does not campaign");
             cluster.restart(n(1));
             run(&mut cluster, 3_000);
-            assert_eq!(cluster.leaders(), [n(1)], "who has everything leads");
-            assert_eq!(cluster.status(n(2)).quarantine, None, "and the other has it again");
+            assert_eq!(cluster.leaders(), [n(1)], "the node with the complete log leads");
+            assert_eq!(cluster.status(n(2)).quarantine, None, "node 2 has recovered");
             assert_eq!(cluster.node(n(2)).disk.quarantine, None, "on disk too");
-            assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "all of it");
+            assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "the states match");
         }
     }
 }
 
-/// The node does not notice its loss, the leader does: by the answer to its next heartbeat.
+/// The node misses its own loss, but the leader detects it from the next heartbeat response.
 #[test]
 fn leader_notices_a_loss_and_the_node_goes_into_quarantine() {
     let mut cluster = led(&config(), 3, 5);
     let had = cluster.status(n(1)).last.index;
-    // Appends to it are lost, so that it stays behind while heartbeats come through.
+    // Appends to the node are dropped, so that it stays behind while heartbeats get through.
     lose(&mut cluster, n(2), 3, None);
-    assert_eq!(cluster.status(n(2)).quarantine, None, "it does not know");
+    assert_eq!(cluster.status(n(2)).quarantine, None, "the node has not detected the loss");
     let told = |it: &Envelope| it.msg == Message::Regressed { had };
     let mut seen = 0;
     for _ in 0..40 {
@@ -124,23 +128,23 @@ fn leader_notices_a_loss_and_the_node_goes_into_quarantine() {
             }
         }
     }
-    assert!(seen >= 3, "it is told {seen} times: with every heartbeat");
+    assert!(seen >= 3, "notified {seen} times, expected once per heartbeat");
     assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::Until(had)));
     assert_eq!(cluster.node(n(2)).disk.quarantine, Some(Quarantine::Until(had)), "on disk");
-    assert_eq!(cluster.status(n(1)).counters.losses, 1, "it is one loss");
+    assert_eq!(cluster.status(n(1)).counters.losses, 1, "the loss is counted once");
     let peers = cluster.status(n(1)).peers;
-    assert!(peers[0].matched < had, "the leader believes nothing of before");
-    // A restart does not end it; to have everything again does.
+    assert!(peers[0].matched < had, "the leader has reset the match index");
+    // The quarantine survives a restart, and ends once the entries are recovered.
     cluster.crash(n(2), usize::MAX);
     cluster.restart(n(2));
     assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::Until(had)));
     run(&mut cluster, 500);
     assert_eq!(cluster.status(n(2)).quarantine, None);
     assert_eq!(cluster.node(n(2)).disk.quarantine, None, "on disk");
-    assert_eq!(cluster.leaders(), [n(1)], "nobody was disturbed");
+    assert_eq!(cluster.leaders(), [n(1)], "the leader is unchanged");
     let quiet = cluster.checks.tally.quarantined;
     run(&mut cluster, 1_000);
-    assert_eq!(cluster.checks.tally.quarantined, quiet, "it is not told again");
+    assert_eq!(cluster.checks.tally.quarantined, quiet, "the node is not quarantined again");
 }
 
 #[test]
@@ -157,8 +161,7 @@ fn loss_is_neither_looked_for_nor_believed_unless_the_settings_say_so() {
     assert_eq!(cluster.status(n(3)).quarantine, None);
 }
 
-/// What proves nothing: rejections of messages that were sent before the follower had said anything, and
-/// that overtake each other.
+/// Reordered rejections of messages that were sent before the follower's acknowledgement prove no loss.
 #[test]
 fn reorder_reject_not_regression() {
     let mut cluster = led(&config(), 3, 0);
@@ -187,7 +190,7 @@ fn reorder_reject_not_regression() {
     assert_eq!(cluster.status(n(1)).counters.losses, 0);
 }
 
-/// Only its leader's word counts, of this term.
+/// Only a notification from the leader of the current term counts.
 #[test]
 fn word_of_a_loss_is_believed_from_the_leader_alone() {
     let mut cluster = led(&config(), 3, 3);
@@ -200,40 +203,40 @@ fn word_of_a_loss_is_believed_from_the_leader_alone() {
     let had = cluster.status(n(2)).durable;
     let msg = Message::Regressed { had };
     cluster.input(n(2), Input::Message(Envelope { from: n(1), to: n(2), term, msg }));
-    assert_eq!(cluster.status(n(2)).quarantine, None, "it has that");
+    assert_eq!(cluster.status(n(2)).quarantine, None, "the node already has that index");
 }
 
-/// A node that does not know how much it had is told by its leader, and has its vote again at once: else one crash
-/// more would stop two nodes that have everything.
+/// A node that does not know the extent of its loss gets a bound from the leader and soon votes again. Otherwise one
+/// more crash would stall two nodes that have all entries.
 #[test]
 fn repaired_node_votes_again_while_its_leader_leads_on() {
     let mut cluster = led(&config(), 3, 5);
     let term = cluster.status(n(1)).ballot.term;
     for left in [0, 3] {
         lose(&mut cluster, n(2), left, Some(Quarantine::After(term)));
-        assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::After(term)), "as it starts");
+        assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::After(term)), "at startup");
         run(&mut cluster, 300);
-        assert_eq!(cluster.status(n(2)).quarantine, None, "it has everything, and knows");
+        assert_eq!(cluster.status(n(2)).quarantine, None, "the node has recovered");
         assert_eq!(cluster.node(n(2)).disk.quarantine, None, "on disk too");
-        assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "all of it");
+        assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "the states match");
     }
-    assert_eq!(cluster.status(n(1)).ballot.term, term, "nobody was disturbed");
+    assert_eq!(cluster.status(n(1)).ballot.term, term, "the term is unchanged");
     cluster.crash(n(1), usize::MAX);
     run(&mut cluster, 2_000);
     let leaders = cluster.leaders();
     assert_eq!(leaders.len(), 1, "two of three elect one of them");
     let ticket = write(&mut cluster, leaders[0]);
     run(&mut cluster, 100);
-    assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "and writes go on");
+    assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "writes resume");
 }
 
-/// As if the leader was of release 0.1.0: it does not know the question.
+/// Matches node 2's log-end requests. Dropping them simulates a leader of release 0.1.0, which ignores them.
 fn is_question(envelope: &Envelope) -> bool {
     envelope.from == n(2) && matches!(envelope.msg, Message::Regressed { .. })
 }
 
-/// Who gets no answer needs an entry of a later term, committed: one of the same term may be before the end of
-/// what was lost.
+/// Without a response, the node needs a committed entry of a later term: an entry of the same term may precede the end
+/// of the lost suffix.
 #[test]
 fn unknown_loss_ends_with_a_committed_entry_of_a_later_term() {
     let mut cluster = led(&config(), 3, 5);
@@ -242,18 +245,22 @@ fn unknown_loss_ends_with_a_committed_entry_of_a_later_term() {
     lose(&mut cluster, n(2), 3, Some(Quarantine::After(term)));
     write(&mut cluster, n(1));
     run(&mut cluster, 300);
-    assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "it has everything, in fact");
-    assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::After(term)), "but cannot know");
+    assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "the node has all entries");
+    assert_eq!(
+        cluster.status(n(2)).quarantine,
+        Some(Quarantine::After(term)),
+        "but cannot verify that"
+    );
     let _transfer = cluster.transfer(n(1), Some(n(2)));
     run(&mut cluster, 400);
-    assert_eq!(cluster.leaders(), [n(1)], "it does not take over either");
+    assert_eq!(cluster.leaders(), [n(1)], "a quarantined node does not take over");
     let _transfer = cluster.transfer(n(1), Some(n(3)));
     run(&mut cluster, 400);
-    assert_eq!(cluster.leaders(), [n(3)], "another does");
+    assert_eq!(cluster.leaders(), [n(3)], "another node takes over");
     assert_eq!(cluster.status(n(2)).quarantine, None, "the new leader's first entry is committed");
 }
 
-/// In quarantine a node still holds what it acknowledges: with it the leader commits.
+/// A quarantined node's acknowledgements still count toward commits.
 #[test]
 fn node_in_quarantine_acknowledges_what_it_has() {
     let mut cluster = led(&config(), 3, 5);
@@ -267,16 +274,16 @@ fn node_in_quarantine_acknowledges_what_it_has() {
     assert_eq!(cluster.status(n(2)).role, RoleKind::Follower);
 }
 
-/// The lost log was longer than any other, since its end was never committed. Nobody will bring that back.
+/// The lost log was longer than any other, because its end was never committed. No leader will restore that end.
 #[test]
 fn end_that_no_leader_has_is_not_waited_for() {
     let mut cluster = led(&config(), 3, 5);
     lose(&mut cluster, n(2), 3, Some(Quarantine::Until(LogIndex(100))));
     run(&mut cluster, 300);
-    assert_eq!(cluster.status(n(2)).quarantine, None, "it has all that its leader has");
+    assert_eq!(cluster.status(n(2)).quarantine, None, "the node has caught up with its leader");
 }
 
-/// The answer to a question of an earlier boot tells what the log had to have before the loss.
+/// A response to an earlier boot's request predates the loss, so it does not bound it.
 #[test]
 fn answer_of_before_the_loss_ends_no_quarantine() {
     let mut cluster = led(&config(), 3, 5);
@@ -294,10 +301,10 @@ fn answer_of_before_the_loss_ends_no_quarantine() {
         }
     }
     run(&mut cluster, 300);
-    assert_eq!(cluster.status(n(2)).quarantine, None, "another answer came");
+    assert_eq!(cluster.status(n(2)).quarantine, None, "a later response arrived");
     write(&mut cluster, n(1));
     run(&mut cluster, 100);
-    // It has acknowledged more since, and loses that as well.
+    // The node has acknowledged more entries since, and loses those as well.
     lose(&mut cluster, n(2), 6, Some(Quarantine::After(Term(1))));
     cluster.loses = |it| matches!(it.msg, Message::ReadIndexReply { .. });
     cluster.timeout(n(1));
@@ -306,7 +313,7 @@ fn answer_of_before_the_loss_ends_no_quarantine() {
     assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::After(Term(1))));
 }
 
-/// Two of three lose the ends of their logs at once, and know where those were. The third has at least as much.
+/// Two of three nodes lose log suffixes of known length at the same time. The third has at least as many entries.
 #[test]
 fn nodes_in_quarantine_elect_who_has_all_that_they_can_have_had() {
     let mut cluster = led(&config(), 3, 5);
@@ -319,19 +326,19 @@ fn nodes_in_quarantine_elect_who_has_all_that_they_can_have_had() {
     }
     cluster.ids().into_iter().for_each(|id| cluster.restart(id));
     run(&mut cluster, 3_000);
-    assert_eq!(cluster.leaders(), [n(1)], "nobody else can");
+    assert_eq!(cluster.leaders(), [n(1)], "only node 1 can win");
     for id in [n(2), n(3)] {
-        assert_eq!(cluster.status(id).quarantine, None, "{id} has everything again");
-        assert_eq!(cluster.node(id).state, cluster.node(n(1)).state, "{id} has everything again");
+        assert_eq!(cluster.status(id).quarantine, None, "{id} has recovered");
+        assert_eq!(cluster.node(id).state, cluster.node(n(1)).state, "{id} has recovered");
     }
 }
 
-/// Appends that bring something are lost, so that a node stays as it is while heartbeats come through.
+/// Matches appends that carry entries. Dropping them keeps a node behind while heartbeats get through.
 fn brings(envelope: &Envelope) -> bool {
     matches!(&envelope.msg, Message::Append { entries, .. } if !entries.is_empty())
 }
 
-/// A disk is put back from a copy of when its log was longer, and in part another one: length proves nothing.
+/// A disk is restored from a copy with a longer, partly divergent log, so length alone proves nothing.
 #[test]
 fn old_copy_that_parts_from_the_leaders_log_is_noticed_however_long_it_is() {
     let disk = |terms: &[u64]| {
@@ -344,7 +351,7 @@ fn old_copy_that_parts_from_the_leaders_log_is_noticed_however_long_it_is() {
     cluster.checks.adopt_disk(&log_of(&old));
     cluster.timeout(n(1));
     run(&mut cluster, 200);
-    assert_eq!(cluster.leaders(), [n(1)], "the first leads");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
     let had = cluster.status(n(1)).last.index;
     cluster.crash(n(2), usize::MAX);
     let node = &mut cluster.nodes[slot(n(2))];
@@ -357,19 +364,23 @@ fn old_copy_that_parts_from_the_leaders_log_is_noticed_however_long_it_is() {
     assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::Until(had)));
     cluster.loses = |_| false;
     run(&mut cluster, 500);
-    assert_eq!(cluster.status(n(2)).quarantine, None, "it has the leader's log");
-    assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "all of it");
+    assert_eq!(cluster.status(n(2)).quarantine, None, "the node has the leader's log");
+    assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "the states match");
 }
 
-/// The disk of one of two nodes that have a write is put back from an older copy while nobody leads. The other leads
-/// again and still knows what that one had: so the loss is seen, and helps nobody to lead who never had the write.
+/// One of the two nodes that have a write is restored from an older copy while there is no leader. The other is
+/// re-elected and remembers the old match index, so it detects the loss, and no node without the write is elected.
 #[test]
 fn old_copy_is_noticed_by_who_leads_again() {
     let mut cluster = led(&config(), 3, 5);
     isolate(&mut cluster, n(3));
     let ticket = write(&mut cluster, n(1));
     run(&mut cluster, 100);
-    assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "two have it");
+    assert_eq!(
+        cluster.checks.outcomes.get(&ticket),
+        Some(&End::Applied),
+        "two nodes have the write"
+    );
     cluster.crash(n(2), usize::MAX);
     run(&mut cluster, 1_000);
     assert!(cluster.leaders().is_empty(), "one of three does not lead");
@@ -377,20 +388,20 @@ fn old_copy_is_noticed_by_who_leads_again() {
     cluster.loses = brings;
     cluster.restart(n(2));
     run(&mut cluster, 1_000);
-    assert_eq!(cluster.leaders(), [n(1)], "with the vote of who has lost something");
-    assert!(cluster.status(n(2)).quarantine.is_some(), "and tells it");
+    assert_eq!(cluster.leaders(), [n(1)], "elected with the vote of the restored node");
+    assert!(cluster.status(n(2)).quarantine.is_some(), "the leader notifies the restored node");
     cluster.crash(n(1), usize::MAX);
     cluster.loses = |_| false;
     cluster.cut.clear();
     run(&mut cluster, 3_000);
-    assert!(cluster.leaders().is_empty(), "rather nobody than somebody without the write");
+    assert!(cluster.leaders().is_empty(), "a node without the write must not be elected");
     cluster.restart(n(1));
     run(&mut cluster, 3_000);
-    assert_eq!(cluster.leaders(), [n(1)], "who has everything");
-    assert_eq!(cluster.status(n(2)).quarantine, None, "the other has it again");
+    assert_eq!(cluster.leaders(), [n(1)], "the node with the complete log leads");
+    assert_eq!(cluster.status(n(2)).quarantine, None, "node 2 has recovered");
 }
 
-/// A transfer that was begun and whose leader's first entry is no longer in the log ends as it should.
+/// An interrupted transfer is not reported as done, even if the leader's first entry has been compacted.
 #[test]
 fn transfer_ends_as_it_should_after_the_log_was_cut() {
     let compaction = raft_core::Compaction {
@@ -402,7 +413,7 @@ fn transfer_ends_as_it_should_after_the_log_was_cut() {
     let mut cluster = led(&config, 3, 10);
     let held = cluster.node(n(1)).state.len();
     cluster.keep(n(1), held);
-    assert!(cluster.status(n(1)).base.index > LogIndex(1), "its first entry is gone");
+    assert!(cluster.status(n(1)).base.index > LogIndex(1), "the leader's first entry is compacted");
     let ticket = cluster.transfer(n(1), Some(n(2)));
     isolate(&mut cluster, n(1));
     cluster.network.clear();
@@ -413,8 +424,8 @@ fn transfer_ends_as_it_should_after_the_log_was_cut() {
     assert!(cluster.nodes[slot(n(1))].fatal.is_some());
 }
 
-/// Found by the simulation: a message of its first term reaches a follower when the same node leads again. Taken for an
-/// answer to what it asks now, the refusal would prove a loss that never was, and that nobody else leads.
+/// A message from a leader's first term reaches a follower after that leader has been re-elected. If the rejection were
+/// mistaken for a current response, it would indicate a false loss and confirm the leadership.
 #[test]
 fn refusal_of_a_former_term_says_nothing_about_this_one() {
     let mut cluster = led(&config(), 3, 1);
@@ -437,8 +448,8 @@ fn refusal_of_a_former_term_says_nothing_about_this_one() {
     let read = cluster.read(n(1));
     cluster.input(n(2), Input::Message(old));
     let refusal = |it: &Envelope| it.to == n(1) && matches!(it.msg, Message::AppendReject { .. });
-    assert!(cluster.network.iter().any(refusal), "the old message is refused");
+    assert!(cluster.network.iter().any(refusal), "the old message is rejected");
     cluster.settle();
-    assert_eq!(cluster.checks.outcomes.get(&read), None, "nobody has confirmed that it leads");
+    assert_eq!(cluster.checks.outcomes.get(&read), None, "the leadership is not confirmed");
     assert_eq!(cluster.status(n(1)).counters.losses, 0);
 }

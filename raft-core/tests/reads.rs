@@ -1,22 +1,22 @@
-//! Linearizable reads against messages that are long on their way.
+//! Linearizable reads with long-delayed messages.
 
 use bytes::Bytes;
 use raft_core::{Config, Input, Message};
 
 use crate::cluster::{Cluster, End, node_id as n, voters};
 
-/// As many rounds of confirmation are under way as there may be, so a number stays open to further reads; entries
-/// leave meanwhile. Their answer comes when another leads, and must not confirm a read that began in between.
+/// The maximum number of confirmation rounds is in flight, so the next round stays open while entries are sent. Their
+/// acknowledgement arrives after a new leader is elected, and must not confirm a read that started in between.
 #[test]
 fn answer_to_what_was_sent_before_a_read_does_not_confirm_it() {
     let mut cluster = Cluster::new(voters(3), &Config::default(), 3);
     cluster.timeout(n(1));
     cluster.settle();
-    assert_eq!(cluster.leaders(), [n(1)], "undisturbed");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
     while !cluster.network.is_empty() || cluster.status(n(1)).waiting_reads == 0 {
         cluster.network.clear();
         cluster.read(n(1));
-        assert!(cluster.status(n(1)).waiting_reads < 100, "rounds have no end");
+        assert!(cluster.status(n(1)).waiting_reads < 100, "the rounds in flight are unbounded");
     }
     cluster.propose(n(1), vec![Bytes::from_static(b"old")]);
     for envelope in core::mem::take(&mut cluster.network) {
@@ -34,12 +34,12 @@ fn answer_to_what_was_sent_before_a_read_does_not_confirm_it() {
     }
     cluster.timeout(n(2));
     cluster.settle();
-    assert_eq!(cluster.leaders(), [n(1), n(2)], "the old leader does not know");
+    assert_eq!(cluster.leaders(), [n(1), n(2)], "the old leader is unaware of the new one");
     let write = cluster.propose(n(2), vec![Bytes::from_static(b"new")]);
     cluster.settle();
     assert_eq!(cluster.checks.outcomes.get(&write), Some(&End::Applied), "two of three have it");
 
     let read = cluster.read(n(1));
     late.into_iter().for_each(|answer| cluster.input(n(1), Input::Message(answer)));
-    assert_eq!(cluster.checks.outcomes.get(&read), None, "it would not see the write");
+    assert_eq!(cluster.checks.outcomes.get(&read), None, "the read would miss the write");
 }

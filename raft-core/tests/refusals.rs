@@ -1,4 +1,4 @@
-//! What is refused, and how: by who does not lead, and by who has too much to do already.
+//! Requests that are rejected because the node is not the leader or is overloaded.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ fn refused(why: Reject) -> Option<End> {
     Some(End::Reply(Outcome::Rejected(why)))
 }
 
-/// etcd's forwarding of proposals looped and doubled them: here nobody passes any on.
+/// Proposal forwarding in etcd caused loops and duplicates. This core never forwards proposals.
 #[test]
 fn node_that_does_not_lead_passes_nothing_on_and_says_who_does() {
     let mut cluster = led(3);
@@ -51,8 +51,8 @@ fn reads_beyond_the_limit_are_refused_and_the_others_served() {
     }
 }
 
-/// hashicorp/raft#503, dragonboat#325: a slow state machine holds up neither the log nor heartbeats, and
-/// what it is given at a time is bounded.
+/// hashicorp/raft#503, dragonboat#325: a slow state machine delays neither the log nor heartbeats, and its backlog of
+/// batches is bounded.
 #[test]
 fn slow_state_machine_gets_few_batches_and_holds_up_nobody() {
     let config = Config { max_apply_bytes: 200, ..Config::default() };
@@ -80,9 +80,13 @@ fn slow_state_machine_gets_few_batches_and_holds_up_nobody() {
             }
         }
     }
-    assert_eq!(cluster.leaders(), [n(1)], "its heartbeats do not wait");
-    assert_eq!(cluster.status(n(2)).applied, cluster.status(n(1)).commit, "nor do the others");
-    assert_eq!(cluster.node(n(1)).to_apply.len(), 4, "batches wait at a time");
+    assert_eq!(cluster.leaders(), [n(1)], "heartbeats are not delayed");
+    assert_eq!(
+        cluster.status(n(2)).applied,
+        cluster.status(n(1)).commit,
+        "the followers are not delayed"
+    );
+    assert_eq!(cluster.node(n(1)).to_apply.len(), 4, "at most four batches are in flight");
     run(&mut cluster, 10);
     for write in writes {
         assert_eq!(end(&cluster, write), Some(End::Applied));

@@ -1,5 +1,5 @@
-//! Snapshots and the cutting of the log as scenarios: who gets one, what it replaces, what a crash at any
-//! moment leaves, and what comes too late.
+//! Snapshot and compaction scenarios: when a snapshot is sent, what it replaces, crashes at every step, and stale
+//! reports.
 
 use std::{sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use raft_core::{
 
 use crate::cluster::{Cluster, Disk, End, Write, log_of, node_id as n, slot, voters};
 
-/// Two entries stay, and a peer that lacks more than nothing gets a snapshot.
+/// Retains two entries, and sends a snapshot to any peer that needs older ones.
 fn config() -> Config {
     let compaction = Compaction { trailing_entries: 2, trailing_bytes: 1 << 20, lag_bytes_max: 1 };
     Config { compaction: Some(compaction), ..Config::default() }
@@ -26,7 +26,7 @@ fn led(config: &Config) -> Cluster {
     let mut cluster = Cluster::new(voters(3), config, 11);
     cluster.timeout(n(1));
     run(&mut cluster, 100);
-    assert_eq!(cluster.leaders(), [n(1)], "the first leads");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
     cluster
 }
 
@@ -44,14 +44,14 @@ fn write(cluster: &mut Cluster, leader: NodeId, count: usize) {
     run(cluster, 20);
 }
 
-/// The state machine of a node keeps all it has, and its log goes as far as it may.
+/// Makes a node's whole state durable and compacts its log as far as possible.
 fn keep_all(cluster: &mut Cluster, id: NodeId) {
     let held = cluster.node(id).state.len();
     cluster.keep(id, held);
     cluster.persist(id, usize::MAX);
 }
 
-/// Node 3 lacks twenty entries of which the others' logs have two.
+/// Returns a cluster in which node 3 lacks twenty entries, of which the others retain two.
 fn behind(config: &Config) -> Cluster {
     let mut cluster = led(config);
     isolate(&mut cluster, n(3));
@@ -61,7 +61,7 @@ fn behind(config: &Config) -> Cluster {
     cluster
 }
 
-/// The same, and node 3 knows what the snapshot is that it fetches.
+/// Like [`behind`], but node 3 is fetching a snapshot and knows its metadata.
 fn fetching() -> Cluster {
     let mut cluster = behind(&config());
     cluster.cut.clear();
@@ -74,7 +74,7 @@ fn fetching() -> Cluster {
 fn works(cluster: &mut Cluster, leader: NodeId) {
     let ticket: Ticket = cluster.propose(leader, vec![Bytes::from_static(b"after")]);
     run(cluster, 300);
-    assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "a write goes through");
+    assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "a write succeeds");
     let first = cluster.node(leader).state.clone();
     for id in cluster.ids() {
         assert_eq!(cluster.node(id).state, first, "node {id}");
@@ -86,7 +86,7 @@ fn flow(cluster: &Cluster, leader: NodeId, id: NodeId) -> FlowKind {
     peers.iter().find(|peer| peer.id == id).expect("a peer").flow
 }
 
-/// Until `done`, one message, write or other thing at a time.
+/// Runs one message, write, fetch step or timer at a time until `done` holds.
 fn step_until(cluster: &mut Cluster, id: NodeId, mut done: impl FnMut(&Cluster) -> bool) {
     for _ in 0..1_000 {
         if done(cluster) {
@@ -105,24 +105,28 @@ fn step_until(cluster: &mut Cluster, id: NodeId, mut done: impl FnMut(&Cluster) 
             }
         }
     }
-    assert!(done(cluster), "it never comes to that");
+    assert!(done(cluster), "the condition was never reached");
 }
 
 #[test]
 fn log_is_cut_below_what_the_state_machine_keeps_and_a_window_stays() {
     let mut cluster = led(&config());
     write(&mut cluster, n(1), 20);
-    assert_eq!(cluster.status(n(1)).base, LogPos::default(), "nothing is kept without the log");
+    assert_eq!(cluster.status(n(1)).base, LogPos::default(), "no state is durable yet");
     cluster.keep(n(1), 12);
     assert_eq!(cluster.status(n(1)).base.index, LogIndex(12));
     let all = cluster.node(n(1)).state.len();
     cluster.keep(n(1), all);
     let (base, last) = (cluster.status(n(1)).base.index, cluster.status(n(1)).last.index);
-    assert_eq!((base, last), (LogIndex(all as u64 - 2), LogIndex(all as u64)), "two entries stay");
+    assert_eq!(
+        (base, last),
+        (LogIndex(all as u64 - 2), LogIndex(all as u64)),
+        "two entries are retained"
+    );
     cluster.persist(n(1), usize::MAX);
     cluster.crash(n(1), usize::MAX);
     cluster.restart(n(1));
-    assert_eq!(cluster.status(n(1)).base.index, base, "it starts with the rest");
+    assert_eq!(cluster.status(n(1)).base.index, base, "the base survives a restart");
     run(&mut cluster, 2_000);
     let leader = cluster.leaders()[0];
     works(&mut cluster, leader);
@@ -136,8 +140,8 @@ fn window_of_bytes_is_enough_although_it_has_few_entries() {
     keep_all(&mut cluster, n(1));
     let status = cluster.status(n(1));
     let left = status.last.index.0 - status.base.index.0;
-    // 28 bytes each: 15 are enough, and sizes are noted at every sixth byte.
-    assert!((14..=17).contains(&left), "{left} entries stay");
+    // Entries are 28 bytes each, so 15 suffice; size marks are 6 bytes apart.
+    assert!((14..=17).contains(&left), "{left} entries are retained");
 }
 
 #[test]
@@ -150,11 +154,11 @@ fn leader_keeps_what_a_peer_lacks_unless_that_is_much() {
     keep_all(&mut cluster, n(1));
     keep_all(&mut cluster, n(2));
     let has = LogIndex(cluster.node(n(3)).disk.log.len() as u64);
-    assert!(cluster.status(n(1)).base.index <= has, "ten entries are kept for it");
-    assert!(cluster.status(n(2)).base.index > has, "a follower knows nothing of it");
+    assert!(cluster.status(n(1)).base.index <= has, "ten entries are retained for node 3");
+    assert!(cluster.status(n(2)).base.index > has, "a follower retains nothing for its peers");
     write(&mut cluster, n(1), 30);
     keep_all(&mut cluster, n(1));
-    assert!(cluster.status(n(1)).base.index > has, "forty are too much");
+    assert!(cluster.status(n(1)).base.index > has, "forty entries exceed the limit");
     cluster.cut.clear();
     run(&mut cluster, 300);
     assert_eq!(cluster.checks.tally.installed, 1);
@@ -167,7 +171,7 @@ fn nothing_is_cut_and_no_snapshot_fetched_unless_the_settings_say_so() {
     write(&mut cluster, n(1), 20);
     keep_all(&mut cluster, n(1));
     assert_eq!(cluster.status(n(1)).base, LogPos::default());
-    // A peer with other settings offers one all the same.
+    // A leader with compaction enabled offers a snapshot anyway.
     let mut cluster = behind(&config());
     cluster.crash(n(3), usize::MAX);
     cluster.nodes[slot(n(3))].config = Config::default();
@@ -175,10 +179,10 @@ fn nothing_is_cut_and_no_snapshot_fetched_unless_the_settings_say_so() {
     cluster.cut.clear();
     run(&mut cluster, 300);
     assert!(cluster.node(n(3)).fetching.is_none() && cluster.checks.tally.installed == 0);
-    assert_eq!(cluster.leaders(), [n(1)], "it follows all the same");
+    assert_eq!(cluster.leaders(), [n(1)], "the leader is unchanged");
 }
 
-/// hashicorp/raft#697: the follower's log parts from the leader's and reaches as far as the snapshot.
+/// hashicorp/raft#697: the follower's log diverges from the leader's and extends as far as the snapshot.
 #[test]
 fn snapshot_conflicting_tail() {
     let ballot = |term| Ballot { term: Term(term), voted_for: None };
@@ -199,11 +203,11 @@ fn snapshot_conflicting_tail() {
     assert!(cluster.status(n(1)).last.index < LogIndex(12), "the divergent log is longer");
     cluster.cut.clear();
     run(&mut cluster, 500);
-    assert_eq!(cluster.checks.tally.installed, 1, "once, and the log goes as a whole");
+    assert_eq!(cluster.checks.tally.installed, 1, "one snapshot replaces the whole log");
     works(&mut cluster, n(1));
 }
 
-/// openraft 71a290cd: a message about a position that the log no longer reaches back to is no conflict.
+/// openraft 71a290cd: a `prev` below the log's base is not a conflict.
 #[test]
 fn append_from_before_the_log_begins_cuts_nothing() {
     let mut cluster = led(&config());
@@ -224,20 +228,20 @@ fn append_from_before_the_log_begins_cuts_nothing() {
         let term = cluster.status(n(1)).ballot.term;
         let late = raft_core::Envelope { from: n(1), to: n(2), term, msg };
         cluster.input(n(2), Input::Message(late));
-        let answer = cluster.network.pop_back().expect("an answer").msg;
+        let answer = cluster.network.pop_back().expect("a response").msg;
         let commit = cluster.status(n(2)).commit;
         assert!(matches!(answer, Message::AppendOk { matched, .. } if matched == commit));
         assert_eq!((cluster.status(n(2)).base, cluster.status(n(2)).last), before);
     }
 }
 
-/// The follower has the snapshot's last entry and ten more: they stay, and nothing is replaced.
+/// The follower already has the snapshot's last entry, so its log is kept and nothing is installed.
 #[test]
 fn snapshot_matching_prefix() {
     let mut cluster = fetching();
-    let fetching = cluster.node(n(3)).fetching.clone().expect("under way");
-    let (meta, _) = fetching.meta.expect("it is known");
-    // All of it comes as a log meanwhile, from a leader that has it still; not committed as far as is known.
+    let fetching = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress");
+    let (meta, _) = fetching.meta.expect("the metadata is known");
+    // Meanwhile the same entries arrive from a leader that still has them, but are not known to be committed.
     cluster.network.clear();
     let entries = cluster.node(n(1)).written.clone();
     let have = cluster.status(n(3)).last;
@@ -255,19 +259,20 @@ fn snapshot_matching_prefix() {
     assert!(last.index >= meta.pos.index && cluster.status(n(3)).commit < meta.pos.index);
     cluster.input(n(3), Input::SnapshotStaged { id: fetching.id, meta: meta.clone() });
     let status = cluster.status(n(3));
-    assert_eq!((status.last, status.commit), (last, meta.pos.index), "the log stays");
+    assert_eq!((status.last, status.commit), (last, meta.pos.index), "the log is kept");
     assert_eq!((cluster.checks.tally.installed, cluster.checks.tally.discarded), (0, 1));
     cluster.network.clear();
     run(&mut cluster, 300);
     works(&mut cluster, n(1));
 }
 
-/// Batches are being applied when the snapshot comes: it takes its turn after them, and nothing goes back.
+/// The snapshot arrives while batches are being applied. It is adopted after them, and the applied index never
+/// decreases.
 #[test]
 fn snapshot_while_applying() {
     let mut cluster = led(&config());
     write(&mut cluster, n(1), 6);
-    // Two more are committed and handed over at node 3, whose state machine is slow.
+    // One more entry is committed and dispatched on node 3, whose state machine is slow.
     cluster.propose(n(1), vec![Bytes::from_static(b"slow")]);
     for _ in 0..40 {
         for id in [n(1), n(2), n(3)] {
@@ -282,7 +287,7 @@ fn snapshot_while_applying() {
         cluster.now = cluster.now.after(Duration::from_millis(10));
         cluster.input(n(1), Input::Timer);
     }
-    assert!(!cluster.node(n(3)).to_apply.is_empty(), "a batch waits");
+    assert!(!cluster.node(n(3)).to_apply.is_empty(), "a batch is pending");
     let applied = cluster.status(n(3)).applied;
     isolate(&mut cluster, n(3));
     for at in 0..20 {
@@ -303,9 +308,9 @@ fn snapshot_while_applying() {
     step_until(&mut cluster, n(3), |cluster| cluster.checks.tally.installed == 1);
     cluster.persist(n(3), usize::MAX);
     let status = cluster.status(n(3));
-    assert_eq!(status.applied, applied, "what waits comes first");
+    assert_eq!(status.applied, applied, "pending batches are applied first");
     assert!(status.commit > applied);
-    // Now the batch, then the snapshot, each once; the checks see that nothing goes back.
+    // The batch is applied, then the snapshot, each once. The checks verify that no index decreases.
     while !cluster.node(n(3)).to_apply.is_empty() {
         cluster.apply(n(3));
     }
@@ -314,15 +319,15 @@ fn snapshot_while_applying() {
     works(&mut cluster, n(1));
 }
 
-/// The leader dies half-way. The next one's offer begins another fetch as soon as the first is given up, and
-/// what the first still reports means nothing.
+/// The leader crashes mid-transfer. Once the first fetch has failed, the next leader's offer starts another, and late
+/// reports about the first are ignored.
 #[test]
 fn snapshot_leader_change_mid_stream() {
     let mut cluster = fetching();
-    let first = cluster.node(n(3)).fetching.clone().expect("under way");
+    let first = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress");
     assert_eq!(first.from, n(1));
     cluster.crash(n(1), usize::MAX);
-    // Its connection is dead, which the driver has not noticed yet.
+    // The driver has not yet noticed that the connection is dead.
     let mut waiting = 0;
     while cluster.leaders().is_empty() {
         cluster.timeout(n(2));
@@ -336,19 +341,23 @@ fn snapshot_leader_change_mid_stream() {
             }
         }
         waiting += 1;
-        assert!(waiting < 50, "nobody leads");
+        assert!(waiting < 50, "no leader is elected");
     }
     assert_eq!(cluster.leaders(), [n(2)]);
-    assert_eq!(cluster.node(n(3)).fetching.as_ref().map(|it| it.id), Some(first.id), "it goes on");
+    assert_eq!(
+        cluster.node(n(3)).fetching.as_ref().map(|it| it.id),
+        Some(first.id),
+        "the first fetch continues"
+    );
     cluster.input(n(3), Input::SnapshotFailed { id: first.id });
     cluster.nodes[slot(n(3))].fetching = None;
     step_until(&mut cluster, n(3), |cluster| cluster.node(n(3)).fetching.is_some());
-    let second = cluster.node(n(3)).fetching.clone().expect("another try");
+    let second = cluster.node(n(3)).fetching.clone().expect("a second fetch");
     assert!(second.from == n(2) && second.id > first.id);
-    let (meta, _) = first.meta.expect("it was known");
+    let (meta, _) = first.meta.expect("the metadata is known");
     cluster.input(n(3), Input::SnapshotStaged { id: first.id, meta });
-    assert_eq!(cluster.checks.tally.installed, 0, "late, of another request");
-    assert!(cluster.node(n(3)).fetching.is_some(), "the second goes on");
+    assert_eq!(cluster.checks.tally.installed, 0, "the stale snapshot is ignored");
+    assert!(cluster.node(n(3)).fetching.is_some(), "the second fetch continues");
     run(&mut cluster, 500);
     assert_eq!(cluster.checks.tally.installed, 1);
     cluster.restart(n(1));
@@ -356,13 +365,13 @@ fn snapshot_leader_change_mid_stream() {
     works(&mut cluster, n(2));
 }
 
-/// camunda#46345: heartbeats and repeated offers go on while a snapshot is fetched, and end nothing.
+/// camunda#46345: heartbeats and repeated offers do not abort a snapshot fetch.
 #[test]
 fn snapshot_interrupted_by_heartbeats() {
     let mut cluster = behind(&config());
     cluster.cut.clear();
     step_until(&mut cluster, n(3), |cluster| cluster.node(n(3)).fetching.is_some());
-    let first = cluster.node(n(3)).fetching.clone().expect("under way").id;
+    let first = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress").id;
     let offers = |cluster: &Cluster| {
         let is_offer = |it: &&raft_core::Envelope| matches!(it.msg, Message::SnapshotOffer { .. });
         cluster.network.iter().filter(is_offer).count()
@@ -378,7 +387,7 @@ fn snapshot_interrupted_by_heartbeats() {
     }
     assert!((30..=50).contains(&seen), "{seen} offers in two seconds: one with each heartbeat");
     assert_eq!(cluster.node(n(3)).fetching.as_ref().map(|it| it.id), Some(first));
-    assert_eq!(cluster.leaders(), [n(1)], "a node that fetches is alive");
+    assert_eq!(cluster.leaders(), [n(1)], "the fetching node causes no election");
     assert_eq!(flow(&cluster, n(1), n(3)), FlowKind::Snapshot);
     run(&mut cluster, 300);
     assert_eq!(cluster.checks.tally.installed, 1);
@@ -386,8 +395,8 @@ fn snapshot_interrupted_by_heartbeats() {
     works(&mut cluster, n(1));
 }
 
-/// The leader goes on writing and cutting while the follower fetches: what stands above the snapshot that
-/// is under way is kept, so one is enough.
+/// The leader keeps writing and compacting while the follower fetches. It retains the entries above the snapshot in
+/// flight, so one snapshot suffices.
 #[test]
 fn compaction_outruns_follower() {
     let compaction =
@@ -403,16 +412,16 @@ fn compaction_outruns_follower() {
     step_until(&mut cluster, n(3), |cluster| {
         cluster.node(n(3)).fetching.as_ref().is_some_and(|it| it.meta.is_some())
     });
-    let fetching = cluster.node(n(3)).fetching.clone().expect("under way");
+    let fetching = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress");
     let at = fetching.meta.as_ref().expect("known").0.pos.index;
-    // It takes its time; meanwhile two hundred writes, each of them kept by the leader's state machine.
+    // The fetch is slow. Meanwhile two hundred writes become durable in the leader's state machine.
     cluster.nodes[slot(n(3))].fetching = None;
     for _ in 0..20 {
         write(&mut cluster, n(1), 10);
         keep_all(&mut cluster, n(1));
         run(&mut cluster, 60);
     }
-    assert!(cluster.status(n(1)).base.index <= at, "what comes after the snapshot is kept");
+    assert!(cluster.status(n(1)).base.index <= at, "the entries after the snapshot are retained");
     assert!(cluster.status(n(1)).last.index.0 > at.0 + 150);
     let (meta, content) = fetching.meta.clone().expect("known");
     cluster.nodes[slot(n(3))].staged = Some(content);
@@ -422,8 +431,8 @@ fn compaction_outruns_follower() {
     works(&mut cluster, n(1));
 }
 
-/// canonical/raft#250: a membership is in the log and not committed when the snapshot is made. It is not in
-/// the snapshot, and who installs that goes on with the committed one.
+/// canonical/raft#250: the log contains an uncommitted membership when the snapshot is taken. The snapshot excludes it,
+/// and the node that installs the snapshot uses the committed membership.
 #[test]
 fn snapshot_config_uncommitted() {
     let mut cluster = behind(&config());
@@ -436,28 +445,32 @@ fn snapshot_config_uncommitted() {
     cluster.persist(n(1), usize::MAX);
     assert!(cluster.status(n(1)).membership.contains(fourth));
     let at = LogIndex(cluster.node(n(1)).state.len() as u64);
-    let raft = cluster.node(n(1)).raft.as_ref().expect("it is up");
-    let meta = raft.snapshot_meta(at).expect("it has one");
+    let raft = cluster.node(n(1)).raft.as_ref().expect("the node is up");
+    let meta = raft.snapshot_meta(at).expect("metadata for the applied index");
     assert!(!meta.membership.contains(fourth) && meta.membership_at == LogIndex(0));
-    assert!(raft.snapshot_meta(at.next()).is_none(), "not of what is not applied");
-    assert!(raft.snapshot_meta(LogIndex(1)).is_none(), "nor of what is gone");
-    // Node 3 installs it, then another leader takes the change back.
+    assert!(raft.snapshot_meta(at.next()).is_none(), "no metadata for an unapplied index");
+    assert!(raft.snapshot_meta(LogIndex(1)).is_none(), "no metadata for a compacted index");
+    // Node 3 installs the snapshot, then a new leader rolls the change back.
     cluster.cut.retain(|(from, to)| *from != n(3) && *to != n(3));
     step_until(&mut cluster, n(3), |cluster| cluster.checks.tally.installed == 1);
     assert_eq!(*cluster.status(n(3)).membership, *voters(3));
     isolate(&mut cluster, n(1));
     cluster.cut.retain(|(from, to)| *from == n(1) || *to == n(1));
     run(&mut cluster, 3_000);
-    let leader = cluster.leaders().into_iter().find(|id| *id != n(1)).expect("another leads");
+    let leader = cluster.leaders().into_iter().find(|id| *id != n(1)).expect("a new leader");
     write(&mut cluster, leader, 1);
     cluster.cut.clear();
     run(&mut cluster, 1_000);
     for id in [n(1), n(2), n(3)] {
-        assert_eq!(*cluster.status(id).membership, *voters(3), "node {id} has taken it back");
+        assert_eq!(
+            *cluster.status(id).membership,
+            *voters(3),
+            "node {id} has rolled the change back"
+        );
     }
 }
 
-/// tikv/raft-rs#472: a learner gets a snapshot of before it was added, and accepts it.
+/// tikv/raft-rs#472: a learner accepts a snapshot that predates its addition.
 #[test]
 fn snapshot_not_member() {
     let mut cluster = led(&config());
@@ -467,7 +480,7 @@ fn snapshot_not_member() {
     let fourth = cluster.join();
     isolate(&mut cluster, fourth);
     let change = NodeChange::AddLearner { id: fourth, info: NodeInfo::default() };
-    // The state machine of the leader does not come to it.
+    // The leader's state machine does not apply the change.
     let ticket = cluster.change(n(1), change);
     for _ in 0..4 {
         for id in [n(1), n(2), n(3)] {
@@ -480,7 +493,7 @@ fn snapshot_not_member() {
     assert_eq!(
         cluster.checks.outcomes.get(&ticket),
         Some(&End::Reply(Outcome::Done)),
-        "it is added"
+        "the learner is added"
     );
     cluster.cut.clear();
     step_until(&mut cluster, fourth, |cluster| cluster.checks.tally.installed == 1);
@@ -488,12 +501,15 @@ fn snapshot_not_member() {
     assert!(!status.membership.contains(fourth), "the snapshot is older than its addition");
     assert_eq!(status.role, RoleKind::Follower);
     run(&mut cluster, 500);
-    assert!(cluster.status(fourth).membership.contains(fourth), "the log tells it");
+    assert!(
+        cluster.status(fourth).membership.contains(fourth),
+        "the log delivers the new membership"
+    );
     works(&mut cluster, n(1));
 }
 
-/// A crash at every moment of an installation leaves the old log and state or the new ones, and the node
-/// comes back to the cluster from there.
+/// A crash at any step of an install leaves either the old log and state or the new ones, and the node rejoins the
+/// cluster from there.
 #[test]
 fn crash_at_every_step_of_an_installation() {
     for steps in 0.. {
@@ -529,7 +545,7 @@ fn crash_at_every_step_of_an_installation() {
     }
 }
 
-/// A node with a log to be replaced asks for votes with it; the snapshot ends the candidacy.
+/// A node campaigns with a log that is about to be replaced. The snapshot ends its candidacy.
 #[test]
 fn candidate_that_installs_a_snapshot_gives_up_its_candidacy() {
     let mut cluster = fetching();
@@ -544,17 +560,17 @@ fn candidate_that_installs_a_snapshot_gives_up_its_candidacy() {
     works(&mut cluster, n(1));
 }
 
-/// Whoever made the snapshot may have heard of a later term: it is on disk before the log begins there.
+/// A snapshot may have a higher term than the receiver, which must persist that term before it resets the log.
 #[test]
 fn term_of_a_snapshot_is_promised_before_it_is_installed() {
     let mut cluster = fetching();
-    let fetching = cluster.node(n(3)).fetching.clone().expect("under way");
+    let fetching = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress");
     let (mut meta, _) = fetching.meta.expect("known");
     let term = Term(cluster.status(n(3)).ballot.term.0 + 3);
     meta.pos.term = term;
-    // The checks know no entry of that term: the core alone.
+    // Drive the core directly, because the checks know no entry of that term.
     let now = cluster.now;
-    let raft = cluster.nodes[slot(n(3))].raft.as_mut().expect("it is up");
+    let raft = cluster.nodes[slot(n(3))].raft.as_mut().expect("the node is up");
     raft.step(now, Input::SnapshotStaged { id: fetching.id, meta });
     let mut out = Effects::new();
     raft.flush(now, &mut out);
@@ -566,7 +582,7 @@ fn term_of_a_snapshot_is_promised_before_it_is_installed() {
     raft.check_invariants();
 }
 
-/// What cannot be a snapshot is discarded, without a panic.
+/// A snapshot with invalid metadata is discarded without a panic.
 #[test]
 fn malformed_snapshots_are_discarded() {
     let unknown = Arc::new(Membership::unknown());
@@ -582,7 +598,7 @@ fn malformed_snapshots_are_discarded() {
         step_until(&mut cluster, n(3), |cluster| {
             cluster.node(n(3)).fetching.as_ref().is_some_and(|it| it.meta.is_some())
         });
-        let fetching = cluster.node(n(3)).fetching.clone().expect("under way");
+        let fetching = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress");
         let (mut meta, _) = fetching.meta.expect("known");
         damage(&mut meta);
         cluster.input(n(3), Input::SnapshotStaged { id: fetching.id, meta });
@@ -593,7 +609,7 @@ fn malformed_snapshots_are_discarded() {
     }
 }
 
-/// A failed fetch is tried again after a pause, not with every heartbeat.
+/// A failed fetch is retried after a backoff, not with every heartbeat.
 #[test]
 fn failed_fetch_is_tried_again_after_a_pause() {
     let mut cluster = behind(&config());

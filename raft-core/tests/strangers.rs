@@ -1,4 +1,4 @@
-//! What a message may say that no member would: nonsense and made-up ids stop neither a node nor elections.
+//! Messages that no correct member would send: invalid values and unknown ids halt neither a node nor elections.
 
 use std::time::Duration;
 
@@ -14,14 +14,14 @@ use crate::{
     properties::any_message,
 };
 
-/// Nobody has this id.
+/// An id that belongs to no member.
 const STRANGER: u64 = 99;
 
 fn led() -> Cluster {
     let mut cluster = Cluster::new(voters(3), &Config::default(), 3);
     cluster.timeout(n(1));
     cluster.settle();
-    assert_eq!(cluster.leaders(), [n(1)], "undisturbed");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 leads");
     cluster
 }
 
@@ -45,7 +45,7 @@ fn heartbeat(prev: LogPos) -> Message {
     }
 }
 
-/// Who took over the highest term could never stand for election again, nor could anybody who heard of it.
+/// A node that adopted the maximum term could never campaign again, nor could any node that learned the term from it.
 #[test]
 fn term_beyond_all_elections_is_not_believed() {
     let last = LogPos::default();
@@ -77,7 +77,7 @@ fn term_beyond_all_elections_is_not_believed() {
     }
 }
 
-/// The leader hands over to voters only, so nobody else's word may pass the protection of a leader that is heard.
+/// A leader transfers leadership only to voters, so no other node's transfer vote may bypass leader stickiness.
 #[test]
 fn nobody_but_a_voter_can_have_been_told_to_take_over() {
     let mut cluster = led();
@@ -88,12 +88,16 @@ fn nobody_but_a_voter_can_have_been_told_to_take_over() {
         say(&mut cluster, STRANGER, to, next, vote.clone());
         assert_eq!(cluster.status(n(to)).ballot.term, term, "n{to} stays with its leader");
     }
-    assert_eq!(cluster.leaders(), [n(1)], "it leads on");
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 is still the leader");
     say(&mut cluster, 2, 3, next, vote);
-    assert_eq!(cluster.status(n(3)).ballot.voted_for, Some(n(2)), "who can have been told");
+    assert_eq!(
+        cluster.status(n(3)).ballot.voted_for,
+        Some(n(2)),
+        "a voter's transfer vote is granted"
+    );
 }
 
-/// Whoever stops at such a word, stops for good.
+/// Removal and halting are permanent, so a non-member must not be able to trigger either.
 #[test]
 fn word_of_a_stranger_stops_no_node() {
     let mut cluster = led();
@@ -110,12 +114,12 @@ fn word_of_a_stranger_stops_no_node() {
         assert_eq!(cluster.node(n(to)).removed, None, "n{to} does not stop");
         assert_eq!(cluster.node(n(to)).fatal, None, "n{to} does not halt");
     }
-    assert_eq!(cluster.leaders(), [n(1)], "it leads on");
-    // It was committed in another term.
+    assert_eq!(cluster.leaders(), [n(1)], "node 1 is still the leader");
+    // Index 1 was committed in a different term.
     let fork = LogPos { term: Term(term.0 + 1), index: LogIndex(1) };
     say(&mut cluster, STRANGER, 2, Term(term.0 + 1), heartbeat(fork));
-    assert_eq!(cluster.node(n(2)).fatal, None, "nobody knows who says that");
-    // Who leads this term by the word of a member, does.
+    assert_eq!(cluster.node(n(2)).fatal, None, "a conflict from a non-member is ignored");
+    // A member's claim to lead this term overrides the non-member's.
     say(&mut cluster, 3, 2, Term(term.0 + 1), heartbeat(LogPos::default()));
     let status = cluster.status(n(2));
     assert_eq!((status.role, status.leader), (RoleKind::Follower, Some(n(3))));
@@ -147,7 +151,7 @@ fn promise_is_relied_on_for_an_election_timeout_at_most() {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
-    /// Whatever arrives: numbers do not overflow, and no assertion of the core itself fails.
+    /// No message causes an overflow or fails an assertion in the core.
     #[test]
     fn no_message_makes_a_node_panic(
         leads in any::<bool>(),

@@ -1,23 +1,23 @@
-//! Whole scenarios as text: one file each in `transcripts/`, commands and what the nodes did.
+//! Scenario transcripts: each file in `transcripts/` lists commands and the nodes' resulting effects.
 //!
-//! Lines with `>` are commands, lines with `#` comments, everything else is what followed and must
-//! be equal to what follows now. `UPDATE_TRANSCRIPTS=1` writes the files anew; read the difference
-//! before keeping it. What a scenario is about stands in it as `> expect …`, which no update changes.
+//! Lines that start with `>` are commands and lines that start with `#` are comments. All other lines are recorded
+//! output, which the current output must match. `UPDATE_TRANSCRIPTS=1` rewrites the files; review the diff before
+//! committing it. A scenario's essential assertions are `> expect …` commands, which an update never changes.
 //!
 //! ```text
 //! nodes N [limit=bytes …]     disk n1 [log=1,1,2] [term=2] [vote=n1] [hint=1] [applied=1]     start
 //! timeout n1                  fire the node's next timer, when it is due
 //! wake n1                     fire the node's timer now, however late it is
-//! deliver [n1->n2] [kind]     messages in flight, all or some; `deliver n2 last` the newest first
-//! drop / hold / repeat [n1->n2] [kind]    lose them, keep them back until `release`, copy them back there
-//! persist n1 [count]   apply n1   fetch n1   settle      finish what is under way
+//! deliver [n1->n2] [kind]     messages in flight, all or some; `newest-first` reverses their order
+//! drop / hold / repeat [n1->n2] [kind]    drop them, hold them until `release`, or hold a copy
+//! persist n1 [count]   apply n1   fetch n1   settle      complete in-flight work
 //! propose n1 [count] [bytes]  read n1   unreachable n1 n2   fail-disk n1
 //! change n1 add n4 | promote n4 | demote n1 | remove n1 | replace n1 n4 …    all at once
 //! transfer n1 [n2]            join (starts the next node, without a membership)
-//! damage n1 9                 the commit hint on its disk is changed to 9
+//! damage n1 9                 set the commit hint on its disk to 9
 //! cut n1-n2   cut n1->n2   mend   crash n1 [reached]   restart n1   snapshot n1 (its state survives)
 //! advance 100ms               time passes, timers fire, everything arrives; shows only roles
-//! skip 100ms                  time passes, nobody notices
+//! skip 100ms                  time passes, no timer fires
 //! status   quiet COMMAND      quiet shows only roles
 //! ```
 
@@ -45,7 +45,7 @@ struct Script {
     cluster: Option<Cluster>,
     held: Vec<Envelope>,
     out: String,
-    /// Where we are, for messages.
+    /// The current file, line and command, for error messages.
     place: String,
 }
 
@@ -124,7 +124,7 @@ fn run(name: &str) {
         place: String::new(),
     };
     let played = panic::catch_unwind(AssertUnwindSafe(|| script.play(name, &text)));
-    assert!(played.is_ok(), "what happened until then:\n{}", script.out);
+    assert!(played.is_ok(), "output up to the failure:\n{}", script.out);
     if env::var_os("UPDATE_TRANSCRIPTS").is_some() {
         fs::write(&path, &script.out).expect("the transcript can be written");
         return;
@@ -132,12 +132,12 @@ fn run(name: &str) {
     for (number, (now, then)) in (1..).zip(script.out.lines().zip(text.lines())) {
         assert!(
             now == then,
-            "{name}.txt:{number} differs (UPDATE_TRANSCRIPTS=1 writes it anew)\n was: {then}\n now: {now}"
+            "{name}.txt:{number} differs (UPDATE_TRANSCRIPTS=1 rewrites it)\n was: {then}\n now: {now}"
         );
     }
     assert!(
         script.out.lines().count() == text.lines().count(),
-        "{name}.txt has another number of lines now (UPDATE_TRANSCRIPTS=1 writes it anew)"
+        "{name}.txt now has a different number of lines (UPDATE_TRANSCRIPTS=1 rewrites it)"
     );
 }
 
@@ -244,7 +244,7 @@ impl Script {
 
     fn number(&self, word: &str) -> usize {
         let parsed = word.parse();
-        assert!(parsed.is_ok(), "{}: {word} is no number", self.place);
+        assert!(parsed.is_ok(), "{}: {word} is not a number", self.place);
         parsed.unwrap_or(0)
     }
 
@@ -378,7 +378,7 @@ impl Script {
         taken
     }
 
-    /// Writes down what the nodes did since the last command.
+    /// Records the effects emitted since the last command.
     fn show(&mut self, quiet: bool) {
         let journal = core::mem::take(&mut self.cluster().journal);
         for (id, effect) in journal {
@@ -421,7 +421,7 @@ impl Script {
                     "; n{} {:?} matched {} next {} in flight {}",
                     peer.id, peer.flow, peer.matched, peer.next, peer.inflight_messages
                 )
-                .expect("a string takes everything");
+                .expect("writing to a string cannot fail");
             }
             lines.push(text);
         }
@@ -539,7 +539,7 @@ impl Script {
 
 #[expect(clippy::panic, reason = "a transcript that cannot be read fails its test")]
 fn unknown(place: &str, word: &str) -> ! {
-    panic!("{place}: {word} means nothing here")
+    panic!("{place}: unexpected {word}")
 }
 
 fn unreachable_start<T>(place: &str) -> T {
@@ -576,7 +576,7 @@ fn kind(msg: &Message) -> &'static str {
     }
 }
 
-/// The voters, two sets if it is joint, and the learners: `1,2/2,3+4`.
+/// Formats the voters (two sets if joint) and the learners, as in `1,2/2,3+4`.
 fn members(membership: &Membership) -> String {
     let list = |ids: &std::collections::BTreeSet<NodeId>| {
         ids.iter().map(ToString::to_string).collect::<Vec<_>>().join(",")
@@ -598,17 +598,17 @@ fn span(entries: &[Entry]) -> String {
     }
 }
 
-/// One effect as one line. Positions are term/index.
+/// Formats one effect as one line. Positions are term/index.
 fn tell(id: NodeId, effect: &Effect) -> String {
     match effect {
         Effect::Persist(op) => {
             let mut text = format!("n{id} writes #{}:", op.seq);
             if let Some(ballot) = op.ballot {
-                let vote = ballot.voted_for.map_or("nobody".to_owned(), |id| format!("n{id}"));
+                let vote = ballot.voted_for.map_or("none".to_owned(), |id| format!("n{id}"));
                 text += &format!(" term {} vote {vote};", ballot.term);
             }
             if let Some(from) = op.truncate_from {
-                text += &format!(" cut from {from};");
+                text += &format!(" truncate from {from};");
             }
             text + &format!(" {}, commit {}", span(&op.append), op.commit_hint)
         }
@@ -629,7 +629,7 @@ fn tell(id: NodeId, effect: &Effect) -> String {
                 Message::VoteReply { granted, asked, .. } => {
                     format!("{} for term {asked}", if *granted { "granted" } else { "refused" })
                 }
-                Message::ReadIndex { .. } => "asked".to_owned(),
+                Message::ReadIndex { .. } => "requested".to_owned(),
                 Message::ReadIndexReply { index, .. } => format!("from {index}"),
                 Message::TimeoutNow { at } => format!("at {}/{}", at.term, at.index),
                 Message::Removed { at } | Message::SnapshotUnderWay { at } => format!("at {at}"),
@@ -648,13 +648,13 @@ fn tell(id: NodeId, effect: &Effect) -> String {
                 format!("n{id} appended {ticket}: {count} from {}/{}", first.term, first.index)
             }
             Outcome::Rejected(why) => format!("n{id} rejected {ticket}: {why:?}"),
-            Outcome::Unknown => format!("n{id} cannot tell about {ticket}"),
-            Outcome::Done => format!("n{id} has done {ticket}"),
+            Outcome::Unknown => format!("n{id} reports an unknown outcome for {ticket}"),
+            Outcome::Done => format!("n{id} completed {ticket}"),
         },
         Effect::Role(change) => {
             let role = match change.role {
                 RoleKind::Follower => "follows",
-                RoleKind::PreCandidate => "asks in trial",
+                RoleKind::PreCandidate => "starts a pre-vote",
                 RoleKind::Candidate => "stands for election",
                 RoleKind::Leader => "leads",
                 RoleKind::Halted => "has halted",
@@ -668,16 +668,16 @@ fn tell(id: NodeId, effect: &Effect) -> String {
         Effect::MembershipEffective(membership) => {
             format!("n{id} uses another membership: {}", members(membership))
         }
-        Effect::Removed { at } => format!("n{id} is removed, says the membership at {at}"),
+        Effect::Removed { at } => format!("n{id} is removed by the membership at {at}"),
         Effect::Quarantine { seq, quarantine } => format!("n{id} writes #{seq}: {quarantine:?}"),
-        Effect::CompactLog { upto } => format!("n{id} lets its log go up to {}", upto.index),
+        Effect::CompactLog { upto } => format!("n{id} compacts its log up to {}", upto.index),
         Effect::FetchSnapshot { from, at_least, .. } => {
             format!("n{id} fetches a snapshot of at least {at_least} from n{from}")
         }
         Effect::DiscardSnapshot { .. } => format!("n{id} discards a snapshot"),
         Effect::InstallSnapshot { seq, meta, .. } => {
             format!(
-                "n{id} writes #{seq}: nothing but a snapshot at {}/{}",
+                "n{id} writes #{seq}: reset to a snapshot at {}/{}",
                 meta.pos.term, meta.pos.index
             )
         }

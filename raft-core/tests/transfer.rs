@@ -1,4 +1,4 @@
-//! Handing leadership over: under load, to whom it cannot be, and with messages lost or late.
+//! Leadership transfer: under load, to invalid targets, and with lost or delayed messages.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn write(cluster: &mut Cluster, leader: NodeId) -> Ticket {
     cluster.propose(leader, vec![Bytes::from_static(b"x")])
 }
 
-/// Delivers what is under way now, in order, and nothing that follows from it.
+/// Delivers the messages now in flight, in order, but not the messages that they trigger.
 fn deliver_all(cluster: &mut Cluster) {
     for envelope in core::mem::take(&mut cluster.network) {
         cluster.deliver(envelope);
@@ -73,7 +73,7 @@ fn transfer_under_load() {
         }
         cluster.cut.clear();
         run(&mut cluster, 2_000);
-        // All were in the log before the fence, so they are committed, whatever their callers heard.
+        // All writes were appended before the fence, so they are committed regardless of their reported outcome.
         let state = cluster.node(n(2)).state.len();
         assert!(state > 1_000, "only {state} entries are applied");
         let lost = |it: &&Ticket| {
@@ -83,13 +83,13 @@ fn transfer_under_load() {
     }
 }
 
-/// lni/dragonboat#223: a heartbeat of the old leader reaches the target while it stands.
+/// lni/dragonboat#223: a heartbeat from the old leader reaches the target while it campaigns.
 #[test]
 fn transfer_prevote() {
     let mut cluster = led(3);
     run(&mut cluster, 100);
     let ticket = cluster.transfer(n(1), Some(n(2)));
-    assert_eq!(told(&cluster), 1, "it has everything already");
+    assert_eq!(told(&cluster), 1, "the target already has the whole log");
     deliver_all(&mut cluster);
     assert_eq!(cluster.status(n(2)).role, RoleKind::Candidate, "without a pre-vote");
     cluster.timeout(n(1));
@@ -97,12 +97,12 @@ fn transfer_prevote() {
         cluster.network.iter().filter(|it| it.from == n(1) && it.to == n(2)).cloned().collect();
     assert!(!heartbeats.is_empty());
     heartbeats.into_iter().for_each(|it| cluster.deliver(it));
-    assert_eq!(cluster.status(n(2)).role, RoleKind::Candidate, "it stays one");
+    assert_eq!(cluster.status(n(2)).role, RoleKind::Candidate, "the target remains a candidate");
     cluster.persist(n(2), 1);
     let asked = |it: &&Envelope| matches!(it.msg, Message::Vote { kind: VoteKind::Transfer, .. });
     let asked: Vec<Envelope> = cluster.network.iter().filter(asked).cloned().collect();
     assert_eq!(asked.len(), 2);
-    // Node 3 has just heard of the leader, and votes nevertheless.
+    // Node 3 has just heard from the leader, but still grants its vote.
     asked.into_iter().filter(|it| it.to == n(3)).for_each(|it| cluster.deliver(it));
     assert_eq!(cluster.status(n(3)).ballot.voted_for, Some(n(2)));
     run(&mut cluster, 100);
@@ -118,11 +118,11 @@ fn nobody_is_told_before_it_has_the_whole_log() {
     let _ticket = cluster.transfer(n(1), Some(n(2)));
     assert_eq!(told(&cluster), 0);
     deliver_all(&mut cluster);
-    assert_eq!(told(&cluster), 0, "it is not durable there");
+    assert_eq!(told(&cluster), 0, "the entry is not durable on the target");
     cluster.persist(n(2), 1);
     deliver_all(&mut cluster);
     let message = cluster.network.iter().find(|it| matches!(it.msg, Message::TimeoutNow { .. }));
-    let message = message.expect("it has acknowledged everything").clone();
+    let message = message.expect("the target has acknowledged the whole log").clone();
     assert_eq!((message.to, message.msg), (n(2), Message::TimeoutNow { at: fence }));
 }
 
@@ -145,7 +145,7 @@ fn transfer_that_cannot_succeed_is_refused_with_the_reason() {
         end(cluster, ticket)
     };
     assert_eq!(ask(&mut cluster, 1, Some(id)), refused(TransferError::NotVoter(id)));
-    assert_eq!(ask(&mut cluster, 1, Some(n(1))), DONE, "it leads already");
+    assert_eq!(ask(&mut cluster, 1, Some(n(1))), DONE, "the target is already the leader");
     let hint = Reject::NotLeader { hint: Some(n(1)) };
     assert_eq!(ask(&mut cluster, 2, Some(n(3))), Some(End::Reply(Outcome::Rejected(hint))));
     cluster.now = cluster.now.after(Duration::from_millis(301));
@@ -164,11 +164,11 @@ fn only_the_leader_of_the_term_can_make_a_node_stand() {
         cluster.input(n(2), Input::Message(envelope));
         cluster.status(n(2)).role
     };
-    assert_eq!(say(3, term, at), RoleKind::Follower, "it does not lead");
+    assert_eq!(say(3, term, at), RoleKind::Follower, "the sender is not the leader");
     assert_eq!(say(1, Term(term.0 + 1), at), RoleKind::Follower, "not in this term");
     assert_eq!(say(1, Term(term.0 - 1), at), RoleKind::Follower, "not in this term");
     let beyond = raft_core::LogPos { index: LogIndex(at.index.0 + 1), ..at };
-    assert_eq!(say(1, term, beyond), RoleKind::Follower, "it has not the whole log");
+    assert_eq!(say(1, term, beyond), RoleKind::Follower, "the target lacks part of the log");
     assert_eq!(say(1, term, at), RoleKind::Candidate);
 }
 
@@ -181,7 +181,7 @@ fn joint_membership_is_not_left_during_a_transfer() {
     let fence = cluster.status(n(1)).last.index;
     cluster.cut.insert((n(1), n(2)));
     cluster.network.retain(|it| it.to != n(2));
-    // The target gets nothing; node 3 and the leader commit the joint membership only with it.
+    // The target receives nothing; the leader and node 3 cannot commit the joint membership without it.
     let transfer = cluster.transfer(n(1), Some(n(2)));
     run(&mut cluster, 50);
     cluster.cut.clear();
@@ -200,9 +200,13 @@ fn joint_membership_is_not_left_during_a_transfer() {
     let led = cluster.journal.iter().filter(
         |(_, effect)| matches!(effect, Effect::Role(change) if change.role == RoleKind::Leader),
     );
-    assert_eq!(led.count(), 1, "one hand-over");
+    assert_eq!(led.count(), 1, "one transfer");
     assert_eq!(end(&cluster, transfer), DONE);
-    assert_eq!(end(&cluster, change), Some(End::Reply(Outcome::Unknown)), "the next one ends it");
+    assert_eq!(
+        end(&cluster, change),
+        Some(End::Reply(Outcome::Unknown)),
+        "the next leader completes the change"
+    );
     let membership = cluster.status(n(2)).membership;
     assert!(!membership.is_joint() && membership.learners().contains(&n(3)));
 }

@@ -1,13 +1,13 @@
-//! The invariants of the protocol, over all nodes, all disks and all time.
+//! Protocol invariants, checked across all nodes, all disks and the whole history.
 //!
-//! Numbered as in the specification: I1 election safety, I2 one vote a term, I3 leaders append only,
-//! I4 log matching, I5 leader completeness, I6 state machine safety, I7 commits never change, I8
-//! what is committed is on the disks of a quorum, I9 commits end in the leader's own term, I10
-//! nothing falls, I11 applied ≤ committed and durable ≤ last, I12 no promise before the disk, I13
-//! changes of the membership one at a time and each step after the one before is committed, I14
-//! memberships follow the log, I16 reads are not older than what was committed when they began, I17
-//! nobody else leads a later term while a leader may serve reads by lease, I21
-//! entries are consecutive, I22 limits hold, I23 progress is true, I26 every ticket ends once.
+//! The numbers follow the specification: I1 election safety, I2 one vote per term, I3 leader append-only, I4 log
+//! matching, I5 leader completeness, I6 state machine safety, I7 committed entries never change, I8 committed entries
+//! are durable on a quorum, I9 a leader commits only up to an entry of its own term, I10 terms and indexes never
+//! decrease, I11 applied ≤ committed and durable ≤ last, I12 no promise before it is durable, I13 one membership change
+//! at a time, each step after the previous one is committed, I14 memberships follow the log, I16 reads see everything
+//! committed before they started, I17 no leader of a later term while a lease holds, I19 snapshots contain committed
+//! entries, I21 entries are consecutive, I22 limits hold, I23 match indexes are accurate, I24 quarantine restricts
+//! votes, I26 every ticket completes exactly once.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,18 +18,18 @@ use raft_core::{
 
 use super::{Node, at, slot};
 
-/// A ticket on its way.
+/// A ticket in flight.
 #[derive(Debug)]
 struct Pending {
     node: NodeId,
     is_proposal: bool,
     /// For a proposal: its last entry, once appended.
     last: Option<LogPos>,
-    /// For a read: what was committed anywhere when it began.
+    /// For a read: the cluster-wide commit index when it started.
     committed: LogIndex,
 }
 
-/// What a node has shown since it started.
+/// The highest values that a node has reported since it started.
 #[derive(Debug, Default, Clone, Copy)]
 struct Seen {
     term: Term,
@@ -37,26 +37,26 @@ struct Seen {
     applied: LogIndex,
 }
 
-/// The memory of the checks.
+/// The history that the checks need.
 #[derive(Debug, Default)]
 pub(crate) struct Checks {
     leaders: BTreeMap<Term, NodeId>,
     grants: BTreeMap<(NodeId, Term), NodeId>,
-    /// Every entry ever made, with the term before it: equal place means equal past.
+    /// Every entry ever created, with its predecessor's term: equal positions imply equal prefixes.
     entries: BTreeMap<LogPos, (Entry, Term)>,
     pub(crate) committed: Vec<Entry>,
     seen: BTreeMap<NodeId, Seen>,
     pending: BTreeMap<Ticket, Pending>,
-    /// How tickets ended.
+    /// The outcomes of completed tickets.
     pub(crate) outcomes: BTreeMap<Ticket, End>,
     /// The true time.
     pub(crate) now: Micros,
-    /// Terms in which somebody stood for election because the leader wanted it.
+    /// Terms whose election was started by a leadership transfer.
     handed_over: BTreeSet<Term>,
     pub(crate) tally: Tally,
 }
 
-/// How much of what can go wrong has been met.
+/// Counts of the events that a run has covered.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) terms_led: usize,
@@ -68,17 +68,17 @@ pub(crate) struct Tally {
     pub(crate) reads: usize,
     pub(crate) refused: usize,
     pub(crate) crashed: usize,
-    /// Changes and transfers that ended well.
+    /// Successful membership changes and transfers.
     pub(crate) done: usize,
     /// Joint memberships that were committed.
     pub(crate) joint: usize,
-    /// Logs whose beginning was let go.
+    /// Log compactions.
     pub(crate) compactions: usize,
     pub(crate) installed: usize,
     pub(crate) discarded: usize,
     pub(crate) quarantined: usize,
     pub(crate) released: usize,
-    /// Terms that began because a leader handed over.
+    /// Terms that started with a leadership transfer.
     pub(crate) transfers: usize,
     /// Reads that a leader served by lease.
     pub(crate) by_lease: usize,
@@ -107,7 +107,7 @@ impl Tally {
     }
 }
 
-/// How a ticket ended.
+/// The final outcome of a ticket.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum End {
     Applied,
@@ -117,7 +117,7 @@ pub(crate) enum End {
 }
 
 impl Checks {
-    /// Entries that were there before the test began.
+    /// Registers entries that were on disk before the test started.
     pub(crate) fn adopt_disk(&mut self, log: &[Entry]) {
         let mut before = Term(0);
         for entry in log {
@@ -126,12 +126,12 @@ impl Checks {
         }
     }
 
-    /// A snapshot is made: what is in it is committed, and its membership is the last one in that (I19).
+    /// Checks that a new snapshot contains the committed entries (I19) and the last membership among them (I14).
     pub(crate) fn on_snapshot(&self, meta: &SnapshotMeta, content: &[Entry]) {
         let upto = at(meta.pos.index);
         assert!(
             content.len() == upto && self.committed.get(..upto) == Some(content),
-            "I19: the snapshot at {:?} is not what is committed",
+            "I19: the snapshot at {:?} differs from the committed entries",
             meta.pos
         );
         let brought = content.iter().rev().find_map(|entry| match &entry.body {
@@ -141,7 +141,7 @@ impl Checks {
         let says = (meta.membership_at, &meta.membership);
         assert!(
             brought.map_or(says.0 == LogIndex(0), |brought| brought == says),
-            "I14: the snapshot at {:?} says {says:?}, its entries {brought:?}",
+            "I14: the snapshot at {:?} records {says:?}, but its entries contain {brought:?}",
             meta.pos
         );
     }
@@ -167,14 +167,14 @@ impl Checks {
         self.pending.insert(ticket, Pending { node, is_proposal, last: None, committed });
     }
 
-    /// Tickets without an end.
+    /// Returns the number of tickets in flight.
     pub(crate) fn unfinished(&self) -> usize {
         self.pending.len()
     }
 
     fn end(&mut self, ticket: Ticket, end: End) {
         let known = self.pending.remove(&ticket).is_some();
-        assert!(known, "I26: {ticket:?} ends a second time, with {end:?}");
+        assert!(known, "I26: {ticket:?} completes a second time, with {end:?}");
         match end {
             End::Applied => self.tally.applied += 1,
             End::Ready(_) => self.tally.reads += 1,
@@ -187,19 +187,19 @@ impl Checks {
         self.outcomes.insert(ticket, end);
     }
 
-    /// An effect is about to be performed.
+    /// Checks an effect before it is performed.
     pub(crate) fn on_effect(&mut self, nodes: &[Node], id: NodeId, effect: &Effect) {
         let node = &nodes[slot(id)];
         match effect {
             Effect::Persist(op) => {
                 self.tally.cuts += usize::from(op.truncate_from.is_some());
                 let kept = op.truncate_from.map_or(node.written.len(), |from| at(from) - 1);
-                assert!(kept <= node.written.len(), "{id} cuts at {:?}", op.truncate_from);
+                assert!(kept <= node.written.len(), "{id} truncates at {:?}", op.truncate_from);
                 let leads =
                     node.raft.as_ref().map(|raft| raft.status().role) == Some(RoleKind::Leader);
                 assert!(
                     !(leads && op.truncate_from.is_some()),
-                    "I3: {id} leads and cuts its log at {:?}",
+                    "I3: {id} leads and truncates its log at {:?}",
                     op.truncate_from
                 );
                 let before = kept.checked_sub(1).map_or(LogPos::default(), |i| node.written[i].pos);
@@ -221,7 +221,7 @@ impl Checks {
                         "I11: {id} applies {:?} before it is durable",
                         entry.pos
                     );
-                    // The commit index is checked after the flush; an entry applied is committed.
+                    // That applied entries are committed is checked after the flush.
                     let done: Vec<Ticket> = self
                         .pending
                         .iter()
@@ -234,7 +234,7 @@ impl Checks {
                 }
             }
             Effect::ReadReady { ticket, index } => {
-                let read = self.pending.get(ticket).expect("I26: a read ends that was never begun");
+                let read = self.pending.get(ticket).expect("I26: an unknown read completes");
                 assert!(
                     !read.is_proposal && *index >= read.committed,
                     "I16: {id} serves {ticket:?} at {index}, but {} was committed before",
@@ -269,12 +269,12 @@ impl Checks {
                 assert!(
                     upto.index <= kept
                         && self.committed.get(at(upto.index) - 1).is_some_and(|it| it.pos == *upto),
-                    "I11: {id} cuts its log at {upto:?}, its state is kept up to {kept}"
+                    "I11: {id} compacts its log to {upto:?}, but its state is durable only up to {kept}"
                 );
             }
             Effect::InstallSnapshot { meta, .. } => {
                 self.tally.installed += 1;
-                let staged = node.staged.as_deref().expect("what is installed is here");
+                let staged = node.staged.as_deref().expect("an installed snapshot is staged");
                 assert!(
                     staged.last().map(|entry| entry.pos) == Some(meta.pos)
                         && meta.pos.index > self.seen[&id].commit,
@@ -319,7 +319,7 @@ impl Checks {
                     disk.log.len(),
                     disk.ballot
                 );
-                // The leader appends only: what it has now it had then.
+                // A leader only appends, so its log still contains the entries that it sent.
                 let leader = nodes.get(slot(envelope.to)).filter(|leader| {
                     leader.raft.as_ref().is_some_and(|raft| {
                         let status = raft.status();
@@ -347,7 +347,7 @@ impl Checks {
                     disk.ballot.term == envelope.term
                         && disk.ballot.voted_for == Some(id)
                         && durable == *last,
-                    "I12: {id} asks for votes with {last:?}, on disk are {:?} and {durable:?}",
+                    "I12: {id} requests votes with {last:?}, but its disk has {:?} and {durable:?}",
                     disk.ballot
                 );
             }
@@ -357,7 +357,7 @@ impl Checks {
                 asked,
             } => {
                 let quarantine = node.raft.as_ref().and_then(|raft| raft.status().quarantine);
-                // A candidate's log stays as it is while it stands.
+                // A candidate's log does not change while it campaigns.
                 let candidate = nodes.get(slot(envelope.to)).map(|candidate| &candidate.disk);
                 let last = candidate.and_then(|disk| disk.log.last()).map(|entry| entry.pos);
                 assert!(
@@ -387,7 +387,7 @@ impl Checks {
             }
             Message::Regressed { had } => {
                 let lost = node.has_lost || nodes[slot(envelope.to)].has_lost;
-                assert!(lost, "{id} says to {} that something is lost: {had}", envelope.to);
+                assert!(lost, "{id} reports a loss to {} that never happened: {had}", envelope.to);
             }
             Message::SnapshotUnderWay { .. }
             | Message::AppendReject { .. }
@@ -400,11 +400,11 @@ impl Checks {
                 let to = &nodes[slot(envelope.to)];
                 let target = &to.disk;
                 assert!(
-                    // It does not obey if it has lost some of that since.
+                    // A target that has lost entries since then ignores the message.
                     to.has_lost
                         || target.ballot.term > envelope.term
                         || target.log.last().map(|entry| entry.pos) == Some(*end),
-                    "{id} hands over at {end:?}, {} has {:?}",
+                    "{id} transfers leadership at {end:?}, {} has {:?}",
                     envelope.to,
                     target.log.last()
                 );
@@ -412,23 +412,23 @@ impl Checks {
         }
     }
 
-    /// I17: somebody leads in `term`.
+    /// I17: checks that no lease from an earlier term holds while `term` has a leader.
     fn nobody_relies_on_older_terms(&self, nodes: &[Node], term: Term) {
         for node in nodes.iter().filter(|node| node.config.leases.is_some()) {
             let Some(status) = node.raft.as_ref().map(raft_core::Raft::status) else { continue };
             assert!(
                 status.ballot.term >= term
                     || status.lease_until.is_none_or(|until| until <= node.clock(self.now)),
-                "I17: {} may serve reads by its lease of {:?}, and somebody leads in {term}",
+                "I17: {} still holds a lease with {:?}, but term {term} has a leader",
                 node.id,
                 status.ballot
             );
         }
     }
 
-    /// I13: of the memberships in a leader's log at most one is uncommitted, and a joint one is left
-    /// only after it is committed. (The commit index is that of the whole cluster as of before this
-    /// flush, or a later one; both rules only get stricter with an earlier one for entries of now.)
+    /// I13: checks that a leader's log has at most one uncommitted membership, so a joint one is left only after it is
+    /// committed. The cluster-wide commit index dates from before this flush, so memberships that the leader has
+    /// committed since are allowed for.
     fn one_change_at_a_time(&self, node: &Node) {
         let uncommitted = node.written.iter().skip(self.committed.len());
         let open = uncommitted.filter(|entry| matches!(entry.body, Body::Config(_)));
@@ -440,7 +440,7 @@ impl Checks {
         assert!(open.len() <= 1 + committed_now, "I13: {} has {open:?} uncommitted", node.id);
     }
 
-    /// I4 and I21: entries follow each other, and equal places have equal pasts.
+    /// I4 and I21: checks that entries are consecutive and that equal positions have equal prefixes.
     fn consecutive(&mut self, mut before: LogPos, entries: &[Entry]) {
         for entry in entries {
             assert!(
@@ -459,7 +459,7 @@ impl Checks {
         }
     }
 
-    /// A node was flushed and everything it emitted is known.
+    /// Checks a node after a flush whose effects have all been performed.
     pub(crate) fn after_flush(&mut self, nodes: &[Node], id: NodeId) {
         let node = &nodes[slot(id)];
         let Some(raft) = &node.raft else { return };
@@ -484,7 +484,7 @@ impl Checks {
         assert!(
             at(status.durable) <= node.disk.log.len()
                 && node.disk.log[..at(status.durable)] == node.written[..at(status.durable)],
-            "I12: {id} believes {} durable, its disk has {}",
+            "I12: {id} reports {} as durable, its disk has {}",
             status.durable,
             node.disk.log.len()
         );
@@ -504,7 +504,7 @@ impl Checks {
         let expected = from_log.or(node.membership_before_log()).map_or(&unknown, AsRef::as_ref);
         assert!(
             status.membership == expected,
-            "I14: {id} uses {:?}, its log says {from_log:?}",
+            "I14: {id} uses {:?}, its log has {from_log:?}",
             status.membership
         );
         let config = &node.config;
@@ -527,7 +527,7 @@ impl Checks {
                 node.written.len() >= self.committed.len()
                     && node.written[..self.committed.len()] == self.committed[..]
                     || self.leaders.keys().next_back() > Some(&term),
-                "I5: {id} leads in term {term} without what is committed"
+                "I5: {id} leads in term {term} without all committed entries"
             );
             self.one_change_at_a_time(node);
             for peer in &status.peers {
@@ -538,7 +538,7 @@ impl Checks {
                         || other.disk.ballot.term > term
                         || (other.disk.log.len() >= matched
                             && other.disk.log[..matched] == node.written[..matched]),
-                    "I23: {id} believes {} equal up to {matched}",
+                    "I23: {id} wrongly records that {} matches up to {matched}",
                     peer.id
                 );
                 assert!(
@@ -562,7 +562,7 @@ impl Checks {
                 }
                 let holders = status.membership.quorum_value(|voter| {
                     let disk = &nodes[slot(voter)].disk;
-                    // Who has lost it since it said so elects nobody who lacks it.
+                    // A node that lost the entry after acknowledging it votes for no candidate that lacks it.
                     let has_lost = disk.quarantine.is_some();
                     Some(disk.log.get(at(LogIndex(index)) - 1) == Some(entry) || has_lost)
                 });
@@ -582,10 +582,13 @@ impl Checks {
             let brought = self.committed.get(at(index) - 1).map(|entry| &entry.body);
             let removes =
                 matches!(brought, Some(Body::Config(membership)) if membership.is_removed(id));
-            assert!(removes, "{id} is told it is removed at {index}, which is {brought:?}");
+            assert!(
+                removes,
+                "{id} is notified of its removal at {index}, but that entry is {brought:?}"
+            );
         }
         for (own, committed) in node.state.iter().zip(&self.committed) {
-            assert!(own == committed, "I6: {id} applied {own:?}, committed is {committed:?}");
+            assert!(own == committed, "I6: {id} applied {own:?}, but {committed:?} is committed");
         }
     }
 }

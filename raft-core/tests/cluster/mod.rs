@@ -1,8 +1,8 @@
-//! A cluster in memory: what a driver does, done by hand and in any order, with every step checked.
+//! An in-memory cluster whose drivers are stepped manually, in any order, with every step checked.
 //!
-//! Disks, the network and the state machines are plain vectors. Nothing happens by itself: a test
-//! says which message arrives, which write becomes durable, which node crashes. After every flush
-//! the [`Checks`] look at all nodes and all disks.
+//! Disks, the network and the state machines are plain vectors. Nothing happens on its own: a test decides which
+//! message arrives, which write becomes durable and which node crashes. After every flush, the [`Checks`] inspect all
+//! nodes and all disks.
 
 mod checks;
 mod storage;
@@ -25,35 +25,35 @@ pub(crate) use storage::{Disk, Fetching, Job, Write};
 #[derive(Debug)]
 pub(crate) struct Node {
     pub(crate) id: NodeId,
-    /// The membership it was formatted with; a node that joins has none.
+    /// The initial membership; `None` for a node that joins.
     pub(crate) first_membership: Option<Arc<Membership>>,
     pub(crate) raft: Option<Raft>,
     pub(crate) config: Config,
     pub(crate) disk: Disk,
-    /// Given out, not durable.
+    /// Writes that are issued but not yet durable.
     pub(crate) writes: VecDeque<Write>,
-    /// The log with all writes given out.
+    /// The log as it will be after all issued writes.
     pub(crate) written: Vec<Entry>,
     pub(crate) to_apply: VecDeque<Job>,
     /// Every entry applied, from index 1.
     pub(crate) state: Vec<Entry>,
-    /// The state machine keeps this many of them over a crash.
+    /// The number of applied entries that survive a crash.
     pub(crate) state_durable: usize,
     pub(crate) fetches: VecDeque<(FetchId, LogIndex, LogIndex, usize)>,
-    /// The snapshot it fetches.
+    /// The snapshot being fetched.
     pub(crate) fetching: Option<Fetching>,
-    /// A whole snapshot beside the live state; it survives a crash.
+    /// A complete snapshot that is not yet adopted. It survives a crash.
     pub(crate) staged: Option<Vec<Entry>>,
     pub(crate) boot: u64,
     pub(crate) fatal: Option<FatalError>,
     pub(crate) roles: Vec<RoleChange>,
-    /// It was told that it is removed, by the membership at this index.
+    /// The index reported by `Effect::Removed`.
     pub(crate) removed: Option<LogIndex>,
-    /// Its disk has lost something synced.
+    /// True if the disk has lost synced data.
     pub(crate) has_lost: bool,
-    /// Where its log ended before a loss that it knows of.
+    /// The end of the log before a loss that the node has detected.
     pub(crate) had: LogPos,
-    /// Microseconds of its clock in a true second.
+    /// The clock rate, in local microseconds per true second.
     pub(crate) rate: u64,
 }
 
@@ -91,12 +91,12 @@ impl Node {
         }
     }
 
-    /// What its clock shows at the true time `now`.
+    /// Returns the node's clock reading at the true time `now`.
     pub(crate) fn clock(&self, now: Micros) -> Micros {
         Micros(now.0 * self.rate / SECOND)
     }
 
-    /// The true time at which its next timer is due, if it is up.
+    /// Returns the true time at which the next timer is due, if the node is up.
     pub(crate) fn due(&self) -> Option<Micros> {
         let deadline = self.raft.as_ref()?.deadline();
         if self.rate == SECOND {
@@ -105,13 +105,13 @@ impl Node {
         Some(Micros(deadline.0.saturating_mul(SECOND).div_ceil(self.rate)))
     }
 
-    /// The staged snapshot becomes the state.
+    /// Replaces the state with the staged snapshot.
     fn adopt(&mut self) {
-        self.state = self.staged.take().expect("what the log begins after is staged");
+        self.state = self.staged.take().expect("the snapshot at the log's base is staged");
         self.state_durable = self.state.len();
     }
 
-    /// Up to here entries were handed to the state machine.
+    /// Returns the last index dispatched to the state machine.
     fn handed_over(&self) -> LogIndex {
         self.to_apply.iter().fold(LogIndex(self.state.len() as u64), |at, job| match job {
             Job::Batch(entries) => LogIndex(at.0 + entries.len() as u64),
@@ -119,7 +119,7 @@ impl Node {
         })
     }
 
-    /// What it uses as membership while its log brought none.
+    /// Returns the membership that applies while the log contains none.
     fn membership_before_log(&self) -> Option<&Arc<Membership>> {
         let installing = self.writes.iter().rev().find_map(|write| match write {
             Write::Install { meta, .. } => Some(&meta.membership),
@@ -129,42 +129,41 @@ impl Node {
     }
 }
 
-/// All of it.
+/// The nodes, the network and the clock.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     pub(crate) nodes: Vec<Node>,
     pub(crate) network: VecDeque<Envelope>,
-    /// Links that lose everything, by direction.
+    /// Directed links that drop all messages.
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
-    /// Messages that are lost on every link.
+    /// A filter for messages to drop on every link.
     pub(crate) loses: fn(&Envelope) -> bool,
     pub(crate) now: Micros,
     config: Config,
     pub(crate) checks: Checks,
-    /// What was emitted, for whoever wants to read it.
+    /// The emitted effects, recorded if `keep_journal` is set.
     pub(crate) journal: Vec<(NodeId, Effect)>,
     pub(crate) keep_journal: bool,
     seed: u64,
     next_ticket: u64,
 }
 
-/// The position of `index` in a vector's terms, counted from 1.
+/// Converts `index` to a 1-based `usize`.
 pub(crate) fn at(index: LogIndex) -> usize {
     usize::try_from(index.0).expect("test logs are short")
 }
 
-/// The node numbered `id`.
 pub(crate) fn node_id(id: u64) -> NodeId {
     NodeId::new(id).expect("test nodes are numbered from 1")
 }
 
-/// `count` voters.
+/// Returns a membership of `count` voters.
 pub(crate) fn voters(count: u64) -> Arc<Membership> {
     let nodes = (1..=count).map(|id| (node_id(id), NodeInfo::default())).collect();
     Arc::new(Membership::of_voters(nodes).expect("at least one node"))
 }
 
-/// Entries with the given terms, from index 1. Commands say where they were made.
+/// Returns entries with the given terms, from index 1. Each command names its own position.
 pub(crate) fn log_of(terms: &[u64]) -> Vec<Entry> {
     (1..)
         .zip(terms)
@@ -176,14 +175,14 @@ pub(crate) fn log_of(terms: &[u64]) -> Vec<Entry> {
 }
 
 impl Cluster {
-    /// `membership`'s nodes with empty disks, started.
+    /// Starts the nodes of `membership` with empty disks.
     pub(crate) fn new(membership: Arc<Membership>, config: &Config, seed: u64) -> Self {
         let disks: Vec<Disk> = membership.nodes().keys().map(|_| Disk::default()).collect();
         let applied = vec![0; disks.len()];
         Self::with_states(membership, config, seed, disks, &applied)
     }
 
-    /// `membership`'s nodes with what is on `disks`, so many entries of it already applied, started.
+    /// Starts the nodes of `membership` from `disks`, with the given numbers of entries already applied.
     pub(crate) fn with_states(
         membership: Arc<Membership>,
         config: &Config,
@@ -219,7 +218,7 @@ impl Cluster {
         cluster
     }
 
-    /// Starts another node, which knows of no membership, and returns its id.
+    /// Starts a new node without a membership and returns its id.
     pub(crate) fn join(&mut self) -> NodeId {
         let id = node_id(self.nodes.len() as u64 + 1);
         self.nodes.push(Node::new(id, self.config.clone(), None, Disk::default(), 0));
@@ -227,7 +226,7 @@ impl Cluster {
         id
     }
 
-    /// Starts a node again, with a clock that counts `rate` microseconds a second.
+    /// Restarts a node with a clock that advances `rate` microseconds per second.
     pub(crate) fn set_rate(&mut self, id: NodeId, rate: u64) {
         self.nodes[slot(id)].rate = rate;
         self.restart(id);
@@ -249,13 +248,13 @@ impl Cluster {
         self.node(id).raft.as_ref().expect("the node is up").status()
     }
 
-    /// Nodes that lead, whatever the term.
+    /// Returns the nodes in the leader role, in any term.
     pub(crate) fn leaders(&self) -> Vec<NodeId> {
         let leads = |id: &NodeId| self.is_up(*id) && self.status(*id).role == RoleKind::Leader;
         self.ids().into_iter().filter(leads).collect()
     }
 
-    /// Gives `input` to a node without a flush.
+    /// Passes `input` to a node without flushing.
     pub(crate) fn step(&mut self, id: NodeId, input: Input) {
         let now = self.node(id).clock(self.now);
         if let Some(raft) = &mut self.nodes[slot(id)].raft {
@@ -263,7 +262,7 @@ impl Cluster {
         }
     }
 
-    /// Flushes a node, performs what it emits as far as nothing has to be waited for, and checks.
+    /// Flushes a node, performs or queues its effects, and runs the checks.
     pub(crate) fn flush(&mut self, id: NodeId) {
         let mut out = Effects::new();
         let now = self.node(id).clock(self.now);
@@ -276,7 +275,7 @@ impl Cluster {
         self.checks.after_flush(&self.nodes, id);
     }
 
-    /// Both.
+    /// Passes `input` to a node and flushes.
     pub(crate) fn input(&mut self, id: NodeId, input: Input) {
         self.step(id, input);
         self.flush(id);
@@ -322,7 +321,7 @@ impl Cluster {
             }
             Effect::InstallSnapshot { seq, ballot, meta, .. } => {
                 node.fetching = None;
-                node.written = node.staged.clone().expect("a snapshot is installed that is here");
+                node.written = node.staged.clone().expect("an installed snapshot is staged");
                 node.writes.push_back(Write::Install { seq, ballot, meta });
             }
             Effect::Quarantine { seq, quarantine } => {
@@ -333,7 +332,7 @@ impl Cluster {
         }
     }
 
-    /// Makes the oldest `count` writes of a node durable and says so.
+    /// Makes a node's oldest `count` writes durable and reports them.
     pub(crate) fn persist(&mut self, id: NodeId, count: usize) {
         if let Some(upto) = self.write_disk(id, count) {
             self.input(id, Input::Persisted { upto });
@@ -349,7 +348,8 @@ impl Cluster {
                 Write::Cut(upto) => node.disk.base = *upto,
                 Write::Quarantine { quarantine, .. } => node.disk.quarantine = *quarantine,
                 Write::Install { ballot, meta, .. } => {
-                    let staged = node.staged.clone().expect("it stays until it is adopted");
+                    let staged =
+                        node.staged.clone().expect("a snapshot stays staged until it is adopted");
                     node.disk.install(*ballot, meta, staged);
                     node.first_membership.get_or_insert_with(|| Arc::clone(&meta.membership));
                 }
@@ -359,7 +359,7 @@ impl Cluster {
         upto
     }
 
-    /// Applies the oldest batch of a node and says so.
+    /// Applies a node's oldest batch and reports it.
     pub(crate) fn apply(&mut self, id: NodeId) {
         let node = &mut self.nodes[slot(id)];
         if let Some(job) = node.to_apply.pop_front() {
@@ -372,12 +372,12 @@ impl Cluster {
         }
     }
 
-    /// Answers the oldest fetch of a node from its disk.
+    /// Serves a node's oldest fetch from its disk.
     pub(crate) fn fetch(&mut self, id: NodeId) {
         let node = &mut self.nodes[slot(id)];
         if let Some((fetch, lo, hi, max_bytes)) = node.fetches.pop_front() {
             let mut bytes = 0;
-            // A leader that asked may have stepped down since, and its log been cut.
+            // The leader that made the request may have stepped down since, and its log may have been shortened.
             let is_there = lo > node.disk.base.index;
             let wanted = node.disk.log.get(at(lo) - 1..).filter(|_| is_there).unwrap_or_default();
             let fits = |entry: &&Entry| {
@@ -391,14 +391,14 @@ impl Cluster {
         }
     }
 
-    /// Says that the state machine of a node keeps everything up to so many entries over a crash.
+    /// Reports that a node's state machine is durable up to index `entries`.
     pub(crate) fn keep(&mut self, id: NodeId, entries: usize) {
         self.nodes[slot(id)].state_durable = entries;
         self.input(id, Input::StateDurable { upto: LogIndex(entries as u64) });
     }
 
-    /// Goes on with the snapshot that a node fetches: finds out what there is, then has it all. Whether
-    /// anything was done.
+    /// Advances a node's snapshot fetch by one step: first the metadata, then the content. Returns whether anything
+    /// happened.
     pub(crate) fn fetch_snapshot(&mut self, id: NodeId) -> bool {
         let Some(fetching) = self.node(id).fetching.clone() else { return false };
         if self.node(id).staged.is_some() {
@@ -418,7 +418,7 @@ impl Cluster {
                 self.nodes[slot(id)].fetching = Some(Fetching { meta, ..fetching });
                 self.input(id, Input::SnapshotProgress { id: fetch, at });
             }
-            // Nobody is there to give the rest, or has another by now; this one is as good.
+            // Complete the snapshot that was started, even if the source has a newer one. Fail if the source is gone.
             Some(_) | None => match fetching.meta {
                 Some((meta, content)) if raft.is_some() => {
                     self.nodes[slot(id)].staged = Some(content);
@@ -433,7 +433,7 @@ impl Cluster {
         true
     }
 
-    /// Delivers a message. It is lost if the receiver is down or nobody, or the link is cut by now.
+    /// Delivers a message, or drops it if the receiver is down or unknown or the link is now cut.
     pub(crate) fn deliver(&mut self, envelope: Envelope) {
         let to = envelope.to;
         if slot(to) < self.nodes.len() && self.is_up(to) && !self.cut.contains(&(envelope.from, to))
@@ -442,7 +442,7 @@ impl Cluster {
         }
     }
 
-    /// Ends a node at once. Of its unfinished writes the oldest `reached` are on disk.
+    /// Crashes a node. Only the oldest `reached` of its pending writes reach the disk.
     pub(crate) fn crash(&mut self, id: NodeId, reached: usize) {
         let _seq = self.write_disk(id, reached);
         self.checks.on_crash(id);
@@ -454,20 +454,20 @@ impl Cluster {
         node.fetching = None;
         node.state.truncate(node.state_durable);
         if node.disk.base.index.0 > node.state_durable as u64 {
-            // The log begins after a snapshot that was not adopted: that comes first.
+            // The log was reset to a snapshot that is not adopted yet, so recovery adopts it first.
             node.adopt();
         }
         node.staged = None;
         node.written = node.disk.log.clone();
     }
 
-    /// The disk of a node that is down loses everything after the first `left` entries of its log. The node
-    /// finds out, as `quarantine` says, or it does not.
+    /// Discards all but the first `left` entries on the disk of a stopped node. The node detects the loss only if
+    /// `quarantine` is set.
     pub(crate) fn lose(&mut self, id: NodeId, left: usize, quarantine: Option<Quarantine>) {
         let node = &mut self.nodes[slot(id)];
         assert!(
             node.raft.is_none() && left >= node.state_durable.max(at(node.disk.base.index)),
-            "lost"
+            "the node must be down, and only entries above its durable state can be lost"
         );
         node.has_lost = true;
         if quarantine.is_some() {
@@ -480,7 +480,7 @@ impl Cluster {
         node.written = node.disk.log.clone();
     }
 
-    /// What a node would find on its disk.
+    /// Returns the state that a node would recover from its disk.
     pub(crate) fn recovered(&self, id: NodeId) -> Recovered {
         let node = self.node(id);
         let log = &node.disk.log;
@@ -523,10 +523,10 @@ impl Cluster {
         let node = &mut self.nodes[slot(id)];
         node.boot += 1;
         node.removed = None;
-        // Another seed for every node and boot, else elections tie.
+        // Each node and boot needs a different seed, or elections end in split votes.
         let seed = seed ^ (id.get() << 32) ^ node.boot;
         let raft = Raft::new(id, node.config.clone(), recovered, seed, now);
-        node.raft = Some(raft.expect("what was written by the core can be started from"));
+        node.raft = Some(raft.expect("the core can start from its own writes"));
         self.checks.on_start(id);
     }
 
@@ -537,28 +537,28 @@ impl Cluster {
         ticket
     }
 
-    /// Asks a node to change the membership.
+    /// Requests a membership change at a node.
     pub(crate) fn change(&mut self, id: NodeId, change: impl Into<MembershipChange>) -> Ticket {
         let ticket = self.ticket(id, true);
         self.input(id, Input::ChangeMembership { ticket, change: change.into() });
         ticket
     }
 
-    /// Asks a node to hand over its leadership.
+    /// Requests a leadership transfer at a node.
     pub(crate) fn transfer(&mut self, id: NodeId, to: Option<NodeId>) -> Ticket {
         let ticket = self.ticket(id, true);
         self.input(id, Input::TransferLeader { ticket, to });
         ticket
     }
 
-    /// Asks a node for a read index.
+    /// Requests a read index at a node.
     pub(crate) fn read(&mut self, id: NodeId) -> Ticket {
         let ticket = self.ticket(id, false);
         self.input(id, Input::Read { ticket });
         ticket
     }
 
-    /// A ticket of the running boot of a node.
+    /// Issues a ticket for the node's current boot.
     pub(crate) fn ticket(&mut self, id: NodeId, is_proposal: bool) -> Ticket {
         self.next_ticket += 1;
         let ticket = Ticket(self.next_ticket);
@@ -566,12 +566,12 @@ impl Cluster {
         ticket
     }
 
-    /// Lets everything that is under way finish: disks, applies, fetches, messages in order.
+    /// Completes all in-flight work in order: writes, fetches, applies and messages.
     pub(crate) fn settle(&mut self) {
         while self.settle_once() {}
     }
 
-    /// One round of it; whether anything was under way.
+    /// Runs one round of [`Self::settle`]. Returns whether any work was in flight.
     pub(crate) fn settle_once(&mut self) -> bool {
         let mut any = false;
         for id in self.ids() {
@@ -613,8 +613,8 @@ impl Cluster {
         self.now = self.now.max(until);
     }
 
-    /// Fires the next timer of one node when it is due. Its clock has not run while others' timers
-    /// were fired: a timer that looks late is fired again when it is due anew.
+    /// Advances time to a node's next timer and fires it. If the timer is overdue, because only other nodes' timers
+    /// were fired, the core may grant a grace period, so the next timer is fired as well.
     pub(crate) fn timeout(&mut self, id: NodeId) {
         for _ in 0..2 {
             let deadline = self.node(id).due().unwrap_or(self.now);
@@ -628,7 +628,7 @@ impl Cluster {
     }
 }
 
-/// Where a node stands in the list.
+/// Returns the node's index in `Cluster::nodes`.
 pub(crate) fn slot(id: NodeId) -> usize {
     usize::try_from(id.get()).expect("small") - 1
 }

@@ -1,8 +1,7 @@
-//! What a node has on its disk, what is on the way there, and what waits for its state machine.
+//! A test node's disk, pending writes and pending state machine jobs.
 //!
-//! Logs and states are whole vectors from index 1, also after their beginning was cut off or came with a
-//! snapshot: so everything can be compared with everything. What the core may see of them begins after
-//! [`Disk::base`].
+//! Logs and states are complete vectors from index 1, even after compaction or a snapshot install, so that any two can
+//! be compared. The core sees only the part after [`Disk::base`].
 
 use std::sync::Arc;
 
@@ -12,11 +11,11 @@ use raft_core::{
 
 use super::at;
 
-/// What survives a crash.
+/// The state that survives a crash.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Disk {
     pub(crate) ballot: Ballot,
-    /// The log begins after this.
+    /// The position before the first entry that the core can see.
     pub(crate) base: LogPos,
     pub(crate) log: Vec<Entry>,
     pub(crate) commit_hint: LogIndex,
@@ -31,7 +30,7 @@ impl Disk {
         if let Some(from) = op.truncate_from {
             assert!(
                 from > self.base.index,
-                "{from} is cut off, the log begins after {:?}",
+                "truncation at {from} is not above the log's base {:?}",
                 self.base
             );
             self.log.truncate(at(from) - 1);
@@ -54,7 +53,7 @@ impl Disk {
     }
 }
 
-/// A unit of the durable stream.
+/// A pending write.
 #[derive(Clone, Debug)]
 pub(crate) enum Write {
     Unit(WriteOp),
@@ -73,19 +72,19 @@ impl Write {
     }
 }
 
-/// What the state machine has to do next.
+/// A job for the state machine.
 #[derive(Clone, Debug)]
 pub(crate) enum Job {
     Batch(Arc<[Entry]>),
     Adopt(LogPos),
 }
 
-/// A snapshot on its way.
+/// A snapshot fetch in progress.
 #[derive(Clone, Debug)]
 pub(crate) struct Fetching {
     pub(crate) id: FetchId,
     pub(crate) from: NodeId,
     pub(crate) at_least: LogIndex,
-    /// What the other side has, once it has said.
+    /// The source's metadata and content, once known.
     pub(crate) meta: Option<(SnapshotMeta, Vec<Entry>)>,
 }
