@@ -32,14 +32,14 @@ fn main() {
 }
 
 /// Prints the cost per input of submitting `batch` inputs to a leader and running it until it is idle.
-fn measure(name: &str, batch: u64, give: fn(&mut Leader, Ticket)) {
+fn measure(name: &str, batch: u64, submit: fn(&mut Leader, Ticket)) {
     let mut leader = Leader::elected();
     let mut rounds: Vec<f64> = Vec::new();
     for _ in 0..ROUNDS {
         let (started, mut done) = (Instant::now(), 0.0);
         while started.elapsed() < ROUND {
-            (0..batch).for_each(|ticket| give(&mut leader, Ticket(ticket)));
-            while leader.turn() {}
+            (0..batch).for_each(|ticket| submit(&mut leader, Ticket(ticket)));
+            while leader.poll() {}
             done += batch as f64;
         }
         rounds.push(started.elapsed().as_nanos() as f64 / done);
@@ -78,13 +78,13 @@ impl Leader {
         let now = raft.deadline();
         let mut leader = Self { raft, effects: Effects::new(), inputs: Vec::new(), now };
         leader.raft.step(now, Input::Timer);
-        while leader.turn() {}
+        while leader.poll() {}
         assert_eq!(leader.raft.status().role, RoleKind::Leader, "elected");
         leader
     }
 
     /// Flushes once and feeds the responses back. Returns whether there were any.
-    fn turn(&mut self) -> bool {
+    fn poll(&mut self) -> bool {
         self.raft.flush(self.now, &mut self.effects);
         for effect in self.effects.drain() {
             match effect {
@@ -94,7 +94,7 @@ impl Leader {
                     self.inputs.push(Input::Applied { upto });
                 }
                 Effect::Send(Envelope { from, to, term, msg }) => {
-                    let answer = match msg {
+                    let response = match msg {
                         Message::Append { prev, entries, probe, sent_at, read, .. } => {
                             let matched = LogIndex(prev.index.0 + entries.len() as u64);
                             let (echo, promise) = (sent_at, Duration::ZERO);
@@ -115,10 +115,10 @@ impl Leader {
                         | Message::SnapshotUnderWay { .. } => continue,
                     };
                     let mut term = term;
-                    if matches!(answer, Message::VoteReply { kind: VoteKind::Pre, .. }) {
+                    if matches!(response, Message::VoteReply { kind: VoteKind::Pre, .. }) {
                         term.0 -= 1;
                     }
-                    let envelope = Envelope { from: to, to: from, term, msg: answer };
+                    let envelope = Envelope { from: to, to: from, term, msg: response };
                     self.inputs.push(Input::Message(envelope));
                 }
                 Effect::FetchLog { .. }

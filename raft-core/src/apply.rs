@@ -64,7 +64,7 @@ impl Apply {
     }
 
     /// Abandons the pending fetch after a snapshot has replaced the log.
-    pub(crate) fn forget_fetch(&mut self) {
+    pub(crate) fn cancel_fetch(&mut self) {
         self.fetch = Fetch::Idle;
     }
 
@@ -116,13 +116,13 @@ impl Apply {
             Fetch::Loaded(entries) => {
                 let entries = Arc::clone(entries);
                 self.fetch = Fetch::Idle;
-                self.hand_over(entries, upto, out);
+                self.dispatch(entries, upto, out);
                 return;
             }
             Fetch::Idle | Fetch::RetryAfter(_) => self.fetch = Fetch::Idle,
         }
         if let Some(slice) = log.slice(lo, upto, max_bytes) {
-            self.hand_over(slice.entries, upto, out);
+            self.dispatch(slice.entries, upto, out);
         } else {
             let hi = upto.min(log.first_in_memory().prev());
             *next_fetch = FetchId(next_fetch.0 + 1);
@@ -137,7 +137,7 @@ impl Apply {
         }
     }
 
-    fn hand_over(&mut self, entries: Arc<[Entry]>, upto: LogIndex, out: &mut Effects) {
+    fn dispatch(&mut self, entries: Arc<[Entry]>, upto: LogIndex, out: &mut Effects) {
         let first = entries.first().map(|entry| entry.pos.index);
         let last = entries.last().map_or(self.sent, |entry| entry.pos.index);
         assert!(

@@ -19,7 +19,7 @@ use crate::{
     outbox::Outbox,
     quarantine::Loss,
     sizes::Sizes,
-    snapshot::{Receiver, granule},
+    snapshot::{Receiver, mark_interval},
     unapplied::Unapplied,
     writer::Writer,
 };
@@ -55,7 +55,7 @@ pub(crate) struct Common {
     /// The promise that backs the leader's lease.
     pub(crate) promise: Option<Promise>,
     /// The cap on the extra time that a candidate waits for votes when its own vote was slow to persist.
-    pub(crate) votes_may_take: Duration,
+    pub(crate) max_vote_delay: Duration,
     pub(crate) receiver: Receiver,
     /// The size of the log, which determines how much is compacted.
     pub(crate) sizes: Sizes,
@@ -104,14 +104,14 @@ impl Common {
             quarantine: recovered.quarantine,
             quarantine_unwritten: false,
             loss: Loss::before(recovered.ballot.term),
-            promise: Promise::of_earlier_boot(&config, now),
-            votes_may_take: config.election_min,
+            promise: Promise::after_restart(&config, now),
+            max_vote_delay: config.election_min,
             receiver: Receiver::default(),
             sizes: Sizes::new(
                 recovered.base.index,
                 last,
                 recovered.log_bytes,
-                granule(config.compaction),
+                mark_interval(config.compaction),
             ),
             state_durable: recovered.base.index,
             // Applied entries are committed, even if the hint is older.
@@ -154,14 +154,14 @@ impl Common {
     }
 
     /// Returns whether `id` is in any membership that may be effective. A node without a membership accepts every id.
-    pub(crate) fn knows(&self, id: NodeId) -> bool {
+    pub(crate) fn is_known_member(&self, id: NodeId) -> bool {
         let memberships = self.log.memberships_from(self.commit);
         memberships.iter().all(|(_, it)| it.nodes().is_empty())
             || memberships.iter().any(|(_, it)| it.contains(id))
     }
 
     /// Records that the committed membership at `at` has removed this node.
-    pub(crate) fn note_removal(&mut self, at: LogIndex) {
+    pub(crate) fn record_removal(&mut self, at: LogIndex) {
         self.removed.get_or_insert(at);
     }
 
@@ -252,7 +252,7 @@ impl Common {
     }
 
     /// Records that the proposal `ticket` ends at index `last`.
-    pub(crate) fn remember_ticket(&mut self, last: LogIndex, ticket: Ticket) {
+    pub(crate) fn track_ticket(&mut self, last: LogIndex, ticket: Ticket) {
         self.tickets.push_back((last, ticket));
     }
 
@@ -278,12 +278,12 @@ impl Common {
     }
 
     /// Emits `effect` with the next flush, after its writes and messages.
-    pub(crate) fn tell(&mut self, effect: Effect) {
+    pub(crate) fn emit(&mut self, effect: Effect) {
         self.replies.push(effect);
     }
 
-    pub(crate) fn reject(&mut self, ticket: Ticket, why: Reject) {
-        self.reply(ticket, Outcome::Rejected(why));
+    pub(crate) fn reject(&mut self, ticket: Ticket, reason: Reject) {
+        self.reply(ticket, Outcome::Rejected(reason));
     }
 
     pub(crate) fn read_ready(&mut self, ticket: Ticket, index: LogIndex) {

@@ -145,7 +145,7 @@ pub enum ConfigError {
 }
 
 /// The upper bound on any timeout, so that adding a few timeouts to a clock reading cannot overflow.
-const LONGEST: Duration = Duration::from_secs(24 * 60 * 60);
+const MAX_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
 impl Config {
     /// Validates the configuration.
@@ -164,7 +164,7 @@ impl Config {
             ("persist_stall", persist_stall),
             ("commit_delay", self.commit_delay),
         ] {
-            if value > LONGEST {
+            if value > MAX_TIMEOUT {
                 return Err(ConfigError::TooLong { name, value });
             }
         }
@@ -175,7 +175,7 @@ impl Config {
             return Err(ConfigError::JitterTooShort { election_jitter, heartbeat });
         }
         if let Some(leases) = self.leases {
-            let lease = leases.rely_on(election_min);
+            let lease = leases.lease_duration(election_min);
             if lease <= heartbeat * 2 {
                 return Err(ConfigError::LeaseTooShort { lease, heartbeat });
             }

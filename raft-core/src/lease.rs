@@ -39,7 +39,7 @@ impl Default for Leases {
 
 impl Leases {
     /// Converts a promise on the follower's clock into the duration that the leader can rely on by its own clock.
-    pub(crate) fn rely_on(self, promise: Duration) -> Duration {
+    pub(crate) fn lease_duration(self, promise: Duration) -> Duration {
         // This clock may be slow and the other fast: (1 - d) / (1 + d) is more than 1 - 2 d.
         let kept = 1_000_000 - 2 * u64::from(self.max_drift_ppm.min(500_000));
         let micros = u64::try_from(promise.as_micros()).unwrap_or(u64::MAX);
@@ -58,17 +58,17 @@ pub(crate) struct Promise {
 
 impl Promise {
     /// Returns a promise that covers any promise made before the restart.
-    pub(crate) fn of_earlier_boot(config: &Config, now: Micros) -> Option<Self> {
+    pub(crate) fn after_restart(config: &Config, now: Micros) -> Option<Self> {
         config.leases.map(|_| Self { to: None, until: now.after(config.election_min) })
     }
 }
 
 impl Common {
     /// Returns when the leader must stop relying on `promise`, received in response to a message sent at `sent_at`.
-    pub(crate) fn relied_until(&self, sent_at: Micros, promise: Duration) -> Micros {
+    pub(crate) fn lease_expiry(&self, sent_at: Micros, promise: Duration) -> Micros {
         // A longer promise is not needed: heartbeats renew the lease long before it expires.
         let promise = promise.min(self.config.election_min);
-        let relied = self.config.leases.map_or(Duration::ZERO, |it| it.rely_on(promise));
+        let relied = self.config.leases.map_or(Duration::ZERO, |it| it.lease_duration(promise));
         if relied.is_zero() { Micros(0) } else { sent_at.after(relied) }
     }
 
@@ -91,7 +91,7 @@ impl Leader {
     pub(crate) fn lease_until(&self, common: &Common) -> Option<Micros> {
         common.config.leases?;
         // A leader does not know the commit index until the first entry of its term is committed (Raft §8).
-        if self.has_sent_timeout_now || common.commit < self.first_own {
+        if self.has_sent_timeout_now || common.commit < self.term_start {
             return None;
         }
         Some(common.membership().quorum_value(|voter| {

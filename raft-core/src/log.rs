@@ -107,9 +107,9 @@ impl Log {
 
     /// Returns the last position whose term and index are both at most those of `other`, a position in another log. The
     /// logs can match up to that position but not beyond it (Raft §5.3: one rejection per conflicting term).
-    pub(crate) fn hint(&self, asked: LogPos) -> LogPos {
-        let mut index = asked.index.min(self.last.index).max(self.base.index);
-        let later = self.runs.partition_point(|run| run.term <= asked.term);
+    pub(crate) fn hint(&self, other: LogPos) -> LogPos {
+        let mut index = other.index.min(self.last.index).max(self.base.index);
+        let later = self.runs.partition_point(|run| run.term <= other.term);
         if let Some(run) = self.runs.get(later) {
             index = index.min(run.index.prev());
         }
@@ -138,7 +138,7 @@ impl Log {
 
     /// Appends one entry of this node's own term.
     pub(crate) fn push(&mut self, entry: Entry) {
-        self.note(&entry);
+        self.record_append(&entry);
         let bytes = encoded_len(&entry);
         self.fresh_bytes += bytes;
         self.tail_bytes += bytes;
@@ -151,7 +151,7 @@ impl Log {
         let Some(first) = entries.first().map(|entry| entry.pos.index) else { return 0 };
         let mut bytes = 0;
         for entry in entries.iter() {
-            self.note(entry);
+            self.record_append(entry);
             bytes += encoded_len(entry);
         }
         self.push_block(Block { first, bytes, entries });
@@ -291,7 +291,7 @@ impl Log {
     }
 
     /// Updates terms, memberships and the last position for an entry that is appended.
-    fn note(&mut self, entry: &Entry) {
+    fn record_append(&mut self, entry: &Entry) {
         let pos = entry.pos;
         assert!(
             pos.index == self.last.index.next() && pos.term >= self.last.term,
@@ -387,7 +387,7 @@ mod tests {
 
     /// Compares runs, blocks and hints with a plain vector of terms.
     #[test]
-    fn log_answers_like_a_plain_vector_of_terms() {
+    fn log_matches_vector_model() {
         let mut x = 0xDEAD_BEEF_CAFE_F00D_u64;
         let mut draw = |n: u64| {
             x ^= x << 13;
@@ -438,14 +438,14 @@ mod tests {
                     assert_eq!(log.term_at(LogIndex(index)), plain, "term at {index} of {terms:?}");
                 }
                 for _ in 0..5 {
-                    let asked = LogPos { term: Term(draw(12)), index: LogIndex(draw(len + 3)) };
-                    let plain = (1..=len.min(asked.index.0))
+                    let other = LogPos { term: Term(draw(12)), index: LogIndex(draw(len + 3)) };
+                    let plain = (1..=len.min(other.index.0))
                         .rev()
                         .map(|i| (Term(terms[usize::try_from(i).unwrap() - 1]), LogIndex(i)))
-                        .find(|(term, _)| *term <= asked.term)
+                        .find(|(term, _)| *term <= other.term)
                         .unwrap_or((Term(0), LogIndex(0)));
-                    let hint = log.hint(asked);
-                    assert_eq!((hint.term, hint.index), plain, "hint for {asked:?} in {terms:?}");
+                    let hint = log.hint(other);
+                    assert_eq!((hint.term, hint.index), plain, "hint for {other:?} in {terms:?}");
                 }
                 log.seal();
                 let lo = log.first_in_memory().0.max(1) + draw(3);
@@ -463,7 +463,7 @@ mod tests {
     }
 
     #[test]
-    fn block_of_one_flush_is_shared_and_not_copied() {
+    fn slice_shares_whole_block() {
         let mut log = empty_log();
         log.push(entry(1, 1));
         log.push(entry(2, 1));

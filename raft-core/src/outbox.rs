@@ -33,7 +33,7 @@ struct Ack {
     echo: Micros,
     read: ReadSeq,
     /// True if one of the appends was a heartbeat, which needs an immediate response however slow the disk is.
-    at_once: bool,
+    is_heartbeat: bool,
 }
 
 impl Ack {
@@ -51,8 +51,8 @@ pub(crate) struct Outbox {
     promise: Duration,
     ack: Option<Ack>,
     /// The highest read round acknowledged in `acked_term`.
-    answered_read: ReadSeq,
-    answered_term: Term,
+    acked_read: ReadSeq,
+    acked_term: Term,
     free: Vec<Envelope>,
     after_ballot: Vec<Envelope>,
     after_stream: Vec<Envelope>,
@@ -67,8 +67,8 @@ impl Outbox {
             id,
             promise,
             ack: None,
-            answered_read: ReadSeq(0),
-            answered_term: Term(0),
+            acked_read: ReadSeq(0),
+            acked_term: Term(0),
             free: Vec::new(),
             after_ballot: Vec::new(),
             after_stream: Vec::new(),
@@ -109,14 +109,14 @@ impl Outbox {
         probe: ProbeId,
         echo: Micros,
         read: ReadSeq,
-        at_once: bool,
+        is_heartbeat: bool,
     ) {
-        let mut ack = Ack { to, term, matched, probe, echo, read, at_once };
+        let mut ack = Ack { to, term, matched, probe, echo, read, is_heartbeat };
         if let Some(earlier) = self.ack.filter(|earlier| earlier.to == to && earlier.term == term) {
             ack.matched = ack.matched.max(earlier.matched);
             ack.echo = ack.echo.max(earlier.echo);
             ack.read = ack.read.max(earlier.read);
-            ack.at_once |= earlier.at_once;
+            ack.is_heartbeat |= earlier.is_heartbeat;
         }
         self.ack = Some(ack);
     }
@@ -124,9 +124,9 @@ impl Outbox {
     /// Emits the messages that are safe to send and gates the rest. Must be called after this flush's write has been
     /// issued, so that every gated message has a write to wait for.
     pub(crate) fn flush(&mut self, ballot: Ballot, writer: &Writer, out: &mut Effects) {
-        if self.answered_term != ballot.term {
-            self.answered_term = ballot.term;
-            self.answered_read = ReadSeq(0);
+        if self.acked_term != ballot.term {
+            self.acked_term = ballot.term;
+            self.acked_read = ReadSeq(0);
         }
         let durable = writer.durable();
         self.gated.retain_mut(|(gate, envelope)| {
@@ -162,13 +162,13 @@ impl Outbox {
         let Some(ack) = self.ack.take().filter(|ack| ack.term == ballot.term) else { return };
         let ballot_gate = writer.ballot_gate();
         let Some(gate) = writer.log_gate(ack.matched).max(ballot_gate) else {
-            self.answered_read = self.answered_read.max(ack.read);
+            self.acked_read = self.acked_read.max(ack.read);
             out.push(Effect::Send(ack.envelope(self.id, ack.matched, self.promise)));
             return;
         };
         // The leader's reads and its quorum check need not wait for this node's disk.
-        if ballot_gate.is_none() && (ack.at_once || ack.read > self.answered_read) {
-            self.answered_read = self.answered_read.max(ack.read);
+        if ballot_gate.is_none() && (ack.is_heartbeat || ack.read > self.acked_read) {
+            self.acked_read = self.acked_read.max(ack.read);
             let durable = ack.matched.min(writer.durable_index());
             out.push(Effect::Send(ack.envelope(self.id, durable, self.promise)));
         }

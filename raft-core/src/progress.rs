@@ -96,7 +96,7 @@ pub(crate) struct Probe {
     /// response to any later message shows that it is reachable again.
     pub(crate) awaited: Option<(Option<ProbeId>, Micros)>,
     /// True if the next probe must carry no entries, since the last one may have been lost along with its entries.
-    pub(crate) is_bare: bool,
+    pub(crate) omit_entries: bool,
 }
 
 /// The window of in-flight messages.
@@ -149,7 +149,7 @@ impl Progress {
             answered_at: now,
             promised_until: Micros(0),
             acked_read: ReadSeq(0),
-            flow: Flow::Probe(Probe { next, awaited: None, is_bare: false }),
+            flow: Flow::Probe(Probe { next, awaited: None, omit_entries: false }),
             fetch: Fetch::Idle,
             heard: false,
             loss: None,
@@ -158,7 +158,7 @@ impl Progress {
     }
 
     /// Records a response to a message sent at `echo`.
-    pub(crate) fn on_answer(&mut self, echo: Micros, read: ReadSeq) {
+    pub(crate) fn on_response(&mut self, echo: Micros, read: ReadSeq) {
         self.heard = true;
         self.answered_at = self.answered_at.max(echo);
         self.acked_read = self.acked_read.max(read);
@@ -205,7 +205,7 @@ impl Progress {
                 if matched.next() >= probe.next {
                     self.flow = Flow::Replicate(Replicate::after(matched, now));
                 } else {
-                    probe.repeat_if_lost(echo);
+                    probe.retry_if_lost(echo);
                 }
             }
             Flow::Replicate(window) => {
@@ -240,10 +240,10 @@ impl Progress {
     }
 
     /// Returns the last index that the peer no longer needs. `base` is the base of the leader's log.
-    pub(crate) fn needs_none_up_to(&self, base: LogIndex) -> LogIndex {
+    pub(crate) fn compactable_up_to(&self, base: LogIndex) -> LogIndex {
         match &self.flow {
             Flow::Probe(_) | Flow::Replicate(_) => self.matched,
-            Flow::Snapshot(offer) => offer.under_way.max(base),
+            Flow::Snapshot(offer) => offer.fetching_index.max(base),
         }
     }
 
@@ -257,16 +257,16 @@ impl Progress {
                 if awaited && probe.next > lowest {
                     // Always move down, so that the search terminates whatever the peer responds.
                     let next = next.clamp(lowest, probe.next.prev());
-                    *probe = Probe { next, awaited: None, is_bare: false };
+                    *probe = Probe { next, awaited: None, omit_entries: false };
                 } else {
-                    probe.repeat_if_lost(echo);
+                    probe.retry_if_lost(echo);
                 }
             }
             Flow::Replicate(window) => {
                 let sent = window.inflight.iter().any(|message| message.probe == id);
                 if sent || window.check == Some(id) {
                     let next = next.clamp(lowest, window.next);
-                    self.flow = Flow::Probe(Probe { next, awaited: None, is_bare: false });
+                    self.flow = Flow::Probe(Probe { next, awaited: None, omit_entries: false });
                     self.sent_commit = LogIndex(0);
                 }
             }
@@ -288,12 +288,12 @@ impl Progress {
         self.sent_commit = LogIndex(0);
         self.catch_up.short_rounds = 0;
         self.loss = Some(PeerLoss { had, last_probe });
-        self.flow = Flow::Probe(Probe { next, awaited: None, is_bare: false });
+        self.flow = Flow::Probe(Probe { next, awaited: None, omit_entries: false });
         self.fetch = Fetch::Idle;
     }
 
     /// Returns the index that the peer still has to reach to end its quarantine.
-    pub(crate) fn lacks(&self) -> Option<LogIndex> {
+    pub(crate) fn quarantine_end(&self) -> Option<LogIndex> {
         self.loss.map(|loss| loss.had).filter(|had| *had > self.matched)
     }
 
@@ -306,7 +306,7 @@ impl Progress {
             Flow::Snapshot(_) => None,
         };
         if let Some(next) = next {
-            self.flow = Flow::Probe(Probe { next, awaited: Some((None, now)), is_bare: true });
+            self.flow = Flow::Probe(Probe { next, awaited: Some((None, now)), omit_entries: true });
         }
         self.sent_commit = LogIndex(0);
         self.catch_up.short_rounds = 0;
@@ -384,10 +384,10 @@ impl Fetch {
 
 impl Probe {
     /// Schedules an empty probe if the peer has responded to a later message but not to the outstanding probe.
-    fn repeat_if_lost(&mut self, echo: Micros) {
+    fn retry_if_lost(&mut self, echo: Micros) {
         if self.awaited.is_some_and(|(_, sent_at)| sent_at < echo) {
             self.awaited = None;
-            self.is_bare = true;
+            self.omit_entries = true;
         }
     }
 }
@@ -406,7 +406,7 @@ impl Replicate {
     }
 
     /// Returns whether the window admits another message.
-    pub(crate) fn has_room(&self, max_messages: usize, max_bytes: usize) -> bool {
+    pub(crate) fn has_capacity(&self, max_messages: usize, max_bytes: usize) -> bool {
         self.inflight.len() < max_messages
             && (self.inflight_bytes < max_bytes || self.inflight.is_empty())
     }

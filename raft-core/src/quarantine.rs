@@ -45,9 +45,9 @@ pub(crate) struct Loss {
     /// An upper bound on the terms of the lost entries.
     term: Term,
     /// The index up to which the log is known to match that of the current term's leader.
-    equal: LogIndex,
+    matched: LogIndex,
     /// True once the current term's leader has reported its last index.
-    is_answered: bool,
+    has_log_end: bool,
     /// Each peer's match index from this node's last term as leader, capped at the commit index.
     acknowledged: Vec<(NodeId, LogIndex)>,
 }
@@ -55,18 +55,18 @@ pub(crate) struct Loss {
 impl Loss {
     /// Creates the state for a node that starts with a ballot of `term`.
     pub(crate) const fn before(term: Term) -> Self {
-        Self { term, equal: LogIndex(0), is_answered: false, acknowledged: Vec::new() }
+        Self { term, matched: LogIndex(0), has_log_end: false, acknowledged: Vec::new() }
     }
 
     /// Resets the per-term state, since the next leader may have a different log.
     pub(crate) const fn begin_term(&mut self) {
-        self.equal = LogIndex(0);
-        self.is_answered = false;
+        self.matched = LogIndex(0);
+        self.has_log_end = false;
     }
 
     /// Records that the log matches the leader's up to `index`.
-    pub(crate) fn show_equal(&mut self, index: LogIndex) {
-        self.equal = self.equal.max(index);
+    pub(crate) fn record_match(&mut self, index: LogIndex) {
+        self.matched = self.matched.max(index);
     }
 }
 
@@ -74,11 +74,11 @@ impl Common {
     /// Returns the index up to which the log is durable and matches the leader's.
     fn recovered(&self) -> LogIndex {
         let durable = self.writer.durable_index();
-        self.loss.equal.max(self.commit).min(durable)
+        self.loss.matched.max(self.commit).min(durable)
     }
 
     /// Returns an upper bound on the last position that this log has ever had. A candidate's log must reach it.
-    pub(crate) fn had_at_most(&self) -> LogPos {
+    pub(crate) fn last_pos_upper_bound(&self) -> LogPos {
         let last = self.log.last();
         match self.quarantine {
             None => last,
@@ -96,7 +96,7 @@ impl Common {
             Some(Quarantine::Until(had)) => self.recovered() >= had,
             Some(Quarantine::After(term)) => {
                 let known = self.commit.min(self.writer.durable_index());
-                self.log.term_at(known).is_some_and(|here| here > term)
+                self.log.term_at(known).is_some_and(|local| local > term)
             }
         };
         if is_over {
@@ -106,14 +106,14 @@ impl Common {
 
     /// Returns the id of the log-end request. It is unique across boots, because a response to an earlier boot's
     /// request might predate the loss.
-    pub(crate) const fn loss_request(&self) -> Ticket {
+    pub(crate) const fn log_end_request(&self) -> Ticket {
         self.first_request
     }
 
     /// Requests the leader's last index. Called on every heartbeat until the leader responds.
-    pub(crate) fn ask_about_loss(&mut self, leader: NodeId) {
-        if self.quarantine.is_some() && !self.loss.is_answered {
-            let had = LogIndex(self.loss_request().0);
+    pub(crate) fn request_log_end(&mut self, leader: NodeId) {
+        if self.quarantine.is_some() && !self.loss.has_log_end {
+            let had = LogIndex(self.log_end_request().0);
             self.outbox.send(leader, self.term(), Message::Regressed { had });
         }
     }
@@ -123,15 +123,12 @@ impl Common {
         if self.quarantine.is_some() {
             self.set_quarantine(Some(Quarantine::Until(end)));
             self.loss.term = self.term();
-            self.loss.is_answered = true;
+            self.loss.has_log_end = true;
         }
     }
 
     /// Saves the peers' match indexes when this node steps down.
-    pub(crate) fn remember_acknowledged(
-        &mut self,
-        matched: impl Iterator<Item = (NodeId, LogIndex)>,
-    ) {
+    pub(crate) fn save_match_indexes(&mut self, matched: impl Iterator<Item = (NodeId, LogIndex)>) {
         let commit = self.commit;
         // Another leader may truncate uncommitted entries.
         self.loss.acknowledged = matched.map(|(id, upto)| (id, upto.min(commit))).collect();
@@ -155,10 +152,10 @@ impl Raft {
         let common = &mut self.common;
         let term = common.term();
         match &self.role {
-            Role::Leader(_) if common.knows(from) => {
-                let answer =
+            Role::Leader(_) if common.is_known_member(from) => {
+                let response =
                     Message::ReadIndexReply { id: Ticket(had.0), index: common.log.last().index };
-                common.outbox.send(from, term, answer);
+                common.outbox.send(from, term, response);
             }
             Role::Follower(follower)
                 if follower.follows(from)

@@ -16,7 +16,7 @@ use crate::{
     Ticket,
     common::Common,
     read_index::Requester,
-    role::{ElectionTimer, Follower, Role, leader::Answer},
+    role::{ElectionTimer, Follower, Role, leader::AppendResponse},
 };
 
 /// The maximum lead of a message's term over the local term. That many elections take decades, and a node that adopted
@@ -59,8 +59,8 @@ impl Raft {
         let timeout = common.draw_election_timeout();
         // A sole voter has no leader to wait for and campaigns immediately, unless a lease promise may forbid it.
         let is_quorum = common.membership().quorum_value(|voter| Some(voter == id));
-        let stands_at_once = is_quorum && common.promise.is_none();
-        let wait = if stands_at_once { Duration::ZERO } else { timeout };
+        let campaigns_immediately = is_quorum && common.promise.is_none();
+        let wait = if campaigns_immediately { Duration::ZERO } else { timeout };
         let follower = Follower::new(None, timeout, now.after(wait));
         let reported = RoleChange { role: RoleKind::Follower, term: common.term(), leader: None };
         let reported_membership = Arc::clone(common.membership());
@@ -70,7 +70,7 @@ impl Raft {
             fatal: None,
             last_deadline: now,
             // No leader's message can be queued for a sole voter, so a late first timer gets no grace period.
-            was_late: stands_at_once,
+            was_late: campaigns_immediately,
             reported,
             reported_membership,
             removal_reported: false,
@@ -165,7 +165,7 @@ impl Raft {
             }
             self.common.outbox.flush(self.common.ballot, &self.common.writer, out);
         }
-        self.common.end_needless_fetch();
+        self.common.discard_obsolete_fetch();
         self.common.flush_replies(out);
         if !matches!(self.role, Role::Halted) {
             self.common.flush_apply(out);
@@ -283,14 +283,14 @@ impl Raft {
             }
             Message::AppendOk { matched, probe, echo, read, promise } => {
                 if let Role::Leader(leader) = &mut self.role {
-                    let answer = Answer { from, probe, echo, read };
-                    leader.on_ok(&mut self.common, answer, matched, promise);
+                    let response = AppendResponse { from, probe, echo, read };
+                    leader.on_ok(&mut self.common, response, matched, promise);
                 }
             }
             Message::AppendReject { probe, hint, echo, read } => {
                 if let Role::Leader(leader) = &mut self.role {
-                    let answer = Answer { from, probe, echo, read };
-                    leader.on_reject(&mut self.common, answer, hint);
+                    let response = AppendResponse { from, probe, echo, read };
+                    leader.on_reject(&mut self.common, response, hint);
                 }
             }
             Message::Vote { kind, last } => self.on_vote(from, term, kind, last),
@@ -312,7 +312,7 @@ impl Raft {
                 } else if let Role::Follower(follower) = &mut self.role
                     && follower.follows(from)
                 {
-                    if id == self.common.loss_request() {
+                    if id == self.common.log_end_request() {
                         self.common.on_log_end(index);
                     } else {
                         follower.on_read_index(&mut self.common, id, index);
@@ -325,7 +325,7 @@ impl Raft {
             Message::SnapshotOffer { at } => self.on_snapshot_offer(from, term, at),
             Message::SnapshotUnderWay { at } => {
                 if let Role::Leader(leader) = &mut self.role {
-                    leader.on_under_way(&mut self.common, from, at);
+                    leader.on_snapshot_fetching(&mut self.common, from, at);
                 }
             }
         }
@@ -400,9 +400,9 @@ impl Raft {
         // After a process pause, messages that would have reset the timer may still be queued, so allow one more
         // timeout. Allow only one, so that a machine that is always late still holds elections.
         let is_late = now > self.last_deadline.after(self.common.config.election_min / 2);
-        let forgive = is_late && !self.was_late;
+        let after_pause = is_late && !self.was_late;
         self.was_late = is_late;
-        let may_stand = self.may_stand();
+        let can_campaign = self.can_campaign();
         match &mut self.role {
             Role::Follower(follower) => {
                 follower.expire_reads(&mut self.common);
@@ -414,27 +414,27 @@ impl Raft {
                     follower.restart_timeout(now);
                     return;
                 }
-                if may_stand && !forgive {
+                if can_campaign && !after_pause {
                     self.start_pre_election();
                     return;
                 }
                 follower.restart_timeout(now);
-                if !forgive {
-                    self.ask_whether_removed();
+                if !after_pause {
+                    self.probe_for_removal();
                 }
             }
             Role::PreCandidate(pre) if pre.retry_at <= now => self.start_pre_election(),
             Role::Candidate(candidacy) if candidacy.retry_at <= now => {
                 if self.common.ballot_is_durable() {
-                    self.common.votes_may_take = self.common.votes_may_take.saturating_mul(4);
+                    self.common.max_vote_delay = self.common.max_vote_delay.saturating_mul(4);
                     self.start_pre_election();
                 } else {
-                    candidacy.go_on_waiting(now);
+                    candidacy.restart_timeout(now);
                 }
             }
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Halted => {}
             Role::Leader(leader) => {
-                if leader.on_timer(&mut self.common, forgive) {
+                if leader.on_timer(&mut self.common, after_pause) {
                     self.step_down_without_quorum();
                 }
             }
@@ -470,13 +470,13 @@ impl Raft {
 
     /// Rejects a request that only a leader can serve.
     fn reject_as_not_leader(&mut self, ticket: Ticket) {
-        let why = match &self.role {
+        let reason = match &self.role {
             Role::Halted => Reject::Halted,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
                 Reject::NotLeader { hint: self.leader() }
             }
         };
-        self.common.reject(ticket, why);
+        self.common.reject(ticket, reason);
     }
 
     /// Reports a change of role, term, leader or membership since the last flush, a removal, and a fatal error.
@@ -497,16 +497,16 @@ impl Raft {
             && !matches!(self.role, Role::Leader(_))
             && let Some(at) = self.common.removed_at(self.common.id)
         {
-            self.common.note_removal(at);
+            self.common.record_removal(at);
         }
         // The driver may stop the node on `Removed`. That loses nothing: a leader's last messages were emitted by an
         // earlier flush, and the callers of all locally committed entries have received their responses.
-        let has_answered_all =
+        let has_replied_to_all =
             |at| self.common.commit < at || self.common.apply.applied >= self.common.commit;
         if let Some(at) = self.common.removed
             && !self.removal_reported
             && !role_changed
-            && has_answered_all(at)
+            && has_replied_to_all(at)
         {
             self.removal_reported = true;
             out.push(Effect::Removed { at });

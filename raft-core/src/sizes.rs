@@ -17,12 +17,12 @@ pub(crate) struct Sizes {
     marks: VecDeque<(LogIndex, u64)>,
     total: u64,
     /// Bytes between two marks.
-    granule: u64,
+    mark_interval: u64,
 }
 
 impl Sizes {
     /// Creates the marks for a log from `base` to `last` whose `bytes` are assumed to be spread evenly.
-    pub(crate) fn new(base: LogIndex, last: LogIndex, bytes: u64, granule: u64) -> Self {
+    pub(crate) fn new(base: LogIndex, last: LogIndex, bytes: u64, mark_interval: u64) -> Self {
         let entries = last.0 - base.0;
         let marks = RECOVERED_MARKS.min(entries);
         let part = |of: u64, mark: u64| {
@@ -30,12 +30,16 @@ impl Sizes {
             u64::try_from(part).unwrap_or(of)
         };
         let at = |mark| (LogIndex(base.0 + 1 + part(entries, mark)), part(bytes, mark));
-        Self { marks: (0..marks).map(at).collect(), total: bytes, granule: granule.max(1) }
+        Self {
+            marks: (0..marks).map(at).collect(),
+            total: bytes,
+            mark_interval: mark_interval.max(1),
+        }
     }
 
     /// Records an append of `bytes` starting at index `first`.
     pub(crate) fn appended(&mut self, first: LogIndex, bytes: usize) {
-        if self.marks.back().is_none_or(|&(_, before)| self.total - before >= self.granule) {
+        if self.marks.back().is_none_or(|&(_, before)| self.total - before >= self.mark_interval) {
             self.marks.push_back((first, self.total));
         }
         self.total += bytes as u64;
@@ -84,7 +88,7 @@ mod tests {
     use crate::LogIndex;
 
     #[test]
-    fn bytes_above_an_index_are_never_too_few_and_too_many_by_a_granule_at_most() {
+    fn size_is_rounded_up_by_at_most_one_interval() {
         let mut sizes = Sizes::new(LogIndex(0), LogIndex(0), 0, 100);
         for index in 1..=500 {
             sizes.appended(LogIndex(index), 30);
@@ -101,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_found_at_the_start_are_spread_over_the_entries() {
+    fn recovered_bytes_are_spread_evenly() {
         let sizes = Sizes::new(LogIndex(1_000), LogIndex(2_000), 64_000, 100);
         assert_eq!(sizes.above(LogIndex(1_000)), 64_000);
         assert!((30_000..=34_000).contains(&sizes.above(LogIndex(1_500))));

@@ -81,10 +81,10 @@ impl Receiver {
 impl Common {
     /// Handles an offer from the leader `from`, whose log has base `at`.
     fn on_offer(&mut self, from: NodeId, at: LogPos) -> Result<(), FatalError> {
-        let here = self.log.position(at.index);
+        let local = self.log.position(at.index);
         if at.index <= self.commit {
             // Either the offer is stale, or the leader has yet to learn this node's progress from heartbeat responses.
-            return match here.filter(|here| *here != at) {
+            return match local.filter(|local| *local != at) {
                 Some(_) => Err(FatalError::CommittedConflict {
                     leader: from,
                     term: self.term(),
@@ -94,7 +94,7 @@ impl Common {
                 None => Ok(()),
             };
         }
-        if here == Some(at) {
+        if local == Some(at) {
             // A leader compacts only committed entries, and this node has them.
             self.commit_to(at.index);
             return Ok(());
@@ -103,7 +103,7 @@ impl Common {
             // This node's driver does not support snapshots.
             return Ok(());
         }
-        let under_way = if let Some(fetch) = &self.receiver.current {
+        let fetching_index = if let Some(fetch) = &self.receiver.current {
             fetch.at
         } else if self.is_adopting() {
             self.log.base().index
@@ -111,12 +111,12 @@ impl Common {
             self.next_fetch = FetchId(self.next_fetch.0 + 1);
             let (id, at_least) = (self.next_fetch, at.index);
             self.receiver.current = Some(SnapshotFetch { id, at_least, at: LogIndex(0) });
-            self.tell(Effect::FetchSnapshot { id, from, at_least });
+            self.emit(Effect::FetchSnapshot { id, from, at_least });
             LogIndex(0)
         } else {
             return Ok(());
         };
-        self.outbox.send(from, self.term(), Message::SnapshotUnderWay { at: under_way });
+        self.outbox.send(from, self.term(), Message::SnapshotUnderWay { at: fetching_index });
         Ok(())
     }
 
@@ -140,10 +140,10 @@ impl Common {
     }
 
     /// Discards the snapshot being fetched if the commit index has caught up without it.
-    pub(crate) fn end_needless_fetch(&mut self) {
+    pub(crate) fn discard_obsolete_fetch(&mut self) {
         let commit = self.commit;
         if let Some(fetch) = self.receiver.current.take_if(|it| it.at_least <= commit) {
-            self.tell(Effect::DiscardSnapshot { id: fetch.id });
+            self.emit(Effect::DiscardSnapshot { id: fetch.id });
         }
     }
 
@@ -162,7 +162,7 @@ impl Common {
         self.log.reset(&meta);
         self.sizes.clear();
         self.unapplied.clear();
-        self.apply.forget_fetch();
+        self.apply.cancel_fetch();
         self.commit = pos.index;
         self.begin_install(id, meta);
     }
@@ -234,8 +234,8 @@ impl Raft {
             && meta.pos.index > common.commit
             && !common.is_adopting()
             && !matches!(self.role, Role::Leader(_) | Role::Halted);
-        let is_here = common.log.position(meta.pos.index) == Some(meta.pos);
-        if is_needed && is_here {
+        let is_in_log = common.log.position(meta.pos.index) == Some(meta.pos);
+        if is_needed && is_in_log {
             common.commit_to(meta.pos.index);
         } else if is_needed {
             if meta.pos.term > common.term() {
@@ -247,7 +247,7 @@ impl Raft {
             self.common.install(id, meta);
             return;
         }
-        self.common.tell(Effect::DiscardSnapshot { id });
+        self.common.emit(Effect::DiscardSnapshot { id });
     }
 }
 
@@ -255,14 +255,14 @@ impl Raft {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Offer {
     /// The last index covered by the snapshot that the peer is fetching, or 0 until the peer reports it.
-    pub(crate) under_way: LogIndex,
+    pub(crate) fetching_index: LogIndex,
     /// True if the next flush must send the offer.
     pub(crate) is_due: bool,
 }
 
 impl Offer {
     pub(crate) const fn new() -> Self {
-        Self { under_way: LogIndex(0), is_due: true }
+        Self { fetching_index: LogIndex(0), is_due: true }
     }
 }
 
@@ -285,6 +285,6 @@ impl Default for Compaction {
 }
 
 /// Returns the distance in bytes between the size marks of the log (`sizes.rs`).
-pub(crate) fn granule(compaction: Option<Compaction>) -> u64 {
+pub(crate) fn mark_interval(compaction: Option<Compaction>) -> u64 {
     compaction.map_or(u64::MAX, |it| it.trailing_bytes.min(it.lag_bytes_max) / 64)
 }

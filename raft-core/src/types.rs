@@ -72,20 +72,20 @@ impl LogIndex {
 impl ProbeId {
     /// The flag for an unacknowledged `prev`. If it is set, a rejection only locates a conflict. If it is clear, the
     /// peer had acknowledged the entry before the message was sent, and a rejection proves that the peer has lost it.
-    const MAY_BE_LACKING: u64 = 1;
+    const PREV_UNACKED: u64 = 1;
 
     /// An id that matches no message. A response that carries it proves nothing.
-    pub(crate) const NONE: Self = Self(Self::MAY_BE_LACKING);
+    pub(crate) const NONE: Self = Self(Self::PREV_UNACKED);
 
     /// Returns the id of the next message.
     pub(crate) const fn next(self, prev_was_acknowledged: bool) -> Self {
         let count = (self.0 >> 1) + 1;
-        Self((count << 1) | if prev_was_acknowledged { 0 } else { Self::MAY_BE_LACKING })
+        Self((count << 1) | if prev_was_acknowledged { 0 } else { Self::PREV_UNACKED })
     }
 
     /// Returns whether the peer had acknowledged the entry at `prev` when the message was sent.
     pub(crate) const fn prev_was_acknowledged(self) -> bool {
-        self.0 & Self::MAY_BE_LACKING == 0
+        self.0 & Self::PREV_UNACKED == 0
     }
 }
 
@@ -185,7 +185,7 @@ mod tests {
 
     /// The bit layout is shared with other releases.
     #[test]
-    fn probe_id_holds_a_count_and_in_its_lowest_bit_what_a_rejection_means() {
+    fn probe_id_bit_layout() {
         let first = ProbeId(0).next(true);
         let second = first.next(false);
         let third = second.next(true);

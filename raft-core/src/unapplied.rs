@@ -18,7 +18,7 @@ pub(crate) struct Unapplied {
     /// The total bytes known to be applied.
     applied: u64,
     /// Bytes between two marks.
-    granule: u64,
+    mark_interval: u64,
 }
 
 impl Unapplied {
@@ -28,7 +28,7 @@ impl Unapplied {
             marks: VecDeque::new(),
             total: 0,
             applied: 0,
-            granule: (limit as u64 / 64).max(1),
+            mark_interval: (limit as u64 / 64).max(1),
         };
         if bytes > 0 {
             unapplied.appended(first, bytes);
@@ -38,7 +38,7 @@ impl Unapplied {
 
     /// Records an append of `bytes` starting at index `first`.
     pub(crate) fn appended(&mut self, first: LogIndex, bytes: usize) {
-        if self.marks.back().is_none_or(|&(_, before)| self.total - before >= self.granule) {
+        if self.marks.back().is_none_or(|&(_, before)| self.total - before >= self.mark_interval) {
             self.marks.push_back((first, self.total));
         }
         self.total += bytes as u64;
@@ -90,7 +90,7 @@ mod tests {
     use crate::LogIndex;
 
     #[test]
-    fn count_is_never_too_low_and_exact_when_all_is_applied() {
+    fn count_is_an_upper_bound_and_drains_to_zero() {
         let mut x = 0x1234_5678_9ABC_DEF1_u64;
         let mut draw = |n: u64| {
             x ^= x << 13;

@@ -19,7 +19,7 @@ use crate::{LogIndex, Micros, PersistSeq};
 struct Pending {
     seq: PersistSeq,
     /// The last index that is durable once this write is, unless a later one overwrites it.
-    vouches_for: LogIndex,
+    covers: LogIndex,
     issued_at: Micros,
     /// On a leader: the time at which a quorum of the other nodes had the same entries.
     replicated_at: Option<Micros>,
@@ -59,7 +59,7 @@ impl Writer {
         let kept = from.prev();
         self.durable_index = self.durable_index.min(kept);
         for write in &mut self.pending {
-            write.vouches_for = write.vouches_for.min(kept);
+            write.covers = write.covers.min(kept);
         }
     }
 
@@ -69,7 +69,7 @@ impl Writer {
         if has_ballot {
             self.ballot = self.issued;
         }
-        let previous = self.pending.back().map_or(self.durable_index, |write| write.vouches_for);
+        let previous = self.pending.back().map_or(self.durable_index, |write| write.covers);
         assert!(
             last >= previous,
             "write {} ends at {last}, but earlier ones cover {previous}",
@@ -77,7 +77,7 @@ impl Writer {
         );
         self.pending.push_back(Pending {
             seq: self.issued,
-            vouches_for: last,
+            covers: last,
             issued_at: now,
             replicated_at: None,
         });
@@ -98,7 +98,7 @@ impl Writer {
         while let Some(write) = self.pending.front()
             && write.seq <= upto
         {
-            self.durable_index = write.vouches_for;
+            self.durable_index = write.covers;
             self.durable = write.seq;
             self.pending.pop_front();
         }
@@ -129,7 +129,7 @@ impl Writer {
         if index <= self.durable_index {
             return None;
         }
-        let at = self.pending.partition_point(|write| write.vouches_for < index);
+        let at = self.pending.partition_point(|write| write.covers < index);
         let Some(write) = self.pending.get(at) else {
             // The log ends before `index`, so only a future write can cover it.
             return Some(PersistSeq(self.issued.0 + 1));
@@ -145,7 +145,7 @@ impl Writer {
     /// Records that a quorum of the other nodes has the log up to `index`.
     pub(crate) fn replicated(&mut self, index: LogIndex, now: Micros) {
         let known = self.pending.partition_point(|write| write.replicated_at.is_some());
-        for write in self.pending.range_mut(known..).take_while(|it| it.vouches_for <= index) {
+        for write in self.pending.range_mut(known..).take_while(|it| it.covers <= index) {
             write.replicated_at = Some(now);
         }
     }
@@ -164,7 +164,7 @@ impl Writer {
     pub(crate) fn check_invariants(&self, last: LogIndex) {
         let mut previous = (self.durable, self.durable_index);
         for write in &self.pending {
-            let this = (write.seq, write.vouches_for);
+            let this = (write.seq, write.covers);
             assert!(
                 this.0 > previous.0 && this.1 >= previous.1,
                 "pending writes are out of order: {this:?} after {previous:?}"
@@ -185,7 +185,7 @@ mod tests {
     /// Runs random schedules of overlapping writes against a model disk. Terms are drawn from {0, 1}, so that an
     /// overwritten entry often looks like its replacement.
     #[test]
-    fn durable_index_never_lies_and_never_sticks_under_overlapping_writes() {
+    fn durable_index_is_correct_under_overlapping_writes() {
         let mut x = 0x9E37_79B9_7F4A_7C15_u64;
         let mut draw = |n: usize| {
             x ^= x << 13;
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn gate_is_the_earliest_write_that_holds_the_index_and_the_ballot() {
+    fn gate_is_earliest_covering_write() {
         let mut writer = Writer::new(LogIndex(3));
         assert_eq!(writer.log_gate(LogIndex(3)), None);
         let first = writer.issue(LogIndex(5), false, Micros(0));

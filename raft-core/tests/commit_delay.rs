@@ -14,7 +14,7 @@ fn propose(cluster: &mut Cluster) {
 /// §5.3: followers learn the commit index with the next entries, or in a separate message if none are sent within the
 /// commit delay. A follower that requests a read index learns it immediately.
 #[test]
-fn commit_index_rides_on_the_next_entries_or_comes_after_the_commit_delay() {
+fn commit_index_is_piggybacked_or_sent_after_delay() {
     let delay = Duration::from_millis(2);
     let config = Config { commit_delay: delay, ..Config::default() };
     let mut cluster = Cluster::new(voters(3), &config, 3);

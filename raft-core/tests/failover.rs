@@ -9,7 +9,7 @@ use raft_core::{
 
 use crate::{
     cluster::{Cluster, End, node_id as n, voters},
-    membership::{end, learner, led, run},
+    membership::{end, learner, run, with_leader},
 };
 
 fn disconnect(cluster: &mut Cluster, at: u64, from: u64) {
@@ -30,7 +30,7 @@ fn votes(cluster: &mut Cluster, at: u64, from: u64) -> bool {
 }
 
 #[test]
-fn leader_whose_process_ends_is_replaced_within_two_heartbeats() {
+fn crashed_leader_is_replaced_within_two_heartbeats() {
     for seed in 0..50 {
         let mut cluster = Cluster::new(voters(3), &Config::default(), seed);
         cluster.timeout(n(1));
@@ -45,8 +45,8 @@ fn leader_whose_process_ends_is_replaced_within_two_heartbeats() {
 }
 
 #[test]
-fn single_broken_link_disturbs_nothing() {
-    let mut cluster = led(3);
+fn single_broken_link_causes_no_election() {
+    let mut cluster = with_leader(3);
     run(&mut cluster, 200);
     let term = cluster.status(n(1)).ballot.term;
     cluster.cut.extend([(n(1), n(2)), (n(2), n(1))]);
@@ -65,8 +65,8 @@ fn single_broken_link_disturbs_nothing() {
 }
 
 #[test]
-fn follower_is_loyal_again_once_it_hears_of_its_leader() {
-    let mut cluster = led(3);
+fn stickiness_resumes_after_reconnect() {
+    let mut cluster = with_leader(3);
     run(&mut cluster, 200);
     assert!(!votes(&mut cluster, 2, 3), "the leader is active");
     disconnect(&mut cluster, 2, 3);
@@ -82,7 +82,7 @@ fn follower_is_loyal_again_once_it_hears_of_its_leader() {
 }
 
 #[test]
-fn broken_connection_means_nothing_where_the_hint_is_off() {
+fn disconnect_is_ignored_without_fast_failover() {
     let with_leases = Config { leases: Some(Leases::default()), ..Config::default() };
     for config in [Config { fast_failover: false, ..Config::default() }, with_leases] {
         let mut cluster = Cluster::new(voters(3), &config, 5);
@@ -98,7 +98,7 @@ fn broken_connection_means_nothing_where_the_hint_is_off() {
 }
 
 #[test]
-fn who_is_a_quorum_alone_leads_at_once_however_long_its_start_took() {
+fn sole_voter_leads_immediately_after_slow_start() {
     let with_leases = Config { leases: Some(Leases::default()), ..Config::default() };
     for (config, leaders) in [(Config::default(), vec![n(1)]), (with_leases, Vec::new())] {
         let mut cluster = Cluster::new(voters(1), &config, 5);
@@ -111,8 +111,8 @@ fn who_is_a_quorum_alone_leads_at_once_however_long_its_start_took() {
 
 /// tikv/raft-rs#84: a pre-candidate has no leader, and grants pre-votes to others.
 #[test]
-fn two_that_ask_in_trial_help_each_other() {
-    let mut cluster = led(3);
+fn pre_candidates_grant_each_other_pre_votes() {
+    let mut cluster = with_leader(3);
     run(&mut cluster, 200);
     cluster.crash(n(1), 0);
     cluster.network.clear();
@@ -130,8 +130,8 @@ fn two_that_ask_in_trial_help_each_other() {
 }
 
 #[test]
-fn learner_without_a_leader_still_does_not_stand() {
-    let mut cluster = led(3);
+fn leaderless_learner_does_not_campaign() {
+    let mut cluster = with_leader(3);
     let id = learner(&mut cluster, n(1));
     cluster.crash(n(1), 0);
     cluster.crash(n(2), 0);
@@ -191,7 +191,7 @@ fn run_with_stalled_disk(cluster: &mut Cluster, stalled: u64, millis: u64) {
 }
 
 #[test]
-fn slow_disks_delay_an_election_and_do_not_prevent_it() {
+fn election_succeeds_on_slow_disks() {
     for (sync_ms, within_ms) in [(250, 10_000), (1_200, 10_000), (3_000, 25_000)] {
         for (nodes, seed) in
             [1, 3, 5].into_iter().flat_map(|nodes| (0..10).map(move |it| (nodes, it)))
@@ -210,7 +210,7 @@ fn slow_disks_delay_an_election_and_do_not_prevent_it() {
 }
 
 #[test]
-fn an_election_follows_soon_when_stalled_disks_go_on() {
+fn election_succeeds_soon_after_disks_resume() {
     for seed in 0..20 {
         let mut cluster = Cluster::new(voters(2), &Config::default(), seed);
         run_with_disks(&mut cluster, 10_000, |_id| 1_000_000);
@@ -224,7 +224,7 @@ fn an_election_follows_soon_when_stalled_disks_go_on() {
 /// stops sending; this test checks that it is replaced, steps down, and writes resume.
 #[test]
 fn leader_disk_stall_moves_leadership() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     run(&mut cluster, 200);
     cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
     let config = Config::default();
@@ -239,7 +239,7 @@ fn leader_disk_stall_moves_leadership() {
 }
 
 #[test]
-fn follower_disk_stall_holds_up_nobody() {
+fn follower_disk_stall_does_not_block_commits() {
     let config = Config { max_inflight_messages: 4, ..Config::default() };
     let mut cluster = Cluster::new(voters(3), &config, 5);
     cluster.timeout(n(1));
@@ -267,7 +267,7 @@ fn follower_disk_stall_holds_up_nobody() {
 fn leader_stays_if_no_quorum_has_faster_disks() {
     for (nodes, slow) in [(1, 1), (2, 1), (3, 3), (3, 2), (5, 3)] {
         for sync_ms in [1_200, 3_000] {
-            let mut cluster = led(nodes);
+            let mut cluster = with_leader(nodes);
             let term = cluster.status(n(1)).ballot.term;
             // The leader's disk is the slowest by a little, so the syncs drift apart.
             let disks = |id| if id <= slow { sync_ms - 70 * id } else { 0 };
@@ -288,7 +288,7 @@ fn leader_stays_if_no_quorum_has_faster_disks() {
 #[test]
 fn leader_with_a_much_slower_disk_is_replaced() {
     for (own_ms, others_ms, within_ms) in [(1_200, 0, 2_200), (1_000_000, 1_200, 10_000)] {
-        let mut cluster = led(3);
+        let mut cluster = with_leader(3);
         cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
         run_with_disks(&mut cluster, within_ms, |id| if id == 1 { own_ms } else { others_ms });
         let leaders = cluster.leaders();
@@ -297,7 +297,7 @@ fn leader_with_a_much_slower_disk_is_replaced() {
 }
 
 #[test]
-fn a_slow_majority_elects_a_leader() {
+fn slow_majority_elects_a_leader() {
     for (nodes, fast) in [(2, 1), (3, 1), (5, 2)] {
         for seed in 0..10 {
             let mut cluster = Cluster::new(voters(nodes), &Config::default(), seed);
@@ -308,8 +308,8 @@ fn a_slow_majority_elects_a_leader() {
 }
 
 #[test]
-fn a_transfer_waits_for_slow_disks() {
-    let mut cluster = led(3);
+fn transfer_waits_for_slow_disks() {
+    let mut cluster = with_leader(3);
     for millis in [1_300, 1_300, 10] {
         cluster.propose(n(1), vec![Bytes::from_static(b"x")]);
         run_with_disks(&mut cluster, millis, |_id| 1_200);

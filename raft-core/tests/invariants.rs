@@ -19,7 +19,7 @@ use raft_core::{
 };
 use rand_pcg::{Pcg32, rand_core::Rng as _};
 
-use crate::cluster::{Cluster, Node, Tally, node_id, voters};
+use crate::cluster::{Cluster, Coverage, Node, node_id, voters};
 
 struct Draw(Pcg32);
 
@@ -113,7 +113,7 @@ fn any_change(draw: &mut Draw, membership: &Membership) -> MembershipChange {
 }
 
 /// Requests a membership change that is usually valid, and starts any node that it adds.
-fn ask_for_change(draw: &mut Draw, cluster: &mut Cluster, leader: NodeId) {
+fn request_change(draw: &mut Draw, cluster: &mut Cluster, leader: NodeId) {
     let membership = cluster.status(leader).membership.clone();
     let mut change = any_change(draw, &membership);
     for _ in 0..4 {
@@ -134,7 +134,7 @@ fn ask_for_change(draw: &mut Draw, cluster: &mut Cluster, leader: NodeId) {
 
 /// Drops a suffix of a stopped node's log and quarantines the node. At most a minority is affected at a time, because
 /// no leader could be elected to restore entries that a majority has lost.
-fn lose_something(draw: &mut Draw, cluster: &mut Cluster, id: NodeId) {
+fn lose_log_suffix(draw: &mut Draw, cluster: &mut Cluster, id: NodeId) {
     let ids = cluster.ids();
     // A node that has lost entries and is behind the longest log may still be quarantined by a leader.
     let longest = cluster.nodes.iter().map(|node| node.disk.log.len()).max();
@@ -166,7 +166,7 @@ fn lose_something(draw: &mut Draw, cluster: &mut Cluster, id: NodeId) {
 }
 
 /// Runs one schedule. Returns a fingerprint of all effects and the coverage counts.
-fn run(seed: u64) -> (u64, Tally) {
+fn run(seed: u64) -> (u64, Coverage) {
     let mut draw = Draw(Pcg32::new(seed, 7));
     // In some runs disks lose synced entries, but never a majority at once.
     let lossy = draw.one_in(4);
@@ -200,10 +200,10 @@ fn run(seed: u64) -> (u64, Tally) {
         if step % 500 == 0 && draw.one_in(2) {
             // Allow a fault-free period, so that learners catch up and lost entries are recovered. Faults then resume
             // in the middle of a change or a transfer.
-            calm(&mut cluster, Duration::from_secs(2));
+            run_without_faults(&mut cluster, Duration::from_secs(2));
             for leader in cluster.leaders() {
                 if changes > 0 && !draw.one_in(3) {
-                    ask_for_change(&mut draw, &mut cluster, leader);
+                    request_change(&mut draw, &mut cluster, leader);
                 } else {
                     cluster.transfer(leader, None);
                 }
@@ -273,7 +273,7 @@ fn run(seed: u64) -> (u64, Tally) {
             12 if !cluster.is_up(id) => {
                 if draw.one_in(3) {
                     if lossy {
-                        lose_something(&mut draw, &mut cluster, id);
+                        lose_log_suffix(&mut draw, &mut cluster, id);
                     }
                     cluster.restart(id);
                 }
@@ -316,7 +316,7 @@ fn run(seed: u64) -> (u64, Tally) {
             }
             15 if changes > 0 && draw.one_in(changes) => {
                 for leader in cluster.leaders() {
-                    ask_for_change(&mut draw, &mut cluster, leader);
+                    request_change(&mut draw, &mut cluster, leader);
                 }
                 ids = cluster.ids();
             }
@@ -359,11 +359,11 @@ fn run(seed: u64) -> (u64, Tally) {
         }
     }
     heal(&mut cluster);
-    (fingerprint, cluster.checks.tally)
+    (fingerprint, cluster.checks.coverage)
 }
 
 /// Clears all faults and runs the cluster for `time`.
-fn calm(cluster: &mut Cluster, time: Duration) {
+fn run_without_faults(cluster: &mut Cluster, time: Duration) {
     cluster.cut.clear();
     cluster.network.clear();
     for id in cluster.ids() {
@@ -379,7 +379,7 @@ fn calm(cluster: &mut Cluster, time: Duration) {
 
 /// Clears all faults and checks that the cluster converges and serves requests.
 fn heal(cluster: &mut Cluster) {
-    let rest = |cluster: &mut Cluster| calm(cluster, Duration::from_secs(10));
+    let rest = |cluster: &mut Cluster| run_without_faults(cluster, Duration::from_secs(10));
     rest(cluster);
     let leaders = cluster.leaders();
     let seen = || cluster.ids().into_iter().map(|id| cluster.status(id)).collect::<Vec<_>>();
@@ -417,9 +417,9 @@ fn heal(cluster: &mut Cluster) {
             // The node may never have learned that it was a member. If it considers itself a voter, it must be
             // notified.
             let status = cluster.status(node.id);
-            let would_stand = status.membership.is_voter(node.id);
+            let would_campaign = status.membership.is_voter(node.id);
             assert!(
-                !would_stand || node.removed.is_some(),
+                !would_campaign || node.removed.is_some(),
                 "{} was not notified of its removal",
                 node.id
             );
@@ -441,44 +441,48 @@ fn seeds() -> Vec<u64> {
 }
 
 #[test]
-fn invariants_hold_under_random_schedules_and_the_cluster_heals() {
+fn invariants_hold_under_random_schedules() {
     let seeds = seeds();
-    let mut met = Tally::default();
+    let mut covered = Coverage::default();
     for seed in &seeds {
         match panic::catch_unwind(AssertUnwindSafe(|| run(*seed))) {
-            Ok((_, tally)) => met.add(tally),
+            Ok((_, coverage)) => covered.add(coverage),
             Err(_) => panic!("seed {seed} fails: run it alone with SEED={seed}"),
         }
     }
     // Guard against vacuous schedules: the average run must cover every kind of event.
     let runs = seeds.len();
-    println!("{met:?} in {runs} runs");
+    println!("{covered:?} in {runs} runs");
     if runs >= 100 {
-        let Tally { terms_led, committed, cuts, loads, applied, reads, unknown, .. } = met;
+        let Coverage { terms_led, committed, truncations, loads, applied, reads, unknown, .. } =
+            covered;
         let least = [
             (terms_led, 3 * runs),
             (committed, 30 * runs),
-            (cuts, runs / 5),
+            (truncations, runs / 5),
             (loads, 40 * runs),
             (applied, 10 * runs),
             (reads, 15 * runs),
             (unknown, 4 * runs),
-            (met.refused, runs),
-            (met.crashed, 3 * runs),
-            (met.done, 2 * runs),
-            (met.joint, runs / 2),
-            (met.transfers, runs / 3),
-            (met.compactions, 5 * runs),
-            (met.installed, runs / 3),
-            (met.released, runs / 5),
-            (met.by_lease, 3 * runs),
+            (covered.rejected, runs),
+            (covered.crashed, 3 * runs),
+            (covered.done, 2 * runs),
+            (covered.joint, runs / 2),
+            (covered.transfers, runs / 3),
+            (covered.compactions, 5 * runs),
+            (covered.installed, runs / 3),
+            (covered.released, runs / 5),
+            (covered.by_lease, 3 * runs),
         ];
-        assert!(least.iter().all(|(met, least)| met >= least), "{met:?} in {runs} runs");
+        assert!(
+            least.iter().all(|(covered, least)| covered >= least),
+            "{covered:?} in {runs} runs"
+        );
     }
 }
 
 #[test]
-fn same_seed_gives_the_same_effects_bit_for_bit() {
+fn same_seed_produces_same_effects() {
     for seed in 0..8 {
         assert_eq!(run(seed).0, run(seed).0, "seed {seed} differs between two runs");
     }

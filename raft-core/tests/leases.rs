@@ -24,7 +24,7 @@ fn config(leases: Leases) -> Config {
 }
 
 /// Returns `count` voters led by node 1, which holds a lease.
-fn led(config: &Config, count: u64, seed: u64) -> Cluster {
+fn with_leader(config: &Config, count: u64, seed: u64) -> Cluster {
     let mut cluster = Cluster::new(voters(count), config, seed);
     lead(&mut cluster, n(1));
     run(&mut cluster, 100);
@@ -41,7 +41,7 @@ fn lead(cluster: &mut Cluster, id: NodeId) {
     assert_eq!(cluster.leaders(), [id], "no other node campaigned");
 }
 
-fn part(cluster: &mut Cluster, one: u64, others: &[u64]) {
+fn partition(cluster: &mut Cluster, one: u64, others: &[u64]) {
     for other in others {
         cluster.cut.insert((n(one), n(*other)));
         cluster.cut.insert((n(*other), n(one)));
@@ -53,19 +53,19 @@ fn is_ready(cluster: &Cluster, ticket: Ticket) -> bool {
 }
 
 #[test]
-fn leader_with_a_lease_answers_reads_alone_and_asks_as_ever_without() {
-    let mut cluster = led(&config(EXACT), 3, 5);
+fn reads_are_local_until_lease_expires() {
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
     let ticket = cluster.read(n(1));
     assert!(is_ready(&cluster, ticket) && cluster.network.is_empty(), "served without a message");
     let ticket = cluster.read(n(2));
-    let question = cluster.network.pop_front().expect("the follower requests a read index");
-    cluster.deliver(question);
-    let answer = cluster.network.pop_front().expect("the leader responds immediately");
-    assert!(cluster.network.is_empty() && matches!(answer.msg, Message::ReadIndexReply { .. }));
-    cluster.deliver(answer);
+    let request = cluster.network.pop_front().expect("the follower requests a read index");
+    cluster.deliver(request);
+    let response = cluster.network.pop_front().expect("the leader responds immediately");
+    assert!(cluster.network.is_empty() && matches!(response.msg, Message::ReadIndexReply { .. }));
+    cluster.deliver(response);
     assert!(is_ready(&cluster, ticket));
     // The lease expires on time. A read then waits for a quorum again, and fails when the leader steps down.
-    part(&mut cluster, 1, &[2, 3]);
+    partition(&mut cluster, 1, &[2, 3]);
     let until = cluster.status(n(1)).lease_until.expect("a lease");
     let heard = cluster.status(n(1)).peers.iter().map(|peer| peer.answered_at).max();
     assert_eq!(heard.map(|at| at.after(Config::default().election_min)), Some(until));
@@ -81,23 +81,23 @@ fn leader_with_a_lease_answers_reads_alone_and_asks_as_ever_without() {
 
 /// sofa-jraft#34: delayed responses do not extend the lease.
 #[test]
-fn lease_is_counted_from_the_sending_of_what_was_answered() {
-    let mut cluster = led(&config(EXACT), 3, 5);
+fn lease_starts_at_send_time() {
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
     let asked = cluster.node(n(1)).due().expect("a heartbeat");
     cluster.now = asked;
     cluster.input(n(1), Input::Timer);
-    let questions = core::mem::take(&mut cluster.network);
-    questions.into_iter().for_each(|envelope| cluster.deliver(envelope));
+    let requests = core::mem::take(&mut cluster.network);
+    requests.into_iter().for_each(|envelope| cluster.deliver(envelope));
     cluster.now = asked.after(Duration::from_millis(40));
-    let answers = core::mem::take(&mut cluster.network);
-    answers.into_iter().for_each(|envelope| cluster.deliver(envelope));
+    let responses = core::mem::take(&mut cluster.network);
+    responses.into_iter().for_each(|envelope| cluster.deliver(envelope));
     let lease = cluster.status(n(1)).lease_until;
     assert_eq!(lease, Some(asked.after(Duration::from_millis(300))));
 }
 
 /// A lease needs promises from a quorum; the leader's own setting is not enough.
 #[test]
-fn lease_needs_a_quorum_that_promises() {
+fn lease_requires_quorum_of_promises() {
     for (promising, has_lease) in [(vec![1, 2, 3], true), (vec![1, 2], true), (vec![1], false)] {
         let mut cluster = Cluster::new(voters(3), &Config::default(), 5);
         for id in promising {
@@ -115,7 +115,7 @@ fn lease_needs_a_quorum_that_promises() {
 
 /// Until then, the leader does not know the commit index (Raft §8).
 #[test]
-fn lease_begins_with_a_committed_entry_of_the_own_term() {
+fn lease_requires_commit_in_current_term() {
     let mut cluster = Cluster::new(voters(3), &config(EXACT), 5);
     cluster.now = cluster.now.after(Duration::from_millis(300));
     while cluster.leaders().is_empty() {
@@ -128,9 +128,9 @@ fn lease_begins_with_a_committed_entry_of_the_own_term() {
         cluster.now = cluster.now.after(Duration::from_millis(10));
         cluster.input(n(1), Input::Timer);
         for envelope in core::mem::take(&mut cluster.network) {
-            let brings =
+            let has_entries =
                 matches!(&envelope.msg, Message::Append { entries, .. } if !entries.is_empty());
-            if !brings {
+            if !has_entries {
                 cluster.deliver(envelope);
             }
         }
@@ -152,7 +152,7 @@ fn read_from_a_cut_off_leader(leases: Leases, seed: u64) {
     }
     lead(&mut cluster, n(1));
     run(&mut cluster, 200);
-    part(&mut cluster, 1, &[2, 3]);
+    partition(&mut cluster, 1, &[2, 3]);
     let mut served = 0;
     for _ in 0..600 {
         run(&mut cluster, 1);
@@ -176,9 +176,9 @@ fn lease_clock_skew() {
         read_from_a_cut_off_leader(honest, seed);
         // The clocks drift more than configured, which the checks must detect.
         let run = || read_from_a_cut_off_leader(EXACT, seed);
-        if let Err(why) = panic::catch_unwind(AssertUnwindSafe(run)) {
-            let why = why.downcast_ref::<String>().map_or("", String::as_str);
-            assert!(why.starts_with("I17") || why.starts_with("I16"), "{why}");
+        if let Err(reason) = panic::catch_unwind(AssertUnwindSafe(run)) {
+            let reason = reason.downcast_ref::<String>().map_or("", String::as_str);
+            assert!(reason.starts_with("I17") || reason.starts_with("I16"), "{reason}");
             caught += 1;
         }
     }
@@ -186,10 +186,11 @@ fn lease_clock_skew() {
 }
 
 /// Starts a transfer and lets it time out. Returns its undelivered `TimeoutNow`.
-fn hand_over_late(cluster: &mut Cluster) -> Envelope {
+fn time_out_transfer(cluster: &mut Cluster) -> Envelope {
     let ticket = cluster.transfer(n(1), Some(n(2)));
-    let told = |it: &&Envelope| matches!(it.msg, Message::TimeoutNow { .. });
-    let late = cluster.network.iter().find(told).expect("the target has the whole log").clone();
+    let is_timeout_now = |it: &&Envelope| matches!(it.msg, Message::TimeoutNow { .. });
+    let late =
+        cluster.network.iter().find(is_timeout_now).expect("the target has the whole log").clone();
     let until = cluster.now.after(Duration::from_millis(400));
     while cluster.now < until {
         cluster.network.retain(|it| !matches!(it.msg, Message::TimeoutNow { .. }));
@@ -204,9 +205,9 @@ fn hand_over_late(cluster: &mut Cluster) -> Envelope {
 
 #[test]
 fn lease_transfer() {
-    let mut cluster = led(&config(EXACT), 3, 5);
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
     assert!(cluster.status(n(1)).lease_until.is_some());
-    let _late = hand_over_late(&mut cluster);
+    let _late = time_out_transfer(&mut cluster);
     let ticket = cluster.read(n(1));
     assert_eq!(end(&cluster, ticket), None, "no lease for the rest of the term");
     run(&mut cluster, 100);
@@ -219,12 +220,12 @@ fn lease_transfer() {
 
 #[test]
 fn late_timeout_now() {
-    let mut cluster = led(&config(EXACT), 3, 5);
-    let late = hand_over_late(&mut cluster);
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
+    let late = time_out_transfer(&mut cluster);
     run(&mut cluster, 100);
     cluster.network.clear();
     cluster.deliver(late);
-    part(&mut cluster, 1, &[2, 3]);
+    partition(&mut cluster, 1, &[2, 3]);
     cluster.settle();
     assert_eq!(cluster.leaders(), [n(1), n(2)], "the old leader is unaware of the new one");
     let write = cluster.propose(n(2), vec![Bytes::from_static(b"x")]);
@@ -237,12 +238,12 @@ fn late_timeout_now() {
 /// The voter that backs the lease restarts while another node keeps requesting its vote.
 #[test]
 fn lease_voter_restart() {
-    let mut cluster = led(&config(EXACT), 3, 5);
-    part(&mut cluster, 3, &[1]);
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
+    partition(&mut cluster, 3, &[1]);
     run(&mut cluster, 1_000);
     assert_eq!(cluster.leaders(), [n(1)]);
     assert_eq!(cluster.status(n(3)).role, RoleKind::PreCandidate, "node 2 withholds its pre-vote");
-    part(&mut cluster, 1, &[2]);
+    partition(&mut cluster, 1, &[2]);
     cluster.crash(n(2), usize::MAX);
     cluster.restart(n(2));
     let restarted = cluster.now;
@@ -257,8 +258,8 @@ fn lease_voter_restart() {
 
 /// A follower's promise holds even after a higher term has cleared its known leader.
 #[test]
-fn promise_outlasts_the_knowledge_of_the_leader() {
-    let mut cluster = led(&config(EXACT), 3, 5);
+fn promise_survives_term_change() {
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
     let heard = cluster.now;
     let term = Term(cluster.status(n(2)).ballot.term.0 + 1);
     // A stale pre-vote response from a node that has campaigned since.
@@ -273,7 +274,7 @@ fn promise_outlasts_the_knowledge_of_the_leader() {
         cluster.status(n(2)).ballot.voted_for == Some(from)
     };
     assert!(!votes(&mut cluster, n(3)), "its promise holds");
-    let mut other = led(&config(EXACT), 3, 5);
+    let mut other = with_leader(&config(EXACT), 3, 5);
     assert!(votes(&mut other, n(1)), "the promise does not block a vote for the leader itself");
     cluster.now = heard.after(Duration::from_millis(300));
     assert!(votes(&mut cluster, n(3)), "the promise has expired");
@@ -282,9 +283,9 @@ fn promise_outlasts_the_knowledge_of_the_leader() {
 /// Learners make promises too, but are not part of the quorum.
 #[test]
 fn promise_of_a_learner_does_not_count() {
-    let mut cluster = led(&config(EXACT), 3, 5);
+    let mut cluster = with_leader(&config(EXACT), 3, 5);
     learner(&mut cluster, n(1));
-    part(&mut cluster, 1, &[2, 3]);
+    partition(&mut cluster, 1, &[2, 3]);
     run(&mut cluster, 299);
     let until = cluster.status(n(1)).lease_until;
     assert!(until.is_none_or(|until| until <= cluster.now.after(Duration::from_millis(1))));
@@ -294,19 +295,19 @@ fn promise_of_a_learner_does_not_count() {
 }
 
 #[test]
-fn lease_that_no_heartbeat_can_renew_is_refused() {
-    let refused = |max_drift_ppm, margin| {
+fn too_short_lease_is_rejected() {
+    let rejected = |max_drift_ppm, margin| {
         let margin = Duration::from_millis(margin);
         config(Leases { max_drift_ppm, margin }).validate().err()
     };
-    assert_eq!(refused(500, 10), None);
+    assert_eq!(rejected(500, 10), None);
     let short = |lease| {
         let heartbeat = Config::default().heartbeat;
         Some(ConfigError::LeaseTooShort { lease: Duration::from_millis(lease), heartbeat })
     };
-    assert_eq!(refused(0, 200), short(100));
-    assert_eq!(refused(400_000, 0), short(60));
-    assert_eq!(refused(u32::MAX, 0), short(0));
-    let text = refused(0, 200).map(|error| error.to_string()).unwrap_or_default();
+    assert_eq!(rejected(0, 200), short(100));
+    assert_eq!(rejected(400_000, 0), short(60));
+    assert_eq!(rejected(u32::MAX, 0), short(0));
+    let text = rejected(0, 200).map(|error| error.to_string()).unwrap_or_default();
     assert!(text.contains("100ms") && text.contains("50ms"), "{text}");
 }

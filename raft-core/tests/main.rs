@@ -24,6 +24,6 @@ mod properties;
 mod four_nodes_in_memory;
 
 #[test]
-fn example_elects_twice_and_loses_nothing() {
+fn example_runs() {
     four_nodes_in_memory::main().expect("the example succeeds");
 }

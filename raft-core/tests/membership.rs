@@ -12,7 +12,7 @@ use raft_core::{
 use crate::cluster::{Cluster, Disk, End, log_of, node_id as n, voters};
 
 /// Returns `count` voters led by node 1, with a committed entry.
-pub(crate) fn led(count: u64) -> Cluster {
+pub(crate) fn with_leader(count: u64) -> Cluster {
     let mut cluster = Cluster::new(voters(count), &Config::default(), 5);
     cluster.timeout(n(1));
     run(&mut cluster, 100);
@@ -31,8 +31,8 @@ pub(crate) fn end(cluster: &Cluster, ticket: Ticket) -> Option<End> {
 
 const DONE: Option<End> = Some(End::Reply(Outcome::Done));
 
-fn refused(why: ChangeError) -> Option<End> {
-    Some(End::Reply(Outcome::Rejected(Reject::Change(why))))
+fn rejected(reason: ChangeError) -> Option<End> {
+    Some(End::Reply(Outcome::Rejected(Reject::Change(reason))))
 }
 
 fn add(id: NodeId) -> NodeChange {
@@ -53,7 +53,7 @@ fn set(ids: &[u64]) -> std::collections::BTreeSet<NodeId> {
 }
 
 /// Cuts all links between the two groups.
-fn part(cluster: &mut Cluster, one: &[u64], other: &[u64]) {
+fn partition(cluster: &mut Cluster, one: &[u64], other: &[u64]) {
     for (a, b) in one.iter().flat_map(|a| other.iter().map(move |b| (n(*a), n(*b)))) {
         cluster.cut.insert((a, b));
         cluster.cut.insert((b, a));
@@ -65,7 +65,7 @@ fn write(cluster: &mut Cluster, leader: NodeId) -> Ticket {
 }
 
 /// Asserts that all `voters` have this uniform membership and that a write succeeds.
-fn works_with(cluster: &mut Cluster, voters: &[u64]) {
+fn assert_works_with(cluster: &mut Cluster, voters: &[u64]) {
     let leaders = cluster.leaders();
     assert_eq!(leaders.len(), 1, "{leaders:?} lead");
     let ticket = write(cluster, leaders[0]);
@@ -102,7 +102,7 @@ fn small_step(cluster: &mut Cluster) -> bool {
 
 #[test]
 fn new_node_joins_catches_up_and_votes() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     for _ in 0..20 {
         write(&mut cluster, n(1));
     }
@@ -118,28 +118,28 @@ fn new_node_joins_catches_up_and_votes() {
         at: LogIndex(cluster.status(n(1)).membership_at.0 - 1),
     }))));
     assert_eq!(end(&cluster, second), pending, "one change at a time");
-    works_with(&mut cluster, &[1, 2, 3, 4]);
-    assert_eq!(cluster.checks.tally.joint, 1, "the change passed through a joint membership");
+    assert_works_with(&mut cluster, &[1, 2, 3, 4]);
+    assert_eq!(cluster.checks.coverage.joint, 1, "the change passed through a joint membership");
 }
 
 #[test]
 fn whole_membership_is_replaced_at_once() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let new: Vec<NodeId> = (0..3).map(|_| learner(&mut cluster, n(1))).collect();
     let changes = new.iter().map(|id| NodeChange::Promote(*id));
     let gone = (1..=3).map(|id| NodeChange::Remove(n(id)));
     let ticket = cluster.change(n(1), MembershipChange(changes.chain(gone).collect()));
     run(&mut cluster, 1_000);
     assert_eq!(end(&cluster, ticket), DONE);
-    works_with(&mut cluster, &[4, 5, 6]);
+    assert_works_with(&mut cluster, &[4, 5, 6]);
     for id in 1..=3 {
         assert!(cluster.node(n(id)).removed.is_some(), "node {id} was not notified of its removal");
     }
 }
 
 #[test]
-fn membership_is_in_force_from_its_append_on() {
-    let mut cluster = led(3);
+fn membership_takes_effect_on_append() {
+    let mut cluster = with_leader(3);
     cluster.change(n(1), NodeChange::Demote(n(3)));
     let status = cluster.status(n(1));
     assert!(status.membership.is_joint() && status.membership_at > status.commit);
@@ -152,9 +152,9 @@ fn membership_is_in_force_from_its_append_on() {
 /// etcd `campaign_learner_must_vote`: the promotion is committed, but the learner does not know.
 #[test]
 fn learner_must_vote() {
-    let mut cluster = led(2);
+    let mut cluster = with_leader(2);
     let id = learner(&mut cluster, n(1));
-    part(&mut cluster, &[1, 2], &[3]);
+    partition(&mut cluster, &[1, 2], &[3]);
     let ticket = cluster.change(n(1), NodeChange::Promote(id));
     run(&mut cluster, 100);
     assert_eq!(end(&cluster, ticket), DONE);
@@ -165,12 +165,12 @@ fn learner_must_vote() {
     assert_eq!(cluster.leaders(), [n(2)]);
     cluster.restart(n(1));
     run(&mut cluster, 1_000);
-    works_with(&mut cluster, &[1, 2, 3]);
+    assert_works_with(&mut cluster, &[1, 2, 3]);
 }
 
 #[test]
 fn removed_node_returns() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     cluster.crash(n(3), usize::MAX);
     let ticket = cluster.change(n(1), NodeChange::Remove(n(3)));
     run(&mut cluster, 100);
@@ -195,8 +195,8 @@ fn removed_node_returns() {
 
 /// Such a node receives no more messages and never campaigns, so without a probe it would wait forever.
 #[test]
-fn who_may_not_stand_hears_of_its_removal_too() {
-    let mut cluster = led(3);
+fn non_campaigning_node_learns_of_removal() {
+    let mut cluster = with_leader(3);
     let id = learner(&mut cluster, n(1));
     for (id, quarantine) in [(id, None), (n(3), Some(Quarantine::Until(LogIndex(90))))] {
         cluster.crash(id, usize::MAX);
@@ -228,9 +228,9 @@ fn one_add_one_remove_bug() {
         (promote(), promote()),
         (remove(4), remove(3)),
     ] {
-        let mut cluster = led(4);
+        let mut cluster = with_leader(4);
         learner(&mut cluster, n(1));
-        part(&mut cluster, &[1], &[2, 3, 4, 5]);
+        partition(&mut cluster, &[1], &[2, 3, 4, 5]);
         let lost = cluster.change(n(1), first);
         // A new leader that has committed nothing yet.
         for _ in 0..200 {
@@ -243,7 +243,7 @@ fn one_add_one_remove_bug() {
         }
         assert_eq!(cluster.status(n(2)).role, RoleKind::Leader);
         let early = cluster.change(n(2), second.clone());
-        assert_eq!(end(&cluster, early), refused(ChangeError::TooEarly));
+        assert_eq!(end(&cluster, early), rejected(ChangeError::TooEarly));
         run(&mut cluster, 500);
         cluster.cut.clear();
         let ticket = cluster.change(n(2), second);
@@ -278,7 +278,7 @@ fn recovered_joint() {
         assert!(small_step(&mut cluster), "node 1 is elected by both halves");
     }
     // Now only the new half is reachable.
-    part(&mut cluster, &[1], &[2, 3]);
+    partition(&mut cluster, &[1], &[2, 3]);
     cluster.network.retain(|it| it.to.get() > 3 || it.from.get() > 3);
     for _ in 0..200 {
         small_step(&mut cluster);
@@ -288,7 +288,7 @@ fn recovered_joint() {
     assert_eq!(status.last.index, LogIndex(3), "the no-op is appended, but not the second step");
     cluster.cut.clear();
     run(&mut cluster, 1_000);
-    works_with(&mut cluster, &[1, 4, 5]);
+    assert_works_with(&mut cluster, &[1, 4, 5]);
 }
 
 fn ballot(term: u64) -> Ballot {
@@ -304,9 +304,9 @@ fn config_entry(term: u64, index: u64, membership: &Membership) -> Entry {
 /// it has no membership below the truncated ones.
 #[test]
 fn two_configs_truncated() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let id = cluster.join();
-    let say = |cluster: &mut Cluster, from: u64, prev: LogPos, entries: &[Entry]| {
+    let send = |cluster: &mut Cluster, from: u64, prev: LogPos, entries: &[Entry]| {
         let term = Term(from);
         let msg = Message::Append {
             prev,
@@ -322,24 +322,20 @@ fn two_configs_truncated() {
     let memberships = [config_entry(2, 1, &voters(4)), config_entry(2, 2, &voters(5))];
     // These messages are synthetic: their senders never led, so the acknowledgements are dropped.
     cluster.cut.extend((1..=3).map(|to| (id, n(to))));
-    say(&mut cluster, 2, LogPos::default(), &memberships);
+    send(&mut cluster, 2, LogPos::default(), &memberships);
     assert_eq!(*cluster.status(id).membership, *voters(5));
     let noop = Entry { pos: LogPos { term: Term(3), index: LogIndex(1) }, body: Body::Noop };
-    say(&mut cluster, 3, LogPos::default(), &[noop]);
+    send(&mut cluster, 3, LogPos::default(), &[noop]);
     assert_eq!(*cluster.status(id).membership, Membership::unknown(), "back to no membership");
     run(&mut cluster, 2_000);
-    assert_eq!(
-        cluster.status(id).counters.pre_elections,
-        0,
-        "a node without a membership never campaigns"
-    );
+    assert_eq!(cluster.status(id).counters.pre_elections, 0, "it never campaigns");
 }
 
 /// The leader is removed, or replaced by a learner, while writes are in flight.
 #[test]
 fn self_removal_and_replace_leader() {
     for replace in [false, true] {
-        let mut cluster = led(3);
+        let mut cluster = with_leader(3);
         let change = if replace {
             NodeChange::Replace { remove: n(1), promote: learner(&mut cluster, n(1)) }
         } else {
@@ -349,8 +345,9 @@ fn self_removal_and_replace_leader() {
         let before: Vec<Ticket> = (0..3).map(|_| write(&mut cluster, n(1))).collect();
         let ticket = cluster.change(n(1), change);
         let after: Vec<Ticket> = (0..3).map(|_| write(&mut cluster, n(1))).collect();
-        let hands_over = |it: &raft_core::Envelope| matches!(it.msg, Message::TimeoutNow { .. });
-        while !cluster.network.iter().any(hands_over) {
+        let is_timeout_now =
+            |it: &raft_core::Envelope| matches!(it.msg, Message::TimeoutNow { .. });
+        while !cluster.network.iter().any(is_timeout_now) {
             assert!(small_step(&mut cluster), "the leader starts a transfer");
         }
         assert_eq!(cluster.node(n(1)).removed, None, "`Removed` must not precede the `TimeoutNow`");
@@ -361,17 +358,17 @@ fn self_removal_and_replace_leader() {
         }
         // `Removed` is emitted only after the last `Apply`.
         let journal = &cluster.journal;
-        let place = |wanted: fn(&Effect) -> bool| {
+        let position = |wanted: fn(&Effect) -> bool| {
             journal.iter().rposition(|(id, effect)| *id == n(1) && wanted(effect))
         };
-        let told = place(|effect| matches!(effect, Effect::Removed { .. }));
-        let applied = place(|effect| matches!(effect, Effect::Apply(_)));
-        assert!(told.is_some() && applied < told, "{applied:?} {told:?}");
+        let removed = position(|effect| matches!(effect, Effect::Removed { .. }));
+        let applied = position(|effect| matches!(effect, Effect::Apply(_)));
+        assert!(removed.is_some() && applied < removed, "{applied:?} {removed:?}");
         let elections: u64 =
             cluster.ids().iter().map(|id| cluster.status(*id).counters.elections).sum();
         assert_eq!(elections, 2, "the initial election and one transfer");
         assert!(cluster.node(n(1)).removed.is_some());
-        works_with(&mut cluster, if replace { &[2, 3, 4] } else { &[2, 3] });
+        assert_works_with(&mut cluster, if replace { &[2, 3, 4] } else { &[2, 3] });
     }
 }
 
@@ -379,9 +376,9 @@ fn self_removal_and_replace_leader() {
 /// the change completes.
 #[test]
 fn leader_demotes_self_partitioned() {
-    let mut cluster = led(1);
+    let mut cluster = with_leader(1);
     let id = learner(&mut cluster, n(1));
-    part(&mut cluster, &[1], &[2]);
+    partition(&mut cluster, &[1], &[2]);
     let change = MembershipChange(vec![NodeChange::Demote(n(1)), NodeChange::Promote(id)]);
     let ticket = cluster.change(n(1), change);
     run(&mut cluster, 2_000);
@@ -389,7 +386,7 @@ fn leader_demotes_self_partitioned() {
     assert_eq!(end(&cluster, ticket), Some(End::Reply(Outcome::Unknown)));
     cluster.cut.clear();
     run(&mut cluster, 2_000);
-    works_with(&mut cluster, &[2]);
+    assert_works_with(&mut cluster, &[2]);
     assert!(cluster.status(id).membership.learners().contains(&n(1)));
     assert_eq!(cluster.node(n(1)).removed, None, "node 1 was demoted, not removed");
 }
@@ -397,7 +394,7 @@ fn leader_demotes_self_partitioned() {
 /// Thesis §4.2.2: only the removed leader has the last step in its log. Its vote is still needed, and
 /// only it can win.
 #[test]
-fn removed_leader_leads_again_while_its_removal_is_not_committed() {
+fn removed_leader_is_reelected_until_removal_commits() {
     let base = voters(2);
     let joint = base.changed_by(&NodeChange::Remove(n(1)).into()).unwrap();
     let mut second =
@@ -408,14 +405,14 @@ fn removed_leader_leads_again_while_its_removal_is_not_committed() {
     let mut cluster =
         Cluster::with_states(base, &Config::default(), 5, vec![first, second], &[1, 1]);
     run(&mut cluster, 3_000);
-    works_with(&mut cluster, &[2]);
+    assert_works_with(&mut cluster, &[2]);
     assert!(cluster.node(n(1)).removed.is_some());
 }
 
 /// The other voter is already in the next term, has not voted in it, and has the shorter log. It can neither win nor
 /// reject, so its pre-vote must count.
 #[test]
-fn trial_vote_of_a_node_that_is_a_term_ahead_counts() {
+fn pre_vote_from_next_term_counts() {
     let ahead = Disk { log: log_of(&[1]), ballot: ballot(2), ..Disk::default() };
     let behind = Disk { log: log_of(&[1, 1]), ballot: ballot(1), ..Disk::default() };
     let disks = vec![behind, ahead];
@@ -432,7 +429,7 @@ fn two_member_shrink() {
     let mut finished = 0;
     let mut stuck = 0;
     for death in 0..60 {
-        let mut cluster = led(2);
+        let mut cluster = with_leader(2);
         let ticket = cluster.change(n(1), NodeChange::Remove(n(2)));
         for _ in 0..death {
             small_step(&mut cluster);
@@ -448,19 +445,15 @@ fn two_member_shrink() {
             assert_eq!(end(&cluster, ticket), DONE);
         }
         let kept = is_change_kept(&cluster);
-        works_with(&mut cluster, if kept { &[1] } else { &[1, 2] });
+        assert_works_with(&mut cluster, if kept { &[1] } else { &[1, 2] });
     }
     assert!(finished > 10 && stuck >= 3, "{finished} finished, {stuck} got stuck");
 
-    let mut cluster = led(2);
+    let mut cluster = with_leader(2);
     cluster.crash(n(2), 0);
     cluster.now = cluster.now.after(Duration::from_millis(301));
     let ticket = cluster.change(n(1), NodeChange::Remove(n(2)));
-    assert_eq!(
-        end(&cluster, ticket),
-        refused(ChangeError::NoQuorum),
-        "the change could not complete"
-    );
+    assert_eq!(end(&cluster, ticket), rejected(ChangeError::NoQuorum), "node 2 is needed");
 }
 
 /// Returns whether the change is still in node 1's log.
@@ -470,15 +463,15 @@ fn is_change_kept(cluster: &Cluster) -> bool {
 
 #[test]
 fn dead_learner_never_promoted() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let id = n(4);
     cluster.join();
     let added = cluster.change(n(1), add(id));
-    part(&mut cluster, &[1, 2, 3], &[4]);
+    partition(&mut cluster, &[1, 2, 3], &[4]);
     run(&mut cluster, 400);
     assert_eq!(end(&cluster, added), DONE);
     let ticket = cluster.change(n(1), NodeChange::Promote(id));
-    assert_eq!(end(&cluster, ticket), refused(ChangeError::LearnerSilent(id)));
+    assert_eq!(end(&cluster, ticket), rejected(ChangeError::LearnerSilent(id)));
     cluster.cut.clear();
     // The learner responds, but has had no time to show that it keeps up.
     let mut behind = None;
@@ -495,21 +488,21 @@ fn dead_learner_never_promoted() {
             cluster.timeout(n(1));
         }
     }
-    let why = match behind {
-        Some(End::Reply(Outcome::Rejected(Reject::Change(why)))) => why.to_string(),
+    let reason = match behind {
+        Some(End::Reply(Outcome::Rejected(Reject::Change(reason)))) => reason.to_string(),
         other => format!("{other:?}"),
     };
-    assert!(why.starts_with("learner 4 has the log up to index "), "{why}");
+    assert!(reason.starts_with("learner 4 has the log up to index "), "{reason}");
     run(&mut cluster, 400);
     let ticket = cluster.change(n(1), NodeChange::Promote(id));
     run(&mut cluster, 400);
     assert_eq!(end(&cluster, ticket), DONE);
-    works_with(&mut cluster, &[1, 2, 3, 4]);
+    assert_works_with(&mut cluster, &[1, 2, 3, 4]);
 }
 
 #[test]
-fn learner_that_stops_keeping_up_is_not_promoted() {
-    let mut cluster = led(3);
+fn lagging_learner_is_not_promoted() {
+    let mut cluster = with_leader(3);
     let id = learner(&mut cluster, n(1));
     assert!(cluster.status(n(1)).peers.iter().any(|peer| peer.id == id && peer.is_caught_up));
     // The learner responds to heartbeats, but none of its writes completes.
@@ -543,7 +536,7 @@ fn learner_that_stops_keeping_up_is_not_promoted() {
 
 #[test]
 fn id_reuse_refused() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let id = learner(&mut cluster, n(1));
     for ticket in [NodeChange::Remove(id), NodeChange::Remove(n(3))] {
         let ticket = cluster.change(n(1), ticket);
@@ -552,7 +545,7 @@ fn id_reuse_refused() {
     }
     for id in [id, n(3)] {
         let ticket = cluster.change(n(1), add(id));
-        assert_eq!(end(&cluster, ticket), refused(ChangeError::IdUsed { id, highest: n(4) }));
+        assert_eq!(end(&cluster, ticket), rejected(ChangeError::IdUsed { id, highest: n(4) }));
     }
     cluster.join();
     let ticket = cluster.change(n(1), add(n(5)));
@@ -564,7 +557,7 @@ fn id_reuse_refused() {
 #[test]
 fn joint_partition_either_half() {
     for delivered_first in [false, true] {
-        let mut cluster = led(3);
+        let mut cluster = with_leader(3);
         for _ in 0..3 {
             learner(&mut cluster, n(1));
         }
@@ -577,7 +570,7 @@ fn joint_partition_either_half() {
             }
             cluster.network.clear();
         }
-        part(&mut cluster, &[1, 2, 3], &[4, 5, 6]);
+        partition(&mut cluster, &[1, 2, 3], &[4, 5, 6]);
         run(&mut cluster, 3_000);
         assert_eq!(cluster.leaders(), [], "one half cannot elect a leader");
         assert_eq!(end(&cluster, ticket), Some(End::Reply(Outcome::Unknown)));
@@ -586,19 +579,19 @@ fn joint_partition_either_half() {
         }
         cluster.cut.clear();
         run(&mut cluster, 3_000);
-        works_with(&mut cluster, &[4, 5, 6]);
+        assert_works_with(&mut cluster, &[4, 5, 6]);
     }
 }
 
 /// scylladb PR#29226: an outgoing voter counts for reads as it does for commits.
 #[test]
 fn read_in_a_joint_membership_needs_both_halves() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let other = learner(&mut cluster, n(1));
     cluster.change(n(1), NodeChange::Replace { remove: n(2), promote: other });
     assert!(cluster.status(n(1)).membership.is_joint());
     // Nodes 1 and 4 are two of the new three, and only one of the old.
-    part(&mut cluster, &[1], &[2, 3]);
+    partition(&mut cluster, &[1], &[2, 3]);
     cluster.network.clear();
     let ticket = cluster.read(n(1));
     run(&mut cluster, 150);
@@ -614,7 +607,7 @@ fn crash_every_step_of_change() {
     let mut whole = false;
     let mut steps = 0;
     while !whole {
-        let mut cluster = led(3);
+        let mut cluster = with_leader(3);
         learner(&mut cluster, n(1));
         learner(&mut cluster, n(1));
         let grow = [NodeChange::Promote(n(4)), NodeChange::Promote(n(5))];
@@ -655,7 +648,7 @@ fn crash_every_step_of_change() {
             [&[1, 2, 3][..], &[1, 2, 3, 4, 5], &[3, 4, 5]].contains(&voters.as_slice()),
             "{voters:?}"
         );
-        works_with(&mut cluster, &voters);
+        assert_works_with(&mut cluster, &voters);
         steps += 1;
     }
     assert!(steps > 60, "the whole change took {steps} steps");
@@ -664,7 +657,7 @@ fn crash_every_step_of_change() {
 /// camunda#57386: the removed node may be needed again if its removal is rolled back.
 #[test]
 fn removed_node_receives_the_log_until_its_removal_commits() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let ticket = cluster.change(n(1), NodeChange::Remove(n(3)));
     while cluster.status(n(1)).membership.is_joint() {
         assert!(small_step(&mut cluster));
@@ -685,8 +678,8 @@ fn removed_node_receives_the_log_until_its_removal_commits() {
 
 /// etcd#4246: removing the only other voter commits the entries that were waiting for it.
 #[test]
-fn commit_is_looked_at_again_when_the_voters_become_fewer() {
-    let mut cluster = led(2);
+fn commit_advances_when_quorum_shrinks() {
+    let mut cluster = with_leader(2);
     let ticket = cluster.change(n(1), NodeChange::Remove(n(2)));
     while cluster.status(n(1)).membership.is_joint() {
         assert!(small_step(&mut cluster));

@@ -16,7 +16,7 @@ const ACTIVE: &str = "MUTANT";
 const ALL: &str = "MUTANTS";
 
 #[test]
-fn patch_with_the_mutants_fits_the_sources() {
+fn mutants_patch_applies() {
     if env::var_os(ALL).is_some() {
         return;
     }

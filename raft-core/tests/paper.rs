@@ -34,7 +34,7 @@ fn fresh(count: u64) -> Cluster {
     Cluster::new(voters(count), &Config::default(), 3)
 }
 
-fn led(count: u64) -> Cluster {
+fn with_leader(count: u64) -> Cluster {
     let mut cluster = fresh(count);
     cluster.timeout(n(1));
     cluster.settle();
@@ -42,7 +42,7 @@ fn led(count: u64) -> Cluster {
     cluster
 }
 
-fn say(cluster: &mut Cluster, from: u64, to: u64, term: u64, msg: Message) {
+fn send(cluster: &mut Cluster, from: u64, to: u64, term: u64, msg: Message) {
     cluster.deliver(Envelope { from: n(from), to: n(to), term: Term(term), msg });
 }
 
@@ -62,9 +62,9 @@ fn append(prev: LogPos, entries: &[Entry], commit: u64) -> Message {
 }
 
 /// Takes the results of the vote responses in flight from `from`.
-fn answers(cluster: &mut Cluster, from: u64) -> Vec<bool> {
+fn vote_results(cluster: &mut Cluster, from: u64) -> Vec<bool> {
     cluster.persist(n(from), usize::MAX);
-    let answers = cluster
+    let vote_results = cluster
         .network
         .iter()
         .filter(|it| it.from == n(from))
@@ -73,7 +73,7 @@ fn answers(cluster: &mut Cluster, from: u64) -> Vec<bool> {
         })
         .collect();
     cluster.network.retain(|it| it.from != n(from));
-    answers
+    vote_results
 }
 
 fn commands(count: usize) -> Vec<Bytes> {
@@ -83,7 +83,7 @@ fn commands(count: usize) -> Vec<Bytes> {
 /// §5.1: a node starts as a follower, regardless of its previous role.
 #[test]
 fn node_starts_as_follower() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
@@ -92,9 +92,9 @@ fn node_starts_as_follower() {
 
 /// §5.1: a leader or candidate that receives an append with a higher term becomes a follower in that term.
 #[test]
-fn append_of_a_higher_term_makes_anyone_a_follower_of_it() {
-    let mut cluster = led(3);
-    say(&mut cluster, 2, 1, 5, append(pos(0, 0), &[], 0));
+fn higher_term_append_deposes_leader() {
+    let mut cluster = with_leader(3);
+    send(&mut cluster, 2, 1, 5, append(pos(0, 0), &[], 0));
     let status = cluster.status(n(1));
     assert_eq!(
         (status.role, status.ballot.term, status.leader),
@@ -104,29 +104,29 @@ fn append_of_a_higher_term_makes_anyone_a_follower_of_it() {
 
 /// §5.1: a message with a stale term is rejected, and the response carries the current term.
 #[test]
-fn append_of_an_old_term_is_refused_with_the_current_one() {
+fn stale_append_is_rejected_with_current_term() {
     let mut cluster = cluster_of(vec![disk(&[], 4), disk(&[], 4), disk(&[], 4)]);
-    say(&mut cluster, 2, 1, 3, append(pos(0, 0), &log_of(&[3]), 1));
-    let answer = cluster.network.pop_back().unwrap();
-    assert_eq!(answer.term, Term(4));
-    assert!(matches!(answer.msg, Message::AppendReject { .. }), "{answer:?}");
+    send(&mut cluster, 2, 1, 3, append(pos(0, 0), &log_of(&[3]), 1));
+    let response = cluster.network.pop_back().unwrap();
+    assert_eq!(response.term, Term(4));
+    assert!(matches!(response.msg, Message::AppendReject { .. }), "{response:?}");
     assert_eq!(cluster.status(n(1)).last, pos(0, 0));
     assert_eq!(cluster.status(n(1)).leader, None);
 }
 
 /// §5.2: a message with a stale term does not postpone an election.
 #[test]
-fn append_of_an_old_term_does_not_reset_the_election_timer() {
+fn stale_append_does_not_reset_election_timer() {
     let mut cluster = cluster_of(vec![disk(&[], 4), disk(&[], 4), disk(&[], 4)]);
     let before = cluster.node(n(1)).raft.as_ref().unwrap().deadline();
     cluster.now = Micros(before.0 - 1);
-    say(&mut cluster, 2, 1, 3, append(pos(0, 0), &[], 0));
+    send(&mut cluster, 2, 1, 3, append(pos(0, 0), &[], 0));
     assert_eq!(cluster.node(n(1)).raft.as_ref().unwrap().deadline(), before);
 }
 
 /// §5.2: a follower campaigns after an election timeout without a leader.
 #[test]
-fn follower_without_leader_stands_for_election_and_votes_for_itself() {
+fn follower_campaigns_after_election_timeout() {
     let mut cluster = fresh(3);
     cluster.timeout(n(1));
     assert_eq!(cluster.status(n(1)).role, RoleKind::PreCandidate);
@@ -138,8 +138,8 @@ fn follower_without_leader_stands_for_election_and_votes_for_itself() {
 
 /// §5.2: heartbeats prevent elections.
 #[test]
-fn heartbeats_keep_the_leader_in_place() {
-    let mut cluster = led(4);
+fn heartbeats_prevent_elections() {
+    let mut cluster = with_leader(4);
     let until = cluster.now.after(Duration::from_secs(60));
     cluster.run_until(until);
     assert_eq!(cluster.leaders(), [n(1)]);
@@ -149,39 +149,39 @@ fn heartbeats_keep_the_leader_in_place() {
 /// §5.2: a node votes for at most one candidate per term, first come, first served. A retry from the same candidate
 /// gets the same response.
 #[test]
-fn node_votes_once_in_a_term_and_repeats_its_answer() {
+fn node_votes_once_per_term() {
     let mut cluster = fresh(3);
-    say(&mut cluster, 2, 1, 1, vote(pos(0, 0)));
-    assert_eq!(answers(&mut cluster, 1), [true]);
-    say(&mut cluster, 3, 1, 1, vote(pos(0, 0)));
-    assert_eq!(answers(&mut cluster, 1), [false]);
-    say(&mut cluster, 2, 1, 1, vote(pos(0, 0)));
-    assert_eq!(answers(&mut cluster, 1), [true]);
+    send(&mut cluster, 2, 1, 1, vote(pos(0, 0)));
+    assert_eq!(vote_results(&mut cluster, 1), [true]);
+    send(&mut cluster, 3, 1, 1, vote(pos(0, 0)));
+    assert_eq!(vote_results(&mut cluster, 1), [false]);
+    send(&mut cluster, 2, 1, 1, vote(pos(0, 0)));
+    assert_eq!(vote_results(&mut cluster, 1), [true]);
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
-    say(&mut cluster, 3, 1, 1, vote(pos(0, 0)));
-    assert_eq!(answers(&mut cluster, 1), [false], "the vote survives a restart");
+    send(&mut cluster, 3, 1, 1, vote(pos(0, 0)));
+    assert_eq!(vote_results(&mut cluster, 1), [false], "the vote survives a restart");
 }
 
 /// §5.2: becoming a follower of the leader of the same term keeps the vote.
 #[test]
 fn vote_is_kept_when_a_leader_of_the_term_appears() {
     let mut cluster = fresh(3);
-    say(&mut cluster, 2, 1, 1, vote(pos(0, 0)));
-    say(&mut cluster, 3, 1, 1, append(pos(0, 0), &[], 0));
+    send(&mut cluster, 2, 1, 1, vote(pos(0, 0)));
+    send(&mut cluster, 3, 1, 1, append(pos(0, 0), &[], 0));
     assert_eq!(cluster.status(n(1)).ballot.voted_for, Some(n(2)));
 }
 
 /// §5.2: a candidate steps down when it hears from the leader of its term.
 #[test]
-fn candidate_becomes_follower_when_another_leads_its_term() {
+fn candidate_yields_to_leader_of_same_term() {
     let mut cluster = fresh(3);
     cluster.timeout(n(1));
     while cluster.status(n(1)).role != RoleKind::Candidate {
         let envelope = cluster.network.pop_front().unwrap();
         cluster.deliver(envelope);
     }
-    say(&mut cluster, 2, 1, 1, append(pos(0, 0), &[], 0));
+    send(&mut cluster, 2, 1, 1, append(pos(0, 0), &[], 0));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
     assert_eq!(cluster.status(n(1)).leader, Some(n(2)));
 }
@@ -208,10 +208,10 @@ fn election_timeouts_are_spread_over_their_range() {
 fn follower_rejects_append_when_previous_term_differs() {
     let mut cluster = cluster_of(vec![disk(&[1, 1, 2], 3), disk(&[], 3), disk(&[], 3)]);
     for (prev, hint) in [(pos(3, 3), pos(2, 3)), (pos(1, 3), pos(1, 2)), (pos(3, 9), pos(2, 3))] {
-        say(&mut cluster, 2, 1, 3, append(prev, &[], 0));
-        let answer = cluster.network.pop_back().unwrap().msg;
-        let Message::AppendReject { hint: got, .. } = answer else {
-            unreachable!("{answer:?}");
+        send(&mut cluster, 2, 1, 3, append(prev, &[], 0));
+        let response = cluster.network.pop_back().unwrap().msg;
+        let Message::AppendReject { hint: got, .. } = response else {
+            unreachable!("{response:?}");
         };
         assert_eq!(got, hint, "after {prev:?}");
     }
@@ -220,36 +220,32 @@ fn follower_rejects_append_when_previous_term_differs() {
 
 /// §5.3: a conflicting entry and all that follow it are removed; matching entries are kept.
 #[test]
-fn follower_cuts_its_log_at_the_first_conflict_only() {
+fn follower_truncates_at_first_conflict() {
     let mut cluster = cluster_of(vec![disk(&[1, 1, 2, 2], 3), disk(&[1, 1, 3], 3), disk(&[], 3)]);
     let entries = log_of(&[1, 1, 3]);
-    say(&mut cluster, 2, 1, 3, append(pos(0, 0), &entries[..2], 0));
+    send(&mut cluster, 2, 1, 3, append(pos(0, 0), &entries[..2], 0));
     assert_eq!(cluster.status(n(1)).last, pos(2, 4), "matching entries truncate nothing");
-    say(&mut cluster, 2, 1, 3, append(pos(1, 1), &entries[1..], 0));
+    send(&mut cluster, 2, 1, 3, append(pos(1, 1), &entries[1..], 0));
     assert_eq!(cluster.status(n(1)).last, pos(3, 3));
     let Some(Write::Unit(op)) = cluster.node(n(1)).writes.back() else { panic!("no write") };
-    assert_eq!(
-        (op.truncate_from, op.append.len()),
-        (Some(LogIndex(3)), 1),
-        "one write truncates and appends"
-    );
+    assert_eq!((op.truncate_from, op.append.len()), (Some(LogIndex(3)), 1), "a single write");
 }
 
 /// §5.3: the commit index follows the leader's, but only as far as the message shows the logs to match.
 #[test]
-fn follower_commits_no_further_than_the_message_reaches() {
+fn follower_commits_only_matched_entries() {
     let mut cluster = cluster_of(vec![disk(&[1, 1, 2, 2], 3), disk(&[1, 1], 3), disk(&[1, 1], 3)]);
-    say(&mut cluster, 2, 1, 3, append(pos(1, 1), &log_of(&[1, 1])[1..], 2));
+    send(&mut cluster, 2, 1, 3, append(pos(1, 1), &log_of(&[1, 1])[1..], 2));
     assert_eq!(cluster.status(n(1)).commit, LogIndex(2));
     let mut cluster = cluster_of(vec![disk(&[1, 1, 2, 2], 3), disk(&[1, 1], 3), disk(&[1, 1], 3)]);
-    say(&mut cluster, 2, 1, 3, append(pos(1, 1), &[], 4));
+    send(&mut cluster, 2, 1, 3, append(pos(1, 1), &[], 4));
     assert_eq!(cluster.status(n(1)).commit, LogIndex(1));
 }
 
 /// §5.3: a leader that tries to overwrite a committed entry has forked the log, so the node halts.
 #[test]
-fn committed_entry_is_never_removed_and_the_node_stops_instead() {
-    let mut cluster = led(3);
+fn conflict_with_committed_entry_halts_node() {
+    let mut cluster = with_leader(3);
     let entry = Entry { pos: pos(2, 1), body: Body::Noop };
     let raft = cluster.nodes[slot(n(2))].raft.as_mut().unwrap();
     let mut out = Effects::new();
@@ -268,8 +264,8 @@ fn committed_entry_is_never_removed_and_the_node_stops_instead() {
 
 /// §5.3: replication is retried until every follower has all entries.
 #[test]
-fn follower_that_was_away_catches_up() {
-    let mut cluster = led(3);
+fn restarted_follower_catches_up() {
+    let mut cluster = with_leader(3);
     cluster.crash(n(3), 0);
     for _ in 0..20 {
         cluster.propose(n(1), commands(5));
@@ -284,7 +280,7 @@ fn follower_that_was_away_catches_up() {
 
 /// §5.4.1: a candidate whose log is less up to date, by last term and then by length, gets no vote.
 #[test]
-fn vote_goes_only_to_a_log_at_least_as_up_to_date() {
+fn vote_requires_up_to_date_log() {
     for (last, granted) in [
         (pos(2, 3), true),
         (pos(2, 4), true),
@@ -293,15 +289,15 @@ fn vote_goes_only_to_a_log_at_least_as_up_to_date() {
         (pos(1, 9), false),
     ] {
         let mut cluster = cluster_of(vec![disk(&[1, 2, 2], 3), disk(&[], 3), disk(&[], 3)]);
-        say(&mut cluster, 2, 1, 4, vote(last));
-        assert_eq!(answers(&mut cluster, 1), [granted], "{last:?}");
+        send(&mut cluster, 2, 1, 4, vote(last));
+        assert_eq!(vote_results(&mut cluster, 1), [granted], "{last:?}");
         assert_eq!(cluster.status(n(1)).ballot.term, Term(4));
     }
 }
 
 /// §5.4.2: an entry of an older term is not committed by counting replicas.
 #[test]
-fn leader_commits_old_entries_only_under_one_of_its_own_term() {
+fn old_entries_commit_only_with_current_term_entry() {
     let mut cluster = cluster_of(vec![disk(&[1, 1], 1), disk(&[1, 1], 1), disk(&[1, 1], 1)]);
     cluster.timeout(n(1));
     while cluster.leaders().is_empty() {
@@ -313,9 +309,9 @@ fn leader_commits_old_entries_only_under_one_of_its_own_term() {
     cluster.timeout(n(1));
     let until = cluster.now;
     while let Some(envelope) = cluster.network.pop_front() {
-        let heartbeat =
+        let has_entries =
             matches!(&envelope.msg, Message::Append { entries, .. } if !entries.is_empty());
-        if !heartbeat {
+        if !has_entries {
             cluster.deliver(envelope);
         }
     }
@@ -329,8 +325,8 @@ fn leader_commits_old_entries_only_under_one_of_its_own_term() {
 /// §5.4.3, thesis §10.2.1: the leader counts itself only up to its durable index, but the others can commit without it.
 /// It applies no entry before that entry is locally durable.
 #[test]
-fn entry_can_commit_before_the_leader_has_it_on_disk_but_is_not_applied_there() {
-    let mut cluster = led(3);
+fn committed_entry_is_applied_only_when_durable() {
+    let mut cluster = with_leader(3);
     cluster.propose(n(1), commands(1));
     for id in [2, 3] {
         let at = cluster.network.iter().position(|it| it.to == n(id)).unwrap();
@@ -349,8 +345,8 @@ fn entry_can_commit_before_the_leader_has_it_on_disk_but_is_not_applied_there() 
 
 /// §5.4.3: a sole voter commits only entries that are on its disk.
 #[test]
-fn single_node_commits_nothing_before_its_own_disk_has_it() {
-    let mut cluster = led(1);
+fn single_node_commits_only_durable_entries() {
+    let mut cluster = with_leader(1);
     let ticket = cluster.propose(n(1), commands(3));
     assert_eq!(cluster.status(n(1)).commit, LogIndex(1));
     cluster.persist(n(1), usize::MAX);
@@ -360,7 +356,7 @@ fn single_node_commits_nothing_before_its_own_disk_has_it() {
 
 /// §5.5: lost messages are resent, and duplicates are harmless.
 #[test]
-fn every_message_may_come_twice() {
+fn duplicate_messages_are_tolerated() {
     let mut cluster = fresh(3);
     cluster.timeout(n(1));
     for _ in 0..12 {
@@ -380,66 +376,63 @@ fn every_message_may_come_twice() {
 /// §6, thesis §4.2.3: the leader, and any node that has heard from it within the election timeout, ignore vote
 /// requests, even with a higher term.
 #[test]
-fn requests_for_votes_are_ignored_while_a_leader_is_heard() {
-    let mut cluster = led(3);
+fn vote_requests_are_ignored_while_leader_is_active() {
+    let mut cluster = with_leader(3);
     for id in [1, 2] {
-        say(&mut cluster, 3, id, 9, vote(pos(9, 9)));
-        assert_eq!(answers(&mut cluster, id), [false; 0]);
+        send(&mut cluster, 3, id, 9, vote(pos(9, 9)));
+        assert_eq!(vote_results(&mut cluster, id), [false; 0]);
         assert_eq!(cluster.status(n(id)).ballot.term, Term(1));
     }
     cluster.now = cluster.now.after(Config::default().election_min);
-    say(&mut cluster, 3, 2, 9, vote(pos(9, 9)));
-    assert_eq!(answers(&mut cluster, 2), [true]);
+    send(&mut cluster, 3, 2, 9, vote(pos(9, 9)));
+    assert_eq!(vote_results(&mut cluster, 2), [true]);
 }
 
 /// Thesis §4.2.3: stickiness does not apply to the known leader itself. If it requests a vote, it has stepped down, so
 /// there is no need to wait out its last heartbeat.
 #[test]
-fn leader_that_lost_its_place_is_granted_a_trial_at_once() {
-    let mut cluster = led(3);
+fn deposed_leader_gets_pre_vote_immediately() {
+    let mut cluster = with_leader(3);
     cluster.timeout(n(1));
     cluster.settle();
     let (heard, hint) = (cluster.now, pos(0, 0));
-    let refusal =
+    let rejection =
         Message::AppendReject { probe: ProbeId(0), hint, echo: Micros(0), read: ReadSeq(0) };
-    say(&mut cluster, 3, 1, 5, refusal);
+    send(&mut cluster, 3, 1, 5, rejection);
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
     cluster.timeout(n(1));
-    assert!(
-        cluster.now < heard.after(Config::default().election_min),
-        "the pre-vote starts within the election timeout"
-    );
+    assert!(cluster.now < heard.after(Config::default().election_min), "still sticky");
     cluster.network.retain(|it| it.to == n(2));
     let asked = cluster.network.pop_front().unwrap();
     cluster.deliver(asked);
-    assert_eq!(answers(&mut cluster, 2), [true]);
+    assert_eq!(vote_results(&mut cluster, 2), [true]);
 }
 
 /// §5.2: a candidacy that ends while its ballot is being written sends no vote requests.
 #[test]
-fn candidacy_that_is_over_asks_for_no_votes() {
+fn ended_candidacy_sends_no_vote_requests() {
     let mut cluster = fresh(3);
     cluster.timeout(n(1));
     while cluster.status(n(1)).role != RoleKind::Candidate {
         let envelope = cluster.network.pop_front().unwrap();
         cluster.deliver(envelope);
     }
-    say(&mut cluster, 2, 1, 9, vote(pos(0, 0)));
+    send(&mut cluster, 2, 1, 9, vote(pos(0, 0)));
     assert_eq!(cluster.status(n(1)).role, RoleKind::Follower);
     cluster.network.clear();
     cluster.persist(n(1), usize::MAX);
-    let asks = |it: &Envelope| matches!(it.msg, Message::Vote { .. });
-    assert!(!cluster.network.iter().any(asks), "{:?}", cluster.network);
+    let is_vote_request = |it: &Envelope| matches!(it.msg, Message::Vote { .. });
+    assert!(!cluster.network.iter().any(is_vote_request), "{:?}", cluster.network);
 }
 
 /// §5.2: a candidate's own vote counts only once its ballot is on disk, even if it is the sole voter.
 #[test]
 fn own_vote_counts_only_when_it_is_durable() {
-    let mut cluster = led(1);
+    let mut cluster = with_leader(1);
     cluster.crash(n(1), 0);
     cluster.restart(n(1));
     // An earlier write is pending when the candidacy starts. Its completion does not make the vote durable.
-    say(&mut cluster, 2, 1, 5, vote(pos(0, 0)));
+    send(&mut cluster, 2, 1, 5, vote(pos(0, 0)));
     cluster.timeout(n(1));
     cluster.persist(n(1), 1);
     assert_eq!(cluster.status(n(1)).role, RoleKind::Candidate);
@@ -449,11 +442,11 @@ fn own_vote_counts_only_when_it_is_durable() {
 
 /// Thesis §6.4: a response to a request from an earlier boot completes no read of the current boot.
 #[test]
-fn late_answer_to_an_earlier_boot_serves_no_read() {
-    let mut cluster = led(3);
+fn read_index_from_earlier_boot_is_ignored() {
+    let mut cluster = with_leader(3);
     cluster.read(n(2));
-    let question = cluster.network.pop_front().unwrap();
-    cluster.deliver(question);
+    let request = cluster.network.pop_front().unwrap();
+    cluster.deliver(request);
     while let Some(at) = cluster.network.iter().position(|it| it.to == n(3) || it.from == n(3)) {
         let envelope = cluster.network.remove(at).unwrap();
         cluster.deliver(envelope);
@@ -470,11 +463,7 @@ fn late_answer_to_an_earlier_boot_serves_no_read() {
     assert_eq!(cluster.status(n(2)).leader, Some(n(1)));
     let read = cluster.read(n(2));
     cluster.deliver(late);
-    assert_eq!(
-        cluster.checks.outcomes.get(&read),
-        None,
-        "the read started after index 2 was committed"
-    );
+    assert_eq!(cluster.checks.outcomes.get(&read), None, "the response is stale");
     cluster.settle();
     assert_eq!(cluster.checks.outcomes.get(&read), Some(&End::Ready(LogIndex(2))));
 }
@@ -482,7 +471,7 @@ fn late_answer_to_an_earlier_boot_serves_no_read() {
 /// §6: the latest membership in the log is effective, committed or not. Truncation rolls back any number of
 /// memberships.
 #[test]
-fn membership_follows_the_log_forward_and_back() {
+fn membership_follows_append_and_truncation() {
     let with = |count: u64| Entry { pos: pos(1, count), body: Body::Config(voters(count)) };
     let mut log = log_of(&[1]);
     log.extend([with(2), with(3)]);
@@ -498,16 +487,12 @@ fn membership_follows_the_log_forward_and_back() {
     let mut cluster = Cluster::with_states(base.clone(), &Config::default(), 3, disks, &[0; 4]);
     assert_eq!(*cluster.status(n(1)).membership, *voters(3), "recovered from disk");
     let entry = Entry { pos: pos(2, 2), body: Body::Noop };
-    say(&mut cluster, 2, 1, 2, append(pos(1, 1), &[entry], 0));
+    send(&mut cluster, 2, 1, 2, append(pos(1, 1), &[entry], 0));
     assert_eq!(*cluster.status(n(1)).membership, *base, "both are rolled back at once");
     assert_eq!(cluster.status(n(1)).membership_at, LogIndex(0));
     let entry = Entry { pos: pos(2, 3), body: Body::Config(voters(4)) };
-    say(&mut cluster, 2, 1, 2, append(pos(2, 2), &[entry], 0));
-    assert_eq!(
-        *cluster.status(n(1)).membership,
-        *voters(4),
-        "a new membership takes effect on append"
-    );
+    send(&mut cluster, 2, 1, 2, append(pos(2, 2), &[entry], 0));
+    assert_eq!(*cluster.status(n(1)).membership, *voters(4), "effective on append");
 }
 
 /// §6: an election in a joint membership needs a majority of both halves.
@@ -538,7 +523,7 @@ fn joint_membership_elects_only_with_both_halves() {
 /// Thesis §4.2.1: a learner never campaigns, but it responds to vote requests, since the candidate may know a newer
 /// membership.
 #[test]
-fn learner_never_campaigns_but_votes_when_asked() {
+fn learner_votes_but_never_campaigns() {
     let nodes = (1..=2).map(|id| (n(id), NodeInfo::default())).collect();
     let voters = Voters::Uniform([n(1)].into());
     let membership = Membership::from_parts(voters, [n(2)].into(), [].into(), nodes, n(2)).unwrap();
@@ -547,14 +532,14 @@ fn learner_never_campaigns_but_votes_when_asked() {
     let until = cluster.now.after(Duration::from_secs(5));
     cluster.run_until(until);
     assert_eq!(cluster.status(n(2)).role, RoleKind::Follower);
-    say(&mut cluster, 1, 2, 1, vote(pos(0, 0)));
-    assert_eq!(answers(&mut cluster, 2), [true]);
+    send(&mut cluster, 1, 2, 1, vote(pos(0, 0)));
+    assert_eq!(vote_results(&mut cluster, 2), [true]);
 }
 
 /// Thesis §6.2: a leader steps down after an election timeout without a response from a quorum.
 #[test]
-fn leader_without_a_quorum_steps_down_and_falls_silent() {
-    let mut cluster = led(3);
+fn leader_without_quorum_steps_down() {
+    let mut cluster = with_leader(3);
     let ticket = cluster.propose(n(1), commands(1));
     let read = cluster.read(n(1));
     cluster.network.clear();
@@ -566,10 +551,7 @@ fn leader_without_a_quorum_steps_down_and_falls_silent() {
     while cluster.status(n(1)).role == RoleKind::Leader {
         cluster.timeout(n(1));
     }
-    assert!(
-        cluster.now.since(started) <= 2 * Config::default().election_min,
-        "stepping down took too long"
-    );
+    assert!(cluster.now.since(started) <= 2 * Config::default().election_min, "took too long");
     assert_eq!(cluster.status(n(1)).counters.quorum_lost, 1);
     assert!(matches!(
         cluster.checks.outcomes.get(&ticket),
@@ -580,15 +562,15 @@ fn leader_without_a_quorum_steps_down_and_falls_silent() {
 
 /// §8: a new leader starts by appending a no-op entry.
 #[test]
-fn leader_begins_with_an_empty_entry() {
-    let cluster = led(3);
+fn new_leader_appends_noop() {
+    let cluster = with_leader(3);
     assert_eq!(cluster.node(n(1)).written, [Entry { pos: pos(1, 1), body: Body::Noop }]);
 }
 
 /// §8, thesis §6.4: a read is served only after a quorum has acknowledged a message sent after it.
 #[test]
 fn read_waits_for_a_quorum_to_confirm_the_leader() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     let read = cluster.read(n(1));
     assert_eq!(cluster.checks.outcomes.get(&read), None);
     cluster.settle();
@@ -597,8 +579,8 @@ fn read_waits_for_a_quorum_to_confirm_the_leader() {
 
 /// Thesis §6.4: a follower batches any number of reads into one read index request.
 #[test]
-fn reads_of_a_follower_are_asked_about_together() {
-    let mut cluster = led(3);
+fn follower_reads_are_batched() {
+    let mut cluster = with_leader(3);
     let tickets: Vec<_> = (0..50).map(|_| cluster.ticket(n(2), false)).collect();
     for ticket in &tickets {
         cluster.step(n(2), Input::Read { ticket: *ticket });
@@ -613,8 +595,8 @@ fn reads_of_a_follower_are_asked_about_together() {
 
 /// Thesis §6.4: a read index request times out, so no read waits forever.
 #[test]
-fn read_of_a_follower_ends_when_no_answer_comes() {
-    let mut cluster = led(3);
+fn follower_read_times_out() {
+    let mut cluster = with_leader(3);
     let read = cluster.read(n(2));
     cluster.network.clear();
     let until = cluster.now.after(Duration::from_secs(1));
@@ -630,37 +612,33 @@ fn pre_vote_changes_nothing_at_the_voter() {
     let mut cluster = fresh(3);
     let before = cluster.status(n(1)).ballot;
     let deadline = cluster.node(n(1)).raft.as_ref().unwrap().deadline();
-    say(&mut cluster, 2, 1, 7, Message::Vote { kind: VoteKind::Pre, last: pos(0, 0) });
-    assert_eq!(answers(&mut cluster, 1), [true]);
+    send(&mut cluster, 2, 1, 7, Message::Vote { kind: VoteKind::Pre, last: pos(0, 0) });
+    assert_eq!(vote_results(&mut cluster, 1), [true]);
     assert_eq!(cluster.status(n(1)).ballot, before);
     assert_eq!(cluster.node(n(1)).raft.as_ref().unwrap().deadline(), deadline);
 }
 
 /// Thesis §9.6: the higher term of a rejection is adopted only from a member.
 #[test]
-fn refusal_raises_the_term_only_when_a_member_sends_it() {
-    let refusal = Message::VoteReply { kind: VoteKind::Pre, granted: false, asked: Term(1) };
+fn only_member_rejection_raises_term() {
+    let rejection = Message::VoteReply { kind: VoteKind::Pre, granted: false, asked: Term(1) };
     for (from, term) in [(2, 8), (9, 0)] {
         let mut cluster = fresh(3);
         cluster.timeout(n(1));
-        say(&mut cluster, from, 1, 8, refusal.clone());
+        send(&mut cluster, from, 1, 8, rejection.clone());
         assert_eq!(cluster.status(n(1)).ballot.term, Term(term), "from {from}");
     }
     let granted = Message::VoteReply { kind: VoteKind::Pre, granted: true, asked: Term(1) };
     let mut cluster = fresh(5);
     cluster.timeout(n(1));
-    say(&mut cluster, 2, 1, 8, granted);
-    assert_eq!(
-        cluster.status(n(1)).ballot.term,
-        Term(0),
-        "a granted pre-vote never raises the term"
-    );
+    send(&mut cluster, 2, 1, 8, granted);
+    assert_eq!(cluster.status(n(1)).ballot.term, Term(0), "a grant never raises the term");
 }
 
 /// Thesis §10.2.1: the leader sends entries before its own disk has them.
 #[test]
-fn leader_sends_before_its_own_disk_is_done() {
-    let mut cluster = led(3);
+fn leader_sends_before_its_write_is_durable() {
+    let mut cluster = with_leader(3);
     cluster.propose(n(1), commands(1));
     assert_eq!(cluster.node(n(1)).writes.len(), 1);
     assert_eq!(cluster.network.len(), 2);
@@ -668,8 +646,8 @@ fn leader_sends_before_its_own_disk_is_done() {
 
 /// Thesis §10.2.2: one flush emits one write and one message per follower for any number of proposals.
 #[test]
-fn thousand_proposals_cost_one_write_and_one_message_for_each_follower() {
-    let mut cluster = led(4);
+fn proposals_are_batched_per_flush() {
+    let mut cluster = with_leader(4);
     for _ in 0..1_000 {
         let ticket = cluster.ticket(n(1), true);
         cluster.step(n(1), Input::Propose { ticket, commands: commands(1) });
@@ -683,7 +661,7 @@ fn thousand_proposals_cost_one_write_and_one_message_for_each_follower() {
 
 /// Thesis §10.2.2: the window bounds the messages and bytes in flight.
 #[test]
-fn window_bounds_unanswered_messages_and_bytes() {
+fn window_bounds_inflight_messages_and_bytes() {
     for (messages, bytes, expected) in [(3, 1 << 20, 3), (64, 500, 5)] {
         let config = Config {
             max_append_bytes: 1,
@@ -705,8 +683,8 @@ fn window_bounds_unanswered_messages_and_bytes() {
 /// A leader whose disk stalls stops sending, so the others replace it. It cannot be re-elected during the stall, since
 /// it requests votes only after its ballot is durable.
 #[test]
-fn leader_with_a_stalled_disk_falls_silent() {
-    let mut cluster = led(3);
+fn leader_with_stalled_disk_stops_sending() {
+    let mut cluster = with_leader(3);
     cluster.propose(n(1), commands(1));
     while let Some(envelope) = cluster.network.pop_front() {
         cluster.deliver(envelope);
@@ -722,8 +700,8 @@ fn leader_with_a_stalled_disk_falls_silent() {
 
 /// A follower's slow disk delays neither the leader's reads nor its quorum check.
 #[test]
-fn slow_disk_of_a_follower_does_not_hold_back_reads() {
-    let mut cluster = led(3);
+fn slow_follower_disk_does_not_delay_reads() {
+    let mut cluster = with_leader(3);
     cluster.crash(n(3), 0);
     // Both go out in one message. The entries wait for the follower's disk, but the read round does not.
     let proposal = cluster.ticket(n(1), true);
@@ -760,7 +738,7 @@ fn limit_of_unapplied_bytes_holds_across_terms() {
 
 /// The in-memory log stays within its limit, and evicted entries are loaded on demand.
 #[test]
-fn old_entries_leave_memory_and_are_loaded_for_a_late_follower() {
+fn evicted_entries_are_loaded_for_lagging_follower() {
     let config = Config { max_tail_bytes: 2_000, max_append_bytes: 500, ..Config::default() };
     let mut cluster = Cluster::new(voters(3), &config, 3);
     cluster.timeout(n(1));

@@ -38,13 +38,13 @@ fn has_test(text: &str, name: &str) -> bool {
 }
 
 #[test]
-fn every_pitfall_and_scenario_has_its_row_and_every_test_named_there_exists() {
+fn rows_are_complete_and_name_existing_tests() {
     let text = fs::read_to_string(crate_dir().join("PITFALLS.md")).expect("the tables");
     let (pitfalls, scenarios) = text.split_once("\n# Scenarios\n").expect("both parts");
     let mut files: BTreeMap<String, String> = BTreeMap::new();
     let mut missing = Vec::new();
-    for (part, count) in [pitfalls, scenarios].into_iter().zip(ROWS) {
-        let rows = rows(part);
+    for (partition, count) in [pitfalls, scenarios].into_iter().zip(ROWS) {
+        let rows = rows(partition);
         let numbers: Vec<usize> = rows.iter().map(|(number, _)| *number).collect();
         assert_eq!(numbers, (1..=count).collect::<Vec<_>>(), "each once, in order");
         for (number, test) in
@@ -65,7 +65,7 @@ fn every_pitfall_and_scenario_has_its_row_and_every_test_named_there_exists() {
 }
 
 #[test]
-fn name_that_is_not_a_test_is_not_taken_for_one() {
+fn has_test_matches_only_tests() {
     let text = "#[test]\n#[ignore = \"slow\"]\nfn one() {\n}\nfn two() {}\n// fn three() {\n";
     assert!(has_test(text, "one"), "with another attribute between");
     assert!(!has_test(text, "two"), "a helper");

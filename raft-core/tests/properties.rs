@@ -53,7 +53,7 @@ fn assignments(count: u32) -> impl Iterator<Item = BTreeMap<NodeId, u8>> {
 }
 
 #[test]
-fn quorum_value_is_what_a_majority_reached_for_one_to_eight_voters() {
+fn quorum_value_matches_brute_force() {
     for count in 1..=8_u32 {
         let membership = voters(u64::from(count));
         let Voters::Uniform(set) = membership.voters() else { unreachable!("uniform") };
@@ -68,7 +68,7 @@ fn quorum_value_is_what_a_majority_reached_for_one_to_eight_voters() {
 }
 
 #[test]
-fn quorum_value_of_a_joint_membership_needs_both_halves_for_all_pairs_up_to_four_by_four() {
+fn joint_quorum_value_matches_brute_force() {
     let sets = |from: u64| {
         (1..16_u32).map(move |bits| {
             (0..4).filter(|bit| bits >> bit & 1 == 1).map(|bit| node_id(from + bit)).collect()
@@ -90,7 +90,7 @@ fn quorum_value_of_a_joint_membership_needs_both_halves_for_all_pairs_up_to_four
 }
 
 #[test]
-fn two_quorums_of_one_membership_always_share_a_voter() {
+fn quorums_intersect() {
     for count in 1..=6_u64 {
         let membership = voters(count);
         for bits in 0..1_u64 << count {
@@ -103,7 +103,7 @@ fn two_quorums_of_one_membership_always_share_a_voter() {
 }
 
 #[test]
-fn membership_that_breaks_a_rule_is_refused_by_name() {
+fn invalid_membership_is_rejected() {
     let set = |ids: &[u64]| ids.iter().copied().map(node_id).collect::<BTreeSet<_>>();
     let uniform = |ids: &[u64]| Voters::Uniform(set(ids));
     let build = |voters, learners: &[u64], demoted: &[u64], nodes: &[u64], highest| {
@@ -229,7 +229,7 @@ pub(crate) fn any_message() -> impl Strategy<Value = Message> {
 }
 
 /// Returns every quorum as a bit set, by exhaustive search. A quorum has a majority of each half.
-fn deciding_sets(membership: &Membership) -> Vec<u32> {
+fn quorums(membership: &Membership) -> Vec<u32> {
     let halves: Vec<&BTreeSet<NodeId>> = match membership.voters() {
         Voters::Uniform(voters) => vec![voters],
         Voters::Joint { old, new } => vec![old, new],
@@ -275,7 +275,7 @@ fn any_changes() -> impl Strategy<Value = MembershipChange> {
 }
 
 /// Applies `change` step by step to plain sets of voters and learners, as a reference model.
-fn by_hand(
+fn apply_to_model(
     membership: &Membership,
     change: &MembershipChange,
 ) -> Option<(BTreeSet<NodeId>, BTreeSet<NodeId>)> {
@@ -314,11 +314,11 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(512))]
 
     #[test]
-    fn change_is_what_it_says_and_neighbouring_memberships_decide_alike(
+    fn change_matches_model_and_quorums_intersect(
         before in any_uniform(),
         change in any_changes(),
     ) {
-        let expected = by_hand(&before, &change);
+        let expected = apply_to_model(&before, &change);
         let first = before.changed_by(&change);
         prop_assert_eq!(first.is_ok(), expected.is_some(), "{:?}", first);
         let (Ok(first), Some((voters, learners))) = (first, expected) else { return Ok(()) };
@@ -348,50 +348,50 @@ proptest! {
         }
         // The quorums of memberships that can be effective at the same time always intersect.
         for (one, other) in [(&before, &first), (&first, &first), (&first, &last)] {
-            let others = deciding_sets(other);
-            for bits in deciding_sets(one) {
+            let others = quorums(other);
+            for bits in quorums(one) {
                 prop_assert!(others.iter().all(|other| other & bits != 0), "{:b}", bits);
             }
         }
     }
 
     #[test]
-    fn change_that_breaks_a_rule_is_refused_by_name(before in any_uniform()) {
+    fn invalid_change_is_rejected(before in any_uniform()) {
         let Voters::Uniform(voters) = before.voters() else { unreachable!("uniform") };
-        let refused = |changes: &[NodeChange]| before.changed_by(&MembershipChange(changes.into()));
+        let try_change = |changes: &[NodeChange]| before.changed_by(&MembershipChange(changes.into()));
         let one = *voters.first().expect("a voter");
         let add = |id| NodeChange::AddLearner { id, info: NodeInfo::default() };
         let ten = node_id(10);
-        prop_assert_eq!(refused(&[]), Err(ChangeError::Empty));
-        prop_assert_eq!(refused(&[add(one)]), Err(ChangeError::AlreadyMember(one)));
-        prop_assert_eq!(refused(&[NodeChange::Promote(one)]), Err(ChangeError::AlreadyVoter(one)));
-        prop_assert_eq!(refused(&[NodeChange::Demote(ten)]), Err(ChangeError::NotMember(ten)));
+        prop_assert_eq!(try_change(&[]), Err(ChangeError::Empty));
+        prop_assert_eq!(try_change(&[add(one)]), Err(ChangeError::AlreadyMember(one)));
+        prop_assert_eq!(try_change(&[NodeChange::Promote(one)]), Err(ChangeError::AlreadyVoter(one)));
+        prop_assert_eq!(try_change(&[NodeChange::Demote(ten)]), Err(ChangeError::NotMember(ten)));
         prop_assert_eq!(
-            refused(&[NodeChange::Demote(one), NodeChange::Remove(one)]),
+            try_change(&[NodeChange::Demote(one), NodeChange::Remove(one)]),
             Err(ChangeError::Repeated(one))
         );
         let all: Vec<NodeChange> = voters.iter().map(|id| NodeChange::Remove(*id)).collect();
-        prop_assert_eq!(refused(&all), Err(ChangeError::NoVoters));
+        prop_assert_eq!(try_change(&all), Err(ChangeError::NoVoters));
         if let Some(free) = (1..=7).map(node_id).find(|id| !before.contains(*id)) {
             let used = ChangeError::IdUsed { id: free, highest: before.highest_id() };
-            prop_assert_eq!(refused(&[add(free)]), Err(used));
+            prop_assert_eq!(try_change(&[add(free)]), Err(used));
         }
         if let Some(learner) = before.learners().first() {
             let error = ChangeError::AlreadyLearner(*learner);
-            prop_assert_eq!(refused(&[NodeChange::Demote(*learner)]), Err(error));
+            prop_assert_eq!(try_change(&[NodeChange::Demote(*learner)]), Err(error));
         }
         let stored = |storage_id| NodeChange::SetInfo {
             id: one,
             info: NodeInfo { storage_id, ..NodeInfo::default() },
         };
-        let known = refused(&[stored(Some(7))]).expect("the storage id was unknown");
+        let known = try_change(&[stored(Some(7))]).expect("the storage id was unknown");
         let other = known.changed_by(&stored(Some(8)).into());
         prop_assert_eq!(other, Err(ChangeError::OtherStorage(one)));
     }
 }
 
 #[test]
-fn unknown_kinds_forms_and_fields_are_a_newer_program_s_and_missing_bytes_are_nobody_s() {
+fn newer_format_is_distinguished_from_corruption() {
     let entries = |body| {
         let pos = LogPos { term: Term(1), index: LogIndex(1) };
         codec::encode_entries(&[Entry { pos, body }])
@@ -422,13 +422,13 @@ fn unknown_kinds_forms_and_fields_are_a_newer_program_s_and_missing_bytes_are_no
 
 proptest! {
     #[test]
-    fn entries_come_back_as_they_were_encoded(entries in any_entries()) {
+    fn entries_round_trip(entries in any_entries()) {
         let bytes = Bytes::from(codec::encode_entries(&entries));
         prop_assert_eq!(codec::decode_entries(bytes), Ok(entries));
     }
 
     #[test]
-    fn memberships_come_back_as_they_were_encoded(membership in any_membership()) {
+    fn memberships_round_trip(membership in any_membership()) {
         let mut bytes = Vec::new();
         codec::encode_membership_into(&membership, &mut bytes);
         prop_assert_eq!(codec::decode_membership(bytes.into()), Ok(membership));
@@ -436,7 +436,7 @@ proptest! {
 
     /// Truncation anywhere but between two entries is an error, never a panic.
     #[test]
-    fn cut_entries_are_an_error_or_a_prefix(entries in any_entries(), at in any::<prop::sample::Index>()) {
+    fn truncated_entries_are_an_error_or_a_prefix(entries in any_entries(), at in any::<prop::sample::Index>()) {
         let bytes = codec::encode_entries(&entries);
         let cut = at.index(bytes.len() + 1);
         match codec::decode_entries(Bytes::from(bytes).slice(..cut)) {
@@ -478,7 +478,7 @@ proptest! {
     }
 
     #[test]
-    fn messages_come_back_through_a_serde_format(
+    fn messages_round_trip_through_serde(
         msg in any_message(),
         (from, to, term) in (1..u64::MAX, 1..u64::MAX, any::<u64>()),
     ) {

@@ -19,7 +19,7 @@ fn run(cluster: &mut Cluster, millis: u64) {
 }
 
 /// Returns `count` voters led by node 1, with `writes` writes replicated to all.
-fn led(config: &Config, count: u64, writes: usize) -> Cluster {
+fn with_leader(config: &Config, count: u64, writes: usize) -> Cluster {
     let mut cluster = Cluster::new(voters(count), config, 17);
     cluster.timeout(n(1));
     run(&mut cluster, 100);
@@ -65,7 +65,7 @@ fn lost_suffix_election_guard() {
         (Some(Quarantine::After(Term(1))), true),
         (None, false),
     ] {
-        let mut cluster = led(&Config::default(), 3, 1);
+        let mut cluster = with_leader(&Config::default(), 3, 1);
         isolate(&mut cluster, n(3));
         let ticket = write(&mut cluster, n(1));
         for _ in 0..3 {
@@ -107,23 +107,23 @@ fn lost_suffix_election_guard() {
 
 /// The node misses its own loss, but the leader detects it from the next heartbeat response.
 #[test]
-fn leader_notices_a_loss_and_the_node_goes_into_quarantine() {
-    let mut cluster = led(&config(), 3, 5);
+fn leader_detects_loss_and_quarantines_node() {
+    let mut cluster = with_leader(&config(), 3, 5);
     let had = cluster.status(n(1)).last.index;
     // Appends to the node are dropped, so that it stays behind while heartbeats get through.
     lose(&mut cluster, n(2), 3, None);
     assert_eq!(cluster.status(n(2)).quarantine, None, "the node has not detected the loss");
-    let told = |it: &Envelope| it.msg == Message::Regressed { had };
+    let is_notice = |it: &Envelope| it.msg == Message::Regressed { had };
     let mut seen = 0;
     for _ in 0..40 {
         cluster.now = cluster.now.after(Duration::from_millis(10));
         cluster.input(n(1), Input::Timer);
         cluster.persist(n(2), usize::MAX);
         for envelope in core::mem::take(&mut cluster.network) {
-            seen += usize::from(told(&envelope));
-            let brings =
+            seen += usize::from(is_notice(&envelope));
+            let has_entries =
                 matches!(&envelope.msg, Message::Append { entries, .. } if !entries.is_empty());
-            if !brings {
+            if !has_entries {
                 cluster.deliver(envelope);
             }
         }
@@ -142,14 +142,14 @@ fn leader_notices_a_loss_and_the_node_goes_into_quarantine() {
     assert_eq!(cluster.status(n(2)).quarantine, None);
     assert_eq!(cluster.node(n(2)).disk.quarantine, None, "on disk");
     assert_eq!(cluster.leaders(), [n(1)], "the leader is unchanged");
-    let quiet = cluster.checks.tally.quarantined;
+    let quiet = cluster.checks.coverage.quarantined;
     run(&mut cluster, 1_000);
-    assert_eq!(cluster.checks.tally.quarantined, quiet, "the node is not quarantined again");
+    assert_eq!(cluster.checks.coverage.quarantined, quiet, "the node is not quarantined again");
 }
 
 #[test]
-fn loss_is_neither_looked_for_nor_believed_unless_the_settings_say_so() {
-    let mut cluster = led(&Config::default(), 3, 5);
+fn loss_is_ignored_when_quarantine_is_off() {
+    let mut cluster = with_leader(&Config::default(), 3, 5);
     cluster.crash(n(2), usize::MAX);
     cluster.lose(n(2), 3, None);
     cluster.restart(n(2));
@@ -164,7 +164,7 @@ fn loss_is_neither_looked_for_nor_believed_unless_the_settings_say_so() {
 /// Reordered rejections of messages that were sent before the follower's acknowledgement prove no loss.
 #[test]
 fn reorder_reject_not_regression() {
-    let mut cluster = led(&config(), 3, 0);
+    let mut cluster = with_leader(&config(), 3, 0);
     // The second of two appends arrives first, is rejected, and the rejection comes after the success.
     for _ in 0..2 {
         write(&mut cluster, n(1));
@@ -192,8 +192,8 @@ fn reorder_reject_not_regression() {
 
 /// Only a notification from the leader of the current term counts.
 #[test]
-fn word_of_a_loss_is_believed_from_the_leader_alone() {
-    let mut cluster = led(&config(), 3, 3);
+fn only_current_leader_can_quarantine() {
+    let mut cluster = with_leader(&config(), 3, 3);
     let term = cluster.status(n(1)).ballot.term;
     let msg = || Message::Regressed { had: LogIndex(50) };
     for (from, term) in [(n(3), term), (n(1), Term(term.0 - 1)), (n(1), Term(term.0 + 1))] {
@@ -209,8 +209,8 @@ fn word_of_a_loss_is_believed_from_the_leader_alone() {
 /// A node that does not know the extent of its loss gets a bound from the leader and soon votes again. Otherwise one
 /// more crash would stall two nodes that have all entries.
 #[test]
-fn repaired_node_votes_again_while_its_leader_leads_on() {
-    let mut cluster = led(&config(), 3, 5);
+fn repaired_node_votes_again_without_leader_change() {
+    let mut cluster = with_leader(&config(), 3, 5);
     let term = cluster.status(n(1)).ballot.term;
     for left in [0, 3] {
         lose(&mut cluster, n(2), left, Some(Quarantine::After(term)));
@@ -231,7 +231,7 @@ fn repaired_node_votes_again_while_its_leader_leads_on() {
 }
 
 /// Matches node 2's log-end requests. Dropping them simulates a leader of release 0.1.0, which ignores them.
-fn is_question(envelope: &Envelope) -> bool {
+fn is_log_end_request(envelope: &Envelope) -> bool {
     envelope.from == n(2) && matches!(envelope.msg, Message::Regressed { .. })
 }
 
@@ -239,8 +239,8 @@ fn is_question(envelope: &Envelope) -> bool {
 /// of the lost suffix.
 #[test]
 fn unknown_loss_ends_with_a_committed_entry_of_a_later_term() {
-    let mut cluster = led(&config(), 3, 5);
-    cluster.loses = is_question;
+    let mut cluster = with_leader(&config(), 3, 5);
+    cluster.drop_if = is_log_end_request;
     let term = cluster.status(n(1)).ballot.term;
     lose(&mut cluster, n(2), 3, Some(Quarantine::After(term)));
     write(&mut cluster, n(1));
@@ -262,9 +262,9 @@ fn unknown_loss_ends_with_a_committed_entry_of_a_later_term() {
 
 /// A quarantined node's acknowledgements still count toward commits.
 #[test]
-fn node_in_quarantine_acknowledges_what_it_has() {
-    let mut cluster = led(&config(), 3, 5);
-    cluster.loses = is_question;
+fn quarantined_node_acknowledges_entries() {
+    let mut cluster = with_leader(&config(), 3, 5);
+    cluster.drop_if = is_log_end_request;
     lose(&mut cluster, n(2), 3, Some(Quarantine::Until(LogIndex(100))));
     isolate(&mut cluster, n(3));
     let ticket = write(&mut cluster, n(1));
@@ -276,8 +276,8 @@ fn node_in_quarantine_acknowledges_what_it_has() {
 
 /// The lost log was longer than any other, because its end was never committed. No leader will restore that end.
 #[test]
-fn end_that_no_leader_has_is_not_waited_for() {
-    let mut cluster = led(&config(), 3, 5);
+fn quarantine_ends_at_leaders_last_index() {
+    let mut cluster = with_leader(&config(), 3, 5);
     lose(&mut cluster, n(2), 3, Some(Quarantine::Until(LogIndex(100))));
     run(&mut cluster, 300);
     assert_eq!(cluster.status(n(2)).quarantine, None, "the node has caught up with its leader");
@@ -285,8 +285,8 @@ fn end_that_no_leader_has_is_not_waited_for() {
 
 /// A response to an earlier boot's request predates the loss, so it does not bound it.
 #[test]
-fn answer_of_before_the_loss_ends_no_quarantine() {
-    let mut cluster = led(&config(), 3, 5);
+fn stale_log_end_does_not_end_quarantine() {
+    let mut cluster = with_leader(&config(), 3, 5);
     lose(&mut cluster, n(2), 3, Some(Quarantine::After(Term(1))));
     let mut old = None;
     while old.is_none() {
@@ -306,7 +306,7 @@ fn answer_of_before_the_loss_ends_no_quarantine() {
     run(&mut cluster, 100);
     // The node has acknowledged more entries since, and loses those as well.
     lose(&mut cluster, n(2), 6, Some(Quarantine::After(Term(1))));
-    cluster.loses = |it| matches!(it.msg, Message::ReadIndexReply { .. });
+    cluster.drop_if = |it| matches!(it.msg, Message::ReadIndexReply { .. });
     cluster.timeout(n(1));
     cluster.settle();
     cluster.input(n(2), Input::Message(old.expect("kept above")));
@@ -315,8 +315,8 @@ fn answer_of_before_the_loss_ends_no_quarantine() {
 
 /// Two of three nodes lose log suffixes of known length at the same time. The third has at least as many entries.
 #[test]
-fn nodes_in_quarantine_elect_who_has_all_that_they_can_have_had() {
-    let mut cluster = led(&config(), 3, 5);
+fn quarantined_nodes_elect_complete_log() {
+    let mut cluster = with_leader(&config(), 3, 5);
     let had = cluster.status(n(1)).last.index;
     for id in cluster.ids() {
         cluster.crash(id, usize::MAX);
@@ -334,13 +334,13 @@ fn nodes_in_quarantine_elect_who_has_all_that_they_can_have_had() {
 }
 
 /// Matches appends that carry entries. Dropping them keeps a node behind while heartbeats get through.
-fn brings(envelope: &Envelope) -> bool {
+fn has_entries(envelope: &Envelope) -> bool {
     matches!(&envelope.msg, Message::Append { entries, .. } if !entries.is_empty())
 }
 
 /// A disk is restored from a copy with a longer, partly divergent log, so length alone proves nothing.
 #[test]
-fn old_copy_that_parts_from_the_leaders_log_is_noticed_however_long_it_is() {
+fn restored_divergent_log_is_detected() {
     let disk = |terms: &[u64]| {
         let ballot = Ballot { term: Term(2), voted_for: None };
         Disk { ballot, log: log_of(terms), ..Disk::default() }
@@ -357,12 +357,12 @@ fn old_copy_that_parts_from_the_leaders_log_is_noticed_however_long_it_is() {
     let node = &mut cluster.nodes[slot(n(2))];
     (node.disk, node.has_lost) = (disk(&old), true);
     node.written = node.disk.log.clone();
-    cluster.loses = brings;
+    cluster.drop_if = has_entries;
     cluster.restart(n(2));
     run(&mut cluster, 200);
     assert_eq!(cluster.status(n(2)).last.index, LogIndex(35), "longer than the leader's");
     assert_eq!(cluster.status(n(2)).quarantine, Some(Quarantine::Until(had)));
-    cluster.loses = |_| false;
+    cluster.drop_if = |_| false;
     run(&mut cluster, 500);
     assert_eq!(cluster.status(n(2)).quarantine, None, "the node has the leader's log");
     assert_eq!(cluster.node(n(2)).state, cluster.node(n(1)).state, "the states match");
@@ -371,8 +371,8 @@ fn old_copy_that_parts_from_the_leaders_log_is_noticed_however_long_it_is() {
 /// One of the two nodes that have a write is restored from an older copy while there is no leader. The other is
 /// re-elected and remembers the old match index, so it detects the loss, and no node without the write is elected.
 #[test]
-fn old_copy_is_noticed_by_who_leads_again() {
-    let mut cluster = led(&config(), 3, 5);
+fn reelected_leader_detects_restored_disk() {
+    let mut cluster = with_leader(&config(), 3, 5);
     isolate(&mut cluster, n(3));
     let ticket = write(&mut cluster, n(1));
     run(&mut cluster, 100);
@@ -385,13 +385,13 @@ fn old_copy_is_noticed_by_who_leads_again() {
     run(&mut cluster, 1_000);
     assert!(cluster.leaders().is_empty(), "one of three does not lead");
     cluster.lose(n(2), 3, None);
-    cluster.loses = brings;
+    cluster.drop_if = has_entries;
     cluster.restart(n(2));
     run(&mut cluster, 1_000);
     assert_eq!(cluster.leaders(), [n(1)], "elected with the vote of the restored node");
     assert!(cluster.status(n(2)).quarantine.is_some(), "the leader notifies the restored node");
     cluster.crash(n(1), usize::MAX);
-    cluster.loses = |_| false;
+    cluster.drop_if = |_| false;
     cluster.cut.clear();
     run(&mut cluster, 3_000);
     assert!(cluster.leaders().is_empty(), "a node without the write must not be elected");
@@ -403,14 +403,14 @@ fn old_copy_is_noticed_by_who_leads_again() {
 
 /// An interrupted transfer is not reported as done, even if the leader's first entry has been compacted.
 #[test]
-fn transfer_ends_as_it_should_after_the_log_was_cut() {
+fn interrupted_transfer_fails_after_compaction() {
     let compaction = raft_core::Compaction {
         trailing_entries: 1,
         trailing_bytes: 1 << 20,
         lag_bytes_max: 1 << 20,
     };
     let config = Config { compaction: Some(compaction), ..Config::default() };
-    let mut cluster = led(&config, 3, 10);
+    let mut cluster = with_leader(&config, 3, 10);
     let held = cluster.node(n(1)).state.len();
     cluster.keep(n(1), held);
     assert!(cluster.status(n(1)).base.index > LogIndex(1), "the leader's first entry is compacted");
@@ -427,8 +427,8 @@ fn transfer_ends_as_it_should_after_the_log_was_cut() {
 /// A message from a leader's first term reaches a follower after that leader has been re-elected. If the rejection were
 /// mistaken for a current response, it would indicate a false loss and confirm the leadership.
 #[test]
-fn refusal_of_a_former_term_says_nothing_about_this_one() {
-    let mut cluster = led(&config(), 3, 1);
+fn rejection_of_stale_append_proves_nothing() {
+    let mut cluster = with_leader(&config(), 3, 1);
     cluster.read(n(1));
     run(&mut cluster, 100);
     cluster.timeout(n(1));
@@ -447,8 +447,8 @@ fn refusal_of_a_former_term_says_nothing_about_this_one() {
     cluster.cut.extend([(n(1), n(2)), (n(1), n(3))]);
     let read = cluster.read(n(1));
     cluster.input(n(2), Input::Message(old));
-    let refusal = |it: &Envelope| it.to == n(1) && matches!(it.msg, Message::AppendReject { .. });
-    assert!(cluster.network.iter().any(refusal), "the old message is rejected");
+    let rejection = |it: &Envelope| it.to == n(1) && matches!(it.msg, Message::AppendReject { .. });
+    assert!(cluster.network.iter().any(rejection), "the old message is rejected");
     cluster.settle();
     assert_eq!(cluster.checks.outcomes.get(&read), None, "the leadership is not confirmed");
     assert_eq!(cluster.status(n(1)).counters.losses, 0);

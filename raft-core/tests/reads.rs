@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, End, node_id as n, voters};
 /// The maximum number of confirmation rounds is in flight, so the next round stays open while entries are sent. Their
 /// acknowledgement arrives after a new leader is elected, and must not confirm a read that started in between.
 #[test]
-fn answer_to_what_was_sent_before_a_read_does_not_confirm_it() {
+fn stale_response_does_not_confirm_read() {
     let mut cluster = Cluster::new(voters(3), &Config::default(), 3);
     cluster.timeout(n(1));
     cluster.settle();
@@ -40,6 +40,6 @@ fn answer_to_what_was_sent_before_a_read_does_not_confirm_it() {
     assert_eq!(cluster.checks.outcomes.get(&write), Some(&End::Applied), "two of three have it");
 
     let read = cluster.read(n(1));
-    late.into_iter().for_each(|answer| cluster.input(n(1), Input::Message(answer)));
+    late.into_iter().for_each(|response| cluster.input(n(1), Input::Message(response)));
     assert_eq!(cluster.checks.outcomes.get(&read), None, "the read would miss the write");
 }

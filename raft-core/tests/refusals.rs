@@ -7,17 +7,17 @@ use raft_core::{Config, Effect, Input, Message, NodeChange, Outcome, Reject};
 
 use crate::{
     cluster::{Cluster, End, node_id as n, voters},
-    membership::{end, led, run},
+    membership::{end, run, with_leader},
 };
 
-fn refused(why: Reject) -> Option<End> {
-    Some(End::Reply(Outcome::Rejected(why)))
+fn rejected(reason: Reject) -> Option<End> {
+    Some(End::Reply(Outcome::Rejected(reason)))
 }
 
 /// Proposal forwarding in etcd caused loops and duplicates. This core never forwards proposals.
 #[test]
-fn node_that_does_not_lead_passes_nothing_on_and_says_who_does() {
-    let mut cluster = led(3);
+fn non_leader_rejects_with_leader_hint() {
+    let mut cluster = with_leader(3);
     for (hint, lost) in [(Some(n(1)), false), (None, true)] {
         if lost {
             cluster.crash(n(1), 0);
@@ -27,14 +27,14 @@ fn node_that_does_not_lead_passes_nothing_on_and_says_who_does() {
         let write = cluster.propose(n(2), vec![Bytes::from_static(b"x")]);
         let change = cluster.change(n(2), NodeChange::Remove(n(3)));
         for ticket in [write, change] {
-            assert_eq!(end(&cluster, ticket), refused(Reject::NotLeader { hint }));
+            assert_eq!(end(&cluster, ticket), rejected(Reject::NotLeader { hint }));
         }
         assert!(cluster.network.iter().all(|it| matches!(it.msg, Message::Vote { .. })));
     }
 }
 
 #[test]
-fn reads_beyond_the_limit_are_refused_and_the_others_served() {
+fn reads_beyond_limit_are_rejected() {
     let config = Config { max_waiting_reads: 3, ..Config::default() };
     let mut cluster = Cluster::new(voters(3), &config, 5);
     cluster.timeout(n(1));
@@ -42,7 +42,7 @@ fn reads_beyond_the_limit_are_refused_and_the_others_served() {
     for node in [n(1), n(2)] {
         let reads: Vec<_> = (0..5).map(|_| cluster.read(node)).collect();
         for ticket in &reads[3..] {
-            assert_eq!(end(&cluster, *ticket), refused(Reject::Overloaded), "at {node}");
+            assert_eq!(end(&cluster, *ticket), rejected(Reject::Overloaded), "at {node}");
         }
         cluster.settle();
         for ticket in &reads[..3] {
@@ -54,7 +54,7 @@ fn reads_beyond_the_limit_are_refused_and_the_others_served() {
 /// hashicorp/raft#503, dragonboat#325: a slow state machine delays neither the log nor heartbeats, and its backlog of
 /// batches is bounded.
 #[test]
-fn slow_state_machine_gets_few_batches_and_holds_up_nobody() {
+fn slow_state_machine_does_not_block_replication() {
     let config = Config { max_apply_bytes: 200, ..Config::default() };
     let mut cluster = Cluster::new(voters(3), &config, 5);
     cluster.timeout(n(1));

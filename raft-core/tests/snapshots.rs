@@ -22,7 +22,7 @@ fn run(cluster: &mut Cluster, millis: u64) {
     cluster.run_until(until);
 }
 
-fn led(config: &Config) -> Cluster {
+fn with_leader(config: &Config) -> Cluster {
     let mut cluster = Cluster::new(voters(3), config, 11);
     cluster.timeout(n(1));
     run(&mut cluster, 100);
@@ -45,7 +45,7 @@ fn write(cluster: &mut Cluster, leader: NodeId, count: usize) {
 }
 
 /// Makes a node's whole state durable and compacts its log as far as possible.
-fn keep_all(cluster: &mut Cluster, id: NodeId) {
+fn compact_fully(cluster: &mut Cluster, id: NodeId) {
     let held = cluster.node(id).state.len();
     cluster.keep(id, held);
     cluster.persist(id, usize::MAX);
@@ -53,11 +53,11 @@ fn keep_all(cluster: &mut Cluster, id: NodeId) {
 
 /// Returns a cluster in which node 3 lacks twenty entries, of which the others retain two.
 fn behind(config: &Config) -> Cluster {
-    let mut cluster = led(config);
+    let mut cluster = with_leader(config);
     isolate(&mut cluster, n(3));
     write(&mut cluster, n(1), 20);
-    keep_all(&mut cluster, n(1));
-    keep_all(&mut cluster, n(2));
+    compact_fully(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(2));
     cluster
 }
 
@@ -71,7 +71,7 @@ fn fetching() -> Cluster {
     cluster
 }
 
-fn works(cluster: &mut Cluster, leader: NodeId) {
+fn assert_converges(cluster: &mut Cluster, leader: NodeId) {
     let ticket: Ticket = cluster.propose(leader, vec![Bytes::from_static(b"after")]);
     run(cluster, 300);
     assert_eq!(cluster.checks.outcomes.get(&ticket), Some(&End::Applied), "a write succeeds");
@@ -109,8 +109,8 @@ fn step_until(cluster: &mut Cluster, id: NodeId, mut done: impl FnMut(&Cluster) 
 }
 
 #[test]
-fn log_is_cut_below_what_the_state_machine_keeps_and_a_window_stays() {
-    let mut cluster = led(&config());
+fn compaction_respects_durable_state_and_trailing_entries() {
+    let mut cluster = with_leader(&config());
     write(&mut cluster, n(1), 20);
     assert_eq!(cluster.status(n(1)).base, LogPos::default(), "no state is durable yet");
     cluster.keep(n(1), 12);
@@ -129,15 +129,15 @@ fn log_is_cut_below_what_the_state_machine_keeps_and_a_window_stays() {
     assert_eq!(cluster.status(n(1)).base.index, base, "the base survives a restart");
     run(&mut cluster, 2_000);
     let leader = cluster.leaders()[0];
-    works(&mut cluster, leader);
+    assert_converges(&mut cluster, leader);
 }
 
 #[test]
-fn window_of_bytes_is_enough_although_it_has_few_entries() {
+fn trailing_bytes_cap_trailing_entries() {
     let compaction = Compaction { trailing_entries: 1_000, trailing_bytes: 400, lag_bytes_max: 1 };
-    let mut cluster = led(&Config { compaction: Some(compaction), ..Config::default() });
+    let mut cluster = with_leader(&Config { compaction: Some(compaction), ..Config::default() });
     write(&mut cluster, n(1), 100);
-    keep_all(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(1));
     let status = cluster.status(n(1));
     let left = status.last.index.0 - status.base.index.0;
     // Entries are 28 bytes each, so 15 suffice; size marks are 6 bytes apart.
@@ -145,31 +145,31 @@ fn window_of_bytes_is_enough_although_it_has_few_entries() {
 }
 
 #[test]
-fn leader_keeps_what_a_peer_lacks_unless_that_is_much() {
+fn leader_retains_entries_up_to_lag_limit() {
     let compaction =
         Compaction { trailing_entries: 2, trailing_bytes: 1 << 20, lag_bytes_max: 600 };
-    let mut cluster = led(&Config { compaction: Some(compaction), ..Config::default() });
+    let mut cluster = with_leader(&Config { compaction: Some(compaction), ..Config::default() });
     isolate(&mut cluster, n(3));
     write(&mut cluster, n(1), 10);
-    keep_all(&mut cluster, n(1));
-    keep_all(&mut cluster, n(2));
+    compact_fully(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(2));
     let has = LogIndex(cluster.node(n(3)).disk.log.len() as u64);
     assert!(cluster.status(n(1)).base.index <= has, "ten entries are retained for node 3");
     assert!(cluster.status(n(2)).base.index > has, "a follower retains nothing for its peers");
     write(&mut cluster, n(1), 30);
-    keep_all(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(1));
     assert!(cluster.status(n(1)).base.index > has, "forty entries exceed the limit");
     cluster.cut.clear();
     run(&mut cluster, 300);
-    assert_eq!(cluster.checks.tally.installed, 1);
-    works(&mut cluster, n(1));
+    assert_eq!(cluster.checks.coverage.installed, 1);
+    assert_converges(&mut cluster, n(1));
 }
 
 #[test]
-fn nothing_is_cut_and_no_snapshot_fetched_unless_the_settings_say_so() {
-    let mut cluster = led(&Config::default());
+fn no_compaction_or_snapshot_when_disabled() {
+    let mut cluster = with_leader(&Config::default());
     write(&mut cluster, n(1), 20);
-    keep_all(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(1));
     assert_eq!(cluster.status(n(1)).base, LogPos::default());
     // A leader with compaction enabled offers a snapshot anyway.
     let mut cluster = behind(&config());
@@ -178,7 +178,7 @@ fn nothing_is_cut_and_no_snapshot_fetched_unless_the_settings_say_so() {
     cluster.restart(n(3));
     cluster.cut.clear();
     run(&mut cluster, 300);
-    assert!(cluster.node(n(3)).fetching.is_none() && cluster.checks.tally.installed == 0);
+    assert!(cluster.node(n(3)).fetching.is_none() && cluster.checks.coverage.installed == 0);
     assert_eq!(cluster.leaders(), [n(1)], "the leader is unchanged");
 }
 
@@ -199,20 +199,20 @@ fn snapshot_conflicting_tail() {
     run(&mut cluster, 100);
     assert_eq!(cluster.leaders(), [n(1)]);
     write(&mut cluster, n(1), 9);
-    keep_all(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(1));
     assert!(cluster.status(n(1)).last.index < LogIndex(12), "the divergent log is longer");
     cluster.cut.clear();
     run(&mut cluster, 500);
-    assert_eq!(cluster.checks.tally.installed, 1, "one snapshot replaces the whole log");
-    works(&mut cluster, n(1));
+    assert_eq!(cluster.checks.coverage.installed, 1, "one snapshot replaces the whole log");
+    assert_converges(&mut cluster, n(1));
 }
 
 /// openraft 71a290cd: a `prev` below the log's base is not a conflict.
 #[test]
-fn append_from_before_the_log_begins_cuts_nothing() {
-    let mut cluster = led(&config());
+fn append_below_base_truncates_nothing() {
+    let mut cluster = with_leader(&config());
     write(&mut cluster, n(1), 20);
-    keep_all(&mut cluster, n(2));
+    compact_fully(&mut cluster, n(2));
     let before = (cluster.status(n(2)).base, cluster.status(n(2)).last);
     assert!(before.0.index > LogIndex(10));
     let log = cluster.node(n(1)).written.clone();
@@ -228,9 +228,9 @@ fn append_from_before_the_log_begins_cuts_nothing() {
         let term = cluster.status(n(1)).ballot.term;
         let late = raft_core::Envelope { from: n(1), to: n(2), term, msg };
         cluster.input(n(2), Input::Message(late));
-        let answer = cluster.network.pop_back().expect("a response").msg;
+        let response = cluster.network.pop_back().expect("a response").msg;
         let commit = cluster.status(n(2)).commit;
-        assert!(matches!(answer, Message::AppendOk { matched, .. } if matched == commit));
+        assert!(matches!(response, Message::AppendOk { matched, .. } if matched == commit));
         assert_eq!((cluster.status(n(2)).base, cluster.status(n(2)).last), before);
     }
 }
@@ -260,17 +260,17 @@ fn snapshot_matching_prefix() {
     cluster.input(n(3), Input::SnapshotStaged { id: fetching.id, meta: meta.clone() });
     let status = cluster.status(n(3));
     assert_eq!((status.last, status.commit), (last, meta.pos.index), "the log is kept");
-    assert_eq!((cluster.checks.tally.installed, cluster.checks.tally.discarded), (0, 1));
+    assert_eq!((cluster.checks.coverage.installed, cluster.checks.coverage.discarded), (0, 1));
     cluster.network.clear();
     run(&mut cluster, 300);
-    works(&mut cluster, n(1));
+    assert_converges(&mut cluster, n(1));
 }
 
 /// The snapshot arrives while batches are being applied. It is adopted after them, and the applied index never
 /// decreases.
 #[test]
 fn snapshot_while_applying() {
-    let mut cluster = led(&config());
+    let mut cluster = with_leader(&config());
     write(&mut cluster, n(1), 6);
     // One more entry is committed and dispatched on node 3, whose state machine is slow.
     cluster.propose(n(1), vec![Bytes::from_static(b"slow")]);
@@ -302,10 +302,10 @@ fn snapshot_while_applying() {
             }
         }
     }
-    keep_all(&mut cluster, n(1));
-    keep_all(&mut cluster, n(2));
+    compact_fully(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(2));
     cluster.cut.clear();
-    step_until(&mut cluster, n(3), |cluster| cluster.checks.tally.installed == 1);
+    step_until(&mut cluster, n(3), |cluster| cluster.checks.coverage.installed == 1);
     cluster.persist(n(3), usize::MAX);
     let status = cluster.status(n(3));
     assert_eq!(status.applied, applied, "pending batches are applied first");
@@ -316,7 +316,7 @@ fn snapshot_while_applying() {
     }
     assert_eq!(cluster.status(n(3)).applied, cluster.status(n(3)).base.index);
     run(&mut cluster, 300);
-    works(&mut cluster, n(1));
+    assert_converges(&mut cluster, n(1));
 }
 
 /// The leader crashes mid-transfer. Once the first fetch has failed, the next leader's offer starts another, and late
@@ -356,13 +356,13 @@ fn snapshot_leader_change_mid_stream() {
     assert!(second.from == n(2) && second.id > first.id);
     let (meta, _) = first.meta.expect("the metadata is known");
     cluster.input(n(3), Input::SnapshotStaged { id: first.id, meta });
-    assert_eq!(cluster.checks.tally.installed, 0, "the stale snapshot is ignored");
+    assert_eq!(cluster.checks.coverage.installed, 0, "the stale snapshot is ignored");
     assert!(cluster.node(n(3)).fetching.is_some(), "the second fetch continues");
     run(&mut cluster, 500);
-    assert_eq!(cluster.checks.tally.installed, 1);
+    assert_eq!(cluster.checks.coverage.installed, 1);
     cluster.restart(n(1));
     run(&mut cluster, 1_000);
-    works(&mut cluster, n(2));
+    assert_converges(&mut cluster, n(2));
 }
 
 /// camunda#46345: heartbeats and repeated offers do not abort a snapshot fetch.
@@ -390,9 +390,9 @@ fn snapshot_interrupted_by_heartbeats() {
     assert_eq!(cluster.leaders(), [n(1)], "the fetching node causes no election");
     assert_eq!(flow(&cluster, n(1), n(3)), FlowKind::Snapshot);
     run(&mut cluster, 300);
-    assert_eq!(cluster.checks.tally.installed, 1);
+    assert_eq!(cluster.checks.coverage.installed, 1);
     assert_eq!(flow(&cluster, n(1), n(3)), FlowKind::Replicate);
-    works(&mut cluster, n(1));
+    assert_converges(&mut cluster, n(1));
 }
 
 /// The leader keeps writing and compacting while the follower fetches. It retains the entries above the snapshot in
@@ -402,12 +402,12 @@ fn compaction_outruns_follower() {
     let compaction =
         Compaction { trailing_entries: 2, trailing_bytes: 1 << 20, lag_bytes_max: 10_000 };
     let config = Config { compaction: Some(compaction), ..Config::default() };
-    let mut cluster = led(&config);
+    let mut cluster = with_leader(&config);
     isolate(&mut cluster, n(3));
     for _ in 0..40 {
         write(&mut cluster, n(1), 10);
     }
-    keep_all(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(1));
     cluster.cut.clear();
     step_until(&mut cluster, n(3), |cluster| {
         cluster.node(n(3)).fetching.as_ref().is_some_and(|it| it.meta.is_some())
@@ -418,7 +418,7 @@ fn compaction_outruns_follower() {
     cluster.nodes[slot(n(3))].fetching = None;
     for _ in 0..20 {
         write(&mut cluster, n(1), 10);
-        keep_all(&mut cluster, n(1));
+        compact_fully(&mut cluster, n(1));
         run(&mut cluster, 60);
     }
     assert!(cluster.status(n(1)).base.index <= at, "the entries after the snapshot are retained");
@@ -427,8 +427,8 @@ fn compaction_outruns_follower() {
     cluster.nodes[slot(n(3))].staged = Some(content);
     cluster.input(n(3), Input::SnapshotStaged { id: fetching.id, meta });
     run(&mut cluster, 500);
-    assert_eq!(cluster.checks.tally.installed, 1, "one snapshot, and the log does the rest");
-    works(&mut cluster, n(1));
+    assert_eq!(cluster.checks.coverage.installed, 1, "one snapshot, and the log does the rest");
+    assert_converges(&mut cluster, n(1));
 }
 
 /// canonical/raft#250: the log contains an uncommitted membership when the snapshot is taken. The snapshot excludes it,
@@ -452,7 +452,7 @@ fn snapshot_config_uncommitted() {
     assert!(raft.snapshot_meta(LogIndex(1)).is_none(), "no metadata for a compacted index");
     // Node 3 installs the snapshot, then a new leader rolls the change back.
     cluster.cut.retain(|(from, to)| *from != n(3) && *to != n(3));
-    step_until(&mut cluster, n(3), |cluster| cluster.checks.tally.installed == 1);
+    step_until(&mut cluster, n(3), |cluster| cluster.checks.coverage.installed == 1);
     assert_eq!(*cluster.status(n(3)).membership, *voters(3));
     isolate(&mut cluster, n(1));
     cluster.cut.retain(|(from, to)| *from == n(1) || *to == n(1));
@@ -473,10 +473,10 @@ fn snapshot_config_uncommitted() {
 /// tikv/raft-rs#472: a learner accepts a snapshot that predates its addition.
 #[test]
 fn snapshot_not_member() {
-    let mut cluster = led(&config());
+    let mut cluster = with_leader(&config());
     write(&mut cluster, n(1), 20);
-    keep_all(&mut cluster, n(1));
-    keep_all(&mut cluster, n(2));
+    compact_fully(&mut cluster, n(1));
+    compact_fully(&mut cluster, n(2));
     let fourth = cluster.join();
     isolate(&mut cluster, fourth);
     let change = NodeChange::AddLearner { id: fourth, info: NodeInfo::default() };
@@ -496,7 +496,7 @@ fn snapshot_not_member() {
         "the learner is added"
     );
     cluster.cut.clear();
-    step_until(&mut cluster, fourth, |cluster| cluster.checks.tally.installed == 1);
+    step_until(&mut cluster, fourth, |cluster| cluster.checks.coverage.installed == 1);
     let status = cluster.status(fourth);
     assert!(!status.membership.contains(fourth), "the snapshot is older than its addition");
     assert_eq!(status.role, RoleKind::Follower);
@@ -505,7 +505,7 @@ fn snapshot_not_member() {
         cluster.status(fourth).membership.contains(fourth),
         "the log delivers the new membership"
     );
-    works(&mut cluster, n(1));
+    assert_converges(&mut cluster, n(1));
 }
 
 /// A crash at any step of an install leaves either the old log and state or the new ones, and the node rejoins the
@@ -517,7 +517,7 @@ fn crash_at_every_step_of_an_installation() {
         let old = cluster.node(n(3)).state.clone();
         cluster.keep(n(3), old.len());
         cluster.cut.clear();
-        step_until(&mut cluster, n(3), |cluster| cluster.checks.tally.installed == 1);
+        step_until(&mut cluster, n(3), |cluster| cluster.checks.coverage.installed == 1);
         let mut taken = 0;
         while taken < steps {
             if !cluster.node(n(3)).writes.is_empty() {
@@ -537,7 +537,7 @@ fn crash_at_every_step_of_an_installation() {
         assert_eq!(node.state[..old.len()], old, "after {steps} steps");
         cluster.restart(n(3));
         run(&mut cluster, 1_000);
-        works(&mut cluster, n(1));
+        assert_converges(&mut cluster, n(1));
         if over {
             assert!(steps >= 3, "there was something to interrupt");
             break;
@@ -547,7 +547,7 @@ fn crash_at_every_step_of_an_installation() {
 
 /// A node campaigns with a log that is about to be replaced. The snapshot ends its candidacy.
 #[test]
-fn candidate_that_installs_a_snapshot_gives_up_its_candidacy() {
+fn snapshot_install_ends_candidacy() {
     let mut cluster = fetching();
     isolate(&mut cluster, n(3));
     cluster.timeout(n(3));
@@ -556,13 +556,13 @@ fn candidate_that_installs_a_snapshot_gives_up_its_candidacy() {
     assert!(cluster.fetch_snapshot(n(3)));
     assert_eq!(cluster.status(n(3)).role, RoleKind::Follower);
     run(&mut cluster, 500);
-    assert_eq!(cluster.checks.tally.installed, 1);
-    works(&mut cluster, n(1));
+    assert_eq!(cluster.checks.coverage.installed, 1);
+    assert_converges(&mut cluster, n(1));
 }
 
 /// A snapshot may have a higher term than the receiver, which must persist that term before it resets the log.
 #[test]
-fn term_of_a_snapshot_is_promised_before_it_is_installed() {
+fn snapshot_term_is_persisted_with_install() {
     let mut cluster = fetching();
     let fetching = cluster.node(n(3)).fetching.clone().expect("a fetch is in progress");
     let (mut meta, _) = fetching.meta.expect("known");
@@ -602,16 +602,16 @@ fn malformed_snapshots_are_discarded() {
         let (mut meta, _) = fetching.meta.expect("known");
         damage(&mut meta);
         cluster.input(n(3), Input::SnapshotStaged { id: fetching.id, meta });
-        assert_eq!((cluster.checks.tally.installed, cluster.checks.tally.discarded), (0, 1));
+        assert_eq!((cluster.checks.coverage.installed, cluster.checks.coverage.discarded), (0, 1));
         assert_eq!(cluster.status(n(3)).counters.invalid_messages, 1);
         run(&mut cluster, 1_000);
-        works(&mut cluster, n(1));
+        assert_converges(&mut cluster, n(1));
     }
 }
 
 /// A failed fetch is retried after a backoff, not with every heartbeat.
 #[test]
-fn failed_fetch_is_tried_again_after_a_pause() {
+fn failed_fetch_is_retried_after_backoff() {
     let mut cluster = behind(&config());
     cluster.cut.clear();
     let mut tries = 0;

@@ -15,9 +15,9 @@ use crate::{
 };
 
 /// An id that belongs to no member.
-const STRANGER: u64 = 99;
+const NON_MEMBER: u64 = 99;
 
-fn led() -> Cluster {
+fn with_leader() -> Cluster {
     let mut cluster = Cluster::new(voters(3), &Config::default(), 3);
     cluster.timeout(n(1));
     cluster.settle();
@@ -30,7 +30,7 @@ fn run(cluster: &mut Cluster, millis: u64) {
     cluster.run_until(until);
 }
 
-fn say(cluster: &mut Cluster, from: u64, to: u64, term: Term, msg: Message) {
+fn send(cluster: &mut Cluster, from: u64, to: u64, term: Term, msg: Message) {
     cluster.input(n(to), Input::Message(Envelope { from: n(from), to: n(to), term, msg }));
 }
 
@@ -47,9 +47,9 @@ fn heartbeat(prev: LogPos) -> Message {
 
 /// A node that adopted the maximum term could never campaign again, nor could any node that learned the term from it.
 #[test]
-fn term_beyond_all_elections_is_not_believed() {
+fn implausible_term_is_ignored() {
     let last = LogPos::default();
-    let refusal =
+    let rejection =
         |asked| Message::VoteReply { kind: VoteKind::Pre, granted: false, asked: Term(asked) };
     let reject =
         Message::AppendReject { probe: ProbeId(1), hint: last, echo: Micros(0), read: ReadSeq(0) };
@@ -57,14 +57,14 @@ fn term_beyond_all_elections_is_not_believed() {
         Message::Vote { kind: VoteKind::Real, last: LogPos { term: Term(9), index: LogIndex(9) } },
         heartbeat(last),
         Message::SnapshotOffer { at: LogPos { term: Term(1), index: LogIndex(1) } },
-        refusal(1),
+        rejection(1),
         reject,
     ] {
-        let mut cluster = led();
+        let mut cluster = with_leader();
         cluster.crash(n(1), usize::MAX);
-        for from in [STRANGER, 3] {
+        for from in [NON_MEMBER, 3] {
             for term in [u64::MAX, u64::MAX - 1, u64::MAX / 2] {
-                say(&mut cluster, from, 2, Term(term), msg.clone());
+                send(&mut cluster, from, 2, Term(term), msg.clone());
                 assert!(cluster.status(n(2)).ballot.term < Term(10), "{term} from {from}: {msg:?}");
             }
         }
@@ -79,17 +79,17 @@ fn term_beyond_all_elections_is_not_believed() {
 
 /// A leader transfers leadership only to voters, so no other node's transfer vote may bypass leader stickiness.
 #[test]
-fn nobody_but_a_voter_can_have_been_told_to_take_over() {
-    let mut cluster = led();
+fn transfer_vote_requires_voter() {
+    let mut cluster = with_leader();
     let (term, last) = (cluster.status(n(1)).ballot.term, cluster.status(n(1)).last);
     let vote = Message::Vote { kind: VoteKind::Transfer, last };
     let next = Term(term.0 + 1);
     for to in [1, 2, 3] {
-        say(&mut cluster, STRANGER, to, next, vote.clone());
+        send(&mut cluster, NON_MEMBER, to, next, vote.clone());
         assert_eq!(cluster.status(n(to)).ballot.term, term, "n{to} stays with its leader");
     }
     assert_eq!(cluster.leaders(), [n(1)], "node 1 is still the leader");
-    say(&mut cluster, 2, 3, next, vote);
+    send(&mut cluster, 2, 3, next, vote);
     assert_eq!(
         cluster.status(n(3)).ballot.voted_for,
         Some(n(2)),
@@ -99,17 +99,17 @@ fn nobody_but_a_voter_can_have_been_told_to_take_over() {
 
 /// Removal and halting are permanent, so a non-member must not be able to trigger either.
 #[test]
-fn word_of_a_stranger_stops_no_node() {
-    let mut cluster = led();
+fn non_member_cannot_stop_node() {
+    let mut cluster = with_leader();
     run(&mut cluster, 100);
     let term = cluster.status(n(1)).ballot.term;
     let removed = Message::Removed { at: LogIndex(1) };
     let other = LogPos { term, index: LogIndex(1) };
     for to in [1, 2, 3] {
-        say(&mut cluster, STRANGER, to, term, removed.clone());
-        say(&mut cluster, STRANGER, to, term, heartbeat(other));
+        send(&mut cluster, NON_MEMBER, to, term, removed.clone());
+        send(&mut cluster, NON_MEMBER, to, term, heartbeat(other));
         let offer = Message::SnapshotOffer { at: other };
-        say(&mut cluster, STRANGER, to, term, offer);
+        send(&mut cluster, NON_MEMBER, to, term, offer);
         cluster.settle();
         assert_eq!(cluster.node(n(to)).removed, None, "n{to} does not stop");
         assert_eq!(cluster.node(n(to)).fatal, None, "n{to} does not halt");
@@ -117,17 +117,17 @@ fn word_of_a_stranger_stops_no_node() {
     assert_eq!(cluster.leaders(), [n(1)], "node 1 is still the leader");
     // Index 1 was committed in a different term.
     let fork = LogPos { term: Term(term.0 + 1), index: LogIndex(1) };
-    say(&mut cluster, STRANGER, 2, Term(term.0 + 1), heartbeat(fork));
+    send(&mut cluster, NON_MEMBER, 2, Term(term.0 + 1), heartbeat(fork));
     assert_eq!(cluster.node(n(2)).fatal, None, "a conflict from a non-member is ignored");
     // A member's claim to lead this term overrides the non-member's.
-    say(&mut cluster, 3, 2, Term(term.0 + 1), heartbeat(LogPos::default()));
+    send(&mut cluster, 3, 2, Term(term.0 + 1), heartbeat(LogPos::default()));
     let status = cluster.status(n(2));
     assert_eq!((status.role, status.leader), (RoleKind::Follower, Some(n(3))));
 }
 
 /// No member promises more than its election timeout, and a leader relies on no more than its own.
 #[test]
-fn promise_is_relied_on_for_an_election_timeout_at_most() {
+fn promise_is_capped_at_election_timeout() {
     let leases = Some(Leases { max_drift_ppm: 0, margin: Duration::ZERO });
     let mut cluster = Cluster::new(voters(3), &Config { leases, ..Config::default() }, 5);
     cluster.now = cluster.now.after(Duration::from_millis(300));
@@ -143,7 +143,7 @@ fn promise_is_relied_on_for_an_election_timeout_at_most() {
         read: ReadSeq(0),
         promise: Duration::MAX,
     };
-    say(&mut cluster, 2, 1, term, msg);
+    send(&mut cluster, 2, 1, term, msg);
     let until = cluster.status(n(1)).lease_until.expect("a lease");
     assert!(until <= now.after(Config::default().election_min), "{until} at {now}");
 }
@@ -179,8 +179,8 @@ proptest! {
             for kind in [VoteKind::Pre, VoteKind::Real] {
                 flush(&mut raft, now);
                 let msg = Message::VoteReply { kind, granted: true, asked: Term(1) };
-                let answer = Envelope { from: n(2), to: n(1), term: Term(1), msg };
-                raft.step(now, Input::Message(answer));
+                let response = Envelope { from: n(2), to: n(1), term: Term(1), msg };
+                raft.step(now, Input::Message(response));
             }
             prop_assert_eq!(raft.status().role, RoleKind::Leader);
         }

@@ -46,7 +46,7 @@ struct Script {
     held: Vec<Envelope>,
     out: String,
     /// The current file, line and command, for error messages.
-    place: String,
+    location: String,
 }
 
 macro_rules! transcripts {
@@ -121,7 +121,7 @@ fn run(name: &str) {
         cluster: None,
         held: Vec::new(),
         out: String::new(),
-        place: String::new(),
+        location: String::new(),
     };
     let played = panic::catch_unwind(AssertUnwindSafe(|| script.play(name, &text)));
     assert!(played.is_ok(), "output up to the failure:\n{}", script.out);
@@ -147,7 +147,7 @@ impl Script {
             if line.starts_with('#') || line.is_empty() {
                 self.line(line);
             } else if let Some(command) = line.strip_prefix("> ") {
-                self.place = format!("{name}.txt:{number}: {command}");
+                self.location = format!("{name}.txt:{number}: {command}");
                 self.line(line);
                 self.command(command);
             }
@@ -160,7 +160,7 @@ impl Script {
     }
 
     fn cluster(&mut self) -> &mut Cluster {
-        self.cluster.as_mut().unwrap_or_else(|| unreachable_start(&self.place))
+        self.cluster.as_mut().unwrap_or_else(|| unreachable_start(&self.location))
     }
 
     fn command(&mut self, command: &str) {
@@ -188,7 +188,7 @@ impl Script {
                         "apply" => &mut config.max_apply_bytes,
                         "tail" => &mut config.max_tail_bytes,
                         "reads" => &mut config.max_waiting_reads,
-                        other => unknown(&self.place, other),
+                        other => unknown(&self.location, other),
                     } = value;
                 }
             }
@@ -237,14 +237,14 @@ impl Script {
                 "vote" => disk.ballot.voted_for = Some(id_of(value)),
                 "hint" => disk.commit_hint = LogIndex(number(value)),
                 "applied" => self.applied[at] = usize::try_from(number(value)).expect("small"),
-                other => unknown(&self.place, other),
+                other => unknown(&self.location, other),
             }
         }
     }
 
     fn number(&self, word: &str) -> usize {
         let parsed = word.parse();
-        assert!(parsed.is_ok(), "{}: {word} is not a number", self.place);
+        assert!(parsed.is_ok(), "{}: {word} is not a number", self.location);
         parsed.unwrap_or(0)
     }
 
@@ -337,7 +337,7 @@ impl Script {
                 let until = self.cluster().now.after(duration(words[1]));
                 self.cluster().run_until(until);
             }
-            other => unknown(&self.place, other),
+            other => unknown(&self.location, other),
         }
     }
 
@@ -352,7 +352,7 @@ impl Script {
                 "demote" => NodeChange::Demote(node()),
                 "remove" => NodeChange::Remove(node()),
                 "replace" => NodeChange::Replace { remove: node(), promote: node() },
-                other => unknown(&self.place, other),
+                other => unknown(&self.location, other),
             });
         }
         MembershipChange(changes)
@@ -360,7 +360,7 @@ impl Script {
 
     /// Takes messages out of the network, by link and by kind.
     fn take(&mut self, filter: &[&str]) -> Vec<Envelope> {
-        let place = self.place.clone();
+        let location = self.location.clone();
         let cluster = self.cluster();
         let (mut taken, mut left) = (Vec::new(), Vec::new());
         for envelope in cluster.network.drain(..) {
@@ -374,7 +374,7 @@ impl Script {
             if fits { taken.push(envelope) } else { left.push(envelope) }
         }
         cluster.network.extend(left);
-        assert!(!taken.is_empty(), "{place}: no such message is in flight");
+        assert!(!taken.is_empty(), "{location}: no such message is in flight");
         taken
     }
 
@@ -390,7 +390,7 @@ impl Script {
                     | Effect::Removed { .. }
             );
             if !quiet || important {
-                let text = tell(id, &effect);
+                let text = format_effect(id, &effect);
                 self.line(&text);
             }
         }
@@ -431,71 +431,76 @@ impl Script {
     }
 
     fn expect(&mut self, words: &[&str]) {
-        let place = self.place.clone();
+        let location = self.location.clone();
         let number = |at: usize| words[at].parse::<u64>().expect("a number");
         let held: Vec<Envelope> = self.held.clone();
         let cluster = self.cluster();
         let all = |word: &str| if word == "all" { cluster.ids() } else { vec![id_of(word)] };
         match words[0] {
-            "leader" => assert_eq!(cluster.leaders(), [id_of(words[1])], "{place}"),
+            "leader" => assert_eq!(cluster.leaders(), [id_of(words[1])], "{location}"),
             "one-leader" => {
                 let leaders = cluster.leaders();
                 let among =
                     words[1..].iter().map(|word| id_of(word)).any(|id| leaders.contains(&id));
-                assert!(leaders.len() == 1 && (words.len() == 1 || among), "{place}: {leaders:?}");
+                assert!(
+                    leaders.len() == 1 && (words.len() == 1 || among),
+                    "{location}: {leaders:?}"
+                );
             }
-            "no-leader" => assert_eq!(cluster.leaders(), [], "{place}"),
+            "no-leader" => assert_eq!(cluster.leaders(), [], "{location}"),
             "role" => {
                 let role = format!("{:?}", cluster.status(id_of(words[1])).role);
-                assert_eq!(role, words[2], "{place}");
+                assert_eq!(role, words[2], "{location}");
             }
             "term" => all(words[1]).into_iter().for_each(|id| {
-                assert_eq!(cluster.status(id).ballot.term, Term(number(2)), "{place}: n{id}");
+                assert_eq!(cluster.status(id).ballot.term, Term(number(2)), "{location}: n{id}");
             }),
             "commit" => all(words[1]).into_iter().for_each(|id| {
-                assert_eq!(cluster.status(id).commit, LogIndex(number(2)), "{place}: n{id}");
+                assert_eq!(cluster.status(id).commit, LogIndex(number(2)), "{location}: n{id}");
             }),
             "applied" => all(words[1]).into_iter().for_each(|id| {
-                assert_eq!(cluster.status(id).applied, LogIndex(number(2)), "{place}: n{id}");
+                assert_eq!(cluster.status(id).applied, LogIndex(number(2)), "{location}: n{id}");
             }),
             "last" => all(words[1]).into_iter().for_each(|id| {
                 let last = cluster.status(id).last;
-                assert_eq!(format!("{}/{}", last.term, last.index), words[2], "{place}: n{id}");
+                assert_eq!(format!("{}/{}", last.term, last.index), words[2], "{location}: n{id}");
             }),
             // The voters, two sets if it is joint, and the learners: `1,2/2,3+4`.
             "members" => all(words[1]).into_iter().for_each(|id| {
-                assert_eq!(members(cluster.status(id).membership), words[2], "{place}: n{id}");
+                assert_eq!(members(cluster.status(id).membership), words[2], "{location}: n{id}");
             }),
-            "removed" => assert!(cluster.status(id_of(words[1])).removed_at.is_some(), "{place}"),
+            "removed" => {
+                assert!(cluster.status(id_of(words[1])).removed_at.is_some(), "{location}")
+            }
             "same-logs" => {
                 for node in &cluster.nodes {
-                    assert!(node.written == cluster.nodes[0].written, "{place}: {}", node.id);
+                    assert!(node.written == cluster.nodes[0].written, "{location}: {}", node.id);
                 }
             }
             "in-flight" => {
                 let count = cluster.network.iter().filter(|it| kind(&it.msg) == words[1]).count();
-                assert_eq!(count as u64, number(2), "{place}: {:?}", cluster.network);
+                assert_eq!(count as u64, number(2), "{location}: {:?}", cluster.network);
             }
-            "held" => assert_eq!(held.len() as u64, number(1), "{place}: {held:?}"),
+            "held" => assert_eq!(held.len() as u64, number(1), "{location}: {held:?}"),
             "flow" => {
                 let status = cluster.status(id_of(words[1]));
                 let peer = status.peers.iter().find(|peer| peer.id == id_of(words[2]));
                 let flow = peer.map(|peer| format!("{:?}", peer.flow));
-                assert_eq!(flow.as_deref(), Some(words[3]), "{place}");
+                assert_eq!(flow.as_deref(), Some(words[3]), "{location}");
             }
             "matched" => {
                 let status = cluster.status(id_of(words[1]));
                 let peer = status.peers.iter().find(|peer| peer.id == id_of(words[2]));
-                assert_eq!(peer.map(|peer| peer.matched.0), Some(number(3)), "{place}");
+                assert_eq!(peer.map(|peer| peer.matched.0), Some(number(3)), "{location}");
             }
             "probes-at-most" => {
                 let probes = cluster.status(id_of(words[1])).counters.probes;
-                assert!(probes <= number(2), "{place}: {probes} probes");
+                assert!(probes <= number(2), "{location}: {probes} probes");
             }
             "elections-at-most" => {
                 let won: u64 =
                     cluster.ids().iter().map(|id| cluster.status(*id).counters.elections).sum();
-                assert!(won <= number(1), "{place}: {won} elections");
+                assert!(won <= number(1), "{location}: {won} elections");
             }
             "ticket" => {
                 let end = cluster.checks.outcomes.get(&Ticket(number(1)));
@@ -505,19 +510,19 @@ impl Script {
                     Some(End::Ready(index)) => format!("ready@{index}"),
                     Some(End::Crashed) => "crashed".to_owned(),
                     Some(End::Reply(Outcome::Unknown)) => "unknown".to_owned(),
-                    Some(End::Reply(Outcome::Rejected(why))) => {
+                    Some(End::Reply(Outcome::Rejected(reason))) => {
                         let name =
-                            format!("{why:?}").replace("Change(", "").replace("Transfer(", "");
+                            format!("{reason:?}").replace("Change(", "").replace("Transfer(", "");
                         name.split([' ', '(', ')']).next().unwrap_or_default().to_owned()
                     }
                     Some(End::Reply(Outcome::Done)) => "done".to_owned(),
                     Some(End::Reply(Outcome::Appended { .. })) => "appended".to_owned(),
                 };
-                assert_eq!(name, words[2], "{place}");
+                assert_eq!(name, words[2], "{location}");
             }
             "unapplied-at-most" => {
                 let bytes = cluster.status(id_of(words[1])).unapplied_bytes;
-                assert!(bytes as u64 <= number(2), "{place}: {bytes} bytes");
+                assert!(bytes as u64 <= number(2), "{location}: {bytes} bytes");
             }
             "fails-to-start" => {
                 let recovered = cluster.recovered(id_of(words[1]));
@@ -530,20 +535,20 @@ impl Script {
                 );
                 let text = error.err().map(|error| error.to_string()).unwrap_or_default();
                 self.line(&text);
-                assert!(text.contains(words[2]), "{place}: {text}");
+                assert!(text.contains(words[2]), "{location}: {text}");
             }
-            other => unknown(&place, other),
+            other => unknown(&location, other),
         }
     }
 }
 
 #[expect(clippy::panic, reason = "a transcript that cannot be read fails its test")]
-fn unknown(place: &str, word: &str) -> ! {
-    panic!("{place}: unexpected {word}")
+fn unknown(location: &str, word: &str) -> ! {
+    panic!("{location}: unexpected {word}")
 }
 
-fn unreachable_start<T>(place: &str) -> T {
-    unknown(place, "a command before `start`")
+fn unreachable_start<T>(location: &str) -> T {
+    unknown(location, "a command before `start`")
 }
 
 fn id_of(word: &str) -> NodeId {
@@ -599,7 +604,7 @@ fn span(entries: &[Entry]) -> String {
 }
 
 /// Formats one effect as one line. Positions are term/index.
-fn tell(id: NodeId, effect: &Effect) -> String {
+fn format_effect(id: NodeId, effect: &Effect) -> String {
     match effect {
         Effect::Persist(op) => {
             let mut text = format!("n{id} writes #{}:", op.seq);
@@ -647,7 +652,7 @@ fn tell(id: NodeId, effect: &Effect) -> String {
             Outcome::Appended { first, count } => {
                 format!("n{id} appended {ticket}: {count} from {}/{}", first.term, first.index)
             }
-            Outcome::Rejected(why) => format!("n{id} rejected {ticket}: {why:?}"),
+            Outcome::Rejected(reason) => format!("n{id} rejected {ticket}: {reason:?}"),
             Outcome::Unknown => format!("n{id} reports an unknown outcome for {ticket}"),
             Outcome::Done => format!("n{id} completed {ticket}"),
         },

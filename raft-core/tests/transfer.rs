@@ -10,13 +10,13 @@ use raft_core::{
 
 use crate::{
     cluster::{Cluster, End, node_id as n},
-    membership::{end, learner, led, run},
+    membership::{end, learner, run, with_leader},
 };
 
 const DONE: Option<End> = Some(End::Reply(Outcome::Done));
 
-fn refused(why: TransferError) -> Option<End> {
-    Some(End::Reply(Outcome::Rejected(Reject::Transfer(why))))
+fn rejected(reason: TransferError) -> Option<End> {
+    Some(End::Reply(Outcome::Rejected(Reject::Transfer(reason))))
 }
 
 fn write(cluster: &mut Cluster, leader: NodeId) -> Ticket {
@@ -30,15 +30,15 @@ fn deliver_all(cluster: &mut Cluster) {
     }
 }
 
-fn told(cluster: &Cluster) -> usize {
-    let told = |it: &&Envelope| matches!(it.msg, Message::TimeoutNow { .. });
-    cluster.network.iter().filter(told).count()
+fn timeout_nows(cluster: &Cluster) -> usize {
+    let is_timeout_now = |it: &&Envelope| matches!(it.msg, Message::TimeoutNow { .. });
+    cluster.network.iter().filter(is_timeout_now).count()
 }
 
 #[test]
 fn transfer_under_load() {
     for (to, cut) in [(Some(2), false), (None, false), (Some(2), true)] {
-        let mut cluster = led(3);
+        let mut cluster = with_leader(3);
         run(&mut cluster, 100);
         let writes: Vec<Ticket> = (0..1_000).map(|_| write(&mut cluster, n(1))).collect();
         let began = cluster.now;
@@ -62,7 +62,7 @@ fn transfer_under_load() {
         }
         run(&mut cluster, 100);
         if cut {
-            assert_eq!(end(&cluster, ticket), refused(TransferError::TimedOut(n(2))));
+            assert_eq!(end(&cluster, ticket), rejected(TransferError::TimedOut(n(2))));
             assert_eq!(cluster.leaders(), [n(1)]);
             write(&mut cluster, n(1));
         } else {
@@ -86,10 +86,10 @@ fn transfer_under_load() {
 /// lni/dragonboat#223: a heartbeat from the old leader reaches the target while it campaigns.
 #[test]
 fn transfer_prevote() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     run(&mut cluster, 100);
     let ticket = cluster.transfer(n(1), Some(n(2)));
-    assert_eq!(told(&cluster), 1, "the target already has the whole log");
+    assert_eq!(timeout_nows(&cluster), 1, "the target already has the whole log");
     deliver_all(&mut cluster);
     assert_eq!(cluster.status(n(2)).role, RoleKind::Candidate, "without a pre-vote");
     cluster.timeout(n(1));
@@ -99,26 +99,27 @@ fn transfer_prevote() {
     heartbeats.into_iter().for_each(|it| cluster.deliver(it));
     assert_eq!(cluster.status(n(2)).role, RoleKind::Candidate, "the target remains a candidate");
     cluster.persist(n(2), 1);
-    let asked = |it: &&Envelope| matches!(it.msg, Message::Vote { kind: VoteKind::Transfer, .. });
-    let asked: Vec<Envelope> = cluster.network.iter().filter(asked).cloned().collect();
-    assert_eq!(asked.len(), 2);
+    let is_request =
+        |it: &&Envelope| matches!(it.msg, Message::Vote { kind: VoteKind::Transfer, .. });
+    let vote_requests: Vec<Envelope> = cluster.network.iter().filter(is_request).cloned().collect();
+    assert_eq!(vote_requests.len(), 2);
     // Node 3 has just heard from the leader, but still grants its vote.
-    asked.into_iter().filter(|it| it.to == n(3)).for_each(|it| cluster.deliver(it));
+    vote_requests.into_iter().filter(|it| it.to == n(3)).for_each(|it| cluster.deliver(it));
     assert_eq!(cluster.status(n(3)).ballot.voted_for, Some(n(2)));
     run(&mut cluster, 100);
     assert_eq!((cluster.leaders(), end(&cluster, ticket)), (vec![n(2)], DONE));
 }
 
 #[test]
-fn nobody_is_told_before_it_has_the_whole_log() {
-    let mut cluster = led(3);
+fn timeout_now_waits_for_whole_log() {
+    let mut cluster = with_leader(3);
     run(&mut cluster, 100);
     write(&mut cluster, n(1));
     let fence = cluster.status(n(1)).last;
     let _ticket = cluster.transfer(n(1), Some(n(2)));
-    assert_eq!(told(&cluster), 0);
+    assert_eq!(timeout_nows(&cluster), 0);
     deliver_all(&mut cluster);
-    assert_eq!(told(&cluster), 0, "the entry is not durable on the target");
+    assert_eq!(timeout_nows(&cluster), 0, "the entry is not durable on the target");
     cluster.persist(n(2), 1);
     deliver_all(&mut cluster);
     let message = cluster.network.iter().find(|it| matches!(it.msg, Message::TimeoutNow { .. }));
@@ -127,8 +128,8 @@ fn nobody_is_told_before_it_has_the_whole_log() {
 }
 
 #[test]
-fn lost_message_to_take_over_is_repeated_with_the_heartbeat() {
-    let mut cluster = led(3);
+fn lost_timeout_now_is_resent() {
+    let mut cluster = with_leader(3);
     run(&mut cluster, 100);
     let ticket = cluster.transfer(n(1), Some(n(2)));
     cluster.network.clear();
@@ -137,45 +138,45 @@ fn lost_message_to_take_over_is_repeated_with_the_heartbeat() {
 }
 
 #[test]
-fn transfer_that_cannot_succeed_is_refused_with_the_reason() {
-    let mut cluster = led(3);
+fn impossible_transfer_is_rejected() {
+    let mut cluster = with_leader(3);
     let id = learner(&mut cluster, n(1));
-    let ask = |cluster: &mut Cluster, at: u64, to: Option<NodeId>| {
+    let request = |cluster: &mut Cluster, at: u64, to: Option<NodeId>| {
         let ticket = cluster.transfer(n(at), to);
         end(cluster, ticket)
     };
-    assert_eq!(ask(&mut cluster, 1, Some(id)), refused(TransferError::NotVoter(id)));
-    assert_eq!(ask(&mut cluster, 1, Some(n(1))), DONE, "the target is already the leader");
+    assert_eq!(request(&mut cluster, 1, Some(id)), rejected(TransferError::NotVoter(id)));
+    assert_eq!(request(&mut cluster, 1, Some(n(1))), DONE, "the target is already the leader");
     let hint = Reject::NotLeader { hint: Some(n(1)) };
-    assert_eq!(ask(&mut cluster, 2, Some(n(3))), Some(End::Reply(Outcome::Rejected(hint))));
+    assert_eq!(request(&mut cluster, 2, Some(n(3))), Some(End::Reply(Outcome::Rejected(hint))));
     cluster.now = cluster.now.after(Duration::from_millis(301));
-    assert_eq!(ask(&mut cluster, 1, Some(n(3))), refused(TransferError::Silent(n(3))));
-    assert_eq!(ask(&mut cluster, 1, None), refused(TransferError::NoTarget));
+    assert_eq!(request(&mut cluster, 1, Some(n(3))), rejected(TransferError::Silent(n(3))));
+    assert_eq!(request(&mut cluster, 1, None), rejected(TransferError::NoTarget));
 }
 
 #[test]
-fn only_the_leader_of_the_term_can_make_a_node_stand() {
-    let mut cluster = led(3);
+fn timeout_now_requires_current_leader() {
+    let mut cluster = with_leader(3);
     run(&mut cluster, 100);
     let status = cluster.status(n(2));
     let (term, at) = (status.ballot.term, status.last);
-    let mut say = |from: u64, term: Term, at| {
+    let mut send = |from: u64, term: Term, at| {
         let envelope = Envelope { from: n(from), to: n(2), term, msg: Message::TimeoutNow { at } };
         cluster.input(n(2), Input::Message(envelope));
         cluster.status(n(2)).role
     };
-    assert_eq!(say(3, term, at), RoleKind::Follower, "the sender is not the leader");
-    assert_eq!(say(1, Term(term.0 + 1), at), RoleKind::Follower, "not in this term");
-    assert_eq!(say(1, Term(term.0 - 1), at), RoleKind::Follower, "not in this term");
+    assert_eq!(send(3, term, at), RoleKind::Follower, "the sender is not the leader");
+    assert_eq!(send(1, Term(term.0 + 1), at), RoleKind::Follower, "not in this term");
+    assert_eq!(send(1, Term(term.0 - 1), at), RoleKind::Follower, "not in this term");
     let beyond = raft_core::LogPos { index: LogIndex(at.index.0 + 1), ..at };
-    assert_eq!(say(1, term, beyond), RoleKind::Follower, "the target lacks part of the log");
-    assert_eq!(say(1, term, at), RoleKind::Candidate);
+    assert_eq!(send(1, term, beyond), RoleKind::Follower, "the target lacks part of the log");
+    assert_eq!(send(1, term, at), RoleKind::Candidate);
 }
 
 /// The second step of a change would push the log beyond what the target is known to have.
 #[test]
 fn joint_membership_is_not_left_during_a_transfer() {
-    let mut cluster = led(3);
+    let mut cluster = with_leader(3);
     run(&mut cluster, 100);
     let change = cluster.change(n(1), NodeChange::Demote(n(3)));
     let fence = cluster.status(n(1)).last.index;
@@ -197,10 +198,10 @@ fn joint_membership_is_not_left_during_a_transfer() {
         }
     }
     run(&mut cluster, 1_000);
-    let led = cluster.journal.iter().filter(
+    let elected = cluster.journal.iter().filter(
         |(_, effect)| matches!(effect, Effect::Role(change) if change.role == RoleKind::Leader),
     );
-    assert_eq!(led.count(), 1, "one transfer");
+    assert_eq!(elected.count(), 1, "one transfer");
     assert_eq!(end(&cluster, transfer), DONE);
     assert_eq!(
         end(&cluster, change),

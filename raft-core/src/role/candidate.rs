@@ -34,15 +34,15 @@ pub(crate) struct Candidacy {
     votes: BTreeMap<NodeId, bool>,
     since: Micros,
     /// The time to wait for votes.
-    patience: Duration,
+    timeout: Duration,
     /// The time of the next attempt. Postponed until the node's own vote is durable, since no request is sent before
     /// that.
     pub(crate) retry_at: Micros,
 }
 
 impl Candidacy {
-    pub(crate) fn go_on_waiting(&mut self, from: Micros) {
-        self.retry_at = from.after(self.patience);
+    pub(crate) fn restart_timeout(&mut self, from: Micros) {
+        self.retry_at = from.after(self.timeout);
     }
 }
 
@@ -67,7 +67,7 @@ impl Raft {
     /// A node that is not a voter in the latest membership must still campaign until that membership is committed,
     /// without counting its own vote (thesis §4.2.2). It may be the only node with the entry, while the others still
     /// need its vote and cannot get it with their shorter logs.
-    pub(crate) fn may_stand(&self) -> bool {
+    pub(crate) fn can_campaign(&self) -> bool {
         let memberships = self.common.log.memberships_from(self.common.commit);
         let id = self.common.id;
         self.common.removed.is_none()
@@ -89,16 +89,16 @@ impl Raft {
         };
         let votes = BTreeMap::new();
         self.change_role(Role::PreCandidate(PreCandidacy { votes, election, retry_at }));
-        self.ask_for_votes(VoteKind::Pre, self.common.term().next());
+        self.request_votes(VoteKind::Pre, self.common.term().next());
         self.count_votes();
     }
 
     /// Sends a pre-vote request on behalf of a node that has no leader and cannot campaign. The node may have missed
     /// its removal, and any peer that knows of it responds with `Removed`. The request has no other effect, since a
     /// follower counts no votes.
-    pub(crate) fn ask_whether_removed(&mut self) {
+    pub(crate) fn probe_for_removal(&mut self) {
         if self.common.removed.is_none() {
-            self.ask_for_votes(VoteKind::Pre, self.common.term().next());
+            self.request_votes(VoteKind::Pre, self.common.term().next());
         }
     }
 
@@ -107,11 +107,11 @@ impl Raft {
         let term = self.common.term().next();
         self.common.set_ballot(Ballot { term, voted_for: Some(self.common.id) });
         self.common.counters.elections += 1;
-        let (since, patience) = (self.common.now, self.common.draw_retry());
-        let retry_at = since.after(patience);
+        let (since, timeout) = (self.common.now, self.common.draw_retry());
+        let retry_at = since.after(timeout);
         let votes = BTreeMap::new();
-        self.change_role(Role::Candidate(Candidacy { kind, votes, since, patience, retry_at }));
-        self.ask_for_votes(kind, term);
+        self.change_role(Role::Candidate(Candidacy { kind, votes, since, timeout, retry_at }));
+        self.request_votes(kind, term);
     }
 
     /// Restarts the election timer once the ballot is durable, which is when a vote request or response is sent.
@@ -122,12 +122,12 @@ impl Raft {
     /// each failed election. If the disk is consistently slow, the extension is twice the write time from the start. A
     /// voter starts waiting for its candidate at this point.
     pub(crate) fn on_ballot_durable(&mut self) {
-        let (now, longest) = (self.common.now, self.common.votes_may_take);
+        let (now, longest) = (self.common.now, self.common.max_vote_delay);
         match &mut self.role {
             Role::Candidate(candidacy) => {
                 let took = now.since(candidacy.since);
                 let on_slow_disks = (took * 2).min(self.common.ballot_time());
-                candidacy.go_on_waiting(now.after(took.min(longest).max(on_slow_disks)));
+                candidacy.restart_timeout(now.after(took.min(longest).max(on_slow_disks)));
             }
             Role::Follower(follower) if self.common.ballot.voted_for.is_some() => {
                 follower.restart_timeout(now);
@@ -136,16 +136,16 @@ impl Raft {
         }
     }
 
-    fn ask_for_votes(&mut self, kind: VoteKind, asked: Term) {
+    fn request_votes(&mut self, kind: VoteKind, asked: Term) {
         let last = self.common.log.last();
         let id = self.common.id;
         let membership = self.common.membership();
         // Pre-vote requests also go to learners. Their votes do not count, but if this node was removed, they may be
         // the only remaining nodes that can notify it.
-        let is_asked = |node: &NodeId| kind == VoteKind::Pre || membership.is_voter(*node);
+        let is_recipient = |node: &NodeId| kind == VoteKind::Pre || membership.is_voter(*node);
         let others = membership.nodes().keys().copied().filter(|node| *node != id);
-        let asked_nodes: Vec<NodeId> = others.filter(is_asked).collect();
-        for node in asked_nodes {
+        let recipients: Vec<NodeId> = others.filter(is_recipient).collect();
+        for node in recipients {
             let msg = Message::Vote { kind, last };
             match kind {
                 VoteKind::Pre => self.common.outbox.send(node, asked, msg),
@@ -206,7 +206,7 @@ impl Raft {
                 if is_won(membership, &candidacy.votes, id, self.common.ballot_is_durable()) =>
             {
                 self.common.counters.elections_won += 1;
-                self.common.votes_may_take = self.common.config.election_min;
+                self.common.max_vote_delay = self.common.config.election_min;
                 let leader = Leader::new(&mut self.common);
                 self.change_role(Role::Leader(Box::new(leader)));
             }

@@ -173,10 +173,10 @@ impl Follower {
     }
 
     /// Rejects all pending reads when the role ends.
-    pub(crate) fn close(self, common: &mut Common, why: Reject) {
+    pub(crate) fn close(self, common: &mut Common, reason: Reject) {
         let sent = self.reads.requests.into_iter().flat_map(|request| request.tickets);
         for ticket in sent.chain(self.reads.unsent) {
-            common.reject(ticket, why);
+            common.reject(ticket, reason);
         }
     }
 
@@ -255,7 +255,9 @@ impl Raft {
             Some(id) if id == from => {}
             // A member's claim overrides an earlier claim by a non-member.
             Some(one)
-                if one != self.common.id && !self.common.knows(one) && self.common.knows(from) =>
+                if one != self.common.id
+                    && !self.common.is_known_member(one)
+                    && self.common.is_known_member(from) =>
             {
                 self.become_follower(term, Some(from), ElectionTimer::Reset);
             }
@@ -274,29 +276,29 @@ impl Common {
     fn append_from_leader(&mut self, append: Append) -> Result<(), FatalError> {
         let Append { from, term, prev, entries, commit, probe, sent_at, read } = append;
         if entries.is_empty() {
-            self.ask_about_loss(from);
+            self.request_log_end(from);
         }
         let conflict =
             |index, commit| FatalError::CommittedConflict { leader: from, term, index, commit };
-        let prev_here = self.log.term_at(prev.index);
+        let local_prev_term = self.log.term_at(prev.index);
         if prev.index > self.commit {
-            if prev_here != Some(prev.term) {
+            if local_prev_term != Some(prev.term) {
                 let hint = self.log.hint(prev);
                 let msg = Message::AppendReject { probe, hint, echo: sent_at, read };
                 self.outbox.send_after_ballot(from, term, msg);
                 return Ok(());
             }
-        } else if prev_here.is_some_and(|here| here != prev.term) {
+        } else if local_prev_term.is_some_and(|local| local != prev.term) {
             // Every later leader has the committed entries (Raft §5.4.3).
             return Err(conflict(prev.index, self.commit));
         }
-        let shown = LogIndex(prev.index.0 + entries.len() as u64);
-        let at_once = entries.is_empty();
+        let last_new = LogIndex(prev.index.0 + entries.len() as u64);
+        let is_heartbeat = entries.is_empty();
         // Find the first entry that is not in the log yet; usually all are new.
         let mut new_from = entries.len();
         for (at, entry) in entries.iter().enumerate() {
             match self.log.term_at(entry.pos.index) {
-                Some(here) if here == entry.pos.term => {}
+                Some(local) if local == entry.pos.term => {}
                 Some(_) if entry.pos.index <= self.commit => {
                     return Err(conflict(entry.pos.index, self.commit));
                 }
@@ -318,12 +320,12 @@ impl Common {
         } else if new_from < entries.len() {
             self.append_received(entries[new_from..].into());
         }
-        self.loss.show_equal(shown);
-        self.commit_to(commit.min(shown));
+        self.loss.record_match(last_new);
+        self.commit_to(commit.min(last_new));
         // Committed entries match as well, which saves the leader some probing. Acknowledge only the durable ones, so
         // that the response need not wait for the disk.
-        let matched = shown.max(self.commit.min(self.writer.durable_index()));
-        self.outbox.acknowledge(from, term, matched, probe, sent_at, read, at_once);
+        let matched = last_new.max(self.commit.min(self.writer.durable_index()));
+        self.outbox.acknowledge(from, term, matched, probe, sent_at, read, is_heartbeat);
         Ok(())
     }
 }

@@ -30,7 +30,7 @@ pub(crate) struct Leader {
     pub(super) term: Term,
     /// The index of the first entry of this term, and the minimum read index: all entries committed in earlier terms
     /// are known to be committed only once this entry is (Raft §8).
-    pub(crate) first_own: LogIndex,
+    pub(crate) term_start: LogIndex,
     /// All other nodes of the committed membership and of later ones, sorted by id.
     pub(crate) peers: Vec<Progress>,
     heartbeat_at: Micros,
@@ -47,17 +47,17 @@ pub(crate) struct Leader {
     /// The ticket of the membership change in progress.
     pub(super) change: Option<Ticket>,
     /// The index of the committed membership when `peers` was last synced with it.
-    pub(super) settled: LogIndex,
+    pub(super) synced_membership: LogIndex,
     pub(super) transfer: Option<Transfer>,
     /// True once `TimeoutNow` has been sent in this term. It may arrive, and depose this leader, at any time.
     pub(crate) has_sent_timeout_now: bool,
     /// The deadline for stepping down, set when this node is not a voter in the committed membership.
-    pub(super) leave_by: Option<Micros>,
+    pub(super) step_down_by: Option<Micros>,
 }
 
 /// The fields common to all responses to an append.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Answer {
+pub(crate) struct AppendResponse {
     pub(crate) from: NodeId,
     pub(crate) probe: ProbeId,
     pub(crate) echo: Micros,
@@ -84,10 +84,10 @@ impl Leader {
                 peer
             })
             .collect();
-        let first_own = common.append_own(Body::Noop).index;
+        let term_start = common.append_own(Body::Noop).index;
         Self {
             term: common.term(),
-            first_own,
+            term_start,
             peers,
             heartbeat_at: now.after(common.config.heartbeat),
             heartbeat_due: false,
@@ -99,10 +99,10 @@ impl Leader {
             reads: ReadQueue::default(),
             last_probe: ProbeId(0),
             change: None,
-            settled: common.commit,
+            synced_membership: common.commit,
             transfer: None,
             has_sent_timeout_now: false,
-            leave_by: None,
+            step_down_by: None,
         }
     }
 
@@ -111,8 +111,8 @@ impl Leader {
             Some(self.heartbeat_at),
             Some(self.quorum_check_at),
             self.commit_notice_at,
-            self.transfer.as_ref().map(|transfer| transfer.give_up_at),
-            self.leave_by,
+            self.transfer.as_ref().map(|transfer| transfer.deadline),
+            self.step_down_by,
         ])
     }
 
@@ -153,7 +153,7 @@ impl Leader {
             last = pos.index;
         }
         if let Some(first) = first {
-            common.remember_ticket(last, ticket);
+            common.track_ticket(last, ticket);
             common.reply(ticket, Outcome::Appended { first, count });
         }
     }
@@ -161,7 +161,7 @@ impl Leader {
     /// Queues a read until a quorum has confirmed that this node is still the leader.
     pub(crate) fn on_read(&mut self, common: &mut Common, requester: Requester) {
         if self.reads.len() < common.config.max_waiting_reads {
-            self.reads.add(requester, common.commit.max(self.first_own));
+            self.reads.add(requester, common.commit.max(self.term_start));
             return;
         }
         match requester {
@@ -175,22 +175,27 @@ impl Leader {
     pub(crate) fn on_ok(
         &mut self,
         common: &mut Common,
-        answer: Answer,
+        response: AppendResponse,
         matched: LogIndex,
         promise: Duration,
     ) {
         let is_possible = matched <= common.log.last().index;
-        let relied_until = common.relied_until(answer.echo, promise);
-        if let Some(peer) = self.note_answer(common, answer, is_possible) {
-            peer.promised_until = peer.promised_until.max(relied_until);
+        let lease_expiry = common.lease_expiry(response.echo, promise);
+        if let Some(peer) = self.record_response(common, response, is_possible) {
+            peer.promised_until = peer.promised_until.max(lease_expiry);
             let (base, last, now) = (common.log.base().index, common.log.last().index, common.now);
-            peer.on_ok(matched, answer.echo, base, now);
+            peer.on_ok(matched, response.echo, base, now);
             peer.measure_round(last, now, common.config.election_min);
         }
     }
 
     /// Handles a rejection: the peer's log matches up to `hint` at most.
-    pub(crate) fn on_reject(&mut self, common: &mut Common, answer: Answer, hint: LogPos) {
+    pub(crate) fn on_reject(
+        &mut self,
+        common: &mut Common,
+        response: AppendResponse,
+        hint: LogPos,
+    ) {
         // Both sides skip whole terms, so probing takes one round trip per conflicting term rather than per entry.
         // Entries before the log's base cannot be compared.
         let is_before_log = hint.index < common.log.base().index;
@@ -198,36 +203,36 @@ impl Leader {
         let next = same.index.next();
         let (last, enabled) = (common.log.last().index, common.config.quarantine);
         let last_probe = self.last_probe;
-        if let Some(peer) = self.note_answer(common, answer, true) {
-            if enabled && peer.shows_loss(answer.probe) {
+        if let Some(peer) = self.record_response(common, response, true) {
+            if enabled && peer.shows_loss(response.probe) {
                 peer.on_loss(last, next, last_probe);
                 common.counters.losses += 1;
             } else {
-                peer.on_reject(answer.probe, next, answer.echo);
+                peer.on_reject(response.probe, next, response.echo);
             }
         }
     }
 
     /// Records that a peer is fetching the offered snapshot, which covers the log up to `at`.
-    pub(crate) fn on_under_way(&mut self, common: &mut Common, from: NodeId, at: LogIndex) {
+    pub(crate) fn on_snapshot_fetching(&mut self, common: &mut Common, from: NodeId, at: LogIndex) {
         if at > common.commit {
             common.counters.invalid_messages += 1;
         } else if let Some(peer) = self.peers.iter_mut().find(|peer| peer.id == from)
             && let Flow::Snapshot(offer) = &mut peer.flow
         {
-            offer.under_way = at;
+            offer.fetching_index = at;
         }
     }
 
     /// Compacts the log, retaining the entries needed by peers that are not too far behind.
     pub(crate) fn flush_compaction(&mut self, common: &mut Common, out: &mut Effects) {
         let Some(limits) = common.config.compaction else { return };
-        if common.commit < self.first_own {
+        if common.commit < self.term_start {
             // Hardly any match index is known yet.
             return;
         }
         let base = common.log.base().index;
-        let held = self.peers.iter().map(|peer| peer.needs_none_up_to(base));
+        let held = self.peers.iter().map(|peer| peer.compactable_up_to(base));
         let needed = held.filter(|at| common.sizes.above(*at) <= limits.lag_bytes_max).min();
         common.flush_compaction(needed, out);
         let base = common.log.base().index;
@@ -238,13 +243,13 @@ impl Leader {
 
     /// Records that the peer is alive and which reads it confirms. Returns `None` if the sender is not a peer or the
     /// response matches no message sent.
-    fn note_answer(
+    fn record_response(
         &mut self,
         common: &mut Common,
-        answer: Answer,
+        response: AppendResponse,
         is_possible: bool,
     ) -> Option<&mut Progress> {
-        let Answer { from, probe, echo, read } = answer;
+        let AppendResponse { from, probe, echo, read } = response;
         let is_valid = is_possible
             && echo <= common.now
             && read <= self.reads.announced()
@@ -254,7 +259,7 @@ impl Leader {
             return None;
         }
         let peer = self.peers.iter_mut().find(|peer| peer.id == from)?;
-        peer.on_answer(echo, read);
+        peer.on_response(echo, read);
         Some(peer)
     }
 
@@ -283,7 +288,7 @@ impl Leader {
     /// Runs the timers that are due. Returns whether the quorum check has failed. With `after_pause` the check passes,
     /// since responses may still be queued.
     #[must_use]
-    pub(crate) fn on_timer(&mut self, common: &mut Common, forgive: bool) -> bool {
+    pub(crate) fn on_timer(&mut self, common: &mut Common, after_pause: bool) -> bool {
         let now = common.now;
         if self.heartbeat_at <= now {
             self.heartbeat_at = now.after(common.config.heartbeat);
@@ -305,14 +310,14 @@ impl Leader {
             let peer = self.peer(voter);
             if voter == common.id { Some(now) } else { peer.map(|peer| peer.answered_at) }
         });
-        !forgive && heard.after(common.config.election_min) < now
+        !after_pause && heard.after(common.config.election_min) < now
     }
 
     /// Commits entries and confirms reads that a quorum has acknowledged. Returns whether to step down.
     #[must_use]
     pub(crate) fn advance(&mut self, common: &mut Common) -> bool {
         self.advance_commit(common);
-        if self.follow_membership(common) {
+        if self.advance_membership(common) {
             // The new membership has a different quorum, which may have replicated more.
             self.advance_commit(common);
         }
@@ -345,7 +350,7 @@ impl Leader {
         self.reads.confirm(if has_lease { issued } else { confirmed });
         // Until an entry of this term is committed, another leader may overwrite `term_start` with a shorter log, and
         // the read would wait forever. Holding it here makes it fail when this leader steps down (Raft §8).
-        if common.commit < self.first_own {
+        if common.commit < self.term_start {
             return;
         }
         while let Some(read) = self.reads.pop_confirmed() {
@@ -393,11 +398,11 @@ impl Leader {
                     notice_waits = true;
                 }
             }
-            let asked = round && common.membership().is_voter(peer.id);
-            if heartbeat && let Some(had) = peer.lacks() {
+            let needs_round = round && common.membership().is_voter(peer.id);
+            if heartbeat && let Some(had) = peer.quarantine_end() {
                 sender.send(common, peer.id, Message::Regressed { had });
             }
-            if heartbeat || (asked && !sent) {
+            if heartbeat || (needs_round && !sent) {
                 // `prev` is acknowledged, so the peer can respond without waiting for its disk.
                 let prev = common.log.position(peer.matched);
                 sender.append(common, peer, prev, None);
@@ -408,16 +413,16 @@ impl Leader {
     }
 
     /// Completes all pending requests when the role ends.
-    pub(crate) fn close(mut self, common: &mut Common, why: Reject) {
+    pub(crate) fn close(mut self, common: &mut Common, reason: Reject) {
         common.forget_uncommitted_tickets();
-        common.remember_acknowledged(self.peers.iter().map(|peer| (peer.id, peer.matched)));
-        self.close_transfer(common, why);
+        common.save_match_indexes(self.peers.iter().map(|peer| (peer.id, peer.matched)));
+        self.close_transfer(common, reason);
         if let Some(ticket) = self.change.take() {
             common.reply(ticket, Outcome::Unknown);
         }
         for read in self.reads.take_all() {
             match read.requester {
-                Requester::Local(ticket) => common.reject(ticket, why),
+                Requester::Local(ticket) => common.reject(ticket, reason),
                 // The follower sees the leader change, or its request times out.
                 Requester::Follower(_, _) => {}
             }
@@ -427,11 +432,11 @@ impl Leader {
     pub(crate) fn check_invariants(&self, common: &Common) {
         let last = common.log.last().index;
         assert!(
-            self.first_own <= common.log.base().index
-                || common.log.term_at(self.first_own) == Some(common.term()),
+            self.term_start <= common.log.base().index
+                || common.log.term_at(self.term_start) == Some(common.term()),
             "the first entry of the leader's term, at {}, is of term {:?}",
-            self.first_own,
-            common.log.term_at(self.first_own)
+            self.term_start,
+            common.log.term_at(self.term_start)
         );
         for peer in &self.peers {
             peer.check_invariants(last, common.config.max_inflight_messages);
@@ -487,8 +492,8 @@ impl Sender<'_> {
             if probe.awaited.is_some() {
                 return false;
             }
-            let (next, is_bare) = (probe.next, probe.is_bare);
-            let slice = if is_bare { None } else { common.log.slice(next, last, max_bytes) };
+            let (next, omit_entries) = (probe.next, probe.omit_entries);
+            let slice = if omit_entries { None } else { common.log.slice(next, last, max_bytes) };
             let entries = slice.map(|slice| slice.entries);
             common.counters.probes += 1;
             let prev = common.log.position(next.prev());
@@ -500,7 +505,7 @@ impl Sender<'_> {
         }
         while let Flow::Replicate(window) = &peer.flow
             && window.next <= last
-            && window.has_room(max_messages, max_inflight_bytes)
+            && window.has_capacity(max_messages, max_inflight_bytes)
         {
             let next = window.next;
             let Some((entries, bytes)) = self.take_entries(common, peer, next, last) else { break };
@@ -580,11 +585,11 @@ impl Sender<'_> {
         self.last_probe = self.last_probe.next(is_acknowledged);
         let prev = prev.unwrap_or_default();
         let entries = entries.unwrap_or_else(|| Arc::clone(&common.no_entries));
-        let shown = LogIndex(prev.index.0 + entries.len() as u64);
+        let last_new = LogIndex(prev.index.0 + entries.len() as u64);
         let msg = Message::Append {
             prev,
             entries,
-            commit: common.commit.min(shown),
+            commit: common.commit.min(last_new),
             probe: self.last_probe,
             sent_at: common.now,
             read: self.read,

@@ -90,7 +90,7 @@ impl Raft {
             ) => now.after(self.common.draw_retry()),
         };
         if leader.is_some() {
-            self.common.votes_may_take = self.common.config.election_min;
+            self.common.max_vote_delay = self.common.config.election_min;
         }
         let leader = leader.map(|id| KnownLeader { id, last_contact: now, is_connected: true });
         self.change_role(Role::Follower(Follower::new(leader, timeout, election_at)));
@@ -109,7 +109,7 @@ impl Raft {
     /// Handles a self-declared leader whose message contradicts the local log or the known leader. If the sender is a
     /// member, data is at risk and the node halts. A non-member cannot halt it.
     pub(crate) fn halt_if_member(&mut self, from: NodeId, error: FatalError) {
-        if self.common.knows(from) {
+        if self.common.is_known_member(from) {
             self.halt(error);
         } else {
             self.common.counters.invalid_messages += 1;
@@ -118,15 +118,15 @@ impl Raft {
 
     /// Replaces the role and completes the old role's pending requests.
     pub(crate) fn change_role(&mut self, role: Role) {
-        let why = match role {
+        let reason = match role {
             Role::Halted => Reject::Halted,
             Role::Follower(_) | Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) => {
                 Reject::NoQuorum
             }
         };
         match core::mem::replace(&mut self.role, role) {
-            Role::Follower(follower) => follower.close(&mut self.common, why),
-            Role::Leader(leader) => leader.close(&mut self.common, why),
+            Role::Follower(follower) => follower.close(&mut self.common, reason),
+            Role::Leader(leader) => leader.close(&mut self.common, reason),
             Role::Candidate(_) => self.common.outbox.withdraw_votes(),
             Role::PreCandidate(_) | Role::Halted => {}
         }
@@ -144,16 +144,16 @@ impl Raft {
     /// Handles a notification that a committed membership has removed this node. The driver may stop the node as a
     /// result, so only a member or the leader is trusted.
     pub(crate) fn on_removed(&mut self, from: NodeId, at: LogIndex) {
-        if !self.common.knows(from) && self.leader() != Some(from) {
+        if !self.common.is_known_member(from) && self.leader() != Some(from) {
             self.common.counters.invalid_messages += 1;
             return;
         }
         match &self.role {
             // A leader has the newest membership that can be committed, so it knows better or soon will.
             Role::Leader(_) | Role::Halted => {}
-            Role::Follower(_) => self.common.note_removal(at),
+            Role::Follower(_) => self.common.record_removal(at),
             Role::PreCandidate(_) | Role::Candidate(_) => {
-                self.common.note_removal(at);
+                self.common.record_removal(at);
                 self.become_follower(self.common.term(), None, ElectionTimer::Reset);
             }
         }

@@ -45,14 +45,14 @@ impl Leader {
                 self.append_membership(common, next);
                 self.change = Some(ticket);
             }
-            Err(why) => common.reject(ticket, Reject::Change(why)),
+            Err(reason) => common.reject(ticket, Reject::Change(reason)),
         }
     }
 
     /// Returns the membership for the first step of `change`, if the change is currently admissible.
     fn admit(&self, common: &Common, change: &MembershipChange) -> Result<Membership, ChangeError> {
         let (at, membership) = common.log.membership();
-        if common.commit < self.first_own {
+        if common.commit < self.term_start {
             return Err(ChangeError::TooEarly);
         }
         if at > common.commit || membership.is_joint() {
@@ -81,16 +81,16 @@ impl Leader {
 
     pub(super) fn append_membership(&mut self, common: &mut Common, next: Membership) {
         common.append_own(Body::Config(Arc::new(next)));
-        self.match_peers(common);
+        self.sync_peers(common);
     }
 
     /// Takes the next step of a change once the previous one is committed. Returns whether a new membership took
     /// effect.
-    pub(super) fn follow_membership(&mut self, common: &mut Common) -> bool {
-        if common.commit < self.first_own {
+    pub(super) fn advance_membership(&mut self, common: &mut Common) -> bool {
+        if common.commit < self.term_start {
             return false;
         }
-        self.note_commit(common);
+        self.sync_peers_on_commit(common);
         let (at, membership) = common.log.membership();
         let membership = Arc::clone(membership);
         if at > common.commit {
@@ -108,7 +108,7 @@ impl Leader {
                     common.reply(ticket, Outcome::Done);
                 }
                 if !membership.is_voter(common.id) {
-                    self.begin_to_leave(common);
+                    self.begin_step_down(common);
                 }
                 false
             }
@@ -116,23 +116,24 @@ impl Leader {
     }
 
     /// Syncs the peers if a newer membership has been committed since the last sync.
-    fn note_commit(&mut self, common: &mut Common) {
-        let settled = common.log.membership_at(common.commit).map_or(LogIndex(0), |(at, _)| at);
-        if settled > self.settled {
-            self.settled = settled;
-            self.match_peers(common);
+    fn sync_peers_on_commit(&mut self, common: &mut Common) {
+        let synced_membership =
+            common.log.membership_at(common.commit).map_or(LogIndex(0), |(at, _)| at);
+        if synced_membership > self.synced_membership {
+            self.synced_membership = synced_membership;
+            self.sync_peers(common);
         }
     }
 
     /// Updates the peers to match the memberships that may be effective. A node whose removal is committed is notified
     /// once; if that message is lost, it finds out when it requests a vote.
-    fn match_peers(&mut self, common: &mut Common) {
+    fn sync_peers(&mut self, common: &mut Common) {
         let wanted = replicated_to(common);
-        let (settled, term) = (self.settled, common.term());
+        let (synced_membership, term) = (self.synced_membership, common.term());
         self.peers.retain(|peer| {
             let stays = wanted.contains(&peer.id);
             if !stays {
-                common.outbox.send(peer.id, term, Message::Removed { at: settled });
+                common.outbox.send(peer.id, term, Message::Removed { at: synced_membership });
             }
             stays
         });

@@ -157,7 +157,7 @@ impl Raft {
     pub(crate) fn report_applied(&mut self, to: NodeId, id: Ticket) {
         if matches!(&self.role, Role::Follower(follower) if follower.follows(to)) {
             // A node that cannot be elected, or is stalled itself, must not attract a transfer.
-            let is_fit = self.may_stand() && !self.is_apply_stalled();
+            let is_fit = self.can_campaign() && !self.is_apply_stalled();
             let index = if is_fit { self.common.apply.applied } else { LogIndex(0) };
             self.common.outbox.send(to, self.common.term(), Message::ReadIndexReply { id, index });
         }

@@ -22,7 +22,7 @@ pub(super) struct Transfer {
     ticket: Option<Ticket>,
     /// The end of the log, beyond which nothing is appended.
     fence: LogIndex,
-    pub(super) give_up_at: Micros,
+    pub(super) deadline: Micros,
     /// True if `TimeoutNow` must be sent or resent.
     pub(super) is_due: bool,
     /// True once `TimeoutNow` has been sent.
@@ -47,7 +47,7 @@ impl Leader {
         }
         match self.successor(common, to) {
             Ok(to) => self.begin_transfer(common, to, Some(ticket)),
-            Err(why) => common.reject(ticket, Reject::Transfer(why)),
+            Err(reason) => common.reject(ticket, Reject::Transfer(reason)),
         }
     }
 
@@ -80,17 +80,17 @@ impl Leader {
     }
 
     pub(super) fn begin_transfer(&mut self, common: &Common, to: NodeId, ticket: Option<Ticket>) {
-        let give_up_at = common.now.after(common.transfer_timeout());
+        let deadline = common.now.after(common.transfer_timeout());
         let fence = common.log.last().index;
         self.transfer =
-            Some(Transfer { to, ticket, fence, give_up_at, is_due: true, is_sent: false });
+            Some(Transfer { to, ticket, fence, deadline, is_due: true, is_sent: false });
     }
 
     /// Starts transferring leadership and stepping down, because the committed membership excludes this node from the
     /// voters.
-    pub(super) fn begin_to_leave(&mut self, common: &Common) {
-        if self.leave_by.is_none() {
-            self.leave_by = Some(common.now.after(common.config.election_min));
+    pub(super) fn begin_step_down(&mut self, common: &Common) {
+        if self.step_down_by.is_none() {
+            self.step_down_by = Some(common.now.after(common.config.election_min));
         }
         if self.transfer.is_none()
             && let Ok(to) = self.successor(common, None)
@@ -102,8 +102,8 @@ impl Leader {
     /// Sends `TimeoutNow` once the target has the whole log. Returns whether this node has to step down now.
     #[must_use]
     pub(super) fn drive_transfer(&mut self, common: &mut Common) -> bool {
-        let is_late = self.leave_by.is_some_and(|at| at <= common.now);
-        let leaves = self.leave_by.is_some();
+        let is_late = self.step_down_by.is_some_and(|at| at <= common.now);
+        let is_stepping_down = self.step_down_by.is_some();
         let Some(transfer) = &mut self.transfer else { return is_late };
         let last = common.log.last();
         assert!(
@@ -114,21 +114,21 @@ impl Leader {
         );
         let peer = self.peers.iter().find(|peer| peer.id == transfer.to);
         let ready = peer.is_some_and(|peer| peer.matched == transfer.fence)
-            && (!leaves || common.commit == transfer.fence);
+            && (!is_stepping_down || common.commit == transfer.fence);
         if ready && transfer.is_due {
             transfer.is_due = false;
             transfer.is_sent = true;
             self.has_sent_timeout_now = true;
             common.outbox.send(transfer.to, common.term(), Message::TimeoutNow { at: last });
         }
-        is_late || (leaves && transfer.is_sent)
+        is_late || (is_stepping_down && transfer.is_sent)
     }
 
     /// Aborts a transfer that has timed out.
     pub(super) fn expire_transfer(&mut self, common: &mut Common) {
         let now = common.now;
         if let Some(Transfer { to, ticket, .. }) =
-            self.transfer.take_if(|transfer| transfer.give_up_at <= now)
+            self.transfer.take_if(|transfer| transfer.deadline <= now)
             && let Some(ticket) = ticket
         {
             common.reject(ticket, Reject::Transfer(TransferError::TimedOut(to)));
@@ -136,14 +136,14 @@ impl Leader {
     }
 
     /// Completes the transfer when the role ends. It has succeeded if `TimeoutNow` was sent and the term has increased.
-    pub(super) fn close_transfer(&mut self, common: &mut Common, why: Reject) {
+    pub(super) fn close_transfer(&mut self, common: &mut Common, reason: Reject) {
         let is_deposed = self.term < common.term();
         let Some(Transfer { to, ticket: Some(ticket), is_sent, .. }) = self.transfer.take() else {
             return;
         };
-        if why == Reject::Halted {
-            common.reject(ticket, why);
-        } else if is_sent && (is_deposed || self.leave_by.is_some()) {
+        if reason == Reject::Halted {
+            common.reject(ticket, reason);
+        } else if is_sent && (is_deposed || self.step_down_by.is_some()) {
             common.reply(ticket, Outcome::Done);
         } else {
             common.reject(ticket, Reject::Transfer(TransferError::Interrupted(to)));
@@ -159,7 +159,7 @@ impl Raft {
             Role::PreCandidate(_) | Role::Candidate(_) | Role::Leader(_) | Role::Halted => false,
         };
         // Without the leader's whole log, this node might lose the election.
-        if led_by_sender && self.may_stand() && self.common.log.last() == at {
+        if led_by_sender && self.can_campaign() && self.common.log.last() == at {
             // The leader releases this node from its promise.
             self.common.promise = None;
             self.start_election(VoteKind::Transfer);

@@ -27,7 +27,7 @@ impl Raft {
         if asked < own {
             // Without this response, a group with the higher term and a group with the longer log would reject each
             // other forever.
-            self.answer_vote(from, kind, asked, false);
+            self.reply_to_vote(from, kind, asked, false);
             return;
         }
         let has_leader = self.is_sticky(from) || self.common.has_promised_another(from);
@@ -35,13 +35,13 @@ impl Raft {
         if has_leader && !is_successor {
             return;
         }
-        let up_to_date = last >= self.common.had_at_most();
+        let up_to_date = last >= self.common.last_pos_upper_bound();
         match kind {
             VoteKind::Pre => {
                 let free = asked > own || self.may_vote_for(from);
                 // A delayed grant would disrupt the election that has finished meanwhile. The request is retried.
                 if self.common.can_vote_promptly() {
-                    self.answer_vote(from, kind, asked, free && up_to_date);
+                    self.reply_to_vote(from, kind, asked, free && up_to_date);
                 }
             }
             VoteKind::Real | VoteKind::Transfer => {
@@ -59,7 +59,7 @@ impl Raft {
                         self.become_follower(asked, None, ElectionTimer::Reset);
                     }
                 }
-                self.answer_vote(from, kind, asked, granted);
+                self.reply_to_vote(from, kind, asked, granted);
             }
         }
     }
@@ -84,7 +84,7 @@ impl Raft {
         self.common.ballot.voted_for.is_none_or(|voted| voted == candidate)
     }
 
-    fn answer_vote(&mut self, to: NodeId, kind: VoteKind, asked: Term, granted: bool) {
+    fn reply_to_vote(&mut self, to: NodeId, kind: VoteKind, asked: Term, granted: bool) {
         let term = self.common.term();
         self.common.outbox.send_after_ballot(to, term, Message::VoteReply { kind, granted, asked });
     }

@@ -52,21 +52,21 @@ pub(crate) struct Checks {
     /// The true time.
     pub(crate) now: Micros,
     /// Terms whose election was started by a leadership transfer.
-    handed_over: BTreeSet<Term>,
-    pub(crate) tally: Tally,
+    transfer_terms: BTreeSet<Term>,
+    pub(crate) coverage: Coverage,
 }
 
 /// Counts of the events that a run has covered.
 #[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Tally {
+pub(crate) struct Coverage {
     pub(crate) terms_led: usize,
     pub(crate) committed: usize,
-    pub(crate) cuts: usize,
+    pub(crate) truncations: usize,
     pub(crate) loads: usize,
     pub(crate) applied: usize,
     pub(crate) unknown: usize,
     pub(crate) reads: usize,
-    pub(crate) refused: usize,
+    pub(crate) rejected: usize,
     pub(crate) crashed: usize,
     /// Successful membership changes and transfers.
     pub(crate) done: usize,
@@ -84,16 +84,16 @@ pub(crate) struct Tally {
     pub(crate) by_lease: usize,
 }
 
-impl Tally {
+impl Coverage {
     pub(crate) fn add(&mut self, other: Self) {
         self.terms_led += other.terms_led;
         self.committed += other.committed;
-        self.cuts += other.cuts;
+        self.truncations += other.truncations;
         self.loads += other.loads;
         self.applied += other.applied;
         self.unknown += other.unknown;
         self.reads += other.reads;
-        self.refused += other.refused;
+        self.rejected += other.rejected;
         self.crashed += other.crashed;
         self.done += other.done;
         self.joint += other.joint;
@@ -134,14 +134,14 @@ impl Checks {
             "I19: the snapshot at {:?} differs from the committed entries",
             meta.pos
         );
-        let brought = content.iter().rev().find_map(|entry| match &entry.body {
+        let found = content.iter().rev().find_map(|entry| match &entry.body {
             Body::Config(membership) => Some((entry.pos.index, membership)),
             Body::Noop | Body::Command(_) => None,
         });
-        let says = (meta.membership_at, &meta.membership);
+        let recorded = (meta.membership_at, &meta.membership);
         assert!(
-            brought.map_or(says.0 == LogIndex(0), |brought| brought == says),
-            "I14: the snapshot at {:?} records {says:?}, but its entries contain {brought:?}",
+            found.map_or(recorded.0 == LogIndex(0), |found| found == recorded),
+            "I14: the snapshot at {:?} records {recorded:?}, but its entries contain {found:?}",
             meta.pos
         );
     }
@@ -176,13 +176,13 @@ impl Checks {
         let known = self.pending.remove(&ticket).is_some();
         assert!(known, "I26: {ticket:?} completes a second time, with {end:?}");
         match end {
-            End::Applied => self.tally.applied += 1,
-            End::Ready(_) => self.tally.reads += 1,
-            End::Reply(Outcome::Unknown) => self.tally.unknown += 1,
-            End::Reply(Outcome::Rejected(_)) => self.tally.refused += 1,
-            End::Reply(Outcome::Done) => self.tally.done += 1,
+            End::Applied => self.coverage.applied += 1,
+            End::Ready(_) => self.coverage.reads += 1,
+            End::Reply(Outcome::Unknown) => self.coverage.unknown += 1,
+            End::Reply(Outcome::Rejected(_)) => self.coverage.rejected += 1,
+            End::Reply(Outcome::Done) => self.coverage.done += 1,
             End::Reply(Outcome::Appended { .. }) => {}
-            End::Crashed => self.tally.crashed += 1,
+            End::Crashed => self.coverage.crashed += 1,
         }
         self.outcomes.insert(ticket, end);
     }
@@ -192,7 +192,7 @@ impl Checks {
         let node = &nodes[slot(id)];
         match effect {
             Effect::Persist(op) => {
-                self.tally.cuts += usize::from(op.truncate_from.is_some());
+                self.coverage.truncations += usize::from(op.truncate_from.is_some());
                 let kept = op.truncate_from.map_or(node.written.len(), |from| at(from) - 1);
                 assert!(kept <= node.written.len(), "{id} truncates at {:?}", op.truncate_from);
                 let leads =
@@ -209,7 +209,7 @@ impl Checks {
             }
             Effect::Send(envelope) => self.on_send(nodes, id, envelope),
             Effect::Apply(entries) => {
-                let before = node.handed_over();
+                let before = node.dispatched();
                 assert!(
                     entries.first().map(|entry| entry.pos.index) == Some(before.next()),
                     "I21: {id} applies {:?} after {before}",
@@ -242,7 +242,7 @@ impl Checks {
                 );
                 let status = node.raft.as_ref().map(raft_core::Raft::status);
                 let by_lease = status.is_some_and(|status| status.lease_until.is_some());
-                self.tally.by_lease += usize::from(by_lease);
+                self.coverage.by_lease += usize::from(by_lease);
                 self.end(*ticket, End::Ready(*index));
             }
             Effect::Reply { ticket, outcome } => {
@@ -256,7 +256,7 @@ impl Checks {
                 }
             }
             Effect::FetchLog { lo, hi, .. } => {
-                self.tally.loads += 1;
+                self.coverage.loads += 1;
                 assert!(
                     lo <= hi && at(*hi) <= node.disk.log.len() && *lo > node.disk.base.index,
                     "{id} fetches {lo} to {hi}, its disk ends at {}",
@@ -264,7 +264,7 @@ impl Checks {
                 );
             }
             Effect::CompactLog { upto } => {
-                self.tally.compactions += 1;
+                self.coverage.compactions += 1;
                 let kept = LogIndex(node.state_durable as u64);
                 assert!(
                     upto.index <= kept
@@ -273,7 +273,7 @@ impl Checks {
                 );
             }
             Effect::InstallSnapshot { meta, .. } => {
-                self.tally.installed += 1;
+                self.coverage.installed += 1;
                 let staged = node.staged.as_deref().expect("an installed snapshot is staged");
                 assert!(
                     staged.last().map(|entry| entry.pos) == Some(meta.pos)
@@ -287,15 +287,15 @@ impl Checks {
                 assert!(
                     node.disk.base == *at
                         && *at >= LogPos::default()
-                        && node.handed_over() < at.index,
+                        && node.dispatched() < at.index,
                     "{id} adopts {at:?}, its log begins after {:?}",
                     node.disk.base
                 );
             }
-            Effect::DiscardSnapshot { .. } => self.tally.discarded += 1,
+            Effect::DiscardSnapshot { .. } => self.coverage.discarded += 1,
             Effect::Quarantine { quarantine, .. } => match quarantine {
-                Some(_) => self.tally.quarantined += 1,
-                None => self.tally.released += 1,
+                Some(_) => self.coverage.quarantined += 1,
+                None => self.coverage.released += 1,
             },
             Effect::FetchSnapshot { .. }
             | Effect::Role(_)
@@ -339,7 +339,7 @@ impl Checks {
             }
             Message::Vote { kind: kind @ (VoteKind::Real | VoteKind::Transfer), last } => {
                 if *kind == VoteKind::Transfer {
-                    self.handed_over.insert(envelope.term);
+                    self.transfer_terms.insert(envelope.term);
                 }
                 let disk = &node.disk;
                 let durable = disk.log.last().map_or(LogPos::default(), |entry| entry.pos);
@@ -413,7 +413,7 @@ impl Checks {
     }
 
     /// I17: checks that no lease from an earlier term holds while `term` has a leader.
-    fn nobody_relies_on_older_terms(&self, nodes: &[Node], term: Term) {
+    fn no_lease_from_older_terms(&self, nodes: &[Node], term: Term) {
         for node in nodes.iter().filter(|node| node.config.leases.is_some()) {
             let Some(status) = node.raft.as_ref().map(raft_core::Raft::status) else { continue };
             assert!(
@@ -516,12 +516,12 @@ impl Checks {
         );
 
         if status.role == RoleKind::Leader {
-            if self.handed_over.remove(&term) {
-                self.tally.transfers += 1;
+            if self.transfer_terms.remove(&term) {
+                self.coverage.transfers += 1;
             }
-            self.nobody_relies_on_older_terms(nodes, term);
+            self.no_lease_from_older_terms(nodes, term);
             let first = *self.leaders.entry(term).or_insert(id);
-            self.tally.terms_led = self.leaders.len();
+            self.coverage.terms_led = self.leaders.len();
             assert!(first == id, "I1: {first} and {id} lead in term {term}");
             assert!(
                 node.written.len() >= self.committed.len()
@@ -556,9 +556,9 @@ impl Checks {
                 assert!(before == entry, "I7: {id} commits {entry:?}, {before:?} was committed");
             } else {
                 self.committed.push(entry.clone());
-                self.tally.committed += 1;
+                self.coverage.committed += 1;
                 if let Body::Config(membership) = &entry.body {
-                    self.tally.joint += usize::from(membership.is_joint());
+                    self.coverage.joint += usize::from(membership.is_joint());
                 }
                 let holders = status.membership.quorum_value(|voter| {
                     let disk = &nodes[slot(voter)].disk;
@@ -579,12 +579,12 @@ impl Checks {
             );
         }
         if let Some(index) = node.removed {
-            let brought = self.committed.get(at(index) - 1).map(|entry| &entry.body);
+            let found = self.committed.get(at(index) - 1).map(|entry| &entry.body);
             let removes =
-                matches!(brought, Some(Body::Config(membership)) if membership.is_removed(id));
+                matches!(found, Some(Body::Config(membership)) if membership.is_removed(id));
             assert!(
                 removes,
-                "{id} is notified of its removal at {index}, but that entry is {brought:?}"
+                "{id} is notified of its removal at {index}, but that entry is {found:?}"
             );
         }
         for (own, committed) in node.state.iter().zip(&self.committed) {

@@ -13,7 +13,7 @@ use std::{
 };
 
 use bytes::Bytes;
-pub(crate) use checks::{Checks, End, Tally};
+pub(crate) use checks::{Checks, Coverage, End};
 use raft_core::{
     Body, Config, Effect, Effects, Entry, Envelope, FatalError, FetchFailed, FetchId, Input,
     LogIndex, LogPos, Membership, MembershipChange, Micros, NodeId, NodeInfo, PersistSeq,
@@ -112,7 +112,7 @@ impl Node {
     }
 
     /// Returns the last index dispatched to the state machine.
-    fn handed_over(&self) -> LogIndex {
+    fn dispatched(&self) -> LogIndex {
         self.to_apply.iter().fold(LogIndex(self.state.len() as u64), |at, job| match job {
             Job::Batch(entries) => LogIndex(at.0 + entries.len() as u64),
             Job::Adopt(snapshot) => snapshot.index,
@@ -137,7 +137,7 @@ pub(crate) struct Cluster {
     /// Directed links that drop all messages.
     pub(crate) cut: BTreeSet<(NodeId, NodeId)>,
     /// A filter for messages to drop on every link.
-    pub(crate) loses: fn(&Envelope) -> bool,
+    pub(crate) drop_if: fn(&Envelope) -> bool,
     pub(crate) now: Micros,
     config: Config,
     pub(crate) checks: Checks,
@@ -202,7 +202,7 @@ impl Cluster {
             nodes,
             network: VecDeque::new(),
             cut: BTreeSet::new(),
-            loses: |_| false,
+            drop_if: |_| false,
             now: Micros(1_000_000),
             config: config.clone(),
             checks: Checks::default(),
@@ -297,7 +297,7 @@ impl Cluster {
             }
             Effect::Send(envelope) => {
                 let is_cut = self.cut.contains(&(envelope.from, envelope.to));
-                if !is_cut && !(self.loses)(&envelope) {
+                if !is_cut && !(self.drop_if)(&envelope) {
                     self.network.push_back(envelope);
                 }
             }
