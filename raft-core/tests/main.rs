@@ -8,12 +8,12 @@ mod invariants;
 mod leases;
 mod membership;
 mod mutants;
+mod non_members;
 mod pitfalls;
 mod quarantine;
 mod reads;
-mod refusals;
+mod rejections;
 mod snapshots;
-mod strangers;
 mod transcripts;
 mod transfer;
 
