@@ -8,7 +8,7 @@
 //! | a log write | a quorum without the leader has the entries on disk | stop sending, so that the followers elect another leader |
 //! | apply | a voter has applied the entries | transfer leadership to that voter |
 //!
-//! To learn a follower's applied index, the leader sends it a [`Message::ReadIndex`]. Releases before 0.4.0 ignore that.
+//! The leader polls a follower's applied index with a [`Message::ReadIndex`], which releases before 0.4.0 ignore.
 
 use alloc::collections::BTreeMap;
 use core::time::Duration;
@@ -139,14 +139,14 @@ impl Leader {
 }
 
 impl Raft {
-    /// Makes this node transfer leadership when [apply is stalled](Self::is_apply_stalled) and another voter has applied
-    /// the same entries much faster. Off by default, since it requires the driver to report
+    /// Makes this node transfer leadership when [apply is stalled](Self::is_apply_stalled) and another voter has
+    /// applied the same entries much faster. Off by default, since it requires the driver to report
     /// [`Input::Applied`](crate::Input::Applied) promptly.
     pub const fn transfer_when_apply_stalls(&mut self) {
         self.common.transfers_when_apply_stalls = true;
     }
 
-    /// Returns whether committed entries have waited for longer than [`Config::persist_stall`] without any being applied.
+    /// Returns whether committed entries have waited longer than [`Config::persist_stall`] without any being applied.
     #[must_use]
     pub fn is_apply_stalled(&self) -> bool {
         let Common { apply, config, now, .. } = &self.common;
