@@ -1,28 +1,28 @@
-//! What the jobs under way hold: their input tables, and the key ranges they will write into a level.
+//! The resources that running jobs have claimed: their input tables, and the key ranges they will write in a level.
 //!
-//! Two jobs never share a table and never write overlapping ranges into one level below level 0. Either
-//! would let one of them bring back what the other has replaced.
+//! Two jobs never share a table, and never write overlapping ranges into the same level below level 0. Either would let
+//! one job resurrect data that the other has replaced.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::types::FileNumber;
 
-/// What one job holds.
+/// The tables and output range of one job.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Claim {
     pub(crate) partition: u8,
     pub(crate) tables: Vec<FileNumber>,
     pub(crate) output_level: usize,
-    /// The first and the last user key that the outputs may have.
+    /// The inclusive bounds of the user keys in the outputs.
     pub(crate) smallest: Vec<u8>,
     pub(crate) largest: Vec<u8>,
 }
 
-/// Names a job under way.
+/// The id of a running job.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(crate) struct ClaimId(u64);
 
-/// See the module.
+/// The claims of all running jobs.
 #[derive(Debug, Default)]
 pub(crate) struct Claims {
     running: BTreeMap<ClaimId, Claim>,
@@ -31,13 +31,13 @@ pub(crate) struct Claims {
 }
 
 impl Claims {
-    /// Whether a job under way reads the table.
+    /// Returns whether the table is an input of a running job.
     pub(crate) fn holds(&self, table: FileNumber) -> bool {
         self.tables.contains(&table)
     }
 
-    /// Whether a job under way will write into the range of a level. Level 0 takes overlapping runs, so no job is in
-    /// the way there.
+    /// Returns whether a running job will write into this range of a level. Always `false` for level 0, where runs may
+    /// overlap.
     pub(crate) fn writes(
         &self,
         partition: u8,
@@ -54,10 +54,10 @@ impl Claims {
         level > 0 && self.running.values().any(overlaps)
     }
 
-    /// Enters a job.
+    /// Registers a job.
     ///
     /// # Panics
-    /// If it conflicts with a job under way: the picker never chooses such a job.
+    /// Panics if the job conflicts with a running one. The picker never chooses such a job.
     pub(crate) fn take(&mut self, claim: Claim) -> ClaimId {
         let Claim { partition, output_level, .. } = claim;
         let shared = claim.tables.iter().find(|t| self.holds(**t));
@@ -73,7 +73,7 @@ impl Claims {
         id
     }
 
-    /// Ends a job, whose outputs are installed or removed.
+    /// Releases a job's claim after its outputs have been installed or removed.
     pub(crate) fn release(&mut self, id: ClaimId) {
         if let Some(claim) = self.running.remove(&id) {
             claim.tables.iter().for_each(|t| {
@@ -82,7 +82,7 @@ impl Claims {
         }
     }
 
-    /// Jobs under way.
+    /// Returns the number of running jobs.
     pub(crate) fn len(&self) -> usize {
         self.running.len()
     }

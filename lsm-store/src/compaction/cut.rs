@@ -1,57 +1,56 @@
-//! Where the outputs of a job end: in line with the tables they will be merged with next.
+//! Splits a job's output into tables that are aligned with the tables of the next level.
 //!
-//! An output that ends where a table of the level below ends spares the next compaction the rewrite of
-//! a table it would only touch (RocksDB measured a tenth less write amplification from this). So an
-//! output may end at such a boundary once it has half of its size, and waits for one up to double
-//! its size. It never overlaps more than [`GRANDPARENTS_MAX`] tables of that level, which bounds what the
-//! next compaction of it drags along.
+//! An output that ends at a table boundary of the next level saves the next compaction from rewriting a table that it
+//! would barely overlap (RocksDB measured 10 % less write amplification). An output may therefore end at such a
+//! boundary from half of its target size, and waits for one up to twice that size. It never overlaps more than
+//! [`GRANDPARENTS_MAX`] tables of that level, which bounds the size of its next compaction.
 //!
-//! Only keys decide, and sizes that follow from the entries: the same entries give the same cuts.
+//! Cuts depend only on the entries, so they are deterministic.
 
 use crate::iter::level::Tables;
 
 /// An output or moved table overlaps at most this many tables of the level below it.
 pub(crate) const GRANDPARENTS_MAX: usize = 10;
 
-/// An output may end at a boundary from this share of its size on, in hundredths …
+/// The percentage of the target size from which an output may end at a boundary.
 const ALIGN_PERCENT_MIN: u64 = 50;
-/// … and from so much more for each boundary it has passed: among small tables, alignment gains little …
+/// The increase of that percentage for each boundary crossed, since alignment gains little among small tables.
 const ALIGN_PERCENT_STEP: u64 = 5;
-/// … up to this.
+/// The limit of that increase.
 const ALIGN_PERCENT_MAX: u64 = 90;
-/// An output waits for a boundary up to this share of its size.
+/// The percentage of the target size at which an output ends even without a boundary.
 const SIZE_PERCENT_MAX: u64 = 200;
-/// Outputs into level 0 end at a boundary from this share on: the smaller the pieces, the less of the
-/// level below a later job has to take along. Not smaller, since each is a file.
+/// The percentage from which a level 0 output ends at a boundary. Smaller pieces pull less of the base level into a
+/// later job, but each piece costs a file.
 const PIECE_PERCENT_MIN: u64 = 12;
 
-/// Decides for the outputs of one job, key by key.
+/// Chooses the table boundaries for the output of one job, key by key.
 #[derive(Debug)]
 pub(crate) struct Cutter {
     table_bytes: u64,
-    /// Into level 0, where outputs only end early.
+    /// Set for level 0, where an output may end early but never exceeds the target size.
     pieces: bool,
     /// Tables of the level below, in order.
     boundaries: Tables,
-    /// The first that was not passed yet.
+    /// The index of the first boundary not yet crossed.
     at: usize,
-    /// Boundaries passed since the output began.
+    /// The number of boundaries crossed by the current output.
     passed: usize,
 }
 
 impl Cutter {
-    /// For outputs into a level above `below`.
+    /// Creates a cutter for the level above `below`.
     pub(crate) const fn aligned(table_bytes: u64, below: Tables) -> Self {
         Self { table_bytes, pieces: false, boundaries: below, at: 0, passed: 0 }
     }
 
-    /// For outputs into level 0, which is compacted into `base`.
+    /// Creates a cutter for level 0, which is compacted into `base`.
     pub(crate) const fn pieces(table_bytes: u64, base: Tables) -> Self {
         Self { table_bytes, pieces: true, boundaries: base, at: 0, passed: 0 }
     }
 
-    /// Whether the output, of `bytes` so far, ends before `key`. Keys rise from call to call; `bytes` is
-    /// `None` without an output.
+    /// Returns whether the current output, `bytes` long so far, should end before `key`. Keys must increase from call
+    /// to call. `bytes` is `None` if no output is open.
     pub(crate) fn ends_before(&mut self, key: &[u8], bytes: Option<u64>) -> bool {
         let before = self.at;
         while self
@@ -64,7 +63,7 @@ impl Cutter {
         self.ends(self.at - before, self.at < self.boundaries.len(), bytes)
     }
 
-    /// The rule: `crossed` boundaries were passed with the next key, and there are more `ahead` or not.
+    /// Decides on a cut, given that the next key crosses `crossed` boundaries and whether more lie `ahead`.
     fn ends(&mut self, crossed: usize, ahead: bool, bytes: Option<u64>) -> bool {
         let Some(bytes) = bytes else {
             self.passed = 0;

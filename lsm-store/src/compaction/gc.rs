@@ -1,33 +1,33 @@
-//! Which versions of a key may go: one pure rule for flushes and compactions.
+//! The garbage collection rule for versions of a key, shared by flushes and compactions.
 //!
-//! `bound` is the smaller of the retention floor and the oldest view in use, frozen when the job starts.
-//! Of one user key, from the newest version to the oldest:
-//! * above the bound: kept;
-//! * the newest at or below the bound: kept if it is a value; if it is a delete, kept unless nothing older
-//!   of the key can be anywhere outside the job, and the floor does not keep its deletes;
-//! * all older ones: dropped, since every permitted read finds a newer one first.
+//! `bound` is the minimum of the retention floor and the oldest open view, fixed when the job starts. The versions of a
+//! user key are handled from newest to oldest:
+//! * Versions above the bound are kept.
+//! * The newest version at or below the bound is kept if it is a value. A tombstone is dropped, unless an older version
+//!   may exist outside the job or the floor retains its tombstones.
+//! * All older versions are dropped, because every permitted read finds a newer one first.
 //!
-//! A sequence number is never changed and two versions are never made one.
+//! Sequence numbers are never changed, and versions are never combined.
 
 use crate::internal_key::Kind;
 
-/// What happens to one version.
+/// The decision for one version.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Fate {
     Keep,
     /// A newer version at or below the bound hides it from every permitted read.
     Shadowed,
-    /// A delete with nothing left to hide.
+    /// A tombstone with nothing left to hide.
     SpentDelete,
 }
 
-/// Decides for the versions of one user key, newest first; a new one for each key.
+/// Decides on the versions of one user key, newest first. Each key needs a new instance.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyFate {
     bound: u64,
-    /// The sequence number whose deletes are never spent.
+    /// The sequence number whose tombstones are always kept.
     kept_deletes: Option<u64>,
-    /// Whether a version at or below the bound was met.
+    /// Set once a version at or below the bound has been seen.
     found: bool,
 }
 
@@ -36,7 +36,7 @@ impl KeyFate {
         Self { bound, kept_deletes: None, found: false }
     }
 
-    /// Keeps a delete with this sequence number even if it hides nothing.
+    /// Keeps tombstones with this sequence number even if they hide nothing.
     pub(crate) const fn keeping_deletes_at(self, kept_deletes: Option<u64>) -> Self {
         Self { kept_deletes, ..self }
     }
@@ -45,8 +45,8 @@ impl KeyFate {
         self.bound
     }
 
-    /// Decides for the next older version. `older_elsewhere` says whether an older version may be in a
-    /// source that is not part of the job; it is asked for deletes only.
+    /// Decides on the next older version. `older_elsewhere` returns whether an older version may exist outside the job;
+    /// it is called only for tombstones.
     pub(crate) fn next(
         &mut self,
         sequence: u64,
@@ -76,7 +76,7 @@ mod tests {
 
     type Versions = Vec<(u64, Kind)>;
 
-    /// What a read at `at` finds among versions, newest first.
+    /// Returns the version that a read at `at` finds. `versions` is sorted newest first.
     fn read(versions: &[(u64, Kind)], at: u64) -> Option<u64> {
         let newest = versions.iter().find(|v| v.0 <= at)?;
         (newest.1 == Kind::Value).then_some(newest.0)
@@ -105,7 +105,7 @@ mod tests {
         fn no_permitted_read_changes_whatever_lies_below_the_job(
             all in versions(), split in 0..13_usize, bound in 0..45_u64,
         ) {
-            // The job has the newer part; the older part stays where it is.
+            // The job gets the newer versions; the older ones stay below it.
             let (inputs, below) = all.split_at(split.min(all.len()));
             let kept = survivors(inputs, bound, !below.is_empty());
             let after: Versions = kept.iter().chain(below).copied().collect();

@@ -5,20 +5,20 @@ use crate::compaction::picker::{Inputs, Method, Pick, PickOptions, Picker, targe
 use crate::compaction::shape::{Shape, TableInfo};
 use crate::options::LEVELS;
 
-/// A job takes about this many full tables, which bounds the disk space it needs besides its inputs.
+/// The approximate size limit of a job in full tables, which bounds its temporary disk space.
 const TABLES_MAX: u64 = 16;
 
-/// What is to be done next.
+/// The next step of a manual compaction.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Manual {
     Job(Pick),
-    /// A job under way is in the way.
+    /// The next job conflicts with a running job or a quarantined table.
     Blocked,
-    /// Nothing: all of the range is in the last level, without anything that may go.
+    /// The whole range is in the last level and has no garbage.
     Done,
 }
 
-/// A key range with both its ends; `None` is without an end.
+/// An inclusive key range. `None` means unbounded.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct KeyRange<'r> {
     pub(crate) smallest: Option<&'r [u8]>,
@@ -32,7 +32,7 @@ impl KeyRange<'_> {
     }
 }
 
-/// The next job of a partition that brings `range` further down.
+/// Returns the next job that moves `range` towards the last level.
 pub(crate) fn next(
     shape: &Shape<'_>,
     options: &PickOptions,
@@ -51,7 +51,7 @@ pub(crate) fn next(
     }
 }
 
-/// Of level 0 what touches the range, with everything older below it.
+/// Picks the level 0 tables that overlap the range, and all older tables that they overlap.
 fn level0(picker: &Picker<'_, '_>, range: KeyRange<'_>) -> Option<Option<Pick>> {
     let touched = || {
         let tables = picker.shape.runs.iter().flat_map(|r| &r.tables);
@@ -64,7 +64,7 @@ fn level0(picker: &Picker<'_, '_>, range: KeyRange<'_>) -> Option<Option<Pick>> 
     if inputs.bytes() <= most(picker) {
         return Some(picker.settle(inputs, LEVELS - 1, Method::Merge));
     }
-    // Too much at once: one level at first.
+    // Too large for one job, so compact only into the base level for now.
     let (base, _) = targets(&picker.shape.sizes(|_| true), picker.options);
     let mut inputs = picker.level0_closure(smallest, largest);
     let (smallest, largest) = (inputs.smallest, inputs.largest);
@@ -72,7 +72,7 @@ fn level0(picker: &Picker<'_, '_>, range: KeyRange<'_>) -> Option<Option<Pick>> 
     Some(picker.settle(inputs, base, Method::Merge))
 }
 
-/// The first tables of a level that touch the range, with everything below them.
+/// Picks the first tables of a level that overlap the range, and all tables below them.
 fn downward(picker: &Picker<'_, '_>, level: usize, range: KeyRange<'_>) -> Option<Option<Pick>> {
     let tables = picker.shape.level(level);
     let from = tables.iter().position(|t| range.touches(t))?;
@@ -95,7 +95,7 @@ fn downward(picker: &Picker<'_, '_>, level: usize, range: KeyRange<'_>) -> Optio
     Some(picker.settle(inputs, LEVELS - 1, method))
 }
 
-/// The first tables of the last level that have something to drop.
+/// Picks the first tables of the last level that contain garbage.
 fn in_place(picker: &Picker<'_, '_>, range: KeyRange<'_>) -> Option<Option<Pick>> {
     let last = LEVELS - 1;
     let worth = |t: &&TableInfo<'_>| range.touches(t) && t.garbage > 0;
@@ -140,7 +140,7 @@ mod tests {
     };
     const LAST: usize = LEVELS - 1;
 
-    /// Tables of full size beside each other, numbered from `first` on.
+    /// Returns adjacent full-size tables, numbered from `first`.
     fn tables(first: u64, count: u64, garbage: u64) -> Vec<TableInfo<'static>> {
         let key = |n: u64| -> &'static [u8] { n.to_be_bytes().to_vec().leak() };
         let table = |n: u64| TableInfo {
@@ -163,7 +163,7 @@ mod tests {
         Shape { runs: Vec::new(), levels }
     }
 
-    /// The first job for all keys.
+    /// Returns the first job for the whole key space.
     fn job(shape: &Shape<'_>) -> Pick {
         job_of(shape, KeyRange { smallest: None, largest: None })
     }

@@ -1,4 +1,4 @@
-//! Executes a flush or compaction: entries in, tables out, nothing lost in between.
+//! Executes a flush or compaction: merges entries into tables and verifies that none was lost.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use crate::sstable::{TableMeta, entry_digest};
 use crate::types::FileNumber;
 use crate::vfs::VfsFile;
 
-/// What an entry costs besides its key and value.
+/// The per-entry overhead in addition to key and value.
 const ENTRY_BYTES: u64 = 8;
 
 /// A fresh file for an output table.
@@ -29,13 +29,13 @@ pub(crate) struct OutputFile {
     pub(crate) file: Arc<dyn VfsFile>,
 }
 
-/// What a merge is to do.
+/// The parameters of a merge.
 #[derive(Debug)]
 pub(crate) struct MergeSpec {
     pub(crate) partition: u8,
-    /// See [`crate::compaction::gc`]; frozen.
+    /// The retention bound, fixed for the job. See [`crate::compaction::gc`].
     pub(crate) bound: u64,
-    /// The floor, if the deletes with that sequence number are kept.
+    /// The retention floor, if tombstones with that sequence number are kept.
     pub(crate) kept_deletes: Option<u64>,
     pub(crate) layout: TableLayout,
     pub(crate) cutter: Cutter,
@@ -48,8 +48,7 @@ impl MergeSpec {
     }
 }
 
-/// Where versions of a key may be that are older than all of a job's and not part of it: lists of
-/// tables, each in order and without overlap.
+/// The tables outside a job that may hold older versions of its keys. Each list is sorted and free of overlaps.
 #[derive(Debug)]
 pub(crate) struct Older(pub(crate) Vec<Tables>);
 
@@ -59,7 +58,7 @@ impl Older {
     }
 }
 
-/// Entries and the sum of their digests.
+/// An entry count and the sum of the entries' digests.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Tally {
     pub(crate) entries: u64,
@@ -73,7 +72,7 @@ impl Tally {
     }
 }
 
-/// What a merge did.
+/// The result of a merge.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Merged {
     pub(crate) outputs: Vec<TableMeta>,
@@ -82,18 +81,17 @@ pub(crate) struct Merged {
     pub(crate) spent_deletes: u64,
 }
 
-/// A merge under way. It advances step by step, so that its driver can do something in between: wait for the rate
-/// limit, or give up.
+/// A merge in progress. It advances in steps, so that the caller can apply a rate limit or cancel it.
 #[derive(Debug)]
 pub(crate) struct Merge {
     input: MergeIter,
     spec: MergeSpec,
-    /// The user key after which it begins.
+    /// The user key after which the merge starts.
     after: Option<Vec<u8>>,
     /// Set if the input is one table that is rewritten for its garbage.
     neighbours: Option<Neighbours>,
     started: bool,
-    /// The user key that `fate` decides about.
+    /// The user key that `fate` applies to.
     key: Option<Vec<u8>>,
     fate: KeyFate,
     output: Option<TableBuilder>,
@@ -104,7 +102,7 @@ pub(crate) struct Merge {
 }
 
 impl Merged {
-    /// Adds what the merge of the keys after these did.
+    /// Appends the result of merging the next key range.
     pub(crate) fn append(&mut self, next: Self) {
         self.outputs.extend(next.outputs);
         self.read.add(next.read.entries, next.read.digest);
@@ -131,7 +129,7 @@ impl Merge {
         }
     }
 
-    /// Begins after a user key. Where it ends is given by the bounds of the input.
+    /// Starts the merge after a user key. The bounds of the input determine where it ends.
     pub(crate) fn beginning_after(mut self, key: Option<Vec<u8>>) -> Self {
         self.after = key;
         self
@@ -143,15 +141,15 @@ impl Merge {
         self
     }
 
-    /// Goes on until at least `budget` bytes of entries were read, or to the end. Outputs are made by
-    /// `create`. Returns what was done, once all is.
+    /// Merges until at least `budget` bytes of entries have been read or the input ends, calling `create` for each
+    /// output file. Returns the result once the merge is complete.
     ///
     /// # Errors
-    /// Whatever reading or writing gives; `Corruption` if keys do not rise. The merge is then over, and the
-    /// tables made so far are the caller's to remove.
+    /// Any read or write error, or `Corruption` if the keys are out of order. The merge cannot continue, and the caller
+    /// must remove the tables created so far.
     ///
     /// # Panics
-    /// If what was read is not what was written plus what was dropped: installing such tables would lose
+    /// Panics if the entries read differ from those written plus those dropped, since installing the outputs would lose
     /// data.
     pub(crate) fn step(
         &mut self,
@@ -187,14 +185,14 @@ impl Merge {
         Ok(Some(std::mem::take(&mut self.merged)))
     }
 
-    /// Entries read so far, and about how many bytes the tables written so far have.
+    /// Returns the number of entries read and the approximate number of bytes written so far.
     pub(crate) fn progress(&self) -> (u64, u64) {
         let finished: u64 = self.merged.outputs.iter().map(|meta| meta.len).sum();
         let growing = self.output.as_ref().map_or(0, TableBuilder::estimated_bytes);
         (self.merged.read.entries, finished + growing)
     }
 
-    /// Keeps or drops the entry the input is at.
+    /// Keeps or drops the current input entry.
     fn entry(&mut self, create: &mut dyn FnMut() -> Result<OutputFile>) -> Result<()> {
         let (sequence, kind) = (self.input.sequence(), self.input.kind());
         if self.key.as_deref() != Some(self.input.key()) {
@@ -202,7 +200,7 @@ impl Merge {
             changed.clear();
             changed.extend_from_slice(self.input.key());
             self.fate = self.spec.rule();
-            // Cut only here: versions of a user key stay in one table.
+            // Cut only between user keys, so that all versions of a key stay in one table.
             let bytes = self.output.as_ref().map(TableBuilder::estimated_bytes);
             if self.spec.cutter.ends_before(self.input.key(), bytes)
                 && let Some(full) = self.output.take()

@@ -1,17 +1,16 @@
 //! Flushes and compactions: moving entries from memtables into level 0 and from level to level.
 //!
-//! What to do is chosen by pure functions from the [`shape`] of a partition ([`picker`], [`manual`]), what
-//! may be dropped by another ([`gc`]), where outputs end by a third ([`cut`]); they are tested alone and,
-//! in a partition in miniature, together. [`merge`] executes: it reads every input entry, keeps or drops
-//! it, writes tables, and checks that what it read equals what it wrote plus what it dropped, in count and
-//! in digest.
+//! Pure functions choose a job from the [`shape`] of a partition ([`picker`], [`manual`]), decide which versions to
+//! drop ([`gc`]) and split the output into tables ([`cut`]). They are tested individually, and together on a simulated
+//! partition. [`merge`] executes a job: it keeps or drops each input entry, writes tables, and checks by count and
+//! digest that the entries read equal those written plus those dropped.
 //!
 //! Invariants:
-//! 1. Any error of an input aborts the job and removes its outputs; nothing is skipped, nothing partly installed.
-//! 2. The retention bound of a job is frozen when it starts.
-//! 3. Outputs never split a user key over two tables.
-//! 4. Jobs that run beside each other share no table and write no overlapping ranges into one level
-//!    ([`claims`]); a flush may run beside them all, since it only adds to level 0.
+//! 1. Any input error aborts the job and removes its outputs. Nothing is skipped or partially installed.
+//! 2. The retention bound of a job is fixed when the job starts.
+//! 3. A user key is never split across two output tables.
+//! 4. Concurrent jobs share no table and never write overlapping ranges into the same level ([`claims`]). A flush can
+//!    run alongside any job, because it only adds to level 0.
 
 pub(crate) mod claims;
 pub(crate) mod cut;

@@ -1,25 +1,28 @@
-//! Chooses what to compact: pure functions from the shape of a partition and the jobs under way to a
-//! [`Pick`] that conflicts with none of them.
+//! Chooses what to compact. Pure functions map the shape of a partition and the running jobs to a [`Pick`] that
+//! conflicts with none of them.
 //!
-//! Leveled with dynamic targets: the last level's target is its own size, each level above a tenth of the
-//! one below, down to the base level, which level 0 is compacted into. So about a ninth of the data is
-//! above the last level, and space amplification stays near 1.1. Level 0's size never enters a target, so
-//! neither targets nor debt swing when it drains.
+//! Compaction is leveled, with dynamic targets. The last level's target is its own size, and each level above gets a
+//! tenth of the one below, up to the base level, into which level 0 is compacted. About a ninth of the data is thus
+//! above the last level, and space amplification stays near 1.1. Targets ignore the size of level 0, so neither targets
+//! nor debt fluctuate when it drains.
 //!
-//! Order of choice: the level with the highest score (level 0 by the depth of its overlaps, others by size
-//! over target; tables that a job has already do not count; level 0 before all others once it is twice as deep as its
-//! trigger, because writers stop at its depth and at no other level's size), then tables whose garbage is worth a
-//! rewrite, then tables dense with deletes, which make scans slow, then stale rests at the bottom.
+//! Candidates, in order of priority:
+//! 1. The level with the highest score: overlap depth for level 0, size over target for the others. Claimed tables do
+//!    not count. Level 0 goes first once its depth is twice the trigger, because it is the only level that can stop
+//!    writers.
+//! 2. Tables with enough garbage to justify a rewrite.
+//! 3. Tables dense with tombstones, which slow down scans.
+//! 4. Leftover garbage in bottommost tables.
 //!
-//! A job restricts itself to a column of level 0: the tables that are deepest at one key, with all that is older
-//! below them. Where the deepest column is held by another job or by damage, the next one is taken; what piles up
-//! over damage merges within level 0, so that its depth grows with the logarithm of what is written there.
+//! A level 0 job takes one column: the tables that overlap at the deepest key, and all older tables that they overlap.
+//! If that column is blocked by another job or a damaged table, the next one is taken. Runs that accumulate above a
+//! damaged table are merged within level 0, so the depth grows only logarithmically with the data written.
 //!
 //! Invariants of every pick:
-//! 1. For each table it takes, it takes everything older that overlaps it above or in the output level:
-//!    newer versions of a key never end up below older ones.
-//! 2. What it takes of a level is contiguous there, so outputs fit between what stays.
-//! 3. It progresses: entries go down, or runs become fewer, or garbage goes. So picking ends.
+//! 1. For each input table, it includes every older overlapping table in or above the output level, so newer versions
+//!    of a key never end up below older ones.
+//! 2. Its inputs are contiguous within each level, so the outputs fit between the remaining tables.
+//! 3. It makes progress by moving entries down, reducing the number of runs or dropping garbage, so picking terminates.
 
 use crate::compaction::claims::{Claim, Claims};
 use crate::compaction::cut::GRANDPARENTS_MAX;
@@ -27,44 +30,44 @@ use crate::compaction::shape::{Shape, TableInfo, columns, overlapping};
 use crate::options::LEVELS;
 use crate::types::FileNumber;
 
-/// Scores are in thousandths: at this one a level is due.
+/// The score at which a level is due for compaction. Scores are in thousandths.
 const SCORE_DUE: u64 = 1000;
-/// From this one on level 0 is due before all others, and not to be held up by damage.
+/// The score from which level 0 takes priority over all other levels and must not wait for a damaged table.
 const SCORE_URGENT: u64 = 2 * SCORE_DUE;
 
-/// Runs count half: many that do not overlap slow down scans, but not lookups.
+/// The number of runs that count as one unit of depth. Disjoint runs slow down scans, but not lookups.
 const RUNS_PER_DEPTH: usize = 2;
 
-/// Runs whose entries take so many bytes on average do not count, up to so many: they cost a read little beside the value,
-/// while a merge writes much for few keys.
+/// Up to `LARGE_RUNS_FREE` runs with at least this average entry size do not count towards the depth. They add little
+/// to the cost of reading such a value, while merging them writes many bytes for few keys.
 const LARGE_ENTRY_BYTES: u64 = 4096;
 const LARGE_RUNS_FREE: usize = 8;
 
-/// A table is rewritten in its place when at least one entry in so many is garbage …
+/// A table is rewritten in place when at least one in this many entries is garbage.
 const GARBAGE_DIVISOR: u64 = 4;
-/// … or, with nothing else to do, one in so many at the bottom. With less, only deletes side by side count.
+/// The same threshold for bottommost tables when no other job is due. Below it, only dense tombstones count.
 pub(crate) const LEFTOVER_DIVISOR: u64 = 16;
 
-/// A merge within level 0 takes the next older run if it is at most so many times what it has.
+/// A merge within level 0 adds the next older run if that run is at most this many times the size of its inputs.
 const INTRA_GROWTH: u64 = 2;
-/// … and stops at so many tables' worth of bytes.
+/// The size limit of a merge within level 0, in full tables.
 const INTRA_TABLES_MAX: u64 = 8;
 
-/// What decides besides the shape.
+/// The options that affect picking.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct PickOptions {
     pub(crate) l0_trigger: usize,
     pub(crate) level_ratio: u64,
     pub(crate) base_level_bytes: u64,
     pub(crate) table_bytes: u64,
-    /// First level whose tables are compressed; `LEVELS` if none is.
+    /// The first level whose tables are compressed, or `LEVELS` if none is.
     pub(crate) compressed_from: usize,
 }
 
-/// How the outputs come about.
+/// The way a job produces its outputs.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Method {
-    /// The inputs move as they are.
+    /// The inputs are moved without a rewrite.
     Move,
     /// The inputs are merged into a level below level 0.
     Merge,
@@ -72,10 +75,10 @@ pub(crate) enum Method {
     Level0 { epoch: u64 },
 }
 
-/// A job: tables per level, and the level they go to.
+/// A compaction job: the input tables by level, and the output level.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Pick {
-    /// From the newest level to the oldest; none is empty.
+    /// Ordered from the newest level to the oldest. No list is empty.
     pub(crate) inputs: Vec<(usize, Vec<FileNumber>)>,
     pub(crate) output_level: usize,
     pub(crate) method: Method,
@@ -102,8 +105,8 @@ impl Pick {
     }
 }
 
-/// Target sizes per level and the level that level 0 goes to. Levels above it that still have tables (the
-/// store shrank) have the target 0 and drain.
+/// Returns the base level, into which level 0 is compacted, and the target size of each level. Upper levels that still
+/// hold tables after the store has shrunk get a target of 0 and drain.
 pub(crate) fn targets(sizes: &[u64; LEVELS], options: &PickOptions) -> (usize, [u64; LEVELS]) {
     let last = LEVELS - 1;
     let mut targets = [0; LEVELS];
@@ -124,8 +127,8 @@ pub(crate) fn targets(sizes: &[u64; LEVELS], options: &PickOptions) -> (usize, [
     (base.min(first_used), targets)
 }
 
-/// How deep level 0 is: the most of its tables that overlap at one key; many runs side by side count, too. Less what is
-/// [`free_of_charge`].
+/// Returns the depth of level 0: the maximum number of tables that overlap at one key, or the equivalent in disjoint
+/// runs, minus the `free` allowance from [`free_of_charge`].
 pub(crate) fn depth<'a>(
     tables: impl Iterator<Item = (&'a [u8], &'a [u8])>,
     runs: usize,
@@ -135,14 +138,14 @@ pub(crate) fn depth<'a>(
     deepest.max(runs / RUNS_PER_DEPTH).saturating_sub(free)
 }
 
-/// How much of the depth of level 0 does not count, by the bytes and entries of its tables.
+/// Returns how much of the depth of level 0 is exempt, given the bytes and entry counts of its tables.
 pub(crate) fn free_of_charge(tables: impl Iterator<Item = (u64, u64)>) -> usize {
     let are_large = |(bytes, entries): &(u64, u64)| *bytes >= entries * LARGE_ENTRY_BYTES;
     tables.filter(are_large).take(LARGE_RUNS_FREE).count()
 }
 
-/// Bytes that jobs would have to write until nothing is due: of level 0 once, and of the excess of each
-/// level with what it overlaps below.
+/// Estimates the bytes to write until no compaction is due: level 0 once, plus each level's excess and the data that it
+/// overlaps in the next level.
 pub(crate) fn debt(sizes: &[u64; LEVELS], options: &PickOptions) -> u64 {
     let (base, targets) = targets(sizes, options);
     let mut debt = sizes[0];
@@ -154,7 +157,7 @@ pub(crate) fn debt(sizes: &[u64; LEVELS], options: &PickOptions) -> u64 {
     debt
 }
 
-/// The next job of a partition that is due and conflicts with none under way.
+/// Returns the next due job of a partition that conflicts with no running job.
 pub(crate) fn pick(
     shape: &Shape<'_>,
     options: &PickOptions,
@@ -183,7 +186,7 @@ pub(crate) fn pick(
         .or_else(|| picker.leftover_job())
 }
 
-/// Whether a level may be due, by sizes per level and the depth of level 0, of which jobs may have some already.
+/// Returns whether a level may be due, judging only by level sizes and the depth of level 0. Claims are ignored.
 pub(crate) fn may_be_due(sizes: &[u64; LEVELS], depth: usize, options: &PickOptions) -> bool {
     let (base, targets) = targets(sizes, options);
     let over = |(size, target): (&u64, &u64)| score(*size, *target) > SCORE_DUE;
@@ -212,7 +215,7 @@ impl<'s, 'a> Inputs<'s, 'a> {
         Self { levels: Vec::new(), smallest, largest }
     }
 
-    /// Takes tables of a level, which widen the range.
+    /// Adds tables of a level and widens the range to cover them.
     pub(crate) fn take(
         &mut self,
         level: usize,
@@ -252,7 +255,7 @@ impl<'s, 'a> Inputs<'s, 'a> {
     }
 }
 
-/// What all choices look at.
+/// The context shared by all picking strategies.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Picker<'s, 'a> {
     pub(crate) shape: &'s Shape<'a>,
@@ -266,7 +269,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         !table.quarantined && !self.claims.holds(table.number)
     }
 
-    /// How urgent level 0 is, and where: depths and keys, the deepest first.
+    /// Returns the score of level 0 and its columns as (depth, key), deepest first.
     fn level0_score(&self) -> (u64, Vec<(usize, &'a [u8])>) {
         let free = |run: &'s crate::compaction::shape::RunInfo<'a>| {
             run.tables.iter().filter(|t| self.free(t))
@@ -286,8 +289,8 @@ impl<'s, 'a> Picker<'s, 'a> {
         score(depth as u64, self.options.l0_trigger as u64)
     }
 
-    /// The tables of level 0 that have to go together, if those over `smallest` to `largest` go: under each
-    /// table, everything older it overlaps.
+    /// Returns the level 0 tables that overlap `smallest..=largest` and, transitively, all older tables that they
+    /// overlap.
     pub(crate) fn level0_closure(&self, smallest: &'a [u8], largest: &'a [u8]) -> Inputs<'s, 'a> {
         let mut inputs = Inputs::new(smallest, largest);
         for run in &self.shape.runs {
@@ -297,7 +300,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         inputs
     }
 
-    /// Checks a job against those under way.
+    /// Turns the inputs into a pick, unless they are empty, quarantined or in conflict with a running job.
     pub(crate) fn settle(
         &self,
         inputs: Inputs<'s, 'a>,
@@ -311,9 +314,9 @@ impl<'s, 'a> Picker<'s, 'a> {
             .then(|| inputs.into_pick(output_level, method))
     }
 
-    /// A column of level 0 into the base level: the deepest that nothing is in the way of. Neighbouring runs into
-    /// one if there is none, if it would rewrite far more of the base level than it brings, or if damage is in the
-    /// way of a deeper one that has become urgent.
+    /// Picks the deepest unblocked column of level 0 for the base level. Merges adjacent runs within level 0 instead if
+    /// there is no such column, if the job would rewrite far more of the base level than it adds, or if a damaged table
+    /// blocks a deeper column that has become urgent.
     fn level0_job(&self, base: usize, columns: &[(usize, &'a [u8])]) -> Option<Pick> {
         let within = self.options.table_bytes.saturating_mul(INTRA_TABLES_MAX);
         let mut most = within;
@@ -327,7 +330,7 @@ impl<'s, 'a> Picker<'s, 'a> {
             inputs.take(base, self.shape.overlapping(base, smallest, largest));
             let dragged = inputs.bytes() - brought;
             if inputs.tables().any(|t| t.quarantined) {
-                // Nothing above it goes down before it is repaired: however large it gets, it is one run then.
+                // Nothing above a damaged table can move down until it is repaired, so lift the size limit.
                 most = u64::MAX;
                 if self.depth_score(*depth) >= SCORE_URGENT
                     && let Some(intra) = self.intra_level0_job(most)
@@ -349,14 +352,14 @@ impl<'s, 'a> Picker<'s, 'a> {
         self.intra_level0_job(most)
     }
 
-    /// The newest runs that no job has, of similar size, as many as are worth it, of `most` bytes at most.
+    /// Picks the newest unclaimed runs of similar size, up to `max_bytes` in total, if there are enough of them.
     fn intra_level0_job(&self, most: u64) -> Option<Pick> {
         let mut inputs: Option<Inputs<'s, 'a>> = None;
         let (mut bytes, mut runs) = (0_u64, 0);
         let mut epoch = 0;
         for run in &self.shape.runs {
             let size: u64 = run.tables.iter().map(|t| t.bytes).sum();
-            // Only neighbours: a run left out in between would become older than what is older than it.
+            // The runs must be adjacent: a skipped run would end up below data that is older than it.
             if run.tables.iter().any(|t| !self.free(t)) {
                 if runs == 0 {
                     continue;
@@ -379,7 +382,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         self.settle(inputs?, 0, Method::Level0 { epoch })
     }
 
-    /// The table of a level that drags the least of the next level along, by bytes; of equals the oldest.
+    /// Picks the table with the lowest overlap ratio with the next level, preferring the oldest on a tie.
     fn level_job(&self, from: usize) -> Option<Pick> {
         let (tables, output) = (self.shape.level(from), self.shape.level(from + 1));
         let mut candidates: Vec<(u64, FileNumber, &TableInfo<'a>)> = tables
@@ -395,7 +398,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         candidates.into_iter().find_map(|(_, _, table)| self.down_job(from, table))
     }
 
-    /// One table into the next level.
+    /// Compacts one table into the next level.
     fn down_job(&self, from: usize, table: &'s TableInfo<'a>) -> Option<Pick> {
         let mut inputs = Inputs::new(table.smallest, table.largest);
         inputs.take(from, [table]);
@@ -404,8 +407,8 @@ impl<'s, 'a> Picker<'s, 'a> {
         self.settle(inputs, from + 1, if moves { Method::Move } else { Method::Merge })
     }
 
-    /// Whether a job may be done without a rewrite: one table that overlaps nothing in the output level, of
-    /// the same compression, with nothing to drop, and not too much below it to be merged with later.
+    /// Returns whether the job can be a trivial move: a single table with nothing to drop, no overlap in the output
+    /// level, no change of compression, and limited overlap with the level after that.
     pub(crate) fn may_move(&self, inputs: &Inputs<'_, '_>, from: usize, to: usize) -> bool {
         let mut tables = inputs.tables();
         let (Some(table), None) = (tables.next(), tables.next()) else { return false };
@@ -417,8 +420,8 @@ impl<'s, 'a> Picker<'s, 'a> {
             && below <= GRANDPARENTS_MAX
     }
 
-    /// Entries of a table that a rewrite in its place certainly drops: with something below it, deletes
-    /// may have to stay.
+    /// Returns the number of entries that an in-place rewrite is certain to drop. Tombstones count only in a bottommost
+    /// table.
     fn droppable(&self, level: usize, table: &TableInfo<'_>) -> u64 {
         let kept = if self.is_bottom(level, table) { 0 } else { table.deletes };
         table.garbage.saturating_sub(kept)
@@ -429,7 +432,7 @@ impl<'s, 'a> Picker<'s, 'a> {
             .all(|l| self.shape.overlapping(l, table.smallest, table.largest).is_empty())
     }
 
-    /// The first table, from the bottom up, that `is_due` and no job is in the way of.
+    /// Picks the first unblocked table, from the bottom up, for which `is_due` holds.
     fn rewrite(&self, is_due: impl Fn(usize, &TableInfo<'a>) -> bool) -> Option<Pick> {
         (1..LEVELS).rev().find_map(|level| {
             let tables = self.shape.level(level).iter();
@@ -441,14 +444,14 @@ impl<'s, 'a> Picker<'s, 'a> {
         })
     }
 
-    /// A table with much garbage, rewritten in its place.
+    /// Picks a table with enough garbage for an in-place rewrite.
     fn garbage_job(&self) -> Option<Pick> {
         self.rewrite(|level, table| {
             self.droppable(level, table).saturating_mul(GARBAGE_DIVISOR) >= table.entries
         })
     }
 
-    /// A table with many deletes: rewritten where nothing is below, else merged with what is.
+    /// Picks a table dense with tombstones. It is rewritten in place if that drops entries, and otherwise merged down.
     fn dense_job(&self, base: usize) -> Option<Pick> {
         let due = |t: &&TableInfo<'a>| t.dense && t.has_garbage();
         let rewritten =
@@ -472,7 +475,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         rewritten.or_else(lower).or_else(level0)
     }
 
-    /// Garbage that nothing else will take away: it is at the bottom.
+    /// Picks a bottommost table whose garbage no other job would remove.
     fn leftover_job(&self) -> Option<Pick> {
         self.rewrite(|level, table| {
             table.garbage.saturating_mul(LEFTOVER_DIVISOR) >= table.entries

@@ -1,4 +1,4 @@
-//! Shapes of a partition, and the job that is due for each.
+//! Tests of the job that the picker chooses for a given partition shape.
 
 use super::*;
 use crate::compaction::shape::RunInfo;
@@ -27,7 +27,7 @@ fn table(number: u64, bytes: u64, smallest: &'static str, largest: &'static str)
     }
 }
 
-/// Runs from the newest to the oldest, and levels by their number.
+/// Builds a shape from runs, newest first, and from levels with their numbers.
 fn shape<const N: usize>(
     runs: Vec<Vec<Table>>,
     levels: [(usize, Vec<Table>); N],
@@ -306,7 +306,7 @@ fn garbage_is_rewritten_in_place_as_far_as_it_certainly_goes() {
 #[test]
 fn tables_dense_with_deletes_go_down_and_stale_rests_at_the_bottom_go() {
     let dense = TableInfo { garbage: 10, deletes: 10, dense: true, ..table(1, 50, "a", "c") };
-    // So large that level 5 has a target: it is not due by its size.
+    // Large enough to give level 5 a target, so that it is not due by size.
     let large = vec![table(2, 1000, "b", "f")];
     let pick = pick_of(&shape(vec![], [(5, vec![dense.clone()]), (6, large)]));
     let l6 = vec![table(2, 900, "b", "f")];

@@ -1,4 +1,4 @@
-//! What is known of a partition's tables when a job is chosen: sizes and bounds, nothing of their files.
+//! The picker's view of a partition: table sizes and key bounds, without access to the files.
 
 use std::cmp::Reverse;
 
@@ -6,7 +6,7 @@ use crate::compaction::picker::LEFTOVER_DIVISOR;
 use crate::options::LEVELS;
 use crate::types::FileNumber;
 
-/// A table.
+/// The picker's view of a table.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TableInfo<'a> {
     pub(crate) number: FileNumber,
@@ -15,16 +15,16 @@ pub(crate) struct TableInfo<'a> {
     pub(crate) largest: &'a [u8],
     pub(crate) entries: u64,
     pub(crate) deletes: u64,
-    /// Entries that would be dropped by a rewrite now, if nothing older were below.
+    /// The number of entries that a rewrite would drop now if the table were bottommost.
     pub(crate) garbage: u64,
-    /// Many of its blocks are mostly deletes.
+    /// Set if many of the table's blocks consist mostly of tombstones.
     pub(crate) dense: bool,
-    /// Damaged: no job may take it.
+    /// Set if the table is damaged and must not be a job's input.
     pub(crate) quarantined: bool,
 }
 
 impl TableInfo<'_> {
-    /// Whether a job may be worth it for nothing but the garbage of this table.
+    /// Returns whether the table's garbage alone may justify a job.
     pub(crate) const fn has_garbage(&self) -> bool {
         self.garbage > 0
             && (self.dense || self.garbage.saturating_mul(LEFTOVER_DIVISOR) >= self.entries)
@@ -52,7 +52,7 @@ impl<'a> Shape<'a> {
         self.levels.get(level).map_or(&[], Vec::as_slice)
     }
 
-    /// The tables of a level below level 0 that overlap a range.
+    /// Returns the tables of a level below level 0 that overlap a range.
     pub(crate) fn overlapping(
         &self,
         level: usize,
@@ -62,7 +62,7 @@ impl<'a> Shape<'a> {
         overlapping(self.level(level), smallest, largest)
     }
 
-    /// Bytes per level, level 0 included, of the tables that `counts` is true for.
+    /// Returns the size of each level, including level 0, over the tables for which `counts` holds.
     pub(crate) fn sizes(&self, counts: impl Fn(&TableInfo<'_>) -> bool) -> [u64; LEVELS] {
         let sum = |tables: &mut dyn Iterator<Item = &TableInfo<'a>>| {
             tables.filter(|t| counts(t)).map(|t| t.bytes).sum()
@@ -74,7 +74,7 @@ impl<'a> Shape<'a> {
     }
 }
 
-/// The tables of an ordered list without overlap that overlap a range.
+/// Returns the tables of a sorted, non-overlapping list that overlap a range.
 pub(crate) fn overlapping<'s, 'a>(
     tables: &'s [TableInfo<'a>],
     smallest: &[u8],
@@ -85,8 +85,7 @@ pub(crate) fn overlapping<'s, 'a>(
     tables.get(from..to.max(from)).unwrap_or_default()
 }
 
-/// Points that more ranges share than any point nearby, and how many do: the deepest first, of equals the least
-/// point. Ranges include both their ends.
+/// Returns the local maxima of overlap among inclusive ranges as (depth, key), deepest first and then by key.
 pub(crate) fn columns<'a>(
     ranges: impl Iterator<Item = (&'a [u8], &'a [u8])>,
 ) -> Vec<(usize, &'a [u8])> {
@@ -95,7 +94,7 @@ pub(crate) fn columns<'a>(
         ends.push((smallest, false));
         ends.push((largest, true));
     }
-    // Of ends at one point, ranges begin there before others end there.
+    // At the same key, starts sort before ends.
     ends.sort_unstable();
     let mut columns = Vec::new();
     let (mut open, mut last) = (0_usize, None);

@@ -1,5 +1,5 @@
-//! The picker against a partition in miniature: tables are lists of versions, jobs run beside each other in
-//! any order, and after every step each key reads as the model says.
+//! Tests of the picker on a simulated partition. Tables are lists of versions, concurrent jobs finish in any order, and
+//! every key is checked against a model after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -33,7 +33,7 @@ struct Running {
     claim: ClaimId,
     pick: Pick,
     bound: u64,
-    /// Where older versions may have been when it began, besides its inputs.
+    /// The key ranges outside the inputs that could hold older versions when the job started.
     older: Vec<(Vec<u8>, Vec<u8>)>,
 }
 
@@ -41,7 +41,7 @@ struct World {
     rng: SplitMix64,
     options: PickOptions,
     tables: BTreeMap<FileNumber, SimTable>,
-    /// No job may take them.
+    /// Quarantined tables.
     damaged: BTreeSet<FileNumber>,
     claims: Claims,
     running: Vec<Running>,
@@ -116,7 +116,7 @@ impl World {
         look(&Shape { runs: runs.into_values().rev().collect(), levels })
     }
 
-    /// Writes entries into tables of at most a random size, cut between user keys.
+    /// Writes entries into tables of random size, cutting only between user keys.
     fn write(&mut self, level: usize, epoch: u64, entries: &Entries) {
         let mut tables: Vec<Entries> = Vec::new();
         for entry in entries {
@@ -168,7 +168,7 @@ impl World {
         self.running.push(Running { claim, pick, bound: self.sequence, older });
     }
 
-    /// Ends a job: as the store does it, from what the job saw when it began.
+    /// Finishes a job as the store does, using the state captured when it started.
     fn finish(&mut self, at: usize) {
         let Running { claim, pick, bound, older } = self.running.swap_remove(at);
         let numbers: Vec<_> = pick.tables().collect();
@@ -219,7 +219,7 @@ impl World {
         self.check();
     }
 
-    /// Levels do not overlap, and every key reads as the model says.
+    /// Checks that no level has overlapping tables and that every key matches the model.
     fn check(&self) {
         self.shape(|shape| {
             let lists = shape.runs.iter().map(|r| &r.tables).chain(&shape.levels);
@@ -257,7 +257,7 @@ impl World {
         self.finish(usize::try_from(at).expect("small"));
     }
 
-    /// Works until nothing is due.
+    /// Runs jobs until none is due.
     fn settle(&mut self, beside_each_other: usize) {
         for _ in 0..2000 {
             let picked = (self.running.len() < beside_each_other).then(|| self.pick()).flatten();
@@ -276,7 +276,7 @@ fn seeds() -> Vec<u64> {
     one.map_or_else(|| (0..SEEDS).collect(), |seed| vec![seed])
 }
 
-/// Runs `play` for each seed; a failing one is named and can be replayed alone.
+/// Runs `scenario` for each seed, and reports a failing seed so that it can be replayed.
 fn each_seed(play: impl Fn(&mut World) + std::panic::RefUnwindSafe) -> BTreeMap<&'static str, u64> {
     let mut done = BTreeMap::new();
     for seed in seeds() {
@@ -367,7 +367,7 @@ fn a_manual_compaction_leaves_one_version_of_each_key_in_the_last_level_and_noth
                 world.settle(2);
             }
         }
-        // A job under way is waited for.
+        // The manual compaction must wait for a running job.
         if let Some(pick) = world.pick() {
             world.start(pick);
         }

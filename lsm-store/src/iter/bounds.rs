@@ -4,14 +4,14 @@ use std::cmp::Ordering;
 use std::ops::Bound;
 use std::sync::Arc;
 
-/// Which user keys an iterator is about.
+/// The range of user keys that an iterator covers.
 #[derive(Debug)]
 pub(crate) struct Bounds {
     pub(crate) lower: Bound<Vec<u8>>,
     pub(crate) upper: Bound<Vec<u8>>,
 }
 
-/// `None`: all keys.
+/// `None` means unbounded.
 pub(crate) type SharedBounds = Option<Arc<Bounds>>;
 
 impl Bounds {
@@ -26,7 +26,7 @@ impl Bounds {
         self.is_below_upper(|upper| key.cmp(upper))
     }
 
-    /// As [`Bounds::below_upper`], of what compares to a key like this.
+    /// Like [`Bounds::below_upper`], for a key that `compare` compares with the bound.
     pub(crate) fn is_below_upper(&self, compare: impl FnOnce(&[u8]) -> Ordering) -> bool {
         match &self.upper {
             Bound::Unbounded => true,
@@ -39,7 +39,7 @@ impl Bounds {
         self.is_above_lower(|lower| key.cmp(lower))
     }
 
-    /// As [`Bounds::above_lower`], of what compares to a key like this.
+    /// Like [`Bounds::above_lower`], for a key that `compare` compares with the bound.
     pub(crate) fn is_above_lower(&self, compare: impl FnOnce(&[u8]) -> Ordering) -> bool {
         match &self.lower {
             Bound::Unbounded => true,

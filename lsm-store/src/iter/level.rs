@@ -1,4 +1,4 @@
-//! Iterates a sorted run or a level below level 0: tables one after the other, of which one is open at a time.
+//! Iterates over a sorted run or a level below level 0, with one table open at a time.
 
 use std::sync::Arc;
 
@@ -15,13 +15,13 @@ use crate::sstable::reader::Table;
 /// Tables in key order whose ranges do not overlap.
 pub(crate) type Tables = Arc<[Arc<Table>]>;
 
-/// See the module.
+/// An iterator that concatenates non-overlapping tables.
 #[derive(Debug)]
 pub(crate) struct LevelIter {
     tables: Tables,
     reading: Reading,
     bounds: SharedBounds,
-    /// Reads the table at this place.
+    /// The index of the open table.
     at: usize,
     table: Option<TableIter>,
 }
@@ -31,7 +31,7 @@ impl LevelIter {
         Self { tables, reading, bounds: None, at: 0, table: None }
     }
 
-    /// Changes the bounds; stands on no entry.
+    /// Changes the bounds and invalidates the iterator.
     pub(crate) fn set_bounds(&mut self, bounds: SharedBounds) {
         if let Some(table) = &mut self.table {
             table.set_bounds(bounds.clone());
@@ -51,8 +51,8 @@ impl LevelIter {
         self.table.as_ref().is_some_and(TableIter::is_newest)
     }
 
-    /// The table at a place; none if there is no such place, or all of the table is beyond the bound that
-    /// lies in the direction. Stands on no entry.
+    /// Opens the table at index `at`, unpositioned. Returns `None` if there is no such table or it lies entirely beyond
+    /// the bound in the direction of iteration.
     fn open(&mut self, at: Option<usize>, backward: bool) -> Option<&mut TableIter> {
         if let Some(open) = &mut self.table {
             open.invalidate();
@@ -83,12 +83,12 @@ impl LevelIter {
         self.table.as_mut()
     }
 
-    /// The place of the first table that does not end before a key.
+    /// Returns the index of the first table that does not end before `key`.
     fn place(&self, key: &[u8]) -> usize {
         self.tables.partition_point(|t| t.meta().largest.user_key.as_slice() < key)
     }
 
-    /// If the current table is exhausted, to the beginning of the next one.
+    /// Moves to the start of the next table if the current one is exhausted.
     fn skip_forward(&mut self) -> Result<()> {
         while !self.valid() {
             match self.open(Some(self.at + 1), false) {
@@ -99,7 +99,7 @@ impl LevelIter {
         Ok(())
     }
 
-    /// If the current table is exhausted, to the end of the one before.
+    /// Moves to the end of the previous table if the current one is exhausted.
     fn skip_backward(&mut self) -> Result<()> {
         while !self.valid() {
             match self.open(self.at.checked_sub(1), true) {
@@ -168,7 +168,7 @@ impl InternalIter for LevelIter {
     fn seek_for_prev(&mut self, key: &[u8], sequence: u64) -> Result<()> {
         let place = self.place(key);
         if self.tables.get(place).is_none_or(|t| t.meta().smallest.user_key.as_slice() > key) {
-            // All that is before the key is in the tables before this place.
+            // All entries before the key are in earlier tables.
             return match self.open(place.checked_sub(1), true) {
                 Some(table) => table.seek_to_last(),
                 None => Ok(()),

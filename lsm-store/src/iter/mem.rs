@@ -1,7 +1,7 @@
-//! Iterates a memtable by copying a few entries at a time, so that its lock is held for microseconds.
+//! Iterates over a memtable by copying a few entries at a time, so that its lock is held only for microseconds.
 //!
-//! This is correct because nothing is ever removed from a memtable: the next stretch begins at the neighbour of the
-//! last entry copied, whatever was added in between. The buffers of a stretch are used again.
+//! This is correct because entries are never removed from a memtable: each stretch starts next to the last entry
+//! copied, regardless of insertions in between. The buffers are reused.
 
 use std::sync::Arc;
 
@@ -12,16 +12,16 @@ use crate::internal_key::Kind;
 use crate::iter::InternalIter;
 use crate::memtable::{MemSet, Start, Stretch};
 
-/// A first copy is short, for lookups of a few rows; each further one doubles up to the longest.
+/// The first copy is short, to suit reads of a few rows. Each later one doubles, up to `STRETCH_MAX`.
 const STRETCH_MIN: usize = 8;
 const STRETCH_MAX: usize = 64;
 
-/// See the module.
+/// An iterator over one partition's memtable.
 #[derive(Debug)]
 pub(crate) struct MemIter {
     set: Arc<MemSet>,
     partition: usize,
-    /// In the order of `backward`.
+    /// The copied entries, in the direction of iteration.
     copied: Stretch,
     at: usize,
     backward: bool,
@@ -29,7 +29,7 @@ pub(crate) struct MemIter {
 }
 
 impl MemIter {
-    /// With `newest_at`, going forward leaves out what the newest version at or below that number supersedes.
+    /// Creates an iterator. With `newest_at`, forward iteration omits versions superseded at that sequence number.
     pub(crate) fn new(set: Arc<MemSet>, partition: usize, newest_at: Option<u64>) -> Self {
         let copied = Stretch::newest_at(newest_at);
         Self { set, partition, copied, at: 0, backward: false, max: STRETCH_MIN }
@@ -45,7 +45,7 @@ impl MemIter {
         }
     }
 
-    /// To the neighbour in the direction of the last search.
+    /// Steps in the direction of the last seek.
     fn go(&mut self, backward: bool) {
         assert_eq!(
             self.backward, backward,

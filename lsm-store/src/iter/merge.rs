@@ -1,9 +1,9 @@
-//! Merges sources into one order.
+//! Merges sorted sources into a single sorted stream.
 //!
-//! The source with the current entry is kept apart; the others wait in a heap whose top is the rival. As long
-//! as the current source stays before the rival, a step is one step of one source and one comparison; with one
-//! source there is nothing to compare. Comparisons look at the head (the first 8 bytes of the user key, as an
-//! integer) first. A pair (user key, sequence number) occurs in one source only, so there are no ties.
+//! The source with the current entry is kept outside the heap of the other sources, whose top is the *runner-up*. While
+//! the current source stays ahead of the runner-up, a step costs one source step and one comparison, or none with a
+//! single source. Comparisons check the head (the first 8 bytes of the user key, as an integer) first. Each (user key,
+//! sequence number) pair occurs in only one source, so there are no ties.
 
 use std::cmp::Ordering;
 
@@ -33,13 +33,13 @@ macro_rules! each {
     };
 }
 
-/// A source, and what the merge keeps about where it stands.
+/// A source and cached facts about its position.
 #[derive(Debug)]
 struct Child {
     source: Source,
-    /// Of the user key it stands on.
+    /// The head of the current user key.
     head: u64,
-    /// For memtables: the user key before the last step forward, and whether that step kept it.
+    /// For memtables: the user key before the last forward step, used to compute `repeats`.
     stepped_from: Vec<u8>,
     repeats: bool,
 }
@@ -59,8 +59,8 @@ impl Child {
         each!(&self.source, s => s.sequence())
     }
 
-    /// Whether it stands on an entry within the bounds. Tables know by themselves; the keys of memtables are
-    /// compared here.
+    /// Returns whether the source is at an entry within the bounds. Tables enforce the bounds themselves; memtable keys
+    /// are checked here.
     #[inline]
     fn valid(&self, bounds: &SharedBounds, backward: bool) -> bool {
         match &self.source {
@@ -91,7 +91,7 @@ impl Child {
         Ok(())
     }
 
-    /// Compares where two children stand; user keys alone tie if one has a newer version than the other.
+    /// Compares the current entries of two children, and reports whether they share a user key.
     #[inline]
     fn compare(&self, other: &Self) -> Order {
         let heads = self.head.cmp(&other.head);
@@ -104,23 +104,23 @@ impl Child {
     }
 }
 
-/// Of two internal keys.
+/// The result of comparing two internal keys.
 #[derive(Clone, Copy)]
 struct Order {
     order: Ordering,
     same_key: bool,
 }
 
-/// See the module.
+/// A k-way merge of memtable and level iterators.
 #[derive(Debug)]
 pub(crate) struct MergeIter {
     children: Vec<Child>,
     bounds: SharedBounds,
     /// The child with the current entry; `None` at the end or after an error.
     current: Option<usize>,
-    /// The other children that stand on an entry, as a heap: each is before those at twice its place, plus 1 and 2.
+    /// The indexes of the other valid children, as a binary heap.
     waiting: Vec<usize>,
-    /// Whether the rival (the first of `waiting`) stands on the user key of the current entry.
+    /// Set if the runner-up (the top of `heap`) is at the same user key as the current entry.
     rival_has_key: bool,
     /// See [`MergeIter::repeats_key`].
     repeats: bool,
@@ -141,7 +141,7 @@ impl MergeIter {
         }
     }
 
-    /// Changes the bounds; stands on no entry.
+    /// Changes the bounds and invalidates the iterator.
     pub(crate) fn set_bounds(&mut self, bounds: SharedBounds) {
         self.current = None;
         for child in &mut self.children {
@@ -153,13 +153,13 @@ impl MergeIter {
         self.bounds = bounds;
     }
 
-    /// After `next`: whether the entry it stepped from has the same user key. After a search: `false`.
+    /// Returns whether the last `next` stayed on the same user key. Always `false` after a seek.
     pub(crate) const fn repeats_key(&self) -> bool {
         self.repeats
     }
 
-    /// After a move backward: whether the entry is known to be the newest version of its key; `false` says
-    /// nothing.
+    /// Returns whether the entry reached by a backward move is known to be the newest version of its key. `false` is
+    /// inconclusive.
     pub(crate) fn is_newest(&self) -> bool {
         let newest_of_source = match self.child().map(|c| &c.source) {
             Some(Source::Level(level)) => level.is_newest(),
@@ -173,7 +173,7 @@ impl MergeIter {
         self.current.and_then(|i| self.children.get(i))
     }
 
-    /// Moves every child, then picks.
+    /// Seeks every child, then rebuilds the heap.
     fn all(&mut self, backward: bool, seek: impl FnMut(&mut Child) -> Result<()>) -> Result<()> {
         self.current = None;
         self.backward = backward;
@@ -201,7 +201,7 @@ impl MergeIter {
         self.rival_has_key = self.order_to_rival().is_some_and(|o| o.same_key);
     }
 
-    /// Takes the first one out of the heap.
+    /// Removes the top of the heap.
     fn drop_rival(&mut self) {
         if self.waiting.is_empty() {
             return;
@@ -228,7 +228,7 @@ impl MergeIter {
         }
     }
 
-    /// Whether the child at one place of the heap is before the one at another; not if there is none.
+    /// Returns whether the child at one heap index comes before the child at another; `false` if either is missing.
     fn waits_before(&self, place: usize, other: usize) -> bool {
         let child = |place| self.waiting.get(place).and_then(|i: &usize| self.children.get(*i));
         match (child(place), child(other)) {
@@ -241,14 +241,14 @@ impl MergeIter {
         if self.backward { order.is_gt() } else { order.is_lt() }
     }
 
-    /// How the current child compares to the rival; `None` without one.
+    /// Compares the current child with the runner-up, if there is one.
     #[inline]
     fn order_to_rival(&self) -> Option<Order> {
         let rival = self.waiting.first().and_then(|i| self.children.get(*i))?;
         Some(self.child()?.compare(rival))
     }
 
-    /// After a step of the current child: whether it is still the first.
+    /// Restores the order after the current child has stepped.
     #[inline]
     fn settle(&mut self, current: usize) {
         let Some(child) = self.children.get_mut(current) else { return };
@@ -268,7 +268,7 @@ impl MergeIter {
                     return;
                 }
             }
-            // The rival is first now, and takes the place of the one that falls behind.
+            // The runner-up is now first, so it swaps places with the current child.
             if let Some(top) = self.waiting.first_mut() {
                 self.current = Some(std::mem::replace(top, current));
                 self.sift_down(0);
@@ -320,8 +320,8 @@ impl InternalIter for MergeIter {
     }
 
     fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()> {
-        // Going forward, a child stands on its first entry at or after the current one: if the target is at or
-        // after that too, a child that is not before the target is where a search would put it.
+        // In forward iteration, each child is at its first entry at or after the current one. If the target is not
+        // before the current entry, a child that is not before the target needs no seek.
         let ahead = !self.backward
             && self
                 .child()

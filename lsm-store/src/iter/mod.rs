@@ -1,4 +1,4 @@
-//! Iterators over entries in internal-key order, and what is built from them.
+//! Iterators over entries in internal-key order, and their composition.
 //!
 //! ```text
 //!   memtable ─┐
@@ -9,15 +9,15 @@
 //! ```
 //!
 //! Rules:
-//! 1. A move that fails returns the error and leaves the iterator not valid; not valid without an error
-//!    means the end. An error never looks like the end.
-//! 2. Keys and values are borrowed from the block or the memtable copy the iterator stands on; a step
-//!    allocates nothing, counts no references and calls nothing through a pointer.
-//! 3. A change of direction is an absolute search of every source, never a guess from where it stands: `next`
-//!    follows a search forward (`seek`, `seek_to_first`), `prev` one backward (`seek_for_prev`, `seek_to_last`).
-//!    Both are for an iterator that is valid.
-//! 4. Bounds are the sources' business: going forward a source ends at the upper bound, going backward at the
-//!    lower one. They are compared once per block where that decides; tables outside are not touched.
+//! 1. A failed move returns the error and invalidates the iterator. An iterator that is invalid without an error has
+//!    reached the end, so an error is never mistaken for the end.
+//! 2. Keys and values are borrowed from the current block or memtable copy. A step does no allocation, reference
+//!    counting or dynamic dispatch.
+//! 3. Changing direction requires an absolute seek of every source: `next` follows a forward seek (`seek`,
+//!    `seek_to_first`), and `prev` follows a backward one (`seek_for_prev`, `seek_to_last`). Both require a valid
+//!    iterator.
+//! 4. The sources enforce the bounds, stopping at the upper bound going forward and at the lower bound going backward.
+//!    Bounds are compared once per block where that suffices, and tables outside them are not accessed.
 
 pub(crate) mod bounds;
 pub(crate) mod level;
@@ -32,24 +32,24 @@ use bytes::Bytes;
 use crate::error::Result;
 use crate::internal_key::Kind;
 
-/// A source of entries in internal-key order. `key`, `sequence`, `kind` and `value` mean something only
-/// while `valid`.
+/// A source of entries in internal-key order. `key`, `sequence`, `kind` and `value` are meaningful only while `valid`
+/// returns `true`.
 pub(crate) trait InternalIter {
     fn valid(&self) -> bool;
     fn key(&self) -> &[u8];
     fn sequence(&self) -> u64;
     fn kind(&self) -> Kind;
     fn value(&self) -> &[u8];
-    /// The value, sharing memory with the source.
+    /// Returns the value, sharing memory with the source.
     fn value_bytes(&self) -> Bytes;
     fn seek_to_first(&mut self) -> Result<()>;
     fn seek_to_last(&mut self) -> Result<()>;
-    /// To the first entry at or after `(key, sequence)`.
+    /// Moves to the first entry at or after `(key, sequence)`.
     fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()>;
-    /// To the last entry at or before `(key, sequence)`.
+    /// Moves to the last entry at or before `(key, sequence)`.
     fn seek_for_prev(&mut self, key: &[u8], sequence: u64) -> Result<()>;
-    /// To the entry after the one it stands on; after a search forward.
+    /// Moves to the next entry. Requires a preceding forward seek.
     fn next(&mut self) -> Result<()>;
-    /// To the entry before the one it stands on; after a search backward.
+    /// Moves to the previous entry. Requires a preceding backward seek.
     fn prev(&mut self) -> Result<()>;
 }

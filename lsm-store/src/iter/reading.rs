@@ -1,38 +1,38 @@
-//! How the blocks of tables are read by an iterator.
+//! Options that control how an iterator reads table blocks.
 
-/// Whether blocks that were not in the cache are kept there.
+/// The policy for adding the blocks that an iterator reads to the cache.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub enum FillCache {
-    /// Those of seeks and short scans are; a scan of more than 256 KiB keeps blocks only while the cache has room, so
-    /// that it evicts nothing.
+    /// Seeks and short scans fill the cache. A scan of more than 256 KiB fills it only while it has room, and so evicts
+    /// nothing.
     #[default]
     WhileRoom,
-    /// All are: for scans that are soon repeated.
+    /// Always fill the cache. Suits scans that are soon repeated.
     Always,
-    /// None are.
+    /// Never fill the cache.
     Never,
 }
 
-/// What kind of reading it is.
+/// The read options of an iterator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Reading {
     pub(crate) fill: FillCache,
-    /// Entries below this sequence number are not wanted: tables and index partitions that hold nothing else are
-    /// skipped. In others, such entries are still returned.
+    /// Tables and index partitions that hold only entries below this sequence number are skipped. Such entries are
+    /// still returned from other partitions.
     pub(crate) since: u64,
-    /// Of each key, only the newest version at or below this number is wanted, and others may be left out. `None`: all
-    /// versions are.
+    /// If set, only the newest version of each key at or below this sequence number is needed, and the others may be
+    /// omitted.
     pub(crate) newest_at: Option<u64>,
     pub(crate) purpose: Purpose,
 }
 
-/// Who reads.
+/// The kind of reader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Purpose {
-    /// A caller, who waits for each block and may stop soon.
+    /// A foreground read, which waits for each block and may stop early.
     Reader,
-    /// A job that reads all of it.
+    /// A background job that reads its whole input.
     Compaction,
 }
 
@@ -40,12 +40,12 @@ impl Reading {
     pub(crate) const COMPACTION: Self =
         Self { fill: FillCache::Never, since: 0, newest_at: None, purpose: Purpose::Compaction };
 
-    /// Of the newest versions at or below a number.
+    /// Reads the newest versions at or below `sequence`.
     pub(crate) const fn newest_at(sequence: u64, fill: FillCache) -> Self {
         Self { fill, since: 0, newest_at: Some(sequence), purpose: Purpose::Reader }
     }
 
-    /// Of all versions from a number on.
+    /// Reads all versions from `since` on.
     pub(crate) const fn versions_since(since: u64) -> Self {
         Self { fill: FillCache::Never, since, newest_at: None, purpose: Purpose::Reader }
     }

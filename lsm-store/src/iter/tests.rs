@@ -1,4 +1,4 @@
-//! The merge of memtables and tables against a sorted list, move by move.
+//! Compares the merge of memtables and tables with a sorted list after every move.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -92,7 +92,7 @@ fn moves() -> impl Strategy<Value = Vec<Move>> {
     proptest::collection::vec(one, 1..80)
 }
 
-/// The rows of one level, in tables of about so many rows; never cut within a user key.
+/// Writes the rows of one level into tables of about `table_rows` rows, never splitting a user key.
 fn tables(vfs: &MemVfs, rows: &[&Row], table_rows: usize, number: &mut u64) -> Vec<Arc<Table>> {
     let cache = Arc::new(BlockCache::new(4096));
     let mut tables = Vec::new();
@@ -174,7 +174,7 @@ proptest! {
                     merge.seek_to_first().expect("moves");
                 }
                 Move::Last => {
-                    // Only without an upper bound: a merge ends at the bound in its direction, and begins where told.
+                    // The upper bound is ignored here: a merge enforces only the bound in its direction of travel.
                     (at, backward) = (rows.len().checked_sub(1), true);
                     merge.seek_to_last().expect("moves");
                 }
