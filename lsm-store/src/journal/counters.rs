@@ -1,8 +1,8 @@
-//! What the journal counts.
+//! Counters and metrics of a journal.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
-/// Since the journal was opened.
+/// Counts since the journal was opened.
 #[derive(Debug, Default)]
 pub(super) struct Counters {
     segments: AtomicU64,
@@ -10,18 +10,18 @@ pub(super) struct Counters {
     reserved_late: AtomicU64,
 }
 
-/// What a journal did since it was opened, and how large it is.
+/// The size of a journal, and its activity since it was opened.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct JournalMetrics {
-    /// Bytes of records and headers in all segments, reserved space not counted.
+    /// Bytes of records and headers in all segments, excluding preallocated space.
     pub bytes: u64,
-    /// Segments begun.
+    /// Segments started.
     pub segments: u64,
-    /// Segments that could not be begun at once: an append waited for one to be prepared, or for the sync of
-    /// the last but one.
+    /// Rollovers in which an append had to wait for the new segment to be prepared, or for the sync of the last segment
+    /// but one.
     pub segments_late: u64,
-    /// Times that space was not reserved when it was needed: an append waited.
+    /// Appends that had to wait for space to be preallocated.
     pub reserved_late: u64,
 }
 

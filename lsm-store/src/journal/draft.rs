@@ -1,4 +1,4 @@
-//! A new segment's file, before it has its name.
+//! A new segment file in `tmp/`, before it is renamed into the journal.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use super::syncer::sync_names;
 use crate::error::{Error, IoContext, Result};
 use crate::vfs::{Vfs, VfsFile};
 
-/// See the module.
+/// A segment file that has not been published yet.
 #[derive(Debug)]
 pub(super) struct Draft {
     vfs: Arc<dyn Vfs>,
@@ -21,7 +21,7 @@ pub(super) struct Draft {
 }
 
 impl Draft {
-    /// Creates the file; what an earlier try left is removed.
+    /// Creates the file, removing any leftover from an earlier attempt.
     pub(super) fn create(vfs: &Arc<dyn Vfs>, dir: &Path, number: u64) -> Result<Self> {
         let tmp = dir.join(TMP_DIR).join(file_name(number));
         if vfs.exists(&tmp).context("look for", &tmp)? {
@@ -31,7 +31,7 @@ impl Draft {
         Ok(Self { vfs: Arc::clone(vfs), dir: dir.to_path_buf(), number, file, tmp })
     }
 
-    /// Writes and syncs what the segment begins with. Nothing refers to the file yet.
+    /// Writes and syncs the initial content. Nothing refers to the file yet.
     pub(super) fn fill(&self, content: &[u8], len: Option<u64>) -> Result<()> {
         if let Some(len) = len {
             self.file.allocate(len).context("reserve space in", &self.tmp)?;
@@ -40,14 +40,13 @@ impl Draft {
         self.file.sync_all().context("sync", &self.tmp)
     }
 
-    /// Removes what could not be completed. What stays is removed by the next try or the next open.
+    /// Removes an incomplete draft. If that fails, the next attempt or the next open removes it.
     pub(super) fn discard(self, error: Error, needed: u64) -> Error {
         let _left = self.vfs.unlink(&self.tmp).is_err();
         no_space(error, &*self.vfs, &self.dir, needed)
     }
 
-    /// Gives the synced file its name, which is durable after [`sync_names`]. A rename never replaces a
-    /// segment.
+    /// Renames the synced file into the journal, never replacing a segment. The rename is durable after [`sync_names`].
     pub(super) fn name(&self) -> Result<PathBuf> {
         let path = self.dir.join(file_name(self.number));
         if self.vfs.exists(&path).context("look for", &path)? {
@@ -57,7 +56,7 @@ impl Draft {
         Ok(path)
     }
 
-    /// Gives the synced file its name, durably.
+    /// Durably renames the synced file into the journal.
     pub(super) fn publish(self) -> Result<PathBuf> {
         let path = self.name()?;
         sync_names(&*self.vfs, &self.dir)?;
@@ -65,7 +64,7 @@ impl Draft {
     }
 }
 
-/// An error that says that the disk is full as what it is.
+/// Converts a disk-full I/O error into `NoSpace`, and passes other errors through.
 pub(super) fn no_space(error: Error, vfs: &dyn Vfs, dir: &Path, needed: u64) -> Error {
     if let Error::Io { source, .. } = &error
         && matches!(source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)

@@ -1,14 +1,14 @@
-//! Where a log ends: which of its segments are certainly whole, and how those end that were being written.
+//! Finds the end of a log: which segments are known to be complete, and where the ones being written stop.
 //!
-//! A segment that was prepared is written before its predecessor is synced. So after a loss of power the
-//! newest segments may both be torn, each anywhere. What is known:
+//! A prepared segment is written before its predecessor is synced, so after a power loss both of the newest segments
+//! may be torn at any point. Two facts help:
 //!
-//! 1. A record that promises anything of its own segment says that all older ones are whole.
-//! 2. A segment that was not prepared got its name when its predecessor was whole.
+//! 1. A record with a non-zero durable-to promise proves that all older segments are complete.
+//! 2. A segment that was not prepared was published only after its predecessor was complete.
 //!
-//! The newest segment of which either holds, or else the oldest, is the *base*: older ones must be whole, or
-//! something that was synced is gone. From the base on the log goes on as long as each segment reaches the
-//! end that the next one's joint tells, with that last checksum. Where that breaks, the log ends; newer records were
+//! The *base* is the newest segment to which either applies, or else the oldest segment. Older segments must be
+//! complete; otherwise synced data was lost. From the base on, the log continues as long as each segment reaches the
+//! end offset and last checksum in its successor's joint. The log ends at the first mismatch, and later records were
 //! never acknowledged.
 
 #![deny(clippy::indexing_slicing)]
@@ -23,20 +23,20 @@ use super::writer::JOINT_BYTES;
 use crate::coding::Reader;
 use crate::error::{Error, Result};
 
-/// See the module.
+/// The end of a log, as determined by recovery.
 pub(super) struct LogEnd<'a> {
-    /// How each segment ends that is kept: the oldest ones found, as many as there are seals.
+    /// The seals of the retained segments, which are the oldest ones found.
     pub(super) whole: Vec<Seal>,
-    /// How the last of them ends; if none is kept, how the one before ended that is not there any more.
+    /// The seal of the last retained segment or, if none is retained, of the removed segment that preceded them.
     pub(super) seal: Seal,
     pub(super) torn: Option<TornTail>,
-    /// What was read but not promised, in order.
+    /// The ranges that were read but are not covered by a durable-to promise, in order.
     pub(super) unpromised: Vec<Stretch<'a>>,
-    /// How many records of the caller's those hold.
+    /// The number of the caller's records in `unpromised`.
     pub(super) copied: u64,
 }
 
-/// Bytes of a segment.
+/// A byte range of a segment.
 pub(super) struct Stretch<'a> {
     pub(super) segment: &'a OnDisk,
     pub(super) from: u64,
@@ -44,8 +44,7 @@ pub(super) struct Stretch<'a> {
 }
 
 impl<'a> LogEnd<'a> {
-    /// Finds the end of the log that consists of these segments, each of which names the one before as its
-    /// predecessor.
+    /// Finds the end of the log in `found`, where each segment is the predecessor of the next.
     pub(super) fn find(found: &'a [OnDisk]) -> Result<Self> {
         let mut end = Self {
             whole: Vec::new(),
@@ -70,7 +69,7 @@ impl<'a> LogEnd<'a> {
                 if seal_by(base).is_some() {
                     break;
                 }
-                // It was read once, or it is damaged.
+                // The joint is unreadable. Fail here if the segment is corrupt rather than torn.
                 settle(segment, None, None)?;
             }
             base -= 1;
@@ -114,7 +113,7 @@ impl<'a> LogEnd<'a> {
     fn take(&mut self, segment: &'a OnDisk, tail: &Tail, is_base: bool, before: Option<Seal>) {
         let nothing_promised = segment.header.prepared && tail.promised == SEGMENT_HEADER_BYTES;
         match before {
-            // Its joint is not certain to be there: its predecessor is the last that is kept.
+            // The segment's joint may not be durable, so its predecessor is the last segment retained.
             Some(before) if is_base && nothing_promised => self.seal = before,
             _ if is_base => {
                 self.seal = Seal {
@@ -131,7 +130,7 @@ impl<'a> LogEnd<'a> {
     }
 }
 
-/// A segment that was being written must not be shorter than it was from the beginning.
+/// Checks that a segment that was being written is not shorter than when it was published.
 fn check_length(segment: &OnDisk) -> Result<()> {
     let OnDisk { path, len, header, .. } = segment;
     let detail = if *len < SEGMENT_HEADER_BYTES {
@@ -145,8 +144,8 @@ fn check_length(segment: &OnDisk) -> Result<()> {
     Err(Error::corruption(path, *len, detail))
 }
 
-/// How a segment that was being written ends, and whether the log goes on behind it. `next` is what its
-/// successor's joint says, if there is one.
+/// Returns the tail of a segment that was being written, and whether the log continues after it. `next` is the seal in
+/// its successor's joint, if any.
 fn settle(
     segment: &OnDisk,
     next: Option<Seal>,
@@ -171,7 +170,7 @@ fn settle(
     Ok((tail, false))
 }
 
-/// Whether a segment's records reach the end that its successor states, with that last checksum.
+/// Returns whether a segment's records match the end offset and last checksum of `seal`.
 fn reaches(segment: &OnDisk, seal: Seal) -> Result<bool> {
     let mut scanner = scanner(segment, seal.end);
     let mut last_checksum = 0;
@@ -184,7 +183,7 @@ fn reaches(segment: &OnDisk, seal: Seal) -> Result<bool> {
     }
 }
 
-/// Whether a record of a segment, be it one behind damage, promises that everything older was synced.
+/// Returns whether any record of a segment, even one after corruption, promises that all older segments were synced.
 fn promises(segment: &OnDisk) -> Result<bool> {
     let mut scanner = scanner(segment, segment.len);
     while let Step::Record(found) = scanner.step()? {
@@ -202,8 +201,7 @@ pub(super) fn scanner(segment: &OnDisk, limit: u64) -> Scanner {
     Scanner::new(file, &segment.path, segment.header.epoch, SEGMENT_HEADER_BYTES, limit)
 }
 
-/// What a segment that was prepared says of its predecessor's end; `None` if that was not written, or is not
-/// readable.
+/// Returns the predecessor's seal from a prepared segment's joint, or `None` if the joint is missing or unreadable.
 fn joint(segment: &OnDisk) -> Result<Option<Seal>> {
     if !segment.header.prepared {
         return Ok(None);
@@ -213,7 +211,7 @@ fn joint(segment: &OnDisk) -> Result<Option<Seal>> {
     Ok(joint_seal(&segment.header, found.header.kind, found.payload))
 }
 
-/// What a segment's first record says of its predecessor's end, if it is a joint.
+/// Decodes the predecessor's seal from a segment's first record, if that record is a joint.
 pub(crate) fn joint_seal(header: &SegmentHeader, kind: u8, payload: &[u8]) -> Option<Seal> {
     if kind != kind::JOINT || payload.len() as u64 != JOINT_BYTES {
         return None;

@@ -1,26 +1,27 @@
-//! A log of records in segments: append, sync, replay after a crash, read by address.
+//! A segmented record log with append, sync, crash recovery and reads by address.
 //!
 //! It serves as the write-ahead log of a stand-alone store and as the replicated log of a server.
 //!
 //! ```text
 //! append ─► buffer ─► one write, one sync ─► durable          segment 1 ◄─seal─ segment 2 ◄─seal─ segment 3
-//!                                                                whole            whole           may be torn
+//!                                                                complete         complete        may be torn
 //! ```
 //!
-//! Rules that hold everywhere in here:
-//! 1. A segment gets its name only when its header is durable: it is written in `tmp/`, synced, renamed. Both
-//!    directories are synced before anything in it is said to be durable.
-//! 2. A segment seals its predecessor: number, end and last checksum. In its header, or, if it was prepared
-//!    before the other ended, in its first record, the joint.
-//! 3. Every record carries how far its segment was synced when it was encoded, together with all older
-//!    ones. Damage below such a promise is an error that names file and offset; above it is a torn tail.
-//! 4. Nothing is ever appended to a recovered segment, and nothing on disk is changed in place.
-//! 5. The first failed append or sync ends the writer for good: what is on disk is unknown until the
-//!    journal is opened again.
-//! 6. An I/O error while reading is an error, never the end of the log.
+//! Invariants:
+//! 1. A segment is published only once its header is durable: it is written in `tmp/`, synced and renamed. Both
+//!    directories are synced before any of its records is reported as durable.
+//! 2. A segment seals its predecessor by recording its number, end offset and last checksum. The seal is in the header
+//!    or, if the segment was prepared before its predecessor ended, in its first record, the *joint*.
+//! 3. Every record carries a durable-to *promise*: the offset up to which its segment, and all older ones, had been
+//!    synced when it was encoded. Damage below a promise is an error that names the file and offset; damage above all
+//!    promises is a torn tail.
+//! 4. A recovered segment is never appended to, and nothing on disk is modified in place.
+//! 5. The first failed append or sync poisons the writer, because the state on disk is unknown until the journal is
+//!    reopened.
+//! 6. An I/O error during a read is reported as an error, never treated as the end of the log.
 //!
-//! `recovery.rs` says what happens at open, `end.rs` and `scan.rs` how a torn tail is told from damage, `remains.rs`
-//! what a journal still says that is damaged, `upkeep.rs` what is done beside the appends.
+//! `recovery.rs` opens a journal, `end.rs` and `scan.rs` distinguish a torn tail from corruption, `remains.rs` salvages
+//! a damaged journal, and `upkeep.rs` does the background work.
 
 mod counters;
 mod draft;
@@ -53,7 +54,7 @@ pub(crate) use remover::SegmentRemover;
 pub use syncer::PendingSync;
 pub use writer::Journal;
 
-/// Where a record is. Orders like the log.
+/// The location of a record. Addresses sort in log order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct RecordAddress {
     /// The segment's number, from 1.
@@ -65,40 +66,39 @@ pub struct RecordAddress {
 /// A record as it was appended.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Record {
-    /// [`record::kind::HEAD`] for a segment's head record, else what the caller gave.
+    /// [`record::kind::HEAD`] for a segment's head record, otherwise the kind that the caller passed.
     pub kind: u8,
     /// The caller's sequence number.
     pub sequence: u64,
-    /// The payload; owns exactly its own bytes.
+    /// The payload, which does not share a buffer with other records.
     pub payload: Bytes,
 }
 
-/// How a journal is kept.
+/// The options of a journal.
 #[derive(Debug, Clone)]
 pub struct JournalOptions {
-    /// Whose journal it is: segments of another store are refused.
+    /// The id of the owning store. Segments of another store are rejected.
     pub store_id: u128,
-    /// A new segment is begun before a record that would make the present one larger than this many
-    /// bytes. At least 4096; a single larger record still fits.
+    /// The segment size in bytes, at least 4096. The journal rolls over before a record that would exceed it, but a
+    /// single larger record is still accepted.
     pub segment_bytes: u64,
-    /// Whether space is reserved, in steps, before it is written: a full disk is then noticed before anything
-    /// of the log is touched.
+    /// Preallocates space in steps, so that a full disk is detected before the log is modified.
     pub preallocate: bool,
     /// The largest payload accepted, at most [`record::MAX_PAYLOAD_BYTES`].
     pub max_record_bytes: u32,
-    /// Where epochs come from, together with the number of the newest segment found: entropy in production, a
-    /// seed in a simulation.
+    /// The seed for segment epochs, mixed with the number of the newest segment found. Use entropy in production and a
+    /// fixed seed in simulations.
     pub epoch_seed: u64,
-    /// Whether a thread of the journal prepares segments, syncs those that were ended and removes those that
-    /// are not needed, so that no append waits for it. Without, the caller's thread does it all.
+    /// Starts a background thread that prepares new segments, syncs finished ones and removes obsolete ones, so that
+    /// appends do not wait for that work. Otherwise the caller's thread does it.
     pub helper: bool,
-    /// The oldest segment that must be there; older ones are removed at open. 0: not known, the oldest
-    /// one found is the first.
+    /// The oldest segment that must exist; older ones are removed on open. 0 means unknown, in which case the log
+    /// starts at the oldest segment found.
     pub oldest_needed: u64,
 }
 
 impl JournalOptions {
-    /// Segments of 64 MiB, preallocated, records up to 64 MiB.
+    /// Returns the defaults: preallocated segments of 64 MiB, and records of up to 64 MiB.
     pub fn new(store_id: u128, epoch_seed: u64) -> Self {
         Self {
             store_id,

@@ -1,7 +1,7 @@
-//! Reading single records by address, from any thread, while the writer goes on.
+//! Reads single records by address, from any thread, concurrently with the writer.
 //!
-//! Readers share with the writer only the list of segments and how far each was written; they read
-//! with their own file handles, of which a few are kept open.
+//! Readers share only the list of segments and their written lengths with the writer. They use their own file handles,
+//! a few of which are cached.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -16,20 +16,20 @@ use super::{Record, RecordAddress};
 use crate::error::{Error, IoContext, Result};
 use crate::vfs::{Vfs, VfsFile};
 
-/// Read at once, in the hope that the record is no longer.
+/// The size of the first read, which covers most records entirely.
 const FIRST_READ_BYTES: u64 = 4096;
 
 /// Segment files kept open by all readers of a journal together.
 const OPEN_FILES: usize = 16;
 
-/// What readers and writer share.
+/// The state shared by the readers and the writer.
 #[derive(Debug)]
 pub(super) struct Shared {
     vfs: Arc<dyn Vfs>,
     segments: RwLock<BTreeMap<u64, Segment>>,
-    /// The segment that is written, if there is one.
+    /// The active segment, if any: its number, its syncer and the end of its head record.
     newest: Mutex<Option<(u64, Arc<Syncer>, u64)>>,
-    /// The most recently used last.
+    /// Cached file handles, most recently used last.
     open: Mutex<Vec<(u64, Arc<dyn VfsFile>)>>,
 }
 
@@ -38,9 +38,9 @@ pub(super) struct Shared {
 pub(super) struct Segment {
     pub(super) epoch: u64,
     pub(super) path: PathBuf,
-    /// The end of the last whole record that was written.
+    /// The end of the last complete record written.
     pub(super) limit: u64,
-    /// Whether it holds copies made by recovery, and no head record.
+    /// Set if the segment holds records copied by recovery and has no head record.
     pub(super) copies: bool,
 }
 
@@ -72,13 +72,14 @@ impl Shared {
         self.segments.read().values().map(|segment| segment.limit).sum()
     }
 
-    /// Which segment is written now, and where its head record ends.
+    /// Records the active segment and the end of its head record.
     pub(super) fn set_newest(&self, number: u64, syncer: &Arc<Syncer>, head_end: u64) {
         *self.newest.lock() = Some((number, Arc::clone(syncer), head_end));
     }
 
-    /// The oldest segment that is kept if those below `number` go, 0 if none go: it has a head record, and is
-    /// not newer than the newest. Also what of it must be durable before.
+    /// Returns the oldest segment to keep when removing those below `number`: the newest one at or below `number` that
+    /// has a head record, or 0 if there is none. If that is the active segment, also returns the offset to which it
+    /// must be synced first.
     pub(super) fn kept_from(&self, number: u64) -> (u64, Option<(Arc<Syncer>, u64)>) {
         let segments = self.segments.read();
         let found = segments.range(..=number).rev().find(|(_, segment)| !segment.copies);
@@ -89,8 +90,7 @@ impl Shared {
         (kept, newest.map(|(_, syncer, head_end)| (Arc::clone(syncer), *head_end)))
     }
 
-    /// Takes the oldest segment off the list if it is older than `first_kept`; its file is the caller's
-    /// to remove.
+    /// Unlists the oldest segment if it is older than `first_kept`. The caller must remove the returned file.
     pub(super) fn forget_oldest_below(&self, first_kept: u64) -> Option<PathBuf> {
         let (number, segment) = {
             let mut segments = self.segments.write();
@@ -134,8 +134,8 @@ impl JournalReader {
         Self { shared }
     }
 
-    /// The record at `address`, which must have come from [`Journal::append`](super::Journal::append)
-    /// and a later sync, or from recovery.
+    /// Reads the record at `address`, which must come from recovery, or from
+    /// [`Journal::append`](super::Journal::append) followed by a sync.
     ///
     /// # Errors
     /// `InvalidArgument` if its segment was removed or its bytes were not written yet; `Corruption`
@@ -159,7 +159,7 @@ impl JournalReader {
         }
         let file = match self.shared.file(address.segment, &segment) {
             Ok(file) => file,
-            // Its file may have gone since.
+            // The segment may have been removed in the meantime.
             Err(error) => return Err(find().err().unwrap_or(error)),
         };
         let damaged = |detail: &str| Error::corruption(&segment.path, offset, detail);

@@ -1,18 +1,18 @@
-//! The frame of one record, shared by the journal's segments and by the manifest.
+//! The record framing shared by journal segments and the manifest.
 //!
 //! ```text
 //!  0  4  payload length (at most 64 MiB)
-//!  4  1  kind; 0 is never a record, so reserved zeros are not one
-//!  5  1  flags, zero: others are a newer build's
-//!  6  2  fold16(epoch ^ offset): a cheap filter when looking for records behind damage
-//!  8  8  sequence number, the caller's
+//!  4  1  kind, never 0, so that preallocated zeros are not a record
+//!  5  1  flags, zero; any other value comes from a newer build
+//!  6  2  fold16(epoch ^ offset): a cheap filter when searching for records after corruption
+//!  8  8  the caller's sequence number
 //! 16  8  durable-to: this file's bytes below it were synced when the record was encoded
 //! 24  8  H(bytes 0..24 and 32..end) + bind(epoch, offset)
 //! 32     payload, then zeros up to a multiple of 8
 //! ```
 //!
-//! Everything is inside the checksum, the padding too. The checksum is bound to the file's epoch and
-//! the record's offset, so a record copied elsewhere or left over from a file's earlier life fails.
+//! The checksum covers everything, including the padding. It is bound to the file's epoch and the record's offset, so a
+//! record that was copied elsewhere or left over from an earlier incarnation of the file fails the check.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -31,47 +31,46 @@ pub const MAX_PAYLOAD_BYTES: u32 = 64 << 20;
 /// Every record begins at a multiple of this.
 pub const ALIGNMENT_BYTES: u64 = 8;
 
-/// The kinds of records that this crate gives a meaning; the caller's own begin at
-/// [`kind::APPLICATION`].
+/// The record kinds that this crate defines. The caller's kinds start at [`kind::APPLICATION`].
 pub mod kind {
-    /// Not a record: what space that was reserved but never written looks like.
+    /// Not a record: the content of preallocated space that was never written.
     pub const INVALID: u8 = 0;
     /// A write batch of a store with its own write-ahead log.
     pub const BATCH: u8 = 1;
-    /// Behind the end of a segment that has a successor, written once the successor is durable: proof
-    /// that it was there. No payload.
+    /// Written after the end of a segment once its successor is durable, as proof that the successor existed. No
+    /// payload.
     pub const SEAL: u8 = 3;
     /// Only a durable-to promise; no payload.
     pub const SYNC_NOTE: u8 = 4;
-    /// The first record of a segment: what the caller needs to know if all older segments are gone.
+    /// The first record of a segment: the state that the caller needs once all older segments are gone.
     pub const HEAD: u8 = 6;
-    /// The first record of a segment that was prepared: how its predecessor ended. `end u64 | checksum of
-    /// the last record u64`.
+    /// The first record of a prepared segment, which seals its predecessor.
+    /// Payload: `end u64 | checksum of the last record u64`.
     pub const JOINT: u8 = 7;
-    /// The first kind that is the caller's to use.
+    /// The first kind available to the caller.
     pub const APPLICATION: u8 = 16;
 
-    /// Whether records of this kind say something of the journal only, and are not the caller's.
+    /// Returns whether records of this kind are internal to the journal and hidden from the caller.
     pub const fn is_own(kind: u8) -> bool {
         matches!(kind, SEAL | SYNC_NOTE | JOINT)
     }
 }
 
-/// Where a record stands: the incarnation of its file, and its offset there.
+/// The location of a record: the incarnation of its file, and its offset.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Place {
-    /// The file's epoch: drawn afresh whenever a file is created.
+    /// The file's epoch, chosen at random when the file is created.
     pub epoch: u64,
     /// The record's first byte, a multiple of eight.
     pub offset: u64,
 }
 
-/// What a record's header says, apart from its checksum.
+/// The decoded header of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordHeader {
     /// Payload bytes.
     pub payload_bytes: u32,
-    /// What the payload is.
+    /// The kind of the payload.
     pub kind: u8,
     /// The caller's sequence number.
     pub sequence: u64,
@@ -82,21 +81,20 @@ pub struct RecordHeader {
 }
 
 impl RecordHeader {
-    /// Bytes of the whole record on disk.
+    /// Returns the size of the whole record on disk.
     pub fn record_bytes(&self) -> u64 {
         record_bytes(u64::from(self.payload_bytes))
     }
 
-    /// Bytes of payload and padding.
+    /// Returns the size of the payload including padding.
     pub fn body_bytes(&self) -> usize {
         (self.payload_bytes as usize).next_multiple_of(8)
     }
 
-    /// Takes a header apart; says why it cannot be the header of a record at `place`. A header that
-    /// passes still needs [`RecordHeader::matches`].
+    /// Parses the header of a record at `place`. The checksum must still be verified with [`RecordHeader::matches`].
     ///
     /// # Errors
-    /// What is wrong, in words.
+    /// Returns the reason why the bytes cannot be such a header.
     pub fn parse(bytes: &[u8; HEADER_BYTES], place: Place) -> Result<Self, &'static str> {
         let mut reader = Reader::new(bytes);
         let mut parse = || {
@@ -125,28 +123,28 @@ impl RecordHeader {
         Ok(header)
     }
 
-    /// What a header with a right checksum has that this build does not know, in words: a newer one wrote it.
+    /// Describes any feature of a verified header that only a newer build supports.
     pub(crate) fn unknown(bytes: &[u8; HEADER_BYTES]) -> Option<String> {
         let flags = bytes[5];
         (flags != 0).then(|| format!("a record with flags {flags:#x}"))
     }
 
-    /// Whether the checksum is that of this header and `body` (payload and padding) at `place`.
+    /// Returns whether the checksum is valid for this header and `body` (payload and padding) at `place`.
     pub fn matches(&self, bytes: &[u8; HEADER_BYTES], body: &[u8], place: Place) -> bool {
         let (covered, _) = bytes.split_at(24);
         hash_pair(covered, body).wrapping_add(bind(place.epoch, place.offset)) == self.checksum
     }
 }
 
-/// Bytes on disk of a record with a payload of this size.
+/// Returns the on-disk size of a record with a payload of this size.
 pub fn record_bytes(payload_bytes: u64) -> u64 {
     (HEADER_BYTES as u64).saturating_add(payload_bytes).next_multiple_of(ALIGNMENT_BYTES)
 }
 
-/// What is written about a record besides its payload.
+/// The header fields that the writer of a record supplies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Meta {
-    /// What the payload is.
+    /// The kind of the payload.
     pub kind: u8,
     /// The caller's sequence number.
     pub sequence: u64,
@@ -169,7 +167,7 @@ pub fn encode(buf: &mut Vec<u8>, place: Place, meta: Meta, parts: &[&[u8]]) -> u
     let body_bytes = payload_bytes.next_multiple_of(8);
     buf.reserve(HEADER_BYTES + body_bytes);
     let start = buf.len();
-    // The checksum's place first: what it covers then stands in one piece, and is put in order afterwards.
+    // Put the checksum field first, so that the covered bytes are contiguous, and rotate it into place afterwards.
     buf.extend_from_slice(&[0; CHECKSUM_BYTES]);
     buf.extend_from_slice(&length.to_le_bytes());
     buf.extend_from_slice(&[meta.kind, 0]);
@@ -243,7 +241,7 @@ mod tests {
         for place in [Place { offset: 264, ..PLACE }, Place { epoch: 1, ..PLACE }] {
             assert!(check(&good, place).is_err(), "at {place:?}");
         }
-        // Another place with the same tag: only the checksum tells.
+        // A different location with the same tag, which only the checksum detects.
         let twin = Place { epoch: PLACE.epoch ^ 0x0001_0001_0000_0000, ..PLACE };
         assert_eq!(check(&good, twin), Err("checksum"));
     }

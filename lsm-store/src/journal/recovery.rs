@@ -1,18 +1,18 @@
-//! What happens when a journal is opened, as numbered steps:
+//! Journal recovery, which runs on open:
 //!
-//! 1. If a newer build wrote a segment, nothing is changed. Otherwise everything in `tmp/` is removed: it never got
-//!    its name.
-//! 2. Segments older than the caller needs are removed, oldest first. Each of the rest must follow the one
-//!    before; one that a newer one does not count among its predecessors was copied, and is removed.
-//! 3. The log's end is found (see `end.rs`): the older segments are whole; the newest one or two were being written,
-//!    and end with a torn tail or damage.
-//! 4. Records above the last durable-to promise were read, but may not be on disk: if the process ended without a sync,
-//!    or after a failed one, they are in the kernel's memory only. They are copied into a new segment that seals the
-//!    log at the promise. It gets its name when it is durable, so a crash at any moment leaves the old state or the new
-//!    one. Then the old ones are removed, or give back the space they had reserved.
-//! 5. The caller reads all records from [`Recovery`]; each sealed segment is checked up to its seal.
+//! 1. If a newer build wrote any segment, recovery fails without changing anything. Otherwise the unpublished files in
+//!    `tmp/` are removed.
+//! 2. Segments older than the caller needs are removed, oldest first. The rest must form a chain. A segment that the
+//!    chain skips has been copied, and is removed.
+//! 3. The end of the log is located (see `end.rs`). Older segments are complete; the newest one or two were being
+//!    written and may have a torn tail or corruption.
+//! 4. Records above the last durable-to promise are readable but may not be durable: after an exit without a sync, or
+//!    after a failed sync, they can exist only in the page cache. They are copied into a new segment that seals the log
+//!    at the promise. That segment is published once it is durable, so a crash at any point leaves either the old or
+//!    the new state. The old segments are then removed or trimmed.
+//! 5. The caller reads all records from [`Recovery`], which verifies each sealed segment up to its seal.
 //!
-//! A second recovery, after a crash anywhere in the first, finds the same records.
+//! After a crash at any point of a recovery, the next recovery finds the same records.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ffi::OsStr;
@@ -35,24 +35,24 @@ use crate::formats::{Formats, newest_in};
 use crate::rng::SplitMix64;
 use crate::vfs::{Vfs, VfsFile, create_dir_durable};
 
-/// Where segments are written before they have their name, inside the journal's directory.
+/// The subdirectory of the journal in which segments are written before they are published.
 pub const TMP_DIR: &str = "tmp";
 
 const COPY_BUFFER_BYTES: usize = 1 << 20;
 
-/// Where the last segment was cut.
+/// The point at which the last segment was truncated.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct TornTail {
     /// The segment.
     pub segment: u64,
     /// The first byte without a valid record.
     pub offset: u64,
-    /// How many bytes from there were written; none of them was ever acknowledged as durable.
+    /// The number of bytes written after that offset. None of them was acknowledged as durable.
     pub bytes: u64,
 }
 
-/// Everything that survived, in order. Read it to its end before the journal is used: each segment is
-/// checked when it is reached. After an error there is nothing more.
+/// An iterator over all recovered records, in order. Consume it before using the journal, because each segment is
+/// verified only when it is reached. The iterator ends after an error.
 #[derive(Debug)]
 pub struct Recovery {
     vfs: Arc<dyn Vfs>,
@@ -66,13 +66,9 @@ pub struct Recovery {
 /// A record that recovery has read; the payload is borrowed from the read buffer.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct BorrowedRecord<'a> {
-    /// Where it is.
     pub(crate) address: RecordAddress,
-    /// What the payload is.
     pub(crate) kind: u8,
-    /// The caller's sequence number.
     pub(crate) sequence: u64,
-    /// The payload.
     pub(crate) payload: &'a [u8],
 }
 
@@ -86,17 +82,17 @@ struct Sealed {
 }
 
 impl Recovery {
-    /// Where a torn tail was cut, if there was one.
+    /// Returns the torn tail that was discarded, if any.
     pub fn torn_tail(&self) -> Option<TornTail> {
         self.torn
     }
 
-    /// How many segments were found; 0 for a new journal.
+    /// Returns the number of segments found; 0 for a new journal.
     pub fn segments(&self) -> u64 {
         self.segments
     }
 
-    /// How many records above the last durable-to promise were copied, to make sure that they are durable.
+    /// Returns the number of records above the last durable-to promise that were copied to make them durable.
     pub fn copied_records(&self) -> u64 {
         self.copied
     }
@@ -110,10 +106,10 @@ impl Recovery {
         Ok(true)
     }
 
-    /// The next record, with its payload where it was read. After an error there is nothing more.
+    /// Returns the next record without copying its payload. After an error, there are no more records.
     ///
     /// # Errors
-    /// As [`Journal::open`](super::Journal::open).
+    /// The same as for [`Journal::open`](super::Journal::open).
     pub(crate) fn next_borrowed(&mut self) -> Result<Option<BorrowedRecord<'_>>> {
         let next = self.advance();
         if next.is_err() {
@@ -172,18 +168,18 @@ impl Iterator for Recovery {
     }
 }
 
-/// What a writer needs to go on.
+/// The state from which a writer resumes.
 pub(super) struct Recovered {
     pub(super) recovery: Recovery,
     pub(super) segments: BTreeMap<u64, Segment>,
-    /// How the log ends.
+    /// The seal of the last segment.
     pub(super) sealed: Seal,
-    /// The highest number that any segment has.
+    /// The highest segment number in use.
     pub(super) newest_number: u64,
-    /// Files whose records, if they have any, are in newer segments. They are to be removed as soon as
-    /// there is a segment that tells so: until then they are proof of what was.
+    /// Files whose records, if any, are in newer segments. They must be kept as evidence until a newer segment
+    /// supersedes them in the chain.
     pub(super) superseded: Vec<PathBuf>,
-    /// The newest version that any segment has.
+    /// The newest format version among the segments.
     pub(super) formats: Formats,
 }
 
@@ -204,7 +200,7 @@ pub(super) fn recover(
 ) -> Result<Recovered> {
     let formats = newest_in(&**vfs, dir)?;
     let tmp_dir = dir.join(TMP_DIR);
-    // A segment gets its name only after both directories are durable: nothing to repeat.
+    // A segment is published only after both directories are durable, so they need no second sync.
     let known = has_segments(&**vfs, dir)? && vfs.exists(&tmp_dir).context("look for", &tmp_dir)?;
     if !known {
         create_dir_durable(&**vfs, dir).context("create", dir)?;
@@ -216,7 +212,7 @@ pub(super) fn recover(
     }
     let found = find_segments(&**vfs, dir, options)?;
     if let Some(newest) = found.last() {
-        // Openings with one seed must not draw the same epochs.
+        // Each open must draw different epochs, even with the same seed.
         let opening = SplitMix64::new(newest.header.number).next_u64();
         *epochs = SplitMix64::new(options.epoch_seed ^ opening);
     }
@@ -248,7 +244,7 @@ pub(super) fn recover(
             prepared: false,
         };
         if !left.is_empty() {
-            // Only then their room is sure to be free.
+            // The space of the removed files is only certain to be free after a sync.
             vfs.sync_dir(&tmp_dir).context("sync", &tmp_dir)?;
         }
         let (segment, copy_seal) = copy_records(vfs, dir, formats, header, &unpromised)?;
@@ -288,11 +284,11 @@ fn has_segments(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
     }
 }
 
-/// Step 2: the segments there are, checked to be a chain.
+/// Step 2: lists the segments and checks that they form a chain.
 fn find_segments(vfs: &dyn Vfs, dir: &Path, options: &JournalOptions) -> Result<Vec<OnDisk>> {
     let mut numbers = Vec::new();
     for path in vfs.list(dir).context("list", dir)? {
-        // What does not have a segment's name is not ours, and stays.
+        // Files that are not named like a segment are left alone.
         if let Some(number) = path.file_name().and_then(OsStr::to_str).and_then(parse_file_name) {
             if number < options.oldest_needed {
                 remove_durably(vfs, dir, &path)?;
@@ -306,7 +302,7 @@ fn find_segments(vfs: &dyn Vfs, dir: &Path, options: &JournalOptions) -> Result<
         let path = dir.join(file_name(number));
         Error::corruption(&path, 0, "the segment is missing, although its neighbours are there")
     };
-    // Segment 1 is the first that is ever made: it may be needed before it exists.
+    // Segment 1 is the first to be created, so it may be required before it exists.
     match numbers.first() {
         None if options.oldest_needed > 1 => return Err(missing(options.oldest_needed)),
         Some(first) if options.oldest_needed > 0 && *first > options.oldest_needed => {
@@ -318,7 +314,7 @@ fn find_segments(vfs: &dyn Vfs, dir: &Path, options: &JournalOptions) -> Result<
     for number in numbers {
         let segment = open_segment(vfs, dir, options.store_id, number)?;
         let seal = segment.header.predecessor;
-        // What stands between a segment and its predecessor was copied into newer ones.
+        // Segments between this one and its predecessor have been copied into newer ones.
         while found.last().is_some_and(|last| last.header.number > seal.segment) {
             if let Some(copied) = found.pop() {
                 remove_durably(vfs, dir, &copied.path)?;
@@ -329,7 +325,7 @@ fn find_segments(vfs: &dyn Vfs, dir: &Path, options: &JournalOptions) -> Result<
         }
         found.push(segment);
     }
-    // A removal ended between a head and the copies that need it: what is needed begins with the next head.
+    // A removal was interrupted between a head and the copies that depend on it. The log starts at the next head.
     let has_head = |segment: &OnDisk| !segment.header.copies;
     if options.oldest_needed == 0
         && let Some(first) = found.iter().position(has_head)
@@ -356,9 +352,9 @@ pub(super) fn open_segment(
     Ok(OnDisk { path, file, header, len })
 }
 
-/// Step 4: a segment with copies of the records above the promise, durable before it has its name. It has a
-/// head if they begin with one; other heads among them say nothing new. What depends on the records is still to be
-/// entered into `header`.
+/// Step 4: copies the records above the promise into a new segment, which is synced before it is published. The segment
+/// has a head if the first record is one; later heads are redundant and dropped. The fields of `header` that depend on
+/// the records are filled in here.
 fn copy_records(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
@@ -367,7 +363,7 @@ fn copy_records(
     unpromised: &[Stretch<'_>],
 ) -> Result<(Segment, Seal)> {
     let SegmentHeader { number, epoch, .. } = header;
-    // How much there is has to be known first: every copy promises all of it.
+    // Compute the total size first, because every copied record promises the whole segment.
     let mut end = SEGMENT_HEADER_BYTES;
     let mut first = true;
     each_unpromised(unpromised, |found| {
@@ -411,7 +407,7 @@ fn copy_records(
     Ok((Segment { epoch, path, limit: end, copies }, Seal { segment: number, end, last_checksum }))
 }
 
-/// Goes through the records of some stretches that are the caller's.
+/// Calls `each` for each of the caller's records in the given ranges.
 fn each_unpromised(
     stretches: &[Stretch<'_>],
     mut each: impl FnMut(&Found<'_>) -> Result<()>,
@@ -428,8 +424,8 @@ fn each_unpromised(
     Ok(())
 }
 
-/// Gives back what a sealed segment has reserved behind its end. Only after its successor is durable: a
-/// newest segment that is shorter than it was is damaged. Whether this lasts does not matter.
+/// Releases the preallocated space after the end of a sealed segment. Call this only once the successor is durable,
+/// because a newest segment that has shrunk counts as corrupt. The truncation itself need not be durable.
 pub(super) fn trim(vfs: &dyn Vfs, path: &Path, end: u64) -> Result<()> {
     let file = vfs.open_rw(path).context("open", path)?;
     if file.len().context("read the length of", path)? > end {
@@ -438,7 +434,7 @@ pub(super) fn trim(vfs: &dyn Vfs, path: &Path, end: u64) -> Result<()> {
     Ok(())
 }
 
-/// Removes a segment, durably before anything else happens: so that no gap can appear.
+/// Removes a segment and syncs the directory, so that a crash cannot leave a gap in the chain.
 pub(super) fn remove_durably(vfs: &dyn Vfs, dir: &Path, path: &Path) -> Result<()> {
     vfs.unlink(path).context("remove", path)?;
     vfs.sync_dir(dir).context("sync", dir)

@@ -1,7 +1,7 @@
-//! What a journal still says that does not open, because it is damaged.
+//! Salvages information from a journal that is too damaged to open.
 //!
-//! For callers who can get what it held from elsewhere, such as the log of a replica: they need to know how far it
-//! went, and what it said before the damage. Nothing is changed.
+//! This is for callers that can restore the contents from elsewhere, such as another replica. They need to know how far
+//! the log went and what it contained before the damage. Nothing is modified.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -21,28 +21,28 @@ use crate::vfs::Vfs;
 /// The segments of a damaged journal.
 #[derive(Debug)]
 pub struct Remains {
-    /// Oldest first; `None`: its header cannot be read.
+    /// Oldest first; `None` if the segment's header is unreadable.
     segments: Vec<Option<OnDisk>>,
 }
 
-/// The caller's records of one segment, in order, up to the first that cannot be read.
+/// An iterator over the caller's records in one segment, up to the first unreadable record.
 #[derive(Debug)]
 pub struct Stretch(Scanner);
 
-/// How a segment ends.
+/// The state of the end of a segment.
 #[derive(Debug)]
 struct Ending {
-    /// The end of the last record that is whole.
+    /// The end of the last intact record.
     end: u64,
-    /// What that says, if it says any.
+    /// The last sequence number in the segment, if any.
     sequence: Option<u64>,
-    /// It is followed by something that is no record, was promised to be, or had a successor.
+    /// Set if garbage follows the last intact record, or a promise extends beyond it.
     is_doubtful: bool,
     has_seal: bool,
 }
 
 impl Remains {
-    /// Looks for segments in `dir`. What cannot be read is part of the damage, and no error.
+    /// Finds the segments in `dir`. Unreadable files count as damage and cause no error.
     #[must_use]
     pub fn find(vfs: &dyn Vfs, dir: &Path, store_id: u128) -> Self {
         let mut numbers: Vec<u64> = vfs
@@ -56,11 +56,11 @@ impl Remains {
         Self { segments: numbers.into_iter().map(open).collect() }
     }
 
-    /// The sequence number of the last record that was appended, or a later one. `None` if that is not certain:
-    /// what the journal ends with is damaged or gone.
+    /// Returns an upper bound on the sequence number of the last appended record, or `None` if the end of the journal
+    /// is damaged or missing.
     ///
-    /// It is as certain as that a journal which opens has all of its records: if the last ones of all are gone
-    /// and nothing after them was ever written, no trace of them is left.
+    /// The guarantee is the same as for a journal that opens: if the final records are lost and nothing was written
+    /// after them, the loss is undetectable.
     #[must_use]
     pub fn last_sequence(&self) -> Option<u64> {
         for (newer, segment) in self.segments.iter().rev().enumerate() {
@@ -68,7 +68,7 @@ impl Remains {
             if ending.is_doubtful || (ending.has_seal && newer == 0) {
                 return None;
             }
-            // A segment may have been prepared and not be written yet.
+            // A prepared segment may still be empty.
             if ending.sequence.is_some() {
                 return ending.sequence;
             }
@@ -76,7 +76,7 @@ impl Remains {
         None
     }
 
-    /// What can be read from the beginning of each segment, oldest first.
+    /// Returns the readable prefix of each segment, oldest first.
     pub fn stretches(&self) -> impl Iterator<Item = Stretch> {
         self.segments.iter().flatten().map(|segment| Stretch(scanner(segment, segment.len)))
     }
@@ -101,7 +101,7 @@ impl Iterator for Stretch {
 }
 
 impl Ending {
-    /// `None` if the file cannot be read.
+    /// Scans a segment. Returns `None` if the file is unreadable.
     fn of(segment: &OnDisk) -> Option<Self> {
         let mut ending =
             Self { end: SEGMENT_HEADER_BYTES, sequence: None, is_doubtful: false, has_seal: false };
@@ -133,7 +133,7 @@ mod tests {
 
     const RECORDS: u64 = 60;
 
-    /// A journal of several segments that says how far it is durable.
+    /// Creates a journal of several segments that ends with a sync note.
     fn journal() -> (MemVfs, Vec<std::path::PathBuf>) {
         let vfs = MemVfs::new(1);
         let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");

@@ -1,4 +1,4 @@
-//! Removes segments that are not needed any more, from any thread, while the writer goes on.
+//! Removes obsolete segments, from any thread, concurrently with the writer.
 
 use std::sync::{Arc, OnceLock};
 
@@ -16,7 +16,7 @@ pub(crate) struct SegmentRemover {
 }
 
 impl SegmentRemover {
-    /// As [`Journal::remove_segments_below`](super::Journal::remove_segments_below).
+    /// See [`Journal::remove_segments_below`](super::Journal::remove_segments_below).
     pub(crate) fn remove_below(&self, segment: u64) -> Result<u64> {
         check_alive(&self.poison)?;
         let (oldest_kept, after) = self.shared.kept_from(segment);
@@ -28,7 +28,7 @@ impl SegmentRemover {
         Ok(removed)
     }
 
-    /// The oldest segment's number; 0 if there is none.
+    /// Returns the number of the oldest segment, or 0 if there is none.
     pub(crate) fn oldest_segment(&self) -> u64 {
         self.shared.oldest()
     }

@@ -1,4 +1,4 @@
-//! Segments that are written before the one before is synced, with a helper and without.
+//! Tests of segments that are written before their predecessor is synced, with and without a helper thread.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ fn segment(number: u64) -> std::path::PathBuf {
     dir().join(super::segment::file_name(number))
 }
 
-/// Appends 1 to `to`, handed to the operating system one by one and never synced by the writer.
+/// Appends records 1 to `to`, writing each to the operating system without syncing.
 fn buffered(vfs: &MemVfs, to: u64) -> Result<()> {
     let (mut journal, _) = open(vfs, options(4096))?;
     for n in 1..=to {
@@ -92,8 +92,8 @@ fn damage_below_the_end_of_a_segment_is_refused_once_a_newer_one_promises_anythi
 
 #[test]
 fn the_log_does_not_go_on_behind_another_copy_of_the_segment_that_a_joint_is_for() {
-    // Two histories from one beginning: their first segments have the same epoch and the same length. The first
-    // records of the second segment promise nothing, so nothing but the joint's checksum tells.
+    // Two histories with a common start, whose first segments have the same epoch and length. The first records of the
+    // second segment promise nothing, so only the joint's checksum distinguishes them.
     let [one, other] = [b'a', b'b'].map(|byte| {
         let vfs = MemVfs::new(1);
         let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");

@@ -1,11 +1,9 @@
-//! Reading records one after the other, and deciding what the end of a file that was being written
-//! means: a torn tail or damage.
+//! Reads records sequentially, and decides whether a file that was being written ends in a torn tail or in corruption.
 //!
-//! The decision is by proof. Let `X` be the first offset without a valid record, and `P` the largest
-//! durable-to promise of any valid record, before or behind `X`. Bytes below `P` were synced, so
-//! `X < P` is damage: the file is refused. Otherwise what is behind `X` was never promised to anybody:
-//! a torn tail. Valid records behind `X` prove nothing by being there, because a device may write
-//! unsynced sectors in any order.
+//! Let `X` be the first offset without a valid record, and `P` the largest durable-to promise of any valid record,
+//! before or after `X`. Bytes below `P` were synced, so `X < P` proves corruption and the file is rejected. Otherwise
+//! nothing after `X` was ever promised, and it is a torn tail. The mere presence of valid records after `X` proves
+//! nothing, because a device may write unsynced sectors in any order.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -22,35 +20,33 @@ const WINDOW_BYTES: u64 = 256 << 10;
 /// A record in a scanner's window.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Found<'a> {
-    /// Where it begins.
+    /// The offset of the record.
     pub(crate) offset: u64,
-    /// Where the next one begins.
+    /// The offset of the next record.
     pub(crate) end: u64,
-    /// Its header.
     pub(crate) header: RecordHeader,
-    /// Its payload.
     pub(crate) payload: &'a [u8],
 }
 
-/// What a scanner meets next.
+/// The result of [`Scanner::step`].
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Step<'a> {
     /// A valid record.
     Record(Found<'a>),
-    /// No valid record begins here; why not, in words.
+    /// No valid record starts here, for the given reason.
     Invalid(&'static str),
-    /// The limit.
+    /// The scanner has reached its limit.
     End,
 }
 
-/// What a scanner has advanced over.
+/// The result of [`Scanner::advance`].
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Advance {
     /// A valid record.
     Record { offset: u64, header: RecordHeader },
-    /// No valid record begins here; why not, in words.
+    /// No valid record starts here, for the given reason.
     Invalid(&'static str),
-    /// The limit.
+    /// The scanner has reached its limit.
     End,
 }
 
@@ -62,16 +58,16 @@ pub(crate) struct Scanner {
     epoch: u64,
     /// The next record's offset.
     offset: u64,
-    /// Nothing is read at or behind it.
+    /// The exclusive end of the range to read.
     limit: u64,
     window: Vec<u8>,
     window_start: u64,
-    /// Records below were checked before, by another pass over the same bytes.
+    /// Records below this offset were verified by an earlier pass.
     checked_to: u64,
 }
 
 impl Scanner {
-    /// Reads from `offset` up to `limit`, which must be within the file.
+    /// Creates a scanner from `offset` up to `limit`, which must be within the file.
     pub(crate) fn new(
         file: Arc<dyn VfsFile>,
         path: &Path,
@@ -84,18 +80,18 @@ impl Scanner {
         Self { file, path, epoch, offset, limit, window, window_start, checked_to }
     }
 
-    /// Takes the checksums of records below `checked_to` for granted.
+    /// Skips checksum verification for records below `checked_to`.
     fn trust(mut self, checked_to: u64) -> Self {
         self.checked_to = checked_to;
         self
     }
 
-    /// Where the next record begins.
+    /// Returns the offset of the next record.
     pub(crate) fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// The `len` bytes at `at`, or `None` if the limit comes first.
+    /// Returns the `len` bytes at `at`, or `None` if they extend past the limit.
     fn bytes(&mut self, at: u64, len: usize) -> Result<Option<&[u8]>> {
         let end = at.saturating_add(len as u64);
         if end > self.limit {
@@ -121,7 +117,7 @@ impl Scanner {
     /// Checks the record at `at`.
     ///
     /// # Errors
-    /// `UnknownFeature`: it is whole, and a newer build wrote it; `Io`.
+    /// `UnknownFeature` if the record is intact but was written by a newer build; `Io`.
     fn check(&mut self, at: u64) -> Result<std::result::Result<RecordHeader, &'static str>> {
         let place = Place { epoch: self.epoch, offset: at };
         let Some(header_bytes) =
@@ -147,10 +143,10 @@ impl Scanner {
         }
     }
 
-    /// The next record, after which the scanner stands behind it; at an invalid one it stays.
+    /// Returns the next record and moves past it. The scanner does not move past an invalid record.
     ///
     /// # Errors
-    /// `Io`, `UnknownFeature`: never taken for the end.
+    /// `Io` or `UnknownFeature`, neither of which is treated as the end.
     pub(crate) fn step(&mut self) -> Result<Step<'_>> {
         Ok(match self.advance()? {
             Advance::Record { offset, header } => Step::Record(Found {
@@ -164,10 +160,10 @@ impl Scanner {
         })
     }
 
-    /// As [`Scanner::step`], with the payload left to be asked for.
+    /// Like [`Scanner::step`], but leaves the payload to [`Scanner::payload`].
     ///
     /// # Errors
-    /// `Io`, `UnknownFeature`: never taken for the end.
+    /// `Io` or `UnknownFeature`, neither of which is treated as the end.
     pub(super) fn advance(&mut self) -> Result<Advance> {
         if self.offset >= self.limit {
             return Ok(Advance::End);
@@ -181,7 +177,7 @@ impl Scanner {
         Ok(Advance::Record { offset, header })
     }
 
-    /// The payload of the record that the scanner advanced over last.
+    /// Returns the payload of the record most recently advanced over.
     pub(super) fn payload(&self, offset: u64, header: &RecordHeader) -> &[u8] {
         let from = offset + HEADER_BYTES as u64 - self.window_start;
         let from = usize::try_from(from).unwrap_or(usize::MAX);
@@ -189,8 +185,8 @@ impl Scanner {
         self.window.get(from..to).unwrap_or_default()
     }
 
-    /// Looks at everything behind the present offset: shows every valid record there, and returns the end of
-    /// the last bytes that are not zero.
+    /// Searches the rest of the file, calling `found` for every valid record. Returns the offset after the last
+    /// non-zero byte.
     pub(super) fn survey(&mut self, mut found: impl FnMut(u64, &RecordHeader)) -> Result<u64> {
         let mut used_to = self.offset;
         let mut chunk = Vec::new();
@@ -204,7 +200,8 @@ impl Scanner {
                 used_to = at + last as u64 + 1;
                 for (index, word) in chunk.chunks_exact(8).enumerate() {
                     let offset = at + index as u64 * ALIGNMENT_BYTES;
-                    // The first word holds length, kind, flags and tag: a cheap look before a full check.
+                    // The first word holds length, kind, flags and tag, which make a cheap filter before the full
+                    // check.
                     let &[_, _, _, _, kind, _, low, high] = word else { continue };
                     if kind == kind::INVALID
                         || offset == self.offset
@@ -223,30 +220,30 @@ impl Scanner {
     }
 }
 
-/// How a file that was being written ends.
+/// The end of a file that was being written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Tail {
     /// The first offset without a valid record.
     pub(crate) end: u64,
-    /// Bytes below this were synced, by promise. A record begins or ends here.
+    /// The highest durable-to promise. Always a record boundary.
     pub(crate) promised: u64,
     /// The checksum of the last record that ends at `promised`; 0 if none does.
     pub(crate) promised_checksum: u64,
-    /// The end of whatever was written behind `end`; equal to `end` if nothing was torn.
+    /// The end of any data written after `end`; equal to `end` if there is no torn tail.
     pub(crate) torn_to: u64,
-    /// Records between `promised` and `end` that are not the journal's own.
+    /// The number of the caller's records between `promised` and `end`.
     pub(crate) unpromised_records: u64,
-    /// Their bytes on disk.
+    /// The size of those records on disk.
     pub(crate) unpromised_bytes: u64,
-    /// Whether there is a seal: the file had a successor.
+    /// Set if the file has a seal record, which proves that it had a successor.
     pub(crate) has_seal: bool,
 }
 
-/// Reads a file that was being written from `first` to its length `len` and decides how it ends, where
-/// bytes below `published` are known to have been synced.
+/// Scans a file that was being written, from `first` to its length `len`, and determines its tail. Bytes below
+/// `published` are known to have been synced.
 ///
 /// # Errors
-/// `Corruption` if synced bytes are gone, with the offset of the damage; `Io`.
+/// `Corruption`, with the offset of the damage, if synced bytes are lost; `Io`.
 pub(crate) fn settle_tail(
     file: &Arc<dyn VfsFile>,
     path: &Path,
@@ -272,7 +269,7 @@ pub(crate) fn settle_tail(
         );
         return Err(Error::corruption(path, end, detail));
     }
-    // A second pass, up to the promise and beyond it: the journal seals at the promise and copies the rest.
+    // A second pass splits the records at the promise: the journal seals there and copies the rest.
     let mut scanner = Scanner::new(Arc::clone(file), path, epoch, first, end).trust(end);
     let mut tail = Tail {
         end,

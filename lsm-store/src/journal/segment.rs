@@ -1,6 +1,6 @@
-//! The header of a segment: who it belongs to and what its predecessor held when it was sealed.
+//! The segment header, which identifies the segment and seals its predecessor.
 //!
-//! Two identical copies of 128 bytes stand at offsets 0 and 128; records begin at 256.
+//! Two identical 128-byte copies are stored at offsets 0 and 128. Records start at 256.
 //!
 //! ```text
 //!  0  8  magic "LSMWAL\0\1"
@@ -10,11 +10,11 @@
 //! 48  8  predecessor's number, 0 if none
 //! 56  8  predecessor's end: its records fill exactly the bytes up to here
 //! 64  8  checksum of the predecessor's last record, 0 if it has none
-//! 72  8  sequence number of the record for which the segment was begun
-//! 80  8  published end: bytes up to here were synced before the segment got its name
-//! 88  8  published length: the file was this long, durably, before it got its name
+//! 72  8  sequence number of the record for which the segment was started
+//! 80  8  published end: bytes up to here were synced before the segment was published
+//! 88  8  published length: the durable length of the file when it was published
 //! 96  4  flags: bit 0, the segment holds copies made by recovery and no head record; bit 1, it was prepared
-//!        before its predecessor ended: 56, 64 and 72 are 0, and its first record says how that was
+//!        before its predecessor ended: 56, 64 and 72 are 0, and its first record holds the seal
 //! 100 20 zero
 //! 120 8  H(bytes 0..120) + bind(fold64(store id), segment number)
 //! ```
@@ -28,13 +28,13 @@ use crate::coding::{DecodeError, Reader};
 use crate::error::{Error, Result};
 use crate::formats::Formats;
 
-/// Bytes of one copy.
+/// The size of one copy of the header.
 pub const COPY_BYTES: usize = 128;
 
 /// Bytes before the first record.
 pub const SEGMENT_HEADER_BYTES: u64 = 256;
 
-/// The newest version that there is.
+/// The newest format version.
 pub const FORMAT_VERSION: u32 = Formats::NEWEST.number();
 
 /// The first bytes of a segment.
@@ -44,7 +44,7 @@ const FLAG_COPIES: u32 = 1;
 const FLAG_PREPARED: u32 = 2;
 const RESERVED_BYTES: usize = 20;
 
-/// How a segment was ended: everything up to `end` is synced and whole.
+/// The final state of a segment: everything up to `end` is synced and intact.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Seal {
     /// The segment's number; 0 if there is none.
@@ -55,37 +55,37 @@ pub struct Seal {
     pub last_checksum: u64,
 }
 
-/// What a segment's header says.
+/// The decoded header of a segment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SegmentHeader {
-    /// Whose segment it is.
+    /// The id of the owning store.
     pub store_id: u128,
-    /// Its number: above its predecessor's.
+    /// The segment number, which is greater than the predecessor's.
     pub number: u64,
-    /// Drawn afresh for every segment created; binds the records to it.
+    /// A random value, unique to this file, that binds the records to it.
     pub epoch: u64,
-    /// How the segment before it ended.
+    /// The seal of the previous segment.
     pub predecessor: Seal,
-    /// The sequence number of the record for which it was begun.
+    /// The sequence number of the record for which the segment was started.
     pub first_sequence: u64,
-    /// Bytes up to here were synced before it got its name.
+    /// The offset up to which the segment was synced before it was published.
     pub published_end: u64,
-    /// The length of its file when it got its name: the file is never shorter.
+    /// The file length at publication. The file never shrinks below it.
     pub published_len: u64,
-    /// Whether it holds copies made by recovery, and no head record.
+    /// Set if the segment holds records copied by recovery and has no head record.
     pub copies: bool,
-    /// Whether it was made before its predecessor ended, and begins with a joint
+    /// Set if the segment was created before its predecessor ended. It then starts with a joint
     /// ([`kind::JOINT`](super::record::kind::JOINT)).
     pub prepared: bool,
 }
 
 impl SegmentHeader {
-    /// Both copies, in the oldest version.
+    /// Encodes both copies in the oldest format version.
     pub fn encode(&self) -> Vec<u8> {
         self.encode_in(Formats::OLDEST)
     }
 
-    /// Both copies, in a version.
+    /// Encodes both copies in the given format version.
     pub(crate) fn encode_in(&self, formats: Formats) -> Vec<u8> {
         let mut copy = Vec::with_capacity(2 * COPY_BYTES);
         copy.extend_from_slice(&MAGIC);
@@ -114,10 +114,10 @@ impl SegmentHeader {
         copy
     }
 
-    /// Reads the header from the first bytes of `file`, from whichever copy is whole.
+    /// Decodes the header from the first bytes of `file`, using whichever copy is intact.
     ///
     /// # Errors
-    /// `Corruption` if neither is, or if they differ; `UnknownVersion`, `UnknownFeature`; `WrongStore`.
+    /// `Corruption` if neither copy is intact or the copies differ; `UnknownVersion`, `UnknownFeature`; `WrongStore`.
     pub fn decode(file: &Path, bytes: &[u8], store_id: u128, number: u64) -> Result<Self> {
         let (_formats, header) = Self::read(file, bytes)?;
         if header.store_id != store_id {
@@ -135,7 +135,7 @@ impl SegmentHeader {
         Ok(header)
     }
 
-    /// Reads the header, whosever it is, and its version, from whichever copy is whole.
+    /// Decodes the header and its version from whichever copy is intact, without checking the owner.
     pub(crate) fn read(file: &Path, bytes: &[u8]) -> Result<(Formats, Self)> {
         let copies =
             [(0, bytes.get(..COPY_BYTES)), (COPY_BYTES, bytes.get(COPY_BYTES..2 * COPY_BYTES))];
@@ -175,7 +175,7 @@ impl SegmentHeader {
         }
     }
 
-    /// What makes no sense in a header, and where.
+    /// Returns the offset and description of an invalid field, if any.
     fn problem(&self) -> Option<(u64, &'static str)> {
         let Self { number, epoch, predecessor, prepared, .. } = *self;
         if epoch == 0 {
@@ -190,8 +190,8 @@ impl SegmentHeader {
     }
 }
 
-/// A copy of a header whose checksum is right, of whichever version: all have magic, version and checksum at the same
-/// places, so that a newer one can be named.
+/// A header copy with a valid checksum, in any version. All versions keep magic, version and checksum at the same
+/// offsets, so that a newer version can be recognised.
 #[derive(PartialEq, Eq)]
 struct Parsed {
     version: u32,
@@ -237,12 +237,12 @@ fn parse_copy(bytes: &[u8]) -> std::result::Result<Parsed, DecodeError> {
     Ok(Parsed { version, first_record, flags, reserved, header })
 }
 
-/// The file name of a segment.
+/// Returns the file name of a segment.
 pub fn file_name(number: u64) -> String {
     format!("{number:016x}.wal")
 }
 
-/// The segment number in a file name that [`file_name`] could have made.
+/// Parses a file name produced by [`file_name`].
 pub(crate) fn parse_file_name(name: &str) -> Option<u64> {
     let digits = name.strip_suffix(".wal")?;
     let number = u64::from_str_radix(digits, 16).ok()?;
@@ -309,7 +309,7 @@ mod tests {
         );
     }
 
-    /// A header with another byte at some place, and the checksum that belongs to it.
+    /// Returns a header with one byte changed and the checksum recomputed.
     fn changed(at: usize, byte: u8) -> Vec<u8> {
         let mut bytes = sample().encode();
         bytes.truncate(COPY_BYTES);

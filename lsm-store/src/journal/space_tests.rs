@@ -1,4 +1,4 @@
-//! New segments that cannot be made, syncs beside the writer, space that is filled ahead.
+//! Tests of failed segment creation, concurrent syncs and zero-filling.
 
 use super::tests::{append, check_records, open, options, reopen};
 use crate::error::Error;
@@ -88,7 +88,7 @@ fn space_is_filled_ahead_of_syncs_and_only_of_syncs() {
         append(&mut journal, n).expect("appended");
         journal.sync().expect("synced");
     }
-    // 180 bytes a record: not even one filling more.
+    // At 180 bytes per record, at most one more zero fill is needed.
     assert!(filled(&vfs) - before <= 2001, "a write and a sync each: {}", filled(&vfs) - before);
     drop(journal);
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);

@@ -1,10 +1,10 @@
-//! Syncing one segment's file, from any thread, and what has to be durable before it.
+//! Syncs a segment's file from any thread, after everything that must be durable before it.
 //!
-//! A segment is synced by one thread at a time, because the kernel reports a failure only once. The first failure ends
+//! Only one thread syncs a segment at a time, because the kernel reports a failure only once. The first failure poisons
 //! the journal.
 //!
-//! A segment that was prepared is written before its predecessor is synced and its own name is durable
-//! ([`Handover`]). Until both are, nothing in it is promised to anybody: [`Syncer::synced`] is 0.
+//! A prepared segment is written before its predecessor is synced and before its own directory entry is durable
+//! ([`Handover`]). Until both have happened, it promises nothing: [`Syncer::synced`] returns 0.
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -23,14 +23,14 @@ use crate::vfs::{Vfs, VfsFile};
 pub(super) struct Syncer {
     pub(super) file: Arc<dyn VfsFile>,
     pub(super) path: PathBuf,
-    /// What is durable together with everything in older segments: bytes below.
+    /// The offset below which this segment, and all older ones, are durable.
     synced: AtomicU64,
-    /// What has to be synced first. Locked during a sync.
+    /// The handover to complete first. The lock is held during a sync.
     before: Mutex<Option<Handover>>,
     poison: Arc<OnceLock<String>>,
 }
 
-/// The end of a segment, when its successor is written already.
+/// The work left to finish a segment whose successor is already being written.
 #[derive(Debug)]
 pub(super) struct Handover {
     pub(super) vfs: Arc<dyn Vfs>,
@@ -38,19 +38,19 @@ pub(super) struct Handover {
     pub(super) dir: PathBuf,
     pub(super) old: Arc<Syncer>,
     pub(super) epoch: u64,
-    /// The end of its last record.
+    /// The end of the old segment's last record.
     pub(super) end: u64,
     pub(super) last_sequence: u64,
-    /// Bytes that the successor had, durably, when it was given its name.
+    /// The durable length of the successor when it was published.
     pub(super) published_end: u64,
-    /// The old segment's file stays at least this long.
+    /// The length below which the old segment must not be truncated.
     pub(super) min_len: u64,
 }
 
 impl Handover {
-    /// Makes the successor's name durable, then the old segment, and notes behind its end that the
-    /// successor is there: should the newest segment ever be missing, its predecessor says so. That note
-    /// is not synced; the log does not depend on it. Space reserved behind it is given back.
+    /// Makes the successor's directory entry durable, then syncs the old segment and appends a seal record, so that the
+    /// loss of the newest segment can be detected. The seal is not synced, because the log does not depend on it.
+    /// Preallocated space after the seal is released.
     fn settle(&self) -> Result<()> {
         sync_names(&*self.vfs, &self.dir)?;
         self.old.sync(self.end)?;
@@ -68,8 +68,8 @@ impl Handover {
     }
 }
 
-/// Makes names durable: first the new one, then the removal of the old one. In between there may be both,
-/// never none.
+/// Makes a rename durable: first the new name, then the removal of the old one. A crash in between may leave both
+/// names, but never neither.
 pub(super) fn sync_names(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
     vfs.sync_dir(dir).context("sync", dir)?;
     let tmp_dir = dir.join(TMP_DIR);
@@ -77,7 +77,7 @@ pub(super) fn sync_names(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
 }
 
 impl Syncer {
-    /// Of a file of which the bytes below `synced` are durable, unless something comes `before`.
+    /// Creates a syncer for a file that is durable below `synced`, once any handover in `before` has completed.
     pub(super) fn new(
         file: Arc<dyn VfsFile>,
         path: PathBuf,
@@ -89,12 +89,12 @@ impl Syncer {
         Self { file, path, synced, before: Mutex::new(before), poison }
     }
 
-    /// What a record may promise: bytes below are durable, and all older segments are.
+    /// Returns the offset that a record may promise: the bytes below it and all older segments are durable.
     pub(super) fn synced(&self) -> u64 {
         self.synced.load(Ordering::Acquire)
     }
 
-    /// Makes the bytes below `upto` durable, which were handed to the file before, and whatever is older.
+    /// Makes all older segments durable, then the bytes below `upto`, which must already have been written.
     pub(super) fn sync(&self, upto: u64) -> Result<()> {
         let mut before = self.before.lock();
         self.settle(&mut before)?;
@@ -106,12 +106,12 @@ impl Syncer {
         Ok(())
     }
 
-    /// Makes durable what is older.
+    /// Makes all older segments durable.
     pub(super) fn settle_before(&self) -> Result<()> {
         self.settle(&mut self.before.lock())
     }
 
-    /// Whether [`Syncer::settle_before`] has nothing to do.
+    /// Returns whether [`Syncer::settle_before`] has nothing to do.
     pub(super) fn is_settled(&self) -> bool {
         self.synced() > 0
     }
@@ -126,8 +126,8 @@ impl Syncer {
         Ok(())
     }
 
-    /// Remembers a failure for good, before anybody else may try: a second sync would find nothing to do,
-    /// and succeed.
+    /// Poisons the journal on failure, before another thread can retry: a second sync would find no dirty pages and
+    /// succeed.
     fn remember<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(error) = &result {
             self.poison.get_or_init(|| error.to_string());
@@ -143,7 +143,7 @@ pub(super) fn check_alive(poison: &OnceLock<String>) -> Result<()> {
     }
 }
 
-/// A sync that is to be done: from any thread, beside the writer.
+/// A deferred sync, which any thread can run concurrently with the writer.
 #[derive(Debug)]
 pub struct PendingSync {
     pub(super) syncer: Arc<Syncer>,
@@ -151,10 +151,10 @@ pub struct PendingSync {
 }
 
 impl PendingSync {
-    /// Syncs. What the journal appends from then on says that it did.
+    /// Performs the sync. Records appended afterwards promise that the synced range is durable.
     ///
     /// # Errors
-    /// `Io` ends the journal; `Poisoned`.
+    /// `Io`, which poisons the journal; `Poisoned`.
     pub fn run(&self) -> Result<()> {
         self.syncer.sync(self.upto)
     }

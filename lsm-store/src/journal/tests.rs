@@ -1,4 +1,4 @@
-//! The journal against a disk that crashes, fails and is damaged.
+//! Tests of the journal under crashes, I/O errors and corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -28,13 +28,13 @@ pub(super) fn open(vfs: &MemVfs, options: JournalOptions) -> Result<(Journal, Re
     Journal::open(Arc::new(vfs.clone()), dir(), options)
 }
 
-/// Opens and reads everything.
+/// Opens the journal and reads all records.
 pub(super) fn reopen(vfs: &MemVfs) -> Result<(Journal, Vec<(RecordAddress, Record)>)> {
     let (journal, recovery) = open(vfs, options(4096))?;
     Ok((journal, recovery.collect::<Result<Vec<_>>>()?))
 }
 
-/// The payload of the record with this sequence number: its length and bytes depend on nothing else.
+/// Returns a payload whose length and content depend only on the sequence number.
 fn payload(sequence: u64) -> Vec<u8> {
     let mut rng = SplitMix64::new(sequence);
     let len = match rng.below(8) {
@@ -53,8 +53,8 @@ pub(super) fn append(journal: &mut Journal, sequence: u64) -> Result<RecordAddre
     })
 }
 
-/// Checks that the entries are 1, 2, 3, … with their payloads, that each head says what came before
-/// it, and returns the last entry's number.
+/// Checks that the entries are 1, 2, 3, … with the right payloads and that each head names the entry before it. Returns
+/// the number of the last entry.
 pub(super) fn check_records(records: &[(RecordAddress, Record)], context: &str) -> u64 {
     let mut last = 0_u64;
     let mut before = RecordAddress { segment: 0, offset: 0 };
@@ -78,8 +78,7 @@ pub(super) fn check_records(records: &[(RecordAddress, Record)], context: &str) 
     last
 }
 
-/// Appends until `to`, syncing after every third record; returns the last synced one through `acked`
-/// even if it fails.
+/// Appends records up to `to`, syncing after every third. `acked` tracks the last synced record, even on failure.
 fn work(vfs: &MemVfs, to: u64, acked: &mut u64) -> Result<()> {
     let (mut journal, records) = reopen(vfs)?;
     let mut last = check_records(&records, "at the start of the work");
@@ -250,7 +249,7 @@ fn records_behind_a_failed_sync_survive_a_later_crash_once_recovery_returned_the
     vfs.clear_faults();
     assert!(matches!(journal.sync(), Err(Error::Poisoned { .. })), "never tried again");
     assert!(matches!(append(&mut journal, 3), Err(Error::Poisoned { .. })), "nothing after it");
-    // The process starts again; the kernel still shows record 2, though it is not on disk.
+    // After a process restart, record 2 is still in the page cache although it is not on disk.
     vfs.kill();
     let (_, records) = reopen(&vfs).expect("whole");
     assert_eq!(check_records(&records, "killed"), 2, "it reads back, so it is replayed");
@@ -276,7 +275,7 @@ fn a_crash_at_every_call_leaves_a_prefix_with_everything_synced_and_recovery_may
             let mut acked = 0;
             assert!(work(&vfs, 60, &mut acked).is_err(), "{context}: it must stop");
             vfs.crash(policy, seed);
-            // Depth 2: recovery and the work after it crash at one of their first calls.
+            // Crash again, during recovery or shortly after it.
             vfs.crash_at(vfs.mutating_calls() + seed % 13);
             if work(&vfs, 60, &mut acked).is_err() {
                 assert!(
@@ -299,7 +298,7 @@ fn unreachable_error(context: &str, error: &Error) -> ! {
     panic!("{context}: {error}")
 }
 
-/// A journal with a sealed segment, and a last one with promised and unpromised records.
+/// Creates a journal with a sealed segment, and a last one with promised and unpromised records.
 fn damaged_sample() -> (MemVfs, u64) {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(8192)).expect("a new journal");
@@ -319,7 +318,7 @@ fn damaged_sample() -> (MemVfs, u64) {
     (vfs, last)
 }
 
-/// The last record that a later one promises to be synced.
+/// Returns the highest durable-to promise in the newest segment.
 fn last_promised(vfs: &MemVfs) -> u64 {
     let newest = vfs.files().last().cloned().expect("a segment");
     let bytes = vfs.content(&newest).expect("there");
@@ -406,7 +405,7 @@ fn a_segment_cut_short_anywhere_is_refused_by_name() {
                 Err(error) => {
                     unreachable_error(&format!("{} cut to {len}", path.display()), &error)
                 }
-                // Behind the end of a sealed segment there is nothing.
+                // Only bytes past the end of a sealed segment were cut.
                 Ok((_, records)) => {
                     assert_eq!(check_records(&records, "cut"), last, "cut to {len}");
                     assert!(
@@ -460,7 +459,7 @@ fn a_page_lost_after_a_clean_end_is_refused_even_if_it_held_the_last_records() {
             vfs.replace(&path, &damaged).expect("zeroed");
             match reopen(&vfs) {
                 Ok((_, records)) => {
-                    // The page of the note itself, or one that was only reserved.
+                    // The lost page held only the sync note or preallocated space.
                     assert!(start > 0, "the header is gone");
                     assert_eq!(
                         check_records(&records, "a page is lost"),
@@ -519,7 +518,7 @@ fn a_missing_swapped_or_foreign_segment_is_refused() {
 
 #[test]
 fn another_copy_of_a_sealed_segment_is_refused_though_every_record_in_it_is_whole() {
-    // Two histories from one beginning: their first segments have the same epoch and the same length.
+    // Two histories with a common start, whose first segments have the same epoch and length.
     let [one, other] = [b'a', b'b'].map(|byte| {
         let vfs = MemVfs::new(1);
         let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
@@ -549,7 +548,7 @@ fn records_of_another_place_or_an_earlier_life_of_the_file_are_not_replayed() {
     let newest = vfs.files().last().cloned().expect("a segment");
     let content = vfs.content(&newest).expect("there");
     let end = content.iter().rposition(|b| *b != 0).expect("written").next_multiple_of(8);
-    // A copy of the whole used part behind the end: every record intact, at another offset.
+    // Duplicate the records after the end, so that each is intact but at the wrong offset.
     let mut doubled = content.clone();
     let copy = content[256..end].to_vec();
     let room = (doubled.len() - end).min(copy.len());
@@ -604,7 +603,7 @@ fn an_error_at_any_call_ends_the_journal_and_loses_nothing_that_was_synced() {
             let vfs = MemVfs::new(call);
             vfs.add_fault(Fault::at_call(call, kind));
             let mut acked = 0;
-            // What has no room may find some at the next call.
+            // After `NoSpace`, a later call may succeed.
             let may_go_on = kind == FaultKind::NoSpace;
             let result = work(&vfs, 60, &mut acked);
             assert!(result.is_err() || may_go_on, "{context}: not noticed");
@@ -664,7 +663,7 @@ fn a_segment_of_copies_is_kept_with_the_head_before_it() {
     journal.sync().expect("synced");
     journal.remove_segments_below(copies).expect("removed");
     assert_eq!(journal.oldest_segment(), copies - 1, "the copies need the head before them");
-    // The process ends between the two.
+    // Crash between the two removals.
     let half = vfs.mutating_calls() + 2;
     vfs.crash_at(half);
     assert!(journal.remove_segments_below(copies + 1).is_err(), "stopped");

@@ -1,17 +1,18 @@
-//! Background work of a journal, so that no append waits for it: the next segment's file, the sync of a segment that
-//! was ended, more reserved space, the removal of segments.
+//! Background work that keeps appends from waiting: preparing the next segment, syncing a finished segment,
+//! preallocating space and removing segments.
 //!
 //! ```text
 //! writer ─order─► tasks ─► helper thread
 //!        ◄─claim─ prepared
 //! ```
 //!
-//! * A task that is not done when the writer needs it is done by the writer, or waited for; that is counted.
-//! * Without a helper everything is done by the writer, at the same places every time.
-//! * A file that cannot be prepared harms nothing: the writer tries again when it needs it, and gets the error then.
-//!   Any other failure ends the journal.
+//! * If a task is unfinished when the writer needs its result, the writer performs it or waits for it. The metrics
+//!   count this.
+//! * Without a helper thread, the writer performs all tasks, at deterministic points.
+//! * A failure to prepare a file is harmless: the writer retries when it needs the file and gets the error then. The
+//!   same holds for preallocation. Any other failure poisons the journal.
 //!
-//! Lock: `tasks`, held for a few instructions, never across I/O.
+//! The `tasks` lock is held only briefly, never across I/O.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -28,22 +29,22 @@ use crate::error::{Error, IoContext, Result};
 use crate::formats::Formats;
 use crate::vfs::Vfs;
 
-/// See the module.
+/// The task queue shared by the writer and the helper thread.
 #[derive(Debug)]
 pub(super) struct Upkeep {
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     poison: Arc<OnceLock<String>>,
-    /// Whether there is a helper.
+    /// Set if there is a helper thread.
     helped: bool,
     tasks: Mutex<Tasks>,
     changed: Condvar,
 }
 
-/// What is to be done, in this order, and what was.
+/// Pending tasks in priority order, and the results of finished ones.
 #[derive(Debug, Default)]
 struct Tasks {
-    /// The newest segment's file, whose predecessor is to be settled.
+    /// The syncer of the newest segment, whose handover is pending.
     settle: Option<Arc<Syncer>>,
     grow: Option<Growth>,
     prepare: Option<Plan>,
@@ -51,7 +52,7 @@ struct Tasks {
     /// A segment is being prepared.
     preparing: bool,
     prepared: Option<Prepared>,
-    /// The length that the growth asked for last has reached.
+    /// The file and length of the last completed preallocation.
     grown: Option<(PathBuf, u64)>,
     ended: bool,
 }
@@ -64,14 +65,14 @@ pub(super) struct Plan {
     /// Both copies of its header.
     pub(super) header: Vec<u8>,
     pub(super) epoch: u64,
-    /// How much space is reserved; `None`: none.
+    /// The length to preallocate, if any.
     pub(super) len: Option<u64>,
-    /// How much is needed, for errors.
+    /// The space required, for error messages.
     pub(super) needed: u64,
 }
 
 impl Plan {
-    /// Of the segment after `number`, which has not ended yet.
+    /// Plans the successor of segment `number`, which has not ended yet.
     pub(super) fn after(
         number: u64,
         formats: Formats,
@@ -96,7 +97,7 @@ impl Plan {
     }
 }
 
-/// A segment whose file is there and durable, under a name that it does not keep.
+/// A segment file that is durable under its temporary name.
 #[derive(Debug)]
 pub(super) struct Prepared {
     pub(super) plan: Plan,
@@ -113,7 +114,7 @@ struct Growth {
 #[derive(Debug)]
 pub(super) struct Removal {
     pub(super) path: PathBuf,
-    /// The segment that is the oldest then, and how much of it must be durable before.
+    /// The segment that becomes the oldest, and the offset to which it must be synced first.
     pub(super) after: Option<(Arc<Syncer>, u64)>,
 }
 
@@ -136,12 +137,12 @@ impl Upkeep {
         Arc::new(Self { vfs, dir: dir.to_path_buf(), poison, helped, tasks, changed })
     }
 
-    /// Whether there is a helper.
+    /// Returns whether there is a helper thread.
     pub(super) fn is_helped(&self) -> bool {
         self.helped
     }
 
-    /// Starts the helper.
+    /// Starts the helper thread.
     pub(super) fn help(self: &Arc<Self>) -> Result<JoinHandle<()>> {
         let upkeep = Arc::clone(self);
         let thread = std::thread::Builder::new().name("lsm-log".to_owned());
@@ -162,7 +163,7 @@ impl Upkeep {
             };
             tasks.preparing = matches!(task, Task::Prepare(_));
             drop(tasks);
-            // A failure has ended the journal, or the writer meets it itself.
+            // A failure has either poisoned the journal or will recur when the writer retries the task.
             let _told = self.perform(task).is_err();
             tasks = self.tasks.lock();
             tasks.preparing = false;
@@ -170,37 +171,37 @@ impl Upkeep {
         }
     }
 
-    /// Ends the helper after what it is at.
+    /// Stops the helper after its current task.
     pub(super) fn end(&self) {
         self.tasks.lock().ended = true;
         self.changed.notify_all();
     }
 
-    /// Has the predecessor of a segment settled, of which nothing was synced yet.
+    /// Schedules the handover of a segment that has not been synced yet.
     pub(super) fn order_settling(&self, syncer: &Arc<Syncer>) {
         self.tasks.lock().settle = Some(Arc::clone(syncer));
         self.changed.notify_all();
     }
 
-    /// Has a segment prepared.
+    /// Schedules the preparation of a segment.
     pub(super) fn order(&self, plan: Plan) {
         self.tasks.lock().prepare = Some(plan);
         self.changed.notify_all();
     }
 
-    /// Has more space reserved for a segment, up to `len`.
+    /// Schedules preallocation of a segment up to `len`.
     pub(super) fn order_growth(&self, syncer: &Arc<Syncer>, len: u64) {
         self.tasks.lock().grow = Some(Growth { syncer: Arc::clone(syncer), len });
         self.changed.notify_all();
     }
 
-    /// What the growth asked for last has reached, if it was this file's and is done.
+    /// Returns the length reached by the last completed preallocation, if that was for `path`.
     pub(super) fn grown(&self, path: &Path) -> Option<u64> {
         let tasks = self.tasks.lock();
         tasks.grown.as_ref().filter(|(grown, _)| grown == path).map(|(_, len)| *len)
     }
 
-    /// Has a file removed; without a helper it is when this returns.
+    /// Schedules the removal of a file. Without a helper, removes it immediately.
     pub(super) fn remove(&self, removal: Removal) -> Result<()> {
         if !self.helped {
             return self.perform(Task::Remove(removal));
@@ -210,7 +211,7 @@ impl Upkeep {
         Ok(())
     }
 
-    /// Does what is left to do, on this thread. Only without a helper, or after its end.
+    /// Runs the pending tasks on this thread. Call only if there is no helper or it has stopped.
     pub(super) fn catch_up(&self) -> Result<()> {
         loop {
             let Some(task) = self.tasks.lock().take() else { return Ok(()) };
@@ -218,7 +219,8 @@ impl Upkeep {
         }
     }
 
-    /// The segment that was prepared; waits for it if it is being made. `None` if it was not, or not yet.
+    /// Takes the prepared segment, waiting if it is being created. Returns `None` if its preparation failed or has not
+    /// started.
     pub(super) fn claim(&self) -> Option<Prepared> {
         let mut tasks = self.tasks.lock();
         tasks.prepare = None;
@@ -228,12 +230,12 @@ impl Upkeep {
         tasks.prepared.take()
     }
 
-    /// Whether a segment is ready to be claimed.
+    /// Returns whether a prepared segment is ready to be claimed.
     pub(super) fn is_ready(&self) -> bool {
         self.tasks.lock().prepared.is_some()
     }
 
-    /// Makes a segment's file: durable, under a name that it does not keep.
+    /// Creates and syncs a segment file under its temporary name.
     pub(super) fn prepare(&self, plan: Plan) -> Result<Prepared> {
         let draft = Draft::create(&self.vfs, &self.dir, plan.number)
             .map_err(|error| draft::no_space(error, &*self.vfs, &self.dir, plan.needed))?;
@@ -286,7 +288,7 @@ impl Tasks {
     }
 }
 
-/// A panic is a broken invariant: nothing may be written after it, and nobody may wait for the helper.
+/// Poisons the journal and wakes any waiters if the helper panics, since a panic means a broken invariant.
 struct PoisonOnPanic<'a>(&'a Upkeep);
 
 impl Drop for PoisonOnPanic<'_> {

@@ -1,5 +1,5 @@
-//! A write batch, and its bytes in the log, which are also what is applied: a batch that was just
-//! written and one that is replayed go the same way. It is encoded once, while it is built.
+//! Write batches and their log encoding. A batch is encoded once, as it is built, and applied from that encoding, so
+//! fresh and replayed batches take the same path.
 //!
 //! ```text
 //! partitions varint, then for each: partition varint, sequence varint      (partitions ascending)
@@ -17,29 +17,28 @@ use crate::types::{
     MAX_KEY_BYTES, MAX_PARTITIONS, MAX_VALUE_BYTES, Op, PartitionId, SequenceNumber,
 };
 
-/// The most bytes a batch takes in the log: keys, values and up to 32 bytes for each operation. It is more than any
-/// segment or memtable has to hold: what is larger than those is written all the same.
+/// The maximum size of a batch in the log: keys, values and up to 32 bytes per operation. A batch may be larger than a
+/// segment or a memtable.
 pub const MAX_BATCH_BYTES: usize = (64 << 20) - (64 << 10);
 
-/// What an operation takes at most beside its key and value: kind, partition and two lengths.
+/// The maximum size of an operation excluding key and value: kind, partition and two lengths.
 const OVERHEAD_MAX: usize = 32;
 
 const PUT: u8 = 0;
 const DELETE: u8 = 1;
 
-/// Operations that are written together: all of them or none.
+/// A set of operations that is written atomically.
 ///
-/// * Each partition touched gets one new sequence number, which all operations on it share. So a key has one version
-///   of a batch: of several operations on one key the last one wins, and of the others nothing is ever seen. All of
-///   them stand in the log.
-/// * An operation that would make the batch larger than [`MAX_BATCH_BYTES`] is refused with
-///   [`TooLarge`](Error::TooLarge) when it is added, as are a key above [`MAX_KEY_BYTES`] and a value above
-///   [`MAX_VALUE_BYTES`]; the batch stays as it was. What was accepted can be written.
-/// * A batch may be larger than a segment of the log, which then is as large as the batch, and than a memtable, which
-///   takes all of it: memory grows by the batch and what it takes in the memtable, once.
+/// * Each partition touched gets one new sequence number, which all its operations share. A batch therefore creates one
+///   version per key: the last operation on a key wins, and earlier ones are never visible, although they are logged.
+/// * Adding an operation fails with [`TooLarge`](Error::TooLarge), leaving the batch unchanged, if the batch would
+///   exceed [`MAX_BATCH_BYTES`], the key exceeds [`MAX_KEY_BYTES`], or the value exceeds [`MAX_VALUE_BYTES`]. Any batch
+///   that could be built can be written.
+/// * A batch may be larger than a log segment or a memtable, which then grows to hold all of it. Memory use temporarily
+///   rises by the size of the batch plus its size in the memtable.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct WriteBatch {
-    /// The operations as they stand in the log.
+    /// The operations in their log encoding.
     bytes: Vec<u8>,
     operations: u64,
     /// Bit `p` stands for partition `p`.
@@ -47,7 +46,7 @@ pub struct WriteBatch {
 }
 
 impl WriteBatch {
-    /// An empty batch.
+    /// Creates an empty batch.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
@@ -56,8 +55,8 @@ impl WriteBatch {
     /// Sets a key to a value.
     ///
     /// # Errors
-    /// `TooLarge` if key, value or batch are above their limits, `InvalidArgument` for a partition
-    /// that no store has; the batch is as it was.
+    /// `TooLarge` if the key, value or batch exceeds its limit; `InvalidArgument` if the partition id is out of range.
+    /// The batch is then unchanged.
     pub fn put(&mut self, partition: PartitionId, key: &[u8], value: &[u8]) -> Result<()> {
         check("key", key.len(), MAX_KEY_BYTES)?;
         check("value", value.len(), MAX_VALUE_BYTES)?;
@@ -67,7 +66,7 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// Removes a key, whether or not it is there.
+    /// Removes a key if it exists.
     ///
     /// # Errors
     /// As [`WriteBatch::put`].
@@ -85,7 +84,7 @@ impl WriteBatch {
             )));
         }
         check("batch", self.bytes.len() + bytes + OVERHEAD_MAX, MAX_BATCH_BYTES)?;
-        // Once for all parts: a batch of one operation, the most frequent one, is one allocation.
+        // Reserve once, so that the common single-operation batch needs only one allocation.
         self.bytes.reserve(bytes + OVERHEAD_MAX);
         self.partitions |= 1 << partition.0;
         self.operations += 1;
@@ -94,41 +93,40 @@ impl WriteBatch {
         Ok(())
     }
 
-    /// How many operations there are.
+    /// Returns the number of operations.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.operations
     }
 
-    /// Whether there are none.
+    /// Returns whether the batch has no operations.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.operations == 0
     }
 
-    /// The bytes it takes in the log, but for a small prefix.
+    /// Returns the size of the batch in the log, excluding a small prefix.
     #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes.len()
     }
 
-    /// The partitions it touches, ascending.
+    /// Returns the partitions that the batch touches, in ascending order.
     pub(crate) fn partitions(&self) -> impl Iterator<Item = PartitionId> {
         bits(self.partitions)
     }
 
-    /// The operations' part of the payload.
+    /// Returns the encoded operations.
     pub(crate) fn encoded(&self) -> &[u8] {
         &self.bytes
     }
 
-    /// The operations.
+    /// Returns a decoder for the operations.
     pub(crate) fn operations(&self) -> Operations<'_> {
         Operations { reader: Reader::new(&self.bytes), left: self.operations }
     }
 
-    /// Replaces `prefix` with the payload's first part: the numbers given to the partitions, and how many
-    /// operations follow.
+    /// Replaces `prefix` with the start of the payload: the partitions' sequence numbers and the operation count.
     pub(crate) fn encode_prefix(&self, numbers: &SequenceNumbers, prefix: &mut Vec<u8>) {
         prefix.clear();
         put_varint(prefix, u64::from(numbers.partitions.count_ones()));
@@ -139,7 +137,7 @@ impl WriteBatch {
         put_varint(prefix, self.operations);
     }
 
-    /// The payload's size at most, whatever the numbers are.
+    /// Returns an upper bound on the payload size for any sequence numbers.
     pub(crate) fn payload_bytes_max(&self) -> u64 {
         let partitions = self.partitions.count_ones() as usize;
         (self.bytes.len() + (2 + 2 * partitions) * MAX_VARINT_BYTES) as u64
@@ -154,19 +152,19 @@ fn check(what: &'static str, size: usize, limit: usize) -> Result<()> {
     }
 }
 
-/// The sequence numbers that a batch was given, one for each partition it touches.
+/// The sequence numbers assigned to a batch, one for each partition that it touches.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SequenceNumbers {
     /// Bit `p` stands for partition `p`.
     partitions: u64,
-    /// The number of the lowest partition; the others' follow. Most batches touch one, which costs no
-    /// allocation.
+    /// The sequence number of the lowest partition; the others are in `rest`. Most batches touch one partition and so
+    /// need no allocation.
     first: u64,
     rest: Vec<u64>,
 }
 
 impl SequenceNumbers {
-    /// The number given in a partition, if the batch touched it.
+    /// Returns the sequence number assigned in a partition, if the batch touched it.
     #[must_use]
     pub fn get(&self, partition: PartitionId) -> Option<SequenceNumber> {
         let bit = 1_u64.checked_shl(u32::from(partition.0))?;
@@ -179,7 +177,7 @@ impl SequenceNumbers {
         }
     }
 
-    /// Adds a partition above those that are there.
+    /// Adds a partition, which must be higher than all earlier ones.
     pub(crate) fn push(&mut self, partition: PartitionId, sequence: u64) {
         if self.partitions == 0 {
             self.first = sequence;
@@ -189,14 +187,14 @@ impl SequenceNumbers {
         self.partitions |= 1 << partition.0;
     }
 
-    /// The partitions, ascending, with their numbers.
+    /// Returns the partitions with their sequence numbers, in ascending order.
     pub(crate) fn iter(&self) -> impl Iterator<Item = (PartitionId, SequenceNumber)> {
         let numbers = std::iter::once(&self.first).chain(&self.rest);
         bits(self.partitions).zip(numbers.map(|number| SequenceNumber(*number)))
     }
 }
 
-/// The partitions that `bits` stand for, ascending.
+/// Returns the partitions in a bit set, in ascending order.
 fn bits(bits: u64) -> impl Iterator<Item = PartitionId> {
     let mut left = bits;
     std::iter::from_fn(move || {
@@ -206,7 +204,7 @@ fn bits(bits: u64) -> impl Iterator<Item = PartitionId> {
     })
 }
 
-/// Takes the number of partitions and their sequence numbers off the front of a payload.
+/// Decodes the partitions and their sequence numbers from the start of a payload.
 fn decode_numbers(reader: &mut Reader<'_>) -> std::result::Result<SequenceNumbers, DecodeError> {
     let mut numbers = SequenceNumbers::default();
     for _ in 0..reader.varint()? {
@@ -223,7 +221,7 @@ fn decode_numbers(reader: &mut Reader<'_>) -> std::result::Result<SequenceNumber
     Ok(numbers)
 }
 
-/// Takes a payload apart: the numbers given, and the operations, which may still turn out to be damaged.
+/// Splits a payload into its sequence numbers and its operations, which are validated lazily.
 pub(crate) fn decode(
     payload: &[u8],
 ) -> std::result::Result<(SequenceNumbers, Operations<'_>), DecodeError> {
@@ -233,10 +231,10 @@ pub(crate) fn decode(
     Ok((numbers, Operations { reader, left }))
 }
 
-/// How many operations of one partition are handed on at once.
+/// The maximum number of operations passed to the callback at once.
 const CHUNK: usize = 16;
 
-/// The operations of a batch, from its bytes.
+/// A decoder for the operations of a batch.
 #[derive(Debug)]
 pub(crate) struct Operations<'a> {
     reader: Reader<'a>,
@@ -244,11 +242,11 @@ pub(crate) struct Operations<'a> {
 }
 
 impl<'a> Operations<'a> {
-    /// Hands on the operations in their order, several of one partition at a time, with the number that
-    /// the partition was given.
+    /// Calls `each` with consecutive operations of one partition and that partition's sequence number, in order.
     ///
     /// # Errors
-    /// That of `each`, or what `damaged` makes of bytes that are no operation; those before are handed on.
+    /// An error from `each`, or the result of `damaged` for malformed bytes. Earlier chunks have already been
+    /// delivered.
     pub(crate) fn for_each_chunk(
         mut self,
         numbers: &SequenceNumbers,
@@ -330,7 +328,7 @@ mod tests {
 
     type Row = (PartitionId, u64, Vec<u8>, Option<Vec<u8>>);
 
-    /// All operations with the numbers they are given; a value for a put, none for a delete.
+    /// Decodes all operations with their sequence numbers. The value is `None` for a delete.
     fn rows(payload: &[u8]) -> Result<Vec<Row>> {
         let damaged = |error: Unreadable| Error::unreadable(Path::new("log"), 0, error);
         let (numbers, operations) = decode(payload).map_err(|e| damaged(e.into()))?;
@@ -445,7 +443,7 @@ mod tests {
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
-            // Wrong or other content: the record's checksum is what tells.
+            // The result may be an error or different content; only the record's checksum detects the latter.
             let _either = rows(&bad).is_ok();
         }
     }

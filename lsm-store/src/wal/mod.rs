@@ -1,12 +1,13 @@
 //! The write-ahead log of a store in [`Mode::Wal`](crate::Mode::Wal): a journal of batches in the directory `wal`.
 //!
-//! One batch is one record. Its number counts the batches of the log without gaps; the head of a segment says how many
-//! came before, so a missing piece of the log is noticed.
+//! Each batch is one record, numbered consecutively. A segment's head records how many batches precede it, so a gap in
+//! the log is detected.
 //!
-//! * `batch`: the bytes of a batch. * `queue`: many writers, one order; it knows neither logs nor stores.
+//! * `batch`: the encoding of a batch.
+//! * `queue`: orders concurrent writers, independently of logs and stores.
 //! * `pruner`: removes segments whose batches are all in tables.
 //!
-//! Nothing in here knows the store, which writes the log (`store/write/group_commit.rs`) and replays it
+//! This module does not depend on the store, which writes the log (`store/write/group_commit.rs`) and replays it
 //! (`store/write/replay.rs`).
 
 pub(crate) mod batch;
@@ -24,44 +25,43 @@ use crate::histogram::Distribution;
 use crate::journal::record::{RecordHeader, kind};
 use crate::vfs::Vfs;
 
-/// What must have happened to a batch before its write returns.
+/// The durability that a batch must reach before its write returns.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Durability {
-    /// It is on disk: it survives the end of the machine.
+    /// The batch is synced to disk and survives a power loss.
     Sync,
-    /// It was handed to the operating system: it survives the end of the process. After a loss of power a
-    /// prefix of the buffered batches is there, never one without those before it.
+    /// The batch is written to the operating system and survives a process crash. After a power loss, a prefix of the
+    /// buffered batches remains, without gaps.
     Buffered,
 }
 
-/// What the log of a store did since it was opened.
+/// Write-ahead log metrics since the store was opened.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct WalMetrics {
     /// Bytes of records in all segments.
     pub bytes: u64,
-    /// Segments begun.
+    /// Segments started.
     pub segments: u64,
-    /// Segments that were not prepared, or whose predecessor's predecessor was not synced, when they were
-    /// needed: a write waited for it.
+    /// Rollovers in which a write had to wait for the new segment to be prepared, or for the sync of the last segment
+    /// but one.
     pub segments_late: u64,
-    /// Times that space was not reserved when it was needed: a write waited for it.
+    /// Writes that had to wait for space to be preallocated.
     pub reserved_late: u64,
-    /// How long syncs took, in microseconds; nothing with [`Executor::Inline`](crate::Executor::Inline),
-    /// which has no clock.
+    /// Sync latency in microseconds. Empty with [`Executor::Inline`](crate::Executor::Inline), which has no clock.
     pub sync_micros: Distribution,
-    /// How many batches were made durable by a sync.
+    /// The number of batches made durable per sync.
     pub batches_synced: Distribution,
 }
 
-/// The directory of the log in a store's directory.
+/// Returns the log directory within a store's directory.
 pub(crate) fn directory(dir: &Path) -> PathBuf {
     dir.join("wal")
 }
 
-/// The batch before a record, and the sequence numbers in it, if it is a batch or the head of a segment that
-/// says what was before.
+/// Returns the number of the batch before a record, and the record's own sequence numbers. Returns `None` unless the
+/// record is a valid batch or segment head.
 pub(crate) fn starts_at(header: RecordHeader, payload: &[u8]) -> Option<(u64, SequenceNumbers)> {
     match header.kind {
         kind::HEAD => {
@@ -72,7 +72,7 @@ pub(crate) fn starts_at(header: RecordHeader, payload: &[u8]) -> Option<(u64, Se
     }
 }
 
-/// Whether a store's directory has a log: such a store must not be opened without it.
+/// Returns whether a store's directory has a log. Such a store must not be opened without it.
 pub(crate) fn exists(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
     let dir = directory(dir);
     vfs.exists(&dir).context("look for", &dir)

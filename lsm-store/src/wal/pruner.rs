@@ -11,18 +11,18 @@ use crate::journal::SegmentRemover;
 /// Removes segments whose batches are all in tables, after every flush. Cheap to clone.
 #[derive(Debug, Clone)]
 pub(crate) struct WalPruner {
-    /// For each segment the number of its last batch.
+    /// The number of the last batch in each segment.
     segments: Arc<Mutex<BTreeMap<u64, u64>>>,
     remover: SegmentRemover,
 }
 
 impl WalPruner {
-    /// `segments` has for each segment that is there the number of its last batch.
+    /// Creates a pruner. `segments` maps each existing segment to the number of its last batch.
     pub(crate) fn new(segments: BTreeMap<u64, u64>, remover: SegmentRemover) -> Self {
         Self { segments: Arc::new(Mutex::new(segments)), remover }
     }
 
-    /// Notes that `last` is now the last batch of `segment`.
+    /// Records that `last` is now the last batch of `segment`.
     pub(crate) fn appended(&self, segment: u64, last: u64) {
         self.segments.lock().insert(segment, last);
     }
@@ -30,7 +30,7 @@ impl WalPruner {
     /// Removes the segments that are not needed once tables hold the batches up to `durable`.
     ///
     /// # Errors
-    /// `Io`, which ends the log; `Poisoned`.
+    /// `Io`, which poisons the log; `Poisoned`.
     pub(crate) fn prune(&self, durable: u64) -> Result<()> {
         let mut segments = self.segments.lock();
         // A segment that has a successor is in the map with its last batch.
@@ -42,7 +42,7 @@ impl WalPruner {
     }
 }
 
-/// The first segment with a batch above `durable`, given each segment's last batch.
+/// Returns the first segment with a batch above `durable`, given each segment's last batch.
 fn first_needed(segments: &BTreeMap<u64, u64>, durable: u64) -> Option<u64> {
     segments.iter().find(|(_, last)| **last > durable).map(|(segment, _)| *segment)
 }

@@ -1,23 +1,23 @@
-//! The commit queue: many writers, one order.
+//! The commit queue, which orders concurrent writers and commits them in pipelined groups.
 //!
 //! ```text
-//! lead:  log n ─► sync n ──────────► apply n ─► answer n
-//!                 log n+1 ─► (waits) ─► sync n+1 ─► apply n+1 ─► answer n+1
+//! lead:  log n ─► sync n ──────────► apply n ─► complete n
+//!                 log n+1 ─► (waits) ─► sync n+1 ─► apply n+1 ─► complete n+1
 //!                            n+1 still grows
 //! ```
 //!
-//! A writer that finds no leader leads at once; the others wait, and the first of them leads next, with all that wait
-//! as its group. A leader logs its group, passes the lead on, syncs, and applies when it is its turn. So the next group
-//! is logged while this one is synced or applied.
+//! A writer that finds no leader becomes the leader. Other writers queue up, and the first of them leads next, with the
+//! waiting writers as its group. A leader logs its group, hands over leadership, syncs, and applies the group when its
+//! turn comes. The next group is thus logged while this one is synced or applied.
 //!
-//! 1. Groups are logged in the order of the queue, and applied in the order they were logged.
-//! 2. One sync at a time. The leader that waits for its own keeps the lead, and takes along what has come
-//!    meanwhile.
-//! 3. A group that needs no sync waits for one only if a batch before it in the log does.
-//! 4. Every writer is answered exactly once, and nobody is woken without a reason.
-//! 5. A panic in a stage ends the queue: all who wait, and all who come, get [`Stages::broken`].
+//! 1. Groups are logged in queue order, and applied in the order in which they were logged.
+//! 2. Only one sync runs at a time. A leader that is waiting to sync keeps the leadership, and adds the writers that
+//!    arrive in the meantime to its group.
+//! 3. A group that needs no sync waits for one only if an earlier batch in the log does.
+//! 4. Every writer gets exactly one outcome, and no thread is woken unnecessarily.
+//! 5. A panic in a stage poisons the queue: all current and future writers get [`Stages::broken`].
 //!
-//! Nothing in here knows logs or stores; [`Stages`] does the work.
+//! The queue is independent of logs and stores; [`Stages`] does the work.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,67 +25,67 @@ use std::sync::Arc;
 use crate::sync::Mutex;
 use crate::sync::thread::{self, Thread};
 
-/// A group takes no more bytes than this, but always its first item.
+/// The size limit of a group, which always includes at least its first item.
 const GROUP_BYTES: usize = 1 << 20;
 
-/// A group whose first item is no larger than this stays small, too: a short write does not wait for many.
+/// A group that is no larger than this grows by at most this much, so that a small write does not wait for many others.
 const SMALL_BYTES: usize = 128 << 10;
 
-/// How often in a row a leader yields its processor although nobody joins: those who were just answered may write again
-/// and share its sync.
+/// The number of consecutive yields without a new arrival after which a leader stops waiting. Writers that have just
+/// completed may write again and share its sync.
 const FRUITLESS_YIELDS: usize = 2;
 
-/// What the stages of a commit do.
+/// The stages of a commit.
 pub(crate) trait Stages {
-    /// What a writer brings.
+    /// A writer's request.
     type Item;
-    /// What it gets.
+    /// The result returned to a writer.
     type Outcome;
-    /// What was logged and not yet applied.
+    /// A group that has been logged but not yet applied.
     type Logged;
 
-    /// The item's share of a group.
+    /// Returns the size that the item adds to a group.
     fn bytes(&self, item: &Self::Item) -> usize;
-    /// Whether it must be synced before it is applied.
+    /// Returns whether the item must be synced before it is applied.
     fn wants_sync(&self, item: &Self::Item) -> bool;
-    /// Logs items in their order; one call at a time.
+    /// Logs items in order. Calls are serialised.
     ///
     /// # Errors
-    /// Everybody's answer, if none of the items is to be applied.
+    /// Returns the outcomes of all items if none of them is to be applied.
     fn log(
         &self,
         items: Items<'_, Self::Item, Self::Outcome>,
     ) -> Result<Self::Logged, Answers<Self::Outcome>>;
-    /// Logs more, behind what was logged last.
+    /// Appends more items to the group that was logged last.
     ///
     /// # Errors
-    /// The new ones' answers; what was logged before is as it was.
+    /// Returns the outcomes of the new items. Those logged earlier are unaffected.
     fn log_more(
         &self,
         logged: &mut Self::Logged,
         items: Items<'_, Self::Item, Self::Outcome>,
     ) -> Result<(), Answers<Self::Outcome>>;
-    /// Makes what was logged durable; one call at a time, beside the logging of later groups. A failure
-    /// shows when `logged` is applied.
+    /// Makes a logged group durable. Calls are serialised, but may overlap with the logging of later groups. A failure
+    /// is reported when `logged` is applied.
     fn sync(&self, logged: &mut Self::Logged);
-    /// Applies a group; one call at a time, in the order of logging.
+    /// Applies a group. Calls are serialised, in logging order.
     fn apply(
         &self,
         logged: Self::Logged,
         items: Items<'_, Self::Item, Self::Outcome>,
     ) -> Answers<Self::Outcome>;
-    /// What everybody gets once a stage has panicked.
+    /// Returns the outcome for all writers after a stage has panicked.
     fn broken(&self) -> Self::Outcome;
 }
 
-/// One answer for each item: the leader's, if its item is among them, and the others'.
+/// One outcome per item: the leader's, if its item is included, and the followers'.
 #[derive(Debug)]
 pub(crate) struct Answers<O> {
     pub(crate) own: Option<O>,
     pub(crate) others: Vec<O>,
 }
 
-/// Items in their order.
+/// The items of a group, in order.
 #[derive(Debug)]
 pub(crate) struct Items<'a, T, O> {
     own: Option<&'a T>,
@@ -93,19 +93,19 @@ pub(crate) struct Items<'a, T, O> {
 }
 
 impl<'a, T, O> Items<'a, T, O> {
-    /// The items.
+    /// Iterates over the items.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &'a T> + use<'a, T, O> {
         self.own.into_iter().chain(self.others.iter().map(|ticket| &ticket.item))
     }
 
-    /// The answer to each, made from its place.
+    /// Builds the outcomes by calling `answer` once per item, in order.
     pub(crate) fn answer(&self, mut answer: impl FnMut() -> O) -> Answers<O> {
         let own = self.own.map(|_| answer());
         Answers { own, others: self.others.iter().map(|_| answer()).collect() }
     }
 }
 
-/// See the module.
+/// A queue that commits the items of concurrent writers in groups.
 #[derive(Debug)]
 pub(crate) struct CommitQueue<T, O> {
     state: Mutex<State<T, O>>,
@@ -114,24 +114,24 @@ pub(crate) struct CommitQueue<T, O> {
 #[derive(Debug)]
 struct State<T, O> {
     waiting: VecDeque<Arc<Ticket<T, O>>>,
-    /// A writer leads, or was woken to lead.
+    /// Set while a writer is leading or has been woken to lead.
     leading: bool,
-    /// A sync is under way.
+    /// Set while a sync is in flight.
     syncing: bool,
-    /// The leader, if it waits for the sync under way.
+    /// The leader, if it is waiting for the sync in flight.
     sync_waiter: Option<Thread>,
     /// The turn that the next logged group gets.
     next_turn: u64,
-    /// Whose turn it is to apply.
+    /// The turn of the group that may apply now.
     turn: u64,
     /// Leaders that wait for their turn.
     turn_waiters: Vec<(u64, Thread)>,
-    /// Items of the last group that was synced: as many writers may come again.
+    /// The size of the last synced group, which predicts how many writers may return.
     last_synced: usize,
     broken: bool,
 }
 
-/// A writer that waits.
+/// A waiting writer.
 #[derive(Debug)]
 pub(crate) struct Ticket<T, O> {
     item: T,
@@ -139,7 +139,7 @@ pub(crate) struct Ticket<T, O> {
     notice: Mutex<Notice<O>>,
 }
 
-/// What a waiting writer is woken for.
+/// The reason why a waiting writer is woken.
 #[derive(Debug)]
 enum Notice<O> {
     Nothing,
@@ -172,7 +172,7 @@ impl<T, O> Default for CommitQueue<T, O> {
 }
 
 impl<T, O> CommitQueue<T, O> {
-    /// Commits an item together with whatever else waits, and returns what became of it.
+    /// Commits an item, possibly in a group with other waiting items, and returns its outcome.
     pub(crate) fn commit<S>(&self, stages: &S, item: T) -> O
     where
         S: Stages<Item = T, Outcome = O>,
@@ -182,7 +182,7 @@ impl<T, O> CommitQueue<T, O> {
             return stages.broken();
         }
         if !state.leading {
-            // Nobody waits: whoever ends leading hands the lead to the first who does.
+            // The queue is empty, because a leader always hands over to the first waiter.
             state.leading = true;
             drop(state);
             return self.lead(stages, &item, false);
@@ -204,7 +204,7 @@ impl<T, O> CommitQueue<T, O> {
         }
     }
 
-    /// Leads. The caller's item is not in the queue, or not any more; others may be there if it `waited`.
+    /// Commits a group as its leader. The caller's item is not in the queue; others may be if the caller `waited`.
     fn lead<S>(&self, stages: &S, own: &T, waited: bool) -> O
     where
         S: Stages<Item = T, Outcome = O>,
@@ -243,8 +243,8 @@ impl<T, O> CommitQueue<T, O> {
         group.answer(answers)
     }
 
-    /// Takes the front of the queue, as much as goes with `bytes` that are in the group already. A group
-    /// that is not synced ends before the first item that wants to be.
+    /// Takes as many items from the front of the queue as fit into a group that already holds `bytes`. An unsynced
+    /// group ends before the first item that needs a sync.
     fn take<S>(&self, stages: &S, sync: bool, bytes: &mut usize) -> Vec<Arc<Ticket<T, O>>>
     where
         S: Stages<Item = T, Outcome = O>,
@@ -263,7 +263,7 @@ impl<T, O> CommitQueue<T, O> {
         taken
     }
 
-    /// Waits, as the leader, until no sync is under way.
+    /// Blocks the leader until no sync is in flight.
     fn wait_for_sync(&self) {
         loop {
             let mut state = self.state.lock();
@@ -277,8 +277,8 @@ impl<T, O> CommitQueue<T, O> {
         }
     }
 
-    /// Gives those a chance who were answered after the last sync and are likely to write again: a sync costs far more than
-    /// a few turns of the scheduler. Does nothing for a lone writer.
+    /// Yields so that the writers of the last synced group, which are likely to write again, can join this one. A sync
+    /// costs far more than a few yields. Does nothing for a lone writer.
     fn let_others_join(&self, here: usize) {
         let mut fruitless = 0;
         let mut before = 0;
@@ -295,8 +295,8 @@ impl<T, O> CommitQueue<T, O> {
         }
     }
 
-    /// Gives the lead to the next in the queue, if there is one; returns the turn of the group just logged
-    /// and whether it has come. The group is about to sync this many items, if any.
+    /// Hands leadership to the next waiter, if any. Returns the turn of the group just logged, and whether that turn
+    /// has come. `syncs` is the size of the group if it is about to sync.
     fn hand_over(&self, syncs: Option<usize>) -> (u64, bool) {
         let mut state = self.state.lock();
         if let Some(items) = syncs {
@@ -325,7 +325,7 @@ impl<T, O> CommitQueue<T, O> {
         }
     }
 
-    /// Returns false if the turn will not come: the queue has ended.
+    /// Waits for the group's turn to apply. Returns `false` if the queue is poisoned.
     fn wait_for_turn(&self, (turn, has_come): (u64, bool)) -> bool {
         let mut registered = false;
         if has_come {
@@ -357,7 +357,7 @@ impl<T, O> CommitQueue<T, O> {
         }
     }
 
-    /// Ends the queue.
+    /// Poisons the queue and wakes all waiters.
     fn break_up<S>(&self, stages: &S)
     where
         S: Stages<Item = T, Outcome = O>,
@@ -376,7 +376,7 @@ impl<T, O> CommitQueue<T, O> {
     }
 }
 
-/// A leader's group. If its leader panics, the others are answered and the queue ends.
+/// A leader's group. If the leader panics, dropping the group poisons the queue and completes the followers.
 struct Group<'a, S: Stages> {
     queue: &'a CommitQueue<S::Item, S::Outcome>,
     stages: &'a S,
@@ -390,7 +390,7 @@ impl<S: Stages> Group<'_, S> {
         Items { own: Some(self.own), others: &self.others }
     }
 
-    /// Answers the others, and returns the leader's answer.
+    /// Completes the followers and returns the leader's outcome.
     fn answer(mut self, answers: Answers<S::Outcome>) -> S::Outcome {
         self.answered = true;
         answer(&self.others, answers.others);

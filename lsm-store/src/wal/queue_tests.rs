@@ -1,5 +1,5 @@
-//! What the queue does when a stage panics, on real threads. Its order and its waiting are tested under a model
-//! checker (`tests/models/writers.rs`).
+//! Tests of stage panics on real threads. Ordering and blocking are tested under a model checker
+//! (`tests/models/writers.rs`).
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use super::queue::{Answers, CommitQueue, Items, Stages};
 
-/// The first item waits in the stage until it is told to panic.
+/// Stages in which the first item blocks until the test tells it to panic.
 struct Panicking {
     stage: &'static str,
     entered: mpsc::Sender<()>,

@@ -1,4 +1,4 @@
-//! The end of a journal's life in this process: what was appended is durable and proven, nothing is left over.
+//! Clean shutdown of a journal: makes all records provably durable and removes leftovers.
 
 use super::{Journal, PAGE_BYTES, Tail};
 use crate::error::{IoContext, Result};
@@ -7,8 +7,8 @@ use crate::journal::recovery;
 use crate::journal::segment::{SEGMENT_HEADER_BYTES, Seal};
 
 impl Journal {
-    /// Syncs, notes that it did, and syncs the note, which stands in a page of its own: damage to the page
-    /// of the last records must not take the proof that they were there.
+    /// Syncs the journal, then writes and syncs a sync note. The note gets its own page, so that losing the page with
+    /// the last records does not also destroy the proof that they existed.
     ///
     /// # Errors
     /// As [`Journal::sync`].
@@ -27,8 +27,8 @@ impl Journal {
         self.clear_up()
     }
 
-    /// Removes what waits for it, the file that was prepared, and the space that was reserved and not used. Whether the
-    /// last two last does not matter.
+    /// Finishes pending removals, deletes the prepared segment and releases unused preallocated space. The last two
+    /// need not be durable.
     fn clear_up(&mut self) -> Result<()> {
         self.end_upkeep()?;
         let Some(tail) = &self.tail else { return Ok(()) };
@@ -37,7 +37,7 @@ impl Journal {
         self.guard(trimmed)
     }
 
-    /// Ends the helper and does what it left, but for a next segment, of which nothing stays.
+    /// Stops the helper, discards any prepared segment and runs the remaining tasks.
     fn end_upkeep(&mut self) -> Result<()> {
         self.stop_helper();
         let unprepared = self.upkeep.claim().map_or(Ok(()), |prepared| {
@@ -50,14 +50,14 @@ impl Journal {
     pub(super) fn stop_helper(&mut self) {
         self.upkeep.end();
         if let Some(helper) = self.helper.take() {
-            // A panic of it has ended the journal.
+            // A panic in the helper has already poisoned the journal.
             let _poisoned = helper.join().is_err();
         }
     }
 
-    /// As [`Journal::close`], of a journal whose records are all needed no more: what stays is one segment
-    /// without records, its head as of `head`, so that there is next to nothing to read at the next opening.
-    /// `sequence` is the number of the record that would come next. Without room for it on the disk, everything stays.
+    /// Like [`Journal::close`], for a journal whose records are all obsolete. Only one segment remains, holding just
+    /// the head record from `head`, so the next open has almost nothing to read. `sequence` is the number of the next
+    /// record. If there is no space for the new segment, all records are kept.
     ///
     /// # Errors
     /// As [`Journal::sync`].
@@ -72,7 +72,7 @@ impl Journal {
             return self.close();
         }
         self.sync()?;
-        // Before there is another segment of the number that one may have been prepared for.
+        // Discard any prepared segment first, because the new segment gets the same number.
         self.end_upkeep()?;
         let before = self.tail.take();
         if let Some(tail) = &before {

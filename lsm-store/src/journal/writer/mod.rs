@@ -1,9 +1,9 @@
-//! The writer: appends into a buffer, writes and syncs it in one go, begins new segments.
+//! The journal writer: buffers appends, writes and syncs them together, and rolls over to new segments.
 //!
-//! * A sync may go on beside the writer ([`PendingSync`]), as does everything in `upkeep.rs`.
-//! * A new segment that cannot be made, or space that cannot be reserved, is refused before anything of the log
-//!   was touched. A failure to write to a segment, to sync it or to name a new one ends the journal.
-//! * At most two segments are not synced: the newest, and the one before.
+//! * A sync ([`PendingSync`]) and the tasks in `upkeep.rs` may run concurrently with the writer.
+//! * A failure to create a segment or preallocate space is reported before the log is modified. A failure to write,
+//!   sync or publish a segment poisons the journal.
+//! * At most two segments are unsynced: the newest and its predecessor.
 
 mod closing;
 
@@ -26,31 +26,31 @@ use crate::formats::Formats;
 use crate::rng::SplitMix64;
 use crate::vfs::Vfs;
 
-/// The buffer is written, though not synced, when it holds this much.
+/// The size at which the buffer is written out, without a sync.
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// What a device or a file system may lose at once.
+/// The unit in which a device or file system may lose data.
 const PAGE_BYTES: u64 = 4096;
 
-/// This many bytes ahead of what is synced are filled with zeros.
+/// The number of bytes that are zero-filled ahead of the written data.
 const FILL_BYTES: u64 = 256 << 10;
-/// But not by a sync of so many bytes and more: it takes longer than the change of the file's map, and the zeros would
-/// double it.
+/// Syncs of at least this size skip zero-filling. They take longer than the extent map update that it saves, and the
+/// zeros would double their cost.
 const LARGE_SYNC_BYTES: u64 = 64 << 10;
 
-/// Space is reserved in steps of this size, so that a small log takes little of the disk.
+/// The preallocation step, which keeps a small log small on disk.
 const RESERVE_BYTES: u64 = 4 << 20;
 
-/// The next segment is prepared when the present one has reached this part of its size.
+/// The next segment is prepared when the current one reaches `1 / PREPARE_AT` of its size.
 const PREPARE_AT: u64 = 4;
 
-/// The payload of a joint: end and checksum.
+/// The size of a joint's payload: end offset and checksum.
 pub(super) const JOINT_BYTES: u64 = 16;
 
 /// A smaller segment would hold little but its header.
 const MIN_SEGMENT_BYTES: u64 = 4096;
 
-/// The writer of a journal. The caller makes sure that there is only one, by a lock file.
+/// The writer of a journal. The caller must ensure that there is only one, for example with a lock file.
 #[derive(Debug)]
 pub struct Journal {
     vfs: Arc<dyn Vfs>,
@@ -58,20 +58,20 @@ pub struct Journal {
     options: JournalOptions,
     shared: Arc<Shared>,
     epochs: SplitMix64,
-    /// The version that segments are begun in.
+    /// The format version of new segments.
     formats: Formats,
-    /// The segment being written; none right after opening.
+    /// The active segment; `None` until the first append after opening.
     tail: Option<Tail>,
-    /// How the newest segment ended, while there is no tail.
+    /// The seal of the newest segment, while there is no active one.
     sealed: Seal,
-    /// The highest number that a segment has, or had before its records were copied.
+    /// The highest segment number used, including segments whose records were copied.
     newest_number: u64,
-    /// Files whose records are copied, to be removed once there is a newer segment.
+    /// Files whose records were copied, to be removed once a newer segment exists.
     superseded: Vec<PathBuf>,
-    /// The next record begins a segment.
+    /// Set if the next record should start a new segment.
     end_segment: bool,
     buffer: Vec<u8>,
-    /// Shared with syncs under way.
+    /// The first failure, shared with syncs in flight.
     poison: Arc<OnceLock<String>>,
     upkeep: Arc<Upkeep>,
     helper: Option<JoinHandle<()>>,
@@ -84,21 +84,21 @@ struct Tail {
     number: u64,
     epoch: u64,
     syncer: Arc<Syncer>,
-    /// The end of the last record, written or not.
+    /// The end of the last record, including buffered ones.
     end: u64,
-    /// What was handed to the file.
+    /// The end of the data written to the file.
     written: u64,
-    /// Bytes below were written at some time, zeros included.
+    /// The end of everything written to the file, including zero fill.
     filled: u64,
-    /// The length reserved.
+    /// The preallocated length.
     len: u64,
-    /// The length when it got its name.
+    /// The file length at publication.
     published_len: u64,
-    /// The length reserved soon, or tried to be.
+    /// The length of the last preallocation that was requested, which may be pending or have failed.
     len_ordered: u64,
-    /// Whether the next segment was ordered.
+    /// Set once preparation of the next segment has been scheduled.
     next_ordered: bool,
-    /// Whether there are records that no later one has promised to be synced.
+    /// Set if some records are not yet covered by a later record's promise.
     unpromised: bool,
     last_checksum: u64,
     last_sequence: u64,
@@ -106,19 +106,19 @@ struct Tail {
     head_end: u64,
 }
 
-/// Draws an epoch: never 0, which reserved zeros would have.
+/// Draws an epoch. It is never 0, which is how preallocated space reads.
 pub(super) fn draw_epoch(epochs: &mut SplitMix64) -> u64 {
     epochs.next_u64() | 1
 }
 
 impl Journal {
-    /// Opens the journal in `dir`, creating the directory if need be. The journal is ready for appends
-    /// once `Recovery` was read to its end; until then not everything was checked.
+    /// Opens the journal in `dir`, creating the directory if necessary. Read the [`Recovery`] to its end before
+    /// appending, because verification is incomplete until then.
     ///
     /// # Errors
-    /// `Corruption` naming file and offset if synced bytes are damaged or a segment is missing;
-    /// `UnknownVersion`, `UnknownFeature` if a newer build wrote it, `WrongStore`, `Io`; `InvalidArgument` for
-    /// senseless options.
+    /// `Corruption`, naming file and offset, if synced bytes are damaged or a segment is missing; `UnknownVersion` or
+    /// `UnknownFeature` if a newer build wrote the journal; `WrongStore`; `Io`; `InvalidArgument` or `TooLarge` for
+    /// invalid options.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         dir: &Path,
@@ -165,17 +165,16 @@ impl Journal {
         Ok((journal, recovered.recovery))
     }
 
-    /// Adds a record whose payload is the concatenation of `parts`. It is durable after the next
-    /// [`Journal::sync`], and can be read by address from then on.
+    /// Appends a record whose payload is the concatenation of `parts`. After the next [`Journal::sync`], it is durable
+    /// and can be read by address.
     ///
-    /// `head` is called before the first record of a new segment and appends to its argument the
-    /// payload of the segment's head record: what the caller must know about everything before this
-    /// record if all older segments are removed.
+    /// `head` is called before the first record of a new segment. It appends the payload of the segment's head record:
+    /// the state that the caller needs about all earlier records once the older segments are removed.
     ///
     /// # Errors
-    /// `TooLarge`, `InvalidArgument` (a kind below [`kind::APPLICATION`] that is not a batch) and `NoSpace`
-    /// leave the journal as it was, as does `Io` if a new segment could not be created. Any other `Io` ends
-    /// it: every later call returns `Poisoned`, and [`Journal::is_poisoned`] tells.
+    /// `TooLarge`, `InvalidArgument` (a kind below [`kind::APPLICATION`] other than a batch) and `NoSpace` leave the
+    /// journal unchanged, as does `Io` if a new segment could not be created. Any other `Io` poisons it:
+    /// [`Journal::is_poisoned`] returns `true`, and every later call fails with `Poisoned`.
     pub fn append(
         &mut self,
         kind: u8,
@@ -195,7 +194,7 @@ impl Journal {
         let address = self.encode(kind, sequence, parts)?;
         if self.buffer.len() >= BUFFER_BYTES {
             match self.write() {
-                // It stays in memory: the sync that makes it durable tries again, and fails if there is still no room.
+                // The record stays buffered. The next sync retries the write, and fails if the disk is still full.
                 Err(error) if error.is_full_disk() => {}
                 written => self.guard(written)?,
             }
@@ -203,8 +202,8 @@ impl Journal {
         Ok(address)
     }
 
-    /// Makes sure that the next records, of `bytes` bytes on disk together, go into one segment. `sequence` is the
-    /// first one's number; `head` is as for [`Journal::append`].
+    /// Ensures that the next records, which take `bytes` on disk in total, go into one segment. `sequence` is the
+    /// number of the first one, and `head` is as for [`Journal::append`].
     ///
     /// # Errors
     /// As [`Journal::append`].
@@ -230,21 +229,21 @@ impl Journal {
         self.reserve_space(bytes)
     }
 
-    /// Writes the next records in this version of the formats, in new segments, if it is above the present one. The
-    /// present one is the newest that any segment has, so the next opening finds it once there is a record.
+    /// Raises the format version. The next record starts a segment in that version. A journal opens with the newest
+    /// version among its segments, so the change persists once a record has been written.
     #[doc(hidden)]
     pub fn set_formats(&mut self, formats: Formats) {
         self.formats = self.formats.max(formats);
     }
 
-    /// The next record begins a new segment, if the present one holds enough to be worth it: a quarter of
+    /// Makes the next record start a new segment, provided that the current one holds at least a quarter of
     /// [`JournalOptions::segment_bytes`].
     pub fn end_segment(&mut self) {
         let enough = self.options.segment_bytes / PREPARE_AT;
         self.end_segment = self.tail.as_ref().is_some_and(|tail| tail.end >= enough);
     }
 
-    /// Reserves space for `bytes` more, and orders what is needed later.
+    /// Preallocates space for `bytes` more, and schedules the background work that later appends will need.
     fn reserve_space(&mut self, bytes: u64) -> Result<()> {
         let Some(tail) = &mut self.tail else { return Ok(()) };
         let (end, step) = (tail.end.saturating_add(bytes), RESERVE_BYTES);
@@ -281,28 +280,28 @@ impl Journal {
         Ok(())
     }
 
-    /// Whether a failure ended the journal.
+    /// Returns whether a failure has poisoned the journal.
     pub fn is_poisoned(&self) -> bool {
         self.poison.get().is_some()
     }
 
-    /// Makes every record appended so far durable: one write and one sync, or nothing if there is
-    /// nothing new.
+    /// Makes all records appended so far durable, with one write and one sync. Does nothing if there are no new
+    /// records.
     ///
     /// # Errors
-    /// `Io` ends the journal, and what was appended since the last sync may or may not be on disk;
-    /// `Poisoned` after an earlier failure.
+    /// `Io` poisons the journal, and records appended since the last sync may or may not be on disk. `Poisoned` after
+    /// an earlier failure.
     pub fn sync(&mut self) -> Result<()> {
         self.check_alive()?;
         let synced = self.write_and_sync();
         self.guard(synced)
     }
 
-    /// As [`Journal::sync`], but a disk without room for what was appended does not end the journal. Space that was
-    /// reserved is no promise where a file system never writes in place.
+    /// Like [`Journal::sync`], but a write that fails on a full disk does not poison the journal. On a copy-on-write
+    /// file system, this can happen despite preallocation.
     ///
     /// # Errors
-    /// `NoSpace`: what was appended waits in memory for the next call; otherwise as [`Journal::sync`].
+    /// `NoSpace`, in which case the records stay buffered for the next call; otherwise as [`Journal::sync`].
     pub fn sync_if_room(&mut self) -> Result<()> {
         self.check_alive()?;
         match self.write() {
@@ -315,7 +314,7 @@ impl Journal {
         self.sync()
     }
 
-    /// As [`Journal::sync`], but the sync itself is left to the caller; `None` if nothing is to be synced.
+    /// Like [`Journal::sync`], but returns the sync for the caller to run, or `None` if there is nothing to sync.
     ///
     /// # Errors
     /// As [`Journal::sync`].
@@ -329,8 +328,8 @@ impl Journal {
         }))
     }
 
-    /// Hands every record appended so far to the operating system, without syncing: it survives the end
-    /// of the process, not of the machine, and can be read by address.
+    /// Writes all buffered records to the operating system without syncing. They then survive a process crash, though
+    /// not a power loss, and can be read by address.
     ///
     /// # Errors
     /// As [`Journal::sync`].
@@ -340,8 +339,8 @@ impl Journal {
         self.guard(written)
     }
 
-    /// Writes, without syncing, a note that says how far the journal is durable, unless the log already
-    /// says so. Called when idle, it lets damage to the last synced records be told from a torn tail.
+    /// Writes an unsynced note of how far the journal is durable, unless the log already records it. Call this when
+    /// idle, so that corruption of the last synced records can be distinguished from a torn tail.
     ///
     /// # Errors
     /// As [`Journal::sync`].
@@ -353,49 +352,49 @@ impl Journal {
         };
         self.encode(kind::SYNC_NOTE, sequence, &[])?;
         match self.write() {
-            // It leaves with the next record.
+            // The note stays buffered and is written with the next record.
             Err(error) if error.is_full_disk() => Ok(()),
             written => self.guard(written),
         }
     }
 
-    /// A reader by address, for any thread.
+    /// Returns a reader that any thread can use to read records by address.
     pub fn reader(&self) -> JournalReader {
         JournalReader::new(Arc::clone(&self.shared))
     }
 
-    /// The newest segment's number; 0 if there is none.
+    /// Returns the number of the newest segment, or 0 if there is none.
     pub fn newest_segment(&self) -> u64 {
         self.tail.as_ref().map_or(self.sealed.segment, |tail| tail.number)
     }
 
-    /// The oldest segment's number; 0 if there is none.
+    /// Returns the number of the oldest segment, or 0 if there is none.
     pub fn oldest_segment(&self) -> u64 {
         self.shared.oldest()
     }
 
-    /// Bytes of records and headers in all segments, reserved space not counted.
+    /// Returns the size of the records and headers in all segments, excluding preallocated space.
     pub fn bytes(&self) -> u64 {
         self.shared.bytes()
     }
 
-    /// What the journal did since it was opened.
+    /// Returns the metrics since the journal was opened.
     pub fn metrics(&self) -> JournalMetrics {
         self.counters.metrics(self.bytes())
     }
 
-    /// Removes the segments below number `segment`, oldest first, each durably before the next; never
-    /// the newest one. A segment of copies made by recovery has no head record and is kept together
-    /// with its predecessor. Returns how many were removed; with a helper they are soon.
+    /// Removes the segments numbered below `segment`, oldest first and each durably before the next. The newest segment
+    /// is never removed. A segment of records copied by recovery has no head record, so its predecessor is kept with
+    /// it. Returns the number of segments removed; with a helper thread, the files are deleted asynchronously.
     ///
     /// # Errors
-    /// `Io`, which ends the journal; `Poisoned`.
+    /// `Io`, which poisons the journal; `Poisoned`.
     pub fn remove_segments_below(&mut self, segment: u64) -> Result<u64> {
         let removed = self.remover().remove_below(segment);
         self.guard(removed)
     }
 
-    /// Removes segments, from any thread.
+    /// Returns a handle that any thread can use to remove segments.
     pub(crate) fn remover(&self) -> SegmentRemover {
         SegmentRemover {
             shared: Arc::clone(&self.shared),
@@ -416,7 +415,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Lets a result pass, and remembers the first failure for good.
+    /// Poisons the journal if `result` is an error, and returns `result`.
     fn guard<T>(&mut self, result: Result<T>) -> Result<T> {
         if let Err(error) = &result {
             self.poison.get_or_init(|| error.to_string());
@@ -458,9 +457,9 @@ impl Journal {
         if let Some(pending) = self.start_sync()? { pending.run() } else { Ok(()) }
     }
 
-    /// Writes zeros into the space that is written next, for the sync that follows to make durable. Space
-    /// that was reserved but never written costs each sync a change of the file's map; with this one sync
-    /// in a thousand pays for the others. A log that is not synced does not pay.
+    /// Zero-fills the space that will be written next, for the following sync to make durable. Writing into
+    /// preallocated but unwritten space costs every sync an extent map update; this way, one sync in a thousand pays
+    /// for the rest. A log that is never synced pays nothing.
     fn fill_ahead(&mut self) -> Result<()> {
         let Some(tail) = &mut self.tail else { return Ok(()) };
         let unsynced = tail.written.saturating_sub(tail.syncer.synced());
@@ -481,7 +480,7 @@ impl Journal {
         }
     }
 
-    /// Begins a segment. Until the file is complete nothing of the log has changed, and a failure does no harm.
+    /// Starts a new segment. The log is unchanged until the file is complete, so a failure before then is harmless.
     fn begin_segment(&mut self, sequence: u64, head: &[u8], first_record_bytes: u64) -> Result<()> {
         if self.tail.is_some() {
             return self.continue_in_prepared(sequence, head, first_record_bytes);
@@ -538,8 +537,7 @@ impl Journal {
         Ok(())
     }
 
-    /// There is a newer segment: cuts the newest one that recovery found, and removes those whose records
-    /// are in newer ones.
+    /// Trims the newest recovered segment and removes superseded ones, now that a newer segment exists.
     fn settle_recovered(&mut self) -> Result<()> {
         if self.sealed.segment > 0 {
             let sealed = self.dir.join(file_name(self.sealed.segment));
@@ -553,7 +551,7 @@ impl Journal {
         Ok(())
     }
 
-    /// Goes on in a segment that was prepared, or is now, before the present one is synced.
+    /// Rolls over to a prepared segment, preparing one if necessary, without waiting for the current one to be synced.
     fn continue_in_prepared(
         &mut self,
         sequence: u64,
@@ -569,7 +567,7 @@ impl Journal {
         let head_end = joint_end + record_bytes(head.len() as u64);
         let needed = head_end.saturating_add(first_record_bytes);
         let number = old.number;
-        // A segment that was prepared in an older version is replaced.
+        // A segment prepared in an older format version is replaced.
         let prepared = match self.upkeep.claim().filter(|it| it.plan.formats == self.formats) {
             Some(prepared) => prepared,
             None => {
@@ -592,7 +590,7 @@ impl Journal {
         }
     }
 
-    /// Gives a prepared file its name and writes what it begins with.
+    /// Publishes a prepared file and writes its joint and head records.
     fn hand_over(
         &self,
         old: &Tail,
@@ -647,7 +645,7 @@ impl Journal {
         })
     }
 
-    /// Makes a segment the one that is written.
+    /// Makes a segment the active one.
     fn adopt(&mut self, begun: Tail, late: bool) {
         let Tail { number, epoch, head_end, .. } = begun;
         let path = begun.syncer.path.clone();
@@ -658,14 +656,14 @@ impl Journal {
         self.tail = Some(begun);
     }
 
-    /// What the segment after `number` is made of, with room for at least `needed` bytes.
+    /// Plans the segment after `number`, with room for at least `needed` bytes.
     fn plan(&mut self, number: u64, needed: u64) -> Plan {
         let epoch = draw_epoch(&mut self.epochs);
         let reserved = self.options.preallocate.then_some(self.first_reserve().max(needed));
         Plan::after(number, self.formats, epoch, self.options.store_id, reserved)
     }
 
-    /// Space reserved for a new segment.
+    /// Returns the initial preallocation of a new segment.
     fn first_reserve(&self) -> u64 {
         self.options.segment_bytes.min(RESERVE_BYTES)
     }
