@@ -1,8 +1,8 @@
-//! The manifest in force and what goes with it: file numbers, table uids, commits, rolling over.
+//! Manages the current manifest: file numbers, table uids, commits and rollover.
 //!
-//! A manifest is never appended to by another opening than the one that made it: unsynced bytes that a reader
-//! sees may be gone later. But a new one is written only by the first commit if the one in force is certain to
-//! stay what it is: opening a store that was closed cleanly, and reading it, writes nothing.
+//! A manifest is appended to only by the store instance that created it, because unsynced bytes that a later instance
+//! reads may still be lost. If the current manifest is known to be durable, the new one is deferred until the first
+//! commit, so opening and reading a cleanly closed store writes nothing.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,50 +18,50 @@ use crate::options::{Executor, Options};
 use crate::types::FileNumber;
 use crate::vfs::Vfs;
 
-/// File numbers are reserved in the manifest this many at a time, so that one is never used twice even
-/// if what it was used for is lost in a crash.
+/// File numbers are reserved in the manifest in batches of this size, so that none is reused even if its file is lost
+/// in a crash.
 const NUMBERS_RESERVED: u64 = 64;
 
-/// How much of an edit is in the present manifest after an append.
+/// The part of an edit that is in the current manifest after an append.
 enum Appended {
     Whole,
-    /// Nothing that cannot be cut off.
+    /// At most an unsynced fragment, which can be truncated.
     Nothing,
     Unknown,
 }
 
-/// See the module.
+/// The current manifest of an open store, and the state that it describes.
 #[derive(Debug)]
 pub(crate) struct Catalog {
     vfs: Arc<dyn Vfs>,
     dir: PathBuf,
     store_id: u128,
-    /// The manifest that is appended to; none before this opening wrote one.
+    /// The manifest being appended to; `None` until this instance has written one.
     file: Option<ManifestFile>,
-    /// The manifest in force.
+    /// The path of the current manifest.
     path: PathBuf,
     state: ManifestState,
-    /// The version that everything is written in.
+    /// The format version of all new files.
     formats: Formats,
     iteration: u64,
     number: FileNumber,
-    /// The next unused number; below `state.next_file` it is reserved.
+    /// The next unused file number. Numbers below `state.next_file` are reserved.
     next: FileNumber,
-    /// Mixed into every uid; with threads, entropy.
+    /// Mixed into every uid. Includes entropy with the threaded executor.
     uid_base: u128,
-    /// The manifest that is in force and that no event has reported yet.
+    /// The current manifest, if no event has reported it yet.
     unreported: Option<FileNumber>,
-    /// Names that could not be removed; the next open tries again.
+    /// The number of obsolete files that could not be removed. The next switch retries.
     leftovers: usize,
 }
 
 impl Catalog {
-    /// A seed for what must differ with every open of the store, besides uids.
+    /// Returns a seed for journal epochs that differs on every open.
     pub(crate) fn epoch_seed(&self) -> u64 {
         fold64(mix(self.uid_base, u64::MAX))
     }
 
-    /// The state on disk, and the manifests there are; the state of a new store if there is none.
+    /// Reads the state on disk and lists the manifests. Returns the state of a new store if there is no manifest.
     pub(crate) fn read(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -81,8 +81,8 @@ impl Catalog {
         Ok((contents, listing))
     }
 
-    /// Goes on from what was read. Unless it is certain to last, it is written into a new manifest, which is
-    /// put in force.
+    /// Resumes from the contents read. Unless they are known to be durable, they are written to a new manifest, which
+    /// becomes current.
     pub(crate) fn start(
         vfs: Arc<dyn Vfs>,
         dir: &Path,
@@ -93,7 +93,7 @@ impl Catalog {
     ) -> Result<Self> {
         let lasts = will_last(&contents, listing);
         let (state, formats) = (contents.state, contents.formats);
-        // A manifest that a crash left behind may have a number that was never recorded as used.
+        // A manifest left over from a crash may have a number that was never recorded as used.
         let left = listing.manifests.last().map_or(0, |n| n.0 + 1);
         let next = FileNumber(state.next_file.0.max(left));
         let (iteration, number) = listing.current().unwrap_or((0, next));
@@ -131,7 +131,7 @@ impl Catalog {
         &self.path
     }
 
-    /// The manifest in force, once after it was switched to: for the event.
+    /// Returns the number of the current manifest once after each switch, so that an event can be emitted.
     pub(crate) const fn take_unreported(&mut self) -> Option<FileNumber> {
         self.unreported.take()
     }
@@ -140,7 +140,7 @@ impl Catalog {
         self.leftovers
     }
 
-    /// A number for a new file, and a uid that no other table has.
+    /// Allocates a file number and a unique table uid.
     ///
     /// # Errors
     /// As [`Catalog::commit`].
@@ -153,13 +153,13 @@ impl Catalog {
         Ok((number, mix(self.uid_base, number.0)))
     }
 
-    /// Makes an edit durable. If appending it fails, a new manifest with the whole state settles whether
-    /// it happened. A manifest that is due to be shortened goes on as it is until there is room for another.
+    /// Makes an edit durable. If the append fails, a new manifest with the full state resolves the uncertainty. A
+    /// manifest that is due for rollover stays in use until there is space for a new one.
     ///
     /// # Errors
-    /// `NoSpace` if there is room for neither: the edit is certainly not on disk, and the state is what it was.
-    /// Any other if the new manifest fails too, or the edit contradicts the state (a bug): what is on disk is then
-    /// unknown and the store must not go on.
+    /// `NoSpace` if there is room for neither: the edit is definitely not on disk, and the state is unchanged. Any
+    /// other error means that the new manifest failed too, or that the edit contradicts the state (a bug). The state on
+    /// disk is then unknown, and the store must stop.
     pub(crate) fn commit(&mut self, items: &[Item]) -> Result<()> {
         let applied = self.state.apply(items);
         applied.map_err(|detail| Error::Poisoned {
@@ -181,8 +181,8 @@ impl Catalog {
         }
     }
 
-    /// Undoes an edit that there was no room for: what is in the file of it is cut off, and the state is
-    /// what the file says.
+    /// Rolls back an edit that did not fit on the disk: truncates any fragment of it and reloads the state from the
+    /// file.
     fn take_back(&mut self, items: &[Item]) -> Result<()> {
         if let Some(file) = &mut self.file {
             file.take_back()?;
@@ -196,16 +196,16 @@ impl Catalog {
         Error::NoSpace { free, needed: edit::encode(items).len() as u64 }
     }
 
-    /// Writes a new manifest with the present state and puts it in force.
+    /// Writes a new manifest with the current state and makes it current.
     ///
     /// # Errors
-    /// That of a full disk: nothing has changed but a number, which is used up. After any other it is unknown
-    /// which manifest is in force.
+    /// After a disk-full error, nothing has changed except that a file number is used up. After any other error, it is
+    /// unknown which manifest is current.
     fn roll(&mut self) -> Result<()> {
         let number = self.next;
         self.next = FileNumber(number.0 + 1);
         let reserved = self.state.next_file;
-        // The snapshot itself reserves, so there is always a number to roll with.
+        // The snapshot reserves numbers itself, so one is always available for the next rollover.
         self.state.next_file = FileNumber(reserved.0.max(self.next.0 + NUMBERS_RESERVED));
         let (formats, store_id) = (self.formats, self.store_id);
         let header = Header { formats, store_id, number, epoch: epoch(self.uid_base, number) };
@@ -217,7 +217,7 @@ impl Catalog {
         let (file, leftovers) = switched.inspect_err(|error| {
             self.state.next_file = reserved;
             if error.is_full_disk() {
-                // No marker names it, and it takes room. If it cannot be removed the next switch does it.
+                // No marker refers to the file, and it wastes space. If this fails, the next switch removes it.
                 let _as_far_as_possible = self.vfs.unlink(&path).is_ok();
             }
         })?;
@@ -230,19 +230,19 @@ impl Catalog {
         Ok(())
     }
 
-    /// Puts another state in force, in one step.
+    /// Atomically replaces the whole state.
     ///
     /// # Errors
-    /// If it is unknown which one is in force.
+    /// Fails if the new manifest cannot be installed. It is then unknown which state is current.
     pub(crate) fn replace(&mut self, state: ManifestState) -> Result<()> {
         self.state = state;
         self.roll()
     }
 
-    /// Has everything written in a version from now on, if it is above the present one: a manifest first.
+    /// Raises the format version of all new files, starting with a new manifest. Lower versions are ignored.
     ///
     /// # Errors
-    /// `NoSpace`: nothing has changed. After any other it is unknown what is in force.
+    /// After `NoSpace`, nothing has changed. After any other error, it is unknown which manifest is current.
     pub(crate) fn raise(&mut self, formats: Formats) -> Result<()> {
         if formats <= self.formats {
             return Ok(());
@@ -257,7 +257,7 @@ impl Catalog {
         })
     }
 
-    /// What the manifest on disk amounts to; for comparison with [`Catalog::state`].
+    /// Reads the state from the manifest on disk, for comparison with [`Catalog::state`].
     pub(crate) fn reread(&self) -> Result<ManifestState> {
         file::read(&*self.vfs, &self.path, self.store_id, self.number)
     }
@@ -268,9 +268,9 @@ impl Catalog {
     }
 }
 
-/// Whether a manifest and its name are certain to be there after a crash, by nothing but what other openings
-/// saw synced: all of it is promised; and its marker was synced before it was edited, or before the one that
-/// it replaces was removed.
+/// Returns whether a manifest and its marker are certain to survive a crash, judging only by what earlier instances
+/// synced. All of its content must be promised. Its marker is known to be synced if the manifest was edited, or if the
+/// manifest that it replaced has been removed.
 fn will_last(contents: &Contents, listing: &Listing) -> bool {
     let replaced = listing.current().is_some_and(|(iteration, _)| iteration > 1);
     let alone = listing.markers.len() == 1 && listing.manifests.len() == 1;
@@ -288,8 +288,8 @@ fn epoch(base: u128, number: FileNumber) -> u64 {
     fold64(mix(!base, number.0)).max(1)
 }
 
-/// What all uids of this open are derived from: seed, store and manifest number, so that two opens with
-/// one seed still differ; with threads also entropy of several sources, none of which is trusted alone.
+/// Derives the base of all uids of this instance from the seed, store id and manifest number, so that two opens with
+/// the same seed differ. The threaded executor adds entropy from several sources, none of which is trusted alone.
 fn uid_base(
     options: &Options,
     executor: Executor,
@@ -300,7 +300,7 @@ fn uid_base(
     digester.update(&options.store_id.to_le_bytes());
     digester.update(&options.uid_seed.to_le_bytes());
     digester.update(&manifest.0.to_le_bytes());
-    // A copy of a store has its id and numbers, but must not give the same uids.
+    // A copy of a store shares its id and file numbers, but must not generate the same uids.
     if let Some(copy) = adopted {
         digester.update(&copy.to_le_bytes());
     }
@@ -310,7 +310,7 @@ fn uid_base(
     digester.finish()
 }
 
-/// The operating system's randomness by way of the standard library's hash keys, the time and the process.
+/// Collects entropy from the standard library's random hash keys, the time and the process id.
 fn entropy() -> Vec<u8> {
     use std::hash::{BuildHasher, Hasher, RandomState};
     let mut bytes = Vec::new();

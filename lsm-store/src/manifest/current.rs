@@ -1,8 +1,9 @@
-//! Names of the store's files, and the markers that say which manifest is in force.
+//! File names of a store, and the markers that identify the current manifest.
 //!
-//! The value of a marker is in its name, so that no content can be torn or zero. A switch is: new
-//! manifest complete and synced → directory synced → marker with the next iteration created → directory
-//! synced → older markers and manifests unlinked. A crash anywhere leaves the old or the new one in force.
+//! A marker's value is its file name, so it has no content that could be torn or zeroed. A switch proceeds as follows:
+//! write and sync the new manifest → sync the directory → create the marker with the next iteration → sync the
+//! directory → unlink older markers and manifests. After a crash at any point, either the old or the new manifest is
+//! current.
 
 use std::path::{Path, PathBuf};
 
@@ -10,12 +11,12 @@ use crate::error::{Error, IoContext, Result};
 use crate::types::FileNumber;
 use crate::vfs::Vfs;
 
-/// The file that is locked while the store is open.
+/// Returns the path of the file that is locked while the store is open.
 pub(crate) fn lock_path(dir: &Path) -> PathBuf {
     dir.join("LOCK")
 }
 
-/// The directory of tables.
+/// Returns the directory that holds the tables.
 pub(crate) fn table_dir(dir: &Path) -> PathBuf {
     dir.join("sst")
 }
@@ -24,7 +25,7 @@ pub(crate) fn table_path(dir: &Path, number: FileNumber) -> PathBuf {
     table_dir(dir).join(format!("{number}.sst"))
 }
 
-/// The number of a table's file, if the name is one the store would give.
+/// Returns the table number if the path has a canonical table name.
 pub(crate) fn parse_table(path: &Path) -> Option<FileNumber> {
     parse_number(path.file_name()?.to_str()?.strip_suffix(".sst")?)
 }
@@ -37,12 +38,12 @@ pub(crate) fn marker_path(dir: &Path, iteration: u64, number: FileNumber) -> Pat
     dir.join(format!("CURRENT.{iteration:016x}.{number}"))
 }
 
-/// The number of a manifest, if the path names one.
+/// Returns the manifest number if the path has a canonical manifest name.
 pub(crate) fn parse_manifest(path: &Path) -> Option<FileNumber> {
     parse_number(path.file_name()?.to_str()?.strip_prefix("MANIFEST-")?)
 }
 
-/// 16 lower-case hexadecimal digits and nothing else.
+/// Parses exactly 16 lower-case hexadecimal digits.
 fn parse_number(text: &str) -> Option<FileNumber> {
     let digits = text.bytes().all(|b| b.is_ascii_digit() || (b'a'..=b'f').contains(&b));
     if text.len() != 16 || !digits {
@@ -51,7 +52,7 @@ fn parse_number(text: &str) -> Option<FileNumber> {
     u64::from_str_radix(text, 16).ok().map(FileNumber)
 }
 
-/// What a directory says about manifests.
+/// The markers and manifests in a directory.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Listing {
     /// Markers found: iteration and manifest, ascending by iteration.
@@ -61,7 +62,6 @@ pub(crate) struct Listing {
 }
 
 impl Listing {
-    /// Reads the directory.
     pub(crate) fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Self> {
         let mut listing = Self::default();
         for path in vfs.list(dir).context("list", dir)? {
@@ -81,17 +81,17 @@ impl Listing {
         Ok(listing)
     }
 
-    /// The manifest in force.
+    /// Returns the iteration and number of the current manifest.
     pub(crate) fn current(&self) -> Option<(u64, FileNumber)> {
         self.markers.last().copied()
     }
 }
 
-/// Puts a complete and synced manifest in force and removes what it replaces. Returns what could not be
-/// removed (left for the next open, which tries again).
+/// Makes a complete, synced manifest current and removes the files that it replaces. Returns the number of files that
+/// could not be removed; a later switch retries them.
 ///
 /// # Errors
-/// `Io`: it is unknown which manifest is in force.
+/// `Io`, after which it is unknown which manifest is current.
 pub(crate) fn switch(
     vfs: &dyn Vfs,
     dir: &Path,
@@ -107,7 +107,7 @@ pub(crate) fn switch(
     for (old, manifest) in listing.markers.iter().filter(|(i, _)| *i < iteration) {
         left += usize::from(vfs.unlink(&marker_path(dir, *old, *manifest)).is_err());
     }
-    // Markers go first and durably: a marker must never name a manifest that is gone.
+    // Remove the markers first, and durably: a marker must never refer to a missing manifest.
     if left == 0 {
         vfs.sync_dir(dir).context("sync", dir)?;
         for manifest in listing.manifests.iter().filter(|n| **n != number) {
@@ -117,7 +117,7 @@ pub(crate) fn switch(
     Ok(left)
 }
 
-/// Refuses a directory that has tables but no marker: the marker was lost, and a new store would remove the tables.
+/// Rejects a directory that has tables but no marker. The marker was lost, and a new store would delete the tables.
 pub(crate) fn refuse_lost_marker(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
     let tables = table_dir(dir);
     let orphan =

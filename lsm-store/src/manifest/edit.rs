@@ -1,8 +1,8 @@
-//! Edits: lists of items, as tag, length, value.
+//! Manifest edits: lists of items in tag-length-value encoding.
 //!
-//! Tags below 128 must be understood; others may be skipped. Numbers are varints. Tags are on disk and
-//! never change; 5 and 8's drop form are reserved. Items stand under a checksum: a tag, a value or a field that is not
-//! known here was written by a newer build.
+//! Tags below 128 are mandatory; unknown higher ones are skipped. Numbers are varints. Tags are stored on disk and
+//! never change; tag 5 and the drop form of tag 8 are reserved. Items are checksummed, so an unknown tag, value or
+//! field must come from a newer build.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -25,16 +25,16 @@ const TAG_ADOPTED: u64 = 10;
 const FIRST_SKIPPABLE_TAG: u64 = 128;
 const TAG_KEPT_DELETES: u64 = 129;
 
-/// A table and where it stands.
+/// A table and its position in the tree.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct PlacedTable {
     pub(crate) level: usize,
-    /// Age of the run within level 0, larger is newer; kept but without meaning below.
+    /// The age of the run within level 0; larger is newer. Stored but meaningless in other levels.
     pub(crate) l0_epoch: u64,
     pub(crate) meta: TableMeta,
 }
 
-/// One fact of an edit.
+/// One change within an edit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Item {
     AddTable(Box<PlacedTable>),
@@ -43,14 +43,14 @@ pub(crate) enum Item {
         level: usize,
         number: FileNumber,
     },
-    /// Tables hold everything up to here: the caller's position, and per partition the last sequence number.
+    /// The tables hold all writes up to this position and, for each partition, this sequence number.
     Flushed {
         position: Position,
         sequences: Vec<(u8, u64)>,
     },
     /// Segments of the write-ahead log below this number are not needed.
     MinWalSegment(u64),
-    /// Numbers below may be in use; those at or above are not.
+    /// File numbers below this one may be in use; all others are unused.
     NextFile(FileNumber),
     Floor {
         partition: u8,
@@ -69,16 +69,16 @@ pub(crate) enum Item {
         name: String,
         keep: Keep,
     },
-    /// What the table holds of these user keys, bounds included, is not what was written.
+    /// The table's data for this inclusive range of user keys is corrupt.
     Damaged {
         number: FileNumber,
         smallest: Vec<u8>,
         largest: Vec<u8>,
     },
-    /// The store is, or began as, the copy of another that this names.
+    /// The store originates from the snapshot with this id.
     Adopted {
         id: u128,
-        /// Whether the copy has never been opened as a store with a log: then there is none to miss.
+        /// Set until the snapshot is first opened as a store with a log, so that a missing log is not an error.
         fresh: bool,
     },
 }
@@ -169,7 +169,7 @@ pub(crate) fn encode(items: &[Item]) -> Vec<u8> {
     buf
 }
 
-/// Decodes an edit, skipping what may be skipped.
+/// Decodes an edit, skipping unknown optional items.
 pub(crate) fn decode(payload: &[u8]) -> Result<Vec<Item>, Unreadable> {
     let mut reader = Reader::new(payload);
     let mut items = Vec::new();
@@ -411,7 +411,7 @@ pub(crate) mod tests {
     fn truncated_edits_are_errors() {
         let bytes = encode(&all_items());
         let whole = (0..bytes.len()).filter(|len| decode(&bytes[..*len]).is_ok()).count();
-        // Cuts between items decode; the record's checksum tells those.
+        // A cut between items decodes; the record's checksum detects it.
         assert_eq!(whole, all_items().len(), "only cuts between items decode");
     }
 }

@@ -1,7 +1,7 @@
-//! The version that an edit leads to, made from the one before: what the edit does not touch is shared.
+//! Derives the next version from the previous one and an edit, sharing everything that the edit does not touch.
 //!
-//! Takes tables by binary search and checks the neighbours of those it adds, so the cost is that of the
-//! edit plus one copy of pointers per level touched, however many tables the store has.
+//! Tables are located by binary search, and only the neighbours of added tables are checked. The cost is proportional
+//! to the edit, plus one copy of the pointers in each level touched.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -16,10 +16,10 @@ use crate::manifest::version::{SortedRun, Version};
 use crate::sstable::reader::Table;
 use crate::types::FileNumber;
 
-/// A list of tables that an edit touches: partition, level, and within level 0 the epoch of the run.
+/// The id of a table list: partition, level, and the epoch of the run in level 0.
 type Place = (usize, usize, Option<u64>);
 
-/// What an edit does to one list.
+/// The changes that an edit makes to one list.
 #[derive(Debug, Default)]
 struct Change {
     removed: Vec<Arc<Table>>,
@@ -27,11 +27,11 @@ struct Change {
 }
 
 impl Version {
-    /// The version after `items`, and the tables that are in this one only. `before` is the state this
-    /// version shows; `opened` are the tables to be added that are not in it.
+    /// Returns the version after `items`, and the tables that the edit made obsolete. `before` is the state that this
+    /// version reflects, and `opened` holds the added tables that are new to it.
     ///
     /// # Errors
-    /// `Corruption` of the manifest if a table is not there or would overlap another of its list.
+    /// `Corruption` of the manifest if a table is missing or would overlap another in its list.
     pub(crate) fn edited(
         &self,
         items: &[Item],
@@ -51,7 +51,7 @@ impl Version {
     ) -> std::result::Result<(Self, Vec<Arc<Table>>), String> {
         let mut changes: BTreeMap<Place, Change> = BTreeMap::new();
         let mut loose: BTreeMap<FileNumber, Arc<Table>> = BTreeMap::new();
-        // A table that moves is deleted and added by the same edit, in any order.
+        // A moved table is deleted and added by the same edit, in either order.
         for item in items {
             let Item::DeleteTable { number, .. } = item else { continue };
             let placed = before.tables.get(number);
@@ -79,7 +79,7 @@ impl Version {
         Ok((next, loose.into_values().collect()))
     }
 
-    /// The open table that the manifest places there.
+    /// Returns the open table for a manifest entry.
     fn find(&self, placed: &PlacedTable) -> Option<&Arc<Table>> {
         let levels = self.partitions.get(usize::from(placed.meta.partition))?;
         let tables = if placed.level == 0 {
@@ -139,12 +139,12 @@ fn place(table: &PlacedTable) -> Place {
     (usize::from(table.meta.partition), table.level, epoch)
 }
 
-/// Where a table that begins with `smallest` is, or would be.
+/// Returns the index at which a table that starts with `smallest` is, or would be inserted.
 fn position(tables: &[Arc<Table>], smallest: &[u8]) -> usize {
     tables.partition_point(|t| t.meta().smallest.user_key.as_slice() < smallest)
 }
 
-/// A list with a change made to it.
+/// Returns the list with `change` applied.
 fn replaced(tables: &Tables, mut change: Change) -> std::result::Result<Tables, String> {
     let smallest = |t: &Arc<Table>| t.meta().smallest.user_key.clone();
     change.added.sort_by_cached_key(smallest);
@@ -176,7 +176,7 @@ fn replaced(tables: &Tables, mut change: Change) -> std::result::Result<Tables, 
     Ok(Tables::from(out))
 }
 
-/// Appends tables that are in order among themselves, and checks that they follow what is there.
+/// Appends sorted tables, checking that they start after the end of `out`.
 fn append(out: &mut Vec<Arc<Table>>, tables: &[Arc<Table>]) -> std::result::Result<(), String> {
     if let (Some(a), Some(b)) = (out.last(), tables.first())
         && a.meta().largest.user_key >= b.meta().smallest.user_key
@@ -197,7 +197,7 @@ mod tests {
 
     const NAME: &str = "/manifest";
 
-    /// A store as the manifest knows it, with its tables open.
+    /// A manifest state together with its open tables.
     struct World {
         state: ManifestState,
         version: Version,
@@ -228,7 +228,8 @@ mod tests {
             Item::DeleteTable { partition: 1, level, number }
         }
 
-        /// Applies an edit both ways; returns whether it was accepted, which both must agree on.
+        /// Applies an edit both incrementally and by a rebuild, checks that they agree, and returns whether it was
+        /// accepted.
         fn edit(&mut self, items: &[Item], opened: &[Arc<Table>]) -> bool {
             let mut state = self.state.clone();
             let mut open = self.open.clone();

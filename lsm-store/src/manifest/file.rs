@@ -1,10 +1,10 @@
-//! The manifest's file: header, complete state, edits.
+//! The manifest file: a header, a snapshot of the full state, and edits.
 //!
 //! ```text
 //! header, two identical copies of 128 bytes; records (the journal's framing) from 256 on:
 //!   snapshot part*   items, at most 1 MiB each
 //!   snapshot end     count of parts u64 | XXH3-128 of their payloads
-//!   edit*            items; after each synced edit a note that promises it is durable
+//!   edit*            items; each synced edit is followed by a note that promises it
 //! ```
 
 #![deny(clippy::indexing_slicing)]
@@ -32,17 +32,17 @@ pub(crate) const FIRST_RECORD: u64 = 256;
 pub(crate) const KIND_SNAPSHOT_PART: u8 = 16;
 pub(crate) const KIND_SNAPSHOT_END: u8 = 17;
 pub(crate) const KIND_EDIT: u8 = 18;
-/// Payload size at which a snapshot part is ended; one item is never split.
+/// The payload size at which a snapshot part ends. An item is never split.
 const PART_BYTES: usize = 1 << 20;
 
-/// Who a manifest belongs to.
+/// The header that identifies a manifest.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Header {
-    /// Its version; no file that the manifest lists has a higher one.
+    /// The format version. No file that the manifest lists has a higher one.
     pub(crate) formats: Formats,
     pub(crate) store_id: u128,
     pub(crate) number: FileNumber,
-    /// Fresh per file, never 0; binds the records to it.
+    /// A non-zero value, unique to this file, that binds the records to it.
     pub(crate) epoch: u64,
 }
 
@@ -62,7 +62,7 @@ impl Header {
         copy
     }
 
-    /// Reads the header and checks whose it is.
+    /// Decodes the header and checks its store id and number.
     fn decode(bytes: &[u8], path: &Path, store_id: u128, number: FileNumber) -> Result<Self> {
         let header = Self::read(bytes, path)?;
         if header.store_id != store_id {
@@ -78,10 +78,10 @@ impl Header {
         Ok(header)
     }
 
-    /// Reads the header from whichever copy is whole.
+    /// Decodes the header from whichever copy is intact.
     ///
     /// # Errors
-    /// `Corruption` if neither is, or if they differ; `UnknownVersion`, `UnknownFeature`.
+    /// `Corruption` if neither copy is intact or the copies differ; `UnknownVersion`, `UnknownFeature`.
     pub(crate) fn read(bytes: &[u8], path: &Path) -> Result<Self> {
         let first = bytes.get(..COPY_BYTES).unwrap_or_default();
         let second = bytes.get(COPY_BYTES..2 * COPY_BYTES).unwrap_or_default();
@@ -115,8 +115,8 @@ impl Header {
     }
 }
 
-/// A copy of a header whose checksum is right, of whichever version: all have magic, version and checksum at the same
-/// places, so that a newer one can be named.
+/// A header copy with a valid checksum, in any version. All versions keep magic, version and checksum at the same
+/// offsets, so that a newer version can be recognised.
 #[derive(PartialEq, Eq)]
 struct Parsed {
     version: u32,
@@ -152,18 +152,18 @@ pub(crate) struct ManifestFile {
     file: Arc<dyn VfsFile>,
     path: PathBuf,
     epoch: u64,
-    /// Where the next record goes.
+    /// The offset of the next record.
     end: u64,
-    /// Everything below is synced.
+    /// The offset below which the file is synced.
     durable_to: u64,
     records: u64,
-    /// How many of them are below `durable_to`.
+    /// The number of records below `durable_to`.
     durable_records: u64,
     snapshot_end: u64,
 }
 
 impl ManifestFile {
-    /// Writes a manifest with the complete state and syncs it. No marker names it yet.
+    /// Writes and syncs a manifest with the full state. No marker refers to it yet.
     pub(crate) fn create(
         vfs: &dyn Vfs,
         path: &Path,
@@ -215,8 +215,8 @@ impl ManifestFile {
         self.end += (buf.len() - before) as u64;
     }
 
-    /// Appends an edit and syncs it. After an error it is unknown whether the edit is in the file: write
-    /// a new manifest.
+    /// Appends and syncs an edit. After an error, the edit may or may not be in the file, so the caller must write a
+    /// new manifest.
     pub(crate) fn append(&mut self, items: &[Item]) -> Result<()> {
         let payload = edit::encode(items);
         let limit = u64::from(record::MAX_PAYLOAD_BYTES);
@@ -233,17 +233,17 @@ impl ManifestFile {
         self.file.write_all_at(&buf, at).context("write", &self.path)?;
         perf::time(Count::SyncNanos, || self.file.sync_data()).context("sync", &self.path)?;
         self.synced();
-        // The edit is durable, whether there is room for the note or not: the next append then covers it.
+        // The edit is durable even if the note does not fit; the next append promises it instead.
         match self.write_note() {
             Err(error) if error.is_full_disk() => self.take_back(),
             noted => noted,
         }
     }
 
-    /// Takes back what there was no room for: afterwards nothing but what was synced is in the file.
+    /// Truncates the file to its synced length, after a write failed on a full disk.
     ///
     /// # Errors
-    /// What is in the file is unknown.
+    /// `Io`, after which the content of the file is unknown.
     pub(crate) fn take_back(&mut self) -> Result<()> {
         self.file.set_len(self.durable_to).context("shorten", &self.path)?;
         self.file.sync_all().context("sync", &self.path)?;
@@ -257,8 +257,8 @@ impl ManifestFile {
         self.durable_records = self.records;
     }
 
-    /// Promises that what was synced is synced, so that damage to the last edit is told from a torn tail.
-    /// The note itself is not synced: losing it costs only that distinction.
+    /// Records how far the file is synced, so that corruption of the last edit can be distinguished from a torn tail.
+    /// The note itself is not synced, since losing it costs only that distinction.
     fn write_note(&mut self) -> Result<()> {
         let at = self.end;
         let mut buf = Vec::new();
@@ -271,33 +271,33 @@ impl ManifestFile {
         perf::time(Count::SyncNanos, || self.file.sync_data()).context("sync", &self.path)
     }
 
-    /// Whether the edits outweigh the snapshot so far that a new manifest is due.
+    /// Returns whether the edits have outgrown the snapshot enough to justify a new manifest.
     pub(crate) fn should_roll(&self) -> bool {
         let edits = self.end - self.snapshot_end;
         edits > PART_BYTES as u64 && edits > 4 * self.snapshot_end
     }
 }
 
-/// What a manifest says, and how certain that is.
+/// The contents of a manifest, and evidence of their durability.
 #[derive(Debug)]
 pub(crate) struct Contents {
     pub(crate) state: ManifestState,
-    /// The version in force.
+    /// The active format version.
     pub(crate) formats: Formats,
-    /// Every byte is known to be durable: later records say that it was synced, and no tail was torn.
+    /// Set if all edits are known to be durable: later records promise them, and there is no torn tail.
     pub(crate) is_settled: bool,
-    /// Whether there are edits: then the manifest was in force when they were made.
+    /// Set if the manifest has edits, which proves that it was current at some point.
     pub(crate) is_edited: bool,
 }
 
 impl Contents {
-    /// Of a manifest that is still to be written.
+    /// Creates the contents of a manifest that has not been written yet.
     pub(crate) fn unwritten(state: ManifestState, formats: Formats) -> Self {
         Self { state, formats, is_settled: false, is_edited: false }
     }
 }
 
-/// Reads the state that a manifest amounts to.
+/// Reads the state that a manifest describes.
 ///
 /// # Errors
 /// As [`read_contents`].
@@ -310,7 +310,7 @@ pub(crate) fn read(
     read_contents(vfs, path, store_id, number).map(|contents| contents.state)
 }
 
-/// Reads the state, and whose it is, of any store's manifest.
+/// Reads the header and state of a manifest, whichever store it belongs to.
 ///
 /// # Errors
 /// As [`read_contents`].
@@ -323,7 +323,7 @@ pub(crate) fn read_any(
     Ok((header, read(vfs, path, header.store_id, number)?))
 }
 
-/// The first bytes of a file, as far as it has them.
+/// Reads up to `bytes` bytes from the start of a file.
 pub(crate) fn first_bytes(vfs: &dyn Vfs, path: &Path, bytes: u64) -> Result<Vec<u8>> {
     let file = vfs.open_read(path).context("open", path)?;
     let len = file.len().context("measure", path)?;
@@ -364,14 +364,14 @@ pub(crate) fn read_contents(
         replay.record(found.offset, found.header.kind, found.payload)?;
     }
     if !replay.complete {
-        // It was synced before a marker named this file.
+        // The snapshot was synced before a marker referred to this file, so it cannot be torn.
         return Err(Error::corruption(
             path,
             tail.end,
             "manifest ends before its snapshot is complete",
         ));
     }
-    // Of notes it does not matter whether they last.
+    // Sync notes need not be durable.
     let is_settled = tail.unpromised_records == 0 && tail.torn_to == tail.end;
     let (state, formats, is_edited) = (replay.state, header.formats, replay.is_edited);
     Ok(Contents { state, formats, is_settled, is_edited })

@@ -1,21 +1,24 @@
-//! The manifest: which tables make up the store, and what they hold everything up to.
+//! The manifest: the tables that make up the store, and the position up to which they hold all writes.
 //!
 //! ```text
-//! CURRENT.<iteration>.<n>   an empty file; the highest iteration names the manifest in force
+//! CURRENT.<iteration>.<n>   an empty file; the highest iteration names the current manifest
 //! MANIFEST-<n>              header | snapshot parts | snapshot end | edit | edit | …
 //! ```
 //!
-//! * [`mod@edit`]: one atomic change, as bytes. * [`mod@state`]: what all edits together amount to.
-//! * [`mod@file`]: the file, its header, reading and appending. * [`mod@current`]: markers and switching.
-//! * [`mod@version`]: the open tables, level by level, as readers see them; [`mod@edited`]: the next one.
-//! * [`mod@catalog`]: the manifest in force of an open store, which gives out file numbers and commits edits.
+//! * [`mod@edit`]: the encoding of one atomic change.
+//! * [`mod@state`]: the result of applying all edits.
+//! * [`mod@file`]: reading and appending to the file.
+//! * [`mod@current`]: markers, and switching between manifests.
+//! * [`mod@version`]: the open tables by level, as readers see them.
+//! * [`mod@edited`]: deriving the next version from an edit.
+//! * [`mod@catalog`]: the current manifest of an open store, which allocates file numbers and commits edits.
 //!
 //! Invariants:
-//! 1. A manifest begins with the complete state; it is written, synced, and its directory entry synced,
-//!    before a marker names it. Markers have no content that could be torn.
-//! 2. Every edit is synced before anything follows from it, and each record promises that what is before
-//!    it is durable: damage before the last record is corruption, never a torn tail.
-//! 3. An edit that may or may not have reached the disk is settled by writing a new manifest.
+//! 1. A manifest starts with the full state. The file and its directory entry are synced before a marker refers to it.
+//!    Markers have no content that could be torn.
+//! 2. Every edit is synced before it takes effect, and each record promises that the preceding ones are durable. Damage
+//!    before the last record is therefore corruption, never a torn tail.
+//! 3. If an edit may or may not have reached the disk, a new manifest resolves the uncertainty.
 
 pub(crate) mod catalog;
 pub(crate) mod current;

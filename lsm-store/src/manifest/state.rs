@@ -1,4 +1,4 @@
-//! What a manifest amounts to: the sum of its snapshot and edits. Plain data; no files.
+//! The state that a manifest describes: its snapshot with all edits applied. Plain data, without I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,35 +9,35 @@ use crate::types::{FileNumber, Position};
 /// Smallest and largest user key.
 pub(crate) type KeySpan = (Vec<u8>, Vec<u8>);
 
-/// See the module.
+/// The durable state of a store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ManifestState {
     pub(crate) partitions: Vec<PartitionOptions>,
     pub(crate) tables: BTreeMap<FileNumber, PlacedTable>,
-    /// Tables hold everything up to here…
+    /// The position up to which the tables hold all writes.
     pub(crate) position: Position,
-    /// … and per partition up to this sequence number.
+    /// The last flushed sequence number of each partition.
     pub(crate) sequences: Vec<u64>,
     /// Retention floors per partition.
     pub(crate) floors: Vec<u64>,
     /// The partitions that keep the deletes at their floor.
     pub(crate) keeps_deletes: BTreeSet<u8>,
     pub(crate) min_wal_segment: u64,
-    /// Numbers at or above were never used.
+    /// The lowest file number that has never been reserved.
     pub(crate) next_file: FileNumber,
-    /// Damage found in tables: ranges of user keys, bounds included.
+    /// The inclusive ranges of user keys that are known to be damaged, by table.
     pub(crate) damaged: BTreeMap<FileNumber, BTreeSet<KeySpan>>,
-    /// The copy that the store is or began as, and whether it is fresh (see [`Item::Adopted`]).
+    /// The id of the snapshot that the store originates from, and its `fresh` flag (see [`Item::Adopted`]).
     pub(crate) adopted: Option<(u128, bool)>,
-    /// Follows from `tables`, so that an edit costs no look at all of them.
+    /// Derived from `tables`, so that an edit need not scan them.
     index: Index,
 }
 
-/// What is asked of all tables at once.
+/// Secondary indexes over all tables.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Index {
     uids: BTreeMap<u128, FileNumber>,
-    /// How many tables have an epoch.
+    /// The number of tables with each epoch.
     l0_epochs: BTreeMap<u64, usize>,
 }
 
@@ -59,7 +59,7 @@ impl Index {
 }
 
 impl ManifestState {
-    /// A store without anything, not even partitions: what a snapshot is applied to.
+    /// Returns a state without even partitions, to which a snapshot can be applied.
     pub(crate) fn empty() -> Self {
         Self {
             partitions: Vec::new(),
@@ -76,7 +76,7 @@ impl ManifestState {
         }
     }
 
-    /// A new store with these partitions.
+    /// Returns the state of a new store with these partitions.
     pub(crate) fn create(partitions: &[PartitionOptions]) -> Self {
         Self {
             partitions: partitions.to_vec(),
@@ -86,7 +86,7 @@ impl ManifestState {
         }
     }
 
-    /// Items that make this state out of an empty one.
+    /// Returns the items that rebuild this state from an empty one.
     pub(crate) fn snapshot(&self) -> Vec<Item> {
         let ids = || 0_u8..;
         let mut items = Vec::new();
@@ -117,12 +117,11 @@ impl ManifestState {
         items
     }
 
-    /// Applies one edit, all of it or (with an error) nothing. Costs what the edit is long, however many
-    /// tables there are.
+    /// Applies one edit atomically. The cost depends on the size of the edit, not on the number of tables.
     ///
     /// # Errors
-    /// What contradicts the state, as text: a table added twice or deleted without being there, a number
-    /// that falls.
+    /// Describes how the edit contradicts the state, such as a table added twice, a missing table deleted, or a number
+    /// that decreases. The state is then unchanged.
     pub(crate) fn apply(&mut self, items: &[Item]) -> Result<(), String> {
         let before = self.without_tables();
         let mut undo = Vec::new();
@@ -138,7 +137,7 @@ impl ManifestState {
         applied
     }
 
-    /// All of the state but what grows with the number of tables.
+    /// Clones the state without the parts that grow with the number of tables.
     fn without_tables(&self) -> Self {
         Self {
             partitions: self.partitions.clone(),
@@ -155,7 +154,7 @@ impl ManifestState {
         }
     }
 
-    /// Puts a table, or none, under a number; returns what was there.
+    /// Sets or removes the table with this number, and returns the previous one.
     fn replace(&mut self, number: FileNumber, table: Option<PlacedTable>) -> Option<PlacedTable> {
         let before = self.tables.remove(&number);
         if let Some(before) = &before {
@@ -168,7 +167,7 @@ impl ManifestState {
         before
     }
 
-    /// Applies one item; `undo` gets the numbers whose table it replaces, and what was there.
+    /// Applies one item, recording each replaced table in `undo`.
     fn apply_item(
         &mut self,
         item: &Item,
@@ -257,12 +256,12 @@ impl ManifestState {
         Ok(())
     }
 
-    /// The age for the next run of level 0.
+    /// Returns the epoch for the next level 0 run.
     pub(crate) fn next_l0_epoch(&self) -> u64 {
         self.index.l0_epochs.last_key_value().map_or(0, |(epoch, _)| *epoch) + 1
     }
 
-    /// What differs between the partitions recorded and those asked for.
+    /// Describes the difference between the recorded and the requested partitions, if any.
     pub(crate) fn partition_mismatch(&self, asked: &[PartitionOptions]) -> Option<String> {
         let show = |partitions: &[PartitionOptions]| {
             let one = |p: &PartitionOptions| {

@@ -1,8 +1,8 @@
-//! A version: the open tables of every partition, level by level. Immutable; a new one replaces it.
+//! A version: an immutable set of the open tables of every partition, by level.
 //!
 //! Invariants, checked when a version is built:
 //! 1. Below level 0 the tables of a level are in order and no two share a user key.
-//! 2. The runs of level 0 are ordered by their epoch, newest first, and within a run as in 1.
+//! 2. Level 0 runs are ordered by epoch, newest first, and each run satisfies invariant 1.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -34,8 +34,8 @@ impl SortedRun {
     }
 }
 
-/// The user keys that the tables of a run or level begin and end with, for searches that touch no table
-/// but the one they find.
+/// The smallest and largest user keys of the tables in a run or level, so that a search touches only the table that it
+/// finds.
 #[derive(Clone, Debug, Default)]
 struct Bounds(OnceLock<Arc<(KeyIndex, KeyIndex)>>);
 
@@ -46,15 +46,15 @@ impl Bounds {
         Arc::new((KeyIndex::new(smallest), KeyIndex::new(largest)))
     }
 
-    /// Those of the list that replaces this one's: collected now if anybody searches here, so that no reader has to
-    /// wait for it.
+    /// Returns the bounds for the replacement list. If this list has been searched, they are built eagerly, so that no
+    /// reader has to wait.
     fn renewed(&self, tables: &[Arc<Table>]) -> Self {
         let searched = self.0.get().is_some();
         Self(if searched { OnceLock::from(Self::of(tables)) } else { OnceLock::new() })
     }
 
-    /// The table of an ordered, disjoint list that may hold a user key. The list is always the same: its
-    /// bounds are collected by the first search, or before.
+    /// Returns the table of a sorted, disjoint list that may hold `key`. Every call must pass the same list, because
+    /// its bounds are cached.
     fn covering<'t>(&self, tables: &'t [Arc<Table>], key: &[u8]) -> Option<&'t Arc<Table>> {
         if tables.is_empty() {
             return None;
@@ -65,7 +65,7 @@ impl Bounds {
     }
 }
 
-/// The least of something that is asked of every table of a run or level: found out once, not at every edit.
+/// A cached minimum over the tables of a run or level, so that an edit does not recompute it for untouched lists.
 type Least = OnceLock<Option<u64>>;
 
 /// The tables of one partition.
@@ -75,24 +75,24 @@ pub(crate) struct Levels {
     pub(crate) runs: Vec<SortedRun>,
     /// The levels; the first is always empty, since level 0 is in `runs`.
     pub(crate) levels: Vec<Tables>,
-    /// Of `levels`.
+    /// The key bounds of each of `levels`.
     bounds: Vec<Bounds>,
     least: Vec<Least>,
-    /// Bytes per level, level 0 included: kept up to date by edits, so that none looks at all tables.
+    /// The size of each level, including level 0. Maintained incrementally, so that an edit need not scan all tables.
     sizes: [u64; LEVELS],
 }
 
-/// See the module.
+/// The open tables of all partitions.
 #[derive(Clone, Debug)]
 pub(crate) struct Version {
     pub(crate) partitions: Vec<Levels>,
 }
 
 impl Version {
-    /// The version that the manifest describes, of tables that are open.
+    /// Builds the version that the manifest describes from the open tables.
     ///
     /// # Errors
-    /// `Corruption` of the manifest if a level overlaps or a table is not there.
+    /// `Corruption` of the manifest if tables in a level overlap or a table is missing.
     pub(crate) fn build(
         state: &ManifestState,
         open: &BTreeMap<FileNumber, Arc<Table>>,
@@ -155,7 +155,7 @@ fn in_order(mut tables: Vec<Arc<Table>>) -> std::result::Result<Tables, String> 
     Ok(Tables::from(tables))
 }
 
-/// The table of an ordered, disjoint list that may hold a user key.
+/// Returns the table of a sorted, disjoint list that may hold `key`.
 pub(crate) fn covering<'a>(tables: &'a [Arc<Table>], key: &[u8]) -> Option<&'a Arc<Table>> {
     let at = tables.partition_point(|t| t.meta().largest.user_key.as_slice() < key);
     tables.get(at).filter(|t| t.covers(key))
@@ -173,7 +173,7 @@ impl Levels {
         }
     }
 
-    /// The least of what `of` gives for any table; always asked with the same function.
+    /// Returns the minimum of `of` over all tables. The result is cached, so every call must pass the same function.
     pub(crate) fn least(&self, of: fn(&Table) -> Option<u64>) -> Option<u64> {
         let runs = self.runs.iter().map(|run| (&run.tables, &run.least));
         let lists = runs.chain(self.levels.iter().zip(&self.least));
@@ -181,12 +181,12 @@ impl Levels {
         lists.filter_map(|(tables, known)| *known.get_or_init(|| least(tables))).min()
     }
 
-    /// Bytes per level, level 0 included.
+    /// Returns the size of each level, including level 0.
     pub(crate) const fn sizes(&self) -> &[u64; LEVELS] {
         &self.sizes
     }
 
-    /// Counts tables that leave a level, and such that come into it.
+    /// Updates the size of a level for removed and added tables.
     pub(crate) fn resize(&mut self, level: usize, removed: &[Arc<Table>], added: &[Arc<Table>]) {
         let bytes = |tables: &[Arc<Table>]| tables.iter().map(|t| t.meta().len).sum::<u64>();
         if let Some(size) = self.sizes.get_mut(level) {
@@ -199,8 +199,8 @@ impl Levels {
         runs.chain(self.levels.iter().flat_map(|l| l.iter()))
     }
 
-    /// The newest version of `key` at or below `sequence`: newer runs and upper levels first, since what
-    /// they hold of a key is newer than what is below.
+    /// Returns the newest version of `key` at or below `sequence`. Searches newer runs and upper levels first, since
+    /// their versions of a key are newer.
     pub(crate) fn get(&self, key: &[u8], hash: u64, sequence: u64) -> Result<Option<FoundEntry>> {
         for (tables, bounds) in self.lists() {
             if let Some(table) = bounds.covering(tables, key)
@@ -212,7 +212,7 @@ impl Levels {
         Ok(None)
     }
 
-    /// As [`Levels::get`], if the tables hold in memory what that needs; otherwise `None`.
+    /// Like [`Levels::get`], but returns `None` if the lookup would need I/O.
     pub(crate) fn get_in_memory(
         &self,
         key: &[u8],
@@ -229,8 +229,8 @@ impl Levels {
         Some(Ok(None))
     }
 
-    /// As [`Levels::get`], for keys in ascending order. `last` is empty at first and remembers a block per run and
-    /// level. `waited` is set if the lookup had to wait for the disk.
+    /// Like [`Levels::get`], for keys in ascending order. `last` starts empty and caches one block per run and level.
+    /// `waited` is set if the lookup had to wait for the disk.
     pub(crate) fn get_next(
         &self,
         key: &[u8],
@@ -250,26 +250,26 @@ impl Levels {
         Ok(None)
     }
 
-    /// Prefetches the block that [`Levels::get`] is going to search, as far as filters tell.
+    /// Prefetches the block that [`Levels::get`] will search, according to the filters.
     pub(crate) fn read_soon(&self, key: &[u8], hash: u64, sequence: u64) {
-        // What cannot be read is met again when it is needed.
+        // Errors are ignored here; the actual read reports them.
         let _expected = self.lists().any(|(tables, bounds)| {
             let table = bounds.covering(tables, key);
             table.is_some_and(|t| t.read_soon(key, hash, sequence).unwrap_or(true))
         });
     }
 
-    /// All runs and levels, from the newest.
+    /// Returns all runs and levels, newest first.
     fn lists(&self) -> impl Iterator<Item = (&Tables, &Bounds)> {
         let runs = self.runs.iter().map(|run| (&run.tables, &run.bounds));
         runs.chain(self.levels.iter().zip(&self.bounds))
     }
 
-    /// One source per run and level that has tables that are wanted.
+    /// Adds one source for each run and level with tables that `reading` needs.
     pub(crate) fn sources(&self, reading: Reading, out: &mut Vec<Source>) {
         for tables in self.runs.iter().map(|r| &r.tables).chain(&self.levels) {
             let wanted = |table: &Arc<Table>| table.meta().max_sequence >= reading.since;
-            // Most want everything, and look at no table for that.
+            // Most readers need all tables, which requires no per-table check.
             let tables = match reading.since == 0 || tables.iter().all(wanted) {
                 true => Arc::clone(tables),
                 false => tables.iter().filter(|t| wanted(t)).cloned().collect(),
