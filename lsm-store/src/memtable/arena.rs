@@ -1,14 +1,14 @@
-//! The bytes of a memtable: append-only chunks of records.
+//! The storage of a memtable: append-only chunks of records.
 //!
 //! ```text
 //! record: [value length: 4][key length: 8][key][sequence number: 8][kind: 1][value]     padded to 8
 //!                          └──────────── what `entry_digest` hashes ─────────────┘
 //! ```
 //!
-//! A record is laid out like the input of [`entry_digest`](crate::sstable::entry_digest), so its digest is
-//! one hash of memory that is already in the cache. A value of [`LARGE_BYTES`] or more stands outside, in an
-//! allocation of its own, and the record holds its number: chunks are then of one size, and a large value
-//! is never copied again.
+//! A record has the same layout as the input of [`entry_digest`](crate::sstable::entry_digest), so its digest is a
+//! single hash over memory that is already in the CPU cache. A value of [`LARGE_BYTES`] or more gets its own
+//! allocation, and the record holds its index. Chunks thus have a uniform size, and a large value is never copied
+//! again.
 //!
 //! Invariants:
 //! 1. Records are never changed or removed; a [`RecordRef`] stays valid as long as the arena.
@@ -25,19 +25,20 @@ use crate::internal_key::Kind;
 /// Size of a chunk. Large enough to make allocations rare, small enough that a held value pins little.
 const CHUNK_BYTES: usize = 256 * 1024;
 
-/// The first chunk starts this small and doubles: most memtables of a small partition stay there.
+/// The initial size of the first chunk, which grows by doubling. Most memtables of a small partition never need a
+/// second one.
 const FIRST_CHUNK_BYTES: usize = 512;
 
-/// Values from this length have an allocation of their own.
+/// Values of at least this length get their own allocation.
 pub(crate) const LARGE_BYTES: usize = 4096;
 
 /// Records start at multiples of this, so that a reference fits 32 bits.
 const ALIGN: usize = 8;
 
-/// Bits of a [`RecordRef`] that hold the place within a chunk.
+/// The bits of a [`RecordRef`] that hold the offset within a chunk.
 const PLACE_BITS: u32 = (CHUNK_BYTES / ALIGN).trailing_zeros();
 
-/// Set in the stored value length: the value is the large one with the number that follows.
+/// Set in the stored value length if the record holds the index of a large value.
 const LARGE_FLAG: u32 = 1 << 31;
 
 /// A cache line.
@@ -45,7 +46,7 @@ const LINE_BYTES: usize = 64;
 
 const LENGTH_BYTES: usize = 4;
 const KEY_AT: usize = LENGTH_BYTES + 8;
-/// What a record takes beside key and value.
+/// The size of a record excluding key and value.
 const RECORD_OVERHEAD: usize = KEY_AT + 8 + 1;
 
 const _: () = assert!(
@@ -57,12 +58,12 @@ const _: () = assert!(
     "the flag is above every value length"
 );
 
-/// Where a record is: chunk number and place in it, in units of [`ALIGN`].
+/// The location of a record: the chunk index, and the offset in units of [`ALIGN`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct RecordRef(u32);
 
 impl RecordRef {
-    /// What a slot that is not in use holds.
+    /// The placeholder in an unused slot.
     pub(super) const NOWHERE: Self = Self(0);
 
     pub(super) const fn bits(self) -> u32 {
@@ -73,13 +74,13 @@ impl RecordRef {
 /// A value to be added.
 #[derive(Debug)]
 pub(crate) enum NewValue<'a> {
-    /// Shorter than [`LARGE_BYTES`]; copied.
+    /// Shorter than [`LARGE_BYTES`]; copied into the arena.
     Small(&'a [u8]),
-    /// [`LARGE_BYTES`] or longer; kept.
+    /// [`LARGE_BYTES`] or longer; stored without a copy.
     Large(Bytes),
 }
 
-/// What a search looks for: an internal key.
+/// The internal key to search for.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Target<'a> {
     pub(super) key: &'a [u8],
@@ -92,14 +93,14 @@ pub(super) struct Record<'a> {
     pub(super) key: &'a [u8],
     pub(super) sequence: u64,
     pub(super) kind: Kind,
-    /// The value, or the number of a large one.
+    /// The value, or the index of a large one.
     value: &'a [u8],
-    /// Where `value` starts in its chunk.
+    /// The offset of `value` in its chunk.
     value_at: usize,
     large: bool,
 }
 
-/// See the module.
+/// An append-only allocator of records.
 #[derive(Debug, Default)]
 pub(super) struct Arena {
     full: Vec<Bytes>,
@@ -113,7 +114,7 @@ impl Arena {
     /// Adds a record.
     ///
     /// # Panics
-    /// At 32 GiB of records, which a memtable is frozen long before.
+    /// Panics at 32 GiB of records. A memtable is frozen long before that.
     pub(super) fn push(
         &mut self,
         target: Target<'_>,
@@ -174,7 +175,7 @@ impl Arena {
         }
     }
 
-    /// Makes all records shareable; called when nothing more is added.
+    /// Freezes the open chunk, so that all records can be shared.
     pub(super) fn seal(&mut self) {
         if !self.open.is_empty() {
             let chunk = std::mem::take(&mut self.open);
@@ -183,7 +184,7 @@ impl Arena {
         }
     }
 
-    /// Memory in use, in bytes; at most the rest of one chunk less than what is allocated.
+    /// Returns the memory in use, in bytes, excluding the unused part of the open chunk.
     pub(super) const fn bytes(&self) -> usize {
         self.closed_bytes
             + self.open.len()
@@ -226,8 +227,8 @@ impl Arena {
         }
     }
 
-    /// Loads the first lines of records that are read next: the loads do not wait for each other, where
-    /// those of a copy would each wait for the copy before.
+    /// Prefetches the first cache lines of records that are about to be copied. These loads run in parallel, whereas
+    /// the loads of each copy would wait for the previous copy.
     pub(super) fn touch(&self, records: &[RecordRef]) {
         let touched = records.iter().fold(0, |all, at| {
             let stored = &self.chunk(*at)[Self::place(*at)..];
@@ -241,14 +242,14 @@ impl Arena {
         split_key(stored).0
     }
 
-    /// How a record is ordered to an internal key.
+    /// Compares a record with an internal key.
     pub(super) fn compare(&self, at: RecordRef, target: Target<'_>) -> Ordering {
         let stored = &self.chunk(at)[Self::place(at) + LENGTH_BYTES..];
         let (key, rest) = split_key(stored);
         key.cmp(target.key).then_with(|| target.sequence.cmp(&number8(rest).0))
     }
 
-    /// The value as the reader keeps it: shared if it is large or its chunk is full, else a copy.
+    /// Returns the value, shared if it is large or its chunk is full, and otherwise copied.
     pub(super) fn value(&self, at: RecordRef, record: &Record<'_>) -> Bytes {
         if let Some(large) = self.large_value(record) {
             return large.clone();
@@ -261,7 +262,7 @@ impl Arena {
         }
     }
 
-    /// The value in place; `Err` is a large one.
+    /// Borrows the value: `Ok` for a small one, `Err` for a large one.
     pub(super) fn value_in_place<'a>(&'a self, record: &Record<'a>) -> Result<&'a [u8], &'a Bytes> {
         self.large_value(record).map_or(Ok(record.value), Err)
     }
@@ -270,7 +271,7 @@ impl Arena {
         record.large.then(|| &self.large[number4(record.value).0 as usize])
     }
 
-    /// [`entry_digest`](crate::sstable::entry_digest) of a record.
+    /// Returns the [`entry_digest`](crate::sstable::entry_digest) of a record.
     pub(super) fn digest(&self, at: RecordRef) -> u64 {
         let record = self.record(at);
         let start = Self::place(at) + LENGTH_BYTES;
@@ -282,7 +283,7 @@ impl Arena {
     }
 }
 
-/// The key after its length, and what follows it.
+/// Splits off a length-prefixed key, and returns it with the remaining bytes.
 fn split_key(stored: &[u8]) -> (&[u8], &[u8]) {
     let (length, rest) = number8(stored);
     rest.split_at(usize::try_from(length).unwrap_or(usize::MAX))

@@ -1,17 +1,16 @@
-//! Memtables: where writes live until a flush puts them into tables.
+//! Memtables, which hold writes until a flush moves them into tables.
 //!
-//! A [`MemSet`] holds one [`Memtable`] per partition; all are frozen together, at a run boundary, so that
-//! one flush can record one position for all of them. The index inside is behind [`MemIndex`]; the one in
-//! use is the B+tree of `tree`, over records in the `arena`.
+//! A [`MemSet`] holds one [`Memtable`] per partition. All are frozen together at a run boundary, so that one flush can
+//! record one position for all of them. The index implements [`MemIndex`]; in production it is the B+tree in `tree`,
+//! over records in the `arena`.
 //!
 //! Invariants:
-//! 1. One writer (the open run). It gives the lock up every few inserts; readers take it for one lookup or
-//!    one short copy, never across I/O.
-//! 2. Entries are only added. An entry of an unpublished run has a sequence number above every
-//!    published one, so no reader sees it; only such an entry may be overwritten (a later operation of
-//!    the same batch on the same key).
-//! 3. After [`MemSet::freeze`] nothing is added, and readers take no lock.
-//! 4. The digests of all entries are summed as they are added; a flush finds the same sum or fails.
+//! 1. There is one writer, the open run, which releases the lock every few inserts. Readers hold the lock for one
+//!    lookup or one short copy, never across I/O.
+//! 2. Entries are only added. An entry of an unpublished run has a sequence number above every published one, so no
+//!    reader sees it. Only such an entry may be overwritten, by a later operation on the same key in the same batch.
+//! 3. After [`MemSet::freeze`], nothing is added and readers take no lock.
+//! 4. Entry digests are summed on insertion. A flush fails unless it computes the same sum.
 
 mod arena;
 #[cfg(test)]
@@ -35,26 +34,26 @@ use arena::{LARGE_BYTES, NewValue};
 pub(crate) use stretch::Stretch;
 use tree::Tree;
 
-/// Writers give the lock up after this many inserts, so that a reader waits a few microseconds at most.
+/// The writer releases the lock after this many inserts, so that a reader waits at most a few microseconds.
 const INSERTS_PER_LOCK: usize = 8;
 
-/// What a lookup found.
+/// The result of a memtable lookup.
 #[derive(Clone, Debug)]
 pub(crate) struct MemFound {
     pub(crate) sequence: u64,
     pub(crate) kind: Kind,
-    /// Shares the memtable's memory if that does not change any more, else a copy.
+    /// Shares the memtable's memory if that is immutable, and is a copy otherwise.
     pub(crate) value: Bytes,
 }
 
-/// Where a copy of entries begins.
+/// The starting point of a copy of entries.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Start<'a> {
     /// At the first (or last) entry.
     End,
-    /// At this internal key itself or, without it, its neighbour in the direction of the copy.
+    /// At this internal key or, if it is absent, at the next one in the direction of the copy.
     Including(&'a [u8], u64),
-    /// At the neighbour of the last entry of the stretch that is copied into.
+    /// Just past the last entry of the destination stretch.
     AfterLast,
 }
 
@@ -62,19 +61,19 @@ pub(crate) enum Start<'a> {
 pub(crate) trait MemIndex: Default + Send + Sync + std::fmt::Debug {
     /// Adds an entry; one with the same key and sequence number is replaced.
     fn insert(&mut self, key: &[u8], sequence: u64, kind: Kind, value: NewValue<'_>);
-    /// The newest entry of `key` at or below `sequence`.
+    /// Returns the newest entry of `key` at or below `sequence`.
     fn get(&self, key: &[u8], sequence: u64) -> Option<MemFound>;
     /// Replaces `out` with up to `max` entries in ascending order.
     fn copy_forward(&self, from: Start<'_>, max: usize, out: &mut Stretch);
     /// Replaces `out` with up to `max` entries in descending order.
     fn copy_backward(&self, from: Start<'_>, max: usize, out: &mut Stretch);
-    /// Entries.
+    /// Returns the number of entries.
     fn len(&self) -> usize;
-    /// Memory in use, in bytes.
+    /// Returns the memory in use, in bytes.
     fn bytes(&self) -> usize;
-    /// Sum of the digests of all entries.
+    /// Returns the sum of the digests of all entries.
     fn digest(&self) -> u64;
-    /// Called when nothing more is added.
+    /// Marks the index as immutable.
     fn seal(&mut self);
 }
 
@@ -82,9 +81,9 @@ pub(crate) trait MemIndex: Default + Send + Sync + std::fmt::Debug {
 #[derive(Debug, Default)]
 pub(crate) struct Memtable {
     index: RwLock<Tree>,
-    /// What `index` was, from the freeze on; it is then empty.
+    /// The index after the freeze, which leaves `index` empty.
     frozen: OnceLock<Tree>,
-    /// Of the index, for those who do not take the lock.
+    /// A copy of the index's length for lock-free access; likewise `bytes`.
     entries: AtomicUsize,
     bytes: AtomicUsize,
 }
@@ -96,7 +95,7 @@ impl Memtable {
             let small = rest.iter().take(INSERTS_PER_LOCK).take_while(|op| !is_large(op)).count();
             let (now, later) = rest.split_at(small.max(1));
             rest = later;
-            // Copied before the lock is taken; small ones are copied into the arena.
+            // Copy a large value before taking the lock. Small ones are copied into the arena.
             let mut large = match now {
                 [Op::Put { value, .. }] if small == 0 => Some(Bytes::copy_from_slice(value)),
                 _ => None,
@@ -124,7 +123,7 @@ impl Memtable {
         let mut index = self.index.write();
         let mut tree = std::mem::take(&mut *index);
         tree.seal();
-        // Set before the lock is released: who finds the index empty finds this.
+        // Set before the lock is released, so that a reader that finds `index` empty sees `frozen`.
         self.frozen.get_or_init(|| tree);
     }
 
@@ -135,8 +134,7 @@ impl Memtable {
         self.read_locked(what)
     }
 
-    /// [`read`](Self::read) of one who found the index not frozen; it may have been since, while this waited for
-    /// the lock.
+    /// The slow path of [`read`](Self::read). The memtable may have been frozen while the reader waited for the lock.
     fn read_locked<R>(&self, what: impl FnOnce(&Tree) -> R) -> R {
         let index = self.index.read();
         what(self.frozen.get().unwrap_or(&*index))
@@ -148,7 +146,7 @@ impl Memtable {
         self.index.write().flip_a_bit();
     }
 
-    /// The newest entry of `key` at or below `sequence`.
+    /// Returns the newest entry of `key` at or below `sequence`.
     pub(crate) fn get(&self, key: &[u8], sequence: u64) -> Option<MemFound> {
         if self.is_empty() {
             return None;
@@ -156,17 +154,17 @@ impl Memtable {
         self.read(|tree| tree.get(key, sequence))
     }
 
-    /// Entries: versions, deletes included.
+    /// Returns the number of entries, counting all versions and tombstones.
     pub(crate) fn len(&self) -> usize {
         self.entries.load(Ordering::Acquire)
     }
 
-    /// Whether nothing was ever written.
+    /// Returns whether the memtable has no entries.
     pub(crate) fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// Sum of the digests of all entries, modulo 2^64.
+    /// Returns the sum of the digests of all entries, modulo 2^64.
     pub(crate) fn digest(&self) -> u64 {
         self.read(MemIndex::digest)
     }
@@ -189,7 +187,7 @@ const fn is_large(op: &Op<'_>) -> bool {
     }
 }
 
-/// Up to where a frozen set holds everything.
+/// The point up to which a frozen set holds all writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct FreezePoint {
     pub(crate) position: Position,
@@ -212,7 +210,7 @@ impl MemSet {
         }
     }
 
-    /// The memtable of a partition (by slot).
+    /// Returns the memtable of the partition with this index.
     pub(crate) fn table(&self, partition: usize) -> Option<&Memtable> {
         self.tables.get(partition)
     }
@@ -228,17 +226,17 @@ impl MemSet {
         }
     }
 
-    /// Memory used by keys, values and their bookkeeping, in bytes.
+    /// Returns the memory used by keys, values and the index, in bytes.
     pub(crate) fn bytes(&self) -> usize {
         self.tables.iter().map(|t| t.bytes.load(Ordering::Relaxed)).sum()
     }
 
-    /// Entries in all partitions.
+    /// Returns the number of entries in all partitions.
     pub(crate) fn entries(&self) -> usize {
         self.tables.iter().map(Memtable::len).sum()
     }
 
-    /// Ends writing; the set holds everything up to `point`. Readers take no lock from here on.
+    /// Makes the set immutable, recording that it holds all writes up to `point`. Readers no longer take a lock.
     pub(crate) fn freeze(&self, point: FreezePoint) {
         let index = point.position.index;
         assert!(
@@ -248,7 +246,7 @@ impl MemSet {
         self.tables.iter().for_each(Memtable::freeze);
     }
 
-    /// The point of the freeze; `None` for the active set.
+    /// Returns the freeze point, or `None` for the active set.
     pub(crate) fn freeze_point(&self) -> Option<&FreezePoint> {
         self.frozen.get()
     }

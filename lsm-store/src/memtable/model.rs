@@ -1,4 +1,4 @@
-//! The index as a `BTreeMap`: what the tree is compared with in tests.
+//! A `BTreeMap` implementation of the index, used as the reference model in tests.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,7 +13,6 @@ use crate::sstable::entry_digest;
 
 type Key = (Vec<u8>, Reverse<u64>);
 
-/// See the module.
 #[derive(Debug, Default)]
 pub(super) struct Model {
     map: BTreeMap<Key, (Kind, Bytes)>,

@@ -1,10 +1,10 @@
-//! Nodes of the memtable's tree, and the pools they live in.
+//! The nodes of the memtable's tree, and the pools that store them.
 //!
-//! A node holds up to [`SLOTS`] heads and as many record references, in two arrays: a search runs over the
-//! heads, 8 cache lines of them, and looks at a record only where heads are equal.
+//! A node holds up to [`SLOTS`] heads and as many record references, in two arrays. A search scans the heads, which
+//! fill 8 cache lines, and reads a record only to break a tie.
 //!
-//! The head of a key in a node is its 8 bytes from `skip` on. All keys that a search may bring to the node
-//! share their first `skip` bytes, so heads order like keys do, except for ties.
+//! The *head* of a key in a node is its 8 bytes starting at `skip`. All keys that can reach the node share their first
+//! `skip` bytes, so heads sort like keys except for ties.
 
 use std::cmp::Ordering;
 use std::hint::black_box;
@@ -12,19 +12,19 @@ use std::ops::{Index, IndexMut};
 
 use super::arena::{Arena, RecordRef, Target};
 
-/// Entries of a leaf, separators of an inner node.
+/// The capacity of a node: entries in a leaf, separators in an inner node.
 pub(super) const SLOTS: usize = 64;
 
-/// Heads looked at together: a cache line.
+/// The number of heads in a cache line.
 const GROUP: usize = 8;
 
 /// Heads are recomputed once they would gain this many bytes: then at least half of a head distinguishes keys.
 const SKIP_GAIN_MIN: u32 = 4;
 
-/// A head in a slot that is not in use: no search counts it.
+/// The head of an unused slot, which never sorts below a search key.
 const UNUSED: u64 = u64::MAX;
 
-/// No node.
+/// The null node index.
 pub(super) const NONE: u32 = u32::MAX;
 
 /// Sorted heads and record references.
@@ -33,7 +33,7 @@ pub(super) struct Slots {
     heads: [u64; SLOTS],
     refs: [RecordRef; SLOTS],
     len: u16,
-    /// Bytes that heads leave out.
+    /// The length of the shared key prefix that heads omit.
     skip: u32,
 }
 
@@ -54,33 +54,33 @@ impl Slots {
         self.refs[..self.len()].get(at).copied()
     }
 
-    /// The records from `at` on.
+    /// Returns the records from `at` on.
     pub(super) fn records(&self, at: usize) -> &[RecordRef] {
         self.refs[..self.len()].get(at..).unwrap_or_default()
     }
 
-    /// The records before `at`.
+    /// Returns the records before `at`.
     pub(super) fn records_before(&self, at: usize) -> &[RecordRef] {
         &self.refs[..self.len().min(at)]
     }
 
-    /// Loads the lines of the references, without waiting for them: what follows a search needs one.
+    /// Prefetches the cache lines of the references, one of which is needed after a search.
     pub(super) fn touch(&self) {
         let lines = self.refs.as_chunks::<{ 2 * GROUP }>().0;
         black_box(lines.iter().fold(0, |all, line| all ^ line[0].bits()));
     }
 
-    /// Slots before the first at or after `target`, and whether that is `target` itself.
+    /// Returns the index of the first slot at or after `target`, and whether it equals `target`.
     pub(super) fn lower(&self, arena: &Arena, target: Target<'_>) -> (usize, bool) {
         self.rank(arena, target, Ordering::Less)
     }
 
-    /// Slots before the first after `target`.
+    /// Returns the index of the first slot after `target`.
     pub(super) fn upper(&self, arena: &Arena, target: Target<'_>) -> usize {
         self.rank(arena, target, Ordering::Equal).0
     }
 
-    /// Slots whose order to `target` is at most `up_to`, and whether `target` was met.
+    /// Counts the slots that compare to `target` as `up_to` or less, and reports whether `target` was encountered.
     fn rank(&self, arena: &Arena, target: Target<'_>, up_to: Ordering) -> (usize, bool) {
         let head = head_at(target.key, self.skip);
         let mut low = self.below(head);
@@ -99,20 +99,20 @@ impl Slots {
         (low, met)
     }
 
-    /// The record at `at`, unless its head alone says that its key is not `key`.
+    /// Returns the record at `at`, unless its head proves that its key is not `key`.
     pub(super) fn get_if_alike(&self, at: usize, key: &[u8]) -> Option<RecordRef> {
         self.get(at).filter(|_| self.heads[at] == head_at(key, self.skip))
     }
 
-    /// Slots with a head below `head`. Looks at the last head of every cache line first: those loads do not
-    /// wait for each other, where a binary search would wait for one line after the other.
+    /// Counts the slots with a head below `head`. Checks the last head of every cache line first: those loads run in
+    /// parallel, whereas a binary search would wait for each line in turn.
     fn below(&self, head: u64) -> usize {
         let (lines, _) = self.heads.as_chunks::<GROUP>();
         let line = lines.iter().filter(|line| line[GROUP - 1] < head).count();
         lines.get(line).map_or(SLOTS, |l| line * GROUP + l.iter().filter(|h| **h < head).count())
     }
 
-    /// Puts a record into the slot `at`; those from there move up.
+    /// Inserts a record at slot `at`, shifting the later slots up.
     pub(super) fn insert(&mut self, at: usize, key: &[u8], record: RecordRef) {
         let len = self.len();
         self.heads.copy_within(at..len, at + 1);
@@ -122,7 +122,7 @@ impl Slots {
         self.len += 1;
     }
 
-    /// Puts another record of the same internal key into a slot and returns the one that was there.
+    /// Replaces the record in a slot with one of the same internal key, and returns the old one.
     pub(super) const fn replace(&mut self, at: usize, record: RecordRef) -> RecordRef {
         std::mem::replace(&mut self.refs[at], record)
     }
@@ -139,14 +139,14 @@ impl Slots {
         right
     }
 
-    /// Leaves out the `skip` bytes that all keys here share, if that gains enough.
+    /// Raises the skipped prefix to `skip` bytes, which all keys here must share, if that gains enough.
     pub(super) fn raise_skip(&mut self, arena: &Arena, skip: u32) {
         if skip >= self.skip + SKIP_GAIN_MIN {
             self.set_skip(arena, skip);
         }
     }
 
-    /// Leaves out `skip` bytes at most.
+    /// Lowers the skipped prefix to at most `skip` bytes.
     pub(super) fn lower_skip(&mut self, arena: &Arena, skip: u32) {
         if skip < self.skip {
             self.set_skip(arena, skip);
@@ -161,21 +161,21 @@ impl Slots {
     }
 }
 
-/// The integer of the 8 bytes of `key` from `skip` on, big-endian, zero-padded.
+/// Returns the 8 bytes of `key` starting at `skip`, as a zero-padded big-endian integer.
 fn head_at(key: &[u8], skip: u32) -> u64 {
     let rest = key.get(skip as usize..).unwrap_or_default();
     if let Some(first) = rest.first_chunk() {
         return u64::from_be_bytes(*first);
     }
     if let Some(last) = key.last_chunk() {
-        // The rest is the end of the last 8 bytes.
+        // Load the key's last 8 bytes and shift out those before `rest`.
         let bits = u32::try_from(8 * rest.len()).unwrap_or(0);
         return u64::from_be_bytes(*last).checked_shl(64 - bits).unwrap_or(0);
     }
     crate::internal_key::head(rest)
 }
 
-/// A node at the bottom: entries.
+/// A leaf node, which holds entries.
 #[derive(Debug)]
 pub(super) struct Leaf {
     pub(super) slots: Slots,
@@ -183,8 +183,8 @@ pub(super) struct Leaf {
     pub(super) next: u32,
 }
 
-/// A node above leaves: separators and one child more than those. A separator is the first record that was
-/// in the child to its right when that was split off.
+/// An inner node, with one more child than separators. A separator is the first record of the child to its right at the
+/// time of the split.
 #[derive(Debug)]
 pub(super) struct Inner {
     pub(super) slots: Slots,
@@ -192,12 +192,12 @@ pub(super) struct Inner {
 }
 
 impl Inner {
-    /// The child that a search goes on in.
+    /// Returns the child at index `at`.
     pub(super) const fn child(&self, at: usize) -> u32 {
         self.children[at]
     }
 
-    /// Enters the separator `record` at `at`, and the child to its right.
+    /// Inserts the separator `record` at `at`, with the child to its right.
     pub(super) fn insert(&mut self, at: usize, key: &[u8], record: RecordRef, right: u32) {
         let len = self.slots.len();
         self.children.copy_within(at + 1..len + 1, at + 2);
@@ -205,7 +205,7 @@ impl Inner {
         self.slots.insert(at, key, record);
     }
 
-    /// Moves what is right of separator `at` into a new node; the separator itself goes one level up.
+    /// Moves everything to the right of separator `at` into a new node, and returns the separator for the parent.
     pub(super) fn split_off(&mut self, at: usize) -> (RecordRef, Self) {
         let len = self.slots.len();
         let mut children = [NONE; SLOTS + 1];
@@ -220,7 +220,7 @@ impl Inner {
 const SEGMENT_BITS: u32 = 5;
 const SEGMENT_NODES: usize = 1 << SEGMENT_BITS;
 
-/// Nodes by number. Grows by segments, so that no node is ever copied to make room.
+/// Nodes addressed by index. The pool grows in segments, so that growing does not copy all nodes.
 #[derive(Debug)]
 pub(super) struct Pool<T> {
     segments: Vec<Vec<T>>,
@@ -239,7 +239,7 @@ impl<T> Pool<T> {
         let number = u32::try_from(self.len).unwrap_or(NONE);
         assert!(number < NONE, "memtable is full: {number} nodes");
         if self.len.is_multiple_of(SEGMENT_NODES) {
-            // The first segment grows like any vector does: most trees of small partitions end there.
+            // The first segment grows gradually, because most trees of small partitions never fill it.
             let reserve = if self.len == 0 { 0 } else { SEGMENT_NODES };
             self.segments.push(Vec::with_capacity(reserve));
         }

@@ -1,25 +1,25 @@
-//! Copies of neighbouring entries, taken under the lock and read without it.
+//! A stretch: a batch of adjacent entries, copied under the lock and read without it.
 //!
-//! Keys and small values lie in one buffer, which is used again by the next copy unless somebody still
-//! holds a value of it; large values are shared.
+//! Keys and small values share one buffer, which the next copy reuses unless a value in it is still referenced. Large
+//! values are shared with the memtable.
 
 use bytes::{Bytes, BytesMut};
 
 use super::arena::{RecordRef, Target};
 use crate::internal_key::Kind;
 
-/// A copy ends once it has this many bytes: readers hold the lock for microseconds.
+/// The size at which a copy ends, so that readers hold the lock only for microseconds.
 const STRETCH_BYTES: usize = 16 * 1024;
 
-/// The buffer grows by room for this many rows like the one that does not fit.
+/// When a row does not fit, the buffer grows by this many times the row's size.
 const ROWS_AT_ONCE: usize = 8;
 
-/// Where the value of a copied entry is.
+/// The location of a copied entry's value.
 #[derive(Clone, Copy, Debug)]
 enum Value {
-    /// In the buffer, behind the key, this long.
+    /// In the buffer after the key, with this length.
     Copied(usize),
-    /// A large one, by its number in the stretch.
+    /// A large value, by its index in the stretch.
     Shared(usize),
 }
 
@@ -33,7 +33,7 @@ struct Row {
     value: Value,
 }
 
-/// Where in a tree the last entry was.
+/// The position in the tree of the last entry copied.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Cursor {
     pub(super) leaf: u32,
@@ -41,22 +41,22 @@ pub(super) struct Cursor {
     pub(super) record: RecordRef,
 }
 
-/// See the module.
+/// A reusable buffer of entries copied from a memtable.
 #[derive(Debug, Default)]
 pub(crate) struct Stretch {
-    /// While entries are added.
+    /// The buffer while entries are being added.
     filling: BytesMut,
-    /// When it is complete.
+    /// The buffer once the copy is complete.
     buffer: Bytes,
     rows: Vec<Row>,
     large: Vec<Bytes>,
     cursor: Option<Cursor>,
-    /// Copies forward leave out what the newest version of its key at or below this number supersedes.
+    /// If set, forward copies omit versions that are superseded at this sequence number.
     pub(super) newest_at: Option<u64>,
 }
 
 impl Stretch {
-    /// For the newest versions at or below a number, if there is one: copies forward leave out older ones.
+    /// Creates a stretch whose forward copies omit versions that are superseded at `newest_at`, if given.
     pub(crate) fn newest_at(newest_at: Option<u64>) -> Self {
         Self { newest_at, ..Self::default() }
     }
@@ -70,12 +70,12 @@ impl Stretch {
         self.rows.is_empty()
     }
 
-    /// The key of an entry; empty past the end.
+    /// Returns the key of an entry, or an empty slice past the end.
     pub(crate) fn key(&self, at: usize) -> &[u8] {
         self.rows.get(at).map_or(&[], |row| &self.buffer[row.key_at..row.key_at + row.key_len])
     }
 
-    /// The sequence number of an entry; 0 past the end.
+    /// Returns the sequence number of an entry, or 0 past the end.
     pub(crate) fn sequence(&self, at: usize) -> u64 {
         self.rows.get(at).map_or(0, |row| row.sequence)
     }
@@ -84,7 +84,7 @@ impl Stretch {
         self.rows.get(at).map_or(Kind::Value, |row| row.kind)
     }
 
-    /// The value of an entry; empty past the end.
+    /// Returns the value of an entry, or an empty slice past the end.
     pub(crate) fn value(&self, at: usize) -> &[u8] {
         self.rows.get(at).map_or(&[], |row| match row.value {
             Value::Copied(len) => &self.buffer[row.key_at + row.key_len..][..len],
@@ -92,7 +92,7 @@ impl Stretch {
         })
     }
 
-    /// The value of an entry, sharing memory with the stretch; empty past the end.
+    /// Like [`value`](Self::value), but shares memory with the stretch.
     pub(crate) fn value_bytes(&self, at: usize) -> Bytes {
         self.rows.get(at).map_or_else(Bytes::new, |row| match row.value {
             Value::Copied(len) => {
@@ -103,7 +103,7 @@ impl Stretch {
         })
     }
 
-    /// Forgets all entries; entries may be added until [`finish`](Self::finish).
+    /// Removes all entries. New ones may be added until [`finish`](Self::finish) is called.
     pub(super) fn clear(&mut self) {
         self.rows.clear();
         self.large.clear();
@@ -112,7 +112,7 @@ impl Stretch {
         self.filling.clear();
     }
 
-    /// Whether another entry may follow, of `max` at most.
+    /// Returns whether another entry fits, given a limit of `max` entries.
     pub(super) fn has_room(&self, max: usize) -> bool {
         self.rows.len() < max && self.filling.len() < STRETCH_BYTES
     }
@@ -128,7 +128,7 @@ impl Stretch {
         let key_at = self.filling.len();
         let bytes = target.key.len() + value.map_or(0, <[u8]>::len);
         if self.filling.capacity() < key_at + bytes {
-            // Others like it follow.
+            // Similar rows are likely to follow.
             self.filling.reserve(ROWS_AT_ONCE * bytes);
         }
         self.filling.extend_from_slice(target.key);
@@ -147,17 +147,17 @@ impl Stretch {
         self.cursor = cursor;
     }
 
-    /// Ends the copy.
+    /// Completes the copy.
     pub(super) fn finish(&mut self) {
         self.buffer = std::mem::take(&mut self.filling).freeze();
     }
 
-    /// Where the last entry was.
+    /// Returns the position in the tree of the last entry.
     pub(super) const fn cursor(&self) -> Option<Cursor> {
         self.cursor
     }
 
-    /// The internal key of the last entry.
+    /// Returns the internal key of the last entry.
     pub(super) fn last(&self) -> Target<'_> {
         let last = self.len().saturating_sub(1);
         Target { key: self.key(last), sequence: self.sequence(last) }

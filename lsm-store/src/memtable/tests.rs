@@ -1,4 +1,4 @@
-//! The tree against the model, and what a set promises.
+//! Tests of the tree against the model, and of the guarantees of a memtable set.
 
 use std::sync::atomic::AtomicBool;
 
@@ -29,7 +29,7 @@ fn rows(stretch: &Stretch) -> Vec<Row> {
         .collect()
 }
 
-/// All entries by copies of `max`, one after the other.
+/// Collects all entries through successive copies of up to `max` entries.
 fn walk(index: &impl MemIndex, from: Start<'_>, backward: bool, max: usize) -> Vec<Row> {
     let mut stretch = Stretch::default();
     let mut all = Vec::new();
@@ -154,7 +154,7 @@ fn nodes_stay_half_full_in_random_order_and_are_full_in_rising_order() {
             tree.insert(&key, i + 1, Kind::Value, NewValue::Small(b""));
         }
         let (leaves, inners) = tree.nodes();
-        // On average; all nodes but the root are children.
+        // Averages; every node except the root is a child.
         let all_but_the_root = leaves + inners - 1;
         let (entries, children) = (150_000 / leaves, all_but_the_root / inners);
         let least = if rising { 60 } else { 36 };
@@ -173,7 +173,7 @@ fn a_small_set_is_counted_by_what_is_in_it() {
     assert!(set.bytes() < 100, "one entry of 8 bytes counts {}", set.bytes());
 }
 
-/// Keys that are prefixes of each other, runs of 0xFF and zeros, long shared beginnings, decimal numbers.
+/// Generates keys that are prefixes of each other, runs of 0xFF and zeros, long shared prefixes and decimal numbers.
 fn keys() -> impl Strategy<Value = Vec<u8>> {
     let number = |prefix: &'static str| {
         (0..3000_u32).prop_map(move |n| format!("{prefix}{n:010}").into_bytes())
@@ -196,11 +196,11 @@ fn values() -> impl Strategy<Value = Option<Vec<u8>>> {
     ]
 }
 
-/// Sequence numbers mostly rise, as they do in a store; the index does not depend on it.
+/// A step that builds an index. Sequence numbers mostly increase, as in a store, but the index does not rely on it.
 #[derive(Clone, Debug)]
 enum Step {
     Insert(Vec<u8>, u64, Option<Vec<u8>>),
-    /// Many keys in order, from a number on.
+    /// Inserts ascending keys: the first number and the count.
     Rising(u32, u32),
 }
 
@@ -238,7 +238,7 @@ fn build(index: &mut impl MemIndex, steps: &[Step]) {
     }
 }
 
-/// Everything that can be asked of both gives the same answer.
+/// Checks that the tree and the model agree on every query.
 fn check(tree: &Tree, model: &Model, probes: &[(Vec<u8>, u64)]) -> Result<(), TestCaseError> {
     prop_assert_eq!(tree.len(), model.len(), "entries");
     prop_assert_eq!(tree.digest(), model.digest(), "sum of digests");
@@ -266,7 +266,7 @@ fn check(tree: &Tree, model: &Model, probes: &[(Vec<u8>, u64)]) -> Result<(), Te
     Ok(())
 }
 
-/// What `check` needs of both indexes, for a loop over them.
+/// An object-safe view of both indexes, so that `check` can loop over them.
 trait Copies {
     fn copy(&self, from: Start<'_>, backward: bool, out: &mut Stretch);
 }
@@ -364,14 +364,14 @@ proptest! {
     }
 }
 
-/// A tree of four levels: splits of inner nodes in the middle and at the edges.
+/// A tree of four levels exercises splits of inner nodes in the middle and at the edges.
 #[test]
 fn a_tall_tree_answers_like_the_model() {
     let mut rng = SplitMix64::new(11);
     for rising in [true, false] {
         let (mut tree, mut model) = (Tree::default(), Model::default());
         for i in 0..120_000_u64 {
-            // Every eighth rising key is out of order.
+            // Every eighth ascending key is out of order.
             let n = if rising && i % 8 != 0 { i } else { rng.below(200_000) };
             let key = format!("{n:016}");
             insert(&mut tree, key.as_bytes(), i + 1, Some(&i.to_le_bytes()));
@@ -384,7 +384,7 @@ fn a_tall_tree_answers_like_the_model() {
     }
 }
 
-/// The value of a version, from which its reader knows both.
+/// Returns a value that encodes its key and sequence number, so that a reader can verify it.
 fn version(key: u64, sequence: u64) -> [u8; 16] {
     let mut value = [0; 16];
     value[..8].copy_from_slice(&key.to_le_bytes());

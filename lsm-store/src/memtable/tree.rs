@@ -8,19 +8,19 @@
 //!            [ chunk ][ chunk ][ open chunk ]        records: key, sequence number, kind, value
 //! ```
 //!
-//! Entries are never removed, so nodes never merge, a separator stays the first entry of the leaf to its
-//! right, and a node keeps its number.
+//! Entries are never removed, so nodes never merge, a separator remains the first entry of the leaf to its right, and
+//! node indexes are stable.
 //!
-//! Two things keep heads telling when keys share their beginnings. The tree knows the longest prefix common
-//! to all its keys; a search for a key without it needs no search. And every node leaves out what its fences
-//! (the separators it lies between) have in common, which all keys that come to it share; at the edges of
-//! the tree, where a fence is missing, the common prefix takes its place. Both are learned as keys arrive.
-//! A separator's record is compared where heads are equal, so a bad prefix costs time, never order.
+//! Two mechanisms keep heads selective when keys share a prefix. The tree tracks the longest prefix common to all its
+//! keys, so a key without that prefix needs no search. And each node skips the common prefix of its *fences* (the
+//! separators on either side), which all keys that reach it share. At the edges of the tree, where a fence is missing,
+//! the tree's prefix is used instead. Both adapt as keys arrive. Ties between heads are broken by comparing records, so
+//! a poor prefix costs time but never affects the order.
 //!
 //! Invariants:
-//! 1. Entries rise in internal-key order within a leaf and along `next`.
-//! 2. `skip` of a node is at most what all keys a search may bring there have in common: of the fences if
-//!    there are two, else of `prefix`. When `prefix` shrinks, the nodes at both edges are made to follow.
+//! 1. Entries ascend in internal-key order within a leaf and along `next`.
+//! 2. A node's `skip` is at most the length of the prefix shared by all keys that can reach it: that of its fences if
+//!    it has both, and otherwise `prefix`. When `prefix` shrinks, the nodes at both edges are adjusted.
 
 use std::cmp::Ordering;
 
@@ -30,27 +30,27 @@ use super::stretch::{Cursor, Stretch};
 use super::{MemFound, MemIndex, Start};
 use crate::internal_key::{Kind, SEQUENCE_BELOW_ALL};
 
-/// After passing this many versions of a key, a search is cheaper than more steps.
+/// After skipping this many versions of a key, a seek is cheaper than further steps.
 const STEPS_BEFORE_SEARCH: usize = 8;
 
-/// Most of the common prefix that is kept.
+/// The maximum length of the tracked common prefix.
 const PREFIX_BYTES_MAX: usize = 255;
 
-/// A place in a leaf.
+/// A position in a leaf.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Place {
     leaf: u32,
     at: usize,
 }
 
-/// The separators a node lies between, where there are any.
+/// The separators on either side of a node, if any.
 #[derive(Clone, Copy, Debug)]
 struct Fences {
     low: Option<RecordRef>,
     high: Option<RecordRef>,
 }
 
-/// See the module.
+/// A B+tree of entries in internal-key order.
 #[derive(Debug)]
 pub(crate) struct Tree {
     arena: Arena,
@@ -62,13 +62,13 @@ pub(crate) struct Tree {
     height: usize,
     first_leaf: u32,
     last_leaf: u32,
-    /// What all keys begin with, as far as [`PREFIX_BYTES_MAX`].
+    /// The prefix common to all keys, up to [`PREFIX_BYTES_MAX`].
     prefix: Vec<u8>,
     len: usize,
     digest: u64,
-    /// Where the last insert went.
+    /// The position of the last insert.
     last_insert: Place,
-    /// Whether that was right after the insert before it, so that the next may be right after it.
+    /// Set if the last insert directly followed the one before, which suggests sequential inserts.
     rising: bool,
 }
 
@@ -217,7 +217,7 @@ impl MemIndex for Tree {
     }
 
     fn bytes(&self) -> usize {
-        // A single leaf counts by what is in it: small sets are many, and their limits small.
+        // A single leaf is charged only for its used slots, since small memtables are common and have small limits.
         let leaves = match self.leaves.len() {
             0 | 1 => self.len * size_of::<Leaf>() / SLOTS,
             leaves => leaves * size_of::<Leaf>(),
@@ -235,7 +235,7 @@ impl MemIndex for Tree {
 }
 
 impl Tree {
-    /// How many leaves and inner nodes there are.
+    /// Returns the number of leaves and inner nodes.
     #[cfg(test)]
     pub(super) fn nodes(&self) -> (usize, usize) {
         (self.leaves.len(), self.inners.len())
@@ -250,7 +250,7 @@ impl Tree {
         &self.leaves[leaf].slots
     }
 
-    /// The record at a place or, past the end of a leaf, the first of the next.
+    /// Returns the record at a position or, past the end of a leaf, the first record of the next leaf.
     fn entry(&self, place: Place) -> Option<RecordRef> {
         let leaf = &self.leaves[place.leaf];
         if let Some(at) = leaf.slots.get(place.at) {
@@ -259,7 +259,7 @@ impl Tree {
         if leaf.next == NONE { None } else { self.leaf_slots(leaf.next).get(0) }
     }
 
-    /// The leaf that a search for `target` ends in.
+    /// Returns the leaf that `target` belongs in.
     fn leaf_of(&self, target: Target<'_>) -> u32 {
         let mut node = self.root;
         for _ in 0..self.height {
@@ -269,12 +269,12 @@ impl Tree {
         node
     }
 
-    /// The place of the first entry at or after `target`; it may be past the end of its leaf.
+    /// Returns the position of the first entry at or after `target`, which may be past the end of its leaf.
     fn lower(&self, target: Target<'_>) -> Option<Place> {
         self.search(target, |slots| slots.lower(&self.arena, target).0)
     }
 
-    /// The place of the first entry after `target`; it may be past the end of its leaf.
+    /// Returns the position of the first entry after `target`, which may be past the end of its leaf.
     fn upper(&self, target: Target<'_>) -> Option<Place> {
         self.search(target, |slots| slots.upper(&self.arena, target))
     }
@@ -284,7 +284,7 @@ impl Tree {
             return None;
         }
         if !target.key.starts_with(&self.prefix) {
-            // Before or after all keys: no node would know where.
+            // The target sorts before or after all keys, and heads are meaningless for it.
             return Some(if target.key < self.prefix.as_slice() {
                 Place { leaf: self.first_leaf, at: 0 }
             } else {
@@ -295,13 +295,13 @@ impl Tree {
         Some(Place { leaf, at: rank(self.leaf_slots(leaf)) })
     }
 
-    /// Where the last entry of `out` is, if it is where it was when it was copied.
+    /// Returns the position of the last entry of `out`, if it has not moved since it was copied.
     fn resume(&self, out: &Stretch) -> Option<Place> {
         let Cursor { leaf, at, record } = out.cursor()?;
         (self.leaf_slots(leaf).get(at) == Some(record)).then_some(Place { leaf, at })
     }
 
-    /// Whether older versions than a record are to be left out of `out`.
+    /// Returns whether versions older than this record should be omitted from `out`.
     fn supersedes(&self, at: RecordRef, out: &Stretch) -> bool {
         out.newest_at.is_some_and(|newest_at| self.arena.record(at).sequence <= newest_at)
     }
@@ -314,7 +314,7 @@ impl Tree {
         out.push(target, record.kind, self.arena.value_in_place(&record), Some(cursor));
     }
 
-    /// Where `target` belongs and whether it is there, with `prefix` made to cover it.
+    /// Returns the position for `target` and whether it already exists. Shortens `prefix` to cover the key.
     fn place_for(&mut self, target: Target<'_>) -> (Place, bool) {
         if self.root == NONE {
             let leaf = self.leaves.push(Leaf { slots: Slots::new(0), previous: NONE, next: NONE });
@@ -336,7 +336,7 @@ impl Tree {
         (Place { leaf, at }, is_there)
     }
 
-    /// The place right after the last insert, if `target` belongs there.
+    /// Returns the position directly after the last insert, if `target` belongs there.
     fn after_last_insert(&self, target: Target<'_>) -> Option<Place> {
         let Place { leaf, at } = self.last_insert;
         let before = self.leaf_slots(leaf).get(at)?;
@@ -364,8 +364,8 @@ impl Tree {
         }
     }
 
-    /// Splits the full leaf that `target` belongs to at `place`, and what is full on the way there; returns
-    /// where it belongs now. `record` is that of `target`.
+    /// Splits the full leaf at `place`, and any full nodes on the path to it. Returns the new position for `target`,
+    /// whose record is `record`.
     fn split_for(&mut self, target: Target<'_>, record: RecordRef, place: Place) -> Place {
         let mut fences = Fences { low: None, high: None };
         if self.height == 0 || self.inners[self.root].slots.is_full() {
@@ -388,7 +388,7 @@ impl Tree {
         Place { leaf: node, at: self.leaf_slots(node).lower(&self.arena, target).0 }
     }
 
-    /// The child of an inner node where `target` belongs, its number and its fences.
+    /// Returns the slot, node index and fences of the child of `node` that `target` belongs in.
     fn step(&self, node: u32, target: Target<'_>, outside: Fences) -> (usize, u32, Fences) {
         let inner = &self.inners[node];
         let at = inner.slots.upper(&self.arena, target);
@@ -406,7 +406,7 @@ impl Tree {
         place: Place,
         fences: Fences,
     ) {
-        // Rising keys leave full leaves behind, all others half full ones.
+        // Sequential inserts leave full leaves behind; other inserts split in half.
         let middle = if place.at == SLOTS || self.rising && place.at >= SLOTS / 2 {
             place.at
         } else {
@@ -433,7 +433,7 @@ impl Tree {
     /// Splits a full inner node, the child `at` of `parent`.
     fn split_inner(&mut self, parent: u32, at: usize, fences: Fences) {
         let left = self.inners[parent].child(at);
-        // At the right edge keys rise, or the tree would grow elsewhere.
+        // Sequential inserts at the right edge will continue there, so leave the left node nearly full.
         let middle = if fences.high.is_none() && self.rising { SLOTS - 1 } else { SLOTS / 2 };
         let (separator, split) = self.inners[left].split_off(middle);
         let right = self.inners.push(split);
@@ -444,7 +444,7 @@ impl Tree {
         self.inners[right].slots.raise_skip(&self.arena, skips.1);
     }
 
-    /// How many bytes all keys between two fences share.
+    /// Returns the length of the prefix shared by all keys between two fences.
     fn skip_between(&self, fences: Fences) -> u32 {
         match (fences.low, fences.high) {
             (Some(low), Some(high)) => {
@@ -457,18 +457,18 @@ impl Tree {
 }
 
 impl Fences {
-    /// Those of the two halves of a node.
+    /// Returns the fences of the two halves of a split node.
     const fn split(self, separator: RecordRef) -> (Self, Self) {
         (Self { high: Some(separator), ..self }, Self { low: Some(separator), ..self })
     }
 }
 
-/// How many bytes two keys begin with in common.
+/// Returns the length of the common prefix of two keys.
 fn common(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 
-/// The length of a key or a part of one.
+/// Returns the length of a key or prefix as a `u32`.
 fn length(key: &[u8]) -> u32 {
     u32::try_from(key.len()).unwrap_or(u32::MAX)
 }
