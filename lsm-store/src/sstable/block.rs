@@ -1,4 +1,4 @@
-//! Data and index blocks in memory: parsing with every bound checked, decoding of entries, lookups.
+//! Data and index blocks in memory: bounds-checked parsing, entry decoding and lookups.
 //!
 //! ```text
 //! header 16: base sequence u64 | entries u32 | restarts u16 | prefix length u8 | flags u8
@@ -7,13 +7,12 @@
 //! entry: shared varint | unshared varint | sequence − base varint | length<<3 | kind varint | suffix | value
 //! ```
 //!
-//! The cache holds a block as its bytes and nothing else: a lookup works out the layout again from
-//! header and tail, which lie beside what it reads anyway, and so misses the processor's caches once
-//! less than through a parsed form elsewhere. Walks over the entries are in
+//! The cache holds only a block's bytes. A lookup recomputes the layout from the header and tail, which are adjacent to
+//! data that it reads anyway, and so takes one CPU cache miss fewer than with a separate parsed form. Iteration is in
 //! [`block_iter`](super::block_iter).
 //!
-//! Bytes of a block come in a buffer of [`read_block`](super::format::read_block), which has a trailer or
-//! room for one behind them.
+//! Block buffers come from [`read_block`](super::format::read_block), and end with a trailer or padding of the same
+//! size.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -32,11 +31,11 @@ use crate::error::{Error, Result};
 use crate::internal_key::{Kind, compare, head};
 use crate::types::SequenceNumber;
 
-/// A value at least this long is handed out as a share of its block's memory; a shorter one is copied,
-/// which costs less than the bookkeeping and holds no block in memory.
+/// Values of at least this length share the block's memory. Shorter ones are copied, which is cheaper than reference
+/// counting and does not keep the block alive.
 const SHARED_VALUE_BYTES: usize = 4096;
 
-/// Errors are of the block as a whole.
+/// A decoding result. Errors refer to the whole block rather than to an offset in it.
 type Decoded<T> = std::result::Result<T, Unreadable>;
 
 fn broken(what: &'static str) -> Unreadable {
@@ -47,7 +46,7 @@ const fn newer(what: &'static str) -> Unreadable {
     Unreadable::newer(DecodeError { offset: 0, what })
 }
 
-/// Where the parts of a block are.
+/// The locations of the parts of a block.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     base_sequence: u64,
@@ -60,7 +59,7 @@ pub(crate) struct Layout {
     wide: bool,
 }
 
-/// An entry as it is encoded; ranges are of the block.
+/// An encoded entry. Ranges are relative to the block.
 #[derive(Clone, Debug)]
 pub(super) struct RawEntry {
     pub(super) shared: usize,
@@ -70,17 +69,17 @@ pub(super) struct RawEntry {
     pub(super) value: Range<usize>,
 }
 
-/// What a lookup in a block found.
+/// The result of a lookup in a block.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct FoundInBlock {
     pub(crate) sequence: u64,
     pub(crate) kind: Kind,
-    /// Where in the block the value is.
+    /// The range of the value within the block.
     pub(crate) value: Range<usize>,
 }
 
 impl Layout {
-    /// Every range is checked to be within the block; restart points and entries are not looked at.
+    /// Computes the layout and checks that every range is within the block. Restart points and entries are not checked.
     fn of(raw: &[u8]) -> Decoded<Self> {
         let (Some(header), Some((body, tail))) =
             (raw.first_chunk::<HEADER_BYTES>(), raw.split_last_chunk::<TAIL_BYTES>())
@@ -121,7 +120,7 @@ impl Layout {
         })
     }
 
-    /// What [`Layout::of`] does not look at, but for the entries themselves: they are checked when read.
+    /// Validates the padding and restart points. Entries are validated when they are read.
     fn check(&self, raw: &[u8]) -> Decoded<()> {
         let pad = raw.get(self.entries.end..self.heads.start);
         if pad.is_none_or(|pad| pad.iter().any(|b| *b != 0)) {
@@ -147,7 +146,7 @@ impl Layout {
         raw.get(self.heads.clone()).unwrap_or_default().as_chunks().0
     }
 
-    /// Within the block by [`Layout::check`]; 0 (refused by every user) otherwise.
+    /// Returns the offset of a restart point, as validated by [`Layout::check`], or 0 for an invalid index.
     fn restart_offset_in(&self, raw: &[u8], restart: usize) -> usize {
         let offsets = raw.get(self.offsets.clone()).unwrap_or_default();
         if self.wide {
@@ -159,7 +158,7 @@ impl Layout {
         }
     }
 
-    /// The entry at `at`: its parts, and the offset of the next one.
+    /// Decodes the entry at `at`, and returns it with the offset of the next one.
     #[inline]
     fn entry_in(&self, raw: &[u8], at: usize) -> Decoded<(RawEntry, usize)> {
         let bytes = raw.get(at..self.entries.end).unwrap_or_default();
@@ -185,13 +184,13 @@ impl Layout {
         Ok((entry, next))
     }
 
-    /// How many restart points have a head below `target`.
+    /// Counts the restart points with a head below `target`.
     fn restarts_below_in(&self, raw: &[u8], target: u64) -> usize {
         self.heads_of(raw).partition_point(|head| u64::from_le_bytes(*head) < target)
     }
 
-    /// The last restart point whose internal key (after the common prefix) is at or before the target;
-    /// the first one if all are after it.
+    /// Returns the last restart point whose internal key (without the common prefix) is at or before the target, or the
+    /// first one if all are after it.
     fn last_restart_at_or_before(&self, raw: &[u8], rest: &[u8], sequence: u64) -> Decoded<usize> {
         let heads = self.heads_of(raw);
         let target = head(rest);
@@ -214,11 +213,11 @@ impl Layout {
         Ok(low.saturating_sub(1))
     }
 
-    /// The newest entry of `key` at or below `sequence`.
+    /// Finds the newest entry of `key` at or below `sequence`.
     ///
-    /// Keys are not put together: while the walk is before the target, `agreed` is how many bytes the
-    /// key it stands on has in common with it. An entry that shares more than that with its predecessor
-    /// differs from the target where the predecessor does, and is before it too.
+    /// Keys are not reconstructed. While the scan is before the target, `matched` is the length of the prefix that the
+    /// current key shares with it. An entry that shares more than that with its predecessor differs from the target at
+    /// the same byte, so it is also before the target.
     fn find(&self, raw: &[u8], key: &[u8], sequence: u64) -> Decoded<Option<FoundInBlock>> {
         let Some(rest) = strip(key, self.prefix_of(raw)) else { return Ok(None) };
         let restart = self.last_restart_at_or_before(raw, rest, sequence)?;
@@ -240,7 +239,7 @@ impl Layout {
                         let RawEntry { sequence, kind, value, .. } = entry;
                         return Ok(Some(FoundInBlock { sequence, kind, value }));
                     }
-                    // A newer version than wanted, or a key before the target.
+                    // A version that is too new, or a key before the target.
                     (None, _) => {}
                     (Some(_), None) => return Ok(None),
                     (Some(own), Some(target)) if own > target => return Ok(None),
@@ -253,17 +252,16 @@ impl Layout {
     }
 }
 
-/// Looks up a key in a block that was parsed before, without parsing it again: the newest entry at or
-/// below `sequence`.
+/// Finds the newest entry of `key` at or below `sequence` in a block that has already been validated.
 ///
 /// # Errors
-/// What does not decode.
+/// Fails if the block is malformed.
 pub(crate) fn find(buffer: &[u8], key: &[u8], sequence: u64) -> Decoded<Option<FoundInBlock>> {
     let raw = without_trailer(buffer);
     Layout::of(raw)?.find(raw, key, sequence)
 }
 
-/// A value of a block: a copy, or a share of its memory if it is long.
+/// Returns a value of a block, shared if it is long and otherwise copied.
 pub(crate) fn value_bytes(buffer: &Arc<[u8]>, value: Range<usize>) -> Bytes {
     if value.len() >= SHARED_VALUE_BYTES {
         return Bytes::from_owner(Arc::clone(buffer)).slice(value);
@@ -274,7 +272,7 @@ pub(crate) fn value_bytes(buffer: &Arc<[u8]>, value: Range<usize>) -> Bytes {
 /// A parsed block; its bytes are immutable and shared.
 #[derive(Clone, Debug)]
 pub(crate) struct Block {
-    /// The block and room for a trailer behind it.
+    /// The block, followed by space for a trailer.
     pub(super) raw: Arc<[u8]>,
     path: Arc<Path>,
     /// Offset in the file, for errors.
@@ -283,7 +281,7 @@ pub(crate) struct Block {
     layout: Layout,
 }
 
-/// A block has the parts that its layout tells the places of.
+/// Exposes the fields of the layout directly on the block.
 impl Deref for Block {
     type Target = Layout;
 
@@ -293,7 +291,7 @@ impl Deref for Block {
 }
 
 impl Block {
-    /// Checks the frame of a block: everything but the entries themselves, which are checked when read.
+    /// Parses and validates a block. The entries themselves are validated when they are read.
     ///
     /// # Errors
     /// `Corruption` at the block's offset; `UnknownFeature`.
@@ -308,7 +306,7 @@ impl Block {
         Self::with(raw, layout, kind, path, offset)
     }
 
-    /// As [`Block::parse`], for bytes that went through it before.
+    /// Like [`Block::parse`], for bytes that have already been validated.
     ///
     /// # Errors
     /// `Corruption` at the block's offset; `UnknownFeature`.
@@ -334,7 +332,7 @@ impl Block {
         Ok(Self { raw, path: Arc::clone(path), offset, is_index, layout })
     }
 
-    /// The bytes, for the cache.
+    /// Returns the underlying buffer, for caching.
     pub(crate) fn into_raw(self) -> Arc<[u8]> {
         self.raw
     }
@@ -352,18 +350,18 @@ impl Block {
         self.layout.prefix_of(&self.raw)
     }
 
-    /// A value: a copy, or a share of the block's memory if it is long.
+    /// Returns a value, shared if it is long and otherwise copied.
     pub(super) fn value_bytes(&self, value: Range<usize>) -> Bytes {
         value_bytes(&self.raw, value)
     }
 
-    /// Within the block by the check in `parse`; 0 (refused by every user) otherwise.
+    /// Returns the offset of a restart point, as validated by `parse`, or 0 for an invalid index.
     #[inline]
     pub(super) fn restart_offset(&self, restart: usize) -> usize {
         self.layout.restart_offset_in(&self.raw, restart)
     }
 
-    /// How many restart points have a head below `target`.
+    /// Counts the restart points with a head below `target`.
     pub(super) fn restarts_below(&self, target: u64) -> usize {
         self.layout.restarts_below_in(&self.raw, target)
     }
@@ -372,7 +370,7 @@ impl Block {
         self.layout.heads_of(&self.raw).get(restart).map_or(0, |head| u64::from_le_bytes(*head))
     }
 
-    /// The entry at `at`: its parts, and the offset of the next one.
+    /// Decodes the entry at `at`, and returns it with the offset of the next one.
     #[inline]
     pub(super) fn entry_at(&self, at: usize) -> Result<(RawEntry, usize)> {
         self.layout
@@ -386,7 +384,7 @@ pub(super) mod testing {
     use super::super::format::TRAILER_BYTES;
     use super::Arc;
 
-    /// A block with room for a trailer behind it, as it is read from a file.
+    /// Pads a block with space for a trailer, as if it had been read from a file.
     pub(in super::super) fn with_room(block: &[u8]) -> Arc<[u8]> {
         Arc::from([block, &[0; TRAILER_BYTES]].concat())
     }
@@ -411,7 +409,7 @@ mod tests {
     }
 
     fn key() -> impl Strategy<Value = Vec<u8>> {
-        // Long runs of few bytes: keys that are prefixes of others, ties of heads, shared suffixes.
+        // Runs over a small alphabet produce keys that are prefixes of others, tied heads and shared suffixes.
         let byte = prop_oneof![Just(b'a'), Just(b'b'), Just(0), Just(0xFF)];
         let run = (byte, 0..7_usize).prop_map(|(byte, len)| vec![byte; len]);
         proptest::collection::vec(run, 0..5).prop_map(|runs| runs.concat())

@@ -5,17 +5,17 @@ use crate::error::{Error, Result};
 use crate::internal_key::{Kind, head};
 use crate::sstable::format::Handle;
 
-/// Offsets of restart points take four bytes instead of two.
+/// Set if restart offsets take four bytes instead of two.
 pub(super) const FLAG_WIDE: u8 = 1;
-/// Where the count of zero bytes between entries and heads stands in the flags.
+/// The bit position in the flags of the padding length between entries and heads.
 pub(super) const FLAG_PAD_SHIFT: u32 = 5;
-/// Flags with a meaning; the others (2: hash index) must be zero.
+/// The defined flags. All others (2: hash index) must be zero.
 pub(super) const FLAGS_KNOWN: u8 = FLAG_WIDE | (7 << FLAG_PAD_SHIFT);
 /// Length of a block's header.
 pub(super) const HEADER_BYTES: usize = 16;
 /// Length of a block's tail.
 pub(super) const TAIL_BYTES: usize = 8;
-/// The common prefix is at most this long: its length is one byte.
+/// The maximum length of the common prefix, whose length is stored in one byte.
 const PREFIX_MAX: usize = 255;
 
 #[derive(Debug)]
@@ -42,7 +42,7 @@ impl BlockBuilder {
         Self { restart_interval, ..Self::default() }
     }
 
-    /// Adds an entry; the caller keeps the order.
+    /// Adds an entry. Entries must be added in order.
     pub(crate) fn add(&mut self, key: &[u8], sequence: u64, kind: Kind, value: &[u8]) {
         let key_start = self.bytes.len();
         self.bytes.extend_from_slice(key);
@@ -58,8 +58,8 @@ impl BlockBuilder {
         });
     }
 
-    /// Adds an index entry: the handle whole at a restart point, else its length only, since blocks
-    /// follow each other.
+    /// Adds an index entry. Blocks are contiguous, so the full handle is stored only at restart points, and just the
+    /// length elsewhere.
     pub(crate) fn add_handle(&mut self, key: &[u8], sequence: u64, handle: Handle) {
         let mut value = Vec::with_capacity(16);
         if self.entries.len().is_multiple_of(self.restart_interval) {
@@ -78,7 +78,7 @@ impl BlockBuilder {
         self.entries.len()
     }
 
-    /// About how large the raw block gets, from above.
+    /// Estimates the uncompressed size of the block, usually too high.
     pub(crate) fn estimated_bytes(&self) -> usize {
         self.bytes.len() + 6 * self.entries.len() + HEADER_BYTES + TAIL_BYTES
     }
@@ -103,14 +103,14 @@ impl BlockBuilder {
         let prefix = match (self.entries.first(), self.entries.last()) {
             (Some(first), Some(last)) => {
                 let (first, last) = (self.key(first), self.key(last));
-                // Sorted, so what first and last share, all share.
+                // The keys are sorted, so all of them share the common prefix of the first and last.
                 let common = shared_len(first, last).min(PREFIX_MAX);
                 first.get(..common).unwrap_or_default()
             }
             _ => &[],
         };
         let base = self.entries.iter().map(|e| e.sequence).min().unwrap_or(0);
-        // The estimate is from above but for long lengths, and for heads: 12 bytes a restart point.
+        // The estimate is an upper bound except for long varints and the 12 bytes per restart point.
         let restart_count = self.entries.len().div_ceil(self.restart_interval.max(1));
         let mut raw = Vec::with_capacity(self.estimated_bytes() + 12 * restart_count);
         raw.resize(HEADER_BYTES, 0);

@@ -1,11 +1,11 @@
-//! Stands on the entries of a data or index block: search, steps both ways.
+//! A cursor over the entries of a data or index block, with seeks and steps in both directions.
 //!
-//! A search compares one integer per restart point (the head: the first 8 bytes after the common
-//! prefix) and decodes keys only on ties and in the one interval it ends in. Which bytes make up a
-//! block is [`block`](super::block)'s business; an entry is checked when it is stepped on.
+//! A seek compares one integer per restart point (the head: the first 8 bytes after the common prefix), and decodes
+//! keys only on ties and in the final restart interval. The block format is in [`block`](super::block). An entry is
+//! validated when the cursor reaches it.
 //!
-//! Keys are rebuilt in one buffer, values are ranges of the block: a step allocates nothing. One iterator
-//! serves block after block and keeps its buffers.
+//! Keys are reconstructed in one buffer and values are ranges of the block, so a step does not allocate. An iterator
+//! can be reused for many blocks and keeps its buffers.
 //!
 //! ```text
 //! forward            keys:  | key |                            passed: empty
@@ -26,26 +26,26 @@ use crate::coding::Reader;
 use crate::error::Result;
 use crate::internal_key::{Kind, compare, head};
 
-/// Short suffixes are copied as so many bytes at once, whatever lies behind them.
+/// Short suffixes are copied with one fixed-size move of this many bytes, including any bytes that follow them.
 const COPY_BYTES: usize = 16;
 
-/// What is known of the entry before, in key order.
+/// The relation of an entry to its predecessor in key order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 enum Before {
     #[default]
     Unknown,
-    /// It is a newer version of the same user key.
+    /// The predecessor is a newer version of the same user key.
     SameKey,
     OtherKey,
 }
 
-/// Where an entry is and what it says.
+/// A decoded entry and its location.
 #[derive(Clone, Debug)]
 struct Entry {
-    /// Offset of the entry, and of the one after it.
+    /// The offset of this entry; `next` is that of the following one.
     start: usize,
     next: usize,
-    /// The range of the key buffer.
+    /// The range of the key in the key buffer.
     key: Range<usize>,
     before: Before,
     sequence: u64,
@@ -68,17 +68,17 @@ impl Entry {
     };
 }
 
-/// Stands on an entry of a block, or on none.
+/// A cursor within one block.
 #[derive(Debug)]
 pub(crate) struct BlockIter {
     block: Option<Block>,
     valid: bool,
     here: Entry,
-    /// The restart point that comes next, and its offset; the end of the entries after the last one.
+    /// The next restart point. `boundary` is its offset, or the end of the entries if there is none.
     restart: usize,
     boundary: usize,
     keys: Vec<u8>,
-    /// Entries of the interval before this one, if it was reached by a step backward.
+    /// The preceding entries of the restart interval, cached during backward iteration.
     passed: Vec<Entry>,
 }
 
@@ -87,7 +87,7 @@ impl BlockIter {
         Self { block: Some(block), ..Self::empty() }
     }
 
-    /// Without a block, hence on no entry.
+    /// Creates an invalid iterator without a block.
     pub(crate) const fn empty() -> Self {
         Self {
             block: None,
@@ -100,20 +100,20 @@ impl BlockIter {
         }
     }
 
-    /// Leaves the block; stands on no entry.
+    /// Releases the block and invalidates the iterator.
     pub(crate) fn clear(&mut self) {
         self.block = None;
         self.valid = false;
     }
 
-    /// Changes to another block; stands on no entry.
+    /// Switches to another block and invalidates the iterator.
     pub(crate) fn set_block(&mut self, block: Block) {
         self.block = Some(block);
         self.valid = false;
     }
 
-    /// Changes to the block that follows the present one, and stands on its first entry.
-    /// [`repeats_key`](Self::repeats_key) then compares to the entry it stood on last.
+    /// Moves to the first entry of `block`, which must follow the current block. [`repeats_key`](Self::repeats_key)
+    /// then compares with the last entry visited.
     pub(crate) fn continue_in(&mut self, block: Block) -> Result<()> {
         let (first, _) = block.entry_at(block.entries.start)?;
         let suffix = block.raw.get(first.suffix).unwrap_or_default();
@@ -128,7 +128,6 @@ impl BlockIter {
         self.valid
     }
 
-    /// Stands on no entry from here on.
     pub(crate) const fn invalidate(&mut self) {
         self.valid = false;
     }
@@ -156,17 +155,17 @@ impl BlockIter {
         self.block.as_ref().map_or_else(Bytes::new, |b| b.value_bytes(self.here.value.clone()))
     }
 
-    /// The handle an index entry holds.
+    /// Returns the handle in the current index entry.
     pub(crate) const fn handle(&self) -> Handle {
         self.here.handle
     }
 
-    /// After a step forward: whether the entry stepped from has the same user key.
+    /// Returns whether the last forward step stayed on the same user key.
     pub(crate) const fn repeats_key(&self) -> bool {
         matches!(self.here.before, Before::SameKey)
     }
 
-    /// Whether the entry is known to be the newest version of its key in the table; `false` says nothing.
+    /// Returns whether the entry is known to be the newest version of its key in the table. `false` is inconclusive.
     pub(crate) const fn is_newest(&self) -> bool {
         matches!(self.here.before, Before::OtherKey)
     }
@@ -182,21 +181,21 @@ impl BlockIter {
         self.stack(last, end)
     }
 
-    /// How the user key of the block's first entry compares to `key`.
+    /// Compares the user key of the block's first entry with `key`.
     pub(crate) fn first_key_cmp(&self, key: &[u8]) -> Result<Ordering> {
         let Some(block) = &self.block else { return Ok(Ordering::Equal) };
         let (first, _) = block.entry_at(block.entries.start)?;
         Ok(compare_joined(block, &first, key))
     }
 
-    /// Whether the block's first entry is at or before `(key, sequence)`.
+    /// Returns whether the block's first entry is at or before `(key, sequence)`.
     pub(crate) fn begins_at_or_before(&self, key: &[u8], sequence: u64) -> Result<bool> {
         let Some(block) = &self.block else { return Ok(false) };
         let (first, _) = block.entry_at(block.entries.start)?;
         Ok(compare_joined(block, &first, key).then(sequence.cmp(&first.sequence)).is_le())
     }
 
-    /// To the first entry at or after `(key, sequence)`; not valid if there is none.
+    /// Moves to the first entry at or after `(key, sequence)`, or becomes invalid if there is none.
     pub(crate) fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()> {
         self.valid = false;
         let Some(block) = &self.block else { return Ok(()) };
@@ -216,7 +215,7 @@ impl BlockIter {
         Ok(())
     }
 
-    /// To the next entry; not valid after the last.
+    /// Moves to the next entry, or becomes invalid after the last.
     #[inline]
     pub(crate) fn next(&mut self) -> Result<()> {
         self.passed.clear();
@@ -227,7 +226,7 @@ impl BlockIter {
         self.step(false)
     }
 
-    /// To the entry before; not valid before the first.
+    /// Moves to the previous entry, or becomes invalid before the first.
     #[inline]
     pub(crate) fn prev(&mut self) -> Result<()> {
         if let Some(passed) = self.passed.pop() {
@@ -246,13 +245,13 @@ impl BlockIter {
         self.stack(restart, end)
     }
 
-    /// Decodes an interval up to the entry that ends at `end`, where it stands then.
+    /// Decodes a restart interval up to the entry that ends at `end`, caching the entries before it.
     fn stack(&mut self, restart: usize, end: usize) -> Result<()> {
         self.jump(restart);
         self.step(true)?;
         while self.here.next < end {
             self.passed.push(self.here.clone());
-            // The next key goes behind this one.
+            // Place the next key after this one, which must stay intact.
             let (from, to) = (self.here.key.start, self.here.key.end);
             if self.keys.len() < 2 * to {
                 self.keys.resize(2 * to, 0);
@@ -271,7 +270,7 @@ impl BlockIter {
         }
     }
 
-    /// Stands before the first entry of an interval; `step` follows.
+    /// Positions the iterator just before a restart point. Must be followed by `step`.
     fn jump(&mut self, restart: usize) {
         self.valid = false;
         self.passed.clear();
@@ -289,7 +288,7 @@ impl BlockIter {
         self.here.key = 0..prefix.len();
     }
 
-    /// Decodes the entry at `here.next`; `jumped` says that the entry before it was not looked at.
+    /// Decodes the entry at `current_entry.next`. `jumped` means that its predecessor was not decoded.
     #[inline]
     fn step(&mut self, jumped: bool) -> Result<()> {
         self.valid = false;
@@ -340,7 +339,7 @@ impl BlockIter {
     }
 }
 
-/// Copies a suffix of `raw` to its place in the key buffer, which grows if need be.
+/// Copies a suffix from `raw` into the key buffer at `at`, growing the buffer if necessary.
 #[inline]
 fn put_suffix(keys: &mut Vec<u8>, at: usize, raw: &[u8], suffix: &Range<usize>) {
     let need = at + suffix.len().max(COPY_BYTES);
@@ -360,7 +359,7 @@ fn put_suffix(keys: &mut Vec<u8>, at: usize, raw: &[u8], suffix: &Range<usize>) 
     }
 }
 
-/// How the user key of an entry at a restart point compares to `key`.
+/// Compares the user key of an entry at a restart point with `key`.
 fn compare_joined(block: &Block, entry: &RawEntry, key: &[u8]) -> Ordering {
     let prefix = block.prefix();
     match key.strip_prefix(prefix) {
@@ -369,8 +368,8 @@ fn compare_joined(block: &Block, entry: &RawEntry, key: &[u8]) -> Ordering {
     }
 }
 
-/// The last restart point whose internal key (after the common prefix) is at or before the target;
-/// the first one if all are after it.
+/// Returns the last restart point whose internal key (without the common prefix) is at or before the target, or the
+/// first one if all are after it.
 fn last_restart_at_or_before(block: &Block, rest: &[u8], sequence: u64) -> Result<usize> {
     let target = head(rest);
     let below = block.restarts_below(target);
@@ -398,7 +397,7 @@ fn read_handle(block: &Block, value: &[u8], before: Handle, at_restart: bool) ->
     }
 }
 
-/// The first index of `range` for which `before` does not hold; it holds for a prefix of the range.
+/// Returns the first index in `range` for which `before` is false. `before` must hold for a prefix of the range.
 fn partition(range: Range<usize>, before: impl Fn(usize) -> Result<bool>) -> Result<usize> {
     let (mut low, mut high) = (range.start, range.end);
     while low < high {

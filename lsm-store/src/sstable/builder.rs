@@ -1,8 +1,8 @@
-//! Writes a table: entries in, file and [`TableMeta`] out.
+//! Writes sorted entries to a table file and returns its [`TableMeta`].
 //!
-//! Data blocks go to the file as they fill; filter partitions, index partitions and what follows are
-//! kept until the end (about a hundredth of the data). The file is complete and synced only when
-//! [`TableBuilder::finish`] returned; a builder dropped before leaves a file nothing refers to.
+//! Data blocks are written as they fill. Filter partitions, index partitions and the remaining metadata (about 1 % of
+//! the data) are buffered until the end. The file is complete and synced only once [`TableBuilder::finish`] returns;
+//! dropping a builder earlier leaves an unreferenced file.
 
 use std::cmp::Ordering;
 use std::path::PathBuf;
@@ -24,22 +24,22 @@ use crate::sstable::{QUANTILES, TableMeta, entry_digest};
 use crate::types::FileNumber;
 use crate::vfs::VfsFile;
 
-/// Names the writer in the properties; raised when it lays tables out differently within one format.
+/// Identifies the writer in the properties. Increment it when the layout changes within a format version.
 const CREATOR: &[u8] = b"lsm-store 1";
 
-/// So much is written between two syncs. All at the end would fill the disk's queue, and a sync of the log would wait behind
-/// it for half a second.
+/// The number of bytes between syncs. A single sync at the end would fill the disk's queue and delay log syncs by half
+/// a second.
 const SYNC_BYTES: u64 = 4 << 20;
 
-/// Bytes collected before they are written.
+/// The size of the write buffer.
 const WRITE_BYTES: usize = 256 * 1024;
 
-/// A block is tombstone-dense with this many deletes…
+/// A block with at least this many tombstones is tombstone-dense.
 const DENSE_DELETES: u64 = 100;
-/// … or if at least half of its entries are deletes.
+/// A block is also tombstone-dense if at least one in this many entries is a tombstone.
 const DENSE_DIVISOR: u64 = 2;
 
-/// How tables are laid out.
+/// The layout options of a table.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct TableLayout {
     pub(crate) formats: Formats,
@@ -61,7 +61,7 @@ struct Partition {
     max_sequence: u64,
 }
 
-/// What is counted per index partition.
+/// The statistics of one index partition.
 #[derive(Debug)]
 struct PartitionCounts {
     entries: u64,
@@ -73,13 +73,13 @@ impl PartitionCounts {
     const EMPTY: Self = Self { entries: 0, min_sequence: u64::MAX, max_sequence: 0 };
 }
 
-/// See the module.
+/// A writer for one table file.
 #[derive(Debug)]
 pub(crate) struct TableBuilder {
     file: Arc<dyn VfsFile>,
     path: PathBuf,
     layout: TableLayout,
-    // What was written, and what waits to be.
+    // The output file and its buffer.
     written: u64,
     synced: u64,
     buffer: Vec<u8>,
@@ -88,7 +88,7 @@ pub(crate) struct TableBuilder {
     data: BlockBuilder,
     data_deletes: u64,
     index: BlockBuilder,
-    /// Handle of the last data block: its separator needs the next key.
+    /// The handle of the last data block, whose separator depends on the next key.
     pending: Option<Handle>,
     hashes: Vec<u64>,
     counts: PartitionCounts,
@@ -103,7 +103,7 @@ pub(crate) struct TableBuilder {
 }
 
 impl TableBuilder {
-    /// Writes into `file`, which must be empty.
+    /// Creates a builder that writes to `file`, which must be empty.
     pub(crate) fn new(
         file: Arc<dyn VfsFile>,
         path: PathBuf,
@@ -172,7 +172,7 @@ impl TableBuilder {
         }
     }
 
-    /// About how large the file gets, from what was added so far.
+    /// Estimates the file size from the entries added so far.
     pub(crate) fn estimated_bytes(&self) -> u64 {
         self.written + self.buffer.len() as u64 + self.data.estimated_bytes() as u64
     }
@@ -189,8 +189,8 @@ impl TableBuilder {
         self.add_digested(key, sequence, kind, value, digest)
     }
 
-    /// Adds the next entry. `digest` is its [`entry_digest`] as computed when it was read: what the table
-    /// records is then what came out of its source, not what arrived here.
+    /// Adds the next entry. `digest` is the [`entry_digest`] computed when the entry was read, so that corruption
+    /// between the source and this builder is detectable.
     pub(crate) fn add_digested(
         &mut self,
         key: &[u8],
@@ -265,8 +265,8 @@ impl TableBuilder {
         Ok(())
     }
 
-    /// Enters a data block into the index, and ends the index partition if it is full and the user key
-    /// changes: a user key is in one partition only.
+    /// Adds a data block to the index. A full index partition ends only where the user key changes, so that a user key
+    /// is never split across partitions.
     fn add_index_entry(&mut self, handle: Handle, next: Option<(&[u8], bool)>) -> Result<()> {
         match next {
             Some((_, false)) => self.index.add_handle(&self.last_key, self.last_sequence, handle),
@@ -305,7 +305,7 @@ impl TableBuilder {
             Codec::Lz4 => Some(lz4_flex::block::compress(raw)),
             Codec::None => None,
         };
-        // What does not shrink by an eighth costs more to decompress than it saves.
+        // If compression saves less than an eighth, decompression costs more than it gains.
         let (payload, codec) = match &compressed {
             Some(small) if small.len() < raw.len() - raw.len() / 8 => {
                 (small.as_slice(), Codec::Lz4)
@@ -330,7 +330,7 @@ impl TableBuilder {
 
     fn write_buffer(&mut self) -> Result<()> {
         self.file.write_all_at(&self.buffer, self.written).context("write", &self.path)?;
-        // So that the next sync finds little left to write.
+        // Start writeback now, so that the next sync has little to do.
         self.file.hint_write_back(self.written, self.buffer.len() as u64);
         self.digester.update(&self.buffer);
         self.written += self.buffer.len() as u64;
@@ -342,7 +342,7 @@ impl TableBuilder {
         Ok(())
     }
 
-    /// Completes and syncs the file. The directory is the caller's to sync.
+    /// Completes and syncs the file. The caller must sync the directory.
     pub(crate) fn finish(mut self) -> Result<TableMeta> {
         assert!(self.meta.entries > 0, "table {} has no entries", self.path.display());
         self.finish_data_block()?;
@@ -407,7 +407,7 @@ impl TableBuilder {
     }
 }
 
-/// Smallest values at or above each eighth of `values`; zeros if there are none.
+/// Returns the 8-quantiles of `values`, or zeros if there are no values.
 fn quantiles(mut values: Vec<u64>) -> [u64; QUANTILES] {
     values.sort_unstable();
     std::array::from_fn(|i| {

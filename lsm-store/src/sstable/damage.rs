@@ -1,7 +1,7 @@
-//! Damage found while tables are read: where it is, and which keys it affects.
+//! Tracks corruption found while reading tables: its location and the keys that it affects.
 //!
-//! A table reports every block that is not what was written there, whoever reads it. What becomes of the
-//! reports is the store's business; here they are only kept, once each.
+//! A table reports every corrupt block, whoever the reader is. This module only deduplicates and stores the reports;
+//! the store acts on them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::OnceLock;
@@ -16,29 +16,29 @@ use crate::sstable::format::{BlockKind, Handle};
 use crate::sstable::reader::Table;
 use crate::types::FileNumber;
 
-/// Where in which table.
+/// A table and an offset in it.
 pub(crate) type Place = (FileNumber, u64);
 
-/// Reports of damage. Bounded by the number of blocks; a leaf among the locks.
+/// The damage reports of a store, bounded by the number of blocks. No other lock is taken while its lock is held.
 #[derive(Debug, Default)]
 pub(crate) struct DamageReports {
     known: Mutex<BTreeMap<Place, Report>>,
-    /// Whether there may be something in `known` that is not settled.
+    /// Set if `known` may contain unsettled reports.
     pending: AtomicBool,
-    /// Wakes the thread that settles them.
+    /// Wakes the thread that settles reports.
     wakeup: OnceLock<Sender<()>>,
 }
 
 #[derive(Debug)]
 struct Report {
-    /// What was wrong.
+    /// A description of the damage.
     detail: String,
-    /// Whether it was read again and recorded.
+    /// Set once the damage has been confirmed by a second read and recorded.
     settled: bool,
 }
 
 impl DamageReports {
-    /// Sends a message for every new report from now on.
+    /// Registers a channel that is notified of every new report.
     pub(crate) fn wake_on_report(&self, wakeup: Sender<()>) {
         let _only_once = self.wakeup.set(wakeup).is_err();
     }
@@ -52,35 +52,36 @@ impl DamageReports {
         drop(known);
         self.pending.store(true, Ordering::Release);
         if let Some(wakeup) = self.wakeup.get() {
-            // A message that still waits is enough.
+            // If the channel is full, a wakeup is already pending.
             let _sent = wakeup.try_send(()).is_ok();
         }
     }
 
-    /// Takes over what is recorded of a table, wherever in it that was.
+    /// Registers damage that was recorded earlier, at an unknown offset in the table.
     pub(crate) fn settled_earlier(&self, table: FileNumber, detail: &str) {
         let report = Report { detail: detail.to_owned(), settled: true };
         self.known.lock().insert((table, u64::MAX), report);
     }
 
-    /// Whether anything was reported since the last call.
+    /// Returns whether anything was reported since the last call.
     pub(crate) fn take_pending(&self) -> bool {
         self.pending.swap(false, Ordering::AcqRel)
     }
 
-    /// What was reported could not be recorded: the next call of [`take_pending`](Self::take_pending) says so again.
+    /// Makes the next [`take_pending`](Self::take_pending) return `true` again, because the reports could not be
+    /// recorded.
     pub(crate) fn put_off(&self) {
         self.pending.store(true, Ordering::Release);
     }
 
-    /// What was wrong with a table, if anything.
+    /// Returns a description of a table's damage, if any.
     pub(crate) fn of(&self, table: FileNumber) -> Option<String> {
         let known = self.known.lock();
         let mut places = known.range((table, 0)..=(table, u64::MAX));
         places.next().map(|(_, report)| report.detail.clone())
     }
 
-    /// What was reported of a table and is not settled: offset and detail.
+    /// Returns the offset and description of each unsettled report for a table.
     pub(crate) fn unsettled(&self, table: FileNumber) -> Vec<(u64, String)> {
         let known = self.known.lock();
         let places = known.range((table, 0)..=(table, u64::MAX)).filter(|(_, r)| !r.settled);
@@ -91,34 +92,34 @@ impl DamageReports {
         self.known.lock().range((table, 0)..=(table, u64::MAX)).next().is_some()
     }
 
-    /// All tables that something was reported of.
+    /// Returns all tables with reported damage.
     pub(crate) fn tables(&self) -> BTreeSet<FileNumber> {
         self.known.lock().keys().map(|(table, _)| *table).collect()
     }
 
-    /// The place was read again, and is recorded as damaged.
+    /// Marks a report as confirmed and recorded.
     pub(crate) fn settle(&self, place: Place) {
         if let Some(report) = self.known.lock().get_mut(&place) {
             report.settled = true;
         }
     }
 
-    /// Takes a report back: the place was read again, and was whole.
+    /// Withdraws a report because the block was intact on a second read.
     pub(crate) fn withdraw(&self, place: Place) {
         self.known.lock().remove(&place);
     }
 }
 
-/// A block of a table and the user keys that depend on it, both bounds included.
+/// A block of a table, and the inclusive range of user keys that depend on it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Extent {
-    /// `None` if the damage is in what the whole table depends on.
+    /// `None` if the damage affects the whole table.
     pub(crate) block: Option<(Handle, BlockKind)>,
     pub(crate) smallest: Vec<u8>,
     pub(crate) largest: Vec<u8>,
 }
 
-/// The keys that depend on the block at `offset`; in doubt, all keys of the table.
+/// Returns the keys that depend on the block at `offset`, or all keys of the table if the block is unknown.
 pub(crate) fn extent(table: &Table, offset: u64) -> Extent {
     let meta = table.meta();
     let mut smallest = &meta.smallest.user_key;
@@ -147,7 +148,7 @@ pub(crate) fn extent(table: &Table, offset: u64) -> Extent {
     }
 }
 
-/// The data block at `offset`, if it is one of this index partition.
+/// Returns the extent of the data block at `offset`, if it belongs to this index partition.
 fn data_extent(table: &Table, index: Handle, first: &[u8], offset: u64) -> Result<Option<Extent>> {
     let mut index = BlockIter::new(table.block(index, BlockKind::Index)?);
     let mut smallest = first.to_vec();

@@ -1,11 +1,11 @@
-//! End offsets of adjacent items, stored as `u16`, `u32` or `u64`, whichever the last one needs: an index in memory has
-//! one for each data block of its table.
+//! The end offsets of adjacent items, stored in the narrowest of `u16`, `u32` and `u64` that fits. Size matters because
+//! an in-memory index has one offset per data block.
 
 #![deny(clippy::indexing_slicing)]
 
 use std::ops::Range;
 
-/// See the module.
+/// A compact list of non-decreasing offsets.
 #[derive(Debug)]
 pub(crate) enum Ends {
     Two(Box<[u16]>),
@@ -20,10 +20,10 @@ impl Default for Ends {
 }
 
 impl Ends {
-    /// Of ends that do not fall.
+    /// Packs `ends`, which must be non-decreasing.
     pub(crate) fn new(ends: &[u64]) -> Self {
         let last = ends.last().copied().unwrap_or(0);
-        // Nothing is cut off: no end is above the last.
+        // The casts cannot truncate, because no end exceeds the last.
         #[expect(clippy::cast_possible_truncation, reason = "just compared")]
         if last <= u64::from(u16::MAX) {
             Self::Two(ends.iter().map(|end| *end as u16).collect())
@@ -42,7 +42,7 @@ impl Ends {
         }
     }
 
-    /// Bytes of memory behind this.
+    /// Returns the heap size in bytes.
     pub(crate) fn weight(&self) -> usize {
         match self {
             Self::Two(ends) => size_of_val(&**ends),
@@ -60,8 +60,7 @@ impl Ends {
         }
     }
 
-    /// The range of an item: from the end of the one before it, or 0, to its own end. `None` if `at` is beyond the last
-    /// one.
+    /// Returns the range of an item, from the previous end (or 0) to its own, or `None` if `at` is out of bounds.
     #[inline]
     pub(crate) fn range(&self, at: usize) -> Option<Range<u64>> {
         let start = at.checked_sub(1).and_then(|before| self.end(before)).unwrap_or(0);

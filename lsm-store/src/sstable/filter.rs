@@ -1,8 +1,8 @@
-//! Blocked bloom filters: one 64-byte line per key, six bits in it, all from one hash.
+//! Blocked Bloom filters: each key sets six bits in one 64-byte line, all derived from one hash.
 //!
 //! `kind u8 | probes u8 | reserved u16 | lines u32 | keys u32 | reserved u32 | lines × 64 B`
 //!
-//! A filter of unknown kind answers "maybe": it can never hide a key.
+//! A filter of unknown kind matches every key, so it can never hide one.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -15,10 +15,10 @@ use crate::error::{Error, Result};
 const KIND_BLOCKED_BLOOM: u8 = 1;
 const HEADER_BYTES: usize = 16;
 const LINE_BYTES: usize = 64;
-/// Bits per key at which six probes are near the optimum of a blocked filter; about 1 % false positives.
+/// The number of bits set per key. Six is near the optimum for a blocked filter, with about 1 % false positives.
 const PROBES: u8 = 6;
 
-/// The hash all filters of a lookup share.
+/// Hashes a key once for all filters of a lookup.
 pub(crate) fn key_hash(user_key: &[u8]) -> u64 {
     hash(user_key)
 }
@@ -50,19 +50,19 @@ pub(crate) fn build(hashes: &[u64], bits_per_key: usize) -> Result<Vec<u8>> {
     Ok(filter)
 }
 
-/// High half of the hash, scaled to the number of lines.
+/// Maps the high half of the hash to a line.
 fn line_of(hash: u64, lines: u32) -> usize {
     let scaled = ((hash >> 32) * u64::from(lines)) >> 32;
     usize::try_from(scaled).unwrap_or(0)
 }
 
-/// Places of a key's bits in its line: nine bits of a remixed hash each.
+/// Returns the positions of a key's bits in its line, each taken from nine bits of the remixed hash.
 fn probes(hash: u64) -> impl Iterator<Item = usize> {
     let mixed = hash.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     (0..u32::from(PROBES)).map(move |i| usize::try_from((mixed >> (10 + 9 * i)) & 511).unwrap_or(0))
 }
 
-/// One line, in one line of the processor's caches.
+/// One filter line, aligned to a CPU cache line.
 #[derive(Clone, Copy, Debug)]
 #[repr(align(64))]
 struct Line([u64; 8]);
@@ -70,7 +70,7 @@ struct Line([u64; 8]);
 /// A parsed filter partition.
 #[derive(Debug)]
 pub(crate) struct Filter {
-    /// None for a kind this build does not know: always "maybe".
+    /// Empty for an unknown kind of filter, which matches every key.
     lines: Box<[Line]>,
     keys: u32,
 }
@@ -107,22 +107,22 @@ impl Filter {
         Ok(Self { lines, keys })
     }
 
-    /// Bytes of memory the filter takes.
+    /// Returns the size of the filter in memory.
     pub(crate) fn weight(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.lines)
     }
 
-    /// Distinct user keys in the partition.
+    /// Returns the number of distinct user keys in the partition.
     pub(crate) const fn keys(&self) -> u32 {
         self.keys
     }
 
-    /// False only if no key with this hash was added.
+    /// Returns `false` only if no key with this hash was added.
     #[inline]
     pub(crate) fn may_contain(&self, hash: u64) -> bool {
         let lines = u32::try_from(self.lines.len()).unwrap_or(u32::MAX);
         let Some(Line(line)) = self.lines.get(line_of(hash, lines)) else { return true };
-        // All bits are looked at, without a branch each.
+        // Test all bits, to avoid a branch for each.
         let set = |bit: usize| line.get(bit / 64).map_or(1, |word| word >> (bit % 64));
         probes(hash).fold(1, |all, bit| all & set(bit)) & 1 == 1
     }

@@ -1,4 +1,4 @@
-//! What surrounds the blocks of a table: handle, trailer, compression, footer.
+//! The framing of a table's blocks: handles, trailers, compression and the footer.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -19,14 +19,14 @@ pub(crate) const MAGIC: [u8; 8] = *b"LSMSST\0\x01";
 pub(crate) const FOOTER_BYTES: usize = 96;
 /// Length of the trailer after each block's payload.
 pub(crate) const TRAILER_BYTES: usize = 16;
-/// So much of the end of a file is read when it is opened: top block, properties and footer of most tables.
+/// The number of bytes read from the end of a file on open. Covers the top block, properties and footer of most tables.
 const TAIL_BYTES: u64 = 16 * 1024;
-/// Largest raw block: one entry with the largest key and value, and its surroundings, fits.
+/// The maximum uncompressed block size. It fits one entry with the largest key and value, plus overhead.
 pub(crate) const BLOCK_RAW_BYTES_MAX: usize = 64 * 1024 * 1024;
-/// LZ4 cannot make more than this many bytes from one; a larger claim is a lie.
+/// The maximum expansion ratio of LZ4. A block that claims more is corrupt.
 const LZ4_EXPANSION_MAX: usize = 255;
 
-/// What a block holds. The numbers are on disk and never change; 4 and 5 are reserved for range
+/// The kind of a block. The discriminants are stored on disk and must not change; 4 and 5 are reserved for range
 /// tombstones and dictionaries.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
@@ -42,7 +42,7 @@ impl BlockKind {
     const ALL: [Self; 5] = [Self::Data, Self::Filter, Self::Index, Self::Top, Self::Properties];
 }
 
-/// How a payload is compressed. The numbers are on disk and never change; 2 and 3 are reserved.
+/// The compression of a payload. The discriminants are stored on disk and must not change; 2 and 3 are reserved.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Codec {
@@ -50,7 +50,7 @@ pub(crate) enum Codec {
     Lz4 = 1,
 }
 
-/// Where a block is: offset and length of its payload; the trailer follows it.
+/// The location of a block: the offset and length of its payload, which the trailer follows.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Handle {
     pub(crate) offset: u64,
@@ -67,7 +67,7 @@ impl Handle {
         Ok(Self { offset: reader.varint()?, len: reader.varint()? })
     }
 
-    /// Offset of what follows the block.
+    /// Returns the offset after the block's trailer, or `None` on overflow.
     pub(crate) const fn end(&self) -> Option<u64> {
         match self.offset.checked_add(self.len) {
             Some(end) => end.checked_add(TRAILER_BYTES as u64),
@@ -76,7 +76,7 @@ impl Handle {
     }
 }
 
-/// The trailer of a payload that will be at `offset`.
+/// Builds the trailer for a payload that will be written at `offset`.
 pub(crate) fn trailer(
     payload: &[u8],
     kind: BlockKind,
@@ -100,13 +100,12 @@ pub(crate) fn trailer(
 pub(crate) struct Source<'a> {
     pub(crate) path: &'a Path,
     pub(crate) uid: u128,
-    /// Where the blocks end: the footer's offset.
+    /// The end of the blocks, which is the offset of the footer.
     pub(crate) blocks_end: u64,
 }
 
-/// Reads, checks and decompresses a block, with the bytes of the file given by `read`, which fills a buffer from an
-/// offset. The buffer has [`TRAILER_BYTES`] more behind the block: so a block that is not compressed is read to
-/// where it stays.
+/// Reads, verifies and decompresses a block. `read` fills a buffer from a file offset. The returned buffer has
+/// [`TRAILER_BYTES`] extra bytes after the block, so that an uncompressed block needs no copy.
 ///
 /// # Errors
 /// `Io`; `Corruption` at the block's offset, or `UnknownFeature` if a newer build wrote it.
@@ -187,32 +186,32 @@ pub(crate) fn read_block(
     }
 }
 
-/// The block in a buffer of [`read_block`].
+/// Returns the block within a buffer from [`read_block`].
 pub(crate) fn without_trailer(buffer: &[u8]) -> &[u8] {
     buffer.split_last_chunk::<TRAILER_BYTES>().map_or(&[], |(raw, _)| raw)
 }
 
-/// A shared buffer of zeros, filled once. (A vector would be copied when it becomes shared.)
+/// Allocates a zeroed shared buffer directly; converting a vector would copy it.
 fn zeroed(len: usize) -> Arc<[u8]> {
     std::iter::repeat_n(0, len).collect()
 }
 
-/// The bytes of a buffer that was just made.
+/// Returns mutable access to a buffer that is not shared yet.
 fn exclusive(buffer: &mut Arc<[u8]>) -> &mut [u8] {
     Arc::get_mut(buffer).unwrap_or_default()
 }
 
-/// The end of a table's file, read at once: what a table is opened with lies there, side by side.
+/// The end of a table file, fetched in one read, which holds the metadata needed to open the table.
 #[derive(Debug)]
 pub(crate) struct Tail<'f> {
     file: &'f dyn VfsFile,
     offset: u64,
-    /// Nothing if it could not be read: then each part is read alone, which says what is wrong with it.
+    /// Empty if the read failed. Each part is then read separately, which yields a precise error.
     bytes: Vec<u8>,
 }
 
 impl<'f> Tail<'f> {
-    /// Of a file of `file_len` bytes.
+    /// Reads the tail of a file of `file_len` bytes.
     pub(crate) fn read(file: &'f dyn VfsFile, file_len: u64) -> Self {
         let len = file_len.min(TAIL_BYTES);
         let offset = file_len - len;
@@ -283,7 +282,7 @@ impl Footer {
         Self::read_by(|buf, offset| file.read_exact_at(buf, offset), path, file_len)
     }
 
-    /// As [`read`](Self::read), with the bytes of the file given by `read`, which fills a buffer from an offset.
+    /// Like [`read`](Self::read), but takes a function that fills a buffer from a file offset.
     pub(crate) fn read_by(
         read: impl FnOnce(&mut [u8], u64) -> io::Result<()>,
         path: &Path,

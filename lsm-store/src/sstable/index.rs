@@ -1,11 +1,11 @@
-//! An index partition in memory: which data block may hold a key.
+//! An in-memory index partition, which maps a key to the data block that may hold it.
 //!
-//! On disk it is a block like one of data (`FORMAT.md`). A lookup would have to decode its way to an
-//! entry; here separators are a [`KeyIndex`] and handles an array, decoded once when the partition is
-//! loaded, with everything checked that a search relies on: separators rise, blocks follow each other.
+//! On disk, it has the format of a data block (`FORMAT.md`), in which a lookup would have to decode entries one by one.
+//! Here it is decoded once on load, into a [`KeyIndex`] of separators and an array of handles. Loading validates
+//! everything that a search relies on: separators ascend, and blocks are contiguous.
 //!
-//! A store may have a thousand times more data than memory, so what an entry takes matters: of a handle only
-//! the end is kept, in four bytes mostly, and [slots](Slot), the largest part, are made by those who want them.
+//! A store may hold a thousand times more data than memory, so the size of an entry matters. Only the end of each
+//! handle is kept, usually in four bytes, and [slots](Slot), the largest part, are allocated on demand.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -22,13 +22,13 @@ use crate::sstable::format::{BlockKind, Handle, TRAILER_BYTES};
 use crate::sstable::key_index::KeyIndex;
 use crate::sstable::slot::Slot;
 
-/// See the module.
+/// A decoded index partition.
 #[derive(Debug)]
 pub(crate) struct IndexPartition {
     keys: KeyIndex,
-    /// Of the separators; empty if all are 0, as they are unless a user key spans blocks.
+    /// The sequence numbers of the separators. Empty if all are 0, which holds unless a user key spans blocks.
     sequences: Box<[u64]>,
-    /// Offset of the first block, and where each ends with its trailer, from there.
+    /// The offset of the first block. `ends` is relative to it and includes the trailers.
     first: u64,
     ends: Ends,
     /// Pointers to cached blocks, once [`make_slots`](Self::make_slots) was called.
@@ -36,7 +36,7 @@ pub(crate) struct IndexPartition {
 }
 
 impl IndexPartition {
-    /// Decodes a block's buffer, as [`Block::parse`] takes it.
+    /// Decodes a partition from a block buffer, in the form that [`Block::parse`] takes.
     ///
     /// # Errors
     /// `Corruption` at the block's offset.
@@ -86,58 +86,58 @@ impl IndexPartition {
         })
     }
 
-    /// Bytes of memory the partition takes without slots.
+    /// Returns the size of the partition in memory, excluding slots.
     pub(crate) fn weight(&self) -> usize {
         size_of::<Self>() + self.keys.weight() + size_of_val(&*self.sequences) + self.ends.weight()
     }
 
-    /// Bytes of memory that slots take.
+    /// Returns the size of the slots in memory.
     pub(crate) fn slots_weight(&self) -> usize {
         self.len() * size_of::<Slot>()
     }
 
-    /// Gives every block a slot, if they have none.
+    /// Allocates a slot for every block, unless they already exist.
     pub(crate) fn make_slots(&self) {
         self.slots.get_or_init(|| (0..self.len()).map(|_| Slot::default()).collect());
     }
 
-    /// Number of data blocks.
+    /// Returns the number of data blocks.
     pub(crate) fn len(&self) -> usize {
         self.ends.len()
     }
 
-    /// Where a data block is; `None` if `at` is beyond the last one.
+    /// Returns the handle of a data block, or `None` if `at` is out of bounds.
     pub(crate) fn handle(&self, at: usize) -> Option<Handle> {
         let place = self.ends.range(at)?;
         let len = (place.end - place.start).saturating_sub(TRAILER_BYTES as u64);
         Some(Handle { offset: self.first + place.start, len })
     }
 
-    /// See [`Slot`]; `None` without slots.
+    /// Returns the [`Slot`] of a data block, or `None` if slots have not been allocated.
     pub(crate) fn slot(&self, at: usize) -> Option<&Slot> {
         self.slots.get()?.get(at)
     }
 
-    /// Of all data blocks.
+    /// Returns the slots of all data blocks.
     #[cfg(test)]
     pub(crate) fn slots(&self) -> &[Slot] {
         self.slots.get().map_or(&[], |slots| slots)
     }
 
-    /// How a block's separator, without its sequence number, compares to a user key.
+    /// Compares the user key of a block's separator with `key`.
     pub(crate) fn compare(&self, at: usize, key: &[u8]) -> Ordering {
         self.keys.compare(at, key)
     }
 
-    /// Whether a block's separator is at or after `(key, sequence)`.
+    /// Returns whether a block's separator is at or after `(key, sequence)`.
     pub(crate) fn ends_at_or_after(&self, at: usize, key: &[u8], sequence: u64) -> bool {
         let own = self.sequences.get(at).copied().unwrap_or(0);
         self.compare(at, key).then(sequence.cmp(&own)).is_ge()
     }
 
-    /// Whether all of a block are older versions of the user key that the block before it ends with.
+    /// Returns whether a block holds only older versions of the user key that the previous block ends with.
     pub(crate) fn is_past(&self, at: usize) -> bool {
-        // A separator has a sequence number only if the next block goes on with its user key.
+        // A separator has a sequence number only if its user key continues in the next block.
         let goes_on = |at: usize| self.sequences.get(at).is_some_and(|sequence| *sequence != 0);
         goes_on(at)
             && at
@@ -145,8 +145,8 @@ impl IndexPartition {
                 .is_some_and(|before| goes_on(before) && self.keys.are_equal(before, at))
     }
 
-    /// The first data block whose separator is at or after `(key, sequence)`: the only one that may hold
-    /// the newest version of `key` at or below `sequence`. The number of blocks if there is none.
+    /// Returns the first data block whose separator is at or after `(key, sequence)`, or the number of blocks if there
+    /// is none. Only that block can hold the newest version of `key` at or below `sequence`.
     pub(crate) fn find(&self, key: &[u8], sequence: u64) -> usize {
         let newer = |at: usize| self.sequences.get(at).is_some_and(|own| *own > sequence);
         self.keys.first_at_or_after(key, newer)

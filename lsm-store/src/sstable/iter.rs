@@ -1,8 +1,8 @@
-//! Iterates a table: top entries → index partition → data block, both ways, within bounds.
+//! Iterates over a table in both directions and within bounds: top entries → index partition → data block.
 //!
-//! Blocks stay pinned until another one is needed, so a search near the last one costs no lookup in the
-//! cache. A search never relies on where the iterator stands: the block at hand is used only if its first
-//! entry and its separator say that the target is in it.
+//! The current blocks stay pinned until others are needed, so a nearby seek needs no cache lookup. A seek never relies
+//! on the current position: it reuses the current block only if the block's first entry and separator enclose the
+//! target.
 
 use std::cmp::Ordering;
 use std::ops::Bound;
@@ -21,30 +21,30 @@ use crate::sstable::index::IndexPartition;
 use crate::sstable::read_ahead::ReadAhead;
 use crate::sstable::reader::Table;
 
-/// A walk of more data is not short: whether it is cached depends on the room there, asked each time it has
-/// gone so far.
+/// The length of a short scan. A longer scan fills the cache only while there is room, which it rechecks at this
+/// interval.
 const SHORT_WALK_BYTES: u64 = 256 * 1024;
 
-/// See the module.
+/// An iterator over one table.
 #[derive(Debug)]
 pub(crate) struct TableIter {
     table: Arc<Table>,
     reading: Reading,
-    /// Of the data blocks it needs.
+    /// The form of the data blocks that this iterator needs.
     blocks: CacheKind,
     bounds: SharedBounds,
     /// An index partition and its position in the top block.
     index: Option<(usize, Arc<IndexPartition>)>,
-    /// Place of a block in the index partition; behind the last one if the walk is beyond it.
+    /// The index of the current block in the partition; past the last block once the partition is exhausted.
     at: usize,
     data: BlockIter,
-    /// Whether `data` reads the block at `at`.
+    /// Set if `data` holds the block at `at`.
     loaded: bool,
     ahead: ReadAhead,
-    /// Bytes of data blocks walked through since the last search, and whether the next is to be cached.
+    /// The bytes of data blocks scanned since the last seek. `fill` determines whether the next block is cached.
     walked: u64,
     fill: bool,
-    /// The bound in the direction of the walk is within the data block: each key is compared.
+    /// Set if the bound in the direction of iteration falls within the current block, so each key must be checked.
     checked: bool,
 }
 
@@ -66,7 +66,7 @@ impl TableIter {
         }
     }
 
-    /// Changes to another table; keeps the buffers.
+    /// Switches to another table, keeping the buffers.
     pub(crate) fn set_table(&mut self, table: Arc<Table>) {
         self.blocks = table.blocks_for(self.reading.newest_at);
         self.table = table;
@@ -76,7 +76,7 @@ impl TableIter {
         self.data.clear();
     }
 
-    /// Changes the bounds; stands on no entry.
+    /// Changes the bounds and invalidates the iterator.
     pub(crate) fn set_bounds(&mut self, bounds: SharedBounds) {
         self.bounds = bounds;
         self.data.invalidate();
@@ -86,7 +86,6 @@ impl TableIter {
         self.data.valid()
     }
 
-    /// Stands on no entry from here on.
     pub(crate) const fn invalidate(&mut self) {
         self.data.invalidate();
     }
@@ -146,18 +145,18 @@ impl TableIter {
         self.check_lower()
     }
 
-    /// To the first entry at or after `(key, sequence)`.
+    /// Moves to the first entry at or after `(key, sequence)`.
     pub(crate) fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()> {
         self.search(key, sequence)?;
         if !self.at_a_block() {
             return Ok(());
         }
         self.check_upper();
-        // Beyond the last entry of this block, yet not above its separator.
+        // The target may lie between the block's last entry and its separator.
         if self.data.valid() || self.checked { Ok(()) } else { self.next_block() }
     }
 
-    /// To the last entry at or before `(key, sequence)`.
+    /// Moves to the last entry at or before `(key, sequence)`.
     pub(crate) fn seek_for_prev(&mut self, key: &[u8], sequence: u64) -> Result<()> {
         self.search(key, sequence)?;
         if !self.at_a_block() {
@@ -174,7 +173,7 @@ impl TableIter {
         self.check_lower()
     }
 
-    /// To the next entry. Only after a search forward, while valid.
+    /// Moves to the next entry. Requires a valid iterator and a preceding forward seek.
     #[inline]
     pub(crate) fn next(&mut self) -> Result<()> {
         self.data.next()?;
@@ -186,7 +185,7 @@ impl TableIter {
         Ok(())
     }
 
-    /// To the entry before. Only after a search backward, while valid.
+    /// Moves to the previous entry. Requires a valid iterator and a preceding backward seek.
     #[inline]
     pub(crate) fn prev(&mut self) -> Result<()> {
         self.data.prev()?;
@@ -198,8 +197,8 @@ impl TableIter {
         Ok(())
     }
 
-    /// Puts `data` into the block that holds the target if any does, at the first entry at or after it; not
-    /// valid if the target is after all of the block's entries. At no block if the target is after all of them.
+    /// Loads the block that may hold the target, and moves `data` to the first entry at or after it. `data` is invalid
+    /// if the target is after all entries of that block, and no block is selected if it is after all blocks.
     fn search(&mut self, key: &[u8], sequence: u64) -> Result<()> {
         self.data.invalidate();
         if !self.at_hand(key, sequence)? {
@@ -212,7 +211,7 @@ impl TableIter {
             let at = self.index.as_ref().map_or(0, |(_, index)| index.find(key, sequence));
             self.go_to(at);
             if !self.at_a_block() {
-                // Between this partition's last version of the key and the next key.
+                // The target lies between this partition's last version of the key and the next key.
                 if !self.open_index(self.wanted_from(partition + 1))? {
                     return Ok(());
                 }
@@ -223,7 +222,7 @@ impl TableIter {
         self.data.seek(key, sequence)
     }
 
-    /// Whether the target is in the block at hand: at or after its first entry and not after its separator.
+    /// Returns whether the target is between the first entry and the separator of the current block, inclusive.
     fn at_hand(&self, key: &[u8], sequence: u64) -> Result<bool> {
         let Some((_, index)) = &self.index else { return Ok(false) };
         Ok(self.loaded
@@ -231,7 +230,7 @@ impl TableIter {
             && self.data.begins_at_or_before(key, sequence)?)
     }
 
-    /// The first partition from `partition` on with entries that are wanted.
+    /// Returns the first partition from `partition` on that has entries at or above `reading.since`.
     fn wanted_from(&self, partition: usize) -> usize {
         if self.reading.since == 0 {
             return partition;
@@ -241,7 +240,8 @@ impl TableIter {
         partition + passed
     }
 
-    /// Opens a partition; `false` and at no block if there is no such one. [`go_to`](Self::go_to) follows.
+    /// Opens a partition, to be followed by [`go_to`](Self::go_to). Returns `false`, with no block selected, if it does
+    /// not exist.
     fn open_index(&mut self, partition: usize) -> Result<bool> {
         if self.index.as_ref().is_some_and(|(open, _)| *open == partition) {
             return Ok(true);
@@ -258,12 +258,12 @@ impl TableIter {
         self.at < self.block_count()
     }
 
-    /// Blocks in the index partition.
+    /// Returns the number of blocks in the current index partition.
     fn block_count(&self) -> usize {
         self.index.as_ref().map_or(0, |(_, index)| index.len())
     }
 
-    /// To a block of the index partition, or behind all of them; `data` stays where it is.
+    /// Selects a block of the index partition, or the position past the last, without moving `data`.
     const fn go_to(&mut self, at: usize) {
         self.loaded &= self.at == at;
         self.at = at;
@@ -273,7 +273,7 @@ impl TableIter {
         self.go_to(self.block_count().saturating_sub(1));
     }
 
-    /// Puts `data` into the block at `at`.
+    /// Loads the block at `at` into `data`.
     fn open_data(&mut self) -> Result<()> {
         if !self.loaded
             && let Some(block) = self.read_data()?
@@ -284,7 +284,7 @@ impl TableIter {
         Ok(())
     }
 
-    /// The block at `at`; `data` counts as reading nothing until it has it.
+    /// Reads the block at `at`. `loaded` is cleared until the caller has installed the block.
     fn read_data(&mut self) -> Result<Option<Block>> {
         self.loaded = false;
         let Some((_, index)) = &self.index else { return Ok(None) };
@@ -298,13 +298,14 @@ impl TableIter {
         table.block_ahead(index, self.at, kind, self.fill, &mut self.ahead).map(Some)
     }
 
-    /// Whether nothing in the block at `at` is wanted. Such blocks lie between others of their index partition.
+    /// Returns whether the block at `at` holds only superseded versions that can be skipped. Such a block is never the
+    /// first or last of its partition.
     fn is_past(&self) -> bool {
         self.blocks == CacheKind::Present
             && self.index.as_ref().is_some_and(|(_, index)| index.is_past(self.at))
     }
 
-    /// To the first entry after the current data block.
+    /// Moves to the first entry after the current data block.
     fn next_block(&mut self) -> Result<()> {
         self.go_to(self.at + 1);
         while self.is_past() {
@@ -325,7 +326,7 @@ impl TableIter {
         Ok(())
     }
 
-    /// To the last entry before the current data block.
+    /// Moves to the last entry before the current data block.
     fn prev_block(&mut self) -> Result<()> {
         if let Some(before) = self.at.checked_sub(1) {
             self.go_to(before);
@@ -349,7 +350,7 @@ impl TableIter {
         self.check_lower()
     }
 
-    /// After a move forward into a block: its keys are compared to the bound only if its separator is above.
+    /// Applies the upper bound after moving into a block. Keys need checking only if the separator exceeds the bound.
     fn check_upper(&mut self) {
         self.checked = match (&self.bounds, &self.index) {
             (Some(bounds), Some((_, index))) => {
@@ -362,7 +363,7 @@ impl TableIter {
         }
     }
 
-    /// After a move backward into a block: its keys are compared to the bound only if its first one is below.
+    /// Applies the lower bound after moving into a block. Keys need checking only if the first one is below the bound.
     fn check_lower(&mut self) -> Result<()> {
         let below = |lower: &[u8]| self.data.first_key_cmp(lower);
         let first_is_outside = match self.bounds.as_ref().map(|b| &b.lower) {

@@ -1,10 +1,10 @@
-//! Sorted keys for searches that touch little memory: separators of an index partition, last keys of a
-//! top block, bounds of a level's tables.
+//! A cache-friendly index of sorted keys, used for the separators of an index partition, the last keys of a top block,
+//! and the bounds of a level's tables.
 //!
-//! The keys' common prefix is kept once; of the rest, the first eight bytes as an integer (the head) in
-//! one array. A search compares heads, which are contiguous in memory, and looks at the bytes of keys only where heads
-//! are equal. It counts the heads below the target, first in a sample of them, then between two of the sample:
-//! comparisons that do not wait for each other, unlike those of a binary search.
+//! The common prefix is stored once. The next eight bytes of each key (the head) are stored as integers in one array. A
+//! search compares these contiguous heads and reads key bytes only on ties. It counts the heads below the target, first
+//! in a sample and then within one group. Unlike those of a binary search, these comparisons are independent of each
+//! other.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -13,32 +13,32 @@ use std::cmp::Ordering;
 use crate::internal_key::head;
 use crate::sstable::ends::Ends;
 
-/// Heads of a group: two lines of the processor's caches.
+/// The number of heads in a group, which fills two CPU cache lines.
 const GROUP: usize = 16;
 
-/// With more groups than this the sample is searched by halves.
+/// With more groups than this, the sample is binary searched.
 const GROUPS_COUNTED: usize = 64;
 
-/// See the module.
+/// An immutable, searchable list of sorted keys.
 #[derive(Debug, Default)]
 pub(crate) struct KeyIndex {
     prefix: Box<[u8]>,
     heads: Box<[u64]>,
     /// The last head of each whole group of `heads`.
     sample: Box<[u64]>,
-    /// What follows the prefix, key after key.
+    /// The concatenated keys without their common prefix.
     rests: Box<[u8]>,
-    /// Where each key ends in `rests`.
+    /// The end of each key in `rests`.
     ends: Ends,
 }
 
 impl KeyIndex {
-    /// Of keys in ascending order; equal ones may follow each other.
+    /// Builds an index of keys in ascending order. Duplicates are allowed.
     pub(crate) fn new<'k>(keys: impl DoubleEndedIterator<Item = &'k [u8]> + Clone) -> Self {
         let (Some(first), Some(last)) = (keys.clone().next(), keys.clone().next_back()) else {
             return Self::default();
         };
-        // What the outermost keys share, all between them do.
+        // All keys share the common prefix of the first and last.
         let shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
         let (mut heads, mut rests, mut ends) = (Vec::new(), Vec::new(), Vec::new());
         for key in keys {
@@ -60,7 +60,7 @@ impl KeyIndex {
         self.heads.len()
     }
 
-    /// Bytes of memory behind this.
+    /// Returns the heap size in bytes.
     pub(crate) fn weight(&self) -> usize {
         let heads = size_of_val(&*self.heads) + size_of_val(&*self.sample);
         self.prefix.len() + self.rests.len() + heads + self.ends.weight()
@@ -68,13 +68,13 @@ impl KeyIndex {
 
     fn rest(&self, at: usize) -> &[u8] {
         let Some(range) = self.ends.range(at) else { return &[] };
-        // Offsets into a buffer in memory.
+        // These are offsets into an in-memory buffer, so they fit a `usize`.
         #[expect(clippy::cast_possible_truncation, reason = "see above")]
         let range = range.start as usize..range.end as usize;
         self.rests.get(range).unwrap_or_default()
     }
 
-    /// How the key at a place compares to `key`.
+    /// Compares the key at index `at` with `key`.
     pub(crate) fn compare(&self, at: usize, key: &[u8]) -> Ordering {
         let Some(rest) = strip(key, &self.prefix) else { return (*self.prefix).cmp(key) };
         match self.heads.get(at).map(|own| own.cmp(&head(rest))) {
@@ -83,12 +83,12 @@ impl KeyIndex {
         }
     }
 
-    /// Whether two places have the same key.
+    /// Returns whether the keys at two indexes are equal.
     pub(crate) fn are_equal(&self, at: usize, other: usize) -> bool {
         self.rest(at) == self.rest(other)
     }
 
-    /// How many heads are below `target`.
+    /// Counts the heads below `target`.
     #[inline]
     fn heads_below(&self, target: u64) -> usize {
         let groups = if self.sample.len() <= GROUPS_COUNTED {
@@ -100,11 +100,11 @@ impl KeyIndex {
         groups * GROUP + count_below(group.get(..GROUP).unwrap_or(group), target)
     }
 
-    /// The first place whose key is at or after `key`; of those that equal it, the first for which
-    /// `before` does not hold (it holds for the first few of equal keys, or none).
+    /// Returns the index of the first key at or after `key`. Among equal keys, skips those for which `before` holds,
+    /// which must be a prefix of them.
     pub(crate) fn first_at_or_after(&self, key: &[u8], before: impl Fn(usize) -> bool) -> usize {
         let Some(rest) = strip(key, &self.prefix) else {
-            // Not among keys that all begin with the prefix: before or after all of them.
+            // Without the common prefix, the key sorts before or after all keys.
             return if key < &*self.prefix { 0 } else { self.len() };
         };
         let target = head(rest);
@@ -136,8 +136,7 @@ fn count_below(heads: &[u64], target: u64) -> usize {
     heads.iter().map(|head| usize::from(*head < target)).sum()
 }
 
-/// The key without the prefix, if it begins with it. Prefixes are short, so words are compared here rather
-/// than by a call.
+/// Strips `prefix` from `key`, if present. Prefixes are short, so comparing words inline beats a call to `memcmp`.
 #[inline]
 pub(crate) fn strip<'k>(key: &'k [u8], prefix: &[u8]) -> Option<&'k [u8]> {
     let (start, rest) = key.split_at_checked(prefix.len())?;
@@ -158,7 +157,7 @@ mod tests {
     fn keys() -> impl Strategy<Value = Vec<Vec<u8>>> {
         let byte = prop_oneof![Just(b'a'), Just(b'b'), Just(0), Just(0xFF)];
         let key = proptest::collection::vec(byte, 0..12);
-        // With some above the number of groups that are counted.
+        // Some cases exceed `GROUPS_COUNTED`.
         let few = proptest::collection::vec(key.clone(), 0..60);
         let many = proptest::collection::vec(key, GROUP * GROUPS_COUNTED - 50..1200);
         (prop_oneof![9 => few, 1 => many], 0..3_usize).prop_map(|(mut keys, prefix)| {

@@ -5,14 +5,14 @@
 //! ```
 //!
 //! A lookup walks footer → top block (in memory while the table is open) → filter partition → index
-//! partition → data block. `FORMAT.md` has every byte.
+//! partition → data block. `FORMAT.md` specifies the format.
 //!
 //! Invariants:
 //! 1. Every byte of the file is covered by a checksum bound to the table's uid and the block's offset.
-//! 2. Keys rise strictly (user key ascending, sequence number descending): checked when written.
-//! 3. A user key is in one table of a level only, and in one partition of a table only.
-//! 4. Decoders check every length against what holds it; what does not decode is
-//!    [`Error::Corruption`](crate::Error::Corruption) with file and offset, never absence.
+//! 2. Keys strictly ascend (user key ascending, sequence number descending), which is checked on write.
+//! 3. A user key occurs in only one table of a level, and in only one partition of a table.
+//! 4. Decoders check every length against its container. Malformed data is reported as
+//!    [`Error::Corruption`](crate::Error::Corruption) with file and offset, never as a missing key.
 
 pub(crate) mod block;
 pub(crate) mod block_builder;
@@ -37,10 +37,10 @@ pub(crate) mod verify;
 use crate::internal_key::{InternalKey, Kind};
 use crate::types::FileNumber;
 
-/// Quantiles kept of when a table's entries were superseded.
+/// The number of quantiles in [`TableMeta::superseded_at`].
 pub(crate) const QUANTILES: usize = 8;
 
-/// What the manifest knows of a table; repeated in the table's own footer and properties.
+/// The manifest's description of a table, duplicated in the table's footer and properties.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct TableMeta {
     pub(crate) partition: u8,
@@ -57,25 +57,26 @@ pub(crate) struct TableMeta {
     pub(crate) max_sequence: u64,
     pub(crate) entries: u64,
     pub(crate) deletes: u64,
-    /// Entries that a newer version in the same table shadows, and deletes.
+    /// The number of tombstones plus entries shadowed by a newer version in the same table.
     pub(crate) superseded: u64,
-    /// 8-quantiles, ascending, of the sequence numbers that superseded them (a delete supersedes itself);
-    /// zeros without any. Tells how much is garbage once a retention floor is reached.
+    /// The ascending 8-quantiles of the sequence numbers that superseded those entries (a tombstone supersedes itself),
+    /// or zeros if there are none. Used to estimate the garbage at a given retention floor.
     pub(crate) superseded_at: [u64; QUANTILES],
     /// Sum of [`entry_digest`] over the entries, modulo 2^64.
     pub(crate) kv_digest: u64,
 }
 
 impl TableMeta {
-    /// Entries that certainly may go (or may go once nothing older is below) when the floor is `floor`.
+    /// Returns a lower bound on the entries that can be dropped at `floor`, counting tombstones as if the table were
+    /// bottommost.
     pub(crate) fn garbage_at(&self, floor: u64) -> u64 {
         let passed = self.superseded_at.iter().filter(|&&at| at != 0 && at <= floor).count() as u64;
         self.superseded * passed / QUANTILES as u64
     }
 }
 
-/// The digest of one entry. Sums of it do not depend on order, so what a job read must equal what it
-/// wrote plus what it dropped.
+/// Computes the digest of one entry. Sums of digests are independent of order, so a job can check that its input equals
+/// its output plus the dropped entries.
 pub(crate) fn entry_digest(
     scratch: &mut Vec<u8>,
     key: &[u8],

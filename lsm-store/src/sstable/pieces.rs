@@ -1,4 +1,4 @@
-//! Scans of a table that leave out a part of it: a key range, or damaged blocks.
+//! Table scans that skip a key range or damaged blocks.
 
 use crate::error::{Error, Result};
 use crate::internal_key::Kind;
@@ -7,16 +7,16 @@ use crate::sstable::format::BlockKind;
 use crate::sstable::reader::Table;
 use crate::types::KeyRange;
 
-/// Takes an entry: user key, sequence number, kind, value.
+/// A callback for each entry: user key, sequence number, kind and value.
 pub(crate) type Each<'a> = &'a mut dyn FnMut(&[u8], u64, Kind, &[u8]) -> Result<()>;
 
-/// Takes a range that could not be read, both bounds included, and why.
+/// A callback for each unreadable range, with its inclusive bounds and the error.
 pub(crate) type Lost<'a> = &'a mut dyn FnMut(&[u8], &[u8], Error) -> Result<()>;
 
-/// The entries of a table that are outside of a range. Blocks wholly inside are not read.
+/// Visits the entries of a table that are outside `range`. Blocks entirely inside it are not read.
 ///
 /// # Errors
-/// Those of reading, and of `each`.
+/// Any read error, or an error from `each`.
 pub(crate) fn blocks_outside(table: &Table, range: &KeyRange, each: Each<'_>) -> Result<()> {
     let skip = |smallest: &[u8], largest: &[u8]| range.covers(smallest, largest);
     let mut outside = |key: &[u8], sequence: u64, kind: Kind, value: &[u8]| {
@@ -25,10 +25,10 @@ pub(crate) fn blocks_outside(table: &Table, range: &KeyRange, each: Each<'_>) ->
     walk(table, &skip, &mut outside, &mut |_, _, error| Err(error))
 }
 
-/// The entries of a table that can be read; `lost` gets the ranges of those that cannot.
+/// Visits the readable entries of a table, and passes the unreadable ranges to `lost`.
 ///
 /// # Errors
-/// Those of reading but `Corruption`, and of `each` and `lost`.
+/// Any read error other than `Corruption`, or an error from `each` or `lost`.
 pub(crate) fn readable(table: &Table, each: Each<'_>, lost: Lost<'_>) -> Result<()> {
     let smallest = &table.meta().smallest.user_key;
     if let Err(error) = table.check_open() {
@@ -73,7 +73,7 @@ fn walk_partition(
     let mut smallest = first.to_vec();
     index.seek_to_first()?;
     while index.valid() {
-        // The separator of the last block may be above all that is in it.
+        // The separator of the last block may exceed the partition's last key.
         let largest = index.key().min(last).to_vec();
         if !skip(&smallest, &largest) {
             match table.block(index.handle(), BlockKind::Data).map(BlockIter::new) {

@@ -1,8 +1,8 @@
-//! Data blocks as the present needs them: without entries that a newer one in the same block supersedes.
+//! Data blocks for reads of current data, stripped of entries that a newer one in the same block supersedes.
 //!
-//! A reader that sees everything a table holds wants the newest version of each key. In a table with a hundred versions
-//! of each, a block of the file has one such entry, and the cache would be full of what nobody asks for. So it keeps
-//! what is left of a block for such readers, and whole blocks for those of the past.
+//! A reader that can see all of a table needs only the newest version of each key. With a hundred versions per key, a
+//! block holds about one such entry, and the cache would fill with versions that are never read. The cache therefore
+//! keeps stripped blocks for these readers, and full blocks for historical reads.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::sstable::format::TRAILER_BYTES;
 /// Entries between two restart points.
 const RESTART_INTERVAL: usize = 16;
 
-/// The bytes of a data block without superseded entries, with the room behind them that
-/// [`read_block`](super::format::read_block) gives.
+/// Returns a data block without its superseded entries, padded like a buffer from
+/// [`read_block`](super::format::read_block).
 ///
 /// # Errors
 /// `Corruption` if an entry does not decode.
@@ -104,7 +104,7 @@ mod tests {
         assert_eq!(raw.get(found.value), Some(&b"only"[..]), "and is found by a lookup");
     }
 
-    /// Three keys with 1, 100 and 2 versions: those of the second fill many blocks.
+    /// Builds a table of three keys with 1, 100 and 2 versions. The second key spans many blocks.
     fn table(cache: &Arc<BlockCache>) -> Arc<Table> {
         let (vfs, path) = (MemVfs::new(1), Path::new("/table"));
         let layout = TableLayout {
@@ -131,7 +131,7 @@ mod tests {
 
     const KEYS: [(&[u8], u64); 3] = [(b"a", 1), (b"b", 100), (b"c", 2)];
 
-    /// The newest visible versions, as a reader finds them on the way through a table.
+    /// Scans a table and returns the newest visible version of each key.
     fn newest(table: &Arc<Table>, sequence: u64, backward: bool) -> Vec<(Vec<u8>, u64)> {
         let reading = Reading::newest_at(sequence, FillCache::Always);
         let mut iter = TableIter::new(Arc::clone(table), reading);
@@ -154,7 +154,7 @@ mod tests {
         let expected = |sequence: u64| -> Vec<(Vec<u8>, u64)> {
             KEYS.map(|(key, versions)| (key.to_vec(), versions.min(sequence))).to_vec()
         };
-        // Each finds the blocks that those before it left in the cache.
+        // Each read sees the blocks that earlier reads left in the cache.
         for sequence in [100, 7, 100, 99, 1, u64::MAX] {
             for backward in [false, true] {
                 let before = cache.metrics().data.misses;

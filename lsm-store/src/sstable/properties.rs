@@ -1,7 +1,7 @@
-//! The properties block: what a table says about itself, as tag, length, value.
+//! The properties block: a table's own metadata, in tag-length-value encoding.
 //!
-//! Tags below 128 must be understood, and others may be skipped: one that is not known was written by a newer build,
-//! since the block has a checksum. Numbers are varints.
+//! Tags below 128 are mandatory; unknown higher ones are skipped. The block is checksummed, so an unknown tag must come
+//! from a newer build. Numbers are varints.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -13,7 +13,7 @@ use crate::internal_key::InternalKey;
 use crate::sstable::{QUANTILES, TableMeta};
 use crate::types::FileNumber;
 
-/// Names the order of keys; another one is refused.
+/// Identifies the key order. Tables with any other comparator are rejected.
 const COMPARATOR: &[u8] = b"bytewise-1";
 
 const TAG_UID: u64 = 1;
@@ -33,11 +33,11 @@ const TAG_SUPERSEDED_AT: u64 = 14;
 const TAG_TOMBSTONE_DENSE_BLOCKS: u64 = 15;
 const TAG_CODEC: u64 = 16;
 const TAG_DATA_BLOCKS: u64 = 17;
-/// Who wrote the file; like all tags from here on it may be skipped.
+/// Identifies the writer of the file. This and all higher tags are optional.
 const TAG_CREATOR: u64 = 128;
 const FIRST_SKIPPABLE_TAG: u64 = 129;
 
-/// See the module. Every field but `creator` is mandatory.
+/// The decoded properties of a table. Every field except `creator` is mandatory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Properties {
     pub(crate) uid: u128,
@@ -72,7 +72,7 @@ pub(crate) fn read_internal_key(
 }
 
 impl Properties {
-    /// Those of a table of which nothing else is known.
+    /// Returns placeholder properties for a table of which only the uid and partition are known.
     pub(crate) const fn unknown(uid: u128, partition: u8) -> Self {
         let none = InternalKey { user_key: Vec::new(), sequence: 0 };
         Self {
@@ -96,7 +96,7 @@ impl Properties {
         }
     }
 
-    /// What a manifest says of a table with these properties.
+    /// Returns the manifest's description of a table with these properties.
     pub(crate) fn meta(&self, number: FileNumber, len: u64, digest: u128) -> TableMeta {
         TableMeta {
             partition: self.partition,

@@ -1,8 +1,8 @@
 //! Read-ahead for sequential reads that miss the cache.
 //!
-//! A walk that misses the cache block after block reads a stretch at once and takes the next blocks from
-//! it; each block is checked by itself, as if it had been read alone. If the stretch cannot be read, the block
-//! alone is: an unreadable place further on is no error of this one.
+//! A scan that misses the cache on consecutive blocks reads a larger window and serves the next blocks from it. Each
+//! block is still verified separately. If the window cannot be read, the block is read alone, so that an unreadable
+//! range further on does not fail this block.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -13,20 +13,20 @@ use crate::vfs::VfsFile;
 
 /// Read-ahead begins after this many consecutive blocks were missing in the cache.
 const MISSES_BEFORE: u32 = 2;
-/// Stretch that is read first, in bytes; each further one doubles, up to the longest.
+/// The initial window size in bytes. It doubles with each read, up to `WINDOW_MAX`.
 const STRETCH_MIN: usize = 64 * 1024;
 const STRETCH_MAX: usize = 256 * 1024;
-/// A job reads all of a table, so it begins with this.
+/// The window size for a compaction, which reads the whole table.
 const STRETCH_OF_JOB: usize = 1024 * 1024;
 
-/// See the module.
+/// The read-ahead state of one iterator.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     purpose: Purpose,
-    /// Bytes of the file from `offset` on.
+    /// The bytes of the file starting at `offset`.
     stretch: Vec<u8>,
     offset: u64,
-    /// Where the last block that was read ended.
+    /// The end of the last block read.
     expected: u64,
     misses: u32,
     next_len: usize,
@@ -41,14 +41,14 @@ impl ReadAhead {
         Self { purpose, stretch: Vec::new(), offset: 0, expected: u64::MAX, misses: 0, next_len }
     }
 
-    /// Forgets what was read: another file is next.
+    /// Discards the window, in preparation for another file.
     pub(crate) fn reset(&mut self) {
         let stretch = std::mem::take(&mut self.stretch);
         *self = Self { stretch, ..Self::new(self.purpose) };
         self.stretch.clear();
     }
 
-    /// Fills `buf` from `offset`, perhaps with a read of more; never beyond `end`.
+    /// Fills `buf` from `offset`, possibly reading ahead, but never past `end`.
     pub(crate) fn read(
         &mut self,
         file: &dyn VfsFile,
@@ -87,7 +87,7 @@ impl ReadAhead {
         file.read_exact_at(buf, offset)
     }
 
-    /// Whether all of it was in the stretch.
+    /// Fills `buf` from the window. Returns `false` if the window does not contain the whole range.
     fn copy(&self, buf: &mut [u8], offset: u64) -> bool {
         let Some(from) = offset.checked_sub(self.offset).and_then(|f| usize::try_from(f).ok())
         else {
@@ -123,7 +123,7 @@ mod tests {
         (vfs, file)
     }
 
-    /// Reads blocks one after the other; returns how many calls of the file system each took.
+    /// Reads consecutive blocks and returns the number of file system calls for each.
     fn walk(
         ahead: &mut ReadAhead,
         (vfs, file): &(Arc<MemVfs>, Arc<dyn VfsFile>),
@@ -171,7 +171,7 @@ mod tests {
     fn what_cannot_be_read_further_on_is_no_error_of_a_block_that_can() {
         let disk = file(100_000);
         let mut ahead = ReadAhead::new(Purpose::Compaction);
-        // The data is said to go on beyond the end of the file.
+        // Claim that the data extends past the end of the file.
         walk(&mut ahead, &disk, 0..100, 300_000);
         let mut buf = [0; 8];
         let beyond = ahead.read(&*disk.1, 300_000, &mut buf, 150_000);

@@ -1,14 +1,13 @@
-//! Slots: pointers from an index partition to the data blocks that are in the cache. By them a lookup gets from an
-//! index entry to the bytes without a search in the cache.
+//! Slots: direct pointers from an index partition to cached data blocks, which let a lookup skip the cache's hash
+//! table.
 //!
-//! A block is in its slot from its insertion into the cache until its eviction, so slots keep no memory that the cache
-//! does not count. Lookups by way of a slot are not seen by the cache, but the slot remembers that there were any: the
-//! cache asks for it before it gives the block up, and the first lookup after that goes through the cache, which so
-//! learns of use as often as it needs to.
+//! A block stays in its slot from insertion into the cache until eviction, so slots retain no memory that the cache
+//! does not account for. The cache does not see lookups through a slot, but the slot has a `used` flag that the cache
+//! checks and clears before evicting. The next lookup then goes through the cache, which keeps its recency information
+//! current.
 //!
-//! A block is searched under its slot's lock, shared with other readers: counting references would be a
-//! write to the block's memory, which is the slowest part of a lookup to reach. Nothing else is locked
-//! under it, and nobody waits for it holding a lock.
+//! A block is searched under its slot's read lock, because reference counting would write to the block's memory, which
+//! is the slowest part of a lookup to reach. No other lock is taken under it, and no lock is held while waiting for it.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
@@ -17,7 +16,7 @@ use parking_lot::RwLock;
 
 use crate::sstable::index::IndexPartition;
 
-/// Of one data block; within one line of the processor's caches.
+/// The slot of one data block. It fits within a CPU cache line.
 #[derive(Debug, Default)]
 #[repr(align(32))]
 pub(crate) struct Slot {
@@ -26,7 +25,7 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// Uses the block, if it is here and the cache knows that it is in use.
+    /// Calls `apply` with the block, if it is present and the cache has seen it in use.
     #[inline]
     pub(crate) fn with<T>(&self, apply: impl FnOnce(&Arc<[u8]>) -> T) -> Option<T> {
         if !self.used.load(Ordering::Relaxed) {
@@ -35,7 +34,7 @@ impl Slot {
         self.raw.read().as_ref().map(apply)
     }
 
-    /// The cache was told that the block is in use.
+    /// Records that the cache has seen the block in use.
     pub(crate) fn set_used(&self) {
         self.used.store(true, Ordering::Relaxed);
     }
@@ -44,7 +43,7 @@ impl Slot {
         *self.raw.write() = Some(Arc::clone(raw));
     }
 
-    /// Takes out this block, unless another load of it is here by now.
+    /// Clears the slot, unless it holds a later load of the block.
     fn take(&self, raw: &Arc<[u8]>) {
         let mut place = self.raw.write();
         if place.as_ref().is_some_and(|own| Arc::ptr_eq(own, raw)) {
@@ -56,7 +55,7 @@ impl Slot {
     }
 }
 
-/// Names a slot; its index partition may be gone.
+/// A weak reference to a slot, whose index partition may have been dropped.
 #[derive(Clone, Debug)]
 pub(crate) struct SlotName {
     index: Weak<IndexPartition>,
@@ -72,17 +71,17 @@ impl SlotName {
         self.index.upgrade()?.slot(self.at).map(apply)
     }
 
-    /// The cache is about to keep the block.
+    /// Fills the slot with a block that is about to be cached.
     pub(crate) fn put(&self, raw: &Arc<[u8]>) {
         self.apply(|slot| slot.put(raw));
     }
 
-    /// The cache gave the block up.
+    /// Clears the slot after the block was evicted.
     pub(crate) fn take(&self, raw: &Arc<[u8]>) {
         self.apply(|slot| slot.take(raw));
     }
 
-    /// Whether the block was in use since this was asked last.
+    /// Returns whether the block was used since the last call, and clears the flag.
     pub(crate) fn ask_used(&self) -> bool {
         self.apply(|slot| {
             slot.used.load(Ordering::Relaxed) && slot.used.swap(false, Ordering::Relaxed)
@@ -130,7 +129,7 @@ mod tests {
         sample_with(FileNumber(3), 0, &keys, cache)
     }
 
-    /// Blocks in slots, and the bytes of those that are in use by nothing else than slot and cache.
+    /// Returns the number and total size of the blocks in slots, checking that only slot and cache refer to them.
     fn in_slots(table: &Table) -> (usize, usize) {
         let (mut blocks, mut bytes) = (0, 0);
         for partition in 0..table.top().len() {
@@ -148,7 +147,7 @@ mod tests {
     fn slots_hold_what_the_cache_keeps_and_nothing_else_after_readers_raced() {
         let (keys, cache) = (keys(), Arc::new(BlockCache::new(CACHE_BYTES)));
         let table = table(&keys, &cache);
-        // A walk that leaves nothing in the cache leaves nothing in slots.
+        // A scan that does not fill the cache does not fill slots either.
         let mut ahead = ReadAhead::new(Purpose::Reader);
         for partition in 0..table.top().len() {
             let index = table.index_partition(partition, true).expect("reads").expect("is there");
@@ -175,7 +174,7 @@ mod tests {
         assert!(cache.metrics().data.misses > 10_000, "the cache turned over: {cache:?}");
         let (_, bytes) = in_slots(&table);
         assert!(bytes < CACHE_BYTES, "{bytes} bytes in slots");
-        // How many blocks the race left is a matter of who ran when. Those of the last reads are there.
+        // The blocks left after the race depend on scheduling, but those of the latest reads must be present.
         let read = keys.iter().step_by(keys.len() / 10);
         for key in read.clone() {
             table.get(key, key_hash(key), 9).expect("reads").expect("there");

@@ -52,7 +52,7 @@ pub(crate) fn decode(raw: &[u8], path: &Path, offset: u64) -> Result<Vec<TopEntr
 
 fn decode_entries(raw: &[u8]) -> std::result::Result<Vec<TopEntry>, DecodeError> {
     let mut reader = Reader::new(raw);
-    // Each entry takes more than a byte, so a count above what is left cannot be true.
+    // Each entry takes more than a byte, so a count above the remaining length is invalid.
     let count = reader.length()?;
     let mut entries = Vec::new();
     for _ in 0..count {

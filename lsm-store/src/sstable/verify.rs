@@ -1,4 +1,4 @@
-//! Reads a whole table and checks everything that can be checked about it.
+//! Full verification of a table against its metadata and invariants.
 
 use std::collections::BTreeSet;
 
@@ -15,8 +15,8 @@ use crate::vfs::Advice;
 /// Bytes read at once for the digest of the file.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Checks a table from its medium, past the cache: digest of the file, every block, order, bounds,
-/// counts, sums, separators, and that filters contain every key. Returns the number of blocks.
+/// Verifies a table from disk, bypassing the cache: the file digest, every block, key order, bounds, counts, digests,
+/// separators, and that the filters contain every key. Returns the number of blocks.
 pub(crate) fn verify_table(table: &Table) -> Result<u64> {
     table.check_open()?;
     verify_digest(table)?;
@@ -68,8 +68,8 @@ pub(crate) fn verify_table(table: &Table) -> Result<u64> {
     check.finish()
 }
 
-/// Reads every block and says how many are damaged; each is reported by the table. Nothing else is looked
-/// at, so that what is found is where it is.
+/// Reads every block and returns the number of damaged ones, each of which the table reports. Nothing else is checked,
+/// so every report has an exact location.
 pub(crate) fn locate_damage(table: &Table) -> usize {
     let damaged = |handle, kind| usize::from(table.read(handle, kind).is_err());
     let mut found = 0;
@@ -99,7 +99,7 @@ fn verify_digest(table: &Table) -> Result<()> {
     while offset < table.meta().len {
         let len = (table.meta().len - offset).min(CHUNK_BYTES);
         buf.resize(usize::try_from(len).unwrap_or(0), 0);
-        // The medium is asked, not what the operating system remembers of it.
+        // Drop the range from the page cache, so that the read hits the device.
         table.file().advise(offset, len, Advice::DontNeed);
         table.file().read_exact_at(&mut buf, offset).context("read", table.path())?;
         digester.update(&buf);

@@ -1,4 +1,4 @@
-//! An open table: footer checked, top block in memory, blocks through the cache.
+//! An open table: its footer is verified, its top block is in memory, and other blocks are read through the cache.
 
 #![deny(clippy::indexing_slicing)]
 
@@ -37,7 +37,7 @@ use crate::sstable::top::{self, TopEntry};
 use crate::types::FileNumber;
 use crate::vfs::{Advice, Vfs, VfsFile};
 
-/// What a lookup found in one source.
+/// The result of a lookup in one source.
 #[derive(Clone, Debug)]
 pub(crate) struct FoundEntry {
     pub(crate) sequence: u64,
@@ -45,19 +45,19 @@ pub(crate) struct FoundEntry {
     pub(crate) value: Bytes,
 }
 
-/// Files to delete and their sizes: those of tables that left the version and lost their last reader. Bounded by the
-/// number of tables; emptied by `store/background/obsolete_files`.
+/// The paths and sizes of tables that have left the version and have no readers left. Bounded by the number of tables,
+/// and drained by `store/background/obsolete_files`.
 pub(crate) type ObsoleteFiles = Arc<Mutex<Vec<(PathBuf, u64)>>>;
 
-/// The data block that a lookup ended in, for the next one.
+/// The data block of the previous lookup, kept for reuse by the next one.
 #[derive(Debug, Default)]
 pub(crate) struct LastBlock {
-    /// Folded uid of the table, and offset.
+    /// The folded uid of the table, and the offset of the block.
     place: (u64, u64),
     raw: Option<Arc<[u8]>>,
 }
 
-/// See the module.
+/// A handle to an immutable table file.
 #[derive(Debug)]
 pub(crate) struct Table {
     meta: TableMeta,
@@ -69,21 +69,21 @@ pub(crate) struct Table {
     top: Vec<TopEntry>,
     /// The last keys of `top`.
     top_keys: KeyIndex,
-    /// Per entry of `top`, what the table holds for itself of it.
+    /// The pinned partitions for each entry of `top`.
     held: Box<[Held]>,
-    /// What `held` weighs, as granted by the cache.
+    /// The bytes reserved from the cache for `held`.
     held_bytes: AtomicU64,
     properties: Properties,
     cache: Arc<BlockCache>,
     obsolete: AtomicBool,
     obsolete_files: ObsoleteFiles,
     reports: Arc<DamageReports>,
-    /// Why nothing of the table can be read, if so.
+    /// The reason why the table could not be opened, if any.
     broken: Option<String>,
 }
 
 impl Table {
-    /// The table in a file at a path; checks that footer and properties say what the manifest says.
+    /// Opens a table and checks its footer and properties against the manifest's description.
     ///
     /// # Errors
     /// `Io`; `Corruption` if anything differs; `UnknownVersion`.
@@ -153,7 +153,7 @@ impl Table {
         })
     }
 
-    /// Opens a table that is not part of an open store: nothing of it is cached.
+    /// Opens a table that is not part of an open store, without caching.
     ///
     /// # Errors
     /// As [`Table::open`].
@@ -161,7 +161,7 @@ impl Table {
         Self::open(file, path, meta, Arc::new(BlockCache::new(0)), ObsoleteFiles::default())
     }
 
-    /// Stands for a table that cannot be opened: every read of its range is an error.
+    /// Creates a placeholder for a table that cannot be opened. Every read of its key range fails.
     pub(crate) fn broken(
         path: &Path,
         meta: TableMeta,
@@ -184,7 +184,7 @@ impl Table {
             meta,
             path: Arc::from(path),
             file: Arc::new(NoFile),
-            // No block is below this, so none can be read.
+            // No block fits below this offset, so none can be read.
             blocks_end: 0,
             data_end: 0,
             top_keys: KeyIndex::new(std::iter::once(top.last_key.as_slice())),
@@ -199,7 +199,7 @@ impl Table {
         }
     }
 
-    /// Memory of what is kept of the table as long as it is open, beside what it holds of the cache's bytes.
+    /// Returns the fixed memory use of the open table, excluding the bytes reserved from the cache.
     pub(crate) fn memory(&self) -> u64 {
         let bounds = self.meta.smallest.user_key.len() + self.meta.largest.user_key.len();
         let top: usize =
@@ -217,7 +217,7 @@ impl Table {
         self
     }
 
-    /// Opens the file again and checks its length and its footer.
+    /// Reopens the file and checks its length and footer.
     pub(crate) fn check_ends(&self, vfs: &dyn Vfs) -> Result<()> {
         self.check_open()?;
         let file = vfs.open_read(&self.path).context("open", &self.path)?;
@@ -232,7 +232,7 @@ impl Table {
         Err(Error::corruption(&self.path, 0, detail))
     }
 
-    /// The error of every read of a table that cannot be opened.
+    /// Fails if this is a placeholder for a table that could not be opened.
     pub(crate) fn check_open(&self) -> Result<()> {
         match &self.broken {
             None => Ok(()),
@@ -269,12 +269,12 @@ impl Table {
         self.obsolete.store(true, Ordering::Release);
     }
 
-    /// A data or index block from the medium.
+    /// Reads a data or index block from disk, bypassing the cache.
     pub(crate) fn block(&self, handle: Handle, kind: BlockKind) -> Result<Block> {
         Block::parse(self.read(handle, kind)?, kind, &self.path, handle.offset)
     }
 
-    /// The data blocks that are enough for who wants the newest versions at or below a number; `None` wants all.
+    /// Returns the form of data block needed to read the newest versions at `newest_at`, or all versions for `None`.
     #[inline]
     pub(crate) const fn blocks_for(&self, newest_at: Option<u64>) -> CacheKind {
         match newest_at {
@@ -283,13 +283,13 @@ impl Table {
         }
     }
 
-    /// The data blocks that are enough for who sees everything in the table. Only these have slots.
+    /// Returns the form of data block needed by readers that can see the whole table. Only that form has slots.
     const fn present_blocks(&self) -> CacheKind {
         // Each delete counts as superseded.
         if self.meta.superseded > self.meta.deletes { CacheKind::Present } else { CacheKind::Data }
     }
 
-    /// A data block of an index partition for a walk, which reads what the cache does not have through `ahead`.
+    /// Returns a data block of an index partition for a scan, reading through `ahead` on a cache miss.
     pub(crate) fn block_ahead(
         &self,
         index: &Arc<IndexPartition>,
@@ -304,18 +304,18 @@ impl Table {
         Block::parsed_before(raw, BlockKind::Data, &self.path, handle.offset)
     }
 
-    /// Whether the cache has room for more without pushing anything out.
+    /// Returns whether the cache can take another block without an eviction.
     pub(crate) fn cache_has_room(&self) -> bool {
         self.cache.has_room()
     }
 
-    /// The slot of a data block, if there is one for blocks of this kind.
+    /// Returns the slot of a data block, if blocks of this kind have one.
     #[inline]
     fn slot<'i>(&self, index: &'i IndexPartition, at: usize, kind: CacheKind) -> Option<&'i Slot> {
         index.slot(at).filter(|_| kind == self.present_blocks())
     }
 
-    /// Uses the bytes of a data block of an index partition, which were parsed once.
+    /// Calls `apply` with the validated bytes of a data block of an index partition.
     #[inline]
     fn with_data<T>(
         &self,
@@ -342,7 +342,7 @@ impl Table {
         Ok(apply(handle, &raw))
     }
 
-    /// A data block through the cache.
+    /// Reads a data block through the cache.
     fn cached_data(
         &self,
         index: &Arc<IndexPartition>,
@@ -358,14 +358,14 @@ impl Table {
             loaded = true;
             let raw = self.read_by(handle, BlockKind::Data, read)?;
             let block = Block::parse(raw, BlockKind::Data, &self.path, handle.offset)?;
-            // Who does not keep it passes superseded entries faster than they are taken out.
+            // If the block is not cached, skipping superseded entries is cheaper than removing them.
             let raw = if fill && kind == CacheKind::Present {
                 without_superseded(block)?
             } else {
                 block.into_raw()
             };
             let slot = has_slot.then(|| SlotName::new(index, at));
-            // Before the cache has it: whatever it gives up later was in its slot before.
+            // Fill the slot before the insertion, so that an eviction always finds the block in its slot.
             if let Some(slot) = slot.as_ref().filter(|_| fill) {
                 slot.put(&raw);
             }
@@ -380,12 +380,12 @@ impl Table {
         }
     }
 
-    /// A block from the medium.
+    /// Reads a block from disk, bypassing the cache.
     pub(crate) fn read(&self, handle: Handle, kind: BlockKind) -> Result<Arc<[u8]>> {
         self.read_by(handle, kind, self.file_reader())
     }
 
-    /// Fills a buffer from an offset of the file.
+    /// Returns a function that fills a buffer from a file offset.
     fn file_reader(&self) -> impl FnOnce(&mut [u8], u64) -> io::Result<()> {
         |buf, offset| self.file.read_exact_at(buf, offset)
     }
@@ -412,12 +412,12 @@ impl Table {
         self.corrupt(handle, "the cache returned a block of another kind")
     }
 
-    /// The first index partition that may hold a key; the number of partitions if there is none.
+    /// Returns the first index partition that may hold `key`, or the number of partitions if there is none.
     pub(crate) fn partition_of(&self, key: &[u8]) -> usize {
         self.top_keys.first_at_or_after(key, |_| false)
     }
 
-    /// An index partition for an iterator; `None` if `partition` is beyond the last one.
+    /// Returns an index partition for an iterator, or `None` if `partition` is out of bounds.
     pub(crate) fn index_partition(
         &self,
         partition: usize,
@@ -435,13 +435,13 @@ impl Table {
         Error::corruption(&self.path, handle.offset, detail)
     }
 
-    /// Whether a user key is within the table's bounds.
+    /// Returns whether a user key is within the table's bounds.
     pub(crate) fn covers(&self, key: &[u8]) -> bool {
         self.meta.smallest.user_key.as_slice() <= key
             && key <= self.meta.largest.user_key.as_slice()
     }
 
-    /// The newest version of `key` at or below `sequence`. `hash` is the key's
+    /// Returns the newest version of `key` at or below `sequence`. `hash` is the key's
     /// [`key_hash`](crate::sstable::filter::key_hash).
     pub(crate) fn get(&self, key: &[u8], hash: u64, sequence: u64) -> Result<Option<FoundEntry>> {
         let Some((index, at)) = self.find(key, hash, sequence)? else { return Ok(None) };
@@ -451,8 +451,8 @@ impl Table {
         })?
     }
 
-    /// As [`Table::get`], for keys in ascending order: the block of the previous key is reused. `waited` is set if this
-    /// one had to wait for the disk.
+    /// Like [`Table::get`], for keys in ascending order: reuses the block of the previous key if possible. `waited` is
+    /// set if the lookup had to wait for the disk.
     pub(crate) fn get_next(
         &self,
         key: &[u8],
@@ -490,8 +490,8 @@ impl Table {
         Ok(true)
     }
 
-    /// The only data block that may hold the newest version of `key` at or below `sequence`: its index
-    /// partition and place there.
+    /// Returns the index partition and index of the only data block that may hold the newest version of `key` at or
+    /// below `sequence`.
     #[inline]
     fn find(
         &self,
@@ -545,7 +545,7 @@ impl Table {
     }
 }
 
-/// The file of a table that has none.
+/// The file of a placeholder table. All reads fail.
 #[derive(Debug)]
 struct NoFile;
 
@@ -577,7 +577,7 @@ fn read_properties(
     Properties::decode(without_trailer(&raw), source.path, footer.properties.offset)
 }
 
-/// What a manifest would say of the table in a file, by what the table says of itself.
+/// Reconstructs the manifest's description of a table from the table's own metadata.
 ///
 /// # Errors
 /// `Io`; `Corruption` if its end is damaged; `UnknownVersion`.
@@ -610,12 +610,12 @@ pub(crate) mod tests {
     use crate::types::FileNumber;
     use crate::vfs::MemVfs;
 
-    /// An open table of its own file system, with one value of each key; its number is its uid.
+    /// Builds and opens a table on its own file system, with one value per key and its number as its uid.
     pub(crate) fn sample(number: FileNumber, partition: u8, keys: &[&[u8]]) -> Arc<Table> {
         sample_with(number, partition, keys, &Arc::new(BlockCache::new(0)))
     }
 
-    /// As [`sample`], with a cache.
+    /// Like [`sample`], with a cache.
     pub(crate) fn sample_with(
         number: FileNumber,
         partition: u8,

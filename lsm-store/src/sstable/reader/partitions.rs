@@ -1,9 +1,9 @@
-//! A table's filter and index partitions: pinned by the table as far as the cache grants their bytes, else read through
-//! the cache.
+//! A table's filter and index partitions, which the table pins while the cache's budget allows and otherwise reads
+//! through the cache.
 //!
-//! A lookup needs one of each, and in a large store none of them is in memory at first: read one at a time, every
-//! one would be a wait for the disk. They are adjacent in the file, so the neighbours of the one that is asked for are
-//! read with it, as long as the cache has bytes for them.
+//! A lookup needs one of each, and in a large store none is in memory at first. Reading them one at a time would cost a
+//! disk access each. They are adjacent in the file, so a partition's neighbours are read with it while the budget
+//! allows.
 
 use std::io;
 use std::ops::Deref;
@@ -21,22 +21,22 @@ use crate::sstable::index::IndexPartition;
 use crate::sstable::reader::{FoundEntry, Table};
 use crate::sstable::top::TopEntry;
 
-/// Partitions that are read at once.
+/// The number of partitions in a group that is read together.
 const READ_AT_ONCE: usize = 32;
-/// But no more bytes than this, or their owner alone.
+/// The size limit of a group read. Above it, only the requested partition is read.
 const READ_BYTES_MAX: u64 = 256 * 1024;
-/// A decoded index takes about three times the bytes it has in the file. What the cache must grant before it is read
-/// with others.
+/// The memory budget required per file byte before a group is read. A decoded index takes about three times its size on
+/// disk.
 const MEMORY_PER_BYTE: u64 = 4;
 
-/// What a table holds for itself of a partition.
+/// The pinned filter and index of one partition.
 #[derive(Debug, Default)]
 pub(crate) struct Held {
     filter: OnceLock<Arc<Filter>>,
     index: OnceLock<Arc<IndexPartition>>,
 }
 
-/// Something a table holds or the cache handed out.
+/// A reference to a filter or index that is either pinned by the table or shared with the cache.
 pub(crate) enum Hold<'t, T> {
     Held(&'t Arc<T>),
     Lent(Arc<T>),
@@ -53,21 +53,21 @@ impl<T> Deref for Hold<'_, T> {
     }
 }
 
-/// What each partition has one of.
+/// A component of a partition: its filter or its index.
 pub(crate) trait Part: Sized {
     const BLOCK: BlockKind;
     const CACHE: CacheKind;
 
-    /// Where a partition's is.
+    /// Returns the location of this component.
     fn handle(top: &TopEntry) -> Handle;
     fn place(held: &Held) -> &OnceLock<Arc<Self>>;
-    /// From a block's buffer, trailer and all.
+    /// Parses a block buffer, including its trailer.
     fn parse(raw: Arc<[u8]>, path: &Arc<Path>, offset: u64) -> Result<Self>;
-    /// Bytes of memory it takes.
+    /// Returns the size in memory.
     fn weight(&self) -> usize;
     fn to_cached(this: &Arc<Self>) -> Cached;
     fn from_cached(cached: Cached) -> Option<Arc<Self>>;
-    /// A table holds it from now on.
+    /// Called when a table pins this component.
     fn held(_this: &Arc<Self>, _by: &Table) {}
 }
 
@@ -138,7 +138,7 @@ impl Part for IndexPartition {
 }
 
 impl Table {
-    /// The filter or the index of a partition. With `fill` false it leaves nothing in memory that was not there.
+    /// Returns the filter or index of a partition. If `fill` is false, nothing new is kept in memory.
     #[inline]
     pub(crate) fn part<P: Part>(
         &self,
@@ -182,7 +182,7 @@ impl Table {
         Ok(Hold::Lent(part))
     }
 
-    /// As [`Table::get`], if the table holds for itself what that needs; otherwise `None`.
+    /// Like [`Table::get`], but returns `None` unless the lookup can be served from pinned partitions and slots.
     pub(crate) fn get_in_memory(
         &self,
         key: &[u8],
@@ -192,7 +192,7 @@ impl Table {
         let partition = self.partition_of(key);
         let Some(held) = self.held.get(partition).filter(|_| self.meta.min_sequence <= sequence)
         else {
-            // Beyond the last partition, or too new; a broken table has none.
+            // The key is past the last partition, or the table is too new. A broken table has no partitions.
             return Some(self.check_open().map(|()| None));
         };
         if !held.filter.get()?.may_contain(hash) {
@@ -208,13 +208,13 @@ impl Table {
         })
     }
 
-    /// The filter or the index of a partition, from the medium.
+    /// Reads the filter or index of a partition from disk.
     pub(crate) fn load_part<P: Part>(&self, top: &TopEntry) -> Result<P> {
         let handle = P::handle(top);
         P::parse(self.read(handle, P::BLOCK)?, &self.path, handle.offset)
     }
 
-    /// Keeps an item in its place in the table, if the cache grants the bytes. Whether it is kept by this call.
+    /// Pins an item if the cache grants the bytes. Returns whether this call pinned it.
     fn hold<P: Part>(&self, place: &OnceLock<Arc<P>>, item: &Arc<P>) -> bool {
         let weight = item.weight();
         if !self.cache.hold(weight, Share::Partitions) {
@@ -225,14 +225,14 @@ impl Table {
             self.held_bytes.fetch_add(weight as u64, Ordering::Relaxed);
             P::held(item, self);
         } else {
-            // Another reader was first.
+            // Another reader pinned it first.
             self.cache.release(weight as u64);
         }
         kept
     }
 
-    /// Reads what partitions around one have, all at once, and holds it, if the cache has bytes for that. What is
-    /// damaged is left to whoever needs it. Whether anything was read.
+    /// Reads the group of components around `partition` in one call and pins them, if the budget allows. Damaged ones
+    /// are skipped; the read that needs them reports the error. Returns whether the group was read.
     fn hold_around<P: Part>(&self, partition: usize) -> bool {
         let start = partition - partition % READ_AT_ONCE;
         let group = self.top.iter().zip(&self.held).skip(start).take(READ_AT_ONCE);
@@ -322,7 +322,7 @@ mod tests {
 
     #[test]
     fn a_cache_that_cannot_hold_them_is_not_flooded_with_neighbours() {
-        // Half of this is less than a group takes.
+        // Half of this is too small for a group.
         let cache = Arc::new(BlockCache::new(32 * 1024));
         let table = table(&cache);
         let last_keys: Vec<_> = table.top().iter().map(|top| top.last_key.clone()).collect();
