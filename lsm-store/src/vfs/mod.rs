@@ -1,15 +1,15 @@
-//! The file system as the store sees it: the only module that touches files.
+//! The file system abstraction. No other module accesses files directly.
 //!
-//! [`Vfs`] names files, [`VfsFile`] reads and writes one. The real one is `RealVfs`; `MemVfs` keeps
-//! everything in memory, loses what was not synced when it is told to crash, and injects errors.
+//! [`Vfs`] manages names, and [`VfsFile`] reads and writes one file. `RealVfs` uses the operating system. `MemVfs`
+//! keeps everything in memory, and can simulate crashes and inject errors.
 //!
 //! Rules for implementations and callers:
-//! 1. Short reads, short writes and interrupted calls are handled inside; a call did all of it or failed.
-//! 2. Files are created exclusively (`create_new`), never opened and truncated.
-//! 3. A created, renamed, linked or unlinked name is durable only after `sync_dir` of its directory.
-//! 4. Content is durable only after `sync_data` or `sync_all` returned without error. A failed sync is
-//!    never retried: after it, nothing is known of the file's unsynced bytes.
-//! 5. No memory maps: an I/O error would become a signal.
+//! 1. Implementations handle short reads, short writes and interrupted calls: a call either completes or fails.
+//! 2. Files are created exclusively (`create_new`), never opened with truncation.
+//! 3. A created, renamed, linked or unlinked name is durable only after `sync_dir` on its directory.
+//! 4. Content is durable only after `sync_data` or `sync_all` succeeds. A failed sync is never retried, because the
+//!    state of the file's unsynced bytes is unknown afterwards.
+//! 5. Memory maps are not used, because they turn I/O errors into signals.
 
 use std::fmt::Debug;
 use std::io;
@@ -29,96 +29,96 @@ pub trait Vfs: Send + Sync + Debug {
     /// Opens an existing file for reading.
     ///
     /// # Errors
-    /// `NotFound`, or what the file system says.
+    /// `NotFound`, or any other I/O error.
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>>;
 
     /// Opens an existing file for reading and writing.
     ///
     /// # Errors
-    /// `NotFound`, or what the file system says.
+    /// `NotFound`, or any other I/O error.
     fn open_rw(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>>;
 
     /// Creates a file for reading and writing.
     ///
     /// # Errors
-    /// `AlreadyExists`, or what the file system says.
+    /// `AlreadyExists`, or any other I/O error.
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>>;
 
     /// Renames a file or a directory; an existing file at `to` is replaced.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any I/O error.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Gives a file a second name.
+    /// Creates a hard link.
     ///
     /// # Errors
-    /// What the file system says; `AlreadyExists` if `to` exists.
+    /// `AlreadyExists` if `to` exists, or any other I/O error.
     fn link(&self, from: &Path, to: &Path) -> io::Result<()>;
 
     /// Removes a file's name.
     ///
     /// # Errors
-    /// `NotFound`, or what the file system says.
+    /// `NotFound`, or any other I/O error.
     fn unlink(&self, path: &Path) -> io::Result<()>;
 
-    /// Creates a directory and its parents; an existing directory is fine.
+    /// Creates a directory and its parents. Succeeds if the directory already exists.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any I/O error.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
     /// Removes an empty directory.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any I/O error.
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// The names in a directory, as full paths, sorted.
+    /// Returns the entries of a directory as sorted full paths.
     ///
     /// # Errors
-    /// `NotFound`, or what the file system says.
+    /// `NotFound`, or any other I/O error.
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>>;
 
-    /// Whether a file or directory of this name exists.
+    /// Returns whether a file or directory exists at `path`.
     ///
     /// # Errors
-    /// What the file system says; absence is `Ok(false)`.
+    /// Any I/O error. A missing entry yields `Ok(false)`.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
     /// Makes the directory's entries durable.
     ///
     /// # Errors
-    /// What the file system says; final, as for files.
+    /// Any I/O error. As with files, a failed sync must not be retried.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Takes an exclusive lock on a file, creating it if need be; released when the guard is dropped.
-    /// `content` is written into it as information for people (process id, start time).
+    /// Takes an exclusive lock on a file, creating the file if necessary. The lock is released when the guard is
+    /// dropped. `content` is written to the file for diagnostics (process id, start time).
     ///
     /// # Errors
     /// `WouldBlock` if another process (or another store of this one) holds it.
     fn lock(&self, path: &Path, content: &[u8]) -> io::Result<Box<dyn VfsLock>>;
 
-    /// Bytes free for this user on the file system that holds `path`.
+    /// Returns the bytes available to this user on the file system that holds `path`.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any I/O error.
     fn free_space(&self, path: &Path) -> io::Result<u64>;
 }
 
-/// An open file. Methods take `&self`: concurrent reads are fine; writers are serialised by their owner. A file that is
-/// only read needs no methods that change it: they refuse with `PermissionDenied`.
+/// An open file. Reads may be concurrent, but the owner must serialise writes. The mutating methods default to failing
+/// with `PermissionDenied`, so a read-only file need not implement them.
 pub trait VfsFile: Send + Sync + Debug {
     /// Fills `buf` from `offset`.
     ///
     /// # Errors
-    /// `UnexpectedEof` if the file is shorter, or what the file system says.
+    /// `UnexpectedEof` if the file is too short, or any other I/O error.
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()>;
 
-    /// Writes all of `buf` at `offset`, extending the file if need be.
+    /// Writes all of `buf` at `offset`, extending the file if necessary.
     ///
     /// # Errors
-    /// What the file system says; the bytes of the range are then unknown.
+    /// Any I/O error, after which the content of the range is unknown.
     fn write_all_at(&self, _buf: &[u8], _offset: u64) -> io::Result<()> {
         Err(read_only())
     }
@@ -126,7 +126,7 @@ pub trait VfsFile: Send + Sync + Debug {
     /// Makes content, and the length if it grew, durable.
     ///
     /// # Errors
-    /// What the file system says; final.
+    /// Any I/O error. A failed sync must not be retried.
     fn sync_data(&self) -> io::Result<()> {
         Err(read_only())
     }
@@ -134,18 +134,18 @@ pub trait VfsFile: Send + Sync + Debug {
     /// Makes content and all metadata durable.
     ///
     /// # Errors
-    /// What the file system says; final.
+    /// Any I/O error. A failed sync must not be retried.
     fn sync_all(&self) -> io::Result<()> {
         Err(read_only())
     }
 
-    /// The file's length in bytes.
+    /// Returns the length of the file in bytes.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any I/O error.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file holds no bytes.
+    /// Returns whether the file is empty.
     ///
     /// # Errors
     /// As [`VfsFile::len`].
@@ -156,7 +156,7 @@ pub trait VfsFile: Send + Sync + Debug {
     /// Sets the length; new bytes read as zero.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Any I/O error.
     fn set_len(&self, _len: u64) -> io::Result<()> {
         Err(read_only())
     }
@@ -165,18 +165,17 @@ pub trait VfsFile: Send + Sync + Debug {
     /// record a new length. New bytes read as zero.
     ///
     /// # Errors
-    /// `StorageFull`, or what the file system says.
+    /// `StorageFull`, or any other I/O error.
     fn allocate(&self, _len: u64) -> io::Result<()> {
         Err(read_only())
     }
 
-    /// Says how `[offset, offset + len)` will be read. Only speed depends on it, so it cannot fail; without
-    /// an implementation it does nothing.
+    /// Announces the access pattern for `[offset, offset + len)`. This affects only performance, so it cannot fail. The
+    /// default does nothing.
     fn advise(&self, _offset: u64, _len: u64, _advice: Advice) {}
 
-    /// Asks for `[offset, offset + len)`, written before, to be brought to the device soon, so that the
-    /// sync at the end has less to do. A hint: nothing is durable by it. Without an implementation it does
-    /// nothing.
+    /// Starts writeback of `[offset, offset + len)`, so that a later sync has less to do. This is only a hint and makes
+    /// nothing durable. The default does nothing.
     fn hint_write_back(&self, _offset: u64, _len: u64) {}
 }
 
@@ -184,37 +183,37 @@ fn read_only() -> io::Error {
     io::Error::new(io::ErrorKind::PermissionDenied, "opened for reading only")
 }
 
-/// How a stretch of a file will be read.
+/// The expected access pattern for a range of a file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Advice {
-    /// From front to back: read ahead.
+    /// Sequential access: read ahead.
     Sequential,
-    /// Here and there: do not read ahead.
+    /// Random access: do not read ahead.
     Random,
-    /// Soon: begin to read.
+    /// The range is needed soon: start reading it.
     WillNeed,
-    /// Not soon: what is in memory of it may go, so that the next read is of the device.
+    /// The range is not needed soon: cached pages may be dropped, so that the next read hits the device.
     DontNeed,
 }
 
 /// Holds a lock until it is dropped.
 pub trait VfsLock: Send + Sync + Debug {}
 
-/// Creates a directory with its missing parents, and makes every new name durable. An existing
-/// directory's name is made durable too: whoever created it may have stopped before that.
+/// Creates a directory and any missing parents, and makes every new name durable. The name of an existing directory is
+/// synced too, because its creator may have crashed before doing so.
 ///
 /// # Errors
-/// What the file system says.
+/// Any I/O error.
 pub fn create_dir_durable(vfs: &dyn Vfs, path: &Path) -> io::Result<()> {
     let Some(parent) = path.parent() else { return Ok(()) };
-    // A relative path of one component has an empty parent, which no file system knows.
+    // A relative path with one component has an empty parent, which is not a valid path.
     let parent = if parent.as_os_str().is_empty() { Path::new(".") } else { parent };
     if path == parent {
         return Ok(());
     }
     if vfs.exists(path)? {
         return match vfs.sync_dir(parent) {
-            // Not ours to read, so not ours to have created the name in.
+            // If the parent is unreadable, this process cannot have created the entry.
             Err(error) if error.kind() == io::ErrorKind::PermissionDenied => Ok(()),
             done => done,
         };

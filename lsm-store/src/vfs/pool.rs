@@ -1,12 +1,11 @@
 //! A pool of files open for reading, with a limit on the file descriptors in use.
 //!
-//! A store may have more tables than its process may have descriptors. A [`PooledFile`] knows its path and asks
-//! for a handle when it is read; the pool keeps those used last. A file is closed with its last user, whether or
-//! not it is among them.
+//! A store may have more tables than the process may have descriptors. A [`PooledFile`] knows its path and gets a
+//! handle on each read, and the pool caches the recently used handles. Dropping a file closes its handle.
 //!
-//! Rules
-//! 1. The file at a path is opened again and again: nobody may put another in its place while it is in use.
-//! 2. Reads under way keep their handle, so there are at most as many more open as there are readers.
+//! Rules:
+//! 1. A path is reopened on demand, so the file at that path must not be replaced while it is in use.
+//! 2. Reads in flight keep their handle, so the limit can be exceeded by at most one handle per reader.
 
 use std::fmt;
 use std::io;
@@ -18,11 +17,11 @@ use quick_cache::sync::Cache;
 
 use super::{Advice, Vfs, VfsFile};
 
-/// See the module.
+/// A bounded cache of read-only file handles.
 pub(crate) struct FilePool {
     vfs: Arc<dyn Vfs>,
     open: Cache<u64, Arc<dyn VfsFile>>,
-    /// Names the files: a path may be in use twice.
+    /// The next file id. Paths cannot serve as ids, because one may be opened twice.
     next: AtomicU64,
 }
 
@@ -33,7 +32,7 @@ impl fmt::Debug for FilePool {
 }
 
 impl FilePool {
-    /// Keeps at most `max_open` files open, and at least one.
+    /// Creates a pool that keeps at most `max_open` files open, with a minimum of one.
     pub(crate) fn new(vfs: Arc<dyn Vfs>, max_open: usize) -> Arc<Self> {
         let open = Cache::new(max_open.max(1));
         Arc::new(Self { vfs, open, next: AtomicU64::new(0) })
@@ -42,7 +41,7 @@ impl FilePool {
     /// Opens an existing file.
     ///
     /// # Errors
-    /// `NotFound`, or what the file system says.
+    /// `NotFound`, or any other I/O error.
     pub(crate) fn open_read(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
         let name = self.next.fetch_add(1, Ordering::Relaxed);
         let file = PooledFile { pool: Arc::clone(self), name, path: Box::from(path) };
@@ -50,13 +49,13 @@ impl FilePool {
         Ok(Arc::new(file))
     }
 
-    /// Files that are open now.
+    /// Returns the number of open handles in the pool.
     pub(crate) fn open_files(&self) -> usize {
         self.open.len()
     }
 }
 
-/// See the module. It is only read.
+/// A read-only file whose handle is managed by a pool.
 struct PooledFile {
     pool: Arc<FilePool>,
     name: u64,
@@ -85,7 +84,7 @@ impl VfsFile for PooledFile {
     }
 
     fn advise(&self, offset: u64, len: u64, advice: Advice) {
-        // Advice needs no answer, and a file that cannot be opened will not be read either.
+        // Advice is best effort, and a file that cannot be opened will not be read either.
         if let Ok(handle) = self.handle() {
             handle.advise(offset, len, advice);
         }
@@ -103,7 +102,7 @@ mod tests {
     use super::*;
     use crate::vfs::MemVfs;
 
-    /// How many of `files` are open in `pool`, as far as handles tell.
+    /// Creates `count` files, each containing its own index.
     fn with_files(count: u32) -> (Arc<MemVfs>, Vec<std::path::PathBuf>) {
         let vfs = Arc::new(MemVfs::new(1));
         let paths: Vec<_> = (0..count).map(|n| std::path::PathBuf::from(format!("/{n}"))).collect();

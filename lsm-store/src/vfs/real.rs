@@ -17,7 +17,7 @@ use super::{Advice, Vfs, VfsFile, VfsLock};
 pub struct RealVfs;
 
 impl RealVfs {
-    /// The real file system.
+    /// Creates a handle to the real file system.
     pub fn new() -> Self {
         Self
     }
@@ -40,7 +40,7 @@ fn shared(file: File) -> Arc<dyn VfsFile> {
     Arc::new(RealFile { file })
 }
 
-/// The directory itself must be named: an empty path stands for the present one.
+/// Maps an empty path to the current directory.
 fn directory(path: &Path) -> &Path {
     if path.as_os_str() == OsStr::new("") { Path::new(".") } else { path }
 }
@@ -93,14 +93,15 @@ impl Vfs for RealVfs {
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         match File::open(directory(dir))?.sync_all() {
-            // fsync(2): what is named there cannot be synced. So say some file systems of every directory.
+            // fsync(2) returns EINVAL for objects that cannot be synced, which on some file systems includes all
+            // directories.
             Err(error) if error.kind() == io::ErrorKind::InvalidInput => Ok(()),
             synced => synced,
         }
     }
 
     fn lock(&self, path: &Path, content: &[u8]) -> io::Result<Box<dyn VfsLock>> {
-        // The lock is on the file, not its content, and the file stays: it is opened, never replaced.
+        // The lock belongs to the inode, so the file is opened in place and never replaced.
         let file =
             OpenOptions::new().read(true).write(true).create(true).truncate(false).open(path)?;
         match file.try_lock() {
@@ -115,7 +116,7 @@ impl Vfs for RealVfs {
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(directory(path))?;
-        // A file system in memory without a limit, as ramfs, has no blocks and is not full.
+        // An unlimited in-memory file system such as ramfs reports no blocks, but is not full.
         if stat.f_blocks == 0 {
             return Ok(u64::MAX);
         }
@@ -153,7 +154,7 @@ impl VfsFile for RealFile {
             return match rustix::fs::fallocate(&self.file, FallocateFlags::empty(), 0, len) {
                 Ok(()) => Ok(()),
                 Err(Errno::INTR) => continue,
-                // Without the call the space is not reserved, but the length is still in place.
+                // Without fallocate, the space is not reserved, but the length can still be set.
                 Err(Errno::OPNOTSUPP | Errno::NOSYS) => self.file.set_len(len.max(self.len()?)),
                 Err(error) => Err(error.into()),
             };
@@ -171,15 +172,15 @@ impl VfsFile for RealFile {
     }
 
     fn hint_write_back(&self, offset: u64, len: u64) {
-        // On Linux this begins to write dirty pages back, without waiting, and drops only clean ones: of
-        // what was written a moment ago none is.
+        // On Linux, this starts asynchronous writeback of dirty pages and drops only clean ones. The pages that were
+        // just written are all dirty.
         self.fadvise(offset, len, rustix::fs::Advice::DontNeed);
     }
 }
 
 impl RealFile {
     fn fadvise(&self, offset: u64, len: u64, advice: rustix::fs::Advice) {
-        // The operating system takes no length for "to the end of the file".
+        // A length of zero would mean "to the end of the file".
         let Some(len) = std::num::NonZeroU64::new(len) else { return };
         let _advice_only = rustix::fs::fadvise(&self.file, offset, Some(len), advice).is_ok();
     }

@@ -1,7 +1,7 @@
-//! The content of one simulated file: what reads see, and what would survive a crash.
+//! The content of one simulated file, both as reads see it and as it would survive a crash.
 //!
-//! Pages are shared and copied on write, so that a synced page costs nothing twice and a world of
-//! files is cloned cheaply. A page never written takes no memory.
+//! Pages are copy-on-write, so a synced page is stored only once and a whole file system is cheap to clone. Unwritten
+//! pages take no memory.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,10 +17,10 @@ type Page = Arc<[u8; PAGE_BYTES]>;
 
 #[derive(Debug, Clone, Default)]
 pub(super) struct FileData {
-    /// What reads see.
+    /// The pages that reads see.
     live: Vec<Option<Page>>,
     len: u64,
-    /// What survives a crash for certain.
+    /// The pages that are certain to survive a crash.
     durable: Vec<Option<Page>>,
     durable_len: u64,
     /// Pages that the next sync makes durable.
@@ -29,7 +29,7 @@ pub(super) struct FileData {
     abandoned: BTreeSet<usize>,
 }
 
-/// Page number and position in the page.
+/// Splits an offset into a page number and an offset within the page.
 fn place(offset: u64) -> io::Result<(usize, usize)> {
     let offset = usize::try_from(offset).map_err(io::Error::other)?;
     Ok((offset / PAGE_BYTES, offset % PAGE_BYTES))
@@ -53,7 +53,7 @@ impl FileData {
         self.len
     }
 
-    /// Whether a crash could change what reads see.
+    /// Returns whether the file would survive a crash unchanged.
     pub(super) fn is_durable(&self) -> bool {
         self.dirty.is_empty() && self.abandoned.is_empty() && self.len == self.durable_len
     }
@@ -123,12 +123,12 @@ impl FileData {
         self.durable_len = self.len;
     }
 
-    /// A sync that failed: the kernel has marked the pages clean, their content is not on disk.
+    /// Simulates a failed sync: the kernel marks the pages clean although they are not on disk.
     pub(super) fn fail_sync(&mut self) {
         self.abandoned.append(&mut self.dirty);
     }
 
-    /// Changes a byte in memory and on disk alike: damage that is not a matter of syncing.
+    /// Flips bits both in memory and on disk, independently of syncs.
     pub(super) fn damage(&mut self, offset: u64, mask: u8) -> io::Result<()> {
         if offset >= self.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
@@ -144,7 +144,7 @@ impl FileData {
         Ok(())
     }
 
-    /// Replaces everything, durably.
+    /// Durably replaces the whole content.
     pub(super) fn replace(&mut self, bytes: &[u8]) -> io::Result<()> {
         *self = Self::default();
         self.write(bytes, 0)?;
@@ -152,7 +152,7 @@ impl FileData {
         Ok(())
     }
 
-    /// What is left after a crash.
+    /// Reduces the file to the content that survives a crash.
     pub(super) fn crash(&mut self, loss: DataLoss, rng: &mut SplitMix64) {
         if self.is_durable() {
             return;
@@ -204,11 +204,11 @@ impl FileData {
     }
 }
 
-/// The draws that a crash makes for one file.
+/// The random outcome of a crash for one file.
 struct Survivor {
     loss: DataLoss,
     len: u64,
-    /// For `Sectors`: how many of eight are kept.
+    /// For `Sectors`: the probability that a sector is kept, in eighths.
     eighths: u64,
     /// For `Prefix` and `Garbage`: the first byte that is lost.
     cut: u64,
@@ -235,7 +235,7 @@ impl Survivor {
         Self { loss, len, eighths, cut }
     }
 
-    /// Turns the durable sector `mixed` into what survives, where `new` was written over it.
+    /// Updates the durable sector `mixed` to its state after the crash, given that `new` was written over it.
     fn sector(&mut self, mixed: &mut [u8], new: &[u8], offset: u64, rng: &mut SplitMix64) {
         match self.loss {
             DataLoss::LoseAll => {}

@@ -1,11 +1,10 @@
-//! A file system in memory that crashes, fails and damages on command.
+//! An in-memory file system with simulated crashes, I/O errors and corruption.
 //!
-//! It keeps two pictures: what calls see, and what would survive a loss of power. [`MemVfs::crash`]
-//! turns the second into the first after a [`CrashPolicy`]; [`MemVfs::kill`] is the end of the
-//! process alone: handles and locks are gone, the kernel still holds what was written. Mutating calls
-//! are numbered, and the machine can be made to stop at any of them; any call can be made to fail.
-//! Everything random comes from a seed. Not for storing anything: for tests and simulations, of which
-//! it is the disk; they run hundreds of these.
+//! It tracks two states: the one that calls see, and the one that would survive a power loss. [`MemVfs::crash`]
+//! discards unsynced changes according to a [`CrashPolicy`]. [`MemVfs::kill`] ends only the process: handles and locks
+//! are gone, but the kernel keeps all writes. Mutating calls are numbered, the machine can be stopped at any of them,
+//! and any call can be made to fail. All randomness is seeded. It is meant for tests and simulations, which run
+//! hundreds of instances, and not for storing data.
 
 mod file;
 mod names;
@@ -29,7 +28,7 @@ use self::policy::Op;
 use super::{Advice, Vfs, VfsFile, VfsLock};
 use crate::rng::SplitMix64;
 
-/// A simulated file system; clones are the same one.
+/// A simulated file system. Clones share the same state.
 #[derive(Clone)]
 pub struct MemVfs {
     world: Arc<Mutex<World>>,
@@ -43,7 +42,7 @@ struct World {
     /// Open handles per file, so that an unlinked file stays readable while it is open.
     handles: BTreeMap<u64, u64>,
     locks: BTreeSet<PathBuf>,
-    /// Rises with every crash and kill: handles from before are dead.
+    /// Incremented by every crash and kill, which invalidates older handles.
     generation: u64,
     calls: u64,
     mutating_calls: u64,
@@ -52,17 +51,17 @@ struct World {
     stopped: bool,
     faults: Vec<Fault>,
     faults_fired: u64,
-    /// Bytes the device holds; `None`: more than any test writes.
+    /// The size of the device in bytes; `None` means effectively unlimited.
     capacity: Option<u64>,
     rng: SplitMix64,
-    /// Copies taken before each mutating call, if wanted.
+    /// Snapshots taken before each mutating call, while recording.
     recorded: Option<Vec<Self>>,
 }
 
-/// What a call does.
+/// The outcome of a call.
 enum Verdict {
     Go,
-    /// The machine stops during this call: its effect may or may not last.
+    /// The machine stops during this call, whose effect may or may not survive.
     Stop,
     Fail(FaultKind),
 }
@@ -109,7 +108,7 @@ fn full() -> io::Error {
 }
 
 impl World {
-    /// Counts a call and says what it does.
+    /// Counts a call and decides its outcome.
     fn admit(&mut self, op: Op, path: &Path) -> io::Result<Verdict> {
         if self.stopped {
             return Err(stopped());
@@ -151,7 +150,7 @@ impl World {
         Ok(verdict)
     }
 
-    /// A call without a middle: it happens whole or not at all.
+    /// Runs a call that takes effect either completely or not at all.
     fn whole<T>(
         &mut self,
         op: Op,
@@ -172,7 +171,7 @@ impl World {
         self.files.get_mut(&file).ok_or_else(stale)
     }
 
-    /// Bytes that can still be written.
+    /// Returns the free space in bytes.
     fn free(&self) -> u64 {
         const PLENTY: u64 = 1 << 40;
         let Some(capacity) = self.capacity else { return PLENTY };
@@ -193,7 +192,7 @@ impl World {
         if fits == bytes.len() { Ok(()) } else { Err(full()) }
     }
 
-    /// Lengthens a file, if the device has room for that.
+    /// Extends a file, if the device has room.
     fn lengthen(&mut self, file: u64, len: u64) -> io::Result<()> {
         let free = self.free();
         let data = self.data(file)?;
@@ -220,7 +219,7 @@ impl World {
 }
 
 impl MemVfs {
-    /// An empty file system; `seed` decides everything random but crashes, which have their own.
+    /// Creates an empty file system. `seed` drives all randomness except crashes, which take their own seed.
     pub fn new(seed: u64) -> Self {
         let world = World {
             names: Names::new(),
@@ -243,8 +242,7 @@ impl MemVfs {
         Self { world: Arc::new(Mutex::new(world)) }
     }
 
-    /// A copy that shares nothing that changes: the same content, the same unsynced bytes, no open
-    /// handles, no locks, no faults.
+    /// Returns an independent copy with the same content and unsynced bytes, but no open handles, locks or faults.
     #[must_use]
     pub fn fork(&self) -> Self {
         let mut world = self.world.lock().clone();
@@ -254,14 +252,14 @@ impl MemVfs {
         Self { world: Arc::new(Mutex::new(world)) }
     }
 
-    /// From now on keeps a copy of itself before each mutating call, for [`MemVfs::take_recorded`]: every
-    /// place to crash at, in one run.
+    /// Starts taking a snapshot before each mutating call, so that one run yields every crash point. See
+    /// [`MemVfs::take_recorded`].
     pub fn record(&self) {
         self.world.lock().recorded = Some(Vec::new());
     }
 
-    /// The copies since [`MemVfs::record`], which ends: the first is before the mutating call that was the
-    /// next one then, and so on. Handles and locks are as after [`MemVfs::kill`].
+    /// Stops recording and returns the snapshots taken since [`MemVfs::record`], in order. Their handles and locks are
+    /// as after [`MemVfs::kill`].
     pub fn take_recorded(&self) -> Vec<Self> {
         let recorded = self.world.lock().recorded.take().unwrap_or_default();
         let revive = |mut world: World| {
@@ -272,8 +270,8 @@ impl MemVfs {
         recorded.into_iter().map(revive).collect()
     }
 
-    /// The machine loses power and starts again: what was not synced goes after `policy`, drawn from
-    /// `seed`. Handles from before fail, locks are free, faults stay.
+    /// Simulates a power loss and restart. Unsynced changes are lost according to `policy`, with randomness from
+    /// `seed`. Existing handles fail, locks are released, and faults remain.
     pub fn crash(&self, policy: CrashPolicy, seed: u64) {
         let mut rng = SplitMix64::new(seed);
         let mut world = self.world.lock();
@@ -284,70 +282,70 @@ impl MemVfs {
         world.end_of_process();
     }
 
-    /// The process ends, the machine goes on: handles from before fail, locks are free, unsynced
-    /// bytes and names are still there, and still unsynced.
+    /// Simulates a process crash. Existing handles fail and locks are released. Unsynced data and names remain, still
+    /// unsynced.
     pub fn kill(&self) {
         self.world.lock().end_of_process();
     }
 
-    /// How many calls were made; the next one has this number.
+    /// Returns the number of calls so far, which is also the number of the next call.
     pub fn calls(&self) -> u64 {
         self.world.lock().calls
     }
 
-    /// How often it was said that something will be read soon ([`Advice::WillNeed`]).
+    /// Returns the number of [`Advice::WillNeed`] hints received.
     pub fn announced_reads(&self) -> u64 {
         self.world.lock().announced_reads
     }
 
-    /// How many calls were made that change or sync something; the next one has this number.
+    /// Returns the number of calls so far that changed or synced something, which is also the number of the next one.
     pub fn mutating_calls(&self) -> u64 {
         self.world.lock().mutating_calls
     }
 
-    /// Stops the machine in the middle of the mutating call `number`: it and everything after it fails
-    /// until [`MemVfs::crash`] or [`MemVfs::kill`]. Whether its effect lasts is for the crash to say.
+    /// Stops the machine during mutating call `number`. That call and all later ones fail until [`MemVfs::crash`] or
+    /// [`MemVfs::kill`]. The crash decides whether its effect survives.
     pub fn crash_at(&self, number: u64) {
         self.world.lock().stop_at = Some(number);
     }
 
-    /// Whether the machine has stopped where [`MemVfs::crash_at`] said.
+    /// Returns whether the machine has reached the stop set by [`MemVfs::crash_at`].
     pub fn has_stopped(&self) -> bool {
         self.world.lock().stopped
     }
 
-    /// Adds a rule by which calls fail.
+    /// Adds a fault injection rule.
     pub fn add_fault(&self, fault: Fault) {
         self.world.lock().faults.push(fault);
     }
 
-    /// Removes all rules by which calls fail.
+    /// Removes all fault injection rules.
     pub fn clear_faults(&self) {
         self.world.lock().faults.clear();
     }
 
-    /// How many calls failed by such a rule.
+    /// Returns the number of injected failures.
     pub fn faults_fired(&self) -> u64 {
         self.world.lock().faults_fired
     }
 
-    /// Limits the device to so many bytes of files; `None` ends the limit. A write beyond it fails with
-    /// `StorageFull` after the part that fits, until files are removed or the limit is raised.
+    /// Limits the total size of all files, or removes the limit with `None`. A write beyond the limit writes the part
+    /// that fits and then fails with `StorageFull`.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.world.lock().capacity = bytes;
     }
 
-    /// Bytes of all files, those without a name that are still open too. Not counted as a call.
+    /// Returns the total size of all files, including unlinked ones that are still open. Not counted as a call.
     pub fn used(&self) -> u64 {
         self.world.lock().used()
     }
 
-    /// All files, sorted. Not counted as a call.
+    /// Returns the paths of all files, sorted. Not counted as a call.
     pub fn files(&self) -> Vec<PathBuf> {
         self.world.lock().names.files().into_iter().map(|(path, _)| path).collect()
     }
 
-    /// A file's content. Not counted as a call.
+    /// Returns the content of a file. Not counted as a call.
     ///
     /// # Errors
     /// `NotFound`.
@@ -360,7 +358,7 @@ impl MemVfs {
         Ok(content)
     }
 
-    /// Replaces a file's content, durably, as damage or an old copy would. Not counted as a call.
+    /// Durably replaces the content of a file, to simulate corruption or a stale copy. Not counted as a call.
     ///
     /// # Errors
     /// `NotFound`.
@@ -380,7 +378,7 @@ impl MemVfs {
         world.data(file)?.damage(offset, mask)
     }
 
-    /// Whether the file's name and all of its content would survive any crash.
+    /// Returns whether the file's name and entire content would survive any crash.
     ///
     /// # Errors
     /// `NotFound`.
@@ -417,7 +415,7 @@ impl Vfs for MemVfs {
 
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
         let mut world = self.world.lock();
-        // The handle outlives a stop inside this call: it must be dropped without the lock.
+        // If the machine stops during this call, the handle must be dropped after the lock is released.
         let mut opened = None;
         let result = world.whole(Op::Create, path, |world| {
             let file = world.next_file;

@@ -1,5 +1,4 @@
-//! The directories of a simulated file system: the names that calls see, and those that would
-//! survive a crash.
+//! The directories of a simulated file system, both as calls see them and as they would survive a crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ffi::{OsStr, OsString};
@@ -9,7 +8,7 @@ use std::path::{Component, Path};
 use super::policy::NameLoss;
 use crate::rng::SplitMix64;
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Entry {
     /// A file, by its number.
@@ -25,11 +24,11 @@ const ROOT: u64 = 0;
 struct Change {
     serial: u64,
     name: OsString,
-    /// What the name stands for afterwards; `None`: nothing.
+    /// The new target of the name, or `None` if the name is removed.
     entry: Option<Entry>,
-    /// The change without which this one cannot happen: a rename removes only what it put elsewhere.
+    /// The change that this one depends on: a rename removes the old name only if the new one exists.
     needs: Option<u64>,
-    /// `sync_dir` was called, but the change that this one needs is not durable.
+    /// Set if `sync_dir` was called while the change that this one depends on was not durable yet.
     synced: bool,
 }
 
@@ -71,7 +70,7 @@ impl Names {
         }
     }
 
-    /// What `path` stands for.
+    /// Resolves `path`.
     pub(super) fn find(&self, path: &Path) -> io::Result<Option<Entry>> {
         let mut at = Entry::Dir(ROOT);
         for component in path.components() {
@@ -96,7 +95,7 @@ impl Names {
         Ok(Some(at))
     }
 
-    /// The file that `path` stands for.
+    /// Resolves `path` to a file.
     pub(super) fn file(&self, path: &Path) -> io::Result<u64> {
         match self.find(path)? {
             Some(Entry::File(file)) => Ok(file),
@@ -105,7 +104,7 @@ impl Names {
         }
     }
 
-    /// The directory of `path` and the name in it.
+    /// Splits `path` into its parent directory and file name.
     fn split<'a>(&self, path: &'a Path) -> io::Result<(u64, &'a OsStr)> {
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         Ok((self.dir(path.parent().unwrap_or(Path::new("")))?, name))
@@ -192,7 +191,7 @@ impl Names {
         Ok(())
     }
 
-    /// The names in a directory, sorted.
+    /// Returns the entries of a directory, sorted.
     pub(super) fn list(&self, path: &Path) -> io::Result<Vec<(OsString, Entry)>> {
         let dir = self.dir(path)?;
         let Some(dir) = self.dirs.get(&dir) else { return Err(not_found()) };
@@ -222,7 +221,7 @@ impl Names {
         Ok(())
     }
 
-    /// Whether `path` exists and a crash would leave it there.
+    /// Returns whether `path` exists and would survive a crash.
     pub(super) fn is_durable(&self, path: &Path) -> bool {
         let Ok((dir, name)) = self.split(path) else { return true };
         let parent = path.parent().is_none_or(|parent| self.is_durable(parent));
@@ -234,7 +233,7 @@ impl Names {
             })
     }
 
-    /// What is left after a crash.
+    /// Reduces the directories to the entries that survive a crash.
     pub(super) fn crash(&mut self, loss: NameLoss, rng: &mut SplitMix64) {
         let mut pending: Vec<(u64, Change)> = Vec::new();
         for (number, dir) in &mut self.dirs {
@@ -281,7 +280,7 @@ impl Names {
         self.dirs.retain(|number, _| reachable.contains(number));
     }
 
-    /// Whether any name stands for `file`, or could after a crash.
+    /// Returns whether any name refers to `file`, or could after a crash.
     pub(super) fn mentions(&self, file: u64) -> bool {
         let entry = Entry::File(file);
         self.dirs.values().any(|dir| {
@@ -290,7 +289,7 @@ impl Names {
         })
     }
 
-    /// All files for which [`Names::mentions`] holds.
+    /// Returns all files for which [`Names::references`] holds.
     pub(super) fn mentioned(&self) -> BTreeSet<u64> {
         let named = |dir: &Directory| {
             let entries = dir.live.values().chain(dir.durable.values()).copied();
@@ -305,7 +304,7 @@ impl Names {
             .collect()
     }
 
-    /// Every file with its path from the root, sorted.
+    /// Returns every file with its absolute path, sorted.
     pub(super) fn files(&self) -> Vec<(std::path::PathBuf, u64)> {
         let mut files = Vec::new();
         let mut queue = vec![(std::path::PathBuf::from("/"), ROOT)];

@@ -1,53 +1,53 @@
-//! What a simulated crash takes and which calls fail: plain data.
+//! Crash policies and fault injection rules for the simulated file system.
 
 use std::path::Path;
 
-/// What happens at a crash to bytes that were written but not synced. A byte whose new value equals
-/// its durable one is never harmed: rewriting a sector with the same content is safe on every device.
+/// The effect of a crash on bytes that were written but not synced. A byte whose new value equals its durable one is
+/// never harmed, because rewriting a sector with the same content is safe on every device.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum DataLoss {
-    /// All are lost; lengths go back to the synced ones.
+    /// All are lost, and files revert to their synced lengths.
     LoseAll,
     /// All are kept, as if the kernel had written everything back just before.
     KeepAll,
-    /// Each sector of 512 bytes is kept or lost on its own; so is a new length.
+    /// Each 512-byte sector is kept or lost independently, as is a new length.
     Sectors,
-    /// Bytes up to a random point of each file are kept, those behind it lost.
+    /// Bytes up to a random offset in each file are kept, and the rest are lost.
     Prefix,
     /// The new length is kept, the unsynced bytes read as zero.
     Zeroed,
-    /// As `Prefix`, and the rest of the sector in which the point lies is garbage.
+    /// Like `Prefix`, but the rest of the sector at that offset is garbage.
     Garbage,
 }
 
-/// What happens at a crash to names created, renamed, linked or unlinked since `sync_dir`.
+/// The effect of a crash on names created, renamed, linked or unlinked since the last `sync_dir`.
 ///
-/// A rename never loses the file: the old name goes only if the new one stays.
+/// A rename never loses the file: the old name is removed only if the new one survives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NameLoss {
     /// All changes are lost.
     LoseAll,
     /// All changes are kept.
     KeepAll,
-    /// Each change is kept or lost on its own.
+    /// Each change is kept or lost independently.
     Random,
 }
 
-/// What a crash does.
+/// The effect of a crash on unsynced changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct CrashPolicy {
-    /// To bytes.
+    /// The effect on file contents.
     pub data: DataLoss,
-    /// To names.
+    /// The effect on directory entries.
     pub names: NameLoss,
 }
 
 impl CrashPolicy {
     /// Everything that was not synced is lost.
     pub const LOSE_UNSYNCED: Self = Self { data: DataLoss::LoseAll, names: NameLoss::LoseAll };
-    /// Everything is kept, synced or not (but nothing of a file whose sync failed).
+    /// Everything is kept, synced or not, except for pages whose sync failed.
     pub const KEEP_ALL: Self = Self { data: DataLoss::KeepAll, names: NameLoss::KeepAll };
-    /// The policies that a crash test goes through.
+    /// The policies that crash tests iterate over.
     pub const ALL: [Self; 8] = [
         Self::LOSE_UNSYNCED,
         Self::KEEP_ALL,
@@ -86,7 +86,7 @@ impl Op {
         1 << self as u32
     }
 
-    /// Whether the call changes what is on disk or makes a change durable: a place to crash at.
+    /// Returns whether the call changes or syncs something on disk, which makes it a crash point.
     pub(super) fn is_mutating(self) -> bool {
         match self {
             Self::Open | Self::List | Self::Lock | Self::Read | Self::Len => false,
@@ -116,9 +116,9 @@ impl OpSet {
     pub const READS: Self = Self(Op::Read.bit() | Op::Len.bit());
     /// Opening files and listing directories.
     pub const OPENS: Self = Self(Op::Open.bit() | Op::List.bit());
-    /// Writes of content, new lengths, reserved space.
+    /// Writes, length changes and preallocation.
     pub const WRITES: Self = Self(Op::Write.bit() | Op::SetLen.bit() | Op::Allocate.bit());
-    /// Those that a full device refuses: writes of content, reserved space, new names.
+    /// Calls that fail on a full device: writes, preallocation and new names.
     pub const TAKING_ROOM: Self = Self(
         Op::Write.bit()
             | Op::Allocate.bit()
@@ -127,7 +127,7 @@ impl OpSet {
             | Op::Link.bit()
             | Op::CreateDir.bit(),
     );
-    /// Second names.
+    /// Hard links.
     pub const LINKS: Self = Self(Op::Link.bit());
     /// Syncs of files.
     pub const SYNCS: Self = Self(Op::Sync.bit());
@@ -143,7 +143,7 @@ impl OpSet {
             | Op::RemoveDir.bit(),
     );
 
-    /// Both sets.
+    /// Returns the union of both sets.
     #[must_use]
     pub const fn and(self, other: Self) -> Self {
         Self(self.0 | other.0)
@@ -154,46 +154,46 @@ impl OpSet {
     }
 }
 
-/// How a call fails.
+/// The error that a fault injects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultKind {
-    /// `EIO`. A write has then written a part; a sync has lost the unsynced bytes while they still
-    /// read back from memory, as on Linux, where a failed `fsync` marks the pages clean.
+    /// `EIO`. A failed write is partial. After a failed sync, the unsynced bytes are lost but still readable from
+    /// memory, as on Linux, where a failed `fsync` marks the pages clean.
     Io,
-    /// `ENOSPC`. A write has then written a part.
+    /// `ENOSPC`. A failed write is partial.
     NoSpace,
-    /// `EXDEV`: both names of a link are on different file systems.
+    /// `EXDEV`: the source and target of a link are on different file systems.
     CrossesDevices,
 }
 
-/// When a call fails.
+/// The trigger of a fault.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FaultWhen {
     /// The call with this number, counted as by [`MemVfs::calls`](super::MemVfs::calls), once.
     Call(u64),
     /// That call and every later one, until the fault is cleared.
     From(u64),
-    /// Each call with this chance, in a million.
+    /// Each call, with this probability in parts per million.
     Chance(u32),
     /// Every call, until the fault is cleared.
     Always,
 }
 
-/// A rule by which calls fail.
+/// A fault injection rule.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fault {
-    /// Which calls.
+    /// The kinds of calls affected.
     pub ops: OpSet,
-    /// When.
+    /// The trigger.
     pub when: FaultWhen,
-    /// How.
+    /// The error to inject.
     pub kind: FaultKind,
-    /// Only calls on paths that contain this text; empty: all.
+    /// Restricts the fault to paths that contain this text. An empty string matches all paths.
     pub path_contains: String,
 }
 
 impl Fault {
-    /// The call number `call`, whatever it is, fails with `kind`.
+    /// Creates a fault that fails call number `call`, of any kind, with `kind`.
     pub fn at_call(call: u64, kind: FaultKind) -> Self {
         Self { ops: OpSet::ALL, when: FaultWhen::Call(call), kind, path_contains: String::new() }
     }

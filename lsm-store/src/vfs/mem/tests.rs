@@ -1,4 +1,4 @@
-//! What the simulated disk promises to the tests that stand on it.
+//! Tests of the guarantees that other tests expect from the simulated file system.
 
 use std::io;
 use std::path::Path;
