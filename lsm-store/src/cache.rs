@@ -1,16 +1,16 @@
-//! The block cache: blocks, index and filter partitions by table uid and offset, weighted by bytes.
+//! The block cache: data blocks, index partitions and filter partitions, keyed by table uid and offset and weighted by
+//! size.
 //!
-//! A uid is never used twice, so items of deleted tables are never wrong; they age out. A missing
-//! item is read once even if many readers ask for it at the same time.
+//! Uids are never reused, so the items of a deleted table cannot be mistaken for current ones; they age out. Concurrent
+//! misses on the same item read it only once.
 //!
-//! Index and filter partitions are needed by every lookup, so an open table holds those it has used for
-//! itself, without a lookup here, as long as all tables together hold at most half of the cache's bytes.
-//! What they hold is taken from what the cache may keep: both together are within the bytes it was given,
-//! however large the store is.
+//! Every lookup needs index and filter partitions, so an open table pins the ones it has used and bypasses the cache
+//! for them, as long as all tables together pin at most half of the cache's size. Pinned bytes are deducted from the
+//! cache's capacity, so the total stays within the configured size however large the store is.
 //!
-//! Data blocks that are in use are reached through [slots](crate::sstable::slot), past the cache, which then
-//! gives them a second chance before it gives them up. Should every block of a part of the cache have been
-//! used since it looked last, that part keeps one more than it may until the next insertion.
+//! Hot data blocks are accessed through [slots](crate::sstable::slot), which also bypass the cache. The cache gives
+//! such blocks a second chance before evicting them. If every block of a shard was used since the last sweep, the shard
+//! exceeds its capacity by one block until the next insertion.
 
 use std::hash::{BuildHasherDefault, Hash, Hasher};
 use std::sync::Arc;
@@ -27,23 +27,23 @@ use crate::sstable::filter::Filter;
 use crate::sstable::index::IndexPartition;
 use crate::sstable::slot::SlotName;
 
-/// Guess of a cached item's size, for the cache's first allocation.
+/// Estimated size of a cached item, used to size the initial allocation.
 const ITEM_BYTES_GUESS: usize = 4 * 1024;
 
-/// The cache counts as having room while this much is free: its shards fill unevenly.
+/// Free bytes required for the cache to count as having room. The margin allows for shards that fill unevenly.
 const ROOM_BYTES: u64 = 1024 * 1024;
 
-/// What an item costs beside its own bytes: the cache's entry, reference counts, the allocator's share.
+/// Per-item overhead: the cache entry, reference counts and allocator metadata.
 const ITEM_OVERHEAD_BYTES: usize = 128;
 
-/// What tables pin in memory by themselves. Each kind has a share of the cache: no more of it is granted once
-/// everything pinned takes that much.
+/// The kinds of memory that tables pin. Each kind is refused once the total of all pinned bytes reaches its share of
+/// the cache.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Share {
     /// Index and filter partitions: half.
     Partitions,
-    /// [Slots](crate::sstable::slot): an eighth. With indexes of that size few lookups find their block in memory,
-    /// and what slots would take is better spent on partitions.
+    /// [Slots](crate::sstable::slot): an eighth. With indexes that large, few lookups find their block in memory, so
+    /// the space is better spent on partitions.
     Slots,
 }
 
@@ -56,7 +56,7 @@ impl Share {
     }
 }
 
-/// Names an item: folded table uid, offset, and what is made of the bytes there.
+/// A cache key: the folded table uid, the offset, and the form in which the bytes are cached.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct BlockId {
     pub(crate) table: u64,
@@ -71,7 +71,7 @@ impl Hash for BlockId {
     }
 }
 
-/// What a cached item is for.
+/// The kind of a cached item.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum CacheKind {
     /// A data block.
@@ -84,7 +84,7 @@ pub(crate) enum CacheKind {
 }
 
 impl CacheKind {
-    /// What a lookup counts as.
+    /// Returns the counter for a hit or miss of this kind.
     const fn count(self, hit: bool) -> ReadCount {
         match (self, hit) {
             (Self::Data | Self::Present, true) => ReadCount::DataHit,
@@ -100,7 +100,7 @@ impl CacheKind {
 /// A cached item.
 #[derive(Clone, Debug)]
 pub(crate) enum Cached {
-    /// A data block that was parsed once, as its bytes, and its slot if it has one.
+    /// The bytes of a data block that has been parsed once, and its slot if it has one.
     Block(Arc<[u8]>, Option<SlotName>),
     Index(Arc<IndexPartition>),
     Filter(Arc<Filter>),
@@ -126,7 +126,7 @@ impl Weighter<BlockId, Cached> for Bytes {
     }
 }
 
-/// Empties the slots of blocks that are given up, and asks them before.
+/// Eviction hooks: spare recently used blocks, and clear the slots of evicted ones.
 #[derive(Clone, Debug)]
 struct Slots;
 
@@ -146,8 +146,7 @@ impl Lifecycle<BlockId, Cached> for Slots {
     }
 }
 
-/// What one insertion pushed out: mostly one item. Slots are emptied when this is dropped, which is outside of the
-/// cache's locks.
+/// The items that one insertion evicted, usually just one. Their slots are cleared on drop, outside the cache's locks.
 #[derive(Default)]
 struct GivenUp {
     first: Option<Cached>,
@@ -164,7 +163,7 @@ impl Drop for GivenUp {
     }
 }
 
-/// Mixes the two words of a [`BlockId`]; uids are random already. Unseeded, so that runs repeat.
+/// Mixes the two words of a [`BlockId`]; uids are already random. Unseeded, so that runs are reproducible.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct MixHasher(u64);
 
@@ -185,17 +184,16 @@ impl Hasher for MixHasher {
 
 type Shards = Cache<BlockId, Cached, Bytes, BuildHasherDefault<MixHasher>, Slots>;
 
-/// See the module.
+/// The block cache of a store, and the budget for memory that its tables pin.
 #[derive(Debug)]
 pub(crate) struct BlockCache {
-    /// `None` keeps nothing.
+    /// `None` if caching is disabled.
     shards: Option<Shards>,
-    /// Bytes for cached items and what tables hold for themselves together.
+    /// The combined budget for cached and pinned items.
     bytes: u64,
-    /// Bytes that tables hold for themselves; changed under the lock, so that the capacity of `shards`
-    /// is always what this leaves.
+    /// Bytes pinned by tables. The lock keeps the capacity of `shards` equal to the rest of the budget.
     held: Mutex<u64>,
-    /// A copy of `held` for those who only want to know whether there is room.
+    /// A copy of `held` for lock-free capacity checks.
     held_seen: AtomicU64,
     counts: ReadCounts,
 }
@@ -221,14 +219,13 @@ impl BlockCache {
         }
     }
 
-    /// What reads of the tables that use this cache did.
+    /// Returns the read counters of the tables that use this cache.
     pub(crate) const fn counts(&self) -> &ReadCounts {
         &self.counts
     }
 
-    /// The item, loaded by `load` if it is not here. With `fill` false a loaded item is not kept, and the
-    /// lookup is not counted: those who read everything once (compactions, verification, long walks) say
-    /// nothing about what a larger cache would do.
+    /// Returns the item, calling `load` on a miss. If `fill` is false, a loaded item is not inserted and the lookup is
+    /// not counted: one-pass readers (compactions, verification, long scans) would distort the hit rate.
     pub(crate) fn get(
         &self,
         id: BlockId,
@@ -249,7 +246,7 @@ impl BlockCache {
         }
     }
 
-    /// Counts a hit that was not looked up here, for those who would fill the cache.
+    /// Counts a hit that bypassed the cache. As in `get`, the hit rate includes it only if `fill` is set.
     pub(crate) fn count_hit(&self, kind: CacheKind, fill: bool) {
         if fill {
             self.counts.add(kind.count(true), 1);
@@ -257,19 +254,19 @@ impl BlockCache {
         perf::count(Count::CacheHits, 1);
     }
 
-    /// Counts an item that was read, but not into the cache.
+    /// Counts a miss for an item that was read without being inserted.
     pub(crate) fn count_miss(&self, kind: CacheKind) {
         self.counts.add(kind.count(false), 1);
     }
 
-    /// Whether one more block can be kept without pushing anything out.
+    /// Returns whether another block fits without an eviction.
     pub(crate) fn has_room(&self) -> bool {
         let room = |s: &Shards| s.weight() + ROOM_BYTES <= s.capacity();
         self.shards.as_ref().is_some_and(room)
     }
 
-    /// Lets a table hold an item for itself, as far as the share for that goes; the item leaves the cache
-    /// and its place there. What was granted is given back with [`BlockCache::release`].
+    /// Reserves `weight` bytes for an item that a table pins, shrinking the cache accordingly. Returns `false` if the
+    /// share is exhausted. [`BlockCache::release`] returns the bytes.
     pub(crate) fn hold(&self, weight: usize, share: Share) -> bool {
         let weight = weight as u64;
         let room = |held: u64| self.has_share(share, held, weight);
@@ -285,12 +282,12 @@ impl BlockCache {
         true
     }
 
-    /// Whether [`BlockCache::hold`] would grant this for partitions, as it looks now.
+    /// Returns whether [`BlockCache::hold`] would currently grant `bytes` for partitions.
     pub(crate) fn would_hold(&self, bytes: u64) -> bool {
         self.has_share(Share::Partitions, self.held_seen.load(Ordering::Relaxed), bytes)
     }
 
-    /// Whether a share has room for `more` bytes when tables hold `held`.
+    /// Returns whether a share has room for `more` bytes when `held` bytes are pinned.
     const fn has_share(&self, share: Share, held: u64, more: u64) -> bool {
         held.saturating_add(more) <= self.bytes / share.divisor()
     }
@@ -302,7 +299,7 @@ impl BlockCache {
         }
     }
 
-    /// Ends what [`BlockCache::hold`] granted.
+    /// Releases bytes reserved by [`BlockCache::hold`].
     pub(crate) fn release(&self, weight: u64) {
         if weight > 0 {
             let mut held = self.held.lock();
@@ -334,17 +331,17 @@ impl BlockCache {
     }
 }
 
-/// Lookups of one kind of item, by those who keep what they read in the cache.
+/// Hits and misses for one kind of item. Only reads that fill the cache are counted.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CacheLookups {
-    /// Found.
+    /// Lookups served from the cache.
     pub hits: u64,
-    /// Read from the file.
+    /// Lookups that read from a file.
     pub misses: u64,
 }
 
-/// What the block cache holds and did. What tables hold for themselves is not looked up here.
+/// Block cache usage and hit counts. Accesses to partitions that tables have pinned are not counted as lookups.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
@@ -357,19 +354,19 @@ pub struct CacheMetrics {
     pub filter: CacheLookups,
     /// Bytes of cached items.
     pub cached_bytes: u64,
-    /// Bytes of index and filter partitions that open tables hold for themselves, without a lookup. Both
-    /// together stay within [`Options::cache_bytes`](crate::Options::cache_bytes).
+    /// Bytes pinned by open tables, mostly index and filter partitions. Together with `cached_bytes`, this stays within
+    /// [`Options::cache_bytes`](crate::Options::cache_bytes).
     pub held_bytes: u64,
 }
 
 impl CacheMetrics {
-    /// Everything that had to be read from a file.
+    /// Returns the number of misses of all kinds.
     #[must_use]
     pub const fn misses(&self) -> u64 {
         self.data.misses + self.index.misses + self.filter.misses
     }
 
-    /// All bytes, those that tables hold for themselves included.
+    /// Returns the total size in bytes, including pinned items.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.cached_bytes + self.held_bytes

@@ -1,23 +1,21 @@
-//! Checksums bound to the place where the bytes belong.
+//! Checksums bound to the location of the data that they cover.
 //!
-//! A checksum of content alone lets an intact block pass at a wrong offset or in a wrong file. Here
-//! every stored checksum is `H(content) + bind(id, offset)`, where `id` names the file's incarnation
-//! (a table's uid, a segment's epoch): a block that was misplaced, left over from a file's earlier
-//! life, or copied from another file fails the check. The sum is added, so content can be hashed
-//! before its offset is known.
+//! A checksum of the content alone accepts an intact block at the wrong offset or in the wrong file. Every stored
+//! checksum is therefore `H(content) + bind(id, offset)`, where `id` identifies the file's incarnation (a table's uid,
+//! a segment's epoch). A block that was misdirected, left over from an earlier incarnation, or copied from another file
+//! fails the check. The binding is additive, so content can be hashed before its offset is known.
 
 use xxhash_rust::xxh3::{Xxh3, xxh3_64, xxh3_128};
 
-/// `H`: XXH3-64 of `bytes`.
+/// Computes `H`, the XXH3-64 hash of `bytes`.
 pub fn hash(bytes: &[u8]) -> u64 {
     xxh3_64(bytes)
 }
 
-/// Up to this size two pieces are copied together and hashed at once: that is much faster than setting up a streaming
-/// hash.
+/// Inputs up to this size are concatenated and hashed in one call, which is much faster than a streaming hash.
 const JOINED_BYTES: usize = 320;
 
-/// `H` of the concatenation of two slices.
+/// Computes `H` over the concatenation of two slices.
 pub fn hash_pair(first: &[u8], second: &[u8]) -> u64 {
     let total = first.len() + second.len();
     let mut joined = [0; JOINED_BYTES];
@@ -34,12 +32,12 @@ pub fn hash_pair(first: &[u8], second: &[u8]) -> u64 {
     state.digest()
 }
 
-/// `D`: XXH3-128 of `bytes`, for whole files and blocks that are compared by digest.
+/// Computes `D`, the XXH3-128 digest of `bytes`, which is used to compare whole files and blocks.
 pub fn digest(bytes: &[u8]) -> u128 {
     xxh3_128(bytes)
 }
 
-/// `D` of bytes that come in pieces.
+/// Computes `D` incrementally.
 #[derive(Clone, Default)]
 pub struct Digester {
     state: Xxh3,
@@ -52,41 +50,41 @@ impl std::fmt::Debug for Digester {
 }
 
 impl Digester {
-    /// A digester that has seen nothing.
+    /// Creates an empty digester.
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Takes the next piece.
+    /// Appends `bytes` to the input.
     pub fn update(&mut self, bytes: &[u8]) {
         self.state.update(bytes);
     }
 
-    /// `D` of everything taken so far.
+    /// Returns the digest of the input so far.
     pub fn finish(&self) -> u128 {
         self.state.digest128()
     }
 }
 
-/// What is added to a checksum to tie it to the place `offset` in the file incarnation `id`.
+/// Returns the term that binds a checksum to `offset` in the file incarnation `id`.
 ///
 /// Injective in `offset` for a fixed `id` (the multiplier is odd) and in `id` for a fixed `offset`.
 pub fn bind(id: u64, offset: u64) -> u64 {
     id ^ offset.wrapping_mul(0x9E37_79B9_7F4A_7C15)
 }
 
-/// `H(bytes)` bound to its place.
+/// Computes `H(bytes)` bound to its location.
 pub fn bound_hash(bytes: &[u8], id: u64, offset: u64) -> u64 {
     hash(bytes).wrapping_add(bind(id, offset))
 }
 
-/// The 64-bit id of a 128-bit one, for [`bind`].
+/// Folds a 128-bit id to 64 bits, for [`bind`].
 pub fn fold64(id: u128) -> u64 {
     let [a, b, c, d, e, f, g, h, i, j, k, l, m, n, o, p] = id.to_le_bytes();
     u64::from_le_bytes([a, b, c, d, e, f, g, h]) ^ u64::from_le_bytes([i, j, k, l, m, n, o, p])
 }
 
-/// The 16-bit fold of a 64-bit number: a cheap filter before a full check.
+/// Folds a 64-bit value to 16 bits, as a cheap filter before a full check.
 pub fn fold16(value: u64) -> u16 {
     let [a, b, c, d, e, f, g, h] = value.to_le_bytes();
     u16::from_le_bytes([a ^ c ^ e ^ g, b ^ d ^ f ^ h])

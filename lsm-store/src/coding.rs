@@ -1,42 +1,40 @@
-//! Bytes to numbers and back: fixed-width little-endian integers and varints.
+//! Encoding and decoding of fixed-width little-endian integers and varints.
 //!
-//! [`Reader`] is the only way bytes from disk are taken apart: it checks every length against what is
-//! left before anything is used or allocated, never panics, and refuses varints that are longer than
-//! they need to be, so that every value has exactly one encoding.
+//! All bytes from disk are parsed with [`Reader`]. It checks every length against the remaining input before using it
+//! or allocating, and never panics. It rejects overlong varints, so every value has exactly one encoding.
 
 #![deny(clippy::indexing_slicing)]
 
 use thiserror::Error;
 
-/// The longest varint in bytes: 64 bits in groups of seven.
+/// The maximum length of a varint in bytes: 64 bits in groups of seven.
 pub const MAX_VARINT_BYTES: usize = 10;
 
-/// Bytes that do not decode.
+/// The error returned for malformed input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 #[error("{what} at byte {offset} of the decoded range")]
 pub struct DecodeError {
-    /// Where, from the start of the decoded range.
+    /// The offset from the start of the decoded range.
     pub offset: u64,
-    /// What was expected.
+    /// A description of the problem.
     pub what: &'static str,
 }
 
-/// Why bytes are not understood that have the right checksum, and so are what was written.
+/// A failure to decode bytes whose checksum is valid, and which are therefore exactly as written.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Unreadable {
     pub(crate) error: DecodeError,
-    /// A newer build wrote them: they have a kind, a flag or a field that this one does not know. Otherwise they make
-    /// no sense.
+    /// Set if a newer build wrote the bytes: they contain an unknown kind, flag or field. Otherwise they are malformed.
     pub(crate) is_newer: bool,
 }
 
 impl Unreadable {
-    /// Something that a newer build wrote.
+    /// Creates an error for data written by a newer build.
     pub(crate) const fn newer(error: DecodeError) -> Self {
         Self { error, is_newer: true }
     }
 
-    /// The same, said of another place.
+    /// Returns the same error at another offset.
     pub(crate) const fn at(self, offset: u64) -> Self {
         Self { error: DecodeError { offset, what: self.error.what }, ..self }
     }
@@ -48,7 +46,7 @@ impl From<DecodeError> for Unreadable {
     }
 }
 
-/// Appends a varint: seven bits a byte, lowest first, the top bit set on all but the last.
+/// Appends a varint: seven bits per byte, least significant first, with the top bit set on all but the last byte.
 pub fn put_varint(buf: &mut Vec<u8>, value: u64) {
     let mut rest = value;
     loop {
@@ -62,19 +60,19 @@ pub fn put_varint(buf: &mut Vec<u8>, value: u64) {
     }
 }
 
-/// The number of bytes [`put_varint`] takes for `value`.
+/// Returns the number of bytes that [`put_varint`] writes for `value`.
 pub fn varint_len(value: u64) -> usize {
     let bits = 64 - (value | 1).leading_zeros();
     bits.div_ceil(7) as usize
 }
 
-/// Appends a length as varint, then the bytes.
+/// Appends the length of `bytes` as a varint, followed by the bytes.
 pub fn put_length_prefixed(buf: &mut Vec<u8>, bytes: &[u8]) {
     put_varint(buf, bytes.len() as u64);
     buf.extend_from_slice(bytes);
 }
 
-/// Takes bytes apart from front to back.
+/// A bounds-checked cursor over a byte slice.
 #[derive(Debug, Clone)]
 pub struct Reader<'a> {
     rest: &'a [u8],
@@ -82,38 +80,38 @@ pub struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    /// Reads `bytes` from their beginning.
+    /// Creates a reader at the start of `bytes`.
     #[inline]
     pub fn new(bytes: &'a [u8]) -> Self {
         Self { rest: bytes, total: bytes.len() }
     }
 
-    /// How many bytes were taken so far.
+    /// Returns the number of bytes consumed.
     #[inline]
     pub fn position(&self) -> usize {
         self.total - self.rest.len()
     }
 
-    /// How many bytes are left.
+    /// Returns the number of bytes remaining.
     pub fn remaining(&self) -> usize {
         self.rest.len()
     }
 
-    /// Whether nothing is left.
+    /// Returns whether all input has been consumed.
     #[inline]
     pub fn is_empty(&self) -> bool {
         self.rest.is_empty()
     }
 
-    /// An error at the present position.
+    /// Creates an error at the current position.
     pub fn error(&self, what: &'static str) -> DecodeError {
         DecodeError { offset: self.position() as u64, what }
     }
 
-    /// The next `len` bytes.
+    /// Reads the next `len` bytes.
     ///
     /// # Errors
-    /// If fewer are left.
+    /// Fails if the input is too short.
     #[inline]
     pub fn bytes(&mut self, len: usize) -> Result<&'a [u8], DecodeError> {
         let Some((head, tail)) = self.rest.split_at_checked(len) else {
@@ -123,10 +121,10 @@ impl<'a> Reader<'a> {
         Ok(head)
     }
 
-    /// The next `N` bytes.
+    /// Reads the next `N` bytes.
     ///
     /// # Errors
-    /// If fewer are left.
+    /// Fails if the input is too short.
     pub fn array<const N: usize>(&mut self) -> Result<[u8; N], DecodeError> {
         let Some((head, tail)) = self.rest.split_first_chunk::<N>() else {
             return Err(self.error("fewer bytes left than the field needs"));
@@ -135,67 +133,67 @@ impl<'a> Reader<'a> {
         Ok(*head)
     }
 
-    /// One byte.
+    /// Reads one byte.
     ///
     /// # Errors
-    /// If nothing is left.
+    /// Fails if the input is exhausted.
     pub fn u8(&mut self) -> Result<u8, DecodeError> {
         self.array::<1>().map(u8::from_le_bytes)
     }
 
-    /// Two bytes, little-endian.
+    /// Reads a little-endian `u16`.
     ///
     /// # Errors
-    /// If fewer are left.
+    /// Fails if the input is too short.
     pub fn u16(&mut self) -> Result<u16, DecodeError> {
         self.array().map(u16::from_le_bytes)
     }
 
-    /// Four bytes, little-endian.
+    /// Reads a little-endian `u32`.
     ///
     /// # Errors
-    /// If fewer are left.
+    /// Fails if the input is too short.
     pub fn u32(&mut self) -> Result<u32, DecodeError> {
         self.array().map(u32::from_le_bytes)
     }
 
-    /// Eight bytes, little-endian.
+    /// Reads a little-endian `u64`.
     ///
     /// # Errors
-    /// If fewer are left.
+    /// Fails if the input is too short.
     pub fn u64(&mut self) -> Result<u64, DecodeError> {
         self.array().map(u64::from_le_bytes)
     }
 
-    /// Sixteen bytes, little-endian.
+    /// Reads a little-endian `u128`.
     ///
     /// # Errors
-    /// If fewer are left.
+    /// Fails if the input is too short.
     pub fn u128(&mut self) -> Result<u128, DecodeError> {
         self.array().map(u128::from_le_bytes)
     }
 
-    /// A varint in its shortest encoding.
+    /// Reads a varint.
     ///
     /// # Errors
-    /// If it does not end, does not fit 64 bits, or could be shorter.
+    /// Fails if the varint is unterminated, overflows 64 bits, or is not in its shortest encoding.
     #[inline]
     pub fn varint(&mut self) -> Result<u64, DecodeError> {
-        // Most varints on disk are lengths and small differences: one byte.
+        // Most varints on disk are lengths and small deltas that fit in one byte.
         if let Some((&first, tail)) = self.rest.split_first()
             && first < 0x80
         {
             self.rest = tail;
             return Ok(u64::from(first));
         }
-        // Up to eight bytes are taken at once: the top bits say where the varint ends, and its groups of
-        // seven bits are moved together in three steps, by pairs, pairs of pairs, and halves.
+        // Decode up to eight bytes at once. The top bits locate the end of the varint, and its 7-bit groups are packed
+        // in three steps: pairs, quads, then halves.
         if let Some(chunk) = self.rest.first_chunk::<8>() {
             let word = u64::from_le_bytes(*chunk);
             let ends = !word & 0x8080_8080_8080_8080;
             let last = ends & ends.wrapping_neg();
             let len = usize::try_from(last.trailing_zeros() / 8 + 1).unwrap_or(usize::MAX);
-            // All bits up to the one that ends the varint; none if it goes on.
+            // The payload bits below the terminating bit. Unused if the varint is longer than eight bytes.
             let groups = word & last.wrapping_sub(1) & 0x7F7F_7F7F_7F7F_7F7F;
             if last != 0
                 && groups >> (last.trailing_zeros() - 7) != 0
@@ -212,7 +210,7 @@ impl<'a> Reader<'a> {
         self.varint_by_bytes()
     }
 
-    /// A varint at the end of the bytes, of nine or ten bytes, or one to refuse.
+    /// The slow path, for varints that are near the end of the input, nine or ten bytes long, or invalid.
     #[cold]
     fn varint_by_bytes(&mut self) -> Result<u64, DecodeError> {
         let start = self.position() as u64;
@@ -240,10 +238,10 @@ impl<'a> Reader<'a> {
         Err(fail("varint exceeds ten bytes"))
     }
 
-    /// A varint that must fit a length in memory and not exceed what is left.
+    /// Reads a varint length that must not exceed the remaining input.
     ///
     /// # Errors
-    /// As [`Reader::varint`], and if it is more than what is left.
+    /// Fails like [`Reader::varint`], or if the length exceeds the remaining input.
     #[inline]
     pub fn length(&mut self) -> Result<usize, DecodeError> {
         let at = self.clone();
@@ -254,25 +252,24 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A length as varint, then that many bytes.
+    /// Reads a varint length followed by that many bytes.
     ///
     /// # Errors
-    /// As [`Reader::length`].
+    /// Fails like [`Reader::length`].
     pub fn length_prefixed(&mut self) -> Result<&'a [u8], DecodeError> {
         let len = self.length()?;
         self.bytes(len)
     }
 
-    /// Says that nothing may be left.
+    /// Checks that all input has been consumed.
     ///
     /// # Errors
-    /// If something is.
+    /// Fails if there are trailing bytes.
     pub fn finish(self) -> Result<(), DecodeError> {
         if self.rest.is_empty() { Ok(()) } else { Err(self.error("trailing bytes")) }
     }
 
-    /// As [`Reader::finish`], of bytes that have the right checksum: more of them than are known are fields that a
-    /// newer build has added.
+    /// Like [`Reader::finish`], for input with a valid checksum: trailing bytes are fields added by a newer build.
     pub(crate) fn finish_known(self) -> Result<(), Unreadable> {
         self.finish().map_err(Unreadable::newer)
     }

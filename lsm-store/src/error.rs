@@ -1,7 +1,7 @@
-//! Everything that can go wrong in this crate, as one enum.
+//! The error type of this crate.
 //!
-//! Rules: an error says what was wrong, where (file and offset) and what to do; a failed read never
-//! looks like absence; a torn tail is not an error and therefore not here.
+//! An error states the problem, its location (file and offset) and the remedy. A failed read is never reported as a
+//! missing key. A torn tail is not an error, so it has no variant.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -10,35 +10,35 @@ use thiserror::Error;
 
 use crate::coding::{DecodeError, Unreadable};
 
-/// The result of this crate's calls.
+/// The result type of this crate.
 pub type Result<T> = std::result::Result<T, Error>;
 
-/// What can go wrong.
+/// An error returned by a store or journal.
 #[derive(Debug, Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The operating system refused.
+    /// An I/O operation failed.
     #[error("cannot {op} {}: {source}", path.display())]
     Io {
-        /// What was tried, as a verb: "read", "write", "sync", "create", …
+        /// The operation, as a verb: "read", "write", "sync", "create", …
         op: &'static str,
         /// The file or directory.
         path: PathBuf,
-        /// What the operating system said.
+        /// The underlying error.
         #[source]
         source: io::Error,
     },
-    /// Bytes on disk are not what was written there. The data is not used; nothing was changed.
+    /// Data on disk is corrupt. It was not used, and nothing was changed.
     #[error("{} is damaged at byte {offset}: {detail}", file.display())]
     Corruption {
         /// The damaged file.
         file: PathBuf,
-        /// Where in the file the damage was noticed.
+        /// The offset at which the corruption was detected.
         offset: u64,
-        /// What was expected and what was found.
+        /// A description of the mismatch.
         detail: String,
     },
-    /// An earlier write or sync failed, so what is on disk is unknown until the store is opened again.
+    /// An earlier write or sync failed, so the state on disk is unknown until the store is reopened.
     #[error(
         "the store stopped accepting writes after a failure ({reason}); close it and open it again"
     )]
@@ -46,7 +46,7 @@ pub enum Error {
         /// The first failure.
         reason: String,
     },
-    /// The file was written by a newer version of this crate. Nothing was changed: use that version.
+    /// The file was written by a newer version of this crate, which must be used to open it. Nothing was changed.
     #[error(
         "{} has format version {found}, this build reads up to version {supported}: open it with the newer version that wrote it",
         file.display()
@@ -56,11 +56,11 @@ pub enum Error {
         file: PathBuf,
         /// The version in its header.
         found: u32,
-        /// The newest version understood here.
+        /// The newest version that this build supports.
         supported: u32,
     },
-    /// The bytes are what was written, which their checksum proves, but this version of the crate does not know what
-    /// they stand for: a newer one wrote them. Nothing was changed: use that version.
+    /// The data has a valid checksum but uses a feature of a newer version of this crate, which must be used to open
+    /// it. Nothing was changed.
     #[error(
         "{} has {what} at byte {offset}, unknown to this build: open it with the newer version that wrote it",
         file.display()
@@ -68,9 +68,9 @@ pub enum Error {
     UnknownFeature {
         /// The file.
         file: PathBuf,
-        /// Where in the file it was met.
+        /// The offset of the unknown feature.
         offset: u64,
-        /// What is not known.
+        /// A description of the unknown feature.
         what: String,
     },
     /// Another store has this directory open.
@@ -79,81 +79,80 @@ pub enum Error {
         /// The lock file.
         path: PathBuf,
     },
-    /// The directory belongs to another store than the one asked for.
+    /// The directory belongs to a different store.
     #[error("{} belongs to store {found:032x}, not to {expected:032x}", file.display())]
     WrongStore {
-        /// The file that says so.
+        /// The file with the mismatching store id.
         file: PathBuf,
-        /// The store asked for.
+        /// The expected store id.
         expected: u128,
-        /// The store in the file.
+        /// The store id in the file.
         found: u128,
     },
-    /// The history asked for has been given up.
+    /// The requested history has been compacted.
     #[error(
         "sequence number {asked} is below the retention floor {floor}: that history was compacted"
     )]
     Compacted {
-        /// The sequence number asked for.
+        /// The requested sequence number.
         asked: u64,
-        /// The oldest one that can be read.
+        /// The oldest readable sequence number.
         floor: u64,
     },
-    /// The sequence number asked for does not exist yet.
+    /// The requested sequence number does not exist yet.
     #[error("sequence number {asked} is above the newest visible one, {visible}")]
     FutureSequence {
-        /// The sequence number asked for.
+        /// The requested sequence number.
         asked: u64,
-        /// The newest one that can be read.
+        /// The newest readable sequence number.
         visible: u64,
     },
-    /// Something is larger than its limit.
+    /// A size limit was exceeded.
     #[error("{what} of {size} bytes exceeds the limit of {limit} bytes")]
     TooLarge {
-        /// What is too large: "key", "value", "batch", "record", …
+        /// The kind of item: "key", "value", "batch", "record", …
         what: &'static str,
         /// Its size in bytes.
         size: u64,
         /// The limit in bytes.
         limit: u64,
     },
-    /// The write or run was applied before: its number is not above the last one. Nothing was changed;
-    /// a caller that replays its log skips it.
+    /// The write or run has already been applied: its number is not above the last applied one. Nothing was changed, so
+    /// a caller that is replaying its log can skip it.
     #[error("{what} {asked} was already applied: the last one is {last}")]
     AlreadyApplied {
-        /// What carries the number: "position", "sequence number".
+        /// The kind of number: "position" or "sequence number".
         what: &'static str,
         /// The number given.
         asked: u64,
         /// The last number applied.
         last: u64,
     },
-    /// Background work did not catch up in time; nothing was changed, so the call may be repeated.
+    /// Background work did not catch up in time. Nothing was changed, so the call can be retried.
     #[error(
         "gave up after waiting {waited_ms} ms for background work: {frozen} memtables are not flushed, level 0 is {l0_runs} deep{last}"
     )]
     Stalled {
-        /// How long the call waited, in milliseconds.
+        /// The time spent waiting, in milliseconds.
         waited_ms: u64,
-        /// Frozen memtable sets that wait for their flush.
+        /// The number of frozen memtable sets waiting to be flushed.
         frozen: usize,
-        /// How many tables of level 0 overlap at one key, at the most.
+        /// The maximum number of level 0 tables that overlap at one key.
         l0_runs: usize,
-        /// The last failure of a background job, as "; last failure: …", or nothing.
+        /// The last failure of a background job, formatted as "; last failure: …", or an empty string.
         last: String,
     },
-    /// The device is nearly full. Nothing was changed; the call may be repeated, and succeeds once there is
-    /// room again.
+    /// The device is nearly full. Nothing was changed, and a retry succeeds once space has been freed.
     #[error(
         "not enough disk space for writes: {free} bytes free, {needed} needed; free some space and retry"
     )]
     NoSpace {
         /// Free space, in bytes.
         free: u64,
-        /// How much must be free for writes to be accepted, in bytes.
+        /// The free space required to accept writes, in bytes.
         needed: u64,
     },
-    /// The caller asked for something that makes no sense; nothing was changed.
+    /// An argument is invalid. Nothing was changed.
     #[error("{0}")]
     InvalidArgument(String),
     /// The store was closed.
@@ -162,41 +161,41 @@ pub enum Error {
 }
 
 impl Error {
-    /// Whether a call that takes room was refused because the disk, or what may be used of it, is full. A sync
-    /// that fails is never only that.
+    /// Returns whether a create or write failed because the disk is full or a quota is exceeded. A failed sync never
+    /// qualifies, because it may also have lost data.
     pub fn is_full_disk(&self) -> bool {
         use io::ErrorKind::{QuotaExceeded, StorageFull};
         let Self::Io { op, source, .. } = self else { return false };
         matches!(*op, "create" | "write") && matches!(source.kind(), StorageFull | QuotaExceeded)
     }
 
-    /// Whether what cannot be read was written by a newer version of this crate, and so is not damaged: it must
-    /// neither be given up nor written over.
+    /// Returns whether the data was written by a newer version of this crate. Such data is not corrupt and must not be
+    /// discarded or overwritten.
     pub fn is_newer(&self) -> bool {
         matches!(self, Self::UnknownVersion { .. } | Self::UnknownFeature { .. })
     }
 
-    /// An I/O error with its operation and path.
+    /// Creates an I/O error with its operation and path.
     pub fn io(op: &'static str, path: &Path, source: io::Error) -> Self {
         Self::Io { op, path: path.to_path_buf(), source }
     }
 
-    /// Damage in a file.
+    /// Creates a corruption error.
     pub fn corruption(file: &Path, offset: u64, detail: impl Into<String>) -> Self {
         Self::Corruption { file: file.to_path_buf(), offset, detail: detail.into() }
     }
 
-    /// Damage found while decoding bytes that begin at `base` in `file`.
+    /// Creates a corruption error from a failure to decode bytes that start at `base` in `file`.
     pub fn decode(file: &Path, base: u64, source: DecodeError) -> Self {
         Self::corruption(file, base.saturating_add(source.offset), source.what)
     }
 
-    /// Something in a file that a newer build wrote.
+    /// Creates an error for a feature that only a newer build supports.
     pub fn unknown_feature(file: &Path, offset: u64, what: impl Into<String>) -> Self {
         Self::UnknownFeature { file: file.to_path_buf(), offset, what: what.into() }
     }
 
-    /// What a right checksum says of bytes that do not decode, and begin at `base` in `file`.
+    /// Converts a failure to decode checksummed bytes that start at `base` in `file`.
     pub(crate) fn unreadable(file: &Path, base: u64, source: Unreadable) -> Self {
         let Unreadable { error, is_newer } = source;
         if is_newer {
@@ -205,7 +204,7 @@ impl Error {
         Self::decode(file, base, error)
     }
 
-    /// The refusal that follows `first` for as long as the store stays open.
+    /// Creates the error that is returned after the failure `first` until the store is reopened.
     pub fn poisoned(first: &Self) -> Self {
         Self::Poisoned { reason: first.to_string() }
     }
@@ -213,7 +212,6 @@ impl Error {
 
 /// Adds operation and path to an [`io::Result`].
 pub(crate) trait IoContext<T> {
-    /// Names the operation and the path.
     fn context(self, op: &'static str, path: &Path) -> Result<T>;
 }
 

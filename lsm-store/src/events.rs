@@ -1,7 +1,7 @@
-//! What a store reports as it happens: flushes, compactions, waits, damage, new logs and manifests, copies.
+//! Event notifications: flushes, compactions, write stalls, corruption, log and manifest rollover, and checkpoints.
 //!
-//! Events are for logs and alarms; what can be counted is in [`Metrics`](crate::Metrics). They never
-//! contain keys or values. This crate logs nothing by itself.
+//! Events are meant for logging and alerting; counters are in [`Metrics`](crate::Metrics). Events never contain keys or
+//! values. This crate does no logging of its own.
 
 use std::fmt::Debug;
 use std::path::PathBuf;
@@ -11,35 +11,34 @@ use std::time::Duration;
 use crate::store::Replaced;
 use crate::types::PartitionId;
 
-/// Takes the events of a store.
+/// A receiver of store events.
 ///
-/// Called on the thread where it happened, without any lock of the store held, and before the work goes on: be brief,
-/// and pass long work to another thread. The store may be used from within.
+/// The listener is called synchronously on the thread that caused the event, with no lock of the store held. It should
+/// return quickly and hand long work to another thread. It may call back into the store.
 pub trait Listener: Debug + Send + Sync {
-    /// Something happened.
+    /// Handles an event.
     fn on_event(&self, event: &Event);
 }
 
-/// What makes a write wait, or be refused.
+/// The reason why a write is delayed, stopped or rejected.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum StallCause {
-    /// Too many frozen memtables wait for their flush.
+    /// Too many frozen memtables are waiting to be flushed.
     Memtables,
-    /// Too many sorted runs are in level 0.
+    /// Level 0 has too many sorted runs.
     Level0,
-    /// Compactions have too much to write until nothing is due. It only delays.
+    /// The compaction backlog is too large. This delays writes but never stops them.
     Debt,
-    /// Too little space is free. Nothing waits for it: writes are refused when it is short.
+    /// Free space is low. Writes are rejected instead of waiting.
     Space,
 }
 
-/// Something that happened in a store. Durations are `None` with [`Executor::Inline`](crate::Executor::Inline),
-/// which has no clock.
+/// An event in a store. Durations are `None` with [`Executor::Inline`](crate::Executor::Inline), which has no clock.
 #[derive(Clone, PartialEq, Debug)]
 #[non_exhaustive]
 pub enum Event {
-    /// Memtables are in tables now, and the durable position has moved.
+    /// Memtables were written to tables, and the durable position advanced.
     Flushed {
         /// Index of the new durable position.
         position: u64,
@@ -49,16 +48,16 @@ pub enum Event {
         tables: usize,
         /// Their size in bytes.
         bytes: u64,
-        /// How long it took.
+        /// The duration of the flush.
         took: Option<Duration>,
     },
-    /// Tables were merged, or moved as they are.
+    /// Tables were merged, or moved without a rewrite.
     Compacted {
-        /// Whose tables.
+        /// The partition of the tables.
         partition: PartitionId,
-        /// Level they came from.
+        /// The input level.
         from: usize,
-        /// Level they are in now.
+        /// The output level.
         to: usize,
         /// Tables read, or moved.
         tables_in: usize,
@@ -68,111 +67,110 @@ pub enum Event {
         tables_out: usize,
         /// Their size in bytes.
         bytes_out: u64,
-        /// How long it took.
+        /// The duration of the compaction.
         took: Option<Duration>,
     },
-    /// A background job failed and left nothing behind; it is tried again.
+    /// A background job failed. It left no files behind and will be retried.
     JobFailed {
-        /// What it was to do: "flush", "compaction", "scrub".
+        /// The kind of job: "flush", "compaction" or "scrub".
         job: &'static str,
-        /// What went wrong, with file and operation.
+        /// The error message, including file and operation.
         error: String,
     },
-    /// Background work is behind, and writes are delayed from now on. See [`Store::pressure`](crate::Store::pressure).
+    /// Background work has fallen behind, so writes are now delayed. See [`Store::pressure`](crate::Store::pressure).
     DelaysBegan {
-        /// What is behind.
+        /// The cause of the delays.
         cause: StallCause,
     },
-    /// Nothing is behind any more.
+    /// Background work has caught up, and writes are no longer delayed.
     DelaysEnded {
-        /// How many delays there were.
+        /// The number of delays.
         delays: u64,
-        /// How long they took together.
+        /// Their total duration.
         waited: Duration,
     },
-    /// A write was stopped until background work had caught up, or until it gave up.
+    /// A write was blocked until background work caught up or the write timed out.
     Stalled {
-        /// What it waited for.
+        /// The cause of the stall.
         cause: StallCause,
-        /// How long.
+        /// The duration of the stall.
         waited: Option<Duration>,
     },
-    /// Bytes on disk are not what was written there. What they hold cannot be read until it is repaired;
-    /// everything else can.
+    /// Corruption was detected. The affected data is unreadable until it is repaired; other data remains readable.
     Damaged {
         /// The damaged file.
         file: PathBuf,
-        /// Where in the file it was noticed.
+        /// The offset at which the corruption was detected.
         offset: u64,
-        /// What was expected and what was found.
+        /// A description of the mismatch.
         detail: String,
     },
-    /// The store accepts no more writes until it is opened again.
+    /// The store rejects all writes until it is reopened.
     Poisoned {
         /// The first failure.
         reason: String,
     },
-    /// Space on the disk went below the reserve: writes are refused, reads go on.
+    /// Free space fell below the reserve. Writes are rejected; reads continue.
     SpaceLow {
         /// Bytes free.
         free: u64,
         /// Bytes needed before writes are accepted again.
         needed: u64,
     },
-    /// There is space again, writes are accepted.
+    /// Enough space is free again, and writes are accepted.
     SpaceBack {
         /// Bytes free.
         free: u64,
     },
-    /// The store's own log goes on in a new segment, and what was written to it is visible.
+    /// The write-ahead log rolled over to a new segment, and the writes to that segment are visible.
     LogRolled {
         /// Number of the new segment.
         segment: u64,
     },
-    /// A new manifest with the whole state is in force: at the open of a store whose last manifest is not certain to
-    /// stay, and when the edits of the one in force outweigh what they lead to.
+    /// A new manifest with the full state became current. This happens on open if the previous manifest may not be
+    /// durable, and when the accumulated edits outgrow the state that they describe.
     ManifestRolled {
         /// Number of the new file.
         file: u64,
     },
-    /// A range of keys is what another copy has of it, see
+    /// A key range was replaced with data from another replica. See
     /// [`Store::excise_and_ingest`](crate::Store::excise_and_ingest).
     RangeReplaced {
-        /// Whose range.
+        /// The partition of the range.
         partition: PartitionId,
-        /// What was done.
+        /// A summary of the replacement.
         replaced: Replaced,
-        /// How long it took, with the wait for jobs under way.
+        /// The duration, including the wait for running jobs.
         took: Option<Duration>,
     },
-    /// A checkpoint is complete and on disk.
+    /// A checkpoint is complete and durable.
     CheckpointMade {
         /// Its directory.
         dir: PathBuf,
-        /// Index of the position that it holds everything up to.
+        /// Index of the last position that the checkpoint includes.
         position: u64,
-        /// Its tables.
+        /// The number of tables.
         tables: usize,
-        /// Their size in bytes: what it may cost in space once the store has replaced them.
+        /// Their size in bytes: the space that the checkpoint can retain once the store has replaced them.
         bytes: u64,
-        /// How long it took.
+        /// The time taken to create the checkpoint.
         took: Option<Duration>,
     },
-    /// The copy of another store is in force, in the place of what was there.
+    /// The contents of the store were replaced with a snapshot of another store.
     Adopted {
-        /// Index of the position that it holds everything up to.
+        /// Index of the last position that the snapshot includes.
         position: u64,
-        /// Its tables.
+        /// The number of tables.
         tables: usize,
     },
 }
 
-/// Where events go: nowhere, or to a [`Listener`]. Two are equal if they are the same listener.
+/// An optional [`Listener`]. Two sinks are equal if both are empty or share the same listener.
 #[derive(Clone, Debug, Default)]
 pub struct EventSink(Option<Arc<dyn Listener>>);
 
 impl EventSink {
-    /// To this listener.
+    /// Creates a sink that delivers events to `listener`.
     #[must_use]
     pub fn new(listener: Arc<dyn Listener>) -> Self {
         Self(Some(listener))

@@ -1,18 +1,18 @@
-//! The versions of the formats on disk: which there are, and which one a store writes.
+//! On-disk format versions, and the rules for which version a store writes.
 //!
-//! One number counts for all formats of this crate. It stands in the header of every manifest, log segment and
-//! description of a copy, and in the footer of every table, at a place that is the same in all versions.
+//! One version number covers all formats of this crate. It is stored in the header of every manifest, log segment and
+//! snapshot description, and in the footer of every table, at an offset that is the same in all versions.
 //!
-//! 1. Nothing is ever added within a version: its number rises. So a build that does not know something is stopped by
-//!    the number, before it has looked at anything else.
-//! 2. A build reads all versions that it knows, side by side, and writes the one that is in force. A new store begins
-//!    with the oldest; only its owner raises it ([`Store::set_formats`](crate::Store::set_formats)), so that a program
-//!    can be downgraded until then. Existing files change when they are rewritten.
-//! 3. The manifest is raised first: nothing in a store's directory is above it.
-//! 4. A right checksum proves that bytes are what was written. What is unknown then is a newer build's
-//!    ([`Error::is_newer`]) and no damage; where no checksum speaks for the bytes, it is damage.
+//! 1. Every format change increments the version. An older build therefore stops at the version number, before it
+//!    parses anything else.
+//! 2. A build reads any mix of the versions that it knows, and writes the store's active version. A new store starts at
+//!    the oldest version, and only its owner raises it ([`Store::set_formats`](crate::Store::set_formats)), so the
+//!    program can be downgraded until then. Existing files are upgraded when they are rewritten.
+//! 3. The manifest is upgraded first: no file in a store's directory has a higher version.
+//! 4. A valid checksum proves that the bytes are as written. Unknown content under a valid checksum comes from a newer
+//!    build ([`Error::is_newer`]); without one, it is corruption.
 //!
-//! Not part of the interface as long as there is one version only.
+//! This module is not part of the public API while there is only one version.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -26,31 +26,31 @@ use crate::store::{Description, read_whole};
 use crate::vfs::Vfs;
 use crate::wal;
 
-/// A version of the formats on disk.
+/// An on-disk format version.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Formats(u32);
 
 impl Formats {
-    /// The oldest that this build reads, and what a new store begins with.
+    /// The oldest version that this build reads, and the initial version of a new store.
     pub const OLDEST: Self = Self(1);
 
-    /// The newest that there is.
+    /// The newest version.
     pub const NEWEST: Self = Self(1);
 
-    /// Above all that there are, and the same as the newest but for its number: no program writes it. Tests raise
-    /// stores to it, so that raising works before there is a second version.
+    /// A test-only version above all real ones, identical to the newest except for its number. It exercises upgrades
+    /// before a second version exists.
     pub const PRETENDED: Self = Self(u32::MAX);
 
-    /// The number, as it is on disk.
+    /// Returns the version number as stored on disk.
     #[must_use]
     pub const fn number(self) -> u32 {
         self.0
     }
 
-    /// The version that a file says it has, under a checksum that is right.
+    /// Validates a version number whose checksum has been verified.
     ///
     /// # Errors
-    /// `UnknownVersion`.
+    /// `UnknownVersion` if this build does not support it.
     pub(crate) fn read(file: &Path, number: u32) -> Result<Self> {
         let found = Self(number);
         if (Self::OLDEST..=Self::NEWEST).contains(&found) || found == Self::PRETENDED {
@@ -61,8 +61,8 @@ impl Formats {
     }
 }
 
-/// The newest version of any file of the store, copy or log in `dir`; damaged files do not count. Call it before
-/// damaged files are given up or replaced: they may have been written by a newer build.
+/// Returns the newest version among the files of the store, snapshot or log in `dir`, ignoring damaged files. Call this
+/// before discarding or replacing damaged files, because a newer build may have written them.
 ///
 /// # Errors
 /// `UnknownVersion` if a newer build wrote any of the files; `Io` if a directory cannot be listed.
@@ -84,7 +84,7 @@ pub fn newest_in(vfs: &dyn Vfs, dir: &Path) -> Result<Formats> {
     Ok(newest)
 }
 
-/// The version of a file; `None` if it is not a versioned file of this crate.
+/// Returns the version of a file, or `None` if it is not a versioned file of this crate.
 fn version_of(vfs: &dyn Vfs, path: &Path) -> Result<Option<Formats>> {
     let name = path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
     Ok(if parse_manifest(path).is_some() {

@@ -1,10 +1,11 @@
-//! Distributions: how long something took, or how much it was, each time it happened.
+//! Histograms of durations and sizes.
 //!
-//! A [`Recorder`] takes values from any thread; a [`Distribution`] summarises them. Recorders are for what happens some
-//! thousand times a second at most: a flush, a sync, a wait. What every read does is counted in `sharded_counters`.
+//! A [`Recorder`] accepts values from any thread, and a [`Distribution`] summarises them. Recorders suit events that
+//! occur at most a few thousand times per second, such as flushes, syncs and stalls. Per-read counts belong in
+//! `sharded_counters`.
 //!
-//! 1. Count, sum and maximum are exact; percentiles are at most 1 % too high, and never above the maximum.
-//! 2. A recorder that was never used costs no memory for buckets.
+//! 1. Count, sum and maximum are exact. Percentiles are at most 1 % too high, and never above the maximum.
+//! 2. An unused recorder allocates no buckets.
 
 use std::fmt;
 use std::time::Duration;
@@ -12,31 +13,32 @@ use std::time::Duration;
 use hdrhistogram::Histogram;
 use parking_lot::Mutex;
 
-/// Percentiles end here: 71 minutes in microseconds. With two digits the buckets take some 26 KiB.
+/// The upper limit for percentiles: 71 minutes in microseconds. With two significant digits, the buckets take about 26
+/// KiB.
 const LARGEST: u64 = 1 << 32;
 const SIGNIFICANT_DIGITS: u8 = 2;
 
-/// Values recorded since the store was opened. The unit is that of the field that has the distribution.
+/// A summary of the values recorded since the store was opened. The containing field determines the unit.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Distribution {
-    /// How many.
+    /// The number of values.
     pub count: u64,
-    /// Their sum.
+    /// The sum of the values.
     pub sum: u64,
-    /// Half of them are at or below this; percentiles are exact to two digits.
+    /// The median. Percentiles are accurate to two significant digits.
     pub p50: u64,
-    /// 99 % are at or below this.
+    /// The 99th percentile.
     pub p99: u64,
-    /// 99.9 % are at or below this.
+    /// The 99.9th percentile.
     pub p999: u64,
-    /// The largest.
+    /// The maximum.
     pub max: u64,
 }
 
 impl Distribution {
-    /// The mean, rounded down; 0 without values.
+    /// Returns the mean, rounded down, or 0 if there are no values.
     #[must_use]
     pub const fn mean(&self) -> u64 {
         match self.sum.checked_div(self.count) {
@@ -46,13 +48,13 @@ impl Distribution {
     }
 }
 
-/// See the module.
+/// A thread-safe histogram.
 #[derive(Default)]
 pub(crate) struct Recorder(Mutex<Recorded>);
 
 #[derive(Default)]
 struct Recorded {
-    /// Made by the first value.
+    /// Allocated when the first value is recorded.
     buckets: Option<Histogram<u64>>,
     count: u64,
     sum: u64,
@@ -66,7 +68,7 @@ impl Recorder {
         recorded.sum = recorded.sum.saturating_add(value);
         recorded.max = recorded.max.max(value);
         if recorded.buckets.is_none() {
-            // The library accepts these constants: a test would see that nothing is recorded.
+            // These constants are valid bounds; the tests would fail otherwise.
             recorded.buckets = Histogram::new_with_bounds(1, LARGEST, SIGNIFICANT_DIGITS).ok();
         }
         if let Some(buckets) = &mut recorded.buckets {
@@ -74,15 +76,15 @@ impl Recorder {
         }
     }
 
-    /// Records a duration in microseconds, if there was a clock to measure it.
+    /// Records a duration in microseconds. `None`, which means that there is no clock, is ignored.
     pub(crate) fn record_time(&self, time: Option<Duration>) {
         if let Some(time) = time {
             self.record(u64::try_from(time.as_micros()).unwrap_or(u64::MAX));
         }
     }
 
-    /// How many values there were up to each of `bounds`, and beyond the one before it; then how many beyond all of them.
-    /// Exact to two digits.
+    /// Returns the non-cumulative count for each inclusive upper bound, followed by the count above the last bound.
+    /// Accurate to two significant digits.
     pub(crate) fn counts(&self, bounds: &[u64]) -> Vec<u64> {
         let recorded = self.0.lock();
         let Some(buckets) = &recorded.buckets else { return vec![0; bounds.len() + 1] };

@@ -1,26 +1,26 @@
-//! Internal keys: user key, sequence number, kind, and their order.
+//! Internal keys (user key, sequence number, kind) and their ordering.
 //!
-//! Order: user key ascending by bytes, then sequence number **descending**, so that of one user key the
-//! newest version comes first and a search for `(key, s)` lands on the newest version at or below `s`.
-//! A pair `(user key, sequence number)` occurs once in a partition, so kinds never decide the order.
+//! Keys sort by user key ascending, then by sequence number **descending**. The newest version of a user key thus comes
+//! first, and a seek to `(key, s)` lands on the newest version at or below `s`. Each `(user key, sequence number)` pair
+//! is unique within a partition, so the kind never affects the order.
 //!
-//! An internal key stays structured; it is never encoded into one string of bytes and compared.
+//! Internal keys are compared field by field, never as encoded byte strings.
 
 use std::cmp::Ordering;
 
-/// Above every sequence number a write may carry: a search from here finds the newest version.
+/// Greater than any sequence number of a write. Seeking to it finds the newest version.
 pub(crate) const SEQUENCE_ABOVE_ALL: u64 = u64::MAX;
 
-/// Below every sequence number a write may carry: a search from here finds the next user key.
+/// Less than any sequence number of a write. Seeking to it finds the next user key.
 pub(crate) const SEQUENCE_BELOW_ALL: u64 = 0;
 
-/// What an entry says about its key. The numbers are on disk and never change.
+/// The kind of an entry. The discriminants are stored on disk and must not change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum Kind {
-    /// The key has a value from here on.
+    /// Sets the key's value.
     Value = 0,
-    /// The key is absent from here on.
+    /// A tombstone: deletes the key.
     Delete = 1,
 }
 
@@ -39,21 +39,21 @@ pub(crate) fn compare(a: (&[u8], u64), b: (&[u8], u64)) -> Ordering {
     a.0.cmp(b.0).then(b.1.cmp(&a.1))
 }
 
-/// An internal key that owns its user key: bounds of tables.
+/// An owned internal key, used for table bounds.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct InternalKey {
     pub(crate) user_key: Vec<u8>,
     pub(crate) sequence: u64,
 }
 
-/// The shortest user key `s` with `last <= s < next`: the separator between two blocks.
+/// Returns a short user key `s` with `last <= s < next`, to separate two blocks.
 ///
-/// `last < next` must hold. Without a shorter one it is `last` itself.
+/// Requires `last < next`. Falls back to `last` if it finds no shorter key.
 pub(crate) fn shortest_separator(last: &[u8], next: &[u8]) -> Vec<u8> {
     let common = last.iter().zip(next).take_while(|(a, b)| a == b).count();
     if let (Some(&a), Some(&b)) = (last.get(common), next.get(common)) {
-        // `last` and `next` differ at `common`, and a < b: a + 1 fits, and if it is still below b, it
-        // separates in common + 1 bytes.
+        // The keys differ at `common` and a < b, so a + 1 cannot overflow. If it is still below b, the first common + 1
+        // bytes are a separator.
         if a + 1 < b {
             let mut separator = last.get(..common).unwrap_or_default().to_vec();
             separator.push(a + 1);
@@ -63,7 +63,7 @@ pub(crate) fn shortest_separator(last: &[u8], next: &[u8]) -> Vec<u8> {
     last.to_vec()
 }
 
-/// The integer of the first 8 bytes, big-endian, zero-padded: orders like the bytes do, except for ties.
+/// Returns the first 8 bytes as a zero-padded big-endian integer, which sorts like the key except for ties.
 pub(crate) fn head(key: &[u8]) -> u64 {
     if let Some(first) = key.first_chunk::<8>() {
         return u64::from_be_bytes(*first);

@@ -1,4 +1,4 @@
-//! Parts of the engine for its own benchmarks. Not part of the interface: it may change at any time.
+//! Engine internals exposed for benchmarks. Not part of the public API; they may change at any time.
 
 use bytes::Bytes;
 
@@ -14,7 +14,7 @@ pub struct Memtable(MemSet);
 pub struct Scan(Stretch);
 
 impl Memtable {
-    /// An empty one.
+    /// Creates an empty memtable.
     pub fn new() -> Self {
         Self(MemSet::new(1))
     }
@@ -24,12 +24,12 @@ impl Memtable {
         self.0.apply(0, sequence, ops);
     }
 
-    /// The value of the newest version of `key` at or below `sequence`.
+    /// Returns the value of the newest version of `key` at or below `sequence`.
     pub fn get(&self, key: &[u8], sequence: u64) -> Option<Bytes> {
         self.0.table(0)?.get(key, sequence).map(|found| found.value)
     }
 
-    /// Copies up to `max` entries from `from` on; from where the last copy ended without it. Returns how many.
+    /// Copies up to `max` entries, starting at `from` or else after the previous copy. Returns the number copied.
     pub fn scan(&self, from: Option<&[u8]>, max: usize, out: &mut Scan) -> usize {
         let start = from.map_or(Start::AfterLast, |key| Start::Including(key, u64::MAX));
         if let Some(table) = self.0.table(0) {
@@ -38,12 +38,12 @@ impl Memtable {
         out.0.len()
     }
 
-    /// Ends writing.
+    /// Makes the memtable immutable.
     pub fn freeze(&self) {
         self.0.freeze(FreezePoint { position: Position::default(), sequences: vec![0] });
     }
 
-    /// Memory in use, in bytes.
+    /// Returns the memory in use, in bytes.
     pub fn bytes(&self) -> usize {
         self.0.bytes()
     }
@@ -56,7 +56,7 @@ impl Default for Memtable {
 }
 
 impl Scan {
-    /// Key and value of an entry.
+    /// Returns the key and value of an entry.
     pub fn entry(&self, at: usize) -> (&[u8], &[u8]) {
         (self.0.key(at), self.0.value(at))
     }

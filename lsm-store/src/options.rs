@@ -1,142 +1,145 @@
-//! The options of a store. Few, all in one struct; only what affects the format is in the manifest.
+//! Store configuration. Only the options that affect the format are recorded in the manifest.
 
 use std::time::Duration;
 
 use crate::events::EventSink;
 
-/// Levels below the memtables; level 0 holds flushed runs, the last one the bulk of the data.
+/// The number of levels. Level 0 holds flushed runs, and the last level holds most of the data.
 pub const LEVELS: usize = 7;
 
-/// Which versions of a key a partition keeps.
+/// The versions of each key that a partition retains.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Keep {
     /// Every version above the retention floor, and the newest one at or below it.
     All,
-    /// The newest version only; views in use still see what they were taken at.
+    /// Only the newest version. Open views still see the data as of their creation.
     NewestOnly,
 }
 
-/// One partition.
+/// The configuration of one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartitionOptions {
-    /// Name, at most 255 bytes; recorded at creation and checked at every later open.
+    /// The name, at most 255 bytes. Recorded at creation and checked on every open.
     pub name: String,
-    /// Which versions are kept; recorded at creation and checked at every later open.
+    /// The retention policy. Recorded at creation and checked on every open.
     pub keep: Keep,
 }
 
-/// Where durability comes from.
+/// The source of durability.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
-    /// The caller's replicated log is the write-ahead log: the engine has none. What is above
-    /// [`Store::durable_position`](crate::Store::durable_position) after a crash is applied again by the caller.
+    /// The caller's replicated log serves as the write-ahead log, and the engine keeps none. After a crash, the caller
+    /// reapplies everything above [`Store::durable_position`](crate::Store::durable_position).
     External,
-    /// The store writes its own log: [`Store::write`](crate::Store::write) instead of runs.
+    /// The store keeps its own write-ahead log. Use [`Store::write`](crate::Store::write) instead of runs.
     Wal,
 }
 
-/// Who does the background work (flushes and compactions).
+/// The executor for background work (flushes and compactions).
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Executor {
     /// One thread for flushes, [`Options::compaction_threads`] for compactions.
     Threads,
-    /// The caller's thread: a little of it at run boundaries, and all of it in [`Store::flush`](crate::Store::flush).
-    /// No threads, no clock, and table uids come from [`Options::uid_seed`], so that the same calls give the same
-    /// files.
+    /// The caller's thread, which does a little work at run boundaries and all pending work in
+    /// [`Store::flush`](crate::Store::flush). There are no threads and no clock, and table uids derive from
+    /// [`Options::uid_seed`], so the same calls produce the same files.
     Inline,
 }
 
-/// How the blocks of tables are compressed.
+/// The compression of table blocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Compression {
-    /// Not at all.
+    /// No compression.
     None,
-    /// LZ4 from level 2 down; levels 0 and 1 are short-lived and stay as they are.
+    /// LZ4 from level 2 down. Levels 0 and 1 are short-lived and stay uncompressed.
     Lz4,
 }
 
-/// The options of a store. [`Options::new`] has the defaults for a machine with 2 cores and 1–4 GiB.
+/// The options of a store. [`Options::new`] returns defaults for a machine with 2 cores and 1–4 GiB of memory.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Options {
-    /// The partitions, in the order of their ids. A store keeps the partitions it was created with.
+    /// The partitions, in id order. They are fixed when the store is created.
     pub partitions: Vec<PartitionOptions>,
-    /// Where durability comes from.
+    /// The source of durability.
     pub mode: Mode,
     /// With [`Mode::Wal`]: size of the log's segments in bytes, at least 4096.
     pub wal_segment_bytes: u64,
-    /// With [`Mode::Wal`]: size of the log in bytes above which memtables are frozen even if they are not
-    /// full, so that the log can be cut. It may grow beyond this while a flush is under way.
+    /// With [`Mode::Wal`]: the log size in bytes above which memtables are frozen even if they are not full, so that
+    /// the log can be truncated. The log may exceed this size during a flush.
     pub wal_max_bytes: u64,
-    /// Names the store; recorded at creation and checked at every later open. Random is best.
+    /// The store's identity, preferably random. Recorded at creation and checked on every open.
     pub store_id: u128,
-    /// Seed of table uids, mixed with store id and file number. All there is with [`Executor::Inline`], so
-    /// that the same calls give the same files; with [`Executor::Threads`] entropy is added.
+    /// The seed for table uids, mixed with the store id and file number. [`Executor::Threads`] adds entropy;
+    /// [`Executor::Inline`] does not, so that the same calls produce the same files.
     pub uid_seed: u64,
-    /// The active memtables of all partitions are frozen at the next run boundary above this size.
+    /// The combined size of all active memtables above which they are frozen at the next run boundary.
     pub memtable_bytes: usize,
-    /// Frozen memtable sets that may wait for their flush before [`Store::begin_run`](crate::Store::begin_run) waits.
+    /// The number of frozen memtable sets that may await a flush before [`Store::begin_run`](crate::Store::begin_run)
+    /// blocks.
     pub frozen_max: usize,
-    /// Raw size at which a data block is cut.
+    /// The target size of a data block before compression.
     pub block_bytes: usize,
-    /// Entries between two restart points of a block.
+    /// The number of entries between restart points in a block.
     pub restart_interval: usize,
-    /// Raw size at which an index partition is cut (at the next change of the user key).
+    /// The target size of an index partition before compression. A partition ends only between user keys.
     pub index_partition_bytes: usize,
-    /// Bits of filter per key.
+    /// Filter bits per key.
     pub filter_bits_per_key: usize,
-    /// How tables are compressed.
+    /// The compression of table blocks.
     pub compression: Compression,
-    /// Bytes of blocks, index and filter partitions kept in memory; 0 keeps none. Up to half of it goes to
-    /// index and filter partitions that open tables hold for themselves.
+    /// The memory budget in bytes for data blocks, index partitions and filter partitions; 0 disables caching. Open
+    /// tables may pin index and filter partitions in up to half of it.
     pub cache_bytes: usize,
-    /// Size at which a table is cut (at the next change of the user key).
+    /// The target size of a table. A table ends only between user keys.
     pub table_bytes: u64,
-    /// How many files of tables are kept open at most, at least 1; further ones are opened when they are read. Each
-    /// reader may have one more, each job that writes tables, and the logs have a few.
+    /// The maximum number of table files kept open, at least 1. Other tables are opened on demand. Each reader and each
+    /// job that writes tables may hold one more file, and the logs hold a few.
     pub max_open_files: usize,
-    /// With [`Executor::Threads`]: compactions that run at the same time, at least 1.
+    /// With [`Executor::Threads`]: the maximum number of concurrent compactions, at least 1.
     pub compaction_threads: usize,
-    /// How many runs of level 0 (one per flush) that overlap at one key start a compaction. Up to eight whose entries have
-    /// 4 KiB and more on average do not count, as for `l0_stop`.
+    /// The number of level 0 runs (one per flush) overlapping at one key that triggers a compaction. Up to eight runs
+    /// whose entries average 4 KiB or more are not counted, here or for `l0_stop`.
     pub l0_trigger: usize,
-    /// How many at which [`Store::begin_run`](crate::Store::begin_run) waits for compaction.
+    /// The number of overlapping level 0 runs at which [`Store::begin_run`](crate::Store::begin_run) blocks.
     pub l0_stop: usize,
-    /// How much larger each level is than the one above.
+    /// The size ratio between adjacent levels.
     pub level_ratio: u64,
-    /// Smallest target size of the first level below level 0.
+    /// The minimum target size of the first level below level 0.
     pub base_level_bytes: u64,
-    /// Free space that is kept: below it merges that need more than what is above half of it are refused, below
-    /// half of it writes fail with [`Error::NoSpace`](crate::Error::NoSpace) before anything is touched. Writes
-    /// go on by themselves when there is room again. `None`: twice `memtable_bytes` and 64 MiB; 0: no reserve.
+    /// The free space to keep in reserve. Below it, a compaction is refused if it would leave less than half of the
+    /// reserve. Below half of it, writes fail with [`Error::NoSpace`](crate::Error::NoSpace) without changing anything;
+    /// they are accepted again once space is freed. `None` means twice `memtable_bytes` plus 64 MiB, and 0 disables the
+    /// reserve.
     pub space_reserve_bytes: Option<u64>,
-    /// Whether a damaged or missing table refuses the open, with the error that says which. Otherwise reads of
-    /// what it holds are errors, everything else is served, and [`Store::damage`](crate::Store::damage) tells.
+    /// If set, opening fails with an error that names any damaged or missing table. Otherwise only reads of that table
+    /// fail, and [`Store::damage`](crate::Store::damage) reports it.
     pub refuse_damaged: bool,
-    /// Index of a position that the store has certainly reached, as far as the caller knows: where its log begins, for
-    /// example. A store that is behind refuses to open: its manifest is cut off or an old copy, or it is another store.
-    /// Nothing in the store itself could tell.
+    /// Index of a position that the caller knows the store has reached, such as the start of the caller's log. Opening
+    /// fails if the store is behind it, which means that the manifest is truncated, stale, or from another store. The
+    /// store cannot detect this on its own.
     pub expect_position_at_least: u64,
-    /// With [`Executor::Threads`], bytes of tables read per second in search of damage; 0: none.
+    /// With [`Executor::Threads`]: the rate at which tables are scrubbed for corruption, in bytes per second; 0
+    /// disables scrubbing.
     pub scrub_bytes_per_second: u64,
-    /// With [`Executor::Threads`], bytes per second that all compactions together read and write, so that they leave
-    /// some of the disk to others; 0: as fast as it goes. It gives way as writers would have to wait for compactions.
-    /// [`Store::set_compaction_rate`](crate::Store::set_compaction_rate) changes it while the store is open.
+    /// With [`Executor::Threads`]: the combined read and write rate of all compactions in bytes per second, to leave
+    /// disk bandwidth for others; 0 means unlimited. The limit is relaxed as writers get close to stalling.
+    /// [`Store::set_compaction_rate`](crate::Store::set_compaction_rate) changes it at run time.
     pub compaction_rate: u64,
-    /// With [`Executor::Threads`], bytes per second of replaced files that are removed; 0: as fast as it goes, and so
-    /// while space is short. What is left is removed when the store is closed.
+    /// With [`Executor::Threads`]: the rate at which obsolete files are deleted, in bytes per second; 0 means
+    /// unlimited. The limit is ignored while space is low, and any remaining files are deleted on close.
     pub deletion_rate: u64,
-    /// With [`Mode::Wal`] and [`Executor::Threads`]: memtables are flushed when nothing was written for this long, or
-    /// up to twice as long, so that a restart has little to replay. Zero: never.
+    /// With [`Mode::Wal`] and [`Executor::Threads`]: memtables are flushed after one to two such periods without a
+    /// write, so that a restart has little to replay. Zero disables idle flushes.
     pub idle_flush: Duration,
-    /// Longest wait of [`Store::begin_run`](crate::Store::begin_run) for background work before it gives up with
-    /// [`Error::Stalled`](crate::Error::Stalled).
+    /// The maximum time that [`Store::begin_run`](crate::Store::begin_run) waits for background work before it fails
+    /// with [`Error::Stalled`](crate::Error::Stalled).
     pub stall_max: Duration,
-    /// Where events are sent.
+    /// The receiver of events.
     pub events: EventSink,
 }
 
 impl Options {
-    /// The defaults, for a store of this id with these partitions.
+    /// Returns the default options for a store with the given id and partitions.
     #[must_use]
     pub fn new(store_id: u128, partitions: Vec<PartitionOptions>) -> Self {
         const MIB: usize = 1024 * 1024;
@@ -174,12 +177,12 @@ impl Options {
         }
     }
 
-    /// The default reserve of free space: room to flush what is in memory.
+    /// Returns the default free-space reserve, which is enough to flush the memtables.
     pub(crate) const fn default_reserve(&self) -> u64 {
         (self.memtable_bytes as u64).saturating_mul(2).saturating_add(64 << 20)
     }
 
-    /// What is wrong with the options, if anything.
+    /// Validates the options and describes the first problem, if any.
     pub(crate) fn problem(&self) -> Option<String> {
         if self.partitions.is_empty() || self.partitions.len() > crate::types::MAX_PARTITIONS {
             return Some(format!(

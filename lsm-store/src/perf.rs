@@ -1,4 +1,4 @@
-//! What one call did: counters of the calling thread, to find out why a call was slow.
+//! Per-thread performance counters, for finding out why a call was slow.
 //!
 //! ```
 //! # use std::sync::Arc;
@@ -11,24 +11,24 @@
 //! # Ok::<(), lsm_store::Error>(())
 //! ```
 //!
-//! Outside of [`measure`] a counter costs a test of a thread-local flag, so they are always compiled in. Work of
-//! other threads (flushes, compactions, the leader of a group commit) is not in them:
-//! [`Metrics`](crate::Metrics) counts that.
+//! Outside [`measure`], a counter costs only a check of a thread-local flag, so counters are always compiled in. They
+//! exclude work on other threads (flushes, compactions, the leader of a group commit), which
+//! [`Metrics`](crate::Metrics) covers.
 
 use std::cell::Cell;
 use std::time::Instant;
 
-/// What the calls inside [`measure`] did on this thread.
+/// The work done on this thread by the calls inside [`measure`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct OpCounters {
     /// Memtables searched.
     pub memtables: u64,
-    /// Tables whose key range covered what was searched.
+    /// Tables whose key range covered the search key.
     pub tables: u64,
-    /// Filters asked.
+    /// Filters checked.
     pub filters: u64,
-    /// Filters that excluded the key, so that no block was looked at.
+    /// Filters that excluded the key, avoiding a block read.
     pub filters_excluded: u64,
     /// Blocks found in memory.
     pub cache_hits: u64,
@@ -36,17 +36,17 @@ pub struct OpCounters {
     pub blocks_read: u64,
     /// Bytes read from files.
     pub bytes_read: u64,
-    /// Positions searched by iterators, of all their sources together.
+    /// Iterator seeks, summed over all sources.
     pub seeks: u64,
-    /// Versions that iterators passed because they are too new or shadowed.
+    /// Versions that iterators skipped because they are too new or shadowed.
     pub versions_skipped: u64,
-    /// Deletes that iterators passed.
+    /// Tombstones that iterators skipped.
     pub deletes_skipped: u64,
-    /// Nanoseconds in which blocks were read from files.
+    /// Nanoseconds spent reading blocks from files.
     pub read_nanos: u64,
-    /// Nanoseconds in which files and directories were synced. A write whose batch another writer syncs has none.
+    /// Nanoseconds spent syncing files and directories. Zero for a write whose batch another writer syncs.
     pub sync_nanos: u64,
-    /// Nanoseconds in which a write waited for background work, delayed or stopped.
+    /// Nanoseconds that writes spent delayed or stalled by background work.
     pub wait_nanos: u64,
 }
 
@@ -109,7 +109,7 @@ impl OpCounters {
     }
 }
 
-/// Puts the flag and the counters back as they were, also if the measured call panics.
+/// Restores the flag and the counters on drop, even if the measured call panics.
 struct Restore {
     measuring: bool,
     counters: OpCounters,
@@ -122,8 +122,8 @@ impl Drop for Restore {
     }
 }
 
-/// Runs `calls` and returns what they did on this thread. A measurement inside another is not part of
-/// the outer one.
+/// Runs `calls` and returns its result with the work done on this thread. A nested measurement is not included in the
+/// outer one.
 pub fn measure<T>(calls: impl FnOnce() -> T) -> (T, OpCounters) {
     let restore = Restore {
         measuring: MEASURING.replace(true),
@@ -135,7 +135,7 @@ pub fn measure<T>(calls: impl FnOnce() -> T) -> (T, OpCounters) {
     (result, counters)
 }
 
-/// Counts, if this thread is inside [`measure`].
+/// Adds to a counter if this thread is inside [`measure`].
 #[inline]
 pub(crate) fn count(which: Count, by: u64) {
     if MEASURING.get() {
@@ -143,8 +143,8 @@ pub(crate) fn count(which: Count, by: u64) {
     }
 }
 
-/// Does `work`, and counts its time if this thread is inside [`measure`]. Otherwise the clock is not read, so
-/// [`Executor::Inline`](crate::Executor::Inline) uses none outside of measurements.
+/// Runs `work`, timing it if this thread is inside [`measure`]. Otherwise the clock is not read, so
+/// [`Executor::Inline`](crate::Executor::Inline) needs no clock outside measurements.
 #[inline]
 pub(crate) fn time<T>(which: Count, work: impl FnOnce() -> T) -> T {
     if !MEASURING.get() {

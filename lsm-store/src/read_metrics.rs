@@ -1,19 +1,19 @@
-//! What lookups and iterators did, per store: tables searched, what filters saved, cache hits, versions skipped. Reads of
-//! compactions are not counted.
+//! Per-store read counters: tables searched, filter effectiveness, cache hits and skipped versions. Compaction reads
+//! are not counted.
 
 use crate::sharded_counters::ShardedCounters;
 
-/// What is counted.
+/// A read counter.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub(crate) enum ReadCount {
     /// A key looked up.
     Gets,
-    /// A table of which the filter excluded the key.
+    /// A table whose filter excluded the key.
     Excluded,
-    /// A table that was searched and had no version of the key that could be read.
+    /// A table that was searched but had no visible version of the key.
     FalsePositive,
-    /// A table that had the answer.
+    /// A table that had a visible version of the key.
     Answered,
     DataHit,
     DataMiss,
@@ -21,17 +21,17 @@ pub(crate) enum ReadCount {
     IndexMiss,
     FilterHit,
     FilterMiss,
-    /// A search of an iterator.
+    /// An iterator seek.
     Seeks,
-    /// A version that an iterator passed because it is too new or shadowed.
+    /// A version that an iterator skipped because it is too new or shadowed.
     VersionsSkipped,
-    /// A delete that an iterator passed.
+    /// A tombstone that an iterator skipped.
     DeletesSkipped,
 }
 
 const COUNTS: usize = ReadCount::DeletesSkipped as usize + 1;
 
-/// See the module.
+/// The read counters of one store.
 #[derive(Debug, Default)]
 pub(crate) struct ReadCounts(ShardedCounters<COUNTS>);
 
@@ -46,41 +46,41 @@ impl ReadCounts {
     }
 }
 
-/// What lookups and iterators did since the store was opened. Compactions are not in it.
+/// Lookup and iterator statistics since the store was opened, excluding compactions.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct ReadMetrics {
-    /// Keys looked up, those found in memtables included.
+    /// Point lookups, including those served from memtables.
     pub gets: u64,
-    /// Tables that a filter kept a lookup out of: no block of theirs was looked at.
+    /// Tables that a lookup skipped because their filter excluded the key.
     pub filter_excluded: u64,
-    /// Tables that a lookup searched without a result: the filter let it pass, and no version of the key could be read.
+    /// Tables that passed the filter but had no visible version of the key.
     pub filter_false_positives: u64,
-    /// Tables that had the version looked for, be it a value or a delete.
+    /// Tables that had the requested version, whether a value or a tombstone.
     pub tables_answered: u64,
-    /// Searches of iterators, of any kind.
+    /// Iterator seeks of any kind.
     pub seeks: u64,
-    /// Versions that iterators passed because they are too new or shadowed.
+    /// Versions that iterators skipped because they are too new or shadowed.
     pub versions_skipped: u64,
-    /// Deletes that iterators passed.
+    /// Tombstones that iterators skipped.
     pub deletes_skipped: u64,
 }
 
 impl ReadMetrics {
-    /// Filters asked.
+    /// Returns the number of filter checks.
     #[must_use]
     pub const fn filter_checks(&self) -> u64 {
         self.filter_excluded + self.tables_searched()
     }
 
-    /// Tables of which a lookup read index and data.
+    /// Returns the number of tables whose index and data a lookup read.
     #[must_use]
     pub const fn tables_searched(&self) -> u64 {
         self.filter_false_positives + self.tables_answered
     }
 
-    /// Tables searched per key looked up: 1 is what an answer from a table costs at least. `NaN` without lookups.
+    /// Returns the tables searched per lookup, or `NaN` without lookups. A lookup served from a table costs at least 1.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a ratio for eyes")]
     pub fn read_amplification(&self) -> f64 {

@@ -1,31 +1,31 @@
-//! Counters that every read increments, from many threads at once.
+//! Counters that many threads increment concurrently on every read.
 //!
-//! An atomic that threads share moves its cache line from core to core with each increment, which costs as much as a
-//! search in a filter. So each thread has a shard of its own, which it increments by a plain load and store; reading a
-//! counter sums the shards.
+//! A shared atomic bounces its cache line between cores on each increment, which costs as much as a filter probe. Each
+//! thread therefore has its own shard, which it increments with a plain load and store. Reading a counter sums the
+//! shards.
 //!
-//! 1. A shard but the first belongs to one thread at a time, the same one in all stores. A thread claims it with its
-//!    first count and gives it back when it ends. Threads that find none left share the first one, with atomic adds.
-//! 2. Nothing is lost: a shard keeps its counts for the next owner, who sees them because claiming synchronises with
-//!    giving back.
+//! 1. Every shard except the first is owned by one thread at a time, the same thread in all stores. A thread claims a
+//!    shard on its first increment and releases it on exit. If none is free, it uses the first shard with atomic adds.
+//! 2. No increment is lost: a shard keeps its counts, and the next owner sees them because claiming synchronises with
+//!    releasing.
 
 use std::cell::Cell;
 use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 
-/// One for each thread that can have its own, and the shared one.
+/// The number of shards, including the shared one.
 const SHARDS: usize = u32::BITS as usize;
 
-/// The shard of the threads that have none of their own.
+/// The shard for threads that could not claim their own.
 const SHARED: usize = 0;
 
-/// A thread that has not counted yet.
+/// Marks a thread that has not incremented a counter yet.
 const UNCLAIMED: usize = usize::MAX;
 
-/// `N` counters. See the module.
+/// `N` counters, sharded by thread.
 #[derive(Debug)]
 pub(crate) struct ShardedCounters<const N: usize>([Shard<N>; SHARDS]);
 
-/// Shares no cache line with another one.
+/// One thread's counters, aligned to avoid false sharing.
 #[derive(Debug)]
 #[repr(align(64))]
 struct Shard<const N: usize>([AtomicU64; N]);
@@ -60,21 +60,21 @@ impl<const N: usize> ShardedCounters<N> {
     }
 }
 
-/// A bit for each shard that belongs to a thread; that of the shared shard is set for good.
+/// One bit per claimed shard. The bit of the shared shard is always set.
 static CLAIMED: AtomicU32 = AtomicU32::new(1 << SHARED);
 
 thread_local! {
-    /// A copy of what `CLAIM` holds: it has no destructor, so reading it costs less.
+    /// A copy of the value in `CLAIM` that is cheaper to read, because it has no destructor.
     static SHARD: Cell<usize> = const { Cell::new(UNCLAIMED) };
     static CLAIM: Claim = const { Claim(Cell::new(SHARED)) };
 }
 
-/// Gives the shard back when the thread ends.
+/// Releases the shard when the thread exits.
 struct Claim(Cell<usize>);
 
 impl Drop for Claim {
     fn drop(&mut self) {
-        // Destructors that run after this one count in the shared shard.
+        // Destructors that run after this one use the shared shard.
         SHARD.set(SHARED);
         let shard = self.0.replace(SHARED);
         if shard != SHARED {
@@ -111,7 +111,7 @@ mod tests {
         const COUNTS: u64 = 1000;
         let shards = ShardedCounters::<3>::default();
         for _ in 0..ROUNDS {
-            // All at once, so that some find no shard left.
+            // Run all threads concurrently, so that some find no free shard.
             let barrier = Barrier::new(THREADS);
             thread::scope(|scope| {
                 for _ in 0..THREADS {

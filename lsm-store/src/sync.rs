@@ -1,7 +1,7 @@
-//! The primitives under the parts that many threads share: the commit queue and what is visible.
+//! Synchronisation primitives for the commit queue and the visible sequence numbers.
 //!
-//! Those two files name nothing else to wait or to share with, so that the tests compile the very same
-//! source against model checkers instead (`tests/models/`).
+//! Those two modules take all their primitives from here, so that `tests/models/` can compile the same source against
+//! model checkers.
 
 pub(crate) use parking_lot::Mutex;
 

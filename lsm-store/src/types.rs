@@ -1,33 +1,32 @@
-//! The vocabulary of the engine: sequence numbers, partitions, positions, what a read finds.
+//! The engine's basic types: sequence numbers, partitions, positions and read results.
 //!
-//! Plain data; no rule of the engine lives here except the limits of the values themselves.
+//! These are plain data, with no logic beyond their own limits.
 
 use std::fmt;
 
 use bytes::Bytes;
 
-/// Longest user key in bytes.
+/// The maximum length of a user key in bytes.
 pub const MAX_KEY_BYTES: usize = 64 * 1024;
 
-/// Longest value in bytes.
+/// The maximum length of a value in bytes.
 pub const MAX_VALUE_BYTES: usize = 32 * 1024 * 1024;
 
-/// Longest [`Position::extra`] in bytes.
+/// The maximum length of [`Position::extra`] in bytes.
 pub const MAX_EXTRA_BYTES: usize = 256;
 
-/// Most partitions a store has.
+/// The maximum number of partitions in a store.
 pub const MAX_PARTITIONS: usize = 64;
 
-/// The number of a write within its partition, given by the caller, strictly rising, at most
-/// [`SequenceNumber::MAX`]. Zero is reserved: it is before every write.
+/// The number of a write within its partition: assigned by the caller, strictly increasing, and at most
+/// [`SequenceNumber::MAX`]. Zero is reserved and precedes every write.
 ///
-/// The engine never invents, zeroes or rewrites one, so that the same number means the same write on
-/// every replica.
+/// The engine never generates, zeroes or rewrites a sequence number, so it identifies the same write on every replica.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Default)]
 pub struct SequenceNumber(pub u64);
 
 impl SequenceNumber {
-    /// Before every write.
+    /// The number that precedes every write.
     pub const ZERO: Self = Self(0);
     /// The largest number a write may carry: 56 bits.
     pub const MAX: Self = Self((1 << 56) - 1);
@@ -39,8 +38,8 @@ impl fmt::Display for SequenceNumber {
     }
 }
 
-/// A key space of its own with its own sequence numbers. The number is the place in
-/// [`Options::partitions`](crate::Options::partitions), from 0.
+/// A separate key space with its own sequence numbers, identified by its index in
+/// [`Options::partitions`](crate::Options::partitions).
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct PartitionId(pub u8);
 
@@ -56,19 +55,19 @@ impl fmt::Display for PartitionId {
     }
 }
 
-/// How far the caller's log has been applied: opaque to the engine but for its order, which is that
-/// of `index`. A flush records it in the same manifest edit as its tables.
+/// The point up to which the caller's log has been applied. The engine only orders positions by `index` and otherwise
+/// treats them as opaque. A flush records the position in the same manifest edit as its tables.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Position {
-    /// Rises with every run; 0 is before the first.
+    /// The log index, which increases with every run; 0 before the first run.
     pub index: u64,
-    /// The term of the log entry at `index`; the engine only keeps it.
+    /// The term of the log entry at `index`. The engine stores it without interpreting it.
     pub term: u64,
-    /// Whatever the caller must find again together with `index`, at most [`MAX_EXTRA_BYTES`].
+    /// Caller data that is stored atomically with `index`, at most [`MAX_EXTRA_BYTES`].
     pub extra: Vec<u8>,
 }
 
-/// The number of a file of the store; never used twice, not even after a crash.
+/// The number of a file in the store. Never reused, even after a crash.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct FileNumber(pub u64);
 
@@ -88,7 +87,7 @@ pub enum Op<'a> {
         /// At most [`MAX_VALUE_BYTES`]; may be empty.
         value: &'a [u8],
     },
-    /// Removes `key`, whether or not it is there.
+    /// Removes `key` if it exists.
     Delete {
         /// At most [`MAX_KEY_BYTES`]; may be empty.
         key: &'a [u8],
@@ -96,7 +95,7 @@ pub enum Op<'a> {
 }
 
 impl<'a> Op<'a> {
-    /// The key the operation is about.
+    /// Returns the key of the operation.
     #[must_use]
     pub const fn key(&self) -> &'a [u8] {
         match self {
@@ -104,7 +103,7 @@ impl<'a> Op<'a> {
         }
     }
 
-    /// Bytes of key and value.
+    /// Returns the combined length of key and value.
     pub(crate) const fn bytes(&self) -> usize {
         match self {
             Self::Put { key, value } => key.len() + value.len(),
@@ -113,45 +112,45 @@ impl<'a> Op<'a> {
     }
 }
 
-/// What a read found: the newest version at or below the sequence number read at.
+/// The result of a read: the newest version at or below the read's sequence number.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Found {
-    /// The value, a slice of the engine's own memory: a block or a memtable's chunk stays in memory as
-    /// long as it is held, so copy what is kept for long.
+    /// The value. It shares memory with a block or memtable chunk and keeps all of it alive, so copy values that are
+    /// retained for long.
     pub value: Bytes,
-    /// The number of the write that set it.
+    /// The sequence number of the write that set the value.
     pub sequence: SequenceNumber,
 }
 
 /// A range of user keys of one partition.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct KeyRange {
-    /// Whose keys.
+    /// The partition of the keys.
     pub partition: PartitionId,
     /// The first key of the range.
     pub start: Vec<u8>,
-    /// The first key behind the range; `None`: all keys from `start` on.
+    /// The exclusive end of the range, or `None` for all keys from `start` on.
     pub end: Option<Vec<u8>>,
 }
 
 impl KeyRange {
-    /// Whether the range has this key.
+    /// Returns whether the range contains `key`.
     #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         self.start.as_slice() <= key && !self.is_below(key)
     }
 
-    /// Whether the range ends before this key.
+    /// Returns whether the range ends before `key`.
     pub(crate) fn is_below(&self, key: &[u8]) -> bool {
         self.end.as_ref().is_some_and(|end| end.as_slice() <= key)
     }
 
-    /// Whether the range and keys between these two, both included, have anything in common.
+    /// Returns whether the range intersects `smallest..=largest`.
     pub(crate) fn overlaps(&self, smallest: &[u8], largest: &[u8]) -> bool {
         self.start.as_slice() <= largest && !self.is_below(smallest)
     }
 
-    /// Whether all keys between these two, both included, are in the range.
+    /// Returns whether the range contains all of `smallest..=largest`.
     pub(crate) fn covers(&self, smallest: &[u8], largest: &[u8]) -> bool {
         self.start.as_slice() <= smallest && !self.is_below(largest)
     }
