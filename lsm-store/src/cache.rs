@@ -25,13 +25,13 @@ use crate::perf::{self, Count};
 use crate::read_metrics::{ReadCount, ReadCounts};
 use crate::sstable::filter::Filter;
 use crate::sstable::index::IndexPartition;
-use crate::sstable::slot::SlotName;
+use crate::sstable::slot::SlotRef;
 
 /// Estimated size of a cached item, used to size the initial allocation.
-const ITEM_BYTES_GUESS: usize = 4 * 1024;
+const ESTIMATED_ITEM_BYTES: usize = 4 * 1024;
 
 /// Free bytes required for the cache to count as having room. The margin allows for shards that fill unevenly.
-const ROOM_BYTES: u64 = 1024 * 1024;
+const HEADROOM_BYTES: u64 = 1024 * 1024;
 
 /// Per-item overhead: the cache entry, reference counts and allocator metadata.
 const ITEM_OVERHEAD_BYTES: usize = 128;
@@ -101,7 +101,7 @@ impl CacheKind {
 #[derive(Clone, Debug)]
 pub(crate) enum Cached {
     /// The bytes of a data block that has been parsed once, and its slot if it has one.
-    Block(Arc<[u8]>, Option<SlotName>),
+    Block(Arc<[u8]>, Option<SlotRef>),
     Index(Arc<IndexPartition>),
     Filter(Arc<Filter>),
 }
@@ -118,9 +118,9 @@ impl Cached {
 }
 
 #[derive(Clone, Debug)]
-struct Bytes;
+struct ByteWeighter;
 
-impl Weighter<BlockId, Cached> for Bytes {
+impl Weighter<BlockId, Cached> for ByteWeighter {
     fn weight(&self, _id: &BlockId, cached: &Cached) -> u64 {
         cached.weight() as u64
     }
@@ -131,29 +131,29 @@ impl Weighter<BlockId, Cached> for Bytes {
 struct Slots;
 
 impl Lifecycle<BlockId, Cached> for Slots {
-    type RequestState = GivenUp;
+    type RequestState = Evicted;
 
     fn is_pinned(&self, _id: &BlockId, cached: &Cached) -> bool {
-        matches!(cached, Cached::Block(_, Some(slot)) if slot.ask_used())
+        matches!(cached, Cached::Block(_, Some(slot)) if slot.take_used())
     }
 
-    fn on_evict(&self, given_up: &mut GivenUp, _id: BlockId, cached: Cached) {
-        if given_up.first.is_none() {
-            given_up.first = Some(cached);
+    fn on_evict(&self, evicted: &mut Evicted, _id: BlockId, cached: Cached) {
+        if evicted.first.is_none() {
+            evicted.first = Some(cached);
         } else {
-            given_up.more.push(cached);
+            evicted.more.push(cached);
         }
     }
 }
 
 /// The items that one insertion evicted, usually just one. Their slots are cleared on drop, outside the cache's locks.
 #[derive(Default)]
-struct GivenUp {
+struct Evicted {
     first: Option<Cached>,
     more: Vec<Cached>,
 }
 
-impl Drop for GivenUp {
+impl Drop for Evicted {
     fn drop(&mut self) {
         for cached in self.first.iter().chain(&self.more) {
             if let Cached::Block(raw, Some(slot)) = cached {
@@ -182,7 +182,7 @@ impl Hasher for MixHasher {
     }
 }
 
-type Shards = Cache<BlockId, Cached, Bytes, BuildHasherDefault<MixHasher>, Slots>;
+type Shards = Cache<BlockId, Cached, ByteWeighter, BuildHasherDefault<MixHasher>, Slots>;
 
 /// The block cache of a store, and the budget for memory that its tables pin.
 #[derive(Debug)]
@@ -194,13 +194,13 @@ pub(crate) struct BlockCache {
     /// Bytes pinned by tables. The lock keeps the capacity of `shards` equal to the rest of the budget.
     held: Mutex<u64>,
     /// A copy of `held` for lock-free capacity checks.
-    held_seen: AtomicU64,
+    held_hint: AtomicU64,
     counts: ReadCounts,
 }
 
 impl BlockCache {
     pub(crate) fn new(bytes: usize) -> Self {
-        let items = (bytes / ITEM_BYTES_GUESS).max(16);
+        let items = (bytes / ESTIMATED_ITEM_BYTES).max(16);
         let shards = OptionsBuilder::new()
             .estimated_items_capacity(items)
             .weight_capacity(bytes as u64)
@@ -208,13 +208,13 @@ impl BlockCache {
             .ok()
             .filter(|_| bytes > 0)
             .map(|options| {
-                Cache::with_options(options, Bytes, BuildHasherDefault::default(), Slots)
+                Cache::with_options(options, ByteWeighter, BuildHasherDefault::default(), Slots)
             });
         Self {
             shards,
             bytes: bytes as u64,
             held: Mutex::new(0),
-            held_seen: AtomicU64::new(0),
+            held_hint: AtomicU64::new(0),
             counts: ReadCounts::default(),
         }
     }
@@ -261,7 +261,7 @@ impl BlockCache {
 
     /// Returns whether another block fits without an eviction.
     pub(crate) fn has_room(&self) -> bool {
-        let room = |s: &Shards| s.weight() + ROOM_BYTES <= s.capacity();
+        let room = |s: &Shards| s.weight() + HEADROOM_BYTES <= s.capacity();
         self.shards.as_ref().is_some_and(room)
     }
 
@@ -270,7 +270,7 @@ impl BlockCache {
     pub(crate) fn hold(&self, weight: usize, share: Share) -> bool {
         let weight = weight as u64;
         let room = |held: u64| self.has_share(share, held, weight);
-        if !room(self.held_seen.load(Ordering::Relaxed)) {
+        if !room(self.held_hint.load(Ordering::Relaxed)) {
             return false;
         }
         let mut held = self.held.lock();
@@ -284,7 +284,7 @@ impl BlockCache {
 
     /// Returns whether [`BlockCache::hold`] would currently grant `bytes` for partitions.
     pub(crate) fn would_hold(&self, bytes: u64) -> bool {
-        self.has_share(Share::Partitions, self.held_seen.load(Ordering::Relaxed), bytes)
+        self.has_share(Share::Partitions, self.held_hint.load(Ordering::Relaxed), bytes)
     }
 
     /// Returns whether a share has room for `more` bytes when `held` bytes are pinned.
@@ -309,7 +309,7 @@ impl BlockCache {
     }
 
     fn resize(&self, held: u64) {
-        self.held_seen.store(held, Ordering::Relaxed);
+        self.held_hint.store(held, Ordering::Relaxed);
         if let Some(shards) = &self.shards {
             shards.set_capacity(self.bytes.saturating_sub(held));
         }

@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pair_hashes_like_its_concatenation() {
+    fn hash_pair_equals_hash_of_concatenation() {
         let bytes: Vec<u8> = (0..=255).cycle().take(5000).collect();
         for cut in [0, 1, 24, 240, 241, 256, 1024, 4999, 5000] {
             let (first, second) = bytes.split_at(cut);
@@ -107,7 +107,7 @@ mod tests {
     }
 
     #[test]
-    fn the_same_bytes_have_another_sum_at_another_place() {
+    fn checksum_depends_on_location() {
         let here = bound_hash(b"block", 7, 4096);
         assert_ne!(here, bound_hash(b"block", 7, 8192), "another offset");
         assert_ne!(here, bound_hash(b"block", 8, 4096), "another file");
@@ -115,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn known_values_stay_what_they_are() {
+    fn known_values_are_stable() {
         assert_eq!(hash(b""), 0x2d06_8005_38d3_94c2, "XXH3-64 of nothing");
         assert_eq!(bind(0, 1), 0x9E37_79B9_7F4A_7C15, "the multiplier");
         assert_eq!(fold64(0x1_0000_0000_0000_0002), 3, "both halves");

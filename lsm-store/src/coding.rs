@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn varints_at_every_width_come_back() {
+    fn varint_round_trips_at_every_width() {
         let edges = (0..64).flat_map(|bit| [1_u64 << bit, (1 << bit) - 1, (1 << bit) + 1]);
         for value in edges.chain([0, u64::MAX]) {
             let mut buf = Vec::new();
@@ -300,17 +300,17 @@ mod tests {
     }
 
     #[test]
-    fn varints_come_back_whatever_follows_them() {
+    fn varint_ignores_following_bytes() {
         let edges = (0..64).flat_map(|bit| [1_u64 << bit, (1 << bit) - 1, (1 << bit) + 1]);
         for value in edges.chain([0, u64::MAX]) {
-            for behind in [[0x00; 9], [0x7F; 9], [0x80; 9], [0xFF; 9]] {
+            for suffix in [[0x00; 9], [0x7F; 9], [0x80; 9], [0xFF; 9]] {
                 let mut buf = Vec::new();
                 put_varint(&mut buf, value);
                 let len = buf.len();
-                buf.extend_from_slice(&behind);
+                buf.extend_from_slice(&suffix);
                 let mut reader = Reader::new(&buf);
-                assert_eq!(reader.varint(), Ok(value), "value {value} before {behind:?}");
-                assert_eq!(reader.position(), len, "bytes taken for {value} before {behind:?}");
+                assert_eq!(reader.varint(), Ok(value), "value {value} before {suffix:?}");
+                assert_eq!(reader.position(), len, "bytes taken for {value} before {suffix:?}");
             }
         }
         for bytes in [[0x80, 0x00, 1, 1, 1, 1, 1, 1], [0xFF, 0x80, 0x00, 1, 1, 1, 1, 1]] {
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_varint_that_could_be_shorter_is_refused() {
+    fn overlong_varint_is_rejected() {
         for bytes in [&[0x80, 0x00][..], &[0xFF, 0x00], &[0x81, 0x80, 0x00]] {
             let error = one_varint(bytes).expect_err("not the shortest encoding");
             assert_eq!(error.what, "varint is not in its shortest encoding", "for {bytes:?}");
@@ -328,7 +328,7 @@ mod tests {
     }
 
     #[test]
-    fn a_varint_above_64_bits_is_refused() {
+    fn varint_overflow_is_rejected() {
         let mut bytes = [0xFF; 10];
         bytes[9] = 0x02;
         assert!(one_varint(&bytes).is_err(), "65 bits");
@@ -339,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_end_is_refused_where_it_stands() {
+    fn out_of_bounds_length_reports_its_offset() {
         let mut buf = vec![7];
         put_varint(&mut buf, u64::MAX);
         buf.extend_from_slice(b"abc");
@@ -351,7 +351,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_fail_but_never_panic(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(any::<u8>(), 0..64)) {
             let mut reader = Reader::new(&bytes);
             while !reader.is_empty() {
                 let before = reader.position();

@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 
 /// The upper limit for percentiles: 71 minutes in microseconds. With two significant digits, the buckets take about 26
 /// KiB.
-const LARGEST: u64 = 1 << 32;
+const MAX_TRACKED: u64 = 1 << 32;
 const SIGNIFICANT_DIGITS: u8 = 2;
 
 /// A summary of the values recorded since the store was opened. The containing field determines the unit.
@@ -69,7 +69,7 @@ impl Recorder {
         recorded.max = recorded.max.max(value);
         if recorded.buckets.is_none() {
             // These constants are valid bounds; the tests would fail otherwise.
-            recorded.buckets = Histogram::new_with_bounds(1, LARGEST, SIGNIFICANT_DIGITS).ok();
+            recorded.buckets = Histogram::new_with_bounds(1, MAX_TRACKED, SIGNIFICANT_DIGITS).ok();
         }
         if let Some(buckets) = &mut recorded.buckets {
             buckets.saturating_record(value);
@@ -122,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_distribution_tells_the_middle_from_the_tail() {
+    fn distribution_reports_percentiles() {
         let recorder = Recorder::default();
         assert_eq!(recorder.distribution(), Distribution::default(), "nothing yet");
         assert_eq!(recorder.distribution().mean(), 0, "nothing yet");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_beyond_the_buckets_is_counted_and_only_its_percentile_is_cut() {
+    fn out_of_range_value_clamps_only_percentiles() {
         let recorder = Recorder::default();
         recorder.record(0);
         recorder.record_time(Some(Duration::MAX));
@@ -153,6 +153,6 @@ mod tests {
         recorder.record_time(None);
         let d = recorder.distribution();
         assert_eq!((d.count, d.sum, d.max), (3, u64::MAX, u64::MAX), "{d:?}");
-        assert!(d.p50 >= LARGEST && d.p50 < 2 * LARGEST, "the last bucket: {d:?}");
+        assert!(d.p50 >= MAX_TRACKED && d.p50 < 2 * MAX_TRACKED, "the last bucket: {d:?}");
     }
 }

@@ -80,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn newest_version_of_a_key_comes_first() {
+    fn newest_version_sorts_first() {
         assert_eq!(compare((b"a", 9), (b"a", 3)), Ordering::Less, "9 is newer than 3");
         assert_eq!(
             compare((b"a", 1), (b"ab", 9)),
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn heads_order_like_keys_or_tie() {
+    fn heads_preserve_key_order() {
         let keys: [&[u8]; 7] =
             [b"", b"\0", b"\0\0\0\0\0\0\0\0\0", b"a", b"ab", b"abcdefgh", b"abcdefghi"];
         for pair in keys.windows(2) {

@@ -168,7 +168,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_is_measured_is_counted_and_an_inner_measurement_is_its_own() {
+    fn measurements_are_scoped_and_nest() {
         count(Count::Seeks, 1);
         let ((), outer) = measure(|| {
             count(Count::Seeks, 2);
@@ -180,7 +180,7 @@ mod tests {
         let since = Instant::now();
         let (result, timed) = measure(|| time(Count::SyncNanos, || time(Count::ReadNanos, || 7)));
         let longest = u64::try_from(since.elapsed().as_nanos()).expect("short");
-        assert_eq!((time(Count::WaitNanos, || 5), result), (5, 7), "what the work returned");
+        assert_eq!((time(Count::WaitNanos, || 5), result), (5, 7), "results are passed through");
         assert!(timed.read_nanos > 0 && timed.read_nanos <= timed.sync_nanos, "{timed:?}");
         assert!(timed.sync_nanos <= longest && timed.wait_nanos == 0, "{timed:?} of {longest}");
         let ((), nothing) = measure(|| ());

@@ -82,7 +82,7 @@ impl ReadMetrics {
 
     /// Returns the tables searched per lookup, or `NaN` without lookups. A lookup served from a table costs at least 1.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "a ratio for eyes")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate ratio is enough")]
     pub fn read_amplification(&self) -> f64 {
         self.tables_searched() as f64 / self.gets as f64
     }

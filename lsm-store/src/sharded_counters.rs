@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_count_is_lost_whether_threads_have_lanes_of_their_own_share_one_or_follow_each_other() {
+    fn no_count_is_lost_with_owned_shared_or_reused_shards() {
         const THREADS: usize = SHARDS + 8;
         const ROUNDS: u64 = 3;
         const COUNTS: u64 = 1000;
@@ -127,7 +127,7 @@ mod tests {
         assert_eq!(
             (shards.sum(0), shards.sum(1), shards.sum(2)),
             (0, 5 * threads, COUNTS * threads),
-            "each counter apart"
+            "counters are independent"
         );
     }
 }

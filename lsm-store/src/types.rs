@@ -161,13 +161,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_include_their_start_and_not_their_end() {
+    fn key_range_is_half_open() {
         let range =
             KeyRange { partition: PartitionId(1), start: b"k".to_vec(), end: Some(b"m".to_vec()) };
         assert!(range.contains(b"k") && range.contains(b"l\xff"), "inside");
         assert!(!range.contains(b"m") && !range.contains(b"j"), "outside");
-        assert!(range.overlaps(b"a", b"k") && range.overlaps(b"l", b"z"), "in common");
-        assert!(!range.overlaps(b"a", b"j") && !range.overlaps(b"m", b"z"), "nothing in common");
+        assert!(range.overlaps(b"a", b"k") && range.overlaps(b"l", b"z"), "overlapping");
+        assert!(!range.overlaps(b"a", b"j") && !range.overlaps(b"m", b"z"), "disjoint");
         assert!(range.covers(b"k", b"l") && !range.covers(b"k", b"m") && !range.covers(b"j", b"l"));
     }
 }

@@ -27,7 +27,7 @@ pub(crate) struct ClaimId(u64);
 pub(crate) struct Claims {
     running: BTreeMap<ClaimId, Claim>,
     tables: BTreeSet<FileNumber>,
-    given_out: u64,
+    last_id: u64,
 }
 
 impl Claims {
@@ -66,8 +66,8 @@ impl Claims {
             !self.writes(partition, output_level, &claim.smallest, &claim.largest),
             "two jobs write overlapping ranges into level {output_level} of partition {partition}"
         );
-        self.given_out += 1;
-        let id = ClaimId(self.given_out);
+        self.last_id += 1;
+        let id = ClaimId(self.last_id);
         self.tables.extend(claim.tables.iter().copied());
         self.running.insert(id, claim);
         id
@@ -103,20 +103,23 @@ mod tests {
     }
 
     #[test]
-    fn what_a_job_holds_is_free_again_when_it_ends() {
+    fn release_frees_tables_and_range() {
         let mut claims = Claims::default();
         let id = claims.take(claim(&[1, 2], 3, b"d", b"m"));
         assert!(claims.holds(FileNumber(2)) && !claims.holds(FileNumber(3)), "its tables");
         assert!(claims.writes(0, 3, b"m", b"z") && claims.writes(0, 3, b"a", b"d"), "both ends");
-        assert!(!claims.writes(0, 3, b"n", b"z") && !claims.writes(0, 3, b"a", b"c"), "beside it");
+        assert!(
+            !claims.writes(0, 3, b"n", b"z") && !claims.writes(0, 3, b"a", b"c"),
+            "disjoint ranges"
+        );
         assert!(!claims.writes(0, 4, b"a", b"z") && !claims.writes(1, 3, b"a", b"z"), "elsewhere");
         claims.release(id);
         assert!(!claims.holds(FileNumber(2)) && !claims.writes(0, 3, b"a", b"z"), "free");
-        assert_eq!(claims.len(), 0, "none under way");
+        assert_eq!(claims.len(), 0, "no running jobs");
     }
 
     #[test]
-    fn level_0_takes_overlapping_outputs() {
+    fn level_0_allows_overlapping_outputs() {
         let mut claims = Claims::default();
         claims.take(claim(&[1], 0, b"a", b"z"));
         claims.take(claim(&[2], 0, b"a", b"z"));

@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[test]
-    fn an_output_ends_at_a_boundary_from_half_its_size_on_and_anywhere_at_double() {
+    fn output_ends_at_boundary_from_half_size_or_at_double() {
         let mut cutter = aligned();
         assert!(!cutter.ends(1, true, Some(499)), "too small to end at a boundary");
         assert!(!cutter.ends(0, true, Some(1999)), "waits for a boundary");
@@ -111,22 +111,22 @@ mod tests {
     }
 
     #[test]
-    fn past_the_last_boundary_an_output_has_its_plain_size() {
+    fn output_past_last_boundary_has_target_size() {
         let mut cutter = aligned();
         assert!(!cutter.ends(0, false, Some(999)), "not full");
         assert!(cutter.ends(0, false, Some(1000)), "full");
     }
 
     #[test]
-    fn the_more_boundaries_an_output_has_passed_the_fuller_it_must_be_to_end_at_one() {
+    fn crossed_boundaries_raise_minimum_size() {
         let mut cutter = aligned();
         assert!(!cutter.ends(4, true, Some(100)), "four small tables");
-        assert!(!cutter.ends(1, true, Some(699)), "70 hundredths needed after four");
+        assert!(!cutter.ends(1, true, Some(699)), "70 % needed after four");
         assert!(cutter.ends(1, true, Some(750)), "75 after five");
     }
 
     #[test]
-    fn an_output_never_overlaps_more_tables_below_than_allowed() {
+    fn grandparent_overlap_is_bounded() {
         let mut cutter = aligned();
         assert!(!cutter.ends(GRANDPARENTS_MAX - 1, true, Some(1)), "one more may follow");
         assert!(cutter.ends(1, true, Some(1)), "however small");
@@ -136,7 +136,7 @@ mod tests {
     }
 
     #[test]
-    fn pieces_of_level_0_end_at_boundaries_early_and_never_grow_beyond_their_size() {
+    fn level_0_outputs_end_early_and_never_exceed_target() {
         let mut cutter = Cutter::pieces(1000, Tables::from(NONE));
         assert!(!cutter.ends(1, true, Some(119)), "too small for a file of its own");
         assert!(cutter.ends(1, true, Some(120)), "a piece");

@@ -102,7 +102,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn no_permitted_read_changes_whatever_lies_below_the_job(
+        fn gc_preserves_permitted_reads(
             all in versions(), split in 0..13_usize, bound in 0..45_u64,
         ) {
             // The job gets the newer versions; the older ones stay below it.
@@ -115,7 +115,7 @@ mod tests {
         }
 
         #[test]
-        fn with_nothing_below_at_most_one_version_at_or_below_the_bound_stays(all in versions(), bound in 0..45_u64) {
+        fn bottommost_gc_keeps_one_version_at_or_below_bound(all in versions(), bound in 0..45_u64) {
             let kept = survivors(&all, bound, false);
             let below: Vec<_> = kept.iter().filter(|v| v.0 <= bound).collect();
             prop_assert!(below.len() <= 1, "{:?}", below);

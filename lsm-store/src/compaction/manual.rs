@@ -61,15 +61,15 @@ fn level0(picker: &Picker<'_, '_>, range: KeyRange<'_>) -> Option<Option<Pick>> 
     let largest = touched().map(|t| t.largest).max()?;
     let mut inputs = picker.level0_closure(smallest, largest);
     take_below(picker, &mut inputs, 1);
-    if inputs.bytes() <= most(picker) {
-        return Some(picker.settle(inputs, LEVELS - 1, Method::Merge));
+    if inputs.bytes() <= max_job_bytes(picker) {
+        return Some(picker.try_pick(inputs, LEVELS - 1, Method::Merge));
     }
     // Too large for one job, so compact only into the base level for now.
     let (base, _) = targets(&picker.shape.sizes(|_| true), picker.options);
     let mut inputs = picker.level0_closure(smallest, largest);
     let (smallest, largest) = (inputs.smallest, inputs.largest);
     inputs.take(base, picker.shape.overlapping(base, smallest, largest));
-    Some(picker.settle(inputs, base, Method::Merge))
+    Some(picker.try_pick(inputs, base, Method::Merge))
 }
 
 /// Picks the first tables of a level that overlap the range, and all tables below them.
@@ -86,31 +86,31 @@ fn downward(picker: &Picker<'_, '_>, level: usize, range: KeyRange<'_>) -> Optio
         Some(inputs)
     };
     let count = (2..=touching)
-        .take_while(|count| closure(*count).is_some_and(|i| i.bytes() <= most(picker)))
+        .take_while(|count| closure(*count).is_some_and(|i| i.bytes() <= max_job_bytes(picker)))
         .last()
         .unwrap_or(1);
     let inputs = closure(count)?;
     let moves = picker.may_move(&inputs, level, LEVELS - 1);
     let method = if moves { Method::Move } else { Method::Merge };
-    Some(picker.settle(inputs, LEVELS - 1, method))
+    Some(picker.try_pick(inputs, LEVELS - 1, method))
 }
 
 /// Picks the first tables of the last level that contain garbage.
 fn in_place(picker: &Picker<'_, '_>, range: KeyRange<'_>) -> Option<Option<Pick>> {
     let last = LEVELS - 1;
-    let worth = |t: &&TableInfo<'_>| range.touches(t) && t.garbage > 0;
+    let has_garbage = |t: &&TableInfo<'_>| range.touches(t) && t.garbage > 0;
     let tables = picker.shape.level(last);
-    let from = tables.iter().position(|t| worth(&t))?;
+    let from = tables.iter().position(|t| has_garbage(&t))?;
     let mut bytes = 0;
-    let few = |t: &&TableInfo<'_>| {
+    let fits = |t: &&TableInfo<'_>| {
         let first = bytes == 0;
         bytes += t.bytes;
-        first || bytes <= most(picker)
+        first || bytes <= max_job_bytes(picker)
     };
     let first = tables.get(from)?;
     let mut inputs = Inputs::new(first.smallest, first.largest);
-    inputs.take(last, tables.iter().skip(from).take_while(worth).take_while(few));
-    Some(picker.settle(inputs, last, Method::Merge))
+    inputs.take(last, tables.iter().skip(from).take_while(has_garbage).take_while(fits));
+    Some(picker.try_pick(inputs, last, Method::Merge))
 }
 
 fn take_below<'s, 'a>(picker: &Picker<'s, 'a>, inputs: &mut Inputs<'s, 'a>, from: usize) {
@@ -120,7 +120,7 @@ fn take_below<'s, 'a>(picker: &Picker<'s, 'a>, inputs: &mut Inputs<'s, 'a>, from
     }
 }
 
-fn most(picker: &Picker<'_, '_>) -> u64 {
+fn max_job_bytes(picker: &Picker<'_, '_>) -> u64 {
     picker.options.table_bytes.saturating_mul(TABLES_MAX)
 }
 
@@ -176,7 +176,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_takes_as_many_tables_as_its_size_allows_and_no_more() {
+    fn job_size_is_bounded() {
         let (down, in_place) = (level(4, tables(1, 40, 0)), level(LAST, tables(1, 40, 1)));
         for (shape, what) in [(down, "downward"), (in_place, "in place")] {
             let pick = job(&shape);
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn level_0_goes_to_the_last_level_at_once_if_that_is_little_and_to_the_next_one_if_not() {
+    fn small_level_0_goes_directly_to_last_level() {
         for (count, output_level) in [(2, LAST), (40, LAST - 1)] {
             let run = RunInfo { epoch: 1, tables: tables(100, count, 0) };
             let shape = Shape { runs: vec![run], ..level(LAST, tables(1, count, 0)) };
@@ -198,12 +198,12 @@ mod tests {
     }
 
     #[test]
-    fn a_table_alone_moves_and_is_rewritten_only_to_drop_something() {
+    fn single_table_moves_unless_it_has_garbage() {
         assert_eq!(job(&level(4, tables(1, 1, 0))).method, Method::Move, "nothing to drop");
         assert_eq!(job(&level(4, tables(1, 1, 1))).method, Method::Merge, "garbage");
     }
     #[test]
-    fn in_place_only_neighbours_in_the_range_with_something_to_drop_are_rewritten() {
+    fn in_place_job_takes_adjacent_tables_with_garbage() {
         let mut four = tables(1, 4, 1);
         four[2].garbage = 0;
         let second = four[1].smallest;

@@ -301,7 +301,7 @@ impl<'s, 'a> Picker<'s, 'a> {
     }
 
     /// Turns the inputs into a pick, unless they are empty, quarantined or in conflict with a running job.
-    pub(crate) fn settle(
+    pub(crate) fn try_pick(
         &self,
         inputs: Inputs<'s, 'a>,
         output_level: usize,
@@ -319,41 +319,41 @@ impl<'s, 'a> Picker<'s, 'a> {
     /// blocks a deeper column that has become urgent.
     fn level0_job(&self, base: usize, columns: &[(usize, &'a [u8])]) -> Option<Pick> {
         let within = self.options.table_bytes.saturating_mul(INTRA_TABLES_MAX);
-        let mut most = within;
+        let mut max_bytes = within;
         for (nth, (depth, column)) in columns.iter().enumerate() {
             if nth > 0 && self.depth_score(*depth) < SCORE_DUE {
                 break;
             }
             let mut inputs = self.level0_closure(column, column);
-            let brought = inputs.bytes();
+            let level0_bytes = inputs.bytes();
             let (smallest, largest) = (inputs.smallest, inputs.largest);
             inputs.take(base, self.shape.overlapping(base, smallest, largest));
-            let dragged = inputs.bytes() - brought;
+            let overlap = inputs.bytes() - level0_bytes;
             if inputs.tables().any(|t| t.quarantined) {
                 // Nothing above a damaged table can move down until it is repaired, so lift the size limit.
-                most = u64::MAX;
+                max_bytes = u64::MAX;
                 if self.depth_score(*depth) >= SCORE_URGENT
-                    && let Some(intra) = self.intra_level0_job(most)
+                    && let Some(intra) = self.intra_level0_job(max_bytes)
                 {
                     return Some(intra);
                 }
                 continue;
             }
-            if brought.saturating_mul(self.options.level_ratio) < dragged
+            if level0_bytes.saturating_mul(self.options.level_ratio) < overlap
                 && let Some(intra) = self.intra_level0_job(within)
             {
                 return Some(intra);
             }
             let method = if self.may_move(&inputs, 0, base) { Method::Move } else { Method::Merge };
-            if let Some(pick) = self.settle(inputs, base, method) {
+            if let Some(pick) = self.try_pick(inputs, base, method) {
                 return Some(pick);
             }
         }
-        self.intra_level0_job(most)
+        self.intra_level0_job(max_bytes)
     }
 
     /// Picks the newest unclaimed runs of similar size, up to `max_bytes` in total, if there are enough of them.
-    fn intra_level0_job(&self, most: u64) -> Option<Pick> {
+    fn intra_level0_job(&self, max_bytes: u64) -> Option<Pick> {
         let mut inputs: Option<Inputs<'s, 'a>> = None;
         let (mut bytes, mut runs) = (0_u64, 0);
         let mut epoch = 0;
@@ -366,7 +366,7 @@ impl<'s, 'a> Picker<'s, 'a> {
                 }
                 break;
             }
-            if runs > 0 && (size > bytes.saturating_mul(INTRA_GROWTH) || bytes + size > most) {
+            if runs > 0 && (size > bytes.saturating_mul(INTRA_GROWTH) || bytes + size > max_bytes) {
                 break;
             }
             let Some(first) = run.tables.first() else { continue };
@@ -379,7 +379,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         if runs < self.options.l0_trigger.max(2) {
             return None;
         }
-        self.settle(inputs?, 0, Method::Level0 { epoch })
+        self.try_pick(inputs?, 0, Method::Level0 { epoch })
     }
 
     /// Picks the table with the lowest overlap ratio with the next level, preferring the oldest on a tie.
@@ -389,12 +389,12 @@ impl<'s, 'a> Picker<'s, 'a> {
             .iter()
             .filter(|t| self.free(t))
             .map(|t| {
-                let dragged = overlapping(output, t.smallest, t.largest);
-                let bytes: u64 = dragged.iter().map(|o| o.bytes).sum();
+                let overlap = overlapping(output, t.smallest, t.largest);
+                let bytes: u64 = overlap.iter().map(|o| o.bytes).sum();
                 (score(bytes, t.bytes.max(1)), t.number, t)
             })
             .collect();
-        candidates.sort_unstable_by_key(|(dragged, number, _)| (*dragged, *number));
+        candidates.sort_unstable_by_key(|(overlap, number, _)| (*overlap, *number));
         candidates.into_iter().find_map(|(_, _, table)| self.down_job(from, table))
     }
 
@@ -404,7 +404,7 @@ impl<'s, 'a> Picker<'s, 'a> {
         inputs.take(from, [table]);
         inputs.take(from + 1, self.shape.overlapping(from + 1, table.smallest, table.largest));
         let moves = self.may_move(&inputs, from, from + 1);
-        self.settle(inputs, from + 1, if moves { Method::Move } else { Method::Merge })
+        self.try_pick(inputs, from + 1, if moves { Method::Move } else { Method::Merge })
     }
 
     /// Returns whether the job can be a trivial move: a single table with nothing to drop, no overlap in the output
@@ -439,7 +439,7 @@ impl<'s, 'a> Picker<'s, 'a> {
             tables.filter(|t| t.has_garbage() && is_due(level, t)).find_map(|table| {
                 let mut inputs = Inputs::new(table.smallest, table.largest);
                 inputs.take(level, [table]);
-                self.settle(inputs, level, Method::Merge)
+                self.try_pick(inputs, level, Method::Merge)
             })
         })
     }
@@ -469,7 +469,7 @@ impl<'s, 'a> Picker<'s, 'a> {
                 let mut inputs = self.level0_closure(table.smallest, table.largest);
                 let (smallest, largest) = (inputs.smallest, inputs.largest);
                 inputs.take(base, self.shape.overlapping(base, smallest, largest));
-                self.settle(inputs, base, Method::Merge)
+                self.try_pick(inputs, base, Method::Merge)
             })
         };
         rewritten.or_else(lower).or_else(level0)

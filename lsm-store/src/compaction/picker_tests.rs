@@ -51,13 +51,13 @@ fn numbers(pick: &Pick) -> Vec<(usize, Vec<u64>)> {
 }
 
 #[test]
-fn a_small_store_goes_straight_to_the_last_level() {
+fn small_store_compacts_into_last_level() {
     let (base, targets) = targets(&[0; LEVELS], &OPTIONS);
     assert_eq!((base, targets[6]), (6, 100), "empty");
 }
 
 #[test]
-fn targets_follow_the_size_of_the_last_level_and_never_that_of_level_0() {
+fn targets_ignore_level_0() {
     for level0 in [0, 1, 1 << 40] {
         let (base, targets) = targets(&[level0, 0, 0, 0, 0, 0, 123_456], &OPTIONS);
         assert_eq!(base, 3, "three levels above hold a tenth each, at least 100");
@@ -66,26 +66,26 @@ fn targets_follow_the_size_of_the_last_level_and_never_that_of_level_0() {
 }
 
 #[test]
-fn debt_does_not_jump_when_level_0_drains() {
+fn debt_is_stable_when_level_0_drains() {
     let before = debt(&[400, 0, 0, 0, 0, 0, 10_000], &OPTIONS);
     let after = debt(&[0, 0, 0, 0, 0, 0, 10_400], &OPTIONS);
-    assert_eq!((before, after), (400, 0), "what was in level 0, and nothing more");
+    assert_eq!((before, after), (400, 0), "only the bytes of level 0");
     let excess = debt(&[0, 0, 0, 0, 0, 1500, 10_000], &OPTIONS);
     assert_eq!(excess, 500 * 7, "with six times as much below it");
 }
 
 #[test]
-fn a_level_above_the_base_drains() {
+fn level_above_base_drains() {
     let shape =
         shape(vec![], [(2, vec![table(1, 50, "a", "z")]), (6, vec![table(2, 80, "a", "z")])]);
     let (base, _) = targets(&shape.sizes(|_| true), &OPTIONS);
-    assert_eq!(base, 2, "level 0 may not pass it by");
+    assert_eq!(base, 2, "level 0 must not skip it");
     let pick = pick_of(&shape).expect("drains");
     assert_eq!((numbers(&pick), pick.output_level), (vec![(2, vec![1])], 3), "one down");
 }
 
 #[test]
-fn level_0_is_due_by_overlaps_and_takes_a_column_with_all_that_is_older_below_it() {
+fn level_0_job_takes_deepest_column() {
     let three = |number| vec![table(number, 10, "d", "m"), table(number + 1, 10, "p", "q")];
     let oldest = vec![table(30, 10, "a", "e")];
     let base = vec![table(1, 50, "a", "c"), table(2, 50, "g", "p"), table(3, 50, "q", "z")];
@@ -94,12 +94,12 @@ fn level_0_is_due_by_overlaps_and_takes_a_column_with_all_that_is_older_below_it
     shape.runs.push(RunInfo { epoch: 0, tables: oldest });
     let pick = pick_of(&shape).expect("four deep from d to e");
     let column = vec![(0, vec![10, 12, 14, 30]), (6, vec![1, 2])];
-    assert_eq!((numbers(&pick), pick.output_level), (column, 6), "not what is at p and q");
+    assert_eq!((numbers(&pick), pick.output_level), (column, 6), "excludes the tables at p and q");
     assert_eq!((&*pick.smallest, &*pick.largest), (&b"a"[..], &b"p"[..]), "its range");
 }
 
 #[test]
-fn a_job_under_way_sends_level_0_to_merge_within_itself() {
+fn blocked_level_0_merges_internally() {
     let run = |number| vec![table(number, 10, "a", "z")];
     let old = [run(20), run(21), run(22), run(23)];
     let mut claims = Claims::default();
@@ -115,7 +115,7 @@ fn a_job_under_way_sends_level_0_to_merge_within_itself() {
 }
 
 #[test]
-fn tiny_runs_merge_among_themselves_rather_than_rewrite_a_large_base() {
+fn tiny_runs_merge_within_level_0() {
     let run = |number| vec![table(number, 10, "a", "z")];
     let runs = vec![run(20), run(21), run(22), run(23)];
     let large = shape(runs.clone(), [(6, vec![table(1, 401, "a", "z")])]);
@@ -126,7 +126,7 @@ fn tiny_runs_merge_among_themselves_rather_than_rewrite_a_large_base() {
 }
 
 #[test]
-fn a_merge_within_level_0_ends_at_a_much_larger_run_and_at_the_size_of_eight_tables() {
+fn intra_level_0_merge_is_bounded() {
     let taken = |sizes: &[u64]| {
         let runs = sizes.iter().zip(20..).map(|(bytes, n)| vec![table(n, *bytes, "a", "z")]);
         let (shape, claims) = (shape(runs.collect(), []), Claims::default());
@@ -144,7 +144,7 @@ fn a_merge_within_level_0_ends_at_a_much_larger_run_and_at_the_size_of_eight_tab
 }
 
 #[test]
-fn the_level_that_is_most_over_its_target_comes_first() {
+fn highest_score_goes_first() {
     let level = |first, n: u64| -> Vec<Table> {
         let keys = ["a", "b", "c", "d", "e", "f", "g", "h"];
         keys.into_iter().zip(first..first + n).map(|(k, n)| table(n, 100, k, k)).collect()
@@ -163,7 +163,7 @@ fn the_level_that_is_most_over_its_target_comes_first() {
 }
 
 #[test]
-fn a_full_level_gives_up_the_table_with_the_least_below_it() {
+fn full_level_picks_table_with_least_overlap() {
     let l5 = vec![table(11, 100, "a", "f"), table(12, 100, "g", "k"), table(13, 100, "l", "z")];
     let l6 = vec![table(1, 900, "a", "c"), table(2, 90, "g", "h"), table(3, 910, "m", "n")];
     let shape = shape(vec![], [(5, l5), (6, l6)]);
@@ -178,7 +178,7 @@ fn a_full_level_gives_up_the_table_with_the_least_below_it() {
 }
 
 #[test]
-fn no_job_takes_a_damaged_table_and_others_go_on() {
+fn damaged_table_is_skipped() {
     let damaged = TableInfo { quarantined: true, ..table(2, 90, "g", "h") };
     let l5 = vec![table(11, 100, "a", "f"), table(12, 100, "g", "k"), table(13, 100, "l", "z")];
     let l6 = vec![table(1, 900, "a", "c"), damaged, table(3, 910, "m", "n")];
@@ -187,7 +187,7 @@ fn no_job_takes_a_damaged_table_and_others_go_on() {
 }
 
 #[test]
-fn level_0_goes_first_once_it_is_twice_as_deep_as_its_trigger() {
+fn urgent_level_0_goes_first() {
     let l5 = vec![table(11, 500, "a", "f")];
     let l6 = vec![table(1, 1000, "m", "n")];
     let deep = |runs: u64| {
@@ -198,7 +198,7 @@ fn level_0_goes_first_once_it_is_twice_as_deep_as_its_trigger() {
 }
 
 #[test]
-fn many_runs_that_do_not_overlap_are_due_and_only_the_deepest_column_goes_before_they_merge() {
+fn many_disjoint_runs_are_due() {
     const KEYS: [&str; 10] = ["a", "b", "c", "d", "e", "f", "g", "h", "i", "j"];
     let with = |runs: usize| {
         let runs = KEYS.iter().take(runs).zip(20..).map(|(k, n)| vec![table(n, 60, k, k)]);
@@ -216,7 +216,7 @@ fn many_runs_that_do_not_overlap_are_due_and_only_the_deepest_column_goes_before
 }
 
 #[test]
-fn what_is_urgent_over_damage_is_merged_before_another_column_goes() {
+fn urgent_runs_above_damage_merge_first() {
     let deep = |runs: u64| {
         let mut runs: Vec<_> = (0..runs).map(|n| vec![table(20 + n, 500, "a", "c")]).collect();
         for (n, run) in (0..4).zip(&mut runs) {
@@ -233,7 +233,7 @@ fn what_is_urgent_over_damage_is_merged_before_another_column_goes() {
 }
 
 #[test]
-fn where_a_column_is_held_or_damaged_the_next_one_goes() {
+fn blocked_column_yields_to_next() {
     let mut runs: Vec<_> = (0..5).map(|n| vec![table(20 + n, 500, "a", "c")]).collect();
     for (n, run) in (0..4).zip(&mut runs) {
         run.push(table(30 + n, 500, "x", "z"));
@@ -246,7 +246,7 @@ fn where_a_column_is_held_or_damaged_the_next_one_goes() {
     let mut claims = Claims::default();
     claims.take(first.claim(0));
     let second = pick(&shape, &OPTIONS, 0, &claims).expect("four deep at x");
-    assert_eq!(numbers(&second), next, "beside the first");
+    assert_eq!(numbers(&second), next, "concurrent with the first");
     shape.runs[4].tables[0].quarantined = true;
     assert_eq!(numbers(&pick_of(&shape).expect("due")), next, "damage in level 0");
     shape.runs[4].tables[0].quarantined = false;
@@ -255,7 +255,7 @@ fn where_a_column_is_held_or_damaged_the_next_one_goes() {
 }
 
 #[test]
-fn what_piles_up_over_damage_merges_within_level_0_however_large_it_is() {
+fn merge_above_damage_has_no_size_limit() {
     let mut runs: Vec<_> = (0..4).map(|n| vec![table(20 + n, 500, "a", "c")]).collect();
     runs.push(vec![TableInfo { quarantined: true, ..table(24, 500, "a", "c") }]);
     let pick = pick_of(&shape(runs, [(6, vec![table(1, 50, "a", "c")])])).expect("due");
@@ -263,18 +263,18 @@ fn what_piles_up_over_damage_merges_within_level_0_however_large_it_is() {
 }
 
 #[test]
-fn a_table_with_nothing_below_it_moves_unless_its_compression_changes_or_it_has_deletes() {
+fn trivial_move_needs_same_compression_and_no_garbage() {
     let moved = |t: Table, at| pick_of(&shape(vec![], [(at, vec![t])])).expect("due").method;
     assert_eq!(moved(table(1, 500, "a", "z"), 3), Method::Move, "level 3 to 4");
     assert_eq!(moved(table(1, 500, "a", "z"), 1), Method::Merge, "gets compressed");
     let deletes = TableInfo { deletes: 1, ..table(1, 500, "a", "z") };
     assert_eq!(moved(deletes, 3), Method::Merge, "deletes may be spent");
     let garbage = TableInfo { garbage: 1, ..table(1, 500, "a", "z") };
-    assert_eq!(moved(garbage, 3), Method::Merge, "garbage goes by the way");
+    assert_eq!(moved(garbage, 3), Method::Merge, "the merge drops garbage");
 }
 
 #[test]
-fn a_table_does_not_move_above_more_tables_than_a_later_merge_should_take_along() {
+fn trivial_move_respects_grandparent_limit() {
     const NAMES: [&str; 12] = ["b", "c", "d", "e", "f", "g", "h", "i", "j", "k", "l", "m"];
     let moves_above = |below: usize| {
         let l5 = NAMES.iter().take(below).zip(10..).map(|(k, n)| table(n, 60, k, k)).collect();
@@ -287,12 +287,12 @@ fn a_table_does_not_move_above_more_tables_than_a_later_merge_should_take_along(
         inputs.take(3, shape.level(3));
         picker.may_move(&inputs, 3, 4)
     };
-    assert!(moves_above(GRANDPARENTS_MAX), "so many are not too many");
-    assert!(!moves_above(GRANDPARENTS_MAX + 1), "one more is");
+    assert!(moves_above(GRANDPARENTS_MAX), "at the limit");
+    assert!(!moves_above(GRANDPARENTS_MAX + 1), "above the limit");
 }
 
 #[test]
-fn garbage_is_rewritten_in_place_as_far_as_it_certainly_goes() {
+fn droppable_garbage_is_rewritten_in_place() {
     let garbage = TableInfo { garbage: 25, ..table(1, 50, "a", "c") };
     let bottom = shape(vec![], [(6, vec![garbage.clone(), table(2, 50, "d", "f")])]);
     let pick = pick_of(&bottom).expect("a quarter is garbage");
@@ -304,7 +304,7 @@ fn garbage_is_rewritten_in_place_as_far_as_it_certainly_goes() {
 }
 
 #[test]
-fn tables_dense_with_deletes_go_down_and_stale_rests_at_the_bottom_go() {
+fn dense_tombstones_and_leftover_garbage_are_compacted() {
     let dense = TableInfo { garbage: 10, deletes: 10, dense: true, ..table(1, 50, "a", "c") };
     // Large enough to give level 5 a target, so that it is not due by size.
     let large = vec![table(2, 1000, "b", "f")];
@@ -314,14 +314,14 @@ fn tables_dense_with_deletes_go_down_and_stale_rests_at_the_bottom_go() {
     let pick = pick_of(&shape(vec![vec![dense.clone()]], [(6, l6)])).expect("dense");
     assert_eq!(numbers(&pick), [(0, vec![1]), (6, vec![2])], "from level 0, too");
     let pinned = TableInfo { garbage: 0, ..dense };
-    assert_eq!(pick_of(&shape(vec![], [(6, vec![pinned])])), None, "nothing may go yet");
+    assert_eq!(pick_of(&shape(vec![], [(6, vec![pinned])])), None, "nothing is droppable yet");
     let rest = |garbage| TableInfo { garbage, ..table(1, 50, "a", "c") };
     assert_eq!(pick_of(&shape(vec![], [(6, vec![rest(6)])])), None, "not worth it");
     assert!(pick_of(&shape(vec![], [(6, vec![rest(7)])])).is_some(), "a sixteenth is");
 }
 
 #[test]
-fn level_0_may_be_deeper_where_values_are_large() {
+fn large_values_allow_deeper_level_0() {
     let runs = |count: u64, entries: u64| {
         let of = |number| vec![Table { entries, ..table(number, 1 << 20, "a", "z") }];
         shape((1..=count).map(of).collect(), [])

@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn depth_counts_ranges_that_share_a_point_not_ranges() {
+    fn depth_counts_overlapping_ranges() {
         let of = |ranges: &[(&'static [u8], &'static [u8])]| columns(ranges.iter().copied());
         assert_eq!(of(&[]), [], "none");
         let beside = of(&[(b"a", b"c"), (b"g", b"h"), (b"d", b"f")]);

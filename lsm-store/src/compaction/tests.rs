@@ -75,7 +75,7 @@ impl World {
         }
     }
 
-    fn shape<R>(&self, look: impl FnOnce(&Shape<'_>) -> R) -> R {
+    fn shape<R>(&self, inspect: impl FnOnce(&Shape<'_>) -> R) -> R {
         let info = |(number, t): (&FileNumber, &'_ SimTable)| -> (usize, u64, FileNumber) {
             (t.level, t.epoch, *number)
         };
@@ -113,7 +113,7 @@ impl World {
                 levels[*level].push(table(number));
             }
         }
-        look(&Shape { runs: runs.into_values().rev().collect(), levels })
+        inspect(&Shape { runs: runs.into_values().rev().collect(), levels })
     }
 
     /// Writes entries into tables of random size, cutting only between user keys.
@@ -158,7 +158,7 @@ impl World {
     fn start(&mut self, pick: Pick) {
         let claim = self.claims.take(pick.claim(0));
         let inputs: BTreeSet<FileNumber> = pick.tables().collect();
-        assert!(self.damaged.is_disjoint(&inputs), "damage is read: {pick:?}");
+        assert!(self.damaged.is_disjoint(&inputs), "a damaged table is an input: {pick:?}");
         let oldest = inputs.iter().map(|n| self.tables[n].epoch).min();
         let older = |(number, t): &(&FileNumber, &SimTable)| {
             let older_run = pick.output_level == 0 && t.level == 0 && Some(t.epoch) < oldest;
@@ -258,16 +258,16 @@ impl World {
     }
 
     /// Runs jobs until none is due.
-    fn settle(&mut self, beside_each_other: usize) {
+    fn settle(&mut self, concurrency: usize) {
         for _ in 0..2000 {
-            let picked = (self.running.len() < beside_each_other).then(|| self.pick()).flatten();
+            let picked = (self.running.len() < concurrency).then(|| self.pick()).flatten();
             match picked {
                 Some(pick) => self.start(pick),
                 None if self.running.is_empty() => return,
                 None => self.finish_any(),
             }
         }
-        panic!("picking does not end: {:?}", self.done);
+        panic!("picking does not terminate: {:?}", self.done);
     }
 }
 
@@ -277,24 +277,26 @@ fn seeds() -> Vec<u64> {
 }
 
 /// Runs `scenario` for each seed, and reports a failing seed so that it can be replayed.
-fn each_seed(play: impl Fn(&mut World) + std::panic::RefUnwindSafe) -> BTreeMap<&'static str, u64> {
+fn each_seed(
+    scenario: impl Fn(&mut World) + std::panic::RefUnwindSafe,
+) -> BTreeMap<&'static str, u64> {
     let mut done = BTreeMap::new();
     for seed in seeds() {
-        let played = std::panic::catch_unwind(|| {
+        let outcome = std::panic::catch_unwind(|| {
             let mut world = World::new(seed);
-            play(&mut world);
+            scenario(&mut world);
             world.done
         });
-        let Ok(played) = played else {
+        let Ok(outcome) = outcome else {
             panic!("seed {seed} fails; replay it with SEED={seed}");
         };
-        played.into_iter().for_each(|(name, count)| *done.entry(name).or_default() += count);
+        outcome.into_iter().for_each(|(name, count)| *done.entry(name).or_default() += count);
     }
     done
 }
 
 #[test]
-fn jobs_beside_each_other_never_conflict_and_never_change_what_is_read() {
+fn concurrent_jobs_preserve_reads() {
     let done = each_seed(|world| {
         for _ in 0..150 {
             let choice = world.rng.below(5);
@@ -317,12 +319,12 @@ fn jobs_beside_each_other_never_conflict_and_never_change_what_is_read() {
 }
 
 #[test]
-fn picking_ends_and_leaves_nothing_due() {
+fn picking_terminates() {
     each_seed(|world| {
         for _ in 0..30 {
             (0..world.rng.below(8)).for_each(|_| world.flush());
-            let beside = 1 + usize::try_from(world.rng.below(3)).expect("small");
-            world.settle(beside);
+            let concurrency = 1 + usize::try_from(world.rng.below(3)).expect("small");
+            world.settle(concurrency);
             assert_eq!(world.pick(), None, "nothing due");
             let runs = world.tables.values().filter(|t| t.level == 0).map(|t| t.epoch);
             let runs = runs.collect::<BTreeSet<_>>().len();
@@ -332,7 +334,7 @@ fn picking_ends_and_leaves_nothing_due() {
 }
 
 #[test]
-fn damage_stays_where_it_is_and_level_0_stays_small() {
+fn level_0_stays_shallow_above_damage() {
     let done = each_seed(|world| {
         (0..4).for_each(|_| world.flush());
         if world.rng.chance(1, 2) {
@@ -343,23 +345,23 @@ fn damage_stays_where_it_is_and_level_0_stays_small() {
             let at = usize::try_from(world.rng.below(present.len() as u64)).expect("small");
             world.damaged.insert(present[at]);
         }
-        let (mut most, trigger) = (0, world.options.l0_trigger);
+        let (mut max_depth, trigger) = (0, world.options.l0_trigger);
         for _ in 0..150 {
             world.flush();
             world.settle(2);
-            most = most.max(world.shape(|shape| {
+            max_depth = max_depth.max(world.shape(|shape| {
                 let tables = shape.runs.iter().flat_map(|run| &run.tables);
                 depth(tables.map(|t| (t.smallest, t.largest)), shape.runs.len(), 0)
             }));
         }
-        assert!(most <= 2 * trigger + 8, "{most} deep with a trigger of {trigger}");
+        assert!(max_depth <= 2 * trigger + 8, "{max_depth} deep with a trigger of {trigger}");
         assert!(world.damaged.iter().all(|n| world.tables.contains_key(n)), "still there");
     });
     assert!(seeds().len() < 2 || done.contains_key("within level 0"), "{done:?}");
 }
 
 #[test]
-fn a_manual_compaction_leaves_one_version_of_each_key_in_the_last_level_and_nothing_else() {
+fn manual_compaction_leaves_only_live_versions() {
     let done = each_seed(|world| {
         for _ in 0..40 {
             world.flush();
@@ -394,7 +396,7 @@ fn a_manual_compaction_leaves_one_version_of_each_key_in_the_last_level_and_noth
 }
 
 #[test]
-fn a_manual_compaction_of_a_range_leaves_what_is_beside_it_alone() {
+fn manual_compaction_moves_range_to_last_level() {
     each_seed(|world| {
         for _ in 0..20 {
             world.flush();

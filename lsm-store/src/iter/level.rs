@@ -84,7 +84,7 @@ impl LevelIter {
     }
 
     /// Returns the index of the first table that does not end before `key`.
-    fn place(&self, key: &[u8]) -> usize {
+    fn table_index(&self, key: &[u8]) -> usize {
         self.tables.partition_point(|t| t.meta().largest.user_key.as_slice() < key)
     }
 
@@ -158,7 +158,7 @@ impl InternalIter for LevelIter {
     }
 
     fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()> {
-        match self.open(Some(self.place(key)), false) {
+        match self.open(Some(self.table_index(key)), false) {
             Some(table) => table.seek(key, sequence)?,
             None => return Ok(()),
         }
@@ -166,15 +166,16 @@ impl InternalIter for LevelIter {
     }
 
     fn seek_for_prev(&mut self, key: &[u8], sequence: u64) -> Result<()> {
-        let place = self.place(key);
-        if self.tables.get(place).is_none_or(|t| t.meta().smallest.user_key.as_slice() > key) {
+        let table_index = self.table_index(key);
+        if self.tables.get(table_index).is_none_or(|t| t.meta().smallest.user_key.as_slice() > key)
+        {
             // All entries before the key are in earlier tables.
-            return match self.open(place.checked_sub(1), true) {
+            return match self.open(table_index.checked_sub(1), true) {
                 Some(table) => table.seek_to_last(),
                 None => Ok(()),
             };
         }
-        match self.open(Some(place), true) {
+        match self.open(Some(table_index), true) {
             Some(table) => table.seek_for_prev(key, sequence)?,
             None => return Ok(()),
         }

@@ -46,11 +46,8 @@ impl MemIter {
     }
 
     /// Steps in the direction of the last seek.
-    fn go(&mut self, backward: bool) {
-        assert_eq!(
-            self.backward, backward,
-            "a memtable iterator changes its direction only by a search"
-        );
+    fn step(&mut self, backward: bool) {
+        assert_eq!(self.backward, backward, "a memtable iterator must seek to change direction");
         self.at += 1;
         if self.at == self.copied.len() {
             self.max = (self.max * 2).min(STRETCH_MAX);
@@ -111,12 +108,12 @@ impl InternalIter for MemIter {
     }
 
     fn next(&mut self) -> Result<()> {
-        self.go(false);
+        self.step(false);
         Ok(())
     }
 
     fn prev(&mut self) -> Result<()> {
-        self.go(true);
+        self.step(true);
         Ok(())
     }
 }

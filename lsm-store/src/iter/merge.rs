@@ -40,13 +40,13 @@ struct Child {
     /// The head of the current user key.
     head: u64,
     /// For memtables: the user key before the last forward step, used to compute `repeats`.
-    stepped_from: Vec<u8>,
+    previous_key: Vec<u8>,
     repeats: bool,
 }
 
 impl Child {
     const fn new(source: Source) -> Self {
-        Self { source, head: 0, stepped_from: Vec::new(), repeats: false }
+        Self { source, head: 0, previous_key: Vec::new(), repeats: false }
     }
 
     #[inline]
@@ -82,10 +82,10 @@ impl Child {
                 self.repeats = level.repeats_key();
             }
             Source::Mem(mem) => {
-                self.stepped_from.clear();
-                self.stepped_from.extend_from_slice(mem.key());
+                self.previous_key.clear();
+                self.previous_key.extend_from_slice(mem.key());
                 mem.next()?;
-                self.repeats = mem.valid() && mem.key() == self.stepped_from;
+                self.repeats = mem.valid() && mem.key() == self.previous_key;
             }
         }
         Ok(())
@@ -119,9 +119,9 @@ pub(crate) struct MergeIter {
     /// The child with the current entry; `None` at the end or after an error.
     current: Option<usize>,
     /// The indexes of the other valid children, as a binary heap.
-    waiting: Vec<usize>,
+    heap: Vec<usize>,
     /// Set if the runner-up (the top of `heap`) is at the same user key as the current entry.
-    rival_has_key: bool,
+    runner_up_has_key: bool,
     /// See [`MergeIter::repeats_key`].
     repeats: bool,
     backward: bool,
@@ -131,11 +131,11 @@ impl MergeIter {
     pub(crate) fn new(sources: Vec<Source>) -> Self {
         let children: Vec<Child> = sources.into_iter().map(Child::new).collect();
         Self {
-            waiting: Vec::with_capacity(children.len()),
+            heap: Vec::with_capacity(children.len()),
             children,
             bounds: None,
             current: None,
-            rival_has_key: false,
+            runner_up_has_key: false,
             repeats: false,
             backward: false,
         }
@@ -165,7 +165,7 @@ impl MergeIter {
             Some(Source::Level(level)) => level.is_newest(),
             Some(Source::Mem(_)) | None => false,
         };
-        newest_of_source && !self.rival_has_key
+        newest_of_source && !self.runner_up_has_key
     }
 
     #[inline]
@@ -174,64 +174,68 @@ impl MergeIter {
     }
 
     /// Seeks every child, then rebuilds the heap.
-    fn all(&mut self, backward: bool, seek: impl FnMut(&mut Child) -> Result<()>) -> Result<()> {
+    fn seek_all(
+        &mut self,
+        backward: bool,
+        seek: impl FnMut(&mut Child) -> Result<()>,
+    ) -> Result<()> {
         self.current = None;
         self.backward = backward;
         perf::count(Count::Seeks, self.children.len() as u64);
         self.children.iter_mut().try_for_each(seek)?;
-        self.line_up();
+        self.rebuild_heap();
         Ok(())
     }
 
     /// Rebuilds the heap from all children.
-    fn line_up(&mut self) {
+    fn rebuild_heap(&mut self) {
         self.repeats = false;
-        self.waiting.clear();
+        self.heap.clear();
         for (i, child) in self.children.iter_mut().enumerate() {
             if child.valid(&self.bounds, self.backward) {
                 child.head = head(child.key());
-                self.waiting.push(i);
+                self.heap.push(i);
             }
         }
-        for place in (0..self.waiting.len() / 2).rev() {
-            self.sift_down(place);
+        for index in (0..self.heap.len() / 2).rev() {
+            self.sift_down(index);
         }
-        self.current = self.waiting.first().copied();
-        self.drop_rival();
-        self.rival_has_key = self.order_to_rival().is_some_and(|o| o.same_key);
+        self.current = self.heap.first().copied();
+        self.pop_heap();
+        self.runner_up_has_key = self.order_to_runner_up().is_some_and(|o| o.same_key);
     }
 
     /// Removes the top of the heap.
-    fn drop_rival(&mut self) {
-        if self.waiting.is_empty() {
+    fn pop_heap(&mut self) {
+        if self.heap.is_empty() {
             return;
         }
-        self.waiting.swap_remove(0);
+        self.heap.swap_remove(0);
         self.sift_down(0);
     }
 
-    fn sift_down(&mut self, mut place: usize) {
+    fn sift_down(&mut self, mut index: usize) {
         loop {
-            let (left, right) = (2 * place + 1, 2 * place + 2);
-            let mut first = place;
-            if self.waits_before(left, first) {
+            let (left, right) = (2 * index + 1, 2 * index + 2);
+            let mut first = index;
+            if self.heap_precedes(left, first) {
                 first = left;
             }
-            if self.waits_before(right, first) {
+            if self.heap_precedes(right, first) {
                 first = right;
             }
-            if first == place {
+            if first == index {
                 return;
             }
-            self.waiting.swap(place, first);
-            place = first;
+            self.heap.swap(index, first);
+            index = first;
         }
     }
 
     /// Returns whether the child at one heap index comes before the child at another; `false` if either is missing.
-    fn waits_before(&self, place: usize, other: usize) -> bool {
-        let child = |place| self.waiting.get(place).and_then(|i: &usize| self.children.get(*i));
-        match (child(place), child(other)) {
+    fn heap_precedes(&self, index: usize, other: usize) -> bool {
+        let child = |index| self.heap.get(index).and_then(|i: &usize| self.children.get(*i));
+        match (child(index), child(other)) {
             (Some(child), Some(other)) => self.is_before(child.compare(other).order),
             _ => false,
         }
@@ -243,42 +247,42 @@ impl MergeIter {
 
     /// Compares the current child with the runner-up, if there is one.
     #[inline]
-    fn order_to_rival(&self) -> Option<Order> {
-        let rival = self.waiting.first().and_then(|i| self.children.get(*i))?;
-        Some(self.child()?.compare(rival))
+    fn order_to_runner_up(&self) -> Option<Order> {
+        let runner_up = self.heap.first().and_then(|i| self.children.get(*i))?;
+        Some(self.child()?.compare(runner_up))
     }
 
     /// Restores the order after the current child has stepped.
     #[inline]
-    fn settle(&mut self, current: usize) {
+    fn restore_order(&mut self, current: usize) {
         let Some(child) = self.children.get_mut(current) else { return };
         let valid = child.valid(&self.bounds, self.backward);
         self.repeats = child.repeats;
-        if self.waiting.is_empty() {
+        if self.heap.is_empty() {
             self.current = valid.then_some(current);
             return;
         }
-        let had_key = self.rival_has_key;
+        let had_key = self.runner_up_has_key;
         if valid {
             child.head = head(child.key());
             self.current = Some(current);
-            if let Some(order) = self.order_to_rival() {
-                self.rival_has_key = order.same_key;
+            if let Some(order) = self.order_to_runner_up() {
+                self.runner_up_has_key = order.same_key;
                 if self.is_before(order.order) {
                     return;
                 }
             }
             // The runner-up is now first, so it swaps places with the current child.
-            if let Some(top) = self.waiting.first_mut() {
+            if let Some(top) = self.heap.first_mut() {
                 self.current = Some(std::mem::replace(top, current));
                 self.sift_down(0);
             }
         } else {
-            self.current = self.waiting.first().copied();
-            self.drop_rival();
+            self.current = self.heap.first().copied();
+            self.pop_heap();
         }
         self.repeats = had_key;
-        self.rival_has_key = self.order_to_rival().is_some_and(|o| o.same_key);
+        self.runner_up_has_key = self.order_to_runner_up().is_some_and(|o| o.same_key);
     }
 }
 
@@ -312,11 +316,11 @@ impl InternalIter for MergeIter {
     }
 
     fn seek_to_first(&mut self) -> Result<()> {
-        self.all(false, |c| each!(&mut c.source, s => s.seek_to_first()))
+        self.seek_all(false, |c| each!(&mut c.source, s => s.seek_to_first()))
     }
 
     fn seek_to_last(&mut self) -> Result<()> {
-        self.all(true, |c| each!(&mut c.source, s => s.seek_to_last()))
+        self.seek_all(true, |c| each!(&mut c.source, s => s.seek_to_last()))
     }
 
     fn seek(&mut self, key: &[u8], sequence: u64) -> Result<()> {
@@ -336,33 +340,33 @@ impl InternalIter for MergeIter {
                 each!(&mut child.source, s => s.seek(key, sequence))?;
             }
         }
-        self.line_up();
+        self.rebuild_heap();
         Ok(())
     }
 
     fn seek_for_prev(&mut self, key: &[u8], sequence: u64) -> Result<()> {
-        self.all(true, |c| each!(&mut c.source, s => s.seek_for_prev(key, sequence)))
+        self.seek_all(true, |c| each!(&mut c.source, s => s.seek_for_prev(key, sequence)))
     }
 
     #[inline]
     fn next(&mut self) -> Result<()> {
-        assert!(!self.backward, "a merge changes its direction only by a search");
+        assert!(!self.backward, "a merge must seek to change direction");
         let Some(current) = self.current.take() else { return Ok(()) };
         if let Some(child) = self.children.get_mut(current) {
             child.next()?;
         }
-        self.settle(current);
+        self.restore_order(current);
         Ok(())
     }
 
     #[inline]
     fn prev(&mut self) -> Result<()> {
-        assert!(self.backward, "a merge changes its direction only by a search");
+        assert!(self.backward, "a merge must seek to change direction");
         let Some(current) = self.current.take() else { return Ok(()) };
         if let Some(child) = self.children.get_mut(current) {
             each!(&mut child.source, s => s.prev())?;
         }
-        self.settle(current);
+        self.restore_order(current);
         Ok(())
     }
 }

@@ -155,7 +155,7 @@ fn merge_of(vfs: &MemVfs, rows: &[Row], table_rows: usize) -> MergeIter {
 
 proptest! {
     #[test]
-    fn a_merge_is_the_sorted_list_of_its_sources(rows in rows(), table_rows in 1..20_usize, moves in moves()) {
+    fn merge_matches_sorted_list(rows in rows(), table_rows in 1..20_usize, moves in moves()) {
         let mut merge = merge_of(&MemVfs::new(1), &rows, table_rows);
         let mut bounds = Bounds { lower: Bound::Unbounded, upper: Bound::Unbounded };
         let mut at: Option<usize> = None;
@@ -216,7 +216,7 @@ proptest! {
                 let same = before.is_some_and(|b| rows[b].key == rows[i].key);
                 prop_assert_eq!(merge.repeats_key(), same, "the user key stays, move {} of {:?}", n, moves);
             } else if !backward {
-                prop_assert!(!merge.repeats_key(), "a search compares to nothing");
+                prop_assert!(!merge.repeats_key(), "a seek has no previous key");
             } else if merge.is_newest() {
                 let newer = i.checked_sub(1).is_some_and(|b| rows[b].key == rows[i].key);
                 prop_assert!(!newer, "the newest version, move {} of {:?}", n, moves);
@@ -226,7 +226,7 @@ proptest! {
 }
 
 #[test]
-fn an_error_of_one_source_ends_the_merge_and_is_no_end() {
+fn source_error_is_not_mistaken_for_end() {
     let rows: Vec<Row> = (0..60_u8)
         .map(|n| Row {
             key: vec![n / 2],
@@ -252,8 +252,8 @@ fn an_error_of_one_source_ends_the_merge_and_is_no_end() {
         }
     };
     assert!(matches!(failed, Error::Io { .. }), "{failed}");
-    assert!(!merge.valid(), "it stands nowhere");
+    assert!(!merge.valid(), "the iterator is invalid");
     vfs.clear_faults();
     merge.seek(&[7], 0).expect("moves");
-    assert_eq!((merge.key(), merge.sequence()), (&[8][..], 84), "a search brings it back");
+    assert_eq!((merge.key(), merge.sequence()), (&[8][..], 84), "a seek recovers the iterator");
 }

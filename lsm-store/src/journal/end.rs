@@ -26,18 +26,18 @@ use crate::error::{Error, Result};
 /// The end of a log, as determined by recovery.
 pub(super) struct LogEnd<'a> {
     /// The seals of the retained segments, which are the oldest ones found.
-    pub(super) whole: Vec<Seal>,
+    pub(super) seals: Vec<Seal>,
     /// The seal of the last retained segment or, if none is retained, of the removed segment that preceded them.
     pub(super) seal: Seal,
     pub(super) torn: Option<TornTail>,
     /// The ranges that were read but are not covered by a durable-to promise, in order.
-    pub(super) unpromised: Vec<Stretch<'a>>,
+    pub(super) unpromised: Vec<SegmentRange<'a>>,
     /// The number of the caller's records in `unpromised`.
     pub(super) copied: u64,
 }
 
 /// A byte range of a segment.
-pub(super) struct Stretch<'a> {
+pub(super) struct SegmentRange<'a> {
     pub(super) segment: &'a OnDisk,
     pub(super) from: u64,
     pub(super) to: u64,
@@ -47,14 +47,14 @@ impl<'a> LogEnd<'a> {
     /// Finds the end of the log in `found`, where each segment is the predecessor of the next.
     pub(super) fn find(found: &'a [OnDisk]) -> Result<Self> {
         let mut end = Self {
-            whole: Vec::new(),
+            seals: Vec::new(),
             seal: Seal::default(),
             torn: None,
             unpromised: Vec::new(),
             copied: 0,
         };
         let joints = found.iter().map(joint).collect::<Result<Vec<_>>>()?;
-        let seal_by = |index: usize| -> Option<Seal> {
+        let predecessor_seal = |index: usize| -> Option<Seal> {
             let header = &found.get(index)?.header;
             if header.prepared {
                 joints.get(index).copied().flatten()
@@ -66,17 +66,17 @@ impl<'a> LogEnd<'a> {
         while base > 0 {
             let Some(segment) = found.get(base) else { break };
             if !segment.header.prepared || promises(segment)? {
-                if seal_by(base).is_some() {
+                if predecessor_seal(base).is_some() {
                     break;
                 }
                 // The joint is unreadable. Fail here if the segment is corrupt rather than torn.
-                settle(segment, None, None)?;
+                find_tail(segment, None, None)?;
             }
             base -= 1;
         }
         found.iter().skip(base).try_for_each(check_length)?;
         for (index, segment) in found.iter().enumerate() {
-            let next = seal_by(index + 1);
+            let next = predecessor_seal(index + 1);
             if index < base {
                 let Some(seal) = next else {
                     let newer = found.get(index + 1).map_or(&segment.path, |next| &next.path);
@@ -88,14 +88,14 @@ impl<'a> LogEnd<'a> {
                         format!("the file ends here, but the segment was sealed at {}", seal.end);
                     return Err(Error::corruption(&segment.path, segment.len, detail));
                 }
-                end.whole.push(seal);
+                end.seals.push(seal);
                 end.seal = seal;
                 continue;
             }
             let successor = found.get(index + 1).map(|next| &next.header);
-            let (tail, goes_on) = settle(segment, next, successor)?;
-            end.take(segment, &tail, index == base, seal_by(index));
-            if !goes_on {
+            let (tail, continues) = find_tail(segment, next, successor)?;
+            end.take(segment, &tail, index == base, predecessor_seal(index));
+            if !continues {
                 if tail.torn_to > tail.end {
                     end.torn = Some(TornTail {
                         segment: segment.header.number,
@@ -121,12 +121,12 @@ impl<'a> LogEnd<'a> {
                     end: tail.promised,
                     last_checksum: tail.promised_checksum,
                 };
-                self.whole.push(self.seal);
+                self.seals.push(self.seal);
             }
             _ => {}
         }
         self.copied += tail.unpromised_records;
-        self.unpromised.push(Stretch { segment, from: tail.promised, to: tail.end });
+        self.unpromised.push(SegmentRange { segment, from: tail.promised, to: tail.end });
     }
 }
 
@@ -146,21 +146,21 @@ fn check_length(segment: &OnDisk) -> Result<()> {
 
 /// Returns the tail of a segment that was being written, and whether the log continues after it. `next` is the seal in
 /// its successor's joint, if any.
-fn settle(
+fn find_tail(
     segment: &OnDisk,
     next: Option<Seal>,
     successor: Option<&SegmentHeader>,
 ) -> Result<(Tail, bool)> {
     let OnDisk { path, file, header, len } = segment;
-    let settle_to = |len| {
+    let tail_within = |len| {
         settle_tail(file, path, header.epoch, SEGMENT_HEADER_BYTES, header.published_end, len)
     };
     if let Some(seal) = next.filter(|seal| seal.end <= *len)
         && reaches(segment, seal)?
     {
-        return Ok((settle_to(seal.end)?, true));
+        return Ok((tail_within(seal.end)?, true));
     }
-    let tail = settle_to(*len)?;
+    let tail = tail_within(*len)?;
     if tail.has_seal && successor.is_none() {
         let missing = path.with_file_name(file_name(header.number + 1));
         let detail =
@@ -192,7 +192,7 @@ fn promises(segment: &OnDisk) -> Result<bool> {
         }
     }
     let mut promises = false;
-    scanner.survey(|_, header| promises |= header.durable_to > 0)?;
+    scanner.scan_remainder(|_, header| promises |= header.durable_to > 0)?;
     Ok(promises)
 }
 

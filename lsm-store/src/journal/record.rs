@@ -213,7 +213,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_record_are_these() {
+    fn encoding_matches_golden_bytes() {
         let mut golden = vec![12, 0, 0, 0, 17, 0, 0x00, 0x01];
         golden.extend_from_slice(&42_u64.to_le_bytes());
         golden.extend_from_slice(&256_u64.to_le_bytes());
@@ -225,9 +225,9 @@ mod tests {
     const GOLDEN_SUM: u64 = 0x5fc2_d448_1e43_147c;
 
     #[test]
-    fn every_flipped_bit_of_a_record_is_noticed() {
+    fn every_bit_flip_is_detected() {
         let good = sample();
-        assert!(check(&good, PLACE).is_ok(), "unharmed");
+        assert!(check(&good, PLACE).is_ok(), "intact");
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -236,7 +236,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_valid_at_its_own_place_only() {
+    fn record_is_valid_only_at_its_location() {
         let good = sample();
         for place in [Place { offset: 264, ..PLACE }, Place { epoch: 1, ..PLACE }] {
             assert!(check(&good, place).is_err(), "at {place:?}");
@@ -247,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn zeros_are_never_a_record() {
+    fn zeros_are_not_a_record() {
         assert_eq!(check(&[0; 64], Place { epoch: 0, offset: 0 }), Err("no record"));
     }
 }

@@ -23,7 +23,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::draft::Draft;
-use super::end::{LogEnd, Stretch};
+use super::end::{LogEnd, SegmentRange};
 use super::reader::Segment;
 use super::record::{self, Meta, Place, RecordHeader, kind};
 use super::scan::{Advance, Found, Scanner, Step};
@@ -56,7 +56,7 @@ pub struct TornTail {
 #[derive(Debug)]
 pub struct Recovery {
     vfs: Arc<dyn Vfs>,
-    waiting: VecDeque<Sealed>,
+    pending: VecDeque<Sealed>,
     current: Option<(Sealed, Scanner, u64)>,
     torn: Option<TornTail>,
     segments: u64,
@@ -98,7 +98,7 @@ impl Recovery {
     }
 
     fn open_next(&mut self) -> Result<bool> {
-        let Some(sealed) = self.waiting.pop_front() else { return Ok(false) };
+        let Some(sealed) = self.pending.pop_front() else { return Ok(false) };
         let file = self.vfs.open_read(&sealed.path).context("open", &sealed.path)?;
         let scanner =
             Scanner::new(file, &sealed.path, sealed.epoch, SEGMENT_HEADER_BYTES, sealed.end);
@@ -113,7 +113,7 @@ impl Recovery {
     pub(crate) fn next_borrowed(&mut self) -> Result<Option<BorrowedRecord<'_>>> {
         let next = self.advance();
         if next.is_err() {
-            self.waiting.clear();
+            self.pending.clear();
             self.current = None;
         }
         let Some((address, header)) = next? else { return Ok(None) };
@@ -139,8 +139,8 @@ impl Recovery {
                     }
                     return Ok(Some((RecordAddress { segment: sealed.number, offset }, header)));
                 }
-                Advance::Invalid(why) => {
-                    let detail = format!("{why}, but the segment is sealed at {}", sealed.end);
+                Advance::Invalid(reason) => {
+                    let detail = format!("{reason}, but the segment is sealed at {}", sealed.end);
                     return Err(Error::corruption(&sealed.path, offset, detail));
                 }
                 Advance::End if *last_checksum != sealed.last_checksum => {
@@ -206,8 +206,8 @@ pub(super) fn recover(
         create_dir_durable(&**vfs, dir).context("create", dir)?;
         create_dir_durable(&**vfs, &tmp_dir).context("create", &tmp_dir)?;
     }
-    let left = vfs.list(&tmp_dir).context("list", &tmp_dir)?;
-    for path in &left {
+    let leftovers = vfs.list(&tmp_dir).context("list", &tmp_dir)?;
+    for path in &leftovers {
         vfs.unlink(path).context("remove", path)?;
     }
     let found = find_segments(&**vfs, dir, options)?;
@@ -217,10 +217,10 @@ pub(super) fn recover(
         *epochs = SplitMix64::new(options.epoch_seed ^ opening);
     }
     let mut newest_number = found.last().map_or(0, |newest| newest.header.number);
-    let LogEnd { whole, seal, torn, unpromised, copied } = LogEnd::find(&found)?;
+    let LogEnd { seals, seal, torn, unpromised, copied } = LogEnd::find(&found)?;
     let mut sealed_segments = VecDeque::new();
     let mut segments = BTreeMap::new();
-    let kept = found.iter().zip(&whole);
+    let kept = found.iter().zip(&seals);
     for (segment, Seal { end, last_checksum, .. }) in kept {
         let SegmentHeader { number, epoch, copies, .. } = segment.header;
         let (path, end, last_checksum) = (segment.path.clone(), *end, *last_checksum);
@@ -228,7 +228,7 @@ pub(super) fn recover(
         sealed_segments.push_back(Sealed { number, epoch, path, end, last_checksum });
     }
     let mut superseded: Vec<PathBuf> =
-        found.iter().skip(whole.len()).map(|segment| segment.path.clone()).collect();
+        found.iter().skip(seals.len()).map(|segment| segment.path.clone()).collect();
     let mut sealed = seal;
     if copied > 0 {
         newest_number += 1;
@@ -243,12 +243,12 @@ pub(super) fn recover(
             copies: true,
             prepared: false,
         };
-        if !left.is_empty() {
+        if !leftovers.is_empty() {
             // The space of the removed files is only certain to be free after a sync.
             vfs.sync_dir(&tmp_dir).context("sync", &tmp_dir)?;
         }
         let (segment, copy_seal) = copy_records(vfs, dir, formats, header, &unpromised)?;
-        if let Some(last) = found.get(whole.len().wrapping_sub(1)) {
+        if let Some(last) = found.get(seals.len().wrapping_sub(1)) {
             trim(&**vfs, &last.path, seal.end)?;
         }
         for path in superseded.drain(..) {
@@ -266,7 +266,7 @@ pub(super) fn recover(
     }
     let recovery = Recovery {
         vfs: Arc::clone(vfs),
-        waiting: sealed_segments,
+        pending: sealed_segments,
         current: None,
         torn,
         segments: found.len() as u64,
@@ -360,7 +360,7 @@ fn copy_records(
     dir: &Path,
     formats: Formats,
     mut header: SegmentHeader,
-    unpromised: &[Stretch<'_>],
+    unpromised: &[SegmentRange<'_>],
 ) -> Result<(Segment, Seal)> {
     let SegmentHeader { number, epoch, .. } = header;
     // Compute the total size first, because every copied record promises the whole segment.
@@ -409,10 +409,10 @@ fn copy_records(
 
 /// Calls `each` for each of the caller's records in the given ranges.
 fn each_unpromised(
-    stretches: &[Stretch<'_>],
+    ranges: &[SegmentRange<'_>],
     mut each: impl FnMut(&Found<'_>) -> Result<()>,
 ) -> Result<()> {
-    for Stretch { segment, from, to } in stretches {
+    for SegmentRange { segment, from, to } in ranges {
         let file = Arc::clone(&segment.file);
         let mut scanner = Scanner::new(file, &segment.path, segment.header.epoch, *from, *to);
         while let Step::Record(found) = scanner.step()? {

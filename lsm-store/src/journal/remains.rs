@@ -37,7 +37,7 @@ struct Ending {
     /// The last sequence number in the segment, if any.
     sequence: Option<u64>,
     /// Set if garbage follows the last intact record, or a promise extends beyond it.
-    is_doubtful: bool,
+    is_uncertain: bool,
     has_seal: bool,
 }
 
@@ -65,7 +65,7 @@ impl Remains {
     pub fn last_sequence(&self) -> Option<u64> {
         for (newer, segment) in self.segments.iter().rev().enumerate() {
             let ending = Ending::of(segment.as_ref()?)?;
-            if ending.is_doubtful || (ending.has_seal && newer == 0) {
+            if ending.is_uncertain || (ending.has_seal && newer == 0) {
                 return None;
             }
             // A prepared segment may still be empty.
@@ -103,10 +103,14 @@ impl Iterator for Stretch {
 impl Ending {
     /// Scans a segment. Returns `None` if the file is unreadable.
     fn of(segment: &OnDisk) -> Option<Self> {
-        let mut ending =
-            Self { end: SEGMENT_HEADER_BYTES, sequence: None, is_doubtful: false, has_seal: false };
+        let mut ending = Self {
+            end: SEGMENT_HEADER_BYTES,
+            sequence: None,
+            is_uncertain: false,
+            has_seal: false,
+        };
         let mut promised = segment.header.published_end;
-        let mut note = |offset: u64, header: &RecordHeader| {
+        let mut visit = |offset: u64, header: &RecordHeader| {
             ending.end = offset + header.record_bytes();
             promised = promised.max(header.durable_to);
             match header.kind {
@@ -117,10 +121,10 @@ impl Ending {
         };
         let mut scanner = scanner(segment, segment.len);
         while let Advance::Record { offset, header } = scanner.advance().ok()? {
-            note(offset, &header);
+            visit(offset, &header);
         }
-        let used_to = scanner.survey(&mut note).ok()?;
-        ending.is_doubtful = promised > ending.end || used_to > ending.end;
+        let used_to = scanner.scan_remainder(&mut visit).ok()?;
+        ending.is_uncertain = promised > ending.end || used_to > ending.end;
         Some(ending)
     }
 }
@@ -154,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_hides_nothing_behind_it_and_the_end_stays_known() {
+    fn last_sequence_survives_bit_flips() {
         let (vfs, files) = journal();
         assert_eq!(remains(&vfs, &files).last_sequence(), Some(RECORDS), "nothing is damaged");
         let mut known = 0;
@@ -168,7 +172,11 @@ mod tests {
                         known += 1;
                     }
                     None => {
-                        assert_eq!(Some(file), files.last(), "an older one says nothing of the end")
+                        assert_eq!(
+                            Some(file),
+                            files.last(),
+                            "only the newest segment hides the end"
+                        )
                     }
                 }
                 vfs.flip(file, at, 1).expect("flipped back");
@@ -178,19 +186,19 @@ mod tests {
     }
 
     #[test]
-    fn without_its_end_a_journal_does_not_say_how_long_it_was() {
+    fn last_sequence_is_unknown_after_truncation() {
         let (vfs, files) = journal();
         let last = files.last().expect("some");
         let content = vfs.content(last).expect("there");
         let used = content.iter().rposition(|byte| *byte != 0).expect("some") + 1;
         vfs.replace(last, &content[..used - 40]).expect("cut");
-        assert_eq!(remains(&vfs, &files).last_sequence(), None, "cut where something was");
+        assert_eq!(remains(&vfs, &files).last_sequence(), None, "records were truncated");
         vfs.unlink(last).expect("removed");
         assert_eq!(remains(&vfs, &files).last_sequence(), None, "a segment is gone");
     }
 
     #[test]
-    fn each_segment_is_read_up_to_the_damage_in_it() {
+    fn segments_are_read_up_to_damage() {
         let (vfs, files) = journal();
         let whole: usize = remains(&vfs, &files).stretches().map(Iterator::count).sum();
         let middle = &files[1];

@@ -24,7 +24,7 @@ fn buffered(vfs: &MemVfs, to: u64) -> Result<()> {
 }
 
 #[test]
-fn a_torn_segment_ends_the_log_though_a_newer_one_was_written() {
+fn torn_segment_ends_log_despite_newer_segment() {
     let calls = {
         let vfs = MemVfs::new(1);
         buffered(&vfs, 80).expect("written");
@@ -48,18 +48,22 @@ fn a_torn_segment_ends_the_log_though_a_newer_one_was_written() {
             drop(journal);
             vfs.crash(CrashPolicy::LOSE_UNSYNCED, seed);
             let (mut journal, records) = reopen(&vfs).expect(&context);
-            assert_eq!(check_records(&records, &context), last, "{context}: what was read stays");
+            assert_eq!(
+                check_records(&records, &context),
+                last,
+                "{context}: recovered records are durable"
+            );
             append(&mut journal, last + 1).expect("appended");
             journal.close().expect("closed");
             let (_, records) = reopen(&vfs).expect(&context);
-            assert_eq!(check_records(&records, &context), last + 1, "{context}: and goes on");
+            assert_eq!(check_records(&records, &context), last + 1, "{context}: appends continue");
         }
     }
     assert!(torn_before_the_newest > 3, "{torn_before_the_newest} times");
 }
 
 #[test]
-fn damage_below_the_end_of_a_segment_is_refused_once_a_newer_one_promises_anything() {
+fn corruption_is_detected_once_successor_promises() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
     let mut last = 0;
@@ -68,11 +72,11 @@ fn damage_below_the_end_of_a_segment_is_refused_once_a_newer_one_promises_anythi
         append(&mut journal, last).expect("appended");
     }
     journal.sync().expect("synced");
-    append(&mut journal, last + 1).expect("appended: it promises what is before");
+    append(&mut journal, last + 1).expect("appended with a promise");
     journal.write_out().expect("written");
     drop(journal);
     let whole = vfs.content(&segment(1)).expect("there");
-    let (_, records) = reopen(&vfs.fork()).expect("whole");
+    let (_, records) = reopen(&vfs.fork()).expect("intact");
     assert_eq!(check_records(&records, "unharmed"), last + 1);
     for offset in (256..whole.len()).step_by(64) {
         let mut damaged = whole.clone();
@@ -84,14 +88,14 @@ fn damage_below_the_end_of_a_segment_is_refused_once_a_newer_one_promises_anythi
             Err(error) => panic!("at {offset}: {error}"),
             Ok((_, records)) => {
                 assert_eq!(check_records(&records, "harmless"), last + 1, "at {offset}");
-                assert!(offset > 3000, "{offset} is behind the end");
+                assert!(offset > 3000, "{offset} is past the end");
             }
         }
     }
 }
 
 #[test]
-fn the_log_does_not_go_on_behind_another_copy_of_the_segment_that_a_joint_is_for() {
+fn joint_rejects_different_predecessor() {
     // Two histories with a common start, whose first segments have the same epoch and length. The first records of the
     // second segment promise nothing, so only the joint's checksum distinguishes them.
     let [one, other] = [b'a', b'b'].map(|byte| {
@@ -113,11 +117,11 @@ fn the_log_does_not_go_on_behind_another_copy_of_the_segment_that_a_joint_is_for
     let whole = entries(&one.fork()).len();
     let copy = other.content(&segment(1)).expect("there");
     one.replace(&segment(1), &copy).expect("replaced");
-    assert_eq!(entries(&one), vec![b'b'; whole - 1], "all of the copy and nothing behind it");
+    assert_eq!(entries(&one), vec![b'b'; whole - 1], "the whole copy and nothing after it");
 }
 
 #[test]
-fn the_first_bytes_of_a_prepared_segment_are_these() {
+fn prepared_segment_matches_golden_bytes() {
     let vfs = MemVfs::new(1);
     buffered(&vfs, 40).expect("written");
     let first = vfs.content(&segment(1)).expect("there");
@@ -135,7 +139,7 @@ fn the_first_bytes_of_a_prepared_segment_are_these() {
 }
 
 #[test]
-fn with_a_helper_nothing_is_lost_and_nothing_is_left() {
+fn helper_loses_no_records_and_leaves_no_files() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs::new());
     let options = JournalOptions { helper: true, ..options(64 << 10) };
@@ -155,10 +159,10 @@ fn with_a_helper_nothing_is_lost_and_nothing_is_left() {
     assert!(metrics.segments > 8, "{metrics:?}");
     journal.close().expect("closed");
     let left = vfs.list(&dir.path().join("tmp")).expect("there");
-    assert!(left.is_empty(), "what was prepared in vain is gone: {left:?}");
-    let (mut journal, recovery) = reopen(&options).expect("whole");
+    assert!(left.is_empty(), "unused prepared segments are removed: {left:?}");
+    let (mut journal, recovery) = reopen(&options).expect("intact");
     assert_eq!(recovery.copied_records(), 0, "all of it was promised");
-    let records = recovery.collect::<Result<Vec<_>>>().expect("whole");
+    let records = recovery.collect::<Result<Vec<_>>>().expect("intact");
     assert_eq!(check_records(&records, "reopened"), 5000);
     append(&mut journal, 5001).expect("appended");
     let newest = journal.newest_segment();
@@ -169,7 +173,7 @@ fn with_a_helper_nothing_is_lost_and_nothing_is_left() {
 }
 
 #[test]
-fn a_small_log_takes_little_of_the_disk() {
+fn small_log_uses_little_space() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs::new());
     let size = |path: &Path| vfs.open_read(path).and_then(|file| file.len()).expect("there");
@@ -190,7 +194,7 @@ fn a_small_log_takes_little_of_the_disk() {
 }
 
 #[test]
-fn a_log_of_which_nothing_is_needed_is_closed_whatever_was_prepared_for_it() {
+fn close_spent_removes_prepared_segment() {
     let vfs = MemVfs::new(1);
     let options = JournalOptions { helper: true, ..options(64 << 10) };
     let (mut journal, _) = open(&vfs, options).expect("a new journal");
@@ -205,6 +209,6 @@ fn a_log_of_which_nothing_is_needed_is_closed_whatever_was_prepared_for_it() {
     journal.close_spent(last + 1, &mut |_| {}).expect("closed");
     let names = vfs.files();
     assert_eq!(names.len(), 1, "one segment: {names:?}");
-    let (_, records) = reopen(&vfs).expect("whole");
+    let (_, records) = reopen(&vfs).expect("intact");
     assert_eq!(records.len(), 1, "its head");
 }

@@ -127,7 +127,7 @@ impl Scanner {
         };
         let header = match RecordHeader::parse(&header_bytes, place) {
             Ok(header) => header,
-            Err(why) => return Ok(Err(why)),
+            Err(reason) => return Ok(Err(reason)),
         };
         let checked_before = at < self.checked_to;
         let Some(record) = self.bytes(at, HEADER_BYTES + header.body_bytes())? else {
@@ -155,7 +155,7 @@ impl Scanner {
                 header,
                 payload: self.payload(offset, &header),
             }),
-            Advance::Invalid(why) => Step::Invalid(why),
+            Advance::Invalid(reason) => Step::Invalid(reason),
             Advance::End => Step::End,
         })
     }
@@ -171,7 +171,7 @@ impl Scanner {
         let offset = self.offset;
         let header = match self.check(offset)? {
             Ok(header) => header,
-            Err(why) => return Ok(Advance::Invalid(why)),
+            Err(reason) => return Ok(Advance::Invalid(reason)),
         };
         self.offset = offset + header.record_bytes();
         Ok(Advance::Record { offset, header })
@@ -187,7 +187,10 @@ impl Scanner {
 
     /// Searches the rest of the file, calling `found` for every valid record. Returns the offset after the last
     /// non-zero byte.
-    pub(super) fn survey(&mut self, mut found: impl FnMut(u64, &RecordHeader)) -> Result<u64> {
+    pub(super) fn scan_remainder(
+        &mut self,
+        mut found: impl FnMut(u64, &RecordHeader),
+    ) -> Result<u64> {
         let mut used_to = self.offset;
         let mut chunk = Vec::new();
         let mut at = self.offset;
@@ -254,18 +257,18 @@ pub(crate) fn settle_tail(
 ) -> Result<Tail> {
     let mut scanner = Scanner::new(Arc::clone(file), path, epoch, first, len);
     let mut promised = published.max(first);
-    let why = loop {
+    let reason = loop {
         match scanner.step()? {
             Step::Record(found) => promised = promised.max(found.header.durable_to),
-            Step::Invalid(why) => break why,
+            Step::Invalid(reason) => break reason,
             Step::End => break "the file ends here",
         }
     };
     let end = scanner.offset();
-    let torn_to = scanner.survey(|_, header| promised = promised.max(header.durable_to))?;
+    let torn_to = scanner.scan_remainder(|_, header| promised = promised.max(header.durable_to))?;
     if end < promised {
         let detail = format!(
-            "{why}, but the bytes up to {promised} were synced: this is damage, not a torn tail"
+            "{reason}, but the bytes up to {promised} were synced: this is damage, not a torn tail"
         );
         return Err(Error::corruption(path, end, detail));
     }

@@ -272,10 +272,10 @@ mod tests {
     }
 
     #[test]
-    fn a_header_comes_back_from_either_copy() {
+    fn header_decodes_from_either_copy() {
         let good = sample().encode();
         assert_eq!(good.len() as u64, SEGMENT_HEADER_BYTES, "two copies");
-        assert_eq!(decode(&good).expect("whole"), sample());
+        assert_eq!(decode(&good).expect("intact"), sample());
         for bit in 0..good.len() * 8 {
             let mut bad = good.clone();
             bad[bit / 8] ^= 1 << (bit % 8);
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_of_another_version_store_or_segment_is_refused_by_name() {
+    fn wrong_version_store_or_number_is_rejected() {
         assert!(
             matches!(
                 decode(&changed(8, 2)),
@@ -321,20 +321,19 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_under_a_right_checksum_is_a_newer_build_s_and_what_makes_no_sense_is_damage()
-    {
+    fn unknown_fields_are_newer_and_invalid_ones_corrupt() {
         for (at, byte) in [(13, 2), (96, 4), (99, 1), (100, 1), (119, 1)] {
             let error = decode(&changed(at, byte)).expect_err("unknown");
             assert!(error.is_newer(), "byte {at}: {error}");
         }
         for (at, byte) in [(40, 0), (48, 3), (96, 2)] {
-            let error = decode(&changed(at, byte)).expect_err("senseless");
+            let error = decode(&changed(at, byte)).expect_err("invalid");
             assert!(matches!(error, Error::Corruption { .. }), "byte {at}: {error}");
         }
     }
 
     #[test]
-    fn two_valid_copies_that_differ_are_refused() {
+    fn differing_copies_are_rejected() {
         let mut bytes = sample().encode();
         let other = SegmentHeader { epoch: 0x78, ..sample() };
         bytes.truncate(COPY_BYTES);
@@ -343,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn only_names_that_we_write_are_parsed() {
+    fn only_canonical_file_names_parse() {
         assert_eq!(parse_file_name(&file_name(0xab)), Some(0xab));
         for name in
             ["ab.wal", "00000000000000AB.wal", "+0000000000000ab.wal", "00000000000000ab", "x.wal"]

@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 
 #[test]
-fn a_segment_that_cannot_be_made_ends_nothing() {
+fn failed_segment_creation_does_not_poison() {
     for (ops, kind) in [
         (OpSet::NAMES, FaultKind::NoSpace),
         (OpSet::WRITES, FaultKind::NoSpace),
@@ -34,29 +34,29 @@ fn a_segment_that_cannot_be_made_ends_nothing() {
         vfs.clear_faults();
         append(&mut journal, last + 1).expect("there is room again");
         journal.sync().expect("synced");
-        assert_eq!(journal.newest_segment(), 2, "{ops:?}, {kind:?}: now it was");
+        assert_eq!(journal.newest_segment(), 2, "{ops:?}, {kind:?}: the retry rolled over");
         drop(journal);
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
-        let (_, records) = reopen(&vfs).expect("whole");
+        let (_, records) = reopen(&vfs).expect("intact");
         assert_eq!(check_records(&records, "reopened"), last + 1, "{ops:?}, {kind:?}");
     }
 }
 
 #[test]
-fn a_sync_beside_the_writer_promises_what_it_synced_and_its_failure_ends_the_journal() {
+fn concurrent_sync_promises_its_range_and_poisons_on_failure() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(1 << 20)).expect("a new journal");
     append(&mut journal, 1).expect("appended");
     let pending = journal.start_sync().expect("written").expect("something to sync");
-    append(&mut journal, 2).expect("appended beside it");
+    append(&mut journal, 2).expect("appended during the sync");
     journal.write_out().expect("written");
     pending.run().expect("synced");
-    append(&mut journal, 3).expect("appended: its record says that 1 was synced");
+    append(&mut journal, 3).expect("appended with a promise for record 1");
     journal.write_out().expect("written");
     vfs.kill();
-    let (_, recovery) = open(&vfs, options(1 << 20)).expect("whole");
+    let (_, recovery) = open(&vfs, options(1 << 20)).expect("intact");
     assert_eq!(recovery.copied_records(), 2, "1 was promised, 2 and 3 were not");
-    let (mut journal, _) = open(&vfs, options(1 << 20)).expect("whole");
+    let (mut journal, _) = open(&vfs, options(1 << 20)).expect("intact");
     append(&mut journal, 4).expect("appended");
     let pending = journal.start_sync().expect("written").expect("something to sync");
     vfs.add_fault(Fault {
@@ -67,12 +67,12 @@ fn a_sync_beside_the_writer_promises_what_it_synced_and_its_failure_ends_the_jou
     });
     assert!(matches!(pending.run(), Err(Error::Io { op: "sync", .. })), "injected");
     vfs.clear_faults();
-    assert!(matches!(pending.run(), Err(Error::Poisoned { .. })), "never tried again");
-    assert!(matches!(append(&mut journal, 5), Err(Error::Poisoned { .. })), "nothing after it");
+    assert!(matches!(pending.run(), Err(Error::Poisoned { .. })), "a failed sync is not retried");
+    assert!(matches!(append(&mut journal, 5), Err(Error::Poisoned { .. })), "appends fail too");
 }
 
 #[test]
-fn space_is_filled_ahead_of_syncs_and_only_of_syncs() {
+fn only_syncs_trigger_zero_fill() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(4 << 20)).expect("a new journal");
     append(&mut journal, 1).expect("appended");
@@ -92,6 +92,6 @@ fn space_is_filled_ahead_of_syncs_and_only_of_syncs() {
     assert!(filled(&vfs) - before <= 2001, "a write and a sync each: {}", filled(&vfs) - before);
     drop(journal);
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
-    let (_, records) = reopen(&vfs).expect("whole");
-    assert_eq!(check_records(&records, "reopened"), 1002, "zeros are no records");
+    let (_, records) = reopen(&vfs).expect("intact");
+    assert_eq!(check_records(&records, "reopened"), 1002, "zeros are not records");
 }

@@ -54,12 +54,12 @@ impl Handover {
     fn settle(&self) -> Result<()> {
         sync_names(&*self.vfs, &self.dir)?;
         self.old.sync(self.end)?;
-        let mut note = Vec::new();
+        let mut seal = Vec::new();
         let place = Place { epoch: self.epoch, offset: self.end };
         let meta = Meta { kind: kind::SEAL, sequence: self.last_sequence, durable_to: self.end };
-        record::encode(&mut note, place, meta, &[]);
+        record::encode(&mut seal, place, meta, &[]);
         let Syncer { file, path, .. } = &*self.old;
-        file.write_all_at(&note, self.end).context("write", path)?;
+        file.write_all_at(&seal, self.end).context("write", path)?;
         let keep = (self.end + record_bytes(0)).max(self.min_len);
         if file.len().context("read the length of", path)? > keep {
             file.set_len(keep).context("shorten", path)?;
@@ -100,18 +100,18 @@ impl Syncer {
         self.settle(&mut before)?;
         if self.synced() < upto {
             let synced = perf::time(Count::SyncNanos, || self.file.sync_data());
-            self.remember(synced.context("sync", &self.path))?;
+            self.poison_on_error(synced.context("sync", &self.path))?;
             self.synced.store(upto, Ordering::Release);
         }
         Ok(())
     }
 
     /// Makes all older segments durable.
-    pub(super) fn settle_before(&self) -> Result<()> {
+    pub(super) fn finish_handover(&self) -> Result<()> {
         self.settle(&mut self.before.lock())
     }
 
-    /// Returns whether [`Syncer::settle_before`] has nothing to do.
+    /// Returns whether [`Syncer::finish_handover`] has nothing to do.
     pub(super) fn is_settled(&self) -> bool {
         self.synced() > 0
     }
@@ -119,7 +119,7 @@ impl Syncer {
     fn settle(&self, before: &mut Option<Handover>) -> Result<()> {
         check_alive(&self.poison)?;
         if let Some(handover) = before {
-            self.remember(handover.settle())?;
+            self.poison_on_error(handover.settle())?;
             self.synced.fetch_max(handover.published_end, Ordering::AcqRel);
             *before = None;
         }
@@ -128,7 +128,7 @@ impl Syncer {
 
     /// Poisons the journal on failure, before another thread can retry: a second sync would find no dirty pages and
     /// succeed.
-    fn remember<T>(&self, result: Result<T>) -> Result<T> {
+    fn poison_on_error<T>(&self, result: Result<T>) -> Result<T> {
         if let Err(error) = &result {
             self.poison.get_or_init(|| error.to_string());
         }

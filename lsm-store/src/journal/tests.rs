@@ -66,7 +66,7 @@ pub(super) fn check_records(records: &[(RecordAddress, Record)], context: &str) 
             continue;
         }
         assert_eq!(record.kind, ENTRY, "{context}: kind at {address:?}");
-        assert_eq!(record.sequence, last + 1, "{context}: a hole or a repetition at {address:?}");
+        assert_eq!(record.sequence, last + 1, "{context}: gap or duplicate at {address:?}");
         assert_eq!(
             record.payload,
             payload(record.sequence),
@@ -79,7 +79,7 @@ pub(super) fn check_records(records: &[(RecordAddress, Record)], context: &str) 
 }
 
 /// Appends records up to `to`, syncing after every third. `acked` tracks the last synced record, even on failure.
-fn work(vfs: &MemVfs, to: u64, acked: &mut u64) -> Result<()> {
+fn workload(vfs: &MemVfs, to: u64, acked: &mut u64) -> Result<()> {
     let (mut journal, records) = reopen(vfs)?;
     let mut last = check_records(&records, "at the start of the work");
     assert!(last >= *acked, "synced records are gone: {last} of {acked}");
@@ -101,7 +101,7 @@ fn work(vfs: &MemVfs, to: u64, acked: &mut u64) -> Result<()> {
 }
 
 #[test]
-fn records_come_back_in_order_over_many_segments_and_by_address() {
+fn records_round_trip_across_segments() {
     let vfs = MemVfs::new(1);
     let (mut journal, recovery) = open(&vfs, options(4096)).expect("a new journal");
     assert_eq!(recovery.segments(), 0, "nothing there");
@@ -114,7 +114,7 @@ fn records_come_back_in_order_over_many_segments_and_by_address() {
         assert_eq!((record.sequence, &record.payload[..]), (sequence, &payload(sequence)[..]));
     }
     journal.close().expect("closed");
-    let (journal, records) = reopen(&vfs).expect("whole");
+    let (journal, records) = reopen(&vfs).expect("intact");
     assert_eq!(check_records(&records, "reopened"), 100);
     for (address, record) in &records {
         assert_eq!(journal.reader().read(*address).expect("readable"), *record, "at {address:?}");
@@ -122,7 +122,7 @@ fn records_come_back_in_order_over_many_segments_and_by_address() {
 }
 
 #[test]
-fn a_reader_refuses_what_is_not_written_yet_and_what_was_removed() {
+fn reader_rejects_unwritten_and_removed_records() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
     let first = append(&mut journal, 1).expect("appended");
@@ -148,7 +148,7 @@ fn a_reader_refuses_what_is_not_written_yet_and_what_was_removed() {
 }
 
 #[test]
-fn sizes_and_kinds_are_checked_and_a_refusal_changes_nothing() {
+fn invalid_size_or_kind_is_rejected() {
     let vfs = MemVfs::new(1);
     let limits = JournalOptions { max_record_bytes: 100, ..options(4096) };
     let (mut journal, _) = open(&vfs, limits).expect("a new journal");
@@ -167,11 +167,11 @@ fn sizes_and_kinds_are_checked_and_a_refusal_changes_nothing() {
 }
 
 #[test]
-fn a_new_segment_never_replaces_a_file_that_is_there() {
+fn new_segment_never_replaces_existing_file() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
     vfs.create_new(&segment_path(1))
-        .expect("somebody else's")
+        .expect("a foreign file")
         .write_all_at(b"precious", 0)
         .expect("written");
     assert!(matches!(append(&mut journal, 1), Err(Error::Corruption { .. })), "the name is taken");
@@ -179,7 +179,7 @@ fn a_new_segment_never_replaces_a_file_that_is_there() {
 }
 
 #[test]
-fn a_batch_costs_one_write_and_one_sync() {
+fn batch_costs_one_write_and_one_sync() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(1 << 20)).expect("a new journal");
     append(&mut journal, 1).expect("appended");
@@ -196,15 +196,15 @@ fn a_batch_costs_one_write_and_one_sync() {
 }
 
 #[test]
-fn a_clean_close_leaves_nothing_to_copy_or_cut() {
+fn clean_close_needs_no_repair() {
     let vfs = MemVfs::new(1);
-    work(&vfs, 40, &mut 0).expect("done");
-    let (_, recovery) = open(&vfs, options(4096)).expect("whole");
+    workload(&vfs, 40, &mut 0).expect("done");
+    let (_, recovery) = open(&vfs, options(4096)).expect("intact");
     assert_eq!((recovery.torn_tail(), recovery.copied_records()), (None, 0));
 }
 
 #[test]
-fn a_journal_whose_process_was_killed_recovers_what_was_written_and_makes_it_durable() {
+fn recovery_after_kill_makes_records_durable() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
     for n in 1..=10 {
@@ -212,28 +212,28 @@ fn a_journal_whose_process_was_killed_recovers_what_was_written_and_makes_it_dur
     }
     journal.sync().expect("synced");
     vfs.kill();
-    let (journal, recovery) = open(&vfs, options(4096)).expect("whole");
+    let (journal, recovery) = open(&vfs, options(4096)).expect("intact");
     assert!(recovery.copied_records() > 0, "the last batch was not promised to be synced");
     assert_eq!(
-        check_records(&recovery.map(|r| r.expect("whole")).collect::<Vec<_>>(), "killed"),
+        check_records(&recovery.map(|r| r.expect("intact")).collect::<Vec<_>>(), "killed"),
         10
     );
     drop(journal);
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
-    let (_, recovery) = open(&vfs, options(4096)).expect("whole");
+    let (_, recovery) = open(&vfs, options(4096)).expect("intact");
     assert_eq!(
         recovery.copied_records(),
         0,
         "the copies are durable, there is nothing to do again"
     );
     assert_eq!(
-        check_records(&recovery.map(|r| r.expect("whole")).collect::<Vec<_>>(), "crashed"),
+        check_records(&recovery.map(|r| r.expect("intact")).collect::<Vec<_>>(), "crashed"),
         10
     );
 }
 
 #[test]
-fn records_behind_a_failed_sync_survive_a_later_crash_once_recovery_returned_them() {
+fn records_recovered_after_failed_sync_survive_crash() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(4096)).expect("a new journal");
     append(&mut journal, 1).expect("appended");
@@ -247,25 +247,25 @@ fn records_behind_a_failed_sync_survive_a_later_crash_once_recovery_returned_the
     });
     assert!(matches!(journal.sync(), Err(Error::Io { op: "sync", .. })), "injected");
     vfs.clear_faults();
-    assert!(matches!(journal.sync(), Err(Error::Poisoned { .. })), "never tried again");
-    assert!(matches!(append(&mut journal, 3), Err(Error::Poisoned { .. })), "nothing after it");
+    assert!(matches!(journal.sync(), Err(Error::Poisoned { .. })), "a failed sync is not retried");
+    assert!(matches!(append(&mut journal, 3), Err(Error::Poisoned { .. })), "appends fail too");
     // After a process restart, record 2 is still in the page cache although it is not on disk.
     vfs.kill();
-    let (_, records) = reopen(&vfs).expect("whole");
+    let (_, records) = reopen(&vfs).expect("intact");
     assert_eq!(check_records(&records, "killed"), 2, "it reads back, so it is replayed");
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
-    let (_, records) = reopen(&vfs).expect("whole");
-    assert_eq!(check_records(&records, "crashed"), 2, "what was replayed once stays");
+    let (_, records) = reopen(&vfs).expect("intact");
+    assert_eq!(check_records(&records, "crashed"), 2, "replayed records are durable");
 }
 
 #[test]
 fn a_crash_at_every_call_leaves_a_prefix_with_everything_synced_and_recovery_may_crash_too() {
     let calls = {
         let vfs = MemVfs::new(1);
-        work(&vfs, 60, &mut 0).expect("done");
+        workload(&vfs, 60, &mut 0).expect("done");
         vfs.mutating_calls()
     };
-    assert!(calls > 60, "{calls} places to crash at");
+    assert!(calls > 60, "{calls} crash points");
     for stop in 0..calls {
         for (index, policy) in CrashPolicy::ALL.into_iter().enumerate() {
             let seed = stop * 8 + index as u64;
@@ -273,17 +273,17 @@ fn a_crash_at_every_call_leaves_a_prefix_with_everything_synced_and_recovery_may
             let vfs = MemVfs::new(seed);
             vfs.crash_at(stop);
             let mut acked = 0;
-            assert!(work(&vfs, 60, &mut acked).is_err(), "{context}: it must stop");
+            assert!(workload(&vfs, 60, &mut acked).is_err(), "{context}: it must stop");
             vfs.crash(policy, seed);
             // Crash again, during recovery or shortly after it.
             vfs.crash_at(vfs.mutating_calls() + seed % 13);
-            if work(&vfs, 60, &mut acked).is_err() {
+            if workload(&vfs, 60, &mut acked).is_err() {
                 assert!(
                     vfs.has_stopped(),
                     "{context}: refused though only unsynced bytes were harmed"
                 );
                 vfs.crash(policy, seed + 1);
-                work(&vfs, 60, &mut acked)
+                workload(&vfs, 60, &mut acked)
                     .unwrap_or_else(|error| unreachable_error(&context, &error));
             }
             vfs.crash_at(u64::MAX);
@@ -324,12 +324,12 @@ fn last_promised(vfs: &MemVfs) -> u64 {
     let bytes = vfs.content(&newest).expect("there");
     let header =
         super::segment::SegmentHeader::decode(&newest, &bytes, STORE, newest_number(&newest))
-            .expect("whole");
+            .expect("intact");
     let file = vfs.open_read(&newest).expect("there");
     let len = bytes.len() as u64;
     let tail =
         super::scan::settle_tail(&file, &newest, header.epoch, 256, header.published_end, len)
-            .expect("whole");
+            .expect("intact");
     tail.promised
 }
 
@@ -340,7 +340,7 @@ fn newest_number(path: &Path) -> u64 {
 }
 
 #[test]
-fn a_flipped_bit_below_a_promise_is_refused_by_file_and_offset_and_above_it_is_a_torn_tail() {
+fn bit_flip_is_corruption_below_promise_and_torn_tail_above() {
     let (vfs, last) = damaged_sample();
     let promised = last_promised(&vfs);
     let newest = vfs.files().last().cloned().expect("a segment");
@@ -391,7 +391,7 @@ fn a_flipped_bit_below_a_promise_is_refused_by_file_and_offset_and_above_it_is_a
 }
 
 #[test]
-fn a_segment_cut_short_anywhere_is_refused_by_name() {
+fn truncated_segment_is_rejected() {
     let (vfs, last) = damaged_sample();
     for path in vfs.files() {
         let content = vfs.content(&path).expect("there");
@@ -420,12 +420,12 @@ fn a_segment_cut_short_anywhere_is_refused_by_name() {
 }
 
 #[test]
-fn restarts_do_not_leave_reserved_space_behind() {
+fn restarts_release_preallocated_space() {
     let vfs = MemVfs::new(1);
     for n in 1..=20 {
-        let (mut journal, recovery) = open(&vfs, options(1 << 20)).expect("whole");
+        let (mut journal, recovery) = open(&vfs, options(1 << 20)).expect("intact");
         assert_eq!(
-            recovery.map(|r| r.expect("whole")).filter(|(_, r)| r.kind == ENTRY).count() as u64,
+            recovery.map(|r| r.expect("intact")).filter(|(_, r)| r.kind == ENTRY).count() as u64,
             n - 1
         );
         append(&mut journal, n).expect("appended");
@@ -442,7 +442,7 @@ fn restarts_do_not_leave_reserved_space_behind() {
 }
 
 #[test]
-fn a_page_lost_after_a_clean_end_is_refused_even_if_it_held_the_last_records() {
+fn lost_page_after_clean_close_is_detected() {
     let vfs = MemVfs::new(1);
     let (mut journal, _) = open(&vfs, options(64 << 10)).expect("a new journal");
     for n in 1..=40 {
@@ -476,10 +476,10 @@ fn a_page_lost_after_a_clean_end_is_refused_even_if_it_held_the_last_records() {
 }
 
 #[test]
-fn a_missing_swapped_or_foreign_segment_is_refused() {
+fn missing_swapped_or_foreign_segment_is_rejected() {
     let (vfs, _) = damaged_sample();
     let gap = vfs.fork();
-    let (mut journal, _) = reopen(&gap).expect("whole");
+    let (mut journal, _) = reopen(&gap).expect("intact");
     for n in 100..200 {
         append(&mut journal, n).expect("appended");
     }
@@ -495,7 +495,7 @@ fn a_missing_swapped_or_foreign_segment_is_refused() {
     newest.unlink(&segment_path(2)).expect("removed");
     match reopen(&newest) {
         Err(Error::Corruption { file, .. }) => {
-            assert_eq!(file, segment_path(2), "the newest, of which a seal tells")
+            assert_eq!(file, segment_path(2), "the seal reveals the missing segment")
         }
         other => assert!(other.is_err(), "the newest segment is gone"),
     }
@@ -507,17 +507,17 @@ fn a_missing_swapped_or_foreign_segment_is_refused() {
     let foreign = open(&vfs, JournalOptions { store_id: 1, ..options(4096) });
     assert!(matches!(foreign, Err(Error::WrongStore { found: STORE, .. })), "another store's");
     let needed = open(&vfs.fork(), JournalOptions { oldest_needed: 9, ..options(4096) });
-    assert!(matches!(needed, Err(Error::Corruption { .. })), "a segment that must be there is not");
+    assert!(matches!(needed, Err(Error::Corruption { .. })), "a required segment is missing");
     let fewer = vfs.fork();
     let (_, recovery) =
-        open(&fewer, JournalOptions { oldest_needed: 2, ..options(4096) }).expect("whole");
-    let (first, _) = recovery.into_iter().next().expect("a record").expect("whole");
+        open(&fewer, JournalOptions { oldest_needed: 2, ..options(4096) }).expect("intact");
+    let (first, _) = recovery.into_iter().next().expect("a record").expect("intact");
     assert_eq!(first.segment, 2, "older segments are not replayed");
     assert!(!fewer.files().contains(&segment_path(1)), "and removed");
 }
 
 #[test]
-fn another_copy_of_a_sealed_segment_is_refused_though_every_record_in_it_is_whole() {
+fn substituted_sealed_segment_is_rejected() {
     // Two histories with a common start, whose first segments have the same epoch and length.
     let [one, other] = [b'a', b'b'].map(|byte| {
         let vfs = MemVfs::new(1);
@@ -528,7 +528,7 @@ fn another_copy_of_a_sealed_segment_is_refused_though_every_record_in_it_is_whol
         journal.close().expect("closed");
         vfs
     });
-    assert!(reopen_unchecked(&one).is_ok(), "whole");
+    assert!(reopen_unchecked(&one).is_ok(), "intact");
     let copy = other.content(&segment_path(1)).expect("there");
     one.replace(&segment_path(1), &copy).expect("replaced");
     match reopen_unchecked(&one) {
@@ -543,7 +543,7 @@ fn reopen_unchecked(vfs: &MemVfs) -> Result<usize> {
 }
 
 #[test]
-fn records_of_another_place_or_an_earlier_life_of_the_file_are_not_replayed() {
+fn misplaced_records_are_not_replayed() {
     let (vfs, last) = damaged_sample();
     let newest = vfs.files().last().cloned().expect("a segment");
     let content = vfs.content(&newest).expect("there");
@@ -555,20 +555,20 @@ fn records_of_another_place_or_an_earlier_life_of_the_file_are_not_replayed() {
     doubled[end..end + room].copy_from_slice(&copy[..room]);
     vfs.replace(&newest, &doubled).expect("replaced");
     let (_, recovery) = open(&vfs, options(4096)).expect("a torn tail at most");
-    assert!(recovery.torn_tail().is_some(), "the copies are no records");
+    assert!(recovery.torn_tail().is_some(), "the copies are not valid records");
     assert_eq!(
-        check_records(&recovery.map(|r| r.expect("whole")).collect::<Vec<_>>(), "doubled"),
+        check_records(&recovery.map(|r| r.expect("intact")).collect::<Vec<_>>(), "doubled"),
         last
     );
 }
 
 #[test]
-fn an_input_output_error_is_never_taken_for_the_end_of_the_log() {
+fn io_error_is_not_end_of_log() {
     let (vfs, last) = damaged_sample();
     let calls = {
         let vfs = vfs.fork();
         let before = vfs.calls();
-        reopen(&vfs).expect("whole");
+        reopen(&vfs).expect("intact");
         (before, vfs.calls())
     };
     let mut refused = 0;
@@ -591,10 +591,10 @@ fn an_input_output_error_is_never_taken_for_the_end_of_the_log() {
 }
 
 #[test]
-fn an_error_at_any_call_ends_the_journal_and_loses_nothing_that_was_synced() {
+fn error_at_any_call_loses_no_synced_record() {
     let calls = {
         let vfs = MemVfs::new(1);
-        work(&vfs, 60, &mut 0).expect("done");
+        workload(&vfs, 60, &mut 0).expect("done");
         vfs.calls()
     };
     for call in 0..calls {
@@ -604,9 +604,9 @@ fn an_error_at_any_call_ends_the_journal_and_loses_nothing_that_was_synced() {
             vfs.add_fault(Fault::at_call(call, kind));
             let mut acked = 0;
             // After `NoSpace`, a later call may succeed.
-            let may_go_on = kind == FaultKind::NoSpace;
-            let result = work(&vfs, 60, &mut acked);
-            assert!(result.is_err() || may_go_on, "{context}: not noticed");
+            let may_continue = kind == FaultKind::NoSpace;
+            let result = workload(&vfs, 60, &mut acked);
+            assert!(result.is_err() || may_continue, "{context}: not noticed");
             assert_eq!(vfs.faults_fired(), 1, "{context}");
             for crash in [false, true] {
                 let vfs = vfs.fork();
@@ -614,7 +614,7 @@ fn an_error_at_any_call_ends_the_journal_and_loses_nothing_that_was_synced() {
                     vfs.crash(CrashPolicy::LOSE_UNSYNCED, call);
                 }
                 let mut acked = acked;
-                work(&vfs, 60, &mut acked)
+                workload(&vfs, 60, &mut acked)
                     .unwrap_or_else(|error| unreachable_error(&context, &error));
             }
         }
@@ -622,15 +622,15 @@ fn an_error_at_any_call_ends_the_journal_and_loses_nothing_that_was_synced() {
 }
 
 #[test]
-fn removing_segments_can_crash_at_every_call_and_leaves_no_gap() {
+fn crash_during_removal_leaves_no_gap() {
     let prepared = || {
         let vfs = MemVfs::new(1);
-        work(&vfs, 120, &mut 0).expect("done");
+        workload(&vfs, 120, &mut 0).expect("done");
         vfs
     };
     let calls = {
         let vfs = prepared();
-        let (mut journal, _) = reopen(&vfs).expect("whole");
+        let (mut journal, _) = reopen(&vfs).expect("intact");
         let before = vfs.mutating_calls();
         journal.remove_segments_below(3).expect("removed");
         (before, vfs.mutating_calls())
@@ -639,21 +639,21 @@ fn removing_segments_can_crash_at_every_call_and_leaves_no_gap() {
     for stop in calls.0..calls.1 {
         for (seed, policy) in (0..).zip(CrashPolicy::ALL) {
             let vfs = prepared();
-            let (mut journal, _) = reopen(&vfs).expect("whole");
+            let (mut journal, _) = reopen(&vfs).expect("intact");
             vfs.crash_at(stop);
             assert!(journal.remove_segments_below(3).is_err(), "stopped");
             vfs.crash(policy, seed);
             let (_, recovery) = open(&vfs, options(4096)).expect("no gap");
-            let records: Vec<_> = recovery.map(|r| r.expect("whole")).collect();
+            let records: Vec<_> = recovery.map(|r| r.expect("intact")).collect();
             assert_eq!(records.last().expect("some").1.sequence, 120, "{policy:?} at {stop}");
         }
     }
 }
 
 #[test]
-fn a_segment_of_copies_is_kept_with_the_head_before_it() {
+fn copied_segment_keeps_preceding_head() {
     let (vfs, last) = damaged_sample();
-    let (mut journal, records) = reopen(&vfs).expect("whole");
+    let (mut journal, records) = reopen(&vfs).expect("intact");
     let copies = records.last().expect("some").0.segment;
     let mut n = last;
     while journal.newest_segment() < copies + 2 {
@@ -671,13 +671,13 @@ fn a_segment_of_copies_is_kept_with_the_head_before_it() {
     left.crash(CrashPolicy::LOSE_UNSYNCED, 1);
     assert!(!left.files().contains(&segment_path(copies - 1)), "the head is gone");
     assert!(left.files().contains(&segment_path(copies)), "the copies are not");
-    let (journal, records) = reopen(&left).expect("whole");
+    let (journal, records) = reopen(&left).expect("intact");
     assert_eq!(journal.oldest_segment(), copies + 1, "the next one has its own head");
     assert_eq!(records.first().expect("some").1.kind, kind::HEAD, "it begins with one");
 }
 
 #[test]
-fn the_bytes_of_a_segment_are_these() {
+fn segment_matches_golden_bytes() {
     let vfs = MemVfs::new(1);
     let options = JournalOptions { preallocate: false, ..options(4096) };
     let (mut journal, _) = open(&vfs, options).expect("a new journal");

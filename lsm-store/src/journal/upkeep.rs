@@ -36,7 +36,7 @@ pub(super) struct Upkeep {
     dir: PathBuf,
     poison: Arc<OnceLock<String>>,
     /// Set if there is a helper thread.
-    helped: bool,
+    has_helper: bool,
     tasks: Mutex<Tasks>,
     changed: Condvar,
 }
@@ -45,7 +45,7 @@ pub(super) struct Upkeep {
 #[derive(Debug, Default)]
 struct Tasks {
     /// The syncer of the newest segment, whose handover is pending.
-    settle: Option<Arc<Syncer>>,
+    handover: Option<Arc<Syncer>>,
     grow: Option<Growth>,
     prepare: Option<Plan>,
     remove: VecDeque<Removal>,
@@ -54,7 +54,7 @@ struct Tasks {
     prepared: Option<Prepared>,
     /// The file and length of the last completed preallocation.
     grown: Option<(PathBuf, u64)>,
-    ended: bool,
+    stopped: bool,
 }
 
 /// A segment to be prepared.
@@ -120,7 +120,7 @@ pub(super) struct Removal {
 
 #[derive(Debug)]
 enum Task {
-    Settle(Arc<Syncer>),
+    Handover(Arc<Syncer>),
     Grow(Growth),
     Prepare(Plan),
     Remove(Removal),
@@ -131,19 +131,19 @@ impl Upkeep {
         vfs: Arc<dyn Vfs>,
         dir: &Path,
         poison: Arc<OnceLock<String>>,
-        helped: bool,
+        has_helper: bool,
     ) -> Arc<Self> {
         let (tasks, changed) = (Mutex::default(), Condvar::new());
-        Arc::new(Self { vfs, dir: dir.to_path_buf(), poison, helped, tasks, changed })
+        Arc::new(Self { vfs, dir: dir.to_path_buf(), poison, has_helper, tasks, changed })
     }
 
     /// Returns whether there is a helper thread.
-    pub(super) fn is_helped(&self) -> bool {
-        self.helped
+    pub(super) fn has_helper(&self) -> bool {
+        self.has_helper
     }
 
     /// Starts the helper thread.
-    pub(super) fn help(self: &Arc<Self>) -> Result<JoinHandle<()>> {
+    pub(super) fn start_helper(self: &Arc<Self>) -> Result<JoinHandle<()>> {
         let upkeep = Arc::clone(self);
         let thread = std::thread::Builder::new().name("lsm-log".to_owned());
         let thread = thread.spawn(move || {
@@ -156,7 +156,7 @@ impl Upkeep {
 
     fn run(&self) {
         let mut tasks = self.tasks.lock();
-        while !tasks.ended {
+        while !tasks.stopped {
             let Some(task) = tasks.take() else {
                 self.changed.wait(&mut tasks);
                 continue;
@@ -164,7 +164,7 @@ impl Upkeep {
             tasks.preparing = matches!(task, Task::Prepare(_));
             drop(tasks);
             // A failure has either poisoned the journal or will recur when the writer retries the task.
-            let _told = self.perform(task).is_err();
+            let _failed = self.perform(task).is_err();
             tasks = self.tasks.lock();
             tasks.preparing = false;
             self.changed.notify_all();
@@ -173,24 +173,24 @@ impl Upkeep {
 
     /// Stops the helper after its current task.
     pub(super) fn end(&self) {
-        self.tasks.lock().ended = true;
+        self.tasks.lock().stopped = true;
         self.changed.notify_all();
     }
 
     /// Schedules the handover of a segment that has not been synced yet.
-    pub(super) fn order_settling(&self, syncer: &Arc<Syncer>) {
-        self.tasks.lock().settle = Some(Arc::clone(syncer));
+    pub(super) fn schedule_handover(&self, syncer: &Arc<Syncer>) {
+        self.tasks.lock().handover = Some(Arc::clone(syncer));
         self.changed.notify_all();
     }
 
     /// Schedules the preparation of a segment.
-    pub(super) fn order(&self, plan: Plan) {
+    pub(super) fn schedule_prepare(&self, plan: Plan) {
         self.tasks.lock().prepare = Some(plan);
         self.changed.notify_all();
     }
 
     /// Schedules preallocation of a segment up to `len`.
-    pub(super) fn order_growth(&self, syncer: &Arc<Syncer>, len: u64) {
+    pub(super) fn schedule_growth(&self, syncer: &Arc<Syncer>, len: u64) {
         self.tasks.lock().grow = Some(Growth { syncer: Arc::clone(syncer), len });
         self.changed.notify_all();
     }
@@ -203,7 +203,7 @@ impl Upkeep {
 
     /// Schedules the removal of a file. Without a helper, removes it immediately.
     pub(super) fn remove(&self, removal: Removal) -> Result<()> {
-        if !self.helped {
+        if !self.has_helper {
             return self.perform(Task::Remove(removal));
         }
         self.tasks.lock().remove.push_back(removal);
@@ -212,7 +212,7 @@ impl Upkeep {
     }
 
     /// Runs the pending tasks on this thread. Call only if there is no helper or it has stopped.
-    pub(super) fn catch_up(&self) -> Result<()> {
+    pub(super) fn run_pending(&self) -> Result<()> {
         loop {
             let Some(task) = self.tasks.lock().take() else { return Ok(()) };
             self.perform(task)?;
@@ -224,7 +224,7 @@ impl Upkeep {
     pub(super) fn claim(&self) -> Option<Prepared> {
         let mut tasks = self.tasks.lock();
         tasks.prepare = None;
-        while tasks.preparing && tasks.prepared.is_none() && !tasks.ended {
+        while tasks.preparing && tasks.prepared.is_none() && !tasks.stopped {
             self.changed.wait(&mut tasks);
         }
         tasks.prepared.take()
@@ -247,7 +247,7 @@ impl Upkeep {
 
     fn perform(&self, task: Task) -> Result<()> {
         match task {
-            Task::Settle(syncer) => syncer.settle_before(),
+            Task::Handover(syncer) => syncer.finish_handover(),
             Task::Grow(Growth { syncer, len }) => {
                 syncer.file.allocate(len).context("reserve space in", &syncer.path)?;
                 self.tasks.lock().grown = Some((syncer.path.clone(), len));
@@ -275,8 +275,8 @@ impl Upkeep {
 
 impl Tasks {
     fn take(&mut self) -> Option<Task> {
-        if let Some(syncer) = self.settle.take() {
-            return Some(Task::Settle(syncer));
+        if let Some(syncer) = self.handover.take() {
+            return Some(Task::Handover(syncer));
         }
         if let Some(growth) = self.grow.take() {
             return Some(Task::Grow(growth));

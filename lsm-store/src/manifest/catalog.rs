@@ -24,7 +24,7 @@ const NUMBERS_RESERVED: u64 = 64;
 
 /// The part of an edit that is in the current manifest after an append.
 enum Appended {
-    Whole,
+    Complete,
     /// At most an unsynced fragment, which can be truncated.
     Nothing,
     Unknown,
@@ -91,7 +91,7 @@ impl Catalog {
         contents: Contents,
         listing: &Listing,
     ) -> Result<Self> {
-        let lasts = will_last(&contents, listing);
+        let durable = is_known_durable(&contents, listing);
         let (state, formats) = (contents.state, contents.formats);
         // A manifest left over from a crash may have a number that was never recorded as used.
         let left = listing.manifests.last().map_or(0, |n| n.0 + 1);
@@ -113,7 +113,7 @@ impl Catalog {
             unreported: None,
             leftovers: 0,
         };
-        if !lasts {
+        if !durable {
             catalog.roll()?;
         }
         Ok(catalog)
@@ -143,7 +143,7 @@ impl Catalog {
     /// Allocates a file number and a unique table uid.
     ///
     /// # Errors
-    /// As [`Catalog::commit`].
+    /// The same as for [`Catalog::commit`].
     pub(crate) fn allocate(&mut self) -> Result<(FileNumber, u128)> {
         if self.next >= self.state.next_file {
             self.commit(&[Item::NextFile(FileNumber(self.next.0 + NUMBERS_RESERVED))])?;
@@ -169,23 +169,23 @@ impl Catalog {
             None => Appended::Nothing,
             Some(file) => match file.append(items) {
                 Ok(()) if !file.should_roll() => return Ok(()),
-                Ok(()) => Appended::Whole,
+                Ok(()) => Appended::Complete,
                 Err(full) if full.is_full_disk() => Appended::Nothing,
-                Err(_settled_by_a_new_one) => Appended::Unknown,
+                Err(_resolved_by_roll) => Appended::Unknown,
             },
         };
         match (self.roll(), appended) {
-            (Err(full), Appended::Whole) if full.is_full_disk() => Ok(()),
-            (Err(full), Appended::Nothing) if full.is_full_disk() => self.take_back(items),
+            (Err(full), Appended::Complete) if full.is_full_disk() => Ok(()),
+            (Err(full), Appended::Nothing) if full.is_full_disk() => self.roll_back(items),
             (rolled, _) => rolled,
         }
     }
 
     /// Rolls back an edit that did not fit on the disk: truncates any fragment of it and reloads the state from the
     /// file.
-    fn take_back(&mut self, items: &[Item]) -> Result<()> {
+    fn roll_back(&mut self, items: &[Item]) -> Result<()> {
         if let Some(file) = &mut self.file {
-            file.take_back()?;
+            file.truncate_unsynced()?;
         }
         self.state = self.reread()?;
         Err(self.no_space(items))
@@ -218,7 +218,7 @@ impl Catalog {
             self.state.next_file = reserved;
             if error.is_full_disk() {
                 // No marker refers to the file, and it wastes space. If this fails, the next switch removes it.
-                let _as_far_as_possible = self.vfs.unlink(&path).is_ok();
+                let _best_effort = self.vfs.unlink(&path).is_ok();
             }
         })?;
         self.file = Some(file);
@@ -271,10 +271,10 @@ impl Catalog {
 /// Returns whether a manifest and its marker are certain to survive a crash, judging only by what earlier instances
 /// synced. All of its content must be promised. Its marker is known to be synced if the manifest was edited, or if the
 /// manifest that it replaced has been removed.
-fn will_last(contents: &Contents, listing: &Listing) -> bool {
+fn is_known_durable(contents: &Contents, listing: &Listing) -> bool {
     let replaced = listing.current().is_some_and(|(iteration, _)| iteration > 1);
-    let alone = listing.markers.len() == 1 && listing.manifests.len() == 1;
-    contents.is_settled && alone && (replaced || contents.is_edited)
+    let is_only_manifest = listing.markers.len() == 1 && listing.manifests.len() == 1;
+    contents.is_settled && is_only_manifest && (replaced || contents.is_edited)
 }
 
 fn mix(base: u128, number: u64) -> u128 {
@@ -329,7 +329,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manifest_lasts_if_all_of_it_and_its_name_are_proved_to_be_synced() {
+    fn manifest_is_durable_only_with_proof_of_sync() {
         let contents = |is_settled, is_edited| Contents {
             is_settled,
             is_edited,
@@ -339,13 +339,19 @@ mod tests {
             markers: iterations.iter().map(|i| (*i, FileNumber(7))).collect(),
             manifests: manifests.iter().copied().map(FileNumber).collect(),
         };
-        let lasts = |contents: Contents, listing: Listing| will_last(&contents, &listing);
-        assert!(lasts(contents(true, false), listing(&[2], &[7])), "it replaced one that is gone");
-        assert!(lasts(contents(true, true), listing(&[1], &[7])), "it was in force when edited");
-        assert!(!lasts(contents(false, true), listing(&[2], &[7])), "its end is not promised");
-        assert!(!lasts(contents(true, false), listing(&[1], &[7])), "its marker may be new");
-        assert!(!lasts(contents(true, true), listing(&[1, 2], &[7])), "there is another marker");
-        assert!(!lasts(contents(true, true), listing(&[2], &[6, 7])), "there is another manifest");
-        assert!(!lasts(contents(true, true), listing(&[], &[])), "there is none");
+        let durable = |contents: Contents, listing: Listing| is_known_durable(&contents, &listing);
+        assert!(
+            durable(contents(true, false), listing(&[2], &[7])),
+            "it replaced one that is gone"
+        );
+        assert!(durable(contents(true, true), listing(&[1], &[7])), "it was current when edited");
+        assert!(!durable(contents(false, true), listing(&[2], &[7])), "its end is not promised");
+        assert!(!durable(contents(true, false), listing(&[1], &[7])), "its marker may be new");
+        assert!(!durable(contents(true, true), listing(&[1, 2], &[7])), "there is another marker");
+        assert!(
+            !durable(contents(true, true), listing(&[2], &[6, 7])),
+            "there is another manifest"
+        );
+        assert!(!durable(contents(true, true), listing(&[], &[])), "there is none");
     }
 }

@@ -103,18 +103,18 @@ pub(crate) fn switch(
     vfs.create_new(&marker).context("create", &marker)?;
     vfs.sync_dir(dir).context("sync", dir)?;
     let listing = Listing::read(vfs, dir)?;
-    let mut left = 0;
+    let mut leftovers = 0;
     for (old, manifest) in listing.markers.iter().filter(|(i, _)| *i < iteration) {
-        left += usize::from(vfs.unlink(&marker_path(dir, *old, *manifest)).is_err());
+        leftovers += usize::from(vfs.unlink(&marker_path(dir, *old, *manifest)).is_err());
     }
     // Remove the markers first, and durably: a marker must never refer to a missing manifest.
-    if left == 0 {
+    if leftovers == 0 {
         vfs.sync_dir(dir).context("sync", dir)?;
         for manifest in listing.manifests.iter().filter(|n| **n != number) {
-            left += usize::from(vfs.unlink(&manifest_path(dir, *manifest)).is_err());
+            leftovers += usize::from(vfs.unlink(&manifest_path(dir, *manifest)).is_err());
         }
     }
-    Ok(left)
+    Ok(leftovers)
 }
 
 /// Rejects a directory that has tables but no marker. The marker was lost, and a new store would delete the tables.

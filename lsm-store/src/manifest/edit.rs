@@ -361,12 +361,12 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn items_come_back() {
+    fn items_round_trip() {
         assert_eq!(decode(&encode(&all_items())).expect("decodes"), all_items(), "round trip");
     }
 
     #[test]
-    fn the_bytes_of_damage_and_adoption_are_those_of_the_format() {
+    fn damaged_and_adopted_match_golden_bytes() {
         let item = Item::Damaged {
             number: FileNumber(300),
             smallest: b"a".to_vec(),
@@ -380,7 +380,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn skippable_items_are_skipped_and_unknown_mandatory_ones_refused() {
+    fn unknown_items_are_skipped_unless_mandatory() {
         let mut bytes = encode(&all_items());
         put_varint(&mut bytes, 200);
         put_length_prefixed(&mut bytes, b"from the future");
@@ -391,7 +391,7 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn more_fields_and_other_values_are_a_newer_build_s_and_too_few_bytes_are_none_s() {
+    fn unknown_fields_are_newer_and_short_ones_corrupt() {
         // Tag, length, then the fields of the item.
         let cases: [(&[u8], bool); 6] = [
             (&[4, 2, 7, 1], true),

@@ -17,7 +17,7 @@ use crate::sstable::reader::Table;
 use crate::types::FileNumber;
 
 /// The id of a table list: partition, level, and the epoch of the run in level 0.
-type Place = (usize, usize, Option<u64>);
+type ListId = (usize, usize, Option<u64>);
 
 /// The changes that an edit makes to one list.
 #[derive(Debug, Default)]
@@ -49,8 +49,8 @@ impl Version {
         opened: &[Arc<Table>],
         before: &ManifestState,
     ) -> std::result::Result<(Self, Vec<Arc<Table>>), String> {
-        let mut changes: BTreeMap<Place, Change> = BTreeMap::new();
-        let mut loose: BTreeMap<FileNumber, Arc<Table>> = BTreeMap::new();
+        let mut changes: BTreeMap<ListId, Change> = BTreeMap::new();
+        let mut detached: BTreeMap<FileNumber, Arc<Table>> = BTreeMap::new();
         // A moved table is deleted and added by the same edit, in either order.
         for item in items {
             let Item::DeleteTable { number, .. } = item else { continue };
@@ -59,8 +59,8 @@ impl Version {
             let table = self
                 .find(placed)
                 .ok_or_else(|| format!("deleted table {number} is not in the version"))?;
-            loose.insert(*number, Arc::clone(table));
-            changes.entry(place(placed)).or_default().removed.push(Arc::clone(table));
+            detached.insert(*number, Arc::clone(table));
+            changes.entry(list_id(placed)).or_default().removed.push(Arc::clone(table));
         }
         let opened: BTreeMap<FileNumber, &Arc<Table>> =
             opened.iter().map(|table| (table.meta().number, table)).collect();
@@ -68,15 +68,15 @@ impl Version {
             let Item::AddTable(placed) = item else { continue };
             let number = placed.meta.number;
             let new = opened.get(&number).map(|table| Arc::clone(table));
-            let table = new.or_else(|| loose.remove(&number));
+            let table = new.or_else(|| detached.remove(&number));
             let table = table.ok_or_else(|| format!("added table {number} is not open"))?;
-            changes.entry(place(placed)).or_default().added.push(table);
+            changes.entry(list_id(placed)).or_default().added.push(table);
         }
         let mut next = self.clone();
-        for (place, change) in changes {
-            next.change(place, change)?;
+        for (list_id, change) in changes {
+            next.change(list_id, change)?;
         }
-        Ok((next, loose.into_values().collect()))
+        Ok((next, detached.into_values().collect()))
     }
 
     /// Returns the open table for a manifest entry.
@@ -95,7 +95,7 @@ impl Version {
 
     fn change(
         &mut self,
-        (partition, level, epoch): Place,
+        (partition, level, epoch): ListId,
         change: Change,
     ) -> std::result::Result<(), String> {
         let levels = self
@@ -134,7 +134,7 @@ impl Version {
     }
 }
 
-fn place(table: &PlacedTable) -> Place {
+fn list_id(table: &PlacedTable) -> ListId {
     let epoch = (table.level == 0).then_some(table.l0_epoch);
     (usize::from(table.meta.partition), table.level, epoch)
 }
@@ -239,7 +239,7 @@ mod tests {
                 .apply(items)
                 .map_err(|detail| Error::corruption(Path::new(NAME), 0, detail))
                 .and_then(|()| Version::build(&state, &open, Path::new(NAME)));
-            let (built, (edited, gone)) = match (built, edited) {
+            let (built, (edited, obsolete)) = match (built, edited) {
                 (Ok(built), Ok(edited)) => (built, edited),
                 (Err(_), Err(_)) => return false,
                 (built, edited) => {
@@ -247,11 +247,11 @@ mod tests {
                 }
             };
             assert_eq!(layout(&edited), layout(&built), "by the edit, and from scratch");
-            let gone: Vec<_> = gone.iter().map(|t| t.meta().number).collect();
+            let obsolete: Vec<_> = obsolete.iter().map(|t| t.meta().number).collect();
             let expected =
                 self.state.tables.keys().filter(|n| !state.tables.contains_key(n)).copied();
             let expected = expected.collect::<Vec<_>>();
-            assert_eq!(gone, expected, "tables that leave");
+            assert_eq!(obsolete, expected, "obsolete tables");
             open.retain(|number, _| state.tables.contains_key(number));
             (self.state, self.version, self.open) = (state, edited, open);
             true
@@ -273,7 +273,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_moves_down_and_a_merge_replaces_its_inputs() {
+    fn edits_move_and_replace_tables() {
         let mut world = World::new();
         let (a, ta) = world.table(0, 1, b'a', b'c');
         let (b, tb) = world.table(0, 2, b'b', b'd');
@@ -288,7 +288,7 @@ mod tests {
     }
 
     #[test]
-    fn an_overlap_is_refused_wherever_it_is() {
+    fn overlapping_table_is_rejected() {
         for (from, to) in [(b'c', b'c'), (b'a', b'c'), (b'e', b'f'), (b'a', b'z'), (b'd', b'd')] {
             let mut world = World::new();
             let (a, ta) = world.table(6, 0, b'c', b'e');
@@ -302,7 +302,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn edits_give_what_building_from_scratch_gives(
+        fn incremental_edits_match_rebuild(
             steps in proptest::collection::vec(
                 (0..3_u8, 0..LEVELS, 0..5_u64, any::<(u8, u8, u8)>()), 1..60,
             ),

@@ -235,7 +235,7 @@ impl ManifestFile {
         self.synced();
         // The edit is durable even if the note does not fit; the next append promises it instead.
         match self.write_note() {
-            Err(error) if error.is_full_disk() => self.take_back(),
+            Err(error) if error.is_full_disk() => self.truncate_unsynced(),
             noted => noted,
         }
     }
@@ -244,7 +244,7 @@ impl ManifestFile {
     ///
     /// # Errors
     /// `Io`, after which the content of the file is unknown.
-    pub(crate) fn take_back(&mut self) -> Result<()> {
+    pub(crate) fn truncate_unsynced(&mut self) -> Result<()> {
         self.file.set_len(self.durable_to).context("shorten", &self.path)?;
         self.file.sync_all().context("sync", &self.path)?;
         self.end = self.durable_to;
@@ -300,7 +300,7 @@ impl Contents {
 /// Reads the state that a manifest describes.
 ///
 /// # Errors
-/// As [`read_contents`].
+/// The same as for [`read_contents`].
 pub(crate) fn read(
     vfs: &dyn Vfs,
     path: &Path,
@@ -313,7 +313,7 @@ pub(crate) fn read(
 /// Reads the header and state of a manifest, whichever store it belongs to.
 ///
 /// # Errors
-/// As [`read_contents`].
+/// The same as for [`read_contents`].
 pub(crate) fn read_any(
     vfs: &dyn Vfs,
     path: &Path,

@@ -207,24 +207,24 @@ impl ManifestState {
                 self.damaged.remove(number);
             }
             Item::Flushed { position, sequences } => {
-                rises("position", &mut self.position.index, position.index)?;
+                advance("position", &mut self.position.index, position.index)?;
                 self.position = position.clone();
                 for &(partition, sequence) in sequences {
                     let last = self.sequences.get_mut(usize::from(partition));
                     let last =
                         last.ok_or_else(|| format!("flush of unknown partition {partition}"))?;
-                    rises("flushed sequence number", last, sequence)?;
+                    advance("flushed sequence number", last, sequence)?;
                 }
             }
             Item::MinWalSegment(segment) => {
-                rises("log segment", &mut self.min_wal_segment, *segment)?
+                advance("log segment", &mut self.min_wal_segment, *segment)?
             }
-            Item::NextFile(number) => rises("next file number", &mut self.next_file.0, number.0)?,
+            Item::NextFile(number) => advance("next file number", &mut self.next_file.0, number.0)?,
             Item::Floor { partition, sequence } => {
                 let floor = self.floors.get_mut(usize::from(*partition));
                 let floor =
                     floor.ok_or_else(|| format!("floor of unknown partition {partition}"))?;
-                rises("retention floor", floor, *sequence)?;
+                advance("retention floor", floor, *sequence)?;
                 self.keeps_deletes.remove(partition);
             }
             Item::KeptDeletes { partition, sequence } => {
@@ -262,7 +262,7 @@ impl ManifestState {
     }
 
     /// Describes the difference between the recorded and the requested partitions, if any.
-    pub(crate) fn partition_mismatch(&self, asked: &[PartitionOptions]) -> Option<String> {
+    pub(crate) fn partition_mismatch(&self, requested: &[PartitionOptions]) -> Option<String> {
         let show = |partitions: &[PartitionOptions]| {
             let one = |p: &PartitionOptions| {
                 format!(
@@ -273,17 +273,17 @@ impl ManifestState {
             };
             partitions.iter().map(one).collect::<Vec<_>>().join(", ")
         };
-        (self.partitions != asked).then(|| {
+        (self.partitions != requested).then(|| {
             format!(
                 "the store has the partitions [{}], not [{}]",
                 show(&self.partitions),
-                show(asked)
+                show(requested)
             )
         })
     }
 }
 
-fn rises(what: &str, from: &mut u64, to: u64) -> Result<(), String> {
+fn advance(what: &str, from: &mut u64, to: u64) -> Result<(), String> {
     if to < *from {
         return Err(format!("{what} falls from {from} to {to}"));
     }
@@ -312,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_goes_with_its_table() {
+    fn damage_is_removed_with_its_table() {
         let mut state = state();
         let table = Item::AddTable(Box::new(sample_table(5)));
         state.apply(&[table, damage(5), damage(5)]).expect("applies");
@@ -323,7 +323,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_makes_the_same_state() {
+    fn snapshot_round_trips() {
         let mut state = state();
         let flushed = Item::Flushed {
             position: Position { index: 9, term: 2, extra: vec![1] },
@@ -344,7 +344,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn contradictory_items_are_rejected() {
         let mut state = state();
         state.apply(&[Item::AddTable(Box::new(sample_table(5)))]).expect("first time");
         let refused = [
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_refused_edit_leaves_the_state_as_it_was() {
+    fn rejected_edit_leaves_state_unchanged() {
         let mut state = state();
         state.apply(&[Item::AddTable(Box::new(sample_table(5)))]).expect("applies");
         let before = state.clone();
@@ -394,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_epoch_follows_the_tables_that_are_there() {
+    fn next_epoch_follows_live_tables() {
         let mut state = state();
         assert_eq!(state.next_l0_epoch(), 1, "none");
         state.apply(&[Item::AddTable(Box::new(sample_table(5)))]).expect("applies");
@@ -405,7 +405,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_moves_by_delete_and_add_in_one_edit() {
+    fn table_moves_in_one_edit() {
         let mut state = state();
         let table = sample_table(5);
         state.apply(&[Item::AddTable(Box::new(table.clone()))]).expect("applies");

@@ -25,12 +25,12 @@ pub(crate) struct SortedRun {
     pub(crate) epoch: u64,
     pub(crate) tables: Tables,
     bounds: Bounds,
-    least: Least,
+    least: CachedMin,
 }
 
 impl SortedRun {
     pub(crate) fn new(epoch: u64, tables: Tables) -> Self {
-        Self { epoch, tables, bounds: Bounds::default(), least: Least::default() }
+        Self { epoch, tables, bounds: Bounds::default(), least: CachedMin::default() }
     }
 }
 
@@ -66,7 +66,7 @@ impl Bounds {
 }
 
 /// A cached minimum over the tables of a run or level, so that an edit does not recompute it for untouched lists.
-type Least = OnceLock<Option<u64>>;
+type CachedMin = OnceLock<Option<u64>>;
 
 /// The tables of one partition.
 #[derive(Clone, Debug)]
@@ -77,7 +77,7 @@ pub(crate) struct Levels {
     pub(crate) levels: Vec<Tables>,
     /// The key bounds of each of `levels`.
     bounds: Vec<Bounds>,
-    least: Vec<Least>,
+    least: Vec<CachedMin>,
     /// The size of each level, including level 0. Maintained incrementally, so that an edit need not scan all tables.
     sizes: [u64; LEVELS],
 }
@@ -128,7 +128,7 @@ impl Version {
             let runs = runs.collect::<Result<Vec<SortedRun>>>()?;
             let levels = levels.collect::<Result<Vec<Tables>>>()?;
             let bounds = levels.iter().map(|_| Bounds::default()).collect();
-            let least = levels.iter().map(|_| Least::default()).collect();
+            let least = levels.iter().map(|_| CachedMin::default()).collect();
             let mut sizes = [0; LEVELS];
             for (size, tables) in sizes.iter_mut().zip(&levels) {
                 *size = tables.iter().map(|t| t.meta().len).sum();
@@ -168,7 +168,7 @@ impl Levels {
             (self.levels.get_mut(level), self.bounds.get_mut(level), self.least.get_mut(level))
         {
             *bounds = bounds.renewed(&tables);
-            *least = Least::default();
+            *least = CachedMin::default();
             *old = tables;
         }
     }

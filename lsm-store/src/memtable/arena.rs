@@ -36,7 +36,7 @@ pub(crate) const LARGE_BYTES: usize = 4096;
 const ALIGN: usize = 8;
 
 /// The bits of a [`RecordRef`] that hold the offset within a chunk.
-const PLACE_BITS: u32 = (CHUNK_BYTES / ALIGN).trailing_zeros();
+const OFFSET_BITS: u32 = (CHUNK_BYTES / ALIGN).trailing_zeros();
 
 /// Set in the stored value length if the record holds the index of a large value.
 const LARGE_FLAG: u32 = 1 << 31;
@@ -156,9 +156,9 @@ impl Arena {
         out.extend_from_slice(stored_value);
         out.resize(at + padded, 0);
         let chunk = u32::try_from(self.full.len()).unwrap_or(u32::MAX);
-        assert!(chunk < 1 << (32 - PLACE_BITS), "memtable is full: {chunk} chunks");
-        let place = u32::try_from(at / ALIGN).unwrap_or(0);
-        RecordRef(chunk << PLACE_BITS | place)
+        assert!(chunk < 1 << (32 - OFFSET_BITS), "memtable is full: {chunk} chunks");
+        let offset = u32::try_from(at / ALIGN).unwrap_or(0);
+        RecordRef(chunk << OFFSET_BITS | offset)
     }
 
     fn make_room(&mut self, bytes: usize) {
@@ -200,20 +200,20 @@ impl Arena {
     }
 
     fn chunk(&self, at: RecordRef) -> &[u8] {
-        let chunk = (at.0 >> PLACE_BITS) as usize;
+        let chunk = (at.0 >> OFFSET_BITS) as usize;
         self.full.get(chunk).map_or(&self.open, |full| full)
     }
 
-    const fn place(at: RecordRef) -> usize {
-        (at.0 & ((1 << PLACE_BITS) - 1)) as usize * ALIGN
+    const fn offset(at: RecordRef) -> usize {
+        (at.0 & ((1 << OFFSET_BITS) - 1)) as usize * ALIGN
     }
 
     pub(super) fn record(&self, at: RecordRef) -> Record<'_> {
-        let place = Self::place(at);
-        let stored = &self.chunk(at)[place..];
-        let (value_length, rest) = number4(stored);
+        let offset = Self::offset(at);
+        let stored = &self.chunk(at)[offset..];
+        let (value_length, rest) = split_u32(stored);
         let (key, rest) = split_key(rest);
-        let (sequence, rest) = number8(rest);
+        let (sequence, rest) = split_u64(rest);
         let (kind, rest) = (rest[0], &rest[1..]);
         let large = value_length & LARGE_FLAG != 0;
         let stored_length = if large { LENGTH_BYTES } else { value_length as usize };
@@ -222,7 +222,7 @@ impl Arena {
             sequence,
             kind: if kind == Kind::Delete as u8 { Kind::Delete } else { Kind::Value },
             value: &rest[..stored_length],
-            value_at: place + RECORD_OVERHEAD + key.len(),
+            value_at: offset + RECORD_OVERHEAD + key.len(),
             large,
         }
     }
@@ -231,22 +231,22 @@ impl Arena {
     /// the loads of each copy would wait for the previous copy.
     pub(super) fn touch(&self, records: &[RecordRef]) {
         let touched = records.iter().fold(0, |all, at| {
-            let stored = &self.chunk(*at)[Self::place(*at)..];
+            let stored = &self.chunk(*at)[Self::offset(*at)..];
             all ^ stored[0] ^ stored.get(LINE_BYTES).copied().unwrap_or(0)
         });
         black_box(touched);
     }
 
     pub(super) fn key(&self, at: RecordRef) -> &[u8] {
-        let stored = &self.chunk(at)[Self::place(at) + LENGTH_BYTES..];
+        let stored = &self.chunk(at)[Self::offset(at) + LENGTH_BYTES..];
         split_key(stored).0
     }
 
     /// Compares a record with an internal key.
     pub(super) fn compare(&self, at: RecordRef, target: Target<'_>) -> Ordering {
-        let stored = &self.chunk(at)[Self::place(at) + LENGTH_BYTES..];
+        let stored = &self.chunk(at)[Self::offset(at) + LENGTH_BYTES..];
         let (key, rest) = split_key(stored);
-        key.cmp(target.key).then_with(|| target.sequence.cmp(&number8(rest).0))
+        key.cmp(target.key).then_with(|| target.sequence.cmp(&split_u64(rest).0))
     }
 
     /// Returns the value, shared if it is large or its chunk is full, and otherwise copied.
@@ -254,7 +254,7 @@ impl Arena {
         if let Some(large) = self.large_value(record) {
             return large.clone();
         }
-        match self.full.get((at.0 >> PLACE_BITS) as usize) {
+        match self.full.get((at.0 >> OFFSET_BITS) as usize) {
             Some(chunk) if !record.value.is_empty() => {
                 chunk.slice(record.value_at..record.value_at + record.value.len())
             }
@@ -268,13 +268,13 @@ impl Arena {
     }
 
     fn large_value(&self, record: &Record<'_>) -> Option<&Bytes> {
-        record.large.then(|| &self.large[number4(record.value).0 as usize])
+        record.large.then(|| &self.large[split_u32(record.value).0 as usize])
     }
 
     /// Returns the [`entry_digest`](crate::sstable::entry_digest) of a record.
     pub(super) fn digest(&self, at: RecordRef) -> u64 {
         let record = self.record(at);
-        let start = Self::place(at) + LENGTH_BYTES;
+        let start = Self::offset(at) + LENGTH_BYTES;
         let chunk = self.chunk(at);
         match self.large_value(&record) {
             Some(large) => hash_pair(&chunk[start..record.value_at], large),
@@ -285,16 +285,16 @@ impl Arena {
 
 /// Splits off a length-prefixed key, and returns it with the remaining bytes.
 fn split_key(stored: &[u8]) -> (&[u8], &[u8]) {
-    let (length, rest) = number8(stored);
+    let (length, rest) = split_u64(stored);
     rest.split_at(usize::try_from(length).unwrap_or(usize::MAX))
 }
 
-fn number4(bytes: &[u8]) -> (u32, &[u8]) {
+fn split_u32(bytes: &[u8]) -> (u32, &[u8]) {
     let (number, rest) = bytes.split_first_chunk().unwrap_or((&[0; 4], &[]));
     (u32::from_le_bytes(*number), rest)
 }
 
-fn number8(bytes: &[u8]) -> (u64, &[u8]) {
+fn split_u64(bytes: &[u8]) -> (u64, &[u8]) {
     let (number, rest) = bytes.split_first_chunk().unwrap_or((&[0; 8], &[]));
     (u64::from_le_bytes(*number), rest)
 }
@@ -305,7 +305,7 @@ mod tests {
     use crate::sstable::entry_digest;
 
     #[test]
-    fn records_come_back_whole_whatever_their_size() {
+    fn records_of_any_size_round_trip() {
         let mut arena = Arena::default();
         let mut added = Vec::new();
         for length in [0, 1, 7, 100, LARGE_BYTES - 1, LARGE_BYTES, 300_000] {

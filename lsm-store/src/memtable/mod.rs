@@ -127,17 +127,17 @@ impl Memtable {
         self.frozen.get_or_init(|| tree);
     }
 
-    fn read<R>(&self, what: impl FnOnce(&Tree) -> R) -> R {
+    fn read<R>(&self, f: impl FnOnce(&Tree) -> R) -> R {
         if let Some(frozen) = self.frozen.get() {
-            return what(frozen);
+            return f(frozen);
         }
-        self.read_locked(what)
+        self.read_locked(f)
     }
 
     /// The slow path of [`read`](Self::read). The memtable may have been frozen while the reader waited for the lock.
-    fn read_locked<R>(&self, what: impl FnOnce(&Tree) -> R) -> R {
+    fn read_locked<R>(&self, f: impl FnOnce(&Tree) -> R) -> R {
         let index = self.index.read();
-        what(self.frozen.get().unwrap_or(&*index))
+        f(self.frozen.get().unwrap_or(&*index))
     }
 
     /// Damages the last value.

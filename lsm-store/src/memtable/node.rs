@@ -85,22 +85,22 @@ impl Slots {
         let head = head_at(target.key, self.skip);
         let mut low = self.below(head);
         let ties = self.heads[low..self.len()].iter().take_while(|h| **h == head).count();
-        let (mut high, mut met) = (low + ties, false);
+        let (mut high, mut found) = (low + ties, false);
         while low < high {
             let middle = low.midpoint(high);
             let order = arena.compare(self.refs[middle], target);
-            met |= order == Ordering::Equal;
+            found |= order == Ordering::Equal;
             if order <= up_to {
                 low = middle + 1;
             } else {
                 high = middle;
             }
         }
-        (low, met)
+        (low, found)
     }
 
     /// Returns the record at `at`, unless its head proves that its key is not `key`.
-    pub(super) fn get_if_alike(&self, at: usize, key: &[u8]) -> Option<RecordRef> {
+    pub(super) fn get_if_head_matches(&self, at: usize, key: &[u8]) -> Option<RecordRef> {
         self.get(at).filter(|_| self.heads[at] == head_at(key, self.skip))
     }
 
@@ -277,7 +277,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_head_is_the_eight_bytes_after_those_skipped() {
+    fn head_is_eight_bytes_after_skip() {
         let key = b"abcdefghijkl";
         assert_eq!(head_at(key, 0), u64::from_be_bytes(*b"abcdefgh"), "from the start");
         assert_eq!(head_at(key, 4), u64::from_be_bytes(*b"efghijkl"), "up to the end");

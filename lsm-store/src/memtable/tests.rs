@@ -49,7 +49,7 @@ fn walk(index: &impl MemIndex, from: Start<'_>, backward: bool, max: usize) -> V
 }
 
 #[test]
-fn get_finds_the_newest_version_at_or_below_a_sequence() {
+fn get_finds_newest_visible_version() {
     let set = MemSet::new(1);
     set.apply(0, 3, &[put(b"k", b"three"), put(b"k2", b"x")]);
     set.apply(0, 5, &[Op::Delete { key: b"k" }]);
@@ -69,7 +69,7 @@ fn get_finds_the_newest_version_at_or_below_a_sequence() {
 }
 
 #[test]
-fn the_last_operation_on_a_key_of_one_batch_wins() {
+fn last_operation_in_batch_wins() {
     let set = MemSet::new(1);
     set.apply(0, 7, &[put(b"k", b"1"), Op::Delete { key: b"k" }, put(b"k", b"2")]);
     let table = set.table(0).expect("one partition");
@@ -81,7 +81,7 @@ fn the_last_operation_on_a_key_of_one_batch_wins() {
 }
 
 #[test]
-fn large_values_are_kept_whole_and_shared_with_readers() {
+fn large_values_are_shared_with_readers() {
     let set = MemSet::new(1);
     let large = vec![7_u8; LARGE_BYTES * 100];
     set.apply(0, 1, &[put(b"a", b"s"), put(b"large", &large), put(b"small", b"s")]);
@@ -98,7 +98,7 @@ fn large_values_are_kept_whole_and_shared_with_readers() {
 }
 
 #[test]
-fn values_of_a_frozen_set_are_shared_with_readers() {
+fn frozen_values_are_shared_with_readers() {
     let set = MemSet::new(1);
     set.apply(0, 1, &[put(b"k", b"value")]);
     let table = set.table(0).expect("one partition");
@@ -110,7 +110,7 @@ fn values_of_a_frozen_set_are_shared_with_readers() {
 }
 
 #[test]
-fn a_frozen_set_is_read_while_its_lock_is_held() {
+fn frozen_reads_take_no_lock() {
     let set = MemSet::new(1);
     set.apply(0, 1, &[put(b"k", b"value")]);
     freeze(&set);
@@ -124,17 +124,17 @@ fn a_frozen_set_is_read_while_its_lock_is_held() {
 }
 
 #[test]
-fn a_reader_that_waited_for_the_lock_while_the_set_was_frozen_reads_what_was_frozen() {
+fn reader_blocked_during_freeze_sees_frozen_index() {
     let set = MemSet::new(1);
     set.apply(0, 1, &[put(b"k", b"value")]);
     freeze(&set);
     let table = set.table(0).expect("one partition");
     let found = table.read_locked(|tree| tree.get(b"k", 1)).expect("there");
-    assert_eq!(found.value, "value", "what was frozen, not the empty index");
+    assert_eq!(found.value, "value", "read from the frozen index");
 }
 
 #[test]
-fn a_copy_of_nothing_forgets_where_the_copy_before_ended() {
+fn empty_copy_resets_cursor() {
     let mut tree = Tree::default();
     tree.insert(b"k", 1, Kind::Value, NewValue::Small(b"value"));
     let mut stretch = Stretch::default();
@@ -145,7 +145,7 @@ fn a_copy_of_nothing_forgets_where_the_copy_before_ended() {
 }
 
 #[test]
-fn nodes_stay_half_full_in_random_order_and_are_full_in_rising_order() {
+fn node_fill_depends_on_insertion_order() {
     let mut rng = SplitMix64::new(5);
     for rising in [false, true] {
         let mut tree = Tree::default();
@@ -166,7 +166,7 @@ fn nodes_stay_half_full_in_random_order_and_are_full_in_rising_order() {
 }
 
 #[test]
-fn a_small_set_is_counted_by_what_is_in_it() {
+fn small_set_size_reflects_content() {
     let set = MemSet::new(1);
     assert_eq!(set.bytes(), 0, "nothing yet");
     set.apply(0, 1, &[put(b"key", b"value")]);
@@ -289,7 +289,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(cases()))]
 
     #[test]
-    fn a_copy_of_the_newest_versions_has_what_is_visible_and_no_more(
+    fn newest_at_copy_omits_superseded_versions(
         steps in steps(), popular in proptest::collection::vec(keys(), 0..5), newest_at in 0..40_u64, max in 1..12_usize,
     ) {
         let mut tree = Tree::default();
@@ -323,7 +323,7 @@ proptest! {
     }
 
     #[test]
-    fn the_tree_answers_like_the_model(
+    fn tree_matches_model(
         steps in steps(), probes in proptest::collection::vec((keys(), 0..8_u64), 40), seal: bool,
     ) {
         let (mut tree, mut model) = (Tree::default(), Model::default());
@@ -341,7 +341,7 @@ proptest! {
     }
 
     #[test]
-    fn a_walk_goes_on_where_it_was_whatever_is_inserted_meanwhile(
+    fn iteration_resumes_after_concurrent_inserts(
         first in steps(), second in steps(), max in 1..30_usize, backward: bool,
     ) {
         let mut tree = Tree::default();
@@ -366,7 +366,7 @@ proptest! {
 
 /// A tree of four levels exercises splits of inner nodes in the middle and at the edges.
 #[test]
-fn a_tall_tree_answers_like_the_model() {
+fn tall_tree_matches_model() {
     let mut rng = SplitMix64::new(11);
     for rising in [true, false] {
         let (mut tree, mut model) = (Tree::default(), Model::default());
@@ -380,7 +380,7 @@ fn a_tall_tree_answers_like_the_model() {
         let probes: Vec<_> = (0..3000)
             .map(|_| (format!("{:016}", rng.below(210_000)).into_bytes(), rng.below(130_000)))
             .collect();
-        check(&tree, &model, &probes).expect("the same answers");
+        check(&tree, &model, &probes).expect("tree and model agree");
     }
 }
 
@@ -398,7 +398,7 @@ fn check_version(key: &[u8], sequence: u64, value: &[u8]) {
 }
 
 #[test]
-fn readers_see_whole_entries_while_others_are_inserted_and_the_set_is_frozen() {
+fn readers_see_intact_entries_during_inserts_and_freeze() {
     const KEYS: u64 = 5000;
     let set = MemSet::new(1);
     let table = set.table(0).expect("one partition");
@@ -430,7 +430,7 @@ fn readers_see_whole_entries_while_others_are_inserted_and_the_set_is_frozen() {
                         }
                         assert!(
                             copied.windows(2).all(|w| (&w[0].0, w[1].1) < (&w[1].0, w[0].1)),
-                            "copied entries rise"
+                            "copied entries are sorted"
                         );
                         if stretch.is_empty() {
                             break;

@@ -69,7 +69,7 @@ pub(crate) struct Tree {
     /// The position of the last insert.
     last_insert: Place,
     /// Set if the last insert directly followed the one before, which suggests sequential inserts.
-    rising: bool,
+    sequential: bool,
 }
 
 impl Default for Tree {
@@ -86,7 +86,7 @@ impl Default for Tree {
             len: 0,
             digest: 0,
             last_insert: Place { leaf: NONE, at: 0 },
-            rising: false,
+            sequential: false,
         }
     }
 }
@@ -94,10 +94,10 @@ impl Default for Tree {
 impl MemIndex for Tree {
     fn insert(&mut self, key: &[u8], sequence: u64, kind: Kind, value: NewValue<'_>) {
         let target = Target { key, sequence };
-        let (place, is_there) = self.place_for(target);
+        let (place, exists) = self.place_for(target);
         let record = self.arena.push(target, kind, value);
         self.digest = self.digest.wrapping_add(self.arena.digest(record));
-        if is_there {
+        if exists {
             let before = self.leaves[place.leaf].slots.replace(place.at, record);
             self.digest = self.digest.wrapping_sub(self.arena.digest(before));
             return;
@@ -110,7 +110,8 @@ impl MemIndex for Tree {
         self.leaves[place.leaf].slots.insert(place.at, key, record);
         self.len += 1;
         let last = self.last_insert;
-        self.rising = if place.leaf == last.leaf { place.at == last.at + 1 } else { place.at == 0 };
+        self.sequential =
+            if place.leaf == last.leaf { place.at == last.at + 1 } else { place.at == 0 };
         self.last_insert = place;
     }
 
@@ -123,7 +124,7 @@ impl MemIndex for Tree {
         leaf.slots.touch();
         let place = leaf.slots.lower(&self.arena, target).0;
         let at = if place < leaf.slots.len() {
-            leaf.slots.get_if_alike(place, key)?
+            leaf.slots.get_if_head_matches(place, key)?
         } else if leaf.next != NONE {
             self.leaf_slots(leaf.next).get(0)?
         } else {
@@ -156,21 +157,21 @@ impl MemIndex for Tree {
             let records = leaf.slots.records(place.at);
             let records = &records[..records.len().min(max - out.len())];
             self.arena.touch(records);
-            let mut passed = 0;
+            let mut skipped = 0;
             for at in records {
-                if !out.has_room(max) || passed == STEPS_BEFORE_SEARCH {
+                if !out.has_room(max) || skipped == STEPS_BEFORE_SEARCH {
                     break;
                 }
                 if newest.is_some_and(|newest| self.arena.key(newest) == self.arena.key(*at)) {
-                    passed += 1;
+                    skipped += 1;
                 } else {
-                    passed = 0;
+                    skipped = 0;
                     self.copy(*at, place, out);
                     newest = Some(*at).filter(|at| self.supersedes(*at, out));
                 }
                 place.at += 1;
             }
-            if let Some(newest) = newest.filter(|_| passed == STEPS_BEFORE_SEARCH) {
+            if let Some(newest) = newest.filter(|_| skipped == STEPS_BEFORE_SEARCH) {
                 let key = self.arena.key(newest);
                 let next = self.lower(Target { key, sequence: SEQUENCE_BELOW_ALL });
                 place = next.unwrap_or(place);
@@ -322,18 +323,18 @@ impl Tree {
             self.prefix.extend_from_slice(&target.key[..target.key.len().min(PREFIX_BYTES_MAX)]);
         }
         if !target.key.starts_with(&self.prefix) {
-            self.prefix.truncate(common(&self.prefix, target.key));
+            self.prefix.truncate(common_prefix_len(&self.prefix, target.key));
             self.shorten_skips();
         }
-        if self.rising
+        if self.sequential
             && let Some(place) = self.after_last_insert(target)
         {
             return (place, false);
         }
         let leaf = self.leaf_of(target);
         self.leaf_slots(leaf).touch();
-        let (at, is_there) = self.leaf_slots(leaf).lower(&self.arena, target);
-        (Place { leaf, at }, is_there)
+        let (at, exists) = self.leaf_slots(leaf).lower(&self.arena, target);
+        (Place { leaf, at }, exists)
     }
 
     /// Returns the position directly after the last insert, if `target` belongs there.
@@ -407,7 +408,7 @@ impl Tree {
         fences: Fences,
     ) {
         // Sequential inserts leave full leaves behind; other inserts split in half.
-        let middle = if place.at == SLOTS || self.rising && place.at >= SLOTS / 2 {
+        let middle = if place.at == SLOTS || self.sequential && place.at >= SLOTS / 2 {
             place.at
         } else {
             SLOTS / 2
@@ -434,7 +435,7 @@ impl Tree {
     fn split_inner(&mut self, parent: u32, at: usize, fences: Fences) {
         let left = self.inners[parent].child(at);
         // Sequential inserts at the right edge will continue there, so leave the left node nearly full.
-        let middle = if fences.high.is_none() && self.rising { SLOTS - 1 } else { SLOTS / 2 };
+        let middle = if fences.high.is_none() && self.sequential { SLOTS - 1 } else { SLOTS / 2 };
         let (separator, split) = self.inners[left].split_off(middle);
         let right = self.inners.push(split);
         self.inners[parent].insert(at, self.arena.key(separator), separator, right);
@@ -449,7 +450,7 @@ impl Tree {
         match (fences.low, fences.high) {
             (Some(low), Some(high)) => {
                 let (low, high) = (self.arena.key(low), self.arena.key(high));
-                length(&low[..common(low, high)])
+                length(&low[..common_prefix_len(low, high)])
             }
             _ => length(&self.prefix),
         }
@@ -464,7 +465,7 @@ impl Fences {
 }
 
 /// Returns the length of the common prefix of two keys.
-fn common(a: &[u8], b: &[u8]) -> usize {
+fn common_prefix_len(a: &[u8], b: &[u8]) -> usize {
     a.iter().zip(b).take_while(|(a, b)| a == b).count()
 }
 

@@ -38,7 +38,7 @@ const SHARED_VALUE_BYTES: usize = 4096;
 /// A decoding result. Errors refer to the whole block rather than to an offset in it.
 type Decoded<T> = std::result::Result<T, Unreadable>;
 
-fn broken(what: &'static str) -> Unreadable {
+fn malformed(what: &'static str) -> Unreadable {
     DecodeError { offset: 0, what }.into()
 }
 
@@ -84,7 +84,7 @@ impl Layout {
         let (Some(header), Some((body, tail))) =
             (raw.first_chunk::<HEADER_BYTES>(), raw.split_last_chunk::<TAIL_BYTES>())
         else {
-            return Err(broken("block shorter than its header and tail"));
+            return Err(malformed("block shorter than its header and tail"));
         };
         let [b0, b1, b2, b3, b4, b5, b6, b7, e0, e1, e2, e3, r0, r1, prefix_len, flags] = *header;
         let [h0, h1, h2, h3, hash_and_reserved @ ..] = *tail;
@@ -94,7 +94,7 @@ impl Layout {
         let entry_count = u32::from_le_bytes([e0, e1, e2, e3]);
         let restart_count = usize::from(u16::from_le_bytes([r0, r1]));
         if entry_count == 0 || restart_count == 0 {
-            return Err(broken("block without entries"));
+            return Err(malformed("block without entries"));
         }
         let wide = flags & FLAG_WIDE != 0;
         let pad = usize::from(flags >> FLAG_PAD_SHIFT);
@@ -106,7 +106,7 @@ impl Layout {
         let (Some(entries_end), Some(offsets), true) =
             (entries_end, offsets, end == Some(body.len()))
         else {
-            return Err(broken("the parts of the block do not add up to its length"));
+            return Err(malformed("the parts of the block do not add up to its length"));
         };
         Ok(Self {
             base_sequence: u64::from_le_bytes([b0, b1, b2, b3, b4, b5, b6, b7]),
@@ -124,14 +124,14 @@ impl Layout {
     fn check(&self, raw: &[u8]) -> Decoded<()> {
         let pad = raw.get(self.entries.end..self.heads.start);
         if pad.is_none_or(|pad| pad.iter().any(|b| *b != 0)) {
-            return Err(broken("padding of a block is not zero"));
+            return Err(malformed("padding of a block is not zero"));
         }
         let mut previous = None;
         for restart in 0..self.restart_count {
             let at = self.restart_offset_in(raw, restart);
             let in_order = previous.map_or(at == self.entries.start, |p| at > p);
             if !in_order || at >= self.entries.end {
-                return Err(broken("restart points out of order"));
+                return Err(malformed("restart points out of order"));
             }
             previous = Some(at);
         }
@@ -163,7 +163,7 @@ impl Layout {
     fn entry_in(&self, raw: &[u8], at: usize) -> Decoded<(RawEntry, usize)> {
         let bytes = raw.get(at..self.entries.end).unwrap_or_default();
         let mut reader = Reader::new(bytes);
-        let what = |e: DecodeError| broken(e.what);
+        let what = |e: DecodeError| malformed(e.what);
         let shared = reader.varint().map_err(what)?;
         let unshared = reader.length().map_err(what)?;
         let delta = reader.varint().map_err(what)?;
@@ -178,7 +178,7 @@ impl Layout {
         };
         let sequence =
             self.base_sequence.checked_add(delta).filter(|s| *s <= SequenceNumber::MAX.0);
-        let sequence = sequence.ok_or(broken("sequence number exceeds 56 bits"))?;
+        let sequence = sequence.ok_or(malformed("sequence number exceeds 56 bits"))?;
         let shared = usize::try_from(shared).unwrap_or(usize::MAX);
         let entry = RawEntry { shared, sequence, kind, suffix: suffix..value, value: value..next };
         Ok((entry, next))
@@ -222,18 +222,18 @@ impl Layout {
         let Some(rest) = strip(key, self.prefix_of(raw)) else { return Ok(None) };
         let restart = self.last_restart_at_or_before(raw, rest, sequence)?;
         let mut at = self.restart_offset_in(raw, restart);
-        let (mut agreed, mut len) = (0, 0);
+        let (mut matched, mut len) = (0, 0);
         while at < self.entries.end {
             let (entry, next) = self.entry_in(raw, at)?;
             if entry.shared > len {
-                return Err(broken("entry shares more with its predecessor than that has"));
+                return Err(malformed("entry shares more with its predecessor than that has"));
             }
             let suffix = raw.get(entry.suffix).unwrap_or_default();
             len = entry.shared + suffix.len();
-            if entry.shared <= agreed {
+            if entry.shared <= matched {
                 let wanted = rest.get(entry.shared..).unwrap_or_default();
                 let common = suffix.iter().zip(wanted).take_while(|(a, b)| a == b).count();
-                agreed = entry.shared + common;
+                matched = entry.shared + common;
                 match (suffix.get(common), wanted.get(common)) {
                     (None, None) if entry.sequence <= sequence => {
                         let RawEntry { sequence, kind, value, .. } = entry;
@@ -433,7 +433,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_lookup_finds_the_newest_version_at_or_below_a_sequence_and_nothing_else(
+        fn lookup_finds_newest_visible_version(
             entries in entries(), interval in 1_usize..20, probes in proptest::collection::vec((key(), 0..60_u64), 30),
         ) {
             let raw = with_room(&build(&entries, interval));
@@ -455,7 +455,7 @@ mod tests {
         }
 
         #[test]
-        fn lookups_in_damaged_blocks_give_errors_or_entries_but_never_panic(
+        fn lookup_in_corrupt_block_never_panics(
             entries in entries(), flips in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut in any::<prop::sample::Index>(),
         ) {
             let mut raw = build(&entries, 3);
@@ -471,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_value_shares_the_memory_of_its_block_and_a_short_one_does_not() {
+    fn only_long_values_share_block_memory() {
         let long = vec![7; SHARED_VALUE_BYTES];
         let entries = [
             (b"long".to_vec(), 1, Kind::Value, long.clone()),
@@ -487,6 +487,6 @@ mod tests {
         assert_eq!(copied.len(), SHARED_VALUE_BYTES - 1, "the value");
         assert!(raw.as_ptr_range().contains(&shared.as_ptr()), "shared");
         assert!(!raw.as_ptr_range().contains(&copied.as_ptr()), "copied");
-        assert_eq!(Arc::strong_count(&raw), 2, "one share");
+        assert_eq!(Arc::strong_count(&raw), 2, "one shared reference");
     }
 }

@@ -31,7 +31,7 @@ const COPY_BYTES: usize = 16;
 
 /// The relation of an entry to its predecessor in key order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-enum Before {
+enum Predecessor {
     #[default]
     Unknown,
     /// The predecessor is a newer version of the same user key.
@@ -47,7 +47,7 @@ struct Entry {
     next: usize,
     /// The range of the key in the key buffer.
     key: Range<usize>,
-    before: Before,
+    before: Predecessor,
     sequence: u64,
     kind: Kind,
     value: Range<usize>,
@@ -60,7 +60,7 @@ impl Entry {
         start: 0,
         next: 0,
         key: 0..0,
-        before: Before::Unknown,
+        before: Predecessor::Unknown,
         sequence: 0,
         kind: Kind::Value,
         value: 0..0,
@@ -73,7 +73,7 @@ impl Entry {
 pub(crate) struct BlockIter {
     block: Option<Block>,
     valid: bool,
-    here: Entry,
+    current_entry: Entry,
     /// The next restart point. `boundary` is its offset, or the end of the entries if there is none.
     restart: usize,
     boundary: usize,
@@ -92,7 +92,7 @@ impl BlockIter {
         Self {
             block: None,
             valid: false,
-            here: Entry::NONE,
+            current_entry: Entry::NONE,
             restart: 0,
             boundary: 0,
             keys: Vec::new(),
@@ -120,7 +120,7 @@ impl BlockIter {
         let same = self.key().strip_prefix(block.prefix()) == Some(suffix);
         self.set_block(block);
         self.seek_to_first()?;
-        self.here.before = if same { Before::SameKey } else { Before::OtherKey };
+        self.current_entry.before = if same { Predecessor::SameKey } else { Predecessor::OtherKey };
         Ok(())
     }
 
@@ -134,40 +134,42 @@ impl BlockIter {
 
     #[inline]
     pub(crate) fn key(&self) -> &[u8] {
-        self.keys.get(self.here.key.clone()).unwrap_or_default()
+        self.keys.get(self.current_entry.key.clone()).unwrap_or_default()
     }
 
     pub(crate) const fn sequence(&self) -> u64 {
-        self.here.sequence
+        self.current_entry.sequence
     }
 
     pub(crate) const fn kind(&self) -> Kind {
-        self.here.kind
+        self.current_entry.kind
     }
 
     #[inline]
     pub(crate) fn value(&self) -> &[u8] {
         let block = self.block.as_ref();
-        block.and_then(|b| b.raw.get(self.here.value.clone())).unwrap_or_default()
+        block.and_then(|b| b.raw.get(self.current_entry.value.clone())).unwrap_or_default()
     }
 
     pub(crate) fn value_bytes(&self) -> Bytes {
-        self.block.as_ref().map_or_else(Bytes::new, |b| b.value_bytes(self.here.value.clone()))
+        self.block
+            .as_ref()
+            .map_or_else(Bytes::new, |b| b.value_bytes(self.current_entry.value.clone()))
     }
 
     /// Returns the handle in the current index entry.
     pub(crate) const fn handle(&self) -> Handle {
-        self.here.handle
+        self.current_entry.handle
     }
 
     /// Returns whether the last forward step stayed on the same user key.
     pub(crate) const fn repeats_key(&self) -> bool {
-        matches!(self.here.before, Before::SameKey)
+        matches!(self.current_entry.before, Predecessor::SameKey)
     }
 
     /// Returns whether the entry is known to be the newest version of its key in the table. `false` is inconclusive.
     pub(crate) const fn is_newest(&self) -> bool {
-        matches!(self.here.before, Before::OtherKey)
+        matches!(self.current_entry.before, Predecessor::OtherKey)
     }
 
     pub(crate) fn seek_to_first(&mut self) -> Result<()> {
@@ -178,7 +180,7 @@ impl BlockIter {
     pub(crate) fn seek_to_last(&mut self) -> Result<()> {
         let Some(block) = &self.block else { return Ok(()) };
         let (end, last) = (block.entries.end, block.restart_count - 1);
-        self.stack(last, end)
+        self.decode_interval(last, end)
     }
 
     /// Compares the user key of the block's first entry with `key`.
@@ -208,7 +210,7 @@ impl BlockIter {
         self.jump(restart);
         self.step(true)?;
         while self.valid
-            && compare((self.key(), self.here.sequence), (key, sequence)) == Ordering::Less
+            && compare((self.key(), self.current_entry.sequence), (key, sequence)) == Ordering::Less
         {
             self.next()?;
         }
@@ -219,7 +221,7 @@ impl BlockIter {
     #[inline]
     pub(crate) fn next(&mut self) -> Result<()> {
         self.passed.clear();
-        if self.block.as_ref().is_none_or(|b| self.here.next >= b.entries.end) {
+        if self.block.as_ref().is_none_or(|b| self.current_entry.next >= b.entries.end) {
             self.valid = false;
             return Ok(());
         }
@@ -230,37 +232,37 @@ impl BlockIter {
     #[inline]
     pub(crate) fn prev(&mut self) -> Result<()> {
         if let Some(passed) = self.passed.pop() {
-            self.here = passed;
+            self.current_entry = passed;
             return Ok(());
         }
         self.valid = false;
         let Some(block) = &self.block else { return Ok(()) };
-        let end = self.here.start;
+        let end = self.current_entry.start;
         if end <= block.entries.start {
             return Ok(());
         }
         let current = self.restart.saturating_sub(1);
         let before = block.restart_offset(current) < end;
         let restart = if before { current } else { current.saturating_sub(1) };
-        self.stack(restart, end)
+        self.decode_interval(restart, end)
     }
 
     /// Decodes a restart interval up to the entry that ends at `end`, caching the entries before it.
-    fn stack(&mut self, restart: usize, end: usize) -> Result<()> {
+    fn decode_interval(&mut self, restart: usize, end: usize) -> Result<()> {
         self.jump(restart);
         self.step(true)?;
-        while self.here.next < end {
-            self.passed.push(self.here.clone());
+        while self.current_entry.next < end {
+            self.passed.push(self.current_entry.clone());
             // Place the next key after this one, which must stay intact.
-            let (from, to) = (self.here.key.start, self.here.key.end);
+            let (from, to) = (self.current_entry.key.start, self.current_entry.key.end);
             if self.keys.len() < 2 * to {
                 self.keys.resize(2 * to, 0);
             }
             self.keys.copy_within(from..to, to);
-            self.here.key = to..to + (to - from);
+            self.current_entry.key = to..to + (to - from);
             self.step(false)?;
         }
-        if self.here.next == end {
+        if self.current_entry.next == end {
             return Ok(());
         }
         self.valid = false;
@@ -278,14 +280,14 @@ impl BlockIter {
         let prefix = block.prefix();
         self.restart = restart;
         self.boundary = block.restart_offset(restart);
-        self.here.next = self.boundary;
+        self.current_entry.next = self.boundary;
         if self.keys.len() < prefix.len() {
             self.keys.resize(prefix.len() + COPY_BYTES, 0);
         }
         if let Some(start) = self.keys.get_mut(..prefix.len()) {
             start.copy_from_slice(prefix);
         }
-        self.here.key = 0..prefix.len();
+        self.current_entry.key = 0..prefix.len();
     }
 
     /// Decodes the entry at `current_entry.next`. `jumped` means that its predecessor was not decoded.
@@ -293,9 +295,9 @@ impl BlockIter {
     fn step(&mut self, jumped: bool) -> Result<()> {
         self.valid = false;
         let Some(block) = &self.block else { return Ok(()) };
-        let at = self.here.next;
+        let at = self.current_entry.next;
         let (entry, next) = block.entry_at(at)?;
-        let before = self.here.key.clone();
+        let before = self.current_entry.key.clone();
         let kept = block.prefix.len().saturating_add(entry.shared);
         let at_restart = at >= self.boundary;
         if kept > before.len() || (at_restart && entry.shared != 0) {
@@ -317,22 +319,23 @@ impl BlockIter {
         };
         let key_end = before.start + kept + entry.suffix.len();
         put_suffix(&mut self.keys, before.start + kept, &block.raw, &entry.suffix);
-        self.here = Entry {
+        self.current_entry = Entry {
             start: at,
             next,
             key: before.start..key_end,
             before: match (jumped, same) {
-                (true, _) => Before::Unknown,
-                (false, true) => Before::SameKey,
-                (false, false) => Before::OtherKey,
+                (true, _) => Predecessor::Unknown,
+                (false, true) => Predecessor::SameKey,
+                (false, false) => Predecessor::OtherKey,
             },
             sequence: entry.sequence,
             kind: entry.kind,
             value: entry.value,
-            handle: self.here.handle,
+            handle: self.current_entry.handle,
         };
         if block.is_index {
-            self.here.handle = read_handle(block, self.value(), self.here.handle, at_restart)?;
+            self.current_entry.handle =
+                read_handle(block, self.value(), self.current_entry.handle, at_restart)?;
         }
         self.valid = true;
         Ok(())
@@ -470,7 +473,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_block_gives_back_its_entries_both_ways_and_finds_every_neighbour(
+        fn block_iterates_and_seeks_in_both_directions(
             entries in entries(), interval in 1_usize..20,
             probes in proptest::collection::vec((proptest::collection::vec(prop_oneof![Just(b'a'), Just(b'b'), Just(b'p'), Just(0), Just(0xFF)], 0..12), 0..60_u64), 20),
         ) {
@@ -506,7 +509,7 @@ mod tests {
         }
 
         #[test]
-        fn damaged_blocks_give_errors_or_entries_but_never_panic(
+        fn corrupt_block_never_panics(
             entries in entries(), flips in proptest::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..4), cut in any::<prop::sample::Index>(),
         ) {
             let mut raw = build(&entries, 3).to_vec();
@@ -520,7 +523,7 @@ mod tests {
                 ok = iter.seek_to_last().is_ok();
                 while ok && iter.valid() && steps < 20_000 { ok = iter.prev().is_ok(); steps += 1; }
                 for e in &entries { let _found = iter.seek(&e.0, e.1).is_ok(); }
-                prop_assert!(steps < 20_000, "steps end");
+                prop_assert!(steps < 20_000, "iteration terminates");
             }
         }
     }
@@ -532,6 +535,6 @@ mod tests {
             .collect();
         let mut iter = BlockIter::new(parse(build(&entries, 4)).expect("parses"));
         iter.seek(&37_u32.to_be_bytes(), 1).expect("reads");
-        assert_eq!(current(&iter), entries.get(37).cloned(), "found behind 64 KiB");
+        assert_eq!(current(&iter), entries.get(37).cloned(), "found beyond 64 KiB");
     }
 }

@@ -202,8 +202,8 @@ impl TableBuilder {
         let first = self.meta.entries == 0;
         let order = self.last_key.as_slice().cmp(key);
         let new_key = first || order == Ordering::Less;
-        let rises = new_key || order == Ordering::Equal && sequence < self.last_sequence;
-        if !rises {
+        let in_order = new_key || order == Ordering::Equal && sequence < self.last_sequence;
+        if !in_order {
             let detail = format!(
                 "it is not written: a table it is made from is damaged, its keys do not rise \
                  (sequence number {sequence} after {})",
@@ -424,7 +424,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quantiles_never_promise_more_garbage_than_there_is() {
+    fn quantiles_never_overestimate_garbage() {
         assert_eq!(quantiles(vec![]), [0; 8], "nothing superseded");
         assert_eq!(quantiles((1..=8).collect()), [1, 2, 3, 4, 5, 6, 7, 8], "one each");
         assert_eq!(quantiles(vec![5]), [5; 8], "one value");

@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn ranges_are_the_same_in_every_width() {
+    fn ranges_are_independent_of_width() {
         for (last, bytes) in [(65_535, 2), (65_536, 4), (0xFFFF_FFFF, 4), (0x1_0000_0000, 8)] {
             let ends = Ends::new(&[0, 7, 7, last]);
             assert_eq!(ends.weight(), 4 * bytes, "for an end of {last}");
@@ -81,6 +81,6 @@ mod tests {
             let ranges: Vec<_> = (0..5).map(|at| ends.range(at)).collect();
             assert_eq!(ranges, [Some(0..0), Some(0..7), Some(7..7), Some(7..last), None]);
         }
-        assert_eq!(Ends::new(&[]).range(0), None, "of nothing");
+        assert_eq!(Ends::new(&[]).range(0), None, "empty");
     }
 }

@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_added_key_is_found_and_few_others_are() {
+    fn no_false_negatives_and_few_false_positives() {
         let hashes: Vec<u64> = (0..10_000_u32).map(|i| key_hash(&i.to_be_bytes())).collect();
         let raw = build(&hashes, 10).expect("builds");
         let filter = Filter::parse(&raw, Path::new("f"), 0).expect("parses");
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_of_unknown_kind_says_maybe() {
+    fn unknown_filter_kind_matches_everything() {
         let mut raw = build(&[1], 10).expect("builds");
         raw[0] = 9;
         let filter = Filter::parse(&raw, Path::new("f"), 0).expect("parses");

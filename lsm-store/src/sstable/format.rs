@@ -225,10 +225,10 @@ impl<'f> Tail<'f> {
     /// Fills `buf` from `offset` of the file.
     pub(crate) fn fill(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         let from = offset.checked_sub(self.offset).and_then(|from| usize::try_from(from).ok());
-        let here = from.and_then(|from| self.bytes.get(from..)?.get(..buf.len()));
-        match here {
-            Some(here) => {
-                buf.copy_from_slice(here);
+        let cached = from.and_then(|from| self.bytes.get(from..)?.get(..buf.len()));
+        match cached {
+            Some(cached) => {
+                buf.copy_from_slice(cached);
                 Ok(())
             }
             None => self.file.read_exact_at(buf, offset),
@@ -369,7 +369,7 @@ mod tests {
     }
 
     #[test]
-    fn footer_comes_back_and_every_flipped_bit_is_noticed() {
+    fn footer_round_trips_and_detects_bit_flips() {
         let path = Path::new("t.sst");
         let good = footer().encode().expect("encodes");
         let offset = 4096 - FOOTER_BYTES as u64;
@@ -383,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_or_feature_is_refused_by_name() {
+    fn newer_version_or_feature_is_rejected() {
         let decode = |at: usize| {
             let mut next = footer().encode().expect("encodes");
             next[at] = 2;

@@ -49,10 +49,10 @@ impl IndexPartition {
         iter.seek_to_first()?;
         while iter.valid() {
             let previous = ranges.last().cloned().and_then(|range| bytes.get(range));
-            let rises = previous.zip(sequences.last()).is_none_or(|(key, sequence)| {
+            let in_order = previous.zip(sequences.last()).is_none_or(|(key, sequence)| {
                 compare((key, *sequence), (iter.key(), iter.sequence())) == Ordering::Less
             });
-            if !rises {
+            if !in_order {
                 return Err(block.corrupt("separators of the index partition are out of order"));
             }
             let start = bytes.len();
@@ -108,9 +108,9 @@ impl IndexPartition {
 
     /// Returns the handle of a data block, or `None` if `at` is out of bounds.
     pub(crate) fn handle(&self, at: usize) -> Option<Handle> {
-        let place = self.ends.range(at)?;
-        let len = (place.end - place.start).saturating_sub(TRAILER_BYTES as u64);
-        Some(Handle { offset: self.first + place.start, len })
+        let range = self.ends.range(at)?;
+        let len = (range.end - range.start).saturating_sub(TRAILER_BYTES as u64);
+        Some(Handle { offset: self.first + range.start, len })
     }
 
     /// Returns the [`Slot`] of a data block, or `None` if slots have not been allocated.
@@ -136,13 +136,13 @@ impl IndexPartition {
     }
 
     /// Returns whether a block holds only older versions of the user key that the previous block ends with.
-    pub(crate) fn is_past(&self, at: usize) -> bool {
+    pub(crate) fn is_superseded(&self, at: usize) -> bool {
         // A separator has a sequence number only if its user key continues in the next block.
-        let goes_on = |at: usize| self.sequences.get(at).is_some_and(|sequence| *sequence != 0);
-        goes_on(at)
+        let continues = |at: usize| self.sequences.get(at).is_some_and(|sequence| *sequence != 0);
+        continues(at)
             && at
                 .checked_sub(1)
-                .is_some_and(|before| goes_on(before) && self.keys.are_equal(before, at))
+                .is_some_and(|before| continues(before) && self.keys.are_equal(before, at))
     }
 
     /// Returns the first data block whose separator is at or after `(key, sequence)`, or the number of blocks if there

@@ -23,7 +23,7 @@ use crate::sstable::reader::Table;
 
 /// The length of a short scan. A longer scan fills the cache only while there is room, which it rechecks at this
 /// interval.
-const SHORT_WALK_BYTES: u64 = 256 * 1024;
+const SHORT_SCAN_BYTES: u64 = 256 * 1024;
 
 /// An iterator over one table.
 #[derive(Debug)]
@@ -42,10 +42,10 @@ pub(crate) struct TableIter {
     loaded: bool,
     ahead: ReadAhead,
     /// The bytes of data blocks scanned since the last seek. `fill` determines whether the next block is cached.
-    walked: u64,
+    scanned: u64,
     fill: bool,
     /// Set if the bound in the direction of iteration falls within the current block, so each key must be checked.
-    checked: bool,
+    check_bound: bool,
 }
 
 impl TableIter {
@@ -60,9 +60,9 @@ impl TableIter {
             data: BlockIter::empty(),
             loaded: false,
             ahead: ReadAhead::new(reading.purpose),
-            walked: 0,
+            scanned: 0,
             fill: !matches!(reading.fill, FillCache::Never),
-            checked: false,
+            check_bound: false,
         }
     }
 
@@ -153,7 +153,7 @@ impl TableIter {
         }
         self.check_upper();
         // The target may lie between the block's last entry and its separator.
-        if self.data.valid() || self.checked { Ok(()) } else { self.next_block() }
+        if self.data.valid() || self.check_bound { Ok(()) } else { self.next_block() }
     }
 
     /// Moves to the last entry at or before `(key, sequence)`.
@@ -177,7 +177,7 @@ impl TableIter {
     #[inline]
     pub(crate) fn next(&mut self) -> Result<()> {
         self.data.next()?;
-        if self.checked {
+        if self.check_bound {
             self.stop_above();
         } else if !self.data.valid() {
             return self.next_block();
@@ -189,7 +189,7 @@ impl TableIter {
     #[inline]
     pub(crate) fn prev(&mut self) -> Result<()> {
         self.data.prev()?;
-        if self.checked {
+        if self.check_bound {
             self.stop_below();
         } else if !self.data.valid() {
             return self.prev_block();
@@ -201,8 +201,8 @@ impl TableIter {
     /// if the target is after all entries of that block, and no block is selected if it is after all blocks.
     fn search(&mut self, key: &[u8], sequence: u64) -> Result<()> {
         self.data.invalidate();
-        if !self.at_hand(key, sequence)? {
-            self.walked = 0;
+        if !self.in_current_block(key, sequence)? {
+            self.scanned = 0;
             self.fill = self.reading.fill != FillCache::Never;
             let partition = self.wanted_from(self.table.partition_of(key));
             if !self.open_index(partition)? {
@@ -223,7 +223,7 @@ impl TableIter {
     }
 
     /// Returns whether the target is between the first entry and the separator of the current block, inclusive.
-    fn at_hand(&self, key: &[u8], sequence: u64) -> Result<bool> {
+    fn in_current_block(&self, key: &[u8], sequence: u64) -> Result<bool> {
         let Some((_, index)) = &self.index else { return Ok(false) };
         Ok(self.loaded
             && index.ends_at_or_after(self.at, key, sequence)
@@ -236,8 +236,8 @@ impl TableIter {
             return partition;
         }
         let rest = self.table.top().get(partition..).unwrap_or_default();
-        let passed = rest.iter().take_while(|t| t.max_sequence < self.reading.since).count();
-        partition + passed
+        let skipped = rest.iter().take_while(|t| t.max_sequence < self.reading.since).count();
+        partition + skipped
     }
 
     /// Opens a partition, to be followed by [`go_to`](Self::go_to). Returns `false`, with no block selected, if it does
@@ -289,9 +289,9 @@ impl TableIter {
         self.loaded = false;
         let Some((_, index)) = &self.index else { return Ok(None) };
         let Some(handle) = index.handle(self.at) else { return Ok(None) };
-        let before = self.walked / SHORT_WALK_BYTES;
-        self.walked = self.walked.saturating_add(handle.len);
-        if self.reading.fill == FillCache::WhileRoom && self.walked / SHORT_WALK_BYTES > before {
+        let before = self.scanned / SHORT_SCAN_BYTES;
+        self.scanned = self.scanned.saturating_add(handle.len);
+        if self.reading.fill == FillCache::WhileRoom && self.scanned / SHORT_SCAN_BYTES > before {
             self.fill = self.table.cache_has_room();
         }
         let (table, kind) = (&self.table, self.blocks);
@@ -300,15 +300,15 @@ impl TableIter {
 
     /// Returns whether the block at `at` holds only superseded versions that can be skipped. Such a block is never the
     /// first or last of its partition.
-    fn is_past(&self) -> bool {
+    fn is_superseded(&self) -> bool {
         self.blocks == CacheKind::Present
-            && self.index.as_ref().is_some_and(|(_, index)| index.is_past(self.at))
+            && self.index.as_ref().is_some_and(|(_, index)| index.is_superseded(self.at))
     }
 
     /// Moves to the first entry after the current data block.
     fn next_block(&mut self) -> Result<()> {
         self.go_to(self.at + 1);
-        while self.is_past() {
+        while self.is_superseded() {
             self.go_to(self.at + 1);
         }
         if !self.at_a_block() {
@@ -330,7 +330,7 @@ impl TableIter {
     fn prev_block(&mut self) -> Result<()> {
         if let Some(before) = self.at.checked_sub(1) {
             self.go_to(before);
-            while self.is_past() {
+            while self.is_superseded() {
                 self.go_to(self.at - 1);
             }
         } else {
@@ -352,13 +352,13 @@ impl TableIter {
 
     /// Applies the upper bound after moving into a block. Keys need checking only if the separator exceeds the bound.
     fn check_upper(&mut self) {
-        self.checked = match (&self.bounds, &self.index) {
+        self.check_bound = match (&self.bounds, &self.index) {
             (Some(bounds), Some((_, index))) => {
                 !bounds.is_below_upper(|upper| index.compare(self.at, upper))
             }
             _ => false,
         };
-        if self.checked {
+        if self.check_bound {
             self.stop_above();
         }
     }
@@ -371,8 +371,8 @@ impl TableIter {
             Some(Bound::Included(lower)) => below(lower).map(Ordering::is_lt),
             Some(Bound::Excluded(lower)) => below(lower).map(Ordering::is_le),
         };
-        self.checked = first_is_outside.inspect_err(|_| self.data.invalidate())?;
-        if self.checked {
+        self.check_bound = first_is_outside.inspect_err(|_| self.data.invalidate())?;
+        if self.check_bound {
             self.stop_below();
         }
         Ok(())

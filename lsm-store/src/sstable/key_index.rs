@@ -171,7 +171,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn a_search_ends_where_one_over_the_keys_themselves_does(keys in keys(), probes in keys(), split in 0..60_usize) {
+        fn search_matches_plain_binary_search(keys in keys(), probes in keys(), split in 0..60_usize) {
             let index = KeyIndex::new(keys.iter().map(Vec::as_slice));
             prop_assert_eq!(index.len(), keys.len());
             for probe in keys.iter().chain(&probes).take(200) {

@@ -77,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn of_each_key_the_newest_entry_stays_whatever_it_is() {
+    fn newest_entry_of_each_key_is_kept() {
         let whole = block(&[
             (b"key1", 9, Kind::Value, b"newest"),
             (b"key1", 5, Kind::Value, b"old"),
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn readers_of_the_present_pass_over_old_blocks_and_those_of_the_past_do_not() {
+    fn only_current_reads_skip_superseded_blocks() {
         let cache = Arc::new(BlockCache::new(1 << 20));
         let table = table(&cache);
         let expected = |sequence: u64| -> Vec<(Vec<u8>, u64)> {
@@ -160,7 +160,7 @@ mod tests {
                 let before = cache.metrics().data.misses;
                 assert_eq!(newest(&table, sequence, backward), expected(sequence), "{sequence}");
                 let read = cache.metrics().data.misses - before;
-                assert!(sequence < 100 || read <= 2, "{read} blocks read for the present");
+                assert!(sequence < 100 || read <= 2, "{read} blocks read for current data");
             }
             for (key, newest) in expected(sequence) {
                 let found = table.get(&key, key_hash(&key), sequence).expect("reads");
@@ -171,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_without_superseded_entries_is_not_copied() {
+    fn block_without_superseded_entries_is_not_copied() {
         let whole = block(&[(b"a", 1, Kind::Value, b"1"), (b"b", 1, Kind::Value, b"2")]);
         let raw = without_superseded(whole.clone()).expect("decodes");
         assert!(Arc::ptr_eq(&raw, &whole.into_raw()));

@@ -12,19 +12,19 @@ use crate::iter::reading::Purpose;
 use crate::vfs::VfsFile;
 
 /// Read-ahead begins after this many consecutive blocks were missing in the cache.
-const MISSES_BEFORE: u32 = 2;
+const MISSES_BEFORE_READ_AHEAD: u32 = 2;
 /// The initial window size in bytes. It doubles with each read, up to `WINDOW_MAX`.
-const STRETCH_MIN: usize = 64 * 1024;
-const STRETCH_MAX: usize = 256 * 1024;
+const WINDOW_MIN: usize = 64 * 1024;
+const WINDOW_MAX: usize = 256 * 1024;
 /// The window size for a compaction, which reads the whole table.
-const STRETCH_OF_JOB: usize = 1024 * 1024;
+const COMPACTION_WINDOW: usize = 1024 * 1024;
 
 /// The read-ahead state of one iterator.
 #[derive(Debug)]
 pub(crate) struct ReadAhead {
     purpose: Purpose,
     /// The bytes of the file starting at `offset`.
-    stretch: Vec<u8>,
+    window: Vec<u8>,
     offset: u64,
     /// The end of the last block read.
     expected: u64,
@@ -35,17 +35,17 @@ pub(crate) struct ReadAhead {
 impl ReadAhead {
     pub(crate) const fn new(purpose: Purpose) -> Self {
         let next_len = match purpose {
-            Purpose::Reader => STRETCH_MIN,
-            Purpose::Compaction => STRETCH_OF_JOB,
+            Purpose::Reader => WINDOW_MIN,
+            Purpose::Compaction => COMPACTION_WINDOW,
         };
-        Self { purpose, stretch: Vec::new(), offset: 0, expected: u64::MAX, misses: 0, next_len }
+        Self { purpose, window: Vec::new(), offset: 0, expected: u64::MAX, misses: 0, next_len }
     }
 
     /// Discards the window, in preparation for another file.
     pub(crate) fn reset(&mut self) {
-        let stretch = std::mem::take(&mut self.stretch);
-        *self = Self { stretch, ..Self::new(self.purpose) };
-        self.stretch.clear();
+        let window = std::mem::take(&mut self.window);
+        *self = Self { window, ..Self::new(self.purpose) };
+        self.window.clear();
     }
 
     /// Fills `buf` from `offset`, possibly reading ahead, but never past `end`.
@@ -56,31 +56,31 @@ impl ReadAhead {
         buf: &mut [u8],
         offset: u64,
     ) -> io::Result<()> {
-        let follows = offset == self.expected;
+        let is_sequential = offset == self.expected;
         self.expected = offset.saturating_add(buf.len() as u64);
         if self.copy(buf, offset) {
             return Ok(());
         }
-        self.misses = if follows { self.misses.saturating_add(1) } else { 0 };
+        self.misses = if is_sequential { self.misses.saturating_add(1) } else { 0 };
         let enough = match self.purpose {
-            Purpose::Reader => self.misses >= MISSES_BEFORE,
+            Purpose::Reader => self.misses >= MISSES_BEFORE_READ_AHEAD,
             Purpose::Compaction => true,
         };
-        if !follows && self.purpose == Purpose::Reader {
-            self.next_len = STRETCH_MIN;
+        if !is_sequential && self.purpose == Purpose::Reader {
+            self.next_len = WINDOW_MIN;
         }
         let left = usize::try_from(end.saturating_sub(offset)).unwrap_or(usize::MAX);
         let len = self.next_len.min(left);
         if !enough || len <= buf.len() {
             return file.read_exact_at(buf, offset);
         }
-        self.stretch.resize(len, 0);
+        self.window.resize(len, 0);
         self.offset = offset;
-        if file.read_exact_at(&mut self.stretch, offset).is_err() {
-            self.stretch.clear();
+        if file.read_exact_at(&mut self.window, offset).is_err() {
+            self.window.clear();
             return file.read_exact_at(buf, offset);
         }
-        self.next_len = (self.next_len * 2).min(STRETCH_MAX.max(self.next_len));
+        self.next_len = (self.next_len * 2).min(WINDOW_MAX.max(self.next_len));
         if self.copy(buf, offset) {
             return Ok(());
         }
@@ -93,11 +93,11 @@ impl ReadAhead {
         else {
             return false;
         };
-        let there = self.stretch.get(from..).and_then(|rest| rest.get(..buf.len()));
-        if let Some(there) = there {
-            buf.copy_from_slice(there);
+        let buffered = self.window.get(from..).and_then(|rest| rest.get(..buf.len()));
+        if let Some(buffered) = buffered {
+            buf.copy_from_slice(buffered);
         }
-        there.is_some()
+        buffered.is_some()
     }
 }
 
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reader_reads_ahead_after_two_misses_in_a_row_and_ever_more() {
+    fn window_grows_after_consecutive_misses() {
         let disk = file(1_000_000);
         let mut ahead = ReadAhead::new(Purpose::Reader);
         let calls = walk(&mut ahead, &disk, 0..1000, 1_000_000);
@@ -152,11 +152,11 @@ mod tests {
         assert!(read_at.len() < 9, "and 256 KiB from then on: {read_at:?}");
         assert!(calls.iter().all(|c| *c <= 1), "one call each");
         let calls = walk(&mut ahead, &disk, 500..502, 1_000_000);
-        assert_eq!(calls, [1, 1], "elsewhere it begins anew");
+        assert_eq!(calls, [1, 1], "a jump restarts read-ahead");
     }
 
     #[test]
-    fn a_job_reads_ahead_from_the_beginning_and_never_beyond_the_data() {
+    fn compaction_reads_ahead_immediately_within_data() {
         let disk = file(500_000);
         let mut ahead = ReadAhead::new(Purpose::Compaction);
         // The file ends where the data does: a longer read would fail.
@@ -164,17 +164,17 @@ mod tests {
         assert_eq!(calls.iter().sum::<u64>(), 1, "one read of all of it");
         ahead.reset();
         let calls = walk(&mut ahead, &disk, 3..4, 500_000);
-        assert_eq!(calls, [1], "another file is not the one before");
+        assert_eq!(calls, [1], "reset discards the window");
     }
 
     #[test]
-    fn what_cannot_be_read_further_on_is_no_error_of_a_block_that_can() {
+    fn failed_read_ahead_does_not_fail_block() {
         let disk = file(100_000);
         let mut ahead = ReadAhead::new(Purpose::Compaction);
         // Claim that the data extends past the end of the file.
         walk(&mut ahead, &disk, 0..100, 300_000);
         let mut buf = [0; 8];
         let beyond = ahead.read(&*disk.1, 300_000, &mut buf, 150_000);
-        assert!(beyond.is_err(), "what is not there is an error of its own");
+        assert!(beyond.is_err(), "a read past the end fails");
     }
 }

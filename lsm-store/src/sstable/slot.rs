@@ -57,12 +57,12 @@ impl Slot {
 
 /// A weak reference to a slot, whose index partition may have been dropped.
 #[derive(Clone, Debug)]
-pub(crate) struct SlotName {
+pub(crate) struct SlotRef {
     index: Weak<IndexPartition>,
     at: usize,
 }
 
-impl SlotName {
+impl SlotRef {
     pub(crate) fn new(index: &Arc<IndexPartition>, at: usize) -> Self {
         Self { index: Arc::downgrade(index), at }
     }
@@ -82,7 +82,7 @@ impl SlotName {
     }
 
     /// Returns whether the block was used since the last call, and clears the flag.
-    pub(crate) fn ask_used(&self) -> bool {
+    pub(crate) fn take_used(&self) -> bool {
         self.apply(|slot| {
             slot.used.load(Ordering::Relaxed) && slot.used.swap(false, Ordering::Relaxed)
         }) == Some(true)
@@ -104,20 +104,20 @@ mod tests {
     const CACHE_BYTES: usize = 256 * 1024;
 
     #[test]
-    fn a_block_that_is_given_up_leaves_its_slot_and_no_other_load_of_it_does() {
+    fn eviction_clears_only_its_own_block() {
         let slot = Slot::default();
         let (old, new): (Arc<[u8]>, Arc<[u8]>) = (Arc::from([1]), Arc::from([2]));
         slot.put(&old);
-        assert_eq!(slot.with(|raw| raw[0]), None, "the cache was not told of any use");
+        assert_eq!(slot.with(|raw| raw[0]), None, "the cache has seen no use");
         slot.set_used();
         assert_eq!(slot.with(|raw| raw[0]), Some(1), "in use");
         slot.put(&new);
         slot.take(&old);
-        assert_eq!(slot.with(|raw| raw[0]), Some(2), "another one was given up");
+        assert_eq!(slot.with(|raw| raw[0]), Some(2), "a different load was evicted");
         slot.take(&new);
-        assert_eq!(slot.with(|raw| raw[0]), None, "given up");
+        assert_eq!(slot.with(|raw| raw[0]), None, "evicted");
         slot.put(&old);
-        assert_eq!(slot.with(|raw| raw[0]), None, "the use was of the load before");
+        assert_eq!(slot.with(|raw| raw[0]), None, "the flag does not carry over to a new load");
     }
 
     fn keys() -> Vec<Vec<u8>> {
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn slots_hold_what_the_cache_keeps_and_nothing_else_after_readers_raced() {
+    fn slots_match_cache_after_concurrent_reads() {
         let (keys, cache) = (keys(), Arc::new(BlockCache::new(CACHE_BYTES)));
         let table = table(&keys, &cache);
         // A scan that does not fill the cache does not fill slots either.
@@ -155,7 +155,7 @@ mod tests {
                 table.block_ahead(&index, at, CacheKind::Data, false, &mut ahead).expect("reads");
             }
         }
-        assert_eq!(in_slots(&table), (0, 0), "after a walk past the cache");
+        assert_eq!(in_slots(&table), (0, 0), "after a scan without fill");
         std::thread::scope(|scope| {
             for seed in 0..4 {
                 let (table, keys) = (&table, &keys);
@@ -184,12 +184,12 @@ mod tests {
     }
 
     #[test]
-    fn a_lookup_by_way_of_a_slot_gives_a_block_a_second_chance_once() {
+    fn slot_lookup_grants_one_second_chance() {
         let (keys, cache) = (keys(), Arc::new(BlockCache::new(CACHE_BYTES)));
         let table = table(&keys, &cache);
         let get = || table.get(&keys[0], key_hash(&keys[0]), 9).expect("reads").expect("there");
         let index = table.index_partition(0, false).expect("reads").expect("is there");
-        let used = |index: &Arc<IndexPartition>| SlotName::new(index, 0).ask_used();
+        let used = |index: &Arc<IndexPartition>| SlotRef::new(index, 0).take_used();
         get();
         let index_in_table = table.index_partition(0, false).expect("reads").expect("is there");
         assert!(!used(&index_in_table), "loaded, not used again");
@@ -199,9 +199,9 @@ mod tests {
         let before = cache.metrics().data;
         get();
         assert_eq!(cache.metrics().data.hits, before.hits + 1, "counted");
-        assert!(used(&index_in_table), "told again");
-        let gone = SlotName::new(&index, 0);
+        assert!(used(&index_in_table), "marked as used again");
+        let gone = SlotRef::new(&index, 0);
         drop(index);
-        assert!(!gone.ask_used(), "a partition that is gone was not used");
+        assert!(!gone.take_used(), "a partition that is gone was not used");
     }
 }

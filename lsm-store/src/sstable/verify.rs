@@ -184,7 +184,7 @@ impl Check<'_> {
 
     fn finish(self) -> Result<u64> {
         let meta = self.table.meta();
-        let whole = self.entries == meta.entries
+        let consistent = self.entries == meta.entries
             && self.deletes == meta.deletes
             && self.digest == meta.kv_digest
             && self.smallest.as_ref() == Some(&meta.smallest)
@@ -194,7 +194,7 @@ impl Check<'_> {
             && self.next_offset == self.table.data_end()
             && self.table.properties().data_blocks + 2 * self.table.top().len() as u64
                 == self.blocks;
-        if whole {
+        if consistent {
             Ok(self.blocks)
         } else {
             let handle = Handle { offset: self.table.data_end(), len: 0 };

@@ -148,7 +148,7 @@ pub trait VfsFile: Send + Sync + Debug {
     /// Returns whether the file is empty.
     ///
     /// # Errors
-    /// As [`VfsFile::len`].
+    /// The same as for [`VfsFile::len`].
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }

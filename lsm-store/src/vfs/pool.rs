@@ -43,8 +43,8 @@ impl FilePool {
     /// # Errors
     /// `NotFound`, or any other I/O error.
     pub(crate) fn open_read(self: &Arc<Self>, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        let name = self.next.fetch_add(1, Ordering::Relaxed);
-        let file = PooledFile { pool: Arc::clone(self), name, path: Box::from(path) };
+        let id = self.next.fetch_add(1, Ordering::Relaxed);
+        let file = PooledFile { pool: Arc::clone(self), id, path: Box::from(path) };
         file.handle()?;
         Ok(Arc::new(file))
     }
@@ -58,7 +58,7 @@ impl FilePool {
 /// A read-only file whose handle is managed by a pool.
 struct PooledFile {
     pool: Arc<FilePool>,
-    name: u64,
+    id: u64,
     path: Box<Path>,
 }
 
@@ -70,7 +70,7 @@ impl fmt::Debug for PooledFile {
 
 impl PooledFile {
     fn handle(&self) -> io::Result<Arc<dyn VfsFile>> {
-        self.pool.open.get_or_insert_with(&self.name, || self.pool.vfs.open_read(&self.path))
+        self.pool.open.get_or_insert_with(&self.id, || self.pool.vfs.open_read(&self.path))
     }
 }
 
@@ -93,7 +93,7 @@ impl VfsFile for PooledFile {
 
 impl Drop for PooledFile {
     fn drop(&mut self) {
-        drop(self.pool.open.remove(&self.name));
+        drop(self.pool.open.remove(&self.id));
     }
 }
 
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn any_number_of_files_is_read_with_few_of_them_open() {
+    fn open_handles_stay_within_limit() {
         let (vfs, paths) = with_files(300);
         let pool = FilePool::new(vfs, 8);
         let files: Vec<_> = paths.iter().map(|p| pool.open_read(p).expect("opens")).collect();
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_closed_with_its_last_user_and_a_missing_one_is_an_error() {
+    fn drop_closes_file_and_missing_file_fails() {
         let (vfs, paths) = with_files(2);
         let pool = FilePool::new(Arc::clone(&vfs) as Arc<dyn Vfs>, 8);
         let file = pool.open_read(&paths[0]).expect("opens");
@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn two_users_of_one_path_do_not_close_each_others_file() {
+    fn same_path_gets_independent_handles() {
         let (vfs, paths) = with_files(1);
         let pool = FilePool::new(vfs, 8);
         let (one, other) = (pool.open_read(&paths[0]), pool.open_read(&paths[0]));

@@ -191,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn files_are_created_once_written_at_offsets_and_read_back() {
+    fn create_write_and_read_back() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let vfs = RealVfs::new();
         let path = dir.path().join("a");
@@ -211,13 +211,13 @@ mod tests {
         }
         let mut buf = [0; 5];
         vfs.open_read(&path).expect("open").read_exact_at(&mut buf, 100).expect("read");
-        assert_eq!(&buf, b"hello", "what was written");
+        assert_eq!(&buf, b"hello", "the written bytes");
         let error = file.read_exact_at(&mut buf, 8190).expect_err("past the end");
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]
-    fn names_are_listed_in_order_linked_renamed_and_removed() {
+    fn list_link_rename_and_unlink() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let vfs = RealVfs::new();
         let at = |name: &str| dir.path().join(name);
@@ -228,13 +228,13 @@ mod tests {
         vfs.sync_dir(dir.path()).expect("synced");
         assert_eq!(vfs.list(dir.path()).expect("names"), [at("a"), at("c")], "sorted");
         vfs.unlink(&at("a")).expect("removed");
-        assert!(!vfs.exists(&at("a")).expect("asked"), "gone");
-        assert!(vfs.exists(&at("c")).expect("asked"), "still there");
-        assert!(vfs.free_space(dir.path()).expect("asked") > 0, "some space");
+        assert!(!vfs.exists(&at("a")).expect("queried"), "gone");
+        assert!(vfs.exists(&at("c")).expect("queried"), "still there");
+        assert!(vfs.free_space(dir.path()).expect("queried") > 0, "some space");
     }
 
     #[test]
-    fn a_lock_is_held_until_its_guard_is_dropped() {
+    fn lock_is_held_until_guard_drops() {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let vfs = RealVfs::new();
         let path = dir.path().join("LOCK");
@@ -245,6 +245,6 @@ mod tests {
         );
         drop(guard);
         let _guard = vfs.lock(&path, b"third").expect("free again");
-        assert_eq!(fs::read(&path).expect("content"), b"third", "who holds it");
+        assert_eq!(fs::read(&path).expect("content"), b"third", "the current holder");
     }
 }

@@ -69,7 +69,7 @@ impl WriteBatch {
     /// Removes a key if it exists.
     ///
     /// # Errors
-    /// As [`WriteBatch::put`].
+    /// The same as for [`WriteBatch::put`].
     pub fn delete(&mut self, partition: PartitionId, key: &[u8]) -> Result<()> {
         check("key", key.len(), MAX_KEY_BYTES)?;
         self.begin(DELETE, partition, key.len())?;
@@ -254,31 +254,31 @@ impl<'a> Operations<'a> {
         mut each: impl FnMut(PartitionId, SequenceNumber, &[Op<'a>]) -> Result<()>,
     ) -> Result<()> {
         let mut chunk = [Op::Delete { key: &[][..] }; CHUNK];
-        let mut held = 0;
-        let mut of = None;
+        let mut filled = 0;
+        let mut current = None;
         while self.left > 0 {
             let at = self.reader.clone();
             let (partition, op) = self.take().map_err(&damaged)?;
-            let given = numbers.get(partition).map(|sequence| (partition, sequence));
-            if given.is_none() {
+            let assigned = numbers.get(partition).map(|sequence| (partition, sequence));
+            if assigned.is_none() {
                 let what = "operation on a partition without a sequence number";
                 return Err(damaged(at.error(what).into()));
             }
-            if let Some((partition, sequence)) = of
-                && held > 0
-                && (given != of || held == CHUNK)
+            if let Some((partition, sequence)) = current
+                && filled > 0
+                && (assigned != current || filled == CHUNK)
             {
-                each(partition, sequence, chunk.get(..held).unwrap_or_default())?;
-                held = 0;
+                each(partition, sequence, chunk.get(..filled).unwrap_or_default())?;
+                filled = 0;
             }
-            of = given;
-            if let Some(slot) = chunk.get_mut(held) {
+            current = assigned;
+            if let Some(slot) = chunk.get_mut(filled) {
                 *slot = op;
-                held += 1;
+                filled += 1;
             }
         }
-        if let Some((partition, sequence)) = of {
-            each(partition, sequence, chunk.get(..held).unwrap_or_default())?;
+        if let Some((partition, sequence)) = current {
+            each(partition, sequence, chunk.get(..filled).unwrap_or_default())?;
         }
         self.reader.finish_known().map_err(damaged)
     }
@@ -347,7 +347,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_comes_back_with_the_numbers_of_its_partitions_in_order() {
+    fn batch_round_trips_with_sequence_numbers() {
         let mut batch = WriteBatch::new();
         batch.put(SIX, b"a", b"1").expect("small");
         batch.delete(ONE, b"").expect("small");
@@ -355,7 +355,7 @@ mod tests {
         let bytes = payload(&batch);
         assert_eq!(batch.len(), 3);
         assert_eq!(
-            rows(&bytes).expect("whole"),
+            rows(&bytes).expect("intact"),
             [
                 (SIX, 306, b"a".to_vec(), Some(b"1".to_vec())),
                 (ONE, 301, Vec::new(), None),
@@ -369,16 +369,16 @@ mod tests {
                 3, 0, 6, 1, b'a', 1, b'1', 1, 1, 0, 1, 6, 1, b'a' // three operations
             ]
         );
-        let given = numbers(&batch);
-        assert_eq!(given.get(ONE), Some(SequenceNumber(301)), "the first");
-        assert_eq!(given.get(SIX), Some(SequenceNumber(306)), "the second");
+        let assigned = numbers(&batch);
+        assert_eq!(assigned.get(ONE), Some(SequenceNumber(301)), "the first");
+        assert_eq!(assigned.get(SIX), Some(SequenceNumber(306)), "the second");
         for other in [0, 2, 5, 7, 63, 64, 255] {
-            assert_eq!(given.get(PartitionId(other)), None, "partition {other}");
+            assert_eq!(assigned.get(PartitionId(other)), None, "partition {other}");
         }
     }
 
     #[test]
-    fn many_operations_are_handed_on_in_chunks_and_none_is_lost() {
+    fn chunking_preserves_all_operations() {
         for count in [0, 1, CHUNK, CHUNK + 1, 5 * CHUNK - 1] {
             let mut batch = WriteBatch::new();
             let mut expected = Vec::new();
@@ -391,14 +391,14 @@ mod tests {
                     expected.push((SIX, 306, key.to_vec(), None));
                 }
             }
-            assert_eq!(rows(&payload(&batch)).expect("whole"), expected, "{count} operations");
+            assert_eq!(rows(&payload(&batch)).expect("intact"), expected, "{count} operations");
             let room = batch.payload_bytes_max();
             assert!(payload(&batch).len() as u64 <= room, "at most {room} bytes");
         }
     }
 
     #[test]
-    fn an_operation_of_another_kind_and_more_behind_the_last_are_a_newer_build_s() {
+    fn unknown_kind_and_trailing_bytes_are_newer() {
         let mut batch = WriteBatch::new();
         batch.delete(ONE, b"k").expect("small");
         let good = payload(&batch);
@@ -412,7 +412,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_large_is_refused_and_changes_nothing() {
+    fn oversized_operation_leaves_batch_unchanged() {
         let mut batch = WriteBatch::new();
         batch.put(ONE, b"k", b"v").expect("small");
         let before = batch.clone();
@@ -432,7 +432,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_cut_or_flipped_anywhere_never_panics() {
+    fn corrupt_payload_never_panics() {
         let mut batch = WriteBatch::new();
         batch.put(ONE, b"key", b"value").expect("small");
         batch.delete(SIX, b"another").expect("small");
@@ -450,7 +450,7 @@ mod tests {
 
     proptest! {
         #[test]
-        fn any_bytes_decode_or_fail_but_never_panic(bytes in proptest::collection::vec(0..12_u8, 0..80)) {
+        fn decoding_arbitrary_bytes_never_panics(bytes in proptest::collection::vec(0..12_u8, 0..80)) {
             let _either = rows(&bytes).is_ok();
         }
     }

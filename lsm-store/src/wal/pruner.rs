@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_segment_is_needed_until_its_last_batch_is_in_tables() {
+    fn segment_is_needed_until_last_batch_is_flushed() {
         let segments = BTreeMap::from([(3, 10), (4, 20), (6, 30)]);
         assert_eq!(first_needed(&segments, 9), Some(3), "batch 10 is not in tables");
         assert_eq!(first_needed(&segments, 10), Some(4), "all of segment 3 is");

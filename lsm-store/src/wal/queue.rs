@@ -33,7 +33,7 @@ const SMALL_BYTES: usize = 128 << 10;
 
 /// The number of consecutive yields without a new arrival after which a leader stops waiting. Writers that have just
 /// completed may write again and share its sync.
-const FRUITLESS_YIELDS: usize = 2;
+const MAX_IDLE_YIELDS: usize = 2;
 
 /// The stages of a commit.
 pub(crate) trait Stages {
@@ -136,20 +136,20 @@ struct State<T, O> {
 pub(crate) struct Ticket<T, O> {
     item: T,
     thread: Thread,
-    notice: Mutex<Notice<O>>,
+    wakeup: Mutex<Wakeup<O>>,
 }
 
 /// The reason why a waiting writer is woken.
 #[derive(Debug)]
-enum Notice<O> {
+enum Wakeup<O> {
     Nothing,
     Lead,
     Done(O),
 }
 
 impl<T, O> Ticket<T, O> {
-    fn notify(&self, notice: Notice<O>) {
-        *self.notice.lock() = notice;
+    fn notify(&self, wakeup: Wakeup<O>) {
+        *self.wakeup.lock() = wakeup;
         self.thread.unpark();
     }
 }
@@ -190,16 +190,16 @@ impl<T, O> CommitQueue<T, O> {
         let ticket = Arc::new(Ticket {
             item,
             thread: thread::current(),
-            notice: Mutex::new(Notice::Nothing),
+            wakeup: Mutex::new(Wakeup::Nothing),
         });
         state.waiting.push_back(Arc::clone(&ticket));
         drop(state);
         loop {
-            let notice = std::mem::replace(&mut *ticket.notice.lock(), Notice::Nothing);
-            match notice {
-                Notice::Nothing => thread::park(),
-                Notice::Lead => return self.lead(stages, &ticket.item, true),
-                Notice::Done(outcome) => return outcome,
+            let wakeup = std::mem::replace(&mut *ticket.wakeup.lock(), Wakeup::Nothing);
+            match wakeup {
+                Wakeup::Nothing => thread::park(),
+                Wakeup::Lead => return self.lead(stages, &ticket.item, true),
+                Wakeup::Done(outcome) => return outcome,
             }
         }
     }
@@ -209,7 +209,7 @@ impl<T, O> CommitQueue<T, O> {
     where
         S: Stages<Item = T, Outcome = O>,
     {
-        let mut group = Group { queue: self, stages, own, others: Vec::new(), answered: false };
+        let mut group = Group { queue: self, stages, own, others: Vec::new(), completed: false };
         let sync = stages.wants_sync(own);
         let mut bytes = stages.bytes(own);
         if waited {
@@ -279,17 +279,17 @@ impl<T, O> CommitQueue<T, O> {
 
     /// Yields so that the writers of the last synced group, which are likely to write again, can join this one. A sync
     /// costs far more than a few yields. Does nothing for a lone writer.
-    fn let_others_join(&self, here: usize) {
-        let mut fruitless = 0;
+    fn let_others_join(&self, group_size: usize) {
+        let mut idle_yields = 0;
         let mut before = 0;
-        while fruitless < FRUITLESS_YIELDS {
+        while idle_yields < MAX_IDLE_YIELDS {
             let state = self.state.lock();
             let (waiting, last_synced) = (state.waiting.len(), state.last_synced);
             drop(state);
-            if here + waiting >= last_synced {
+            if group_size + waiting >= last_synced {
                 return;
             }
-            fruitless = if waiting > before { 0 } else { fruitless + 1 };
+            idle_yields = if waiting > before { 0 } else { idle_yields + 1 };
             before = waiting;
             thread::yield_now();
         }
@@ -307,12 +307,12 @@ impl<T, O> CommitQueue<T, O> {
         state.next_turn += 1;
         let next = state.waiting.pop_front();
         state.leading = next.is_some();
-        let has_come = state.turn == turn && !state.broken;
+        let is_current = state.turn == turn && !state.broken;
         drop(state);
         if let Some(next) = next {
-            next.notify(Notice::Lead);
+            next.notify(Wakeup::Lead);
         }
-        (turn, has_come)
+        (turn, is_current)
     }
 
     fn end_sync(&self) {
@@ -326,9 +326,9 @@ impl<T, O> CommitQueue<T, O> {
     }
 
     /// Waits for the group's turn to apply. Returns `false` if the queue is poisoned.
-    fn wait_for_turn(&self, (turn, has_come): (u64, bool)) -> bool {
+    fn wait_for_turn(&self, (turn, is_current): (u64, bool)) -> bool {
         let mut registered = false;
-        if has_come {
+        if is_current {
             return true;
         }
         loop {
@@ -358,7 +358,7 @@ impl<T, O> CommitQueue<T, O> {
     }
 
     /// Poisons the queue and wakes all waiters.
-    fn break_up<S>(&self, stages: &S)
+    fn poison<S>(&self, stages: &S)
     where
         S: Stages<Item = T, Outcome = O>,
     {
@@ -368,7 +368,7 @@ impl<T, O> CommitQueue<T, O> {
         let leaders = std::mem::take(&mut state.turn_waiters);
         let sync_waiter = state.sync_waiter.take();
         drop(state);
-        waiting.iter().for_each(|ticket| ticket.notify(Notice::Done(stages.broken())));
+        waiting.iter().for_each(|ticket| ticket.notify(Wakeup::Done(stages.broken())));
         leaders.iter().for_each(|(_, thread)| thread.unpark());
         if let Some(waiter) = sync_waiter {
             waiter.unpark();
@@ -382,7 +382,7 @@ struct Group<'a, S: Stages> {
     stages: &'a S,
     own: &'a S::Item,
     others: Vec<Arc<Ticket<S::Item, S::Outcome>>>,
-    answered: bool,
+    completed: bool,
 }
 
 impl<S: Stages> Group<'_, S> {
@@ -392,7 +392,7 @@ impl<S: Stages> Group<'_, S> {
 
     /// Completes the followers and returns the leader's outcome.
     fn answer(mut self, answers: Answers<S::Outcome>) -> S::Outcome {
-        self.answered = true;
+        self.completed = true;
         answer(&self.others, answers.others);
         answers.own.unwrap_or_else(|| self.stages.broken())
     }
@@ -400,11 +400,11 @@ impl<S: Stages> Group<'_, S> {
 
 impl<S: Stages> Drop for Group<'_, S> {
     fn drop(&mut self) {
-        if self.answered {
+        if self.completed {
             return;
         }
-        self.queue.break_up(self.stages);
-        self.others.iter().for_each(|ticket| ticket.notify(Notice::Done(self.stages.broken())));
+        self.queue.poison(self.stages);
+        self.others.iter().for_each(|ticket| ticket.notify(Wakeup::Done(self.stages.broken())));
     }
 }
 
@@ -416,6 +416,6 @@ fn answer<T, O>(tickets: &[Arc<Ticket<T, O>>], answers: Vec<O>) {
         tickets.len()
     );
     for (ticket, answer) in tickets.iter().zip(answers) {
-        ticket.notify(Notice::Done(answer));
+        ticket.notify(Wakeup::Done(answer));
     }
 }

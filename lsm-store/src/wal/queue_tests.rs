@@ -11,7 +11,7 @@ use super::queue::{Answers, CommitQueue, Items, Stages};
 struct Panicking {
     stage: &'static str,
     entered: mpsc::Sender<()>,
-    go_on: parking_lot::Mutex<mpsc::Receiver<()>>,
+    resume: parking_lot::Mutex<mpsc::Receiver<()>>,
     done: AtomicBool,
 }
 
@@ -19,7 +19,7 @@ impl Panicking {
     fn at(&self, stage: &str) {
         if stage == self.stage && !self.done.swap(true, Ordering::SeqCst) {
             self.entered.send(()).expect("the test waits");
-            self.go_on.lock().recv().expect("the test goes on");
+            self.resume.lock().recv().expect("the test resumes the stage");
             panic!("injected");
         }
     }
@@ -60,35 +60,36 @@ impl Stages for Panicking {
 }
 
 #[test]
-fn a_panic_in_any_stage_tells_everybody_and_ends_the_queue() {
+fn stage_panic_poisons_queue() {
     for stage in ["log", "sync", "apply"] {
         let (entered, has_entered) = mpsc::channel();
-        let (go_on, may_go_on) = mpsc::channel();
+        let (resume, resumed) = mpsc::channel();
         let stages = Arc::new(Panicking {
             stage,
             entered,
-            go_on: parking_lot::Mutex::new(may_go_on),
+            resume: parking_lot::Mutex::new(resumed),
             done: AtomicBool::new(false),
         });
         let queue = Arc::new(CommitQueue::default());
-        let (told, outcomes) = mpsc::channel();
+        let (outcome_tx, outcomes) = mpsc::channel();
         let spawn = |item: u8| {
-            let (queue, stages, told) = (Arc::clone(&queue), Arc::clone(&stages), told.clone());
+            let (queue, stages, outcome_tx) =
+                (Arc::clone(&queue), Arc::clone(&stages), outcome_tx.clone());
             std::thread::spawn(move || {
                 let outcome = queue.commit(&*stages, item);
-                told.send(outcome).expect("the test waits");
+                outcome_tx.send(outcome).expect("the test waits");
             })
         };
         let first = spawn(0);
         has_entered.recv().expect("the first is in the stage");
         let others: Vec<_> = (1..4).map(spawn).collect();
-        go_on.send(()).expect("the first waits");
+        resume.send(()).expect("the first waits");
         assert!(first.join().is_err(), "{stage}: the panic is not hidden");
         for _ in 1..4 {
             let outcome = outcomes.recv_timeout(Duration::from_secs(60));
-            assert_eq!(outcome, Ok("broken"), "{stage}: all who wait are told");
+            assert_eq!(outcome, Ok("broken"), "{stage}: waiting writers fail");
         }
-        assert_eq!(queue.commit(&*stages, 9), "broken", "{stage}: so are all who come");
+        assert_eq!(queue.commit(&*stages, 9), "broken", "{stage}: later writers fail");
         others.into_iter().for_each(|thread| thread.join().expect("no panic"));
     }
 }

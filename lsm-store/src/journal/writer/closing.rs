@@ -11,7 +11,7 @@ impl Journal {
     /// the last records does not also destroy the proof that they existed.
     ///
     /// # Errors
-    /// As [`Journal::sync`].
+    /// The same as for [`Journal::sync`].
     pub fn close(mut self) -> Result<()> {
         self.sync()?;
         if let Some(Tail { end, last_sequence, .. }) =
@@ -24,17 +24,17 @@ impl Journal {
             self.encode(kind::SYNC_NOTE, sequence, &[])?;
         }
         self.sync()?;
-        self.clear_up()
+        self.clean_up()
     }
 
     /// Finishes pending removals, deletes the prepared segment and releases unused preallocated space. The last two
     /// need not be durable.
-    fn clear_up(&mut self) -> Result<()> {
+    fn clean_up(&mut self) -> Result<()> {
         self.end_upkeep()?;
         let Some(tail) = &self.tail else { return Ok(()) };
         let keep = tail.end.max(tail.published_len);
         let trimmed = recovery::trim(&*self.vfs, &tail.syncer.path, keep);
-        self.guard(trimmed)
+        self.poison_on_error(trimmed)
     }
 
     /// Stops the helper, discards any prepared segment and runs the remaining tasks.
@@ -43,8 +43,8 @@ impl Journal {
         let unprepared = self.upkeep.claim().map_or(Ok(()), |prepared| {
             self.vfs.unlink(&prepared.draft.tmp).context("remove", &prepared.draft.tmp)
         });
-        let done = unprepared.and_then(|()| self.upkeep.catch_up());
-        self.guard(done)
+        let done = unprepared.and_then(|()| self.upkeep.run_pending());
+        self.poison_on_error(done)
     }
 
     pub(super) fn stop_helper(&mut self) {
@@ -60,7 +60,7 @@ impl Journal {
     /// record. If there is no space for the new segment, all records are kept.
     ///
     /// # Errors
-    /// As [`Journal::sync`].
+    /// The same as for [`Journal::sync`].
     pub fn close_spent(mut self, sequence: u64, head: &mut dyn FnMut(&mut Vec<u8>)) -> Result<()> {
         self.check_alive()?;
         let mut payload = Vec::new();
@@ -85,6 +85,6 @@ impl Journal {
             return if self.is_poisoned() { Err(error) } else { self.close() };
         }
         self.remove_segments_below(self.newest_segment())?;
-        self.clear_up()
+        self.clean_up()
     }
 }

@@ -95,9 +95,9 @@ struct Tail {
     /// The file length at publication.
     published_len: u64,
     /// The length of the last preallocation that was requested, which may be pending or have failed.
-    len_ordered: u64,
+    len_requested: u64,
     /// Set once preparation of the next segment has been scheduled.
-    next_ordered: bool,
+    next_requested: bool,
     /// Set if some records are not yet covered by a later record's promise.
     unpromised: bool,
     last_checksum: u64,
@@ -143,7 +143,7 @@ impl Journal {
         let shared = Arc::new(Shared::new(Arc::clone(&vfs), recovered.segments));
         let poison = Arc::default();
         let upkeep = Upkeep::new(Arc::clone(&vfs), dir, Arc::clone(&poison), options.helper);
-        let helper = if options.helper { Some(upkeep.help()?) } else { None };
+        let helper = if options.helper { Some(upkeep.start_helper()?) } else { None };
         let journal = Self {
             vfs,
             dir: dir.to_path_buf(),
@@ -196,7 +196,7 @@ impl Journal {
             match self.write() {
                 // The record stays buffered. The next sync retries the write, and fails if the disk is still full.
                 Err(error) if error.is_full_disk() => {}
-                written => self.guard(written)?,
+                written => self.poison_on_error(written)?,
             }
         }
         Ok(address)
@@ -206,7 +206,7 @@ impl Journal {
     /// number of the first one, and `head` is as for [`Journal::append`].
     ///
     /// # Errors
-    /// As [`Journal::append`].
+    /// The same as for [`Journal::append`].
     pub fn reserve(
         &mut self,
         bytes: u64,
@@ -248,7 +248,7 @@ impl Journal {
         let Some(tail) = &mut self.tail else { return Ok(()) };
         let (end, step) = (tail.end.saturating_add(bytes), RESERVE_BYTES);
         if self.options.preallocate {
-            if tail.len < tail.len_ordered
+            if tail.len < tail.len_requested
                 && let Some(grown) = self.upkeep.grown(&tail.syncer.path)
             {
                 tail.len = tail.len.max(grown);
@@ -261,21 +261,21 @@ impl Journal {
                     .context("reserve space in", path)
                     .map_err(|error| no_space(error, &*self.vfs, &self.dir, len - tail.len))?;
                 self.counters.reserved_late();
-                (tail.len, tail.len_ordered) = (len, len);
-            } else if self.upkeep.is_helped()
-                && tail.len_ordered < self.options.segment_bytes
-                && end.saturating_add(step / 2) > tail.len_ordered
+                (tail.len, tail.len_requested) = (len, len);
+            } else if self.upkeep.has_helper()
+                && tail.len_requested < self.options.segment_bytes
+                && end.saturating_add(step / 2) > tail.len_requested
             {
-                tail.len_ordered = self.options.segment_bytes.min(tail.len_ordered + step);
-                self.upkeep.order_growth(&tail.syncer, tail.len_ordered);
+                tail.len_requested = self.options.segment_bytes.min(tail.len_requested + step);
+                self.upkeep.schedule_growth(&tail.syncer, tail.len_requested);
             }
         }
         let due = end >= self.options.segment_bytes / PREPARE_AT;
-        if due && !tail.next_ordered && self.upkeep.is_helped() {
-            tail.next_ordered = true;
+        if due && !tail.next_requested && self.upkeep.has_helper() {
+            tail.next_requested = true;
             let number = tail.number;
             let plan = self.plan(number, 0);
-            self.upkeep.order(plan);
+            self.upkeep.schedule_prepare(plan);
         }
         Ok(())
     }
@@ -294,7 +294,7 @@ impl Journal {
     pub fn sync(&mut self) -> Result<()> {
         self.check_alive()?;
         let synced = self.write_and_sync();
-        self.guard(synced)
+        self.poison_on_error(synced)
     }
 
     /// Like [`Journal::sync`], but a write that fails on a full disk does not poison the journal. On a copy-on-write
@@ -309,7 +309,7 @@ impl Journal {
                 let needed = self.buffer.len() as u64;
                 return Err(no_space(error, &*self.vfs, &self.dir, needed));
             }
-            written => self.guard(written)?,
+            written => self.poison_on_error(written)?,
         }
         self.sync()
     }
@@ -317,11 +317,11 @@ impl Journal {
     /// Like [`Journal::sync`], but returns the sync for the caller to run, or `None` if there is nothing to sync.
     ///
     /// # Errors
-    /// As [`Journal::sync`].
+    /// The same as for [`Journal::sync`].
     pub fn start_sync(&mut self) -> Result<Option<PendingSync>> {
         self.check_alive()?;
         let written = self.write().and_then(|()| self.fill_ahead());
-        self.guard(written)?;
+        self.poison_on_error(written)?;
         Ok(self.tail.as_ref().and_then(|tail| {
             let syncer = Arc::clone(&tail.syncer);
             (syncer.synced() < tail.written).then_some(PendingSync { syncer, upto: tail.written })
@@ -332,18 +332,18 @@ impl Journal {
     /// not a power loss, and can be read by address.
     ///
     /// # Errors
-    /// As [`Journal::sync`].
+    /// The same as for [`Journal::sync`].
     pub fn write_out(&mut self) -> Result<()> {
         self.check_alive()?;
         let written = self.write();
-        self.guard(written)
+        self.poison_on_error(written)
     }
 
     /// Writes an unsynced note of how far the journal is durable, unless the log already records it. Call this when
     /// idle, so that corruption of the last synced records can be distinguished from a torn tail.
     ///
     /// # Errors
-    /// As [`Journal::sync`].
+    /// The same as for [`Journal::sync`].
     pub fn note_durable(&mut self) -> Result<()> {
         self.check_alive()?;
         let sequence = match &self.tail {
@@ -354,7 +354,7 @@ impl Journal {
         match self.write() {
             // The note stays buffered and is written with the next record.
             Err(error) if error.is_full_disk() => Ok(()),
-            written => self.guard(written),
+            written => self.poison_on_error(written),
         }
     }
 
@@ -391,7 +391,7 @@ impl Journal {
     /// `Io`, which poisons the journal; `Poisoned`.
     pub fn remove_segments_below(&mut self, segment: u64) -> Result<u64> {
         let removed = self.remover().remove_below(segment);
-        self.guard(removed)
+        self.poison_on_error(removed)
     }
 
     /// Returns a handle that any thread can use to remove segments.
@@ -416,7 +416,7 @@ impl Journal {
     }
 
     /// Poisons the journal if `result` is an error, and returns `result`.
-    fn guard<T>(&mut self, result: Result<T>) -> Result<T> {
+    fn poison_on_error<T>(&mut self, result: Result<T>) -> Result<T> {
         if let Err(error) = &result {
             self.poison.get_or_init(|| error.to_string());
         }
@@ -450,7 +450,7 @@ impl Journal {
         self.buffer.clear();
         self.buffer.shrink_to(2 * BUFFER_BYTES);
         self.shared.set_limit(tail.number, tail.written);
-        if self.upkeep.is_helped() { Ok(()) } else { self.upkeep.catch_up() }
+        if self.upkeep.has_helper() { Ok(()) } else { self.upkeep.run_pending() }
     }
 
     fn write_and_sync(&mut self) -> Result<()> {
@@ -463,8 +463,8 @@ impl Journal {
     fn fill_ahead(&mut self) -> Result<()> {
         let Some(tail) = &mut self.tail else { return Ok(()) };
         let unsynced = tail.written.saturating_sub(tail.syncer.synced());
-        let is_worth_it = unsynced > 0 && unsynced < LARGE_SYNC_BYTES;
-        if !is_worth_it || tail.filled > tail.written || tail.filled >= tail.len {
+        let should_fill = unsynced > 0 && unsynced < LARGE_SYNC_BYTES;
+        if !should_fill || tail.filled > tail.written || tail.filled >= tail.len {
             return Ok(());
         }
         let to = tail.len.min(tail.written.saturating_add(FILL_BYTES));
@@ -512,9 +512,9 @@ impl Journal {
         let draft = self.upkeep.prepare(plan)?.draft;
         let file = Arc::clone(&draft.file);
         let published = draft.publish();
-        let path = self.guard(published)?;
+        let path = self.poison_on_error(published)?;
         let settled = self.settle_recovered();
-        self.guard(settled)?;
+        self.poison_on_error(settled)?;
         let syncer = Syncer::new(file, path, head_end, None, Arc::clone(&self.poison));
         let begun = Tail {
             formats,
@@ -526,14 +526,14 @@ impl Journal {
             filled: head_end,
             len: published_len,
             published_len,
-            len_ordered: published_len,
-            next_ordered: false,
+            len_requested: published_len,
+            next_requested: false,
             unpromised: false,
             last_checksum,
             last_sequence: sequence,
             head_end,
         };
-        self.adopt(begun, false);
+        self.activate(begun, false);
         Ok(())
     }
 
@@ -559,10 +559,11 @@ impl Journal {
         first_record_bytes: u64,
     ) -> Result<()> {
         let written = self.write();
-        self.guard(written)?;
+        self.poison_on_error(written)?;
         let Some(old) = &self.tail else { return Ok(()) };
-        let late = !old.syncer.is_settled() || (self.upkeep.is_helped() && !self.upkeep.is_ready());
-        old.syncer.settle_before()?;
+        let late =
+            !old.syncer.is_settled() || (self.upkeep.has_helper() && !self.upkeep.is_ready());
+        old.syncer.finish_handover()?;
         let joint_end = SEGMENT_HEADER_BYTES + record_bytes(JOINT_BYTES);
         let head_end = joint_end + record_bytes(head.len() as u64);
         let needed = head_end.saturating_add(first_record_bytes);
@@ -577,10 +578,10 @@ impl Journal {
         };
         let Some(old) = self.tail.take() else { return Ok(()) };
         let begun = self.hand_over(&old, prepared, sequence, head);
-        match self.guard(begun) {
+        match self.poison_on_error(begun) {
             Ok(begun) => {
-                self.upkeep.order_settling(&begun.syncer);
-                self.adopt(begun, late);
+                self.upkeep.schedule_handover(&begun.syncer);
+                self.activate(begun, late);
                 Ok(())
             }
             Err(error) => {
@@ -636,8 +637,8 @@ impl Journal {
             filled: head_end,
             len,
             published_len: len,
-            len_ordered: len,
-            next_ordered: false,
+            len_requested: len,
+            next_requested: false,
             unpromised: true,
             last_checksum,
             last_sequence: sequence,
@@ -646,7 +647,7 @@ impl Journal {
     }
 
     /// Makes a segment the active one.
-    fn adopt(&mut self, begun: Tail, late: bool) {
+    fn activate(&mut self, begun: Tail, late: bool) {
         let Tail { number, epoch, head_end, .. } = begun;
         let path = begun.syncer.path.clone();
         self.newest_number = number;

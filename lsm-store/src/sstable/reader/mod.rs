@@ -31,8 +31,8 @@ use crate::sstable::key_index::KeyIndex;
 use crate::sstable::present::without_superseded;
 use crate::sstable::properties::Properties;
 use crate::sstable::read_ahead::ReadAhead;
-use crate::sstable::reader::partitions::{Held, Hold};
-use crate::sstable::slot::{Slot, SlotName};
+use crate::sstable::reader::partitions::{PartRef, Pinned};
+use crate::sstable::slot::{Slot, SlotRef};
 use crate::sstable::top::{self, TopEntry};
 use crate::types::FileNumber;
 use crate::vfs::{Advice, Vfs, VfsFile};
@@ -70,7 +70,7 @@ pub(crate) struct Table {
     /// The last keys of `top`.
     top_keys: KeyIndex,
     /// The pinned partitions for each entry of `top`.
-    held: Box<[Held]>,
+    held: Box<[Pinned]>,
     /// The bytes reserved from the cache for `held`.
     held_bytes: AtomicU64,
     properties: Properties,
@@ -141,7 +141,7 @@ impl Table {
             blocks_end,
             data_end: footer.data_end,
             top_keys: KeyIndex::new(top.iter().map(|t| t.last_key.as_slice())),
-            held: top.iter().map(|_| Held::default()).collect(),
+            held: top.iter().map(|_| Pinned::default()).collect(),
             held_bytes: AtomicU64::new(0),
             top,
             properties,
@@ -156,7 +156,7 @@ impl Table {
     /// Opens a table that is not part of an open store, without caching.
     ///
     /// # Errors
-    /// As [`Table::open`].
+    /// The same as for [`Table::open`].
     pub(crate) fn open_alone(file: Arc<dyn VfsFile>, path: &Path, meta: TableMeta) -> Result<Self> {
         Self::open(file, path, meta, Arc::new(BlockCache::new(0)), ObsoleteFiles::default())
     }
@@ -169,11 +169,11 @@ impl Table {
         cache: Arc<BlockCache>,
         obsolete_files: ObsoleteFiles,
     ) -> Self {
-        let nowhere = Handle { offset: 0, len: 0 };
+        let no_block = Handle { offset: 0, len: 0 };
         let top = TopEntry {
             last_key: meta.largest.user_key.clone(),
-            index: nowhere,
-            filter: nowhere,
+            index: no_block,
+            filter: no_block,
             entries: meta.entries,
             min_sequence: meta.min_sequence,
             max_sequence: meta.max_sequence,
@@ -364,7 +364,7 @@ impl Table {
             } else {
                 block.into_raw()
             };
-            let slot = has_slot.then(|| SlotName::new(index, at));
+            let slot = has_slot.then(|| SlotRef::new(index, at));
             // Fill the slot before the insertion, so that an eviction always finds the block in its slot.
             if let Some(slot) = slot.as_ref().filter(|_| fill) {
                 slot.put(&raw);
@@ -376,7 +376,7 @@ impl Table {
         }
         match cached {
             Cached::Block(raw, _) => Ok(raw),
-            Cached::Index(_) | Cached::Filter(_) => Err(self.mixed_up(handle)),
+            Cached::Index(_) | Cached::Filter(_) => Err(self.wrong_kind(handle)),
         }
     }
 
@@ -408,7 +408,7 @@ impl Table {
         BlockId { table: self.uid_fold, offset: handle.offset, kind }
     }
 
-    fn mixed_up(&self, handle: Handle) -> Error {
+    fn wrong_kind(&self, handle: Handle) -> Error {
         self.corrupt(handle, "the cache returned a block of another kind")
     }
 
@@ -482,8 +482,8 @@ impl Table {
     /// Returns whether there is such a block. Filter checks count as in any lookup.
     pub(crate) fn read_soon(&self, key: &[u8], hash: u64, sequence: u64) -> Result<bool> {
         let Some((index, at)) = self.find(key, hash, sequence)? else { return Ok(false) };
-        let is_here = index.slot(at).is_some_and(|slot| slot.with(|_| ()).is_some());
-        if let Some(handle) = index.handle(at).filter(|_| !is_here) {
+        let in_memory = index.slot(at).is_some_and(|slot| slot.with(|_| ()).is_some());
+        if let Some(handle) = index.handle(at).filter(|_| !in_memory) {
             let len = handle.len + TRAILER_BYTES as u64;
             self.file.advise(handle.offset, len, Advice::WillNeed);
         }
@@ -498,7 +498,7 @@ impl Table {
         key: &[u8],
         hash: u64,
         sequence: u64,
-    ) -> Result<Option<(Hold<'_, IndexPartition>, usize)>> {
+    ) -> Result<Option<(PartRef<'_, IndexPartition>, usize)>> {
         if self.meta.min_sequence > sequence {
             return Ok(None);
         }
@@ -648,11 +648,11 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn what_a_table_holds_for_itself_is_not_in_the_cache_as_well_and_is_given_back() {
+    fn pinned_partitions_leave_cache_and_are_released() {
         let cache = Arc::new(BlockCache::new(64 * 1024));
         let table = sample_with(FileNumber(3), 0, &[b"a", b"b"], &cache);
         table.index_partition(0, false).expect("reads");
-        assert_eq!(cache.metrics().bytes(), 0, "a walk that keeps nothing");
+        assert_eq!(cache.metrics().bytes(), 0, "a scan without fill caches nothing");
         let hash = key_hash(b"b");
         assert!(table.get(b"b", hash, 9).expect("reads").is_some(), "is there");
         let Some(top) = table.top().first() else { unreachable!("one partition") };
@@ -666,6 +666,6 @@ pub(crate) mod tests {
         let more = metrics.cached_bytes - block;
         assert!(more < held, "the cache has the data block only, and {more} bytes with it");
         drop((table, index, filter));
-        assert_eq!(cache.metrics().held_bytes, 0, "given back");
+        assert_eq!(cache.metrics().held_bytes, 0, "released");
     }
 }

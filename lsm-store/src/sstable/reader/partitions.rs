@@ -22,7 +22,7 @@ use crate::sstable::reader::{FoundEntry, Table};
 use crate::sstable::top::TopEntry;
 
 /// The number of partitions in a group that is read together.
-const READ_AT_ONCE: usize = 32;
+const GROUP_PARTITIONS: usize = 32;
 /// The size limit of a group read. Above it, only the requested partition is read.
 const READ_BYTES_MAX: u64 = 256 * 1024;
 /// The memory budget required per file byte before a group is read. A decoded index takes about three times its size on
@@ -31,24 +31,24 @@ const MEMORY_PER_BYTE: u64 = 4;
 
 /// The pinned filter and index of one partition.
 #[derive(Debug, Default)]
-pub(crate) struct Held {
+pub(crate) struct Pinned {
     filter: OnceLock<Arc<Filter>>,
     index: OnceLock<Arc<IndexPartition>>,
 }
 
 /// A reference to a filter or index that is either pinned by the table or shared with the cache.
-pub(crate) enum Hold<'t, T> {
-    Held(&'t Arc<T>),
-    Lent(Arc<T>),
+pub(crate) enum PartRef<'t, T> {
+    Pinned(&'t Arc<T>),
+    Shared(Arc<T>),
 }
 
-impl<T> Deref for Hold<'_, T> {
+impl<T> Deref for PartRef<'_, T> {
     type Target = Arc<T>;
 
     fn deref(&self) -> &Arc<T> {
         match self {
-            Self::Held(item) => item,
-            Self::Lent(item) => item,
+            Self::Pinned(item) => item,
+            Self::Shared(item) => item,
         }
     }
 }
@@ -60,7 +60,7 @@ pub(crate) trait Part: Sized {
 
     /// Returns the location of this component.
     fn handle(top: &TopEntry) -> Handle;
-    fn place(held: &Held) -> &OnceLock<Arc<Self>>;
+    fn place(held: &Pinned) -> &OnceLock<Arc<Self>>;
     /// Parses a block buffer, including its trailer.
     fn parse(raw: Arc<[u8]>, path: &Arc<Path>, offset: u64) -> Result<Self>;
     /// Returns the size in memory.
@@ -79,7 +79,7 @@ impl Part for Filter {
         top.filter
     }
 
-    fn place(held: &Held) -> &OnceLock<Arc<Self>> {
+    fn place(held: &Pinned) -> &OnceLock<Arc<Self>> {
         &held.filter
     }
 
@@ -108,7 +108,7 @@ impl Part for IndexPartition {
         top.index
     }
 
-    fn place(held: &Held) -> &OnceLock<Arc<Self>> {
+    fn place(held: &Pinned) -> &OnceLock<Arc<Self>> {
         &held.index
     }
 
@@ -145,41 +145,41 @@ impl Table {
         partition: usize,
         top: &TopEntry,
         fill: bool,
-    ) -> Result<Hold<'_, P>> {
+    ) -> Result<PartRef<'_, P>> {
         let held = self.held.get(partition).map(P::place);
         if let Some(part) = held.and_then(OnceLock::get) {
             perf::count(Count::CacheHits, 1);
-            return Ok(Hold::Held(part));
+            return Ok(PartRef::Pinned(part));
         }
-        self.part_not_held(partition, top, fill)
+        self.unpinned_part(partition, top, fill)
     }
 
-    fn part_not_held<P: Part>(
+    fn unpinned_part<P: Part>(
         &self,
         partition: usize,
         top: &TopEntry,
         fill: bool,
-    ) -> Result<Hold<'_, P>> {
+    ) -> Result<PartRef<'_, P>> {
         let held = self.held.get(partition).map(P::place);
         if fill
-            && self.hold_around::<P>(partition)
+            && self.pin_group::<P>(partition)
             && let Some(part) = held.and_then(OnceLock::get)
         {
             self.cache.count_miss(P::CACHE);
-            return Ok(Hold::Held(part));
+            return Ok(PartRef::Pinned(part));
         }
         let id = self.id(P::handle(top), P::CACHE);
         let cached =
             self.cache.get(id, fill, || Ok(P::to_cached(&Arc::new(self.load_part(top)?))))?;
         let Some(part) = P::from_cached(cached) else {
-            return Err(self.mixed_up(P::handle(top)));
+            return Err(self.wrong_kind(P::handle(top)));
         };
         if let Some(held) = held.filter(|_| fill)
             && self.hold(held, &part)
         {
             self.cache.forget(id);
         }
-        Ok(Hold::Lent(part))
+        Ok(PartRef::Shared(part))
     }
 
     /// Like [`Table::get`], but returns `None` unless the lookup can be served from pinned partitions and slots.
@@ -233,9 +233,9 @@ impl Table {
 
     /// Reads the group of components around `partition` in one call and pins them, if the budget allows. Damaged ones
     /// are skipped; the read that needs them reports the error. Returns whether the group was read.
-    fn hold_around<P: Part>(&self, partition: usize) -> bool {
-        let start = partition - partition % READ_AT_ONCE;
-        let group = self.top.iter().zip(&self.held).skip(start).take(READ_AT_ONCE);
+    fn pin_group<P: Part>(&self, partition: usize) -> bool {
+        let start = partition - partition % GROUP_PARTITIONS;
+        let group = self.top.iter().zip(&self.held).skip(start).take(GROUP_PARTITIONS);
         let handle = |(top, _): (&TopEntry, _)| P::handle(top);
         let (Some(first), Some(last)) =
             (group.clone().next().map(handle), group.clone().last().map(handle))
@@ -304,24 +304,24 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_are_read_together_and_held() {
+    fn neighbours_are_read_and_pinned_together() {
         let cache = Arc::new(BlockCache::new(CACHE_BYTES));
         let table = table(&cache);
-        assert!(table.top().len() > 3 * READ_AT_ONCE, "{} partitions", table.top().len());
+        assert!(table.top().len() > 3 * GROUP_PARTITIONS, "{} partitions", table.top().len());
         let last_keys: Vec<_> = table.top().iter().map(|top| top.last_key.clone()).collect();
         for key in &last_keys {
             assert!(get(&table, key).expect("reads"), "{key:?}");
         }
-        let groups = last_keys.len().div_ceil(READ_AT_ONCE) as u64;
+        let groups = last_keys.len().div_ceil(GROUP_PARTITIONS) as u64;
         assert_eq!(read(&cache), (groups, groups), "one read of each kind a group");
-        assert_eq!(cache.metrics().index.hits, 0, "what is held is not looked up");
+        assert_eq!(cache.metrics().index.hits, 0, "pinned partitions bypass the cache");
         assert!(cache.metrics().held_bytes > 0, "{cache:?}");
         drop(table);
-        assert_eq!(cache.metrics().held_bytes, 0, "given back with the table");
+        assert_eq!(cache.metrics().held_bytes, 0, "released with the table");
     }
 
     #[test]
-    fn a_cache_that_cannot_hold_them_is_not_flooded_with_neighbours() {
+    fn small_cache_does_not_read_neighbours() {
         // Half of this is too small for a group.
         let cache = Arc::new(BlockCache::new(32 * 1024));
         let table = table(&cache);
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn a_damaged_neighbour_costs_its_own_keys_only() {
+    fn damaged_neighbour_affects_only_its_keys() {
         let cache = Arc::new(BlockCache::new(CACHE_BYTES));
         let whole = table(&cache);
         let (damaged, other) = (&whole.top()[5], &whole.top()[6]);
@@ -362,13 +362,13 @@ mod tests {
             let (meta, obsolete_files) = (whole.meta().clone(), ObsoleteFiles::default());
             let table =
                 Table::open(file, path, meta, Arc::clone(&cache), obsolete_files).expect("opens");
-            assert!(get(&table, &other.last_key).expect("whole"), "{handle:?}");
+            assert!(get(&table, &other.last_key).expect("intact"), "{handle:?}");
             let error = get(&table, &damaged.last_key).expect_err("damaged");
             assert!(
                 matches!(&error, Error::Corruption { offset, .. } if *offset == handle.offset),
                 "{error}"
             );
-            assert!(get(&table, &other.last_key).expect("whole"), "and after");
+            assert!(get(&table, &other.last_key).expect("intact"), "and after");
         }
     }
 }

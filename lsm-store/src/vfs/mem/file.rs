@@ -30,7 +30,7 @@ pub(super) struct FileData {
 }
 
 /// Splits an offset into a page number and an offset within the page.
-fn place(offset: u64) -> io::Result<(usize, usize)> {
+fn page_position(offset: u64) -> io::Result<(usize, usize)> {
     let offset = usize::try_from(offset).map_err(io::Error::other)?;
     Ok((offset / PAGE_BYTES, offset % PAGE_BYTES))
 }
@@ -62,7 +62,7 @@ impl FileData {
         if offset.saturating_add(buf.len() as u64) > self.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (mut number, mut start) = place(offset)?;
+        let (mut number, mut start) = page_position(offset)?;
         let mut rest = buf;
         while !rest.is_empty() {
             let take = rest.len().min(PAGE_BYTES - start);
@@ -79,7 +79,7 @@ impl FileData {
     }
 
     pub(super) fn write(&mut self, bytes: &[u8], offset: u64) -> io::Result<()> {
-        let (mut number, mut start) = place(offset)?;
+        let (mut number, mut start) = page_position(offset)?;
         let mut rest = bytes;
         while !rest.is_empty() {
             let take = rest.len().min(PAGE_BYTES - start);
@@ -104,7 +104,7 @@ impl FileData {
 
     pub(super) fn set_len(&mut self, len: u64) -> io::Result<()> {
         if len < self.len {
-            let (number, start) = place(len)?;
+            let (number, start) = page_position(len)?;
             if start > 0 && page(&self.live, number).is_some() {
                 self.page_mut(number)[start..].fill(0);
             }
@@ -133,7 +133,7 @@ impl FileData {
         if offset >= self.len {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
-        let (number, start) = place(offset)?;
+        let (number, start) = page_position(offset)?;
         for pages in [&mut self.live, &mut self.durable] {
             if pages.len() <= number {
                 pages.resize(number + 1, None);

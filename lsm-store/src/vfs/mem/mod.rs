@@ -60,7 +60,7 @@ struct World {
 
 /// The outcome of a call.
 enum Verdict {
-    Go,
+    Proceed,
     /// The machine stops during this call, whose effect may or may not survive.
     Stop,
     Fail(FaultKind),
@@ -128,11 +128,11 @@ impl World {
             }
         }
         if self.faults.is_empty() {
-            return Ok(Verdict::Go);
+            return Ok(Verdict::Proceed);
         }
-        let mut verdict = Verdict::Go;
+        let mut verdict = Verdict::Proceed;
         for fault in &self.faults {
-            let fires = fault.concerns(op, path)
+            let fires = fault.applies_to(op, path)
                 && match fault.when {
                     FaultWhen::Call(at) => at == call,
                     FaultWhen::From(at) => at <= call,
@@ -151,14 +151,14 @@ impl World {
     }
 
     /// Runs a call that takes effect either completely or not at all.
-    fn whole<T>(
+    fn atomically<T>(
         &mut self,
         op: Op,
         path: &Path,
         act: impl FnOnce(&mut Self) -> io::Result<T>,
     ) -> io::Result<T> {
         match self.admit(op, path)? {
-            Verdict::Go => act(self),
+            Verdict::Proceed => act(self),
             Verdict::Fail(kind) => Err(failure(kind)),
             Verdict::Stop => {
                 act(self)?;
@@ -193,7 +193,7 @@ impl World {
     }
 
     /// Extends a file, if the device has room.
-    fn lengthen(&mut self, file: u64, len: u64) -> io::Result<()> {
+    fn extend_file(&mut self, file: u64, len: u64) -> io::Result<()> {
         let free = self.free();
         let data = self.data(file)?;
         if len.saturating_sub(data.len()) > free {
@@ -204,8 +204,8 @@ impl World {
 
     fn forget_unused(&mut self) {
         let Self { names, files, handles, .. } = self;
-        let mentioned = names.mentioned();
-        files.retain(|file, _| handles.contains_key(file) || mentioned.contains(file));
+        let referenced = names.referenced();
+        files.retain(|file, _| handles.contains_key(file) || referenced.contains(file));
     }
 
     fn end_of_process(&mut self) {
@@ -403,7 +403,7 @@ impl MemVfs {
 impl Vfs for MemVfs {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
         let mut world = self.world.lock();
-        world.whole(Op::Open, path, |world| {
+        world.atomically(Op::Open, path, |world| {
             let file = world.names.file(path)?;
             Ok(self.open(world, file, path))
         })
@@ -417,7 +417,7 @@ impl Vfs for MemVfs {
         let mut world = self.world.lock();
         // If the machine stops during this call, the handle must be dropped after the lock is released.
         let mut opened = None;
-        let result = world.whole(Op::Create, path, |world| {
+        let result = world.atomically(Op::Create, path, |world| {
             let file = world.next_file;
             world.names.create(path, file)?;
             world.next_file += 1;
@@ -430,39 +430,39 @@ impl Vfs for MemVfs {
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.world.lock().whole(Op::Rename, from, |world| world.names.rename(from, to))
+        self.world.lock().atomically(Op::Rename, from, |world| world.names.rename(from, to))
     }
 
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.world.lock().whole(Op::Link, from, |world| world.names.link(from, to))
+        self.world.lock().atomically(Op::Link, from, |world| world.names.link(from, to))
     }
 
     fn unlink(&self, path: &Path) -> io::Result<()> {
-        self.world.lock().whole(Op::Unlink, path, |world| world.names.unlink(path))
+        self.world.lock().atomically(Op::Unlink, path, |world| world.names.unlink(path))
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
-        self.world.lock().whole(Op::CreateDir, path, |world| world.names.create_dir_all(path))
+        self.world.lock().atomically(Op::CreateDir, path, |world| world.names.create_dir_all(path))
     }
 
     fn remove_dir(&self, path: &Path) -> io::Result<()> {
-        self.world.lock().whole(Op::RemoveDir, path, |world| world.names.remove_dir(path))
+        self.world.lock().atomically(Op::RemoveDir, path, |world| world.names.remove_dir(path))
     }
 
     fn list(&self, dir: &Path) -> io::Result<Vec<PathBuf>> {
-        self.world.lock().whole(Op::List, dir, |world| {
+        self.world.lock().atomically(Op::List, dir, |world| {
             Ok(world.names.list(dir)?.into_iter().map(|(name, _)| dir.join(name)).collect())
         })
     }
 
     fn exists(&self, path: &Path) -> io::Result<bool> {
-        self.world.lock().whole(Op::Open, path, |world| Ok(world.names.find(path)?.is_some()))
+        self.world.lock().atomically(Op::Open, path, |world| Ok(world.names.find(path)?.is_some()))
     }
 
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
         let mut world = self.world.lock();
         match world.admit(Op::SyncDir, dir)? {
-            Verdict::Go => {
+            Verdict::Proceed => {
                 world.names.sync(dir)?;
                 world.forget_unused();
                 Ok(())
@@ -474,7 +474,7 @@ impl Vfs for MemVfs {
 
     fn lock(&self, path: &Path, content: &[u8]) -> io::Result<Box<dyn VfsLock>> {
         let mut world = self.world.lock();
-        world.whole(Op::Lock, path, |world| {
+        world.atomically(Op::Lock, path, |world| {
             if !world.locks.insert(path.to_path_buf()) {
                 return Err(io::ErrorKind::WouldBlock.into());
             }
@@ -501,7 +501,7 @@ impl Vfs for MemVfs {
     }
 
     fn free_space(&self, path: &Path) -> io::Result<u64> {
-        self.world.lock().whole(Op::Open, path, |world| Ok(world.free()))
+        self.world.lock().atomically(Op::Open, path, |world| Ok(world.free()))
     }
 }
 
@@ -528,7 +528,7 @@ impl Drop for MemFile {
             *count -= 1;
             if *count == 0 {
                 world.handles.remove(&self.file);
-                if !world.names.mentions(self.file) {
+                if !world.names.references(self.file) {
                     world.files.remove(&self.file);
                 }
             }
@@ -547,7 +547,7 @@ impl MemFile {
 
     fn sync(&self) -> io::Result<()> {
         self.with(|world| match world.admit(Op::Sync, &self.path)? {
-            Verdict::Go => {
+            Verdict::Proceed => {
                 world.data(self.file)?.sync();
                 Ok(())
             }
@@ -563,13 +563,13 @@ impl MemFile {
 impl VfsFile for MemFile {
     fn read_exact_at(&self, buf: &mut [u8], offset: u64) -> io::Result<()> {
         self.with(|world| {
-            world.whole(Op::Read, &self.path, |world| world.data(self.file)?.read(buf, offset))
+            world.atomically(Op::Read, &self.path, |world| world.data(self.file)?.read(buf, offset))
         })
     }
 
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
         self.with(|world| match world.admit(Op::Write, &self.path)? {
-            Verdict::Go => world.write(self.file, buf, offset),
+            Verdict::Proceed => world.write(self.file, buf, offset),
             Verdict::Stop => {
                 world.write(self.file, buf, offset)?;
                 Err(stopped())
@@ -593,19 +593,19 @@ impl VfsFile for MemFile {
 
     fn len(&self) -> io::Result<u64> {
         self.with(|world| {
-            world.whole(Op::Len, &self.path, |world| Ok(world.data(self.file)?.len()))
+            world.atomically(Op::Len, &self.path, |world| Ok(world.data(self.file)?.len()))
         })
     }
 
     fn set_len(&self, len: u64) -> io::Result<()> {
         self.with(|world| {
-            world.whole(Op::SetLen, &self.path, |world| world.data(self.file)?.set_len(len))
+            world.atomically(Op::SetLen, &self.path, |world| world.data(self.file)?.set_len(len))
         })
     }
 
     fn allocate(&self, len: u64) -> io::Result<()> {
         self.with(|world| {
-            world.whole(Op::Allocate, &self.path, |world| world.lengthen(self.file, len))
+            world.atomically(Op::Allocate, &self.path, |world| world.extend_file(self.file, len))
         })
     }
 

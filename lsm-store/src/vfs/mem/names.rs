@@ -27,7 +27,7 @@ struct Change {
     /// The new target of the name, or `None` if the name is removed.
     entry: Option<Entry>,
     /// The change that this one depends on: a rename removes the old name only if the new one exists.
-    needs: Option<u64>,
+    depends_on: Option<u64>,
     /// Set if `sync_dir` was called while the change that this one depends on was not durable yet.
     synced: bool,
 }
@@ -110,7 +110,13 @@ impl Names {
         Ok((self.dir(path.parent().unwrap_or(Path::new("")))?, name))
     }
 
-    fn change(&mut self, dir: u64, name: &OsStr, entry: Option<Entry>, needs: Option<u64>) -> u64 {
+    fn change(
+        &mut self,
+        dir: u64,
+        name: &OsStr,
+        entry: Option<Entry>,
+        depends_on: Option<u64>,
+    ) -> u64 {
         let serial = self.next_serial;
         self.next_serial += 1;
         if let Some(dir) = self.dirs.get_mut(&dir) {
@@ -119,7 +125,7 @@ impl Names {
                 serial,
                 name: name.to_os_string(),
                 entry,
-                needs,
+                depends_on,
                 synced: false,
             });
         }
@@ -210,7 +216,7 @@ impl Names {
         let mut waiting: Vec<Change> = Vec::new();
         for mut change in std::mem::take(&mut dir.pending) {
             waiting.retain(|earlier| earlier.name != change.name);
-            if change.needs.is_some_and(|needs| elsewhere.contains(&needs)) {
+            if change.depends_on.is_some_and(|depends_on| elsewhere.contains(&depends_on)) {
                 change.synced = true;
                 waiting.push(change);
             } else {
@@ -249,7 +255,7 @@ impl Names {
                 NameLoss::KeepAll => true,
                 NameLoss::Random => rng.chance(1, 2),
             };
-            let possible = change.needs.is_none_or(|needs| !lost.contains(&needs));
+            let possible = change.depends_on.is_none_or(|depends_on| !lost.contains(&depends_on));
             if possible && (keep || change.synced) {
                 if let Some(dir) = self.dirs.get_mut(&number) {
                     set(&mut dir.durable, &change.name, change.entry);
@@ -281,7 +287,7 @@ impl Names {
     }
 
     /// Returns whether any name refers to `file`, or could after a crash.
-    pub(super) fn mentions(&self, file: u64) -> bool {
+    pub(super) fn references(&self, file: u64) -> bool {
         let entry = Entry::File(file);
         self.dirs.values().any(|dir| {
             dir.live.values().chain(dir.durable.values()).any(|other| *other == entry)
@@ -290,7 +296,7 @@ impl Names {
     }
 
     /// Returns all files for which [`Names::references`] holds.
-    pub(super) fn mentioned(&self) -> BTreeSet<u64> {
+    pub(super) fn referenced(&self) -> BTreeSet<u64> {
         let named = |dir: &Directory| {
             let entries = dir.live.values().chain(dir.durable.values()).copied();
             entries.chain(dir.pending.iter().filter_map(|change| change.entry)).collect::<Vec<_>>()

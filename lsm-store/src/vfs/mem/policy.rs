@@ -198,7 +198,7 @@ impl Fault {
         Self { ops: OpSet::ALL, when: FaultWhen::Call(call), kind, path_contains: String::new() }
     }
 
-    pub(super) fn concerns(&self, op: Op, path: &Path) -> bool {
+    pub(super) fn applies_to(&self, op: Op, path: &Path) -> bool {
         self.ops.has(op)
             && (self.path_contains.is_empty()
                 || path.to_string_lossy().contains(&self.path_contains))

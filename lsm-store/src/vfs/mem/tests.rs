@@ -18,7 +18,7 @@ fn durable_file(vfs: &MemVfs, name: &str, content: &[u8]) {
 }
 
 #[test]
-fn only_what_was_synced_survives_the_harshest_crash() {
+fn only_synced_data_survives_crash() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", b"synced");
     let file = vfs.open_rw(path("/a")).expect("open");
@@ -37,7 +37,7 @@ fn only_what_was_synced_survives_the_harshest_crash() {
 }
 
 #[test]
-fn a_killed_process_leaves_its_unsynced_bytes_with_the_kernel() {
+fn kill_keeps_unsynced_data() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", b"one");
     vfs.open_rw(path("/a")).expect("open").write_all_at(b"two", 0).expect("written");
@@ -50,7 +50,7 @@ fn a_killed_process_leaves_its_unsynced_bytes_with_the_kernel() {
 }
 
 #[test]
-fn bytes_after_a_failed_sync_read_back_and_are_lost_even_if_a_later_sync_succeeds() {
+fn failed_sync_loses_data_despite_later_sync() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", b"old");
     let file = vfs.open_rw(path("/a")).expect("open");
@@ -71,7 +71,7 @@ fn bytes_after_a_failed_sync_read_back_and_are_lost_even_if_a_later_sync_succeed
 }
 
 #[test]
-fn a_rename_never_loses_the_file_and_lasts_after_both_directories_are_synced() {
+fn rename_never_loses_file() {
     for seed in 0..64 {
         for synced in 0..4 {
             let vfs = MemVfs::new(seed);
@@ -89,7 +89,7 @@ fn a_rename_never_loses_the_file_and_lasts_after_both_directories_are_synced() {
             }
             vfs.crash(CrashPolicy { data: DataLoss::LoseAll, names: NameLoss::Random }, seed);
             let files = vfs.files();
-            assert!(!files.is_empty(), "seed {seed}: the file is nowhere");
+            assert!(!files.is_empty(), "seed {seed}: the file is lost");
             assert!(
                 synced != 3 || files == [path("/y/a")],
                 "seed {seed}: both were synced, found {files:?}"
@@ -103,7 +103,7 @@ fn a_rename_never_loses_the_file_and_lasts_after_both_directories_are_synced() {
 }
 
 #[test]
-fn every_policy_keeps_synced_bytes_and_invents_none_but_zeros_and_garbage() {
+fn every_policy_preserves_synced_bytes() {
     for seed in 0..200 {
         for policy in CrashPolicy::ALL {
             let vfs = MemVfs::new(seed);
@@ -126,7 +126,7 @@ fn every_policy_keeps_synced_bytes_and_invents_none_but_zeros_and_garbage() {
 }
 
 #[test]
-fn the_machine_stops_at_the_numbered_call_and_its_effect_depends_on_the_crash() {
+fn crash_at_stops_at_numbered_call() {
     let run = |stop: u64| {
         let vfs = MemVfs::new(3);
         vfs.crash_at(stop);
@@ -150,14 +150,14 @@ fn the_machine_stops_at_the_numbered_call_and_its_effect_depends_on_the_crash() 
         kept.crash(CrashPolicy::KEEP_ALL, 0);
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 0);
         assert_eq!(vfs.files().len(), 0, "stop {stop}: the name was never synced");
-        assert_eq!(kept.files().len(), 1, "stop {stop}: the name may last");
+        assert_eq!(kept.files().len(), 1, "stop {stop}: the name may survive");
         let expected: &[u8] = if stop == 0 { b"" } else { b"abc" };
         assert_eq!(kept.content(path("/a")).expect("there"), expected, "stop {stop}");
     }
 }
 
 #[test]
-fn a_fork_shares_nothing_that_changes() {
+fn fork_is_independent() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", b"one");
     let fork = vfs.fork();
@@ -168,7 +168,7 @@ fn a_fork_shares_nothing_that_changes() {
 }
 
 #[test]
-fn reserved_space_reads_as_zero_and_a_shortened_file_too_when_it_grows_again() {
+fn allocated_and_regrown_space_reads_as_zero() {
     let vfs = MemVfs::new(1);
     let file = vfs.create_new(path("/a")).expect("created");
     file.allocate(64 << 20).expect("reserved");
@@ -182,7 +182,7 @@ fn reserved_space_reads_as_zero_and_a_shortened_file_too_when_it_grows_again() {
 }
 
 #[test]
-fn an_unlinked_file_stays_readable_while_open() {
+fn unlinked_file_stays_readable_while_open() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", b"one");
     let file = vfs.open_read(path("/a")).expect("open");
@@ -195,31 +195,31 @@ fn an_unlinked_file_stays_readable_while_open() {
 }
 
 #[test]
-fn a_full_device_takes_the_part_that_fits_and_has_room_again_when_files_go() {
+fn full_device_writes_partially_until_space_is_freed() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", &[1; 600]);
     vfs.set_capacity(Some(1000));
-    assert_eq!(vfs.free_space(path("/")).expect("asked"), 400, "what is left");
+    assert_eq!(vfs.free_space(path("/")).expect("queried"), 400, "free space");
     let file = vfs.create_new(path("/b")).expect("created");
     let error = file.write_all_at(&[2; 500], 0).expect_err("full");
     assert_eq!(error.kind(), io::ErrorKind::StorageFull);
     assert_eq!(vfs.content(path("/b")).expect("there").len(), 400, "the part that fits");
-    file.write_all_at(&[3; 400], 0).expect("what is there can be written over");
+    file.write_all_at(&[3; 400], 0).expect("overwriting needs no space");
     assert_eq!(
         file.allocate(500).expect_err("full").kind(),
         io::ErrorKind::StorageFull,
-        "reserving takes room, too"
+        "preallocation needs space too"
     );
     vfs.unlink(path("/a")).expect("removed");
     vfs.sync_dir(path("/")).expect("synced");
-    assert_eq!(vfs.free_space(path("/")).expect("asked"), 600, "room of the removed file");
+    assert_eq!(vfs.free_space(path("/")).expect("queried"), 600, "the removed file is freed");
     file.allocate(1000).expect("fits");
     vfs.set_capacity(None);
     file.write_all_at(&[4; 5000], 0).expect("no limit");
 }
 
 #[test]
-fn a_second_name_lasts_with_its_directory_and_shares_what_the_file_has() {
+fn hard_link_shares_content_and_needs_dir_sync() {
     let vfs = MemVfs::new(1);
     durable_file(&vfs, "/a", b"one");
     vfs.link(path("/a"), path("/b")).expect("linked");
@@ -230,11 +230,11 @@ fn a_second_name_lasts_with_its_directory_and_shares_what_the_file_has() {
         let world = vfs.fork();
         world.crash(either, seed);
         for name in world.files() {
-            assert_eq!(world.content(&name).expect("there"), b"one", "the file behind {name:?}");
+            assert_eq!(world.content(&name).expect("there"), b"one", "the content of {name:?}");
         }
         seen.insert(world.files().len());
     }
-    assert_eq!(seen, [0, 1, 2].into(), "both changes of names last or not on their own");
+    assert_eq!(seen, [0, 1, 2].into(), "the two name changes survive independently");
     vfs.sync_dir(path("/")).expect("synced");
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
     assert_eq!(vfs.files(), [path("/b")], "both changes are durable");
