@@ -1,4 +1,4 @@
-//! The store behind its handles: shared state, freezing, installing, poisoning.
+//! The state shared by all handles of a store: freezing memtables, installing edits, poisoning.
 //!
 //! ```text
 //! writer ─► active memtable ─freeze─► frozen memtables ─flush─► level 0 ─compaction─► lower levels
@@ -8,13 +8,14 @@
 //! ```
 //!
 //! Locks, always taken in this order and released in reverse:
-//! 1. `paused`, by the caller who goes on with it. `claims`: while a compaction is chosen, not while it runs.
-//! 2. `catalog`: serialises changes of the manifest; held across their I/O. Taken by jobs and by
+//! 1. `paused`, held by the thread that resumes the inline compaction. `claims`: held while a compaction is picked, not
+//!    while it runs.
+//! 2. `catalog`: serialises manifest changes; held across their I/O. Taken by jobs and by
 //!    [`Store::set_floor`](super::Store::set_floor), never by readers, runs or freezing.
-//! 3. `state`: memtables, version, flags. Held for a few instructions, never across I/O; `changed` goes with it.
-//! 4. `retention`, then `obsolete_files` and the reports of damage: leaves.
+//! 3. `state`: memtables, version, flags. Held briefly, never across I/O; `changed` is its condition variable.
+//! 4. `retention`, then `obsolete_files` and the damage reports: leaf locks.
 //!
-//! The `scrub` cursor is taken by scrubbing alone, before any of these.
+//! Only scrubbing locks the `scrub` cursor, and does so before any of these.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -55,37 +56,37 @@ use crate::types::{FileNumber, Position};
 use crate::vfs::{FilePool, Vfs, VfsLock};
 use crate::wal::pruner::WalPruner;
 
-/// What changes under the `state` lock.
+/// The fields protected by the `state` lock.
 #[derive(Debug)]
 pub(crate) struct State {
     pub(crate) active: Arc<MemSet>,
     /// Oldest first.
     pub(crate) frozen: Vec<Arc<MemSet>>,
     pub(crate) version: Arc<Version>,
-    /// Tables hold everything up to here.
+    /// The position up to which all writes have been flushed.
     pub(crate) durable: Position,
-    /// A run was begun and neither published nor dropped.
+    /// True while a run has begun and has been neither published nor dropped.
     pub(crate) run_open: bool,
-    /// Threads that wait for the end of the run.
+    /// The number of threads waiting for the open run to end.
     pub(crate) run_waiters: usize,
-    /// Per partition the last number applied and published; the open run has it.
+    /// The last published sequence number of each partition. Moved into the run while one is open.
     pub(crate) sequences: Vec<u64>,
     pub(crate) flushing: bool,
-    /// Compactions under way, or being chosen.
+    /// The number of compactions that are running or being picked.
     pub(crate) compactions: usize,
-    /// No compaction may begin: `excise_and_ingest` replaces tables.
+    /// Blocks new compactions while `excise_and_ingest` replaces tables.
     pub(crate) jobs_stopped: bool,
     pub(crate) closing: bool,
-    /// Why the store accepts no more writes.
+    /// The reason the store rejects writes, once it is poisoned.
     pub(crate) poison: Option<String>,
-    /// Failed background jobs so far, and the error of the last one.
+    /// The number of failed background jobs. `last_failure` holds the latest error.
     pub(crate) failures: u64,
     pub(crate) flush_failures: u64,
     pub(crate) last_failure: String,
 }
 
 impl State {
-    /// What follows `before`, under the lock that all superversions are made under.
+    /// Builds the successor of `before`. The `state` lock serialises the creation of superversions.
     pub(crate) fn superversion(&self, before: &SuperVersion) -> SuperVersion {
         SuperVersion {
             generation: before.generation + 1,
@@ -96,7 +97,7 @@ impl State {
         }
     }
 
-    /// Refuses writes to a store that is closed or poisoned.
+    /// Fails if the store is closed or poisoned.
     pub(crate) fn check_writable(&self) -> Result<()> {
         if self.closing {
             return Err(Error::Closed);
@@ -107,12 +108,12 @@ impl State {
         }
     }
 
-    /// How deep level 0 of any partition is.
+    /// Returns the largest level 0 depth of any partition.
     pub(crate) fn l0_depth(&self) -> usize {
         l0_depth(&self.version)
     }
 
-    /// The error of a wait that gave up.
+    /// Builds the error for an abandoned wait on background work.
     pub(crate) fn stalled(&self, since: Option<Instant>) -> Error {
         let waited =
             since.map_or(0, |s| u64::try_from(s.elapsed().as_millis()).unwrap_or(u64::MAX));
@@ -130,25 +131,25 @@ impl State {
     }
 }
 
-/// See the module.
+/// The state shared by handles, views, runs and background threads.
 pub(crate) struct Inner {
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) dir: PathBuf,
     pub(crate) options: Options,
     pub(crate) executor: Executor,
-    /// Of the tables.
+    /// The pool of open table files.
     pub(crate) files: Arc<FilePool>,
     pub(crate) cache: Arc<BlockCache>,
     pub(crate) obsolete_files: ObsoleteFiles,
     pub(crate) superversion: ArcSwap<SuperVersion>,
-    /// Position and all sequence numbers change together. Published with `state` locked.
+    /// The visible position and sequence numbers, which change atomically. Published with `state` locked.
     pub(crate) visible: VisibleCell,
     pub(crate) retention: Mutex<Retention>,
-    /// What compactions under way hold.
+    /// The tables and key ranges claimed by running compactions.
     pub(crate) claims: Mutex<Claims>,
-    /// Notified when one of them ends, and when the store closes; goes with `claims`.
+    /// The condition variable of `claims`, notified when a compaction ends or the store closes.
     pub(crate) job_ended: Condvar,
-    /// A compaction that goes on with the next write: [`Executor::Inline`] only.
+    /// The compaction that resumes with the next write; [`Executor::Inline`] only.
     pub(crate) paused: Mutex<InlineCompaction>,
     pub(crate) catalog: Mutex<Catalog>,
     pub(crate) state: Mutex<State>,
@@ -162,14 +163,14 @@ pub(crate) struct Inner {
     pub(crate) compaction_rate: CompactionRate,
     pub(crate) reports: Arc<DamageReports>,
     pub(crate) scrub: Mutex<Cursor>,
-    /// Removes segments of the store's own log, once that is open.
+    /// Removes obsolete WAL segments. Set once the WAL is open.
     pub(crate) wal_pruner: OnceLock<WalPruner>,
     pub(crate) dir_lock: Mutex<Option<Box<dyn VfsLock>>>,
-    /// Writes are refused: `state` says why. Set with `state` locked; a hint for those who do not lock it.
+    /// A lock-free hint that writes are rejected; `state` holds the reason.
     pub(crate) refusing: AtomicBool,
 }
 
-/// Shows no memtables: they hold what users wrote.
+/// Omits the memtables, which hold user data.
 impl fmt::Debug for Inner {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Inner")
@@ -181,7 +182,7 @@ impl fmt::Debug for Inner {
 }
 
 impl Inner {
-    /// [`State::check_writable`] for the cost of an atomic load, as long as writes are accepted.
+    /// Like [`State::check_writable`], but costs only an atomic load while the store is writable.
     pub(crate) fn check_writable(&self) -> Result<()> {
         if self.refusing.load(Ordering::Acquire) {
             return self.state.lock().check_writable();
@@ -189,14 +190,14 @@ impl Inner {
         Ok(())
     }
 
-    /// Stops all writes because the store ends.
+    /// Marks the store as closing, which rejects all further writes.
     pub(crate) fn begin_closing(&self) {
         self.state.lock().closing = true;
         self.refusing.store(true, Ordering::Release);
         self.changed.notify_all();
     }
 
-    /// Stops all writes for good. The first reason stays.
+    /// Rejects all further writes. Only the first reason is kept.
     pub(crate) fn poison(&self, reason: &Error) {
         let mut state = self.state.lock();
         let first = state.poison.is_none().then(|| {
@@ -215,19 +216,20 @@ impl Inner {
         }
     }
 
-    /// Stops all writes after an edit that failed, unless the error says that nothing happened.
+    /// Poisons the store after a failed edit, except on `NoSpace`, which guarantees that nothing changed.
     pub(crate) fn edit_failed(&self, error: &Error) {
         if !matches!(error, Error::NoSpace { .. }) {
             self.poison(error);
         }
     }
 
-    /// Whether a freeze at the next run boundary is due.
+    /// Returns whether the memtables should be frozen at the next run boundary.
     pub(crate) fn freeze_is_due(&self, active: &MemSet) -> bool {
         active.bytes() >= self.options.memtable_bytes
     }
 
-    /// Freezes the active memtables at what is visible, if that moves anything. No run may be open.
+    /// Freezes the active memtables at the visible position, unless they are empty and the position has not advanced.
+    /// No run may be open.
     pub(crate) fn freeze(&self, state: &mut MutexGuard<'_, State>) {
         assert!(!state.run_open, "memtables frozen while a run is open");
         let visible = self.visible.load();
@@ -257,23 +259,23 @@ impl Inner {
         state.run_waiters -= 1;
     }
 
-    /// Wakes everybody who waits for a change, to check again.
+    /// Wakes all waiting threads so that they recheck their conditions.
     pub(crate) fn wake_waiters(&self) {
         self.changed.notify_all();
         self.job_ended.notify_all();
     }
 
-    /// Allocates the number of a new file, and a uid that no other table has.
+    /// Allocates a file number and a globally unique table uid.
     ///
     /// # Errors
-    /// `NoSpace`: nothing happened. After any other the store is poisoned.
+    /// `NoSpace` if nothing changed. Any other error poisons the store.
     pub(crate) fn allocate(&self) -> Result<(FileNumber, u128)> {
         let allocated = self.catalog.lock().allocate();
-        // The lock is free again: an event may follow, whose listener may use the store.
+        // The lock must be released by now: poisoning emits an event, and the listener may call into the store.
         allocated.inspect_err(|e| self.edit_failed(e))
     }
 
-    /// Opens a new table: its footer and properties are read back from the disk before anything refers to it.
+    /// Opens a new table, reading its footer and properties back from disk before anything refers to it.
     pub(crate) fn open_table(&self, meta: TableMeta) -> Result<Arc<Table>> {
         let path = table_path(&self.dir, meta.number);
         let (cache, obsolete_files) = (Arc::clone(&self.cache), Arc::clone(&self.obsolete_files));
@@ -282,10 +284,10 @@ impl Inner {
         Ok(Arc::new(table.reporting_to(Arc::clone(&self.reports))))
     }
 
-    /// Makes the names of new tables durable.
+    /// Syncs the table directory, which makes the names of new tables durable.
     ///
     /// # Errors
-    /// `Io`; the store is then poisoned, because a second sync of the directory would prove nothing.
+    /// `Io`, which poisons the store: retrying a failed sync would prove nothing.
     pub(crate) fn sync_table_dir(&self) -> Result<()> {
         let dir = table_dir(&self.dir);
         let synced = perf::time(Count::SyncNanos, || self.vfs.sync_dir(&dir)).context("sync", &dir);
@@ -295,12 +297,12 @@ impl Inner {
         synced
     }
 
-    /// Makes an edit durable, then makes the version it leads to current. `opened` are the tables it adds that are not
-    /// in the version yet; the files of those that leave it are deleted after their last reader.
+    /// Commits an edit to the manifest and installs the resulting version. `opened` holds the added tables that are not
+    /// in the current version. Files of removed tables are deleted once their last reader is gone.
     ///
     /// # Errors
-    /// `NoSpace`: nothing happened. Any other if the edit cannot be made durable or contradicts the version; the
-    /// store is then poisoned.
+    /// `NoSpace` if nothing changed. Any other error means that the edit could not be committed or contradicts the
+    /// version, and poisons the store.
     pub(crate) fn install(
         &self,
         edit: impl FnOnce(&ManifestState) -> Vec<Item>,
@@ -310,7 +312,7 @@ impl Inner {
         let mut catalog = self.catalog.lock();
         let state = self.state.lock();
         state.check_writable()?;
-        // Replaced only here, under the lock of the catalog.
+        // The version is only replaced here, under the catalog lock.
         let present = Arc::clone(&state.version);
         drop(state);
         let items = edit(catalog.state());
@@ -340,7 +342,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Emits the event of a new manifest, if there is one. No lock of the store may be held.
+    /// Emits `ManifestRolled` if the manifest has rolled since the last call. The caller must hold no store lock.
     pub(crate) fn emit_manifest_rolled(&self) {
         let rolled = self.catalog.lock().take_unreported();
         if let Some(file) = rolled {
@@ -348,13 +350,13 @@ impl Inner {
         }
     }
 
-    /// Measures how far compactions are behind.
+    /// Updates the backlog with the level 0 depth and compaction debt of `version`.
     pub(crate) fn measure_tables(&self, version: &Version) {
         let debt = total_debt(version, &self.pick_options());
         self.backlog.set_tables(l0_depth(version), debt);
     }
 
-    /// Removes segments of the store's own log, if it has one, whose batches are all in tables.
+    /// Removes the WAL segments whose batches have all been flushed. Does nothing without a WAL.
     ///
     /// # Errors
     /// `Io`; the store is then poisoned.
@@ -364,7 +366,7 @@ impl Inner {
         pruner.prune(durable).inspect_err(|error| self.poison(error))
     }
 
-    /// Removes outputs of a job that failed, as far as that works.
+    /// Removes the outputs of a failed job, best effort.
     pub(crate) fn remove_outputs(&self, paths: &[PathBuf]) {
         for path in paths {
             if self.vfs.unlink(path).is_err() {
@@ -373,12 +375,12 @@ impl Inner {
         }
     }
 
-    /// The start of a duration for events and metrics; `None` with [`Executor::Inline`], which has no clock.
+    /// Returns a start time for events and metrics, or `None` with [`Executor::Inline`], which has no clock.
     pub(crate) fn stopwatch(&self) -> Option<Instant> {
         (self.executor == Executor::Threads).then(Instant::now)
     }
 
-    /// Records the failure of a background job. That the store is closing is not a failure.
+    /// Records the failure of a background job. `Closed` does not count as a failure.
     pub(crate) fn record_failure(&self, failure: &Error, of_flush: bool) {
         if matches!(failure, Error::Closed) {
             return self.wake_waiters();

@@ -1,20 +1,20 @@
 //! The store: opening, writing runs, reading, flushing, closing. Start here.
 //!
 //! * A write: [`begin_run`](Store::begin_run) → [`Run::apply`] into the active memtable → [`Run::publish`].
-//!   Full memtables are frozen when the next run begins and flushed into level 0 beside it.
-//! * A read: a [`View`] pins sequence numbers; each lookup takes the present superversion and asks active
-//!   memtable, frozen ones, level 0, lower levels. It shares no lock with flushes and compactions.
+//!   Full memtables are frozen when the next run begins and flushed to level 0 in the background.
+//! * A read: a [`View`] pins sequence numbers. Each lookup loads the current superversion and searches the active
+//!   memtable, the frozen ones, level 0 and the lower levels. Lookups share no lock with flushes and compactions.
 //!
-//! | where | what |
+//! | module | contents |
 //! |---|---|
-//! | `inner` | the state that all of this shares, and the order of its locks |
+//! | `inner` | shared state and lock order |
 //! | `recovery` | opening a store |
-//! | `read/` | views, iterators, what is visible, which old versions are kept |
-//! | `write/` | runs, and what slows writers down or refuses them |
-//! | `background/` | flushes, compactions, deletion of obsolete files; in threads or on the caller's |
-//! | `copy/` | checkpoints and exports, and how another store takes them |
-//! | `repair/` | damage: finding it, living with it, saving what is left |
-//! | `metrics/` | what is counted |
+//! | `read/` | views, iterators, visibility, retention of old versions |
+//! | `write/` | runs, group commit, write stalls, the disk space reserve |
+//! | `background/` | flushes, compactions, deletion of obsolete files; on background threads or inline |
+//! | `copy/` | checkpoints and exports, and their transfer to another store |
+//! | `repair/` | detecting damage, quarantining tables, salvaging data |
+//! | `metrics/` | counters and their report |
 
 mod background;
 mod copy;
@@ -63,30 +63,30 @@ use write::group_commit::Wal;
 pub use write::run::Run;
 pub use write::stall::Pressure;
 
-/// A storage engine in a directory. A handle: clones share one store, which ends with the last of them
-/// or with [`close`](Store::close).
+/// A handle to a storage engine in a directory. Clones share one store, which shuts down when the last handle is
+/// dropped or on [`close`](Store::close).
 #[derive(Clone, Debug)]
 pub struct Store(Arc<Handle>);
 
-/// Ends the background work when the last handle goes.
+/// Stops the background threads when the last handle is dropped.
 #[derive(Debug)]
 struct Handle {
     inner: Arc<Inner>,
     threads: Mutex<Vec<JoinHandle<()>>>,
-    /// The store's own log, in [`Mode::Wal`], once it is replayed.
+    /// The write-ahead log in [`Mode::Wal`], set after replay.
     wal: OnceLock<Wal>,
     /// Held during [`Store::reclaim`]. Reentrant, because an event listener on that thread may close the store.
     reclaiming: ReentrantMutex<()>,
 }
 
 impl Handle {
-    /// Returns whether no background thread had panicked.
+    /// Stops background work and releases the directory. Returns false if a background thread panicked.
     fn stop(&self) -> bool {
         let threads = std::mem::take(&mut *self.threads.lock());
         let is_within = threads.iter().any(threads::is_current);
         let sound = threads::stop(&self.inner, threads);
         if is_within {
-            // The directory is this store's until that thread has ended.
+            // Keep the directory locked until this background thread has exited.
             return sound;
         }
         // An aborted rewrite removes its outputs, whose names the next owner of the directory may reuse.
@@ -106,14 +106,13 @@ impl Drop for Handle {
 }
 
 impl Store {
-    /// Opens the store in `dir`, or creates it. What was above the
-    /// [`durable_position`](Store::durable_position) is gone and has to be applied again from the
-    /// caller's log; with [`Mode::Wal`] the store does that itself.
+    /// Opens the store in `dir`, creating it if necessary. Writes after the
+    /// [`durable_position`](Store::durable_position) are lost and must be replayed from the caller's log; with
+    /// [`Mode::Wal`] the store replays its own log.
     ///
     /// # Errors
-    /// `InvalidArgument` for options that make no sense or differ from those the store was created
-    /// with; `Locked`; `WrongStore`; `UnknownVersion`; `Corruption` naming file and offset if the
-    /// manifest or a table is not what it should be; `Io`.
+    /// `InvalidArgument` for options that are invalid or differ from those the store was created with; `Locked`;
+    /// `WrongStore`; `UnknownVersion`; `Corruption`, with file and offset, if the manifest or a table is damaged; `Io`.
     pub fn open(
         vfs: Arc<dyn Vfs>,
         dir: &Path,
@@ -138,7 +137,7 @@ impl Store {
             None => Vec::new(),
             Some(receivers) => threads::start(&inner, receivers)?,
         };
-        // A level may have been due when the store was closed.
+        // A compaction may have been due when the store was closed.
         inner.schedule_compaction();
         let store = Self(Arc::new(Handle {
             inner,
@@ -174,10 +173,11 @@ impl Store {
         Ok(())
     }
 
-    /// Begins a run that moves the store to `position`, whose index must be above the last run's. If the
-    /// active memtables are full they are frozen first; if too much background work is pending then, the
-    /// call waits, up to [`Options::stall_max`](crate::Options::stall_max). Long before, runs are delayed in
-    /// proportion to what they write, each by 50 ms at most, see [`pressure`](Store::pressure).
+    /// Begins a run that advances the store to `position`, whose index must be above the previous run's.
+    ///
+    /// Full memtables are frozen first. If too much background work is pending at that point, the call blocks for up to
+    /// [`Options::stall_max`](crate::Options::stall_max). Well before that limit, runs are delayed in proportion to the
+    /// bytes written, by at most 50 ms each; see [`pressure`](Store::pressure).
     ///
     /// # Errors
     /// `AlreadyApplied` if the index is not above the last; `NoSpace`; `Stalled`; `InvalidArgument` if a run is
@@ -188,9 +188,9 @@ impl Store {
         self.begin(position)
     }
 
-    /// Begins a run as [`begin_run`](Store::begin_run) does, but also while free disk space is below the reserve: for
-    /// writes that cannot be refused any more, such as committed entries of a replicated log. They go into memory;
-    /// check [`waits_for_space`](Store::waits_for_space) before.
+    /// Like [`begin_run`](Store::begin_run), but ignores the disk space reserve. Use it for writes that can no longer
+    /// be rejected, such as committed entries of a replicated log. These writes accumulate in memory, so check
+    /// [`waits_for_space`](Store::waits_for_space) first.
     ///
     /// # Errors
     /// As [`begin_run`](Store::begin_run); `NoSpace` only if [`waits_for_space`](Store::waits_for_space) would have
@@ -200,8 +200,8 @@ impl Store {
         self.begin(position)
     }
 
-    /// Whether a run would have to wait for space on the disk: the memtables are full, as many wait for their flush
-    /// as may, and there is no room for it. Once there is, the flush goes on by itself.
+    /// Returns whether a run would block on disk space: the memtables are full, the limit on pending flushes is
+    /// reached, and there is no space to flush. Flushing resumes automatically once space is available.
     #[must_use]
     pub fn waits_for_space(&self) -> bool {
         let inner = self.inner();
@@ -217,9 +217,9 @@ impl Store {
         waits && inner.space.is_low()
     }
 
-    /// Begins a run at the store's present position, for what must be in tables together with it: for example state of
-    /// the caller that it rebuilds from its log, and writes only when a flush would let that log be cut. The numbers it
-    /// applies must be above their partition's last, as in any run.
+    /// Begins a run at the current position, for data that must be flushed together with that position. An example is
+    /// state that the caller rebuilds from its log and persists only when a flush allows that log to be truncated. As
+    /// in any run, sequence numbers must be above their partition's last.
     ///
     /// # Errors
     /// `InvalidArgument` if a run is open, or with [`Mode::Wal`]; `Poisoned`, `Closed`.
@@ -240,12 +240,12 @@ impl Store {
         inner.check_next(&state, position.index)?;
         if inner.freeze_is_due(&state.active) {
             state = inner.wait_for_room(state)?;
-            // The lock was given up meanwhile.
+            // The lock may have been released while waiting.
             inner.check_next(&state, position.index)?;
             inner.freeze(&mut state);
             if inner.executor == Executor::Inline {
                 drop(state);
-                // A failed job is recorded, and tried again at the next freeze.
+                // A failed job is recorded and retried at the next freeze.
                 let _recorded = inner.flush_inline().is_err();
                 state = inner.state.lock();
                 inner.check_next(&state, position.index)?;
@@ -267,14 +267,13 @@ impl Store {
         Ok(Run::begin(&self.0.inner, &mut state, position))
     }
 
-    /// Freezes what was published and waits until it is in tables. Returns the position reached, which
-    /// moves even if nothing was written.
+    /// Flushes all published writes and waits for completion. Returns the new durable position, which advances even if
+    /// the runs were empty.
     ///
     /// # Errors
-    /// `InvalidArgument` while a run is open, since a flush cuts only between runs; `Stalled` if the
-    /// flush failed (it is tried again by itself) or takes longer than
-    /// [`Options::stall_max`](crate::Options::stall_max); with [`Executor::Inline`] the error of the job
-    /// itself; `Poisoned`, `Closed`.
+    /// `InvalidArgument` while a run is open, since memtables are only frozen between runs; `Stalled` if the flush
+    /// fails (it is retried automatically) or exceeds [`Options::stall_max`](crate::Options::stall_max), or the job's
+    /// own error with [`Executor::Inline`]; `Poisoned`, `Closed`.
     pub fn flush(&self) -> Result<Position> {
         let inner = self.inner();
         let (target, failures) = self.freeze_for_flush()?;
@@ -286,12 +285,12 @@ impl Store {
         self.wait_for_tables(target, failures)
     }
 
-    /// Waits until everything up to `index` is in tables. For callers who know that another thread has
-    /// [started](Store::start_flush) the flush, or will. Returns the position reached.
+    /// Waits until all writes up to `index` are flushed and returns the durable position. It does not trigger a flush:
+    /// another thread must [start](Store::start_flush) one.
     ///
     /// # Errors
-    /// `Stalled` if a flush failed or none came so far within [`Options::stall_max`](crate::Options::stall_max), with
-    /// [`Executor::Inline`] at once; `Poisoned`, `Closed`.
+    /// `Stalled` if a flush fails or `index` is not reached within [`Options::stall_max`](crate::Options::stall_max)
+    /// (immediately with [`Executor::Inline`]); `Poisoned`, `Closed`.
     pub fn wait_durable(&self, index: u64) -> Result<Position> {
         let state = self.inner().state.lock();
         if state.durable.index >= index {
@@ -320,8 +319,8 @@ impl Store {
         Ok(state.durable.clone())
     }
 
-    /// Freezes what was published and starts its flush, without waiting; with [`Executor::Inline`] it is flushed when
-    /// this returns.
+    /// Starts flushing all published writes without waiting. With [`Executor::Inline`], the flush completes before this
+    /// returns.
     ///
     /// # Errors
     /// As [`flush`](Store::flush), except for the wait.
@@ -334,12 +333,12 @@ impl Store {
         Ok(())
     }
 
-    /// Returns the index to be reached, and how many flushes had failed before.
+    /// Freezes the memtables. Returns the index that the flush will reach and the number of flush failures so far.
     fn freeze_for_flush(&self) -> Result<(u64, u64)> {
         let inner = self.inner();
         let mut state = inner.state.lock();
         if inner.options.mode == Mode::Wal {
-            // Runs are the store's own: they end by themselves, and soon.
+            // In this mode, runs are internal and short, so wait instead of failing.
             inner.wait_for_run(&mut state);
         }
         check_no_run(&state)?;
@@ -349,34 +348,35 @@ impl Store {
         Ok((target, state.flush_failures))
     }
 
-    /// How near the store is to stopping writers, and why. Long before that it slows them down, in proportion (with
-    /// [`Executor::Threads`]); better still, whoever produces the writes, such as the leader of a replicated log, asks
-    /// for fewer when the [`level`](Pressure::level) nears 0.5. Costs a few atomic loads.
+    /// Returns how close the store is to stalling writers, by cause. Costs a few atomic loads.
+    ///
+    /// With [`Executor::Threads`], the store slows writers down progressively long before a stall. Ideally the source
+    /// of the writes, such as the leader of a replicated log, backs off as the [`level`](Pressure::level) nears 0.5.
     #[must_use]
     pub fn pressure(&self) -> Pressure {
         self.inner().pressure()
     }
 
-    /// The position up to which everything is in tables and survives a crash: replay begins after it, and
-    /// the caller's log may be cut below it.
+    /// Returns the position up to which all writes are flushed and survive a crash. Replay starts after it, and the
+    /// caller's log may be truncated below it.
     #[must_use]
     pub fn durable_position(&self) -> Position {
         self.inner().state.lock().durable.clone()
     }
 
-    /// The position of the last published run.
+    /// Returns the position of the last published run.
     #[must_use]
     pub fn visible_position(&self) -> Position {
         self.inner().visible.load().position
     }
 
-    /// The newest published sequence number of a partition; 0 for none.
+    /// Returns the newest published sequence number of a partition, or 0 if there is none.
     #[must_use]
     pub fn last_sequence(&self, partition: PartitionId) -> SequenceNumber {
         SequenceNumber(self.inner().visible.sequence(partition.slot()))
     }
 
-    /// The newest published version of a key.
+    /// Returns the newest published version of a key.
     ///
     /// # Errors
     /// `Io` or `Corruption` of a table; `InvalidArgument` for an unknown partition.
@@ -389,13 +389,13 @@ impl Store {
         superversion.get(partition.slot(), key, sequence)
     }
 
-    /// A view of what is visible now. Works on a closed store, too: its files stay open with the view.
+    /// Returns a view of the currently visible data. Also works on a closed store: the view keeps its files open.
     #[must_use]
     pub fn view(&self) -> View {
         View::now(Arc::clone(&self.0.inner))
     }
 
-    /// A view whose number of `partition` is `sequence`; the other partitions as of now.
+    /// Returns a view that reads `partition` at `sequence` and the other partitions at their current numbers.
     ///
     /// # Errors
     /// `Compacted` below the retention floor (reading at it is allowed), `FutureSequence` above the
@@ -404,8 +404,8 @@ impl Store {
         View::at(Arc::clone(&self.0.inner), partition, sequence)
     }
 
-    /// Raises the retention floor of a partition: history below it may be dropped. Durable before it has
-    /// any effect; a number that is not above the present floor changes nothing.
+    /// Raises the retention floor of a partition, below which history may be dropped. The new floor is durable before
+    /// it takes effect. Does nothing if `sequence` is not above the current floor.
     ///
     /// # Errors
     /// `FutureSequence` above the newest published number; `InvalidArgument` for an unknown partition or
@@ -476,9 +476,8 @@ impl Store {
         Ok(())
     }
 
-    /// Writes everything in this version of the formats from now on, if it is above the one in force; later openings go
-    /// on with it. Existing files keep their version until they are rewritten. Builds that do not know the version
-    /// refuse the store from then on.
+    /// Raises the format version for all future writes, persistently; a lower version is ignored. Existing files keep
+    /// their version until they are rewritten. From then on, builds that do not know the version refuse the store.
     ///
     /// # Errors
     /// `NoSpace`: nothing has changed; `Io`, `Poisoned`, `Closed`.
@@ -497,14 +496,14 @@ impl Store {
         Ok(())
     }
 
-    /// The version of the formats that is in force.
+    /// Returns the current format version.
     #[doc(hidden)]
     #[must_use]
     pub fn formats(&self) -> Formats {
         self.inner().catalog.lock().formats()
     }
 
-    /// The oldest sequence number of a partition that a new view may have.
+    /// Returns the oldest sequence number of a partition at which a view can be created.
     #[must_use]
     pub fn floor(&self, partition: PartitionId) -> SequenceNumber {
         let retention = self.inner().retention.lock();
@@ -512,43 +511,44 @@ impl Store {
         SequenceNumber(retention.floor(partition.slot(), visible))
     }
 
-    /// Whether the memtables will be frozen when the next run begins.
+    /// Returns whether the memtables will be frozen when the next run begins.
     #[must_use]
     pub fn freeze_is_due(&self) -> bool {
         let active = Arc::clone(&self.inner().superversion.load().active);
         self.inner().freeze_is_due(&active)
     }
 
-    /// Sizes now, and counts since the store was opened.
+    /// Returns the current sizes and the counters since the store was opened.
     #[must_use]
     pub fn metrics(&self) -> Metrics {
         Metrics { log: self.wal().map(Wal::metrics), ..self.inner().metrics() }
     }
 
-    /// How often work has taken how long since the store was opened, for histograms: up to each of these bounds and longer
-    /// than the one before it, then longer than all.
+    /// Returns a histogram of an operation's durations since the store was opened. Each bucket counts the durations up
+    /// to its bound and above the previous bound; a final bucket counts those above all bounds.
     #[must_use]
     pub fn durations(&self, of: Work, bounds_micros: &[u64]) -> Vec<u64> {
         self.inner().durations(of, bounds_micros)
     }
 
-    /// The ranges of keys that cannot be read, as far as is known: what reads, compactions, scrubbing and
-    /// verification met, now or before the store was opened. See also [`Event::Damaged`](crate::events::Event::Damaged).
+    /// Returns the key ranges known to be unreadable, as found by reads, compactions, scrubbing or verification, even
+    /// before the store was opened. See also [`Event::Damaged`](crate::events::Event::Damaged).
     ///
     /// # Errors
-    /// If what was found just now cannot be recorded: `Io`; the store is then poisoned.
+    /// `Io` if newly found damage cannot be recorded, which poisons the store.
     pub fn damage(&self) -> Result<Vec<Damage>> {
         self.inner().damage()
     }
 
-    /// Makes a copy of the store in `dir`, which must not be there or be empty: of everything in tables, that
-    /// is, up to [`durable_position`](Store::durable_position), which with [`Mode::Wal`] is flushed to first.
-    /// Tables get a second name where the file system allows it, so it costs little. The copy opens as a
-    /// store with this one's options, and can be sent to another store, see [`Checkpoint`].
+    /// Creates a checkpoint in `dir`, which must be empty or not exist.
+    ///
+    /// It holds all writes up to the [`durable_position`](Store::durable_position); with [`Mode::Wal`] the store is
+    /// flushed first. Tables are hard-linked where the file system allows, so this is cheap. The checkpoint can be
+    /// opened with this store's options or sent to another store, see [`Checkpoint`].
     ///
     /// # Errors
-    /// `Corruption` if a table is known to be damaged; `InvalidArgument` if `dir` is not empty; those of
-    /// [`flush`](Store::flush); `Io`, `Poisoned`, `Closed`. What was made of the copy is removed.
+    /// `Corruption` if a table is known to be damaged; `InvalidArgument` if `dir` is not empty; the errors of
+    /// [`flush`](Store::flush); `Io`, `Poisoned`, `Closed`. A partial checkpoint is removed.
     pub fn checkpoint(&self, dir: &Path) -> Result<Checkpoint> {
         if self.inner().options.mode == Mode::Wal {
             self.flush()?;
@@ -556,52 +556,52 @@ impl Store {
         self.inner().checkpoint(dir)
     }
 
-    /// Reads about `budget` bytes of tables further, from the medium, in search of damage, which is then
-    /// among [`damage`](Store::damage). For callers that pace it themselves; with
-    /// [`Executor::Threads`] it is done in the background, at
+    /// Scrubs about `budget` more bytes of tables, bypassing caches. Findings appear in [`damage`](Store::damage).
+    ///
+    /// This is for callers that pace scrubbing themselves. With [`Executor::Threads`] it runs in the background at
     /// [`Options::scrub_bytes_per_second`](crate::Options::scrub_bytes_per_second).
     ///
     /// # Errors
-    /// `Io`; the next call goes on with the next table.
+    /// `Io`; the next call continues with the next table.
     pub fn scrub_step(&self, budget: u64) -> Result<ScrubProgress> {
         self.inner().scrub_step(budget)
     }
 
-    /// Checks that manifest and files agree: that every table is there, has its length, and its footer says
-    /// that it is the one. Reads little; see [`verify`](Store::verify).
+    /// Checks that every table in the manifest exists and has the expected length and footer. Reads far less than
+    /// [`verify`](Store::verify).
     ///
     /// # Errors
-    /// `Corruption` naming the first thing that is wrong; `Io`.
+    /// `Corruption` for the first problem found; `Io`.
     pub fn verify_quick(&self) -> Result<()> {
         self.inner().verify_quick()
     }
 
-    /// Reads everything on disk and checks it: manifest against files, every block, order, bounds,
-    /// counts, sums, that filters contain every key, that levels do not overlap. Takes the time it takes;
-    /// reads and writes go on beside it.
+    /// Reads and verifies everything on disk: the manifest against the files, every block, key order, bounds, counts
+    /// and digests, that filters contain every key, and that tables in a level do not overlap. Has no timeout and runs
+    /// concurrently with reads and writes.
     ///
     /// # Errors
-    /// `Corruption` naming the first thing that is wrong; `Io`.
+    /// `Corruption` for the first problem found; `Io`.
     pub fn verify(&self) -> Result<VerifyReport> {
         self.inner().verify()
     }
 
-    /// Ends the log of the store, if it has one, and background work, and releases the directory, for all
-    /// handles. A flush under way is finished; a compaction is given up and repeated after the next opening. What is
-    /// not flushed has to be replayed from the caller's log; call [`flush`](Store::flush) before to avoid that. Views
-    /// stay readable.
+    /// Closes the store for all handles: closes the WAL, if any, stops background work and unlocks the directory.
+    ///
+    /// A running flush finishes; a running compaction is aborted and redone after the next open. Unflushed writes must
+    /// be replayed from the caller's log; call [`flush`](Store::flush) first to avoid that. Views remain readable.
     ///
     /// # Errors
-    /// `Io` if the manifest's last note cannot be synced; `Poisoned` if the store was.
+    /// `Io` if the final manifest record cannot be synced; `Poisoned` if the store was poisoned.
     pub fn close(self) -> Result<()> {
         let inner = self.inner();
         let already_closed = inner.state.lock().closing;
         if already_closed {
             return Ok(());
         }
-        // The log first: the directory may belong to somebody else as soon as the lock is released.
+        // Close the WAL first: another process may take over the directory as soon as the lock is released.
         let logged = self.wal().map_or(Ok(()), |wal| wal.close(&self));
-        // What was found and not recorded yet; a failure poisons the store.
+        // Record pending damage reports. A failure poisons the store.
         let _poisoned = inner.settle_damage().is_err();
         let sound = self.0.stop();
         let poison = inner.state.lock().poison.clone();
@@ -620,7 +620,7 @@ impl Store {
 }
 
 impl Inner {
-    /// Whether a run may begin that moves the store to `index`.
+    /// Checks that a run that advances the store to `index` may begin.
     fn check_next(&self, state: &State, index: u64) -> Result<()> {
         check_no_run(state)?;
         state.check_writable()?;

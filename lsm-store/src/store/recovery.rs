@@ -1,19 +1,17 @@
-//! Opening a store.
+//! Opens a store and recovers its state.
 //!
-//! 1. Directories exist and are durable, which a marker in them proves; the lock is taken, for as long as the
-//!    store is open. Nothing else is changed before the versions of manifest, tables and log are known.
-//! 2. The marker with the highest iteration names the manifest; its snapshot and edits give the state.
-//!    Without a marker the store is new, unless there are tables: then the marker was lost. A state behind the position
-//!    that the caller expects is refused: it is intact, but not of now.
-//! 3. Every table of the state is opened: length, footer, properties and top block must be what the
-//!    manifest says. One that is missing or damaged stands in its place as such (see `damage`), unless that
-//!    is to refuse the open, or the manifest is what is wrong.
-//! 4. A new manifest with the state is written and put in force: recovery never appends to an old one. It waits
-//!    until the first commit if the old one is certain to last, see `catalog`.
-//! 5. Tables that nothing refers to are removed: only names the store would give, with numbers that the
-//!    manifest says were given out.
+//! 1. Create the directories durably, unless a marker proves that they already are, and take the lock for as long as
+//!    the store is open. Nothing else changes until the format versions of the manifest, tables and WAL are known.
+//! 2. Read the manifest named by the marker with the highest iteration; its snapshot and edits yield the state. Without
+//!    a marker the store is new, unless it has tables, in which case the marker was lost. A state behind the position
+//!    that the caller expects is rejected as stale.
+//! 3. Open every table and check its length, footer, properties and top block against the manifest. A missing or
+//!    damaged table gets a placeholder (see `damage`), unless `refuse_damaged` is set or the manifest is at fault.
+//! 4. Write the state to a new manifest and switch to it: recovery never appends to an old manifest. If the old one is
+//!    known to be durable, this is deferred until the first commit, see `catalog`.
+//! 5. Remove unreferenced tables, but only files named like tables whose numbers the manifest has allocated.
 //!
-//! A crash at any step leaves the old manifest or the new one in force, and both say the same.
+//! A crash at any step leaves either the old or the new manifest current, and both describe the same state.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -185,7 +183,7 @@ pub(crate) fn open(
     Ok(inner)
 }
 
-/// Whether a manifest was ever put in force: then the directories were durable before.
+/// Returns whether a manifest marker exists, which implies that the directories are durable.
 fn has_marker(vfs: &dyn Vfs, dir: &Path) -> Result<bool> {
     match Listing::read(vfs, dir) {
         Ok(listing) => Ok(listing.current().is_some()),

@@ -1,16 +1,16 @@
-//! One compaction, from the choice of its inputs to the installation of its outputs. The same code runs in threads, step
-//! by step on the caller's thread ([`Executor::Inline`](crate::Executor::Inline)) and for [`Store::compact`].
+//! Runs a compaction, from picking its inputs to installing its outputs. The same code serves background threads,
+//! stepwise execution on the caller's thread ([`Executor::Inline`](crate::Executor::Inline)) and [`Store::compact`].
 //!
 //! ```text
-//! begin: choose, claim, freeze the bound ─► step: merge 64 KiB ─► … ─► install ─► end: give back the claim
-//!                                                 └─ any error, close ─► remove outputs ─► end
+//! begin: pick, claim, fix the bound ─► step: merge 64 KiB ─► … ─► install ─► end: release the claim
+//!                                             └─ any error, close ─► remove outputs ─► end
 //! ```
 //!
-//! A job is chosen and its claim taken under one lock (`claims`), and given back only after it was
-//! installed: whoever chooses sees either its inputs and the claim, or its outputs.
+//! A job is picked and claimed under one lock (`claims`), and the claim is released only after installation. The picker
+//! therefore sees either the job's inputs and its claim, or its outputs.
 //!
-//! A large job that somebody waits for is divided into subcompactions, one for each thread; it is still one job, installed
-//! in one step.
+//! A large manual compaction is split into subcompactions, one per thread. It is still a single job and is installed
+//! atomically.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -45,24 +45,24 @@ use crate::store::inner::Inner;
 use crate::store::metrics::LevelWork;
 use crate::types::{FileNumber, PartitionId};
 
-/// A wait for the end of a job checks again after this time.
+/// The interval at which a thread waiting for a job rechecks its condition.
 const LOOK_AGAIN: Duration = Duration::from_secs(1);
 
-/// A table counts as dense with deletes if at least one in this many of its blocks is.
+/// A table is tombstone-dense if at least one in this many of its blocks is.
 const DENSE_DIVISOR: u64 = 20;
 
-/// A compaction under way.
+/// A running compaction.
 #[derive(Debug)]
 pub(crate) struct Compaction {
     claim: ClaimId,
     partition: u8,
     pick: Pick,
     inputs: Vec<Arc<Table>>,
-    /// In order of their keys; none if the inputs move as they are.
+    /// In key order; empty for a trivial move.
     subcompactions: Vec<Subcompaction>,
-    /// When it was begun; nothing without a clock.
+    /// The start time; `None` without a clock.
     since: Option<Instant>,
-    /// How long it waited for the rate limit.
+    /// The time spent waiting for the rate limiter.
     throttled: Duration,
 }
 
@@ -72,29 +72,29 @@ impl Compaction {
         self.subcompactions.len()
     }
 
-    /// Takes the bytes of files that were read and written since the last call, for the rate limit.
+    /// Returns the file bytes read and written since the last call, to be charged to the rate limiter.
     pub(crate) fn charge(&mut self) -> u64 {
         self.subcompactions.iter_mut().map(|s| s.charge()).sum()
     }
 }
 
 impl Inner {
-    /// Does one compaction, if one is due. Returns whether one was.
+    /// Runs one compaction if one is due, and returns whether it did.
     ///
     /// # Errors
-    /// The job failed and left no trace; it is due again, with fresh files. `Closed` if the store closed
-    /// meanwhile.
+    /// The job's error. A failed job leaves no trace and is retried with new files. `Closed` if the store closed in
+    /// the meantime.
     pub(crate) fn compact_once(&self) -> Result<bool> {
         let Some(job) = self.begin_compaction() else {
             self.no_compaction_is_due();
             return Ok(false);
         };
-        // There may be something for another thread, too.
+        // There may be work for another thread too.
         self.schedule_compaction();
         self.drive(job).map(|()| true)
     }
 
-    /// Chooses what is due and claims it.
+    /// Picks and claims the next compaction that is due.
     pub(crate) fn begin_compaction(&self) -> Option<Compaction> {
         let options = self.pick_options();
         let mut claims = self.claims.lock();
@@ -123,7 +123,7 @@ impl Inner {
         begun
     }
 
-    /// Counts a compaction as under way and gives the version to choose it from, unless none may begin.
+    /// Registers a running compaction and returns the version to pick it from, or `None` while jobs are stopped.
     ///
     /// # Errors
     /// `Poisoned`, `Closed`.
@@ -142,7 +142,7 @@ impl Inner {
         self.changed.notify_all();
     }
 
-    /// Runs a job to its end.
+    /// Runs a job to completion.
     pub(crate) fn drive(&self, mut job: Compaction) -> Result<()> {
         match self.run_subcompactions(&mut job.subcompactions) {
             Ok(throttled) => job.throttled += throttled,
@@ -161,11 +161,11 @@ impl Inner {
         self.end_compaction(job, result)
     }
 
-    /// Goes on with a job for at least `budget` bytes of entries. Returns whether it is installed.
+    /// Advances a job by at least `budget` bytes of entries. Returns whether it has been installed.
     ///
     /// # Errors
-    /// The job is over; [`end_compaction`](Self::end_compaction) removes its outputs. `Closed` if the
-    /// store closes.
+    /// Any error ends the job; [`end_compaction`](Self::end_compaction) removes its outputs. `Closed` if the store is
+    /// closing.
     pub(crate) fn step(&self, job: &mut Compaction, budget: u64) -> Result<bool> {
         self.state.lock().check_writable()?;
         if let Some(next) = job.subcompactions.iter_mut().find(|s| s.merged.is_none()) {
@@ -188,9 +188,9 @@ impl Inner {
     /// Releases the claim of a job; if it failed, removes its outputs and records the failure.
     ///
     /// # Errors
-    /// That of the job.
+    /// The error in `result`.
     pub(crate) fn end_compaction(&self, job: Compaction, result: Result<()>) -> Result<()> {
-        // Both keep the inputs open, whose files are about to be deleted.
+        // The subcompactions and `inputs` both keep the input files open, which are about to be deleted.
         let created = job.subcompactions.into_iter().flat_map(|s| s.created).collect::<Vec<_>>();
         drop(job.inputs);
         if result.is_err() {
@@ -204,12 +204,12 @@ impl Inner {
         }
         self.delete_obsolete_files();
         self.emit_delays_ended();
-        // What waited for this one may go now.
+        // Jobs that this one blocked can run now.
         self.schedule_compaction();
         result
     }
 
-    /// The shape of a partition for the picker.
+    /// Describes a partition for the picker.
     fn shape<'l>(&self, id: u8, levels: &'l Levels, bound: u64) -> Shape<'l> {
         let damaged = self.reports.tables();
         let infos = |tables: &'l Tables| -> Vec<TableInfo<'l>> {
@@ -226,7 +226,7 @@ impl Inner {
         shape
     }
 
-    /// What compactions would have to write until nothing is due.
+    /// Returns the compaction debt: the bytes that compactions must write until none is due.
     pub(crate) fn debt(&self) -> u64 {
         let version = Arc::clone(&self.state.lock().version);
         total_debt(&version, &self.pick_options())
@@ -245,8 +245,8 @@ impl Inner {
         }
     }
 
-    /// Into how many subcompactions a job is divided that somebody waits for: one for the thread that waits and one for
-    /// each that may compact beside it; none has less than a table to write.
+    /// Returns the maximum number of subcompactions of a manual job: one for the calling thread and one per compaction
+    /// thread, each with at least one table's worth of output.
     fn subcompactions_max(&self, pick: &Pick) -> usize {
         if self.executor == Executor::Inline {
             return 1;
@@ -255,7 +255,7 @@ impl Inner {
         usize::try_from(tables).unwrap_or(usize::MAX).clamp(1, self.options.compaction_threads + 1)
     }
 
-    /// A job that is claimed, in as many subcompactions as its keys allow, up to `subcompactions_max`.
+    /// Builds a claimed job with as many subcompactions as its keys allow, up to `subcompactions_max`.
     pub(super) fn compaction(
         &self,
         claim: ClaimId,
@@ -389,7 +389,7 @@ impl Inner {
         self.charge_compaction((read + written).saturating_sub(charged));
         let took = job.since.map(|since| since.elapsed());
         self.counters.compaction_micros.record_time(took);
-        // The speed without the rate limit: that gives way when level 0 fills.
+        // Exclude throttling from the measured rate, because the limit is lifted as level 0 fills.
         let worked = took.map(|took| took.saturating_sub(job.throttled));
         if let (Some(worked), Some((0, numbers))) = (worked, job.pick.inputs.first())
             && level > 0
@@ -422,7 +422,7 @@ impl Inner {
         });
     }
 
-    /// Chooses the next job of a manual compaction and claims it; waits for a job that is in the way.
+    /// Picks and claims the next job of a manual compaction, waiting for conflicting jobs.
     pub(crate) fn begin_manual(&self, id: u8, range: KeyRange<'_>) -> Result<Option<Compaction>> {
         let options = self.pick_options();
         let mut claims = self.claims.lock();
@@ -450,7 +450,7 @@ impl Inner {
                     let free = self.space.free().unwrap_or_default();
                     Err(Error::NoSpace { free, needed: pick.bytes })
                 }
-                // No job is in the way.
+                // No job is running, so only a damaged table can be blocking it.
                 (Manual::Blocked, _) if claims.len() == 0 => {
                     let damaged = version.tables().find(|t| self.is_quarantined(t.meta().number));
                     let path = damaged.map_or(&*self.dir, |table| table.path());
@@ -475,22 +475,23 @@ impl Inner {
         }
     }
 
-    /// The end of every job is notified; the time limit only bounds what a mistake could cost.
+    /// Waits for a job to end. Every job notifies; the timeout only guards against a lost wakeup.
     pub(super) fn wait_for_a_job(&self, claims: &mut MutexGuard<'_, Claims>) {
         let _woken = self.job_ended.wait_for(claims, LOOK_AGAIN).timed_out();
     }
 }
 
 impl Store {
-    /// Flushes, and moves everything that tables hold of a key range into the last level; what no view and
-    /// no read at or above the floor can see any more is dropped and its space freed. Reads and writes
-    /// go on beside it; what is written meanwhile may or may not be included. Works on the calling
-    /// thread and, with [`Executor::Threads`], on [`Options::compaction_threads`](crate::Options::compaction_threads)
-    /// of its own beside it, in jobs of a few tables each; takes the time it takes.
+    /// Flushes, then compacts a key range into the last level. Versions that are invisible to all views and to all
+    /// reads at or above the floor are dropped, which frees their space.
+    ///
+    /// Reads and writes continue; concurrent writes may or may not be included. The work is split into jobs of a few
+    /// tables each and has no timeout. It runs on the calling thread and, with [`Executor::Threads`], on up to
+    /// [`Options::compaction_threads`](crate::Options::compaction_threads) additional threads.
     ///
     /// # Errors
-    /// As [`flush`](Store::flush); those of a job that failed: what was done before stays done.
-    /// `Closed` soon after the store closes. `InvalidArgument` for an unknown partition.
+    /// As [`flush`](Store::flush), or the error of a failed job; completed jobs are kept. `Closed` shortly after the
+    /// store closes. `InvalidArgument` for an unknown partition.
     pub fn compact(
         &self,
         partition: PartitionId,
@@ -507,7 +508,7 @@ impl Store {
         Ok(())
     }
 
-    /// [`compact`](Store::compact) of everything.
+    /// Runs [`compact`](Store::compact) on all keys of all partitions.
     ///
     /// # Errors
     /// As [`compact`](Store::compact).
@@ -520,7 +521,7 @@ impl Store {
     }
 }
 
-/// What the picker needs to know of a table, at a retention bound.
+/// Summarises a table for the picker at the retention bound `bound`.
 fn table_info<'l>(table: &'l Table, bound: u64, damaged: &BTreeSet<FileNumber>) -> TableInfo<'l> {
     let (meta, properties) = (table.meta(), table.properties());
     let dense = properties.tombstone_dense_blocks.saturating_mul(DENSE_DIVISOR);
@@ -555,21 +556,21 @@ fn discount_kept_deletes(shape: &mut Shape<'_>, levels: &Levels, floor: u64) {
     }
 }
 
-/// A quick check whether nothing can be due in a partition, which does not look at every table. `bound` is the
-/// retention bound.
+/// Returns true if no compaction can be due in a partition at the retention bound `bound`. This is a fast path that
+/// does not visit every table.
 fn is_idle(levels: &Levels, bound: u64, options: &PickOptions) -> bool {
     !may_be_due(levels.sizes(), run_depth(levels), options)
         && levels.least(garbage_counts_from).is_none_or(|from| bound < from)
 }
 
-/// The least retention bound at which the garbage of a table may be worth a job.
+/// Returns the lowest retention bound at which a table has enough garbage to justify a job.
 fn garbage_counts_from(table: &Table) -> Option<u64> {
     let bounds = table.meta().superseded_at.iter().copied().filter(|at| *at != 0);
     let counts = |bound: &u64| table_info(table, *bound, &BTreeSet::new()).has_garbage();
     bounds.filter(counts).min()
 }
 
-/// An excluded end counts as included: one key more does no harm.
+/// Returns the key of a bound. Excluded bounds are treated as included, since compacting one more key is harmless.
 const fn end(bound: Bound<&[u8]>) -> Option<&[u8]> {
     match bound {
         Bound::Included(key) | Bound::Excluded(key) => Some(key),
@@ -577,13 +578,13 @@ const fn end(bound: Bound<&[u8]>) -> Option<&[u8]> {
     }
 }
 
-/// What compactions would have to write in a version until nothing is due.
+/// Returns the compaction debt of all partitions of a version.
 pub(crate) fn total_debt(version: &Version, options: &PickOptions) -> u64 {
     version.partitions.iter().map(|levels| debt(levels.sizes(), options)).sum()
 }
 
-/// The largest depth of level 0 of any partition, as the picker measures it: a writer that waits for it to shrink waits
-/// for a job that is due.
+/// Returns the largest level 0 depth of any partition. It uses the picker's measure, so a writer stalled on the depth
+/// always waits for a job that is due.
 pub(crate) fn l0_depth(version: &Version) -> usize {
     version.partitions.iter().map(run_depth).max().unwrap_or(0)
 }
@@ -595,12 +596,12 @@ fn run_depth(levels: &Levels) -> usize {
     depth(tables.map(|m| (&*m.smallest.user_key, &*m.largest.user_key)), levels.runs.len(), free)
 }
 
-/// The level that level 0 is compacted into, if it has tables.
+/// Returns the tables of the base level, which level 0 is compacted into.
 pub(crate) fn base(levels: &Levels) -> Tables {
     levels.levels.iter().find(|l| !l.is_empty()).cloned().unwrap_or_default()
 }
 
-/// The runs that are older than those a merge within level 0 takes.
+/// Returns the runs that are older than the inputs of an intra-level-0 merge.
 fn older_runs(levels: &Levels, pick: &Pick) -> Vec<Tables> {
     let taken = |run: &&SortedRun| {
         run.tables.iter().any(|table| pick.tables().any(|t| t == table.meta().number))
@@ -610,7 +611,7 @@ fn older_runs(levels: &Levels, pick: &Pick) -> Vec<Tables> {
     older.map(|run| Arc::clone(&run.tables)).collect()
 }
 
-/// The named tables of a level, as runs that are each in order.
+/// Returns the given tables of a level, grouped into sorted runs.
 fn select(levels: &Levels, level: usize, numbers: &[FileNumber]) -> Vec<Tables> {
     let wanted: BTreeSet<FileNumber> = numbers.iter().copied().collect();
     let pick = |tables: &Tables| -> Tables {

@@ -1,13 +1,13 @@
-//! The rate limit of compactions, so that work that nobody waits for does not slow down whoever shares disk and
-//! processors with it. Flushes are not limited: writers wait for them.
+//! The compaction rate limit, which keeps background work from slowing down other users of the disk and CPUs. Flushes
+//! are not limited, because writers wait for them.
 //!
-//! 1. A job is charged after each step, in bytes of files: for what it read, in proportion to the entries of its inputs,
-//!    and for what its outputs grew by. All jobs share one limit; what a job has not waited for at its end, the next does.
-//! 2. The limit gives way to back-pressure: it is twice as high a quarter of the way to where level 0 stops writers or
-//!    debt slows them down most, and there is none from half of it on. So it never makes writers wait.
-//! 3. A wait ends early when the limit or the pressure changes, when the store closes, or when somebody waits until no
-//!    job is under way.
-//! 4. With [`Executor::Inline`](crate::Executor::Inline) there is no clock, and no limit.
+//! 1. After each step a job is charged in file bytes: for its reads, prorated by input entries, and for the growth of
+//!    its outputs. All jobs share one limiter; a job's final charge delays the next job.
+//! 2. The limit yields to back-pressure. It doubles at a quarter of the way to the level 0 stop or the maximum debt and
+//!    is lifted at half of the way, so it never stalls writers.
+//! 3. A wait ends early if the limit or the pressure changes, the store closes, or a thread is waiting for all jobs to
+//!    finish.
+//! 4. [`Executor::Inline`](crate::Executor::Inline) has no clock and therefore no limit.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -17,18 +17,18 @@ use crate::store::Store;
 use crate::store::background::rate_limiter::RateLimiter;
 use crate::store::inner::{Inner, State};
 
-/// Shorter waits are collected until they are worth one.
+/// Shorter waits accumulate until they reach this length.
 const WAIT_MIN: Duration = Duration::from_millis(1);
-/// No wait is longer: enough for the largest step at the lowest sensible limit.
+/// The longest wait: enough for the largest step at the lowest sensible limit.
 const WAIT_MAX: Duration = Duration::from_secs(3600);
 
-/// See the module.
+/// The rate limiter shared by all compactions.
 #[derive(Debug)]
 pub(crate) struct CompactionRate {
-    /// Bytes a second; 0 for no limit.
+    /// Bytes per second; 0 for no limit.
     rate: AtomicU64,
     limiter: RateLimiter,
-    /// Jobs that wait now.
+    /// The number of jobs that are currently throttled.
     waiting: AtomicUsize,
 }
 
@@ -51,7 +51,7 @@ impl CompactionRate {
 }
 
 impl Inner {
-    /// Bytes a second that compactions may read and write now; `None` is any number.
+    /// Returns the current limit on compaction I/O in bytes per second, or `None` if it is unlimited.
     fn compaction_limit(&self, state: &State) -> Option<u64> {
         if self.executor == Executor::Inline
             || state.jobs_stopped
@@ -65,7 +65,7 @@ impl Inner {
         }
     }
 
-    /// Charges the bytes of a job that is over; the next one waits for them.
+    /// Charges the remaining bytes of a finished job, which delays the next job.
     pub(crate) fn charge_compaction(&self, bytes: u64) {
         let limit = self.compaction_limit(&self.state.lock());
         if let Some(rate) = limit {
@@ -73,8 +73,7 @@ impl Inner {
         }
     }
 
-    /// Charges bytes of a job and waits as long as the limit asks for. Returns how long that was. No lock of the store
-    /// may be held.
+    /// Charges `bytes`, waits as the limit requires, and returns the time waited. The caller must hold no store lock.
     pub(crate) fn limit_compaction_rate(&self, bytes: u64) -> Duration {
         let mut state = self.state.lock();
         let Some(rate) = self.compaction_limit(&state) else { return Duration::ZERO };
@@ -100,11 +99,11 @@ impl Inner {
 }
 
 impl Store {
-    /// Changes [`Options::compaction_rate`](crate::Options::compaction_rate), also for compactions under way.
+    /// Changes [`Options::compaction_rate`](crate::Options::compaction_rate), including for running compactions.
     pub fn set_compaction_rate(&self, bytes_per_second: u64) {
         let inner = self.inner();
         inner.compaction_rate.rate.store(bytes_per_second, Ordering::Relaxed);
-        // A job that read the old rate holds the lock until it waits, so it hears this.
+        // A job that read the old rate holds the lock until it waits, so it cannot miss the notification.
         drop(inner.state.lock());
         inner.changed.notify_all();
     }

@@ -1,5 +1,5 @@
-//! Flushes, and what they share with compactions: creating output tables and making them part of the store. Threads and
-//! inline execution run the same code.
+//! Flushes, and the steps they share with compactions: creating output tables and publishing them. Both executors run
+//! the same code.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,17 +26,17 @@ use crate::store::background::compaction::base;
 use crate::store::inner::Inner;
 use crate::store::metrics::LevelWork;
 
-/// First level whose tables are compressed, with compression: tables above it are rewritten soon.
+/// The first level that is compressed if compression is enabled. Tables above it are too short-lived to benefit.
 pub(crate) const COMPRESSED_FROM: usize = 2;
 
-/// Bytes of entries that a job reads in one step; between steps it waits for the rate limit, or gives up.
+/// Bytes of entries that a job reads per step. A job is throttled or cancelled only between steps.
 pub(crate) const STEP_BYTES: u64 = 64 * 1024;
 
 impl Inner {
-    /// Flushes all frozen memtables, if there are any. Returns whether there were.
+    /// Flushes all frozen memtables and returns whether there were any.
     ///
     /// # Errors
-    /// The job failed and left no trace; it is due again, with fresh files.
+    /// The job's error. A failed flush leaves no trace and is retried with new files.
     pub(crate) fn flush_once(&self) -> Result<bool> {
         let mut state = self.state.lock();
         if state.flushing || state.frozen.is_empty() || state.check_writable().is_err() {
@@ -67,8 +67,7 @@ impl Inner {
         Ok(true)
     }
 
-    /// Writes the entries of `sets` into one run per partition and records, in the same edit, what tables
-    /// then hold everything up to.
+    /// Writes `sets` into one sorted run per partition and records the new durable position in the same edit.
     fn flush_sets(
         &self,
         sets: &[Arc<MemSet>],
@@ -139,14 +138,14 @@ impl Inner {
         Ok(())
     }
 
-    /// The retention bound of a job that starts now.
+    /// Returns the retention bound for a job that starts now.
     pub(crate) fn bound(&self, partition: usize) -> u64 {
         let mut retention = self.retention.lock();
         retention.look(self.stopwatch());
         retention.bound_now(partition, &self.visible)
     }
 
-    /// How to merge into a level, with the present retention bound.
+    /// Returns the parameters of a merge into `level` at the current retention bound.
     pub(crate) fn merge_spec(
         &self,
         partition: u8,
@@ -160,7 +159,7 @@ impl Inner {
         MergeSpec { partition, bound, kept_deletes, layout: self.layout(level), cutter, older }
     }
 
-    /// How tables of a level are laid out.
+    /// Returns the table layout for `level`.
     pub(crate) fn layout(&self, level: usize) -> TableLayout {
         layout(&self.options, level, self.catalog.lock().formats())
     }
@@ -185,7 +184,7 @@ impl Inner {
         }
     }
 
-    /// Creates the file of an output and enters it into `created`.
+    /// Creates an output file and appends its path to `created`.
     pub(crate) fn create_output(&self, created: &mut Vec<PathBuf>) -> Result<OutputFile> {
         let (number, uid) = self.allocate()?;
         let path = table_path(&self.dir, number);
@@ -194,8 +193,7 @@ impl Inner {
         Ok(OutputFile { number, uid, path, file })
     }
 
-    /// Makes complete tables durable under their names and reads their ends back, so that an edit may
-    /// refer to them.
+    /// Makes the names of finished tables durable and opens the tables, so that an edit may refer to them.
     pub(crate) fn publish_files(&self, metas: &[TableMeta]) -> Result<Vec<Arc<Table>>> {
         if metas.is_empty() {
             return Ok(Vec::new());
@@ -204,8 +202,8 @@ impl Inner {
         metas.iter().map(|meta| self.open_table(meta.clone())).collect()
     }
 
-    /// Removes the outputs of a job that failed, unless an edit that names them may have become durable:
-    /// then the next open decides.
+    /// Removes the outputs of a failed job. If the store is poisoned, an edit that refers to them may be durable, so
+    /// they are left for recovery.
     pub(crate) fn abandon(&self, created: &[PathBuf]) {
         if self.state.lock().poison.is_none() {
             self.remove_outputs(created);
@@ -213,7 +211,7 @@ impl Inner {
     }
 }
 
-/// How tables of a level are laid out.
+/// Returns the table layout for `level`.
 pub(crate) fn layout(options: &Options, level: usize, formats: Formats) -> TableLayout {
     let compressed = level >= COMPRESSED_FROM && options.compression == Compression::Lz4;
     TableLayout {
@@ -226,7 +224,7 @@ pub(crate) fn layout(options: &Options, level: usize, formats: Formats) -> Table
     }
 }
 
-/// Tables that may hold older versions than the memtables do: all of them.
+/// Returns all tables, since any of them may hold older versions of a key in the memtables.
 fn older_than_memtables(levels: &Levels) -> Older {
     let runs = levels.runs.iter().map(|run| &run.tables);
     Older(runs.chain(&levels.levels).filter(|t| !t.is_empty()).cloned().collect())

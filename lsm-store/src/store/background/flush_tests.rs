@@ -1,4 +1,4 @@
-//! Tests: memory that was damaged between a write and its flush does not become a table.
+//! Tests that a memtable corrupted between a write and its flush never becomes a table.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -1,41 +1,40 @@
 //! Background work on the caller's thread, for [`Executor::Inline`](crate::Executor::Inline).
 //!
-//! Each run compacts in proportion to what was written since the one before, so that no single write waits for a whole
-//! compaction. Only counts of bytes and calls decide, no clock: the same calls do the same work.
+//! Each run compacts in proportion to the bytes written since the previous run, so no single write waits for an entire
+//! compaction. The work depends only on byte and call counts, never on a clock, which makes it deterministic.
 
 use crate::error::{Error, Result};
 use crate::store::background::compaction::Compaction;
 use crate::store::background::flush::STEP_BYTES;
 use crate::store::inner::Inner;
 
-/// Bytes to compact for each byte written, at least.
+/// The minimum number of bytes to compact per byte written.
 const EFFORT_MIN: u64 = 4;
 
-/// Runs that do no compaction after a failure, doubled by each further one up to the most.
+/// The number of runs that skip compaction after a failure. Doubles with each further failure, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: u64 = 16;
 const BACKOFF_MAX: u64 = 1024;
 
-/// See the module.
+/// The compaction state carried from one run to the next.
 #[derive(Debug, Default)]
 pub(crate) struct InlineCompaction {
-    /// Under way, waiting for its next step.
+    /// The job that is waiting for its next step.
     job: Option<Compaction>,
     /// Size of the active memtables at the last run.
     active_then: u64,
     /// Bytes to compact for each byte written.
     effort: u64,
-    /// Runs left that do no compaction, after a failure.
+    /// The remaining number of runs that skip compaction after a failure.
     backoff: u64,
-    /// How many there will be after the next failure.
+    /// The backoff after the next failure.
     backoff_next: u64,
 }
 
 impl Inner {
-    /// Does everything that is due, on this thread. A failed compaction is recorded and done by a later
-    /// call.
+    /// Runs all due background work on this thread. A failed compaction is recorded and retried by a later call.
     ///
     /// # Errors
-    /// That of a flush that fails, which a later call repeats; that of a record of damage.
+    /// If a flush fails (a later call retries it) or damage cannot be recorded.
     pub(crate) fn work_inline(&self) -> Result<()> {
         while self.flush_once()? {}
         let paused = self.paused.lock().job.take();
@@ -45,11 +44,11 @@ impl Inner {
         self.settle_damage()
     }
 
-    /// Flushes what is frozen, and decides how much the writes until the next flush compact: twice what would leave
-    /// nothing to do.
+    /// Flushes the frozen memtables and sets the compaction effort until the next flush to twice the effort that would
+    /// clear the debt.
     ///
     /// # Errors
-    /// That of a flush that fails, or of a record of damage.
+    /// If a flush fails or damage cannot be recorded.
     pub(crate) fn flush_inline(&self) -> Result<()> {
         while self.flush_once()? {}
         let debt = self.debt();
@@ -58,7 +57,7 @@ impl Inner {
         self.settle_damage()
     }
 
-    /// Compacts in proportion to what was written since the last call. A failure is recorded.
+    /// Compacts in proportion to the bytes written since the last call. Failures are recorded.
     pub(crate) fn compact_for_writes(&self) {
         let active = self.superversion.load().active.bytes() as u64;
         let mut paused = self.paused.lock();
@@ -91,7 +90,7 @@ impl Inner {
         }
     }
 
-    /// Gives up the compaction that is paused, when the store closes.
+    /// Aborts the paused compaction when the store closes.
     pub(crate) fn drop_paused(&self) {
         let job = self.paused.lock().job.take();
         if let Some(job) = job {

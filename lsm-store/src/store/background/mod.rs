@@ -1,13 +1,13 @@
-//! Work that nobody waits for: flushes, compactions, deletion of obsolete files.
+//! Background work: flushes, compactions and the deletion of obsolete files.
 //!
 //! ```text
 //! threads   wakes the jobs ─► flush ─► level 0 ─► compaction ─► lower levels
 //! inline    does the same              │             ├─ subcompaction     one job, several threads
-//!           on the caller's thread     │             └─ compaction_rate   leaves some of the disk to others
-//!                                      └─► obsolete_files   what they replaced is deleted at a pace
+//!           on the caller's thread     │             └─ compaction_rate   limits disk bandwidth
+//!                                      └─► obsolete_files   paced deletion of replaced tables
 //! ```
 //!
-//! What is due is decided in [`compaction`](crate::compaction), which knows no store; here it is done.
+//! [`compaction`](crate::compaction) picks the jobs, independently of any store; this module runs them.
 
 pub(crate) mod compaction;
 pub(crate) mod compaction_rate;

@@ -1,11 +1,10 @@
-//! Deletes the files of replaced tables, one after the other and at a pace: many large unlinks at once stall some file
-//! systems, and the discards that follow stall some disks.
+//! Deletes the files of replaced tables one at a time and at a limited rate: many large unlinks at once stall some file
+//! systems, and the resulting discards stall some disks.
 //!
 //! A file is obsolete once its table has left the version and its last reader is gone. It is not truncated before it
-//! is unlinked: a checkpoint may have another name for it.
+//! is unlinked, because a checkpoint may hold a hard link to it.
 //!
-//! The same thread flushes the memtables of a store with its own log when nothing has been written for a while, so that
-//! a restart has little to replay.
+//! The same thread flushes the memtables of an idle store that has a WAL, so that a restart has little to replay.
 
 use std::io::ErrorKind;
 use std::time::{Duration, Instant};
@@ -17,17 +16,17 @@ use crate::store::background::rate_limiter::RateLimiter;
 use crate::store::background::threads::wake;
 use crate::store::inner::Inner;
 
-/// The pace is kept while at most this many files wait: the space of more is worth more than a smooth disk.
+/// Deletion is paced while at most this many files are queued. Beyond that, freeing space matters more than latency.
 const PACED_FILES: usize = 8;
 
 /// The longest wait after one file.
 const WAIT_MAX: Duration = Duration::from_secs(60);
 
-/// The main function of the thread. What is left when the store closes is deleted then.
+/// Runs the deletion thread. Files still queued at shutdown are deleted when the store closes.
 pub(super) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let limiter = RateLimiter::default();
     let idle = inner.options.idle_flush;
-    // If the log is the caller's, only the caller knows when a flush may cut its past off.
+    // With an external log, only the caller knows when it is safe to flush and truncate that log.
     let watches = inner.options.mode == Mode::Wal && !idle.is_zero();
     let mut look_at = watches.then(|| Instant::now() + idle);
     let mut delete_at: Option<Instant> = None;
@@ -62,7 +61,7 @@ pub(super) fn run(inner: &Inner, wakeup: &Receiver<()>) {
 }
 
 impl Inner {
-    /// Has obsolete files deleted: by the thread that does it at a pace, if there is one.
+    /// Wakes the deletion thread, or deletes the obsolete files directly if there is none.
     pub(crate) fn delete_obsolete_files(&self) {
         match &self.wakeups {
             Some(wakeups) => wake(&wakeups.obsolete_files),
@@ -75,19 +74,19 @@ impl Inner {
         while self.delete_obsolete_file().is_some() {}
     }
 
-    /// Deletes one obsolete file and returns its size. What cannot be deleted is counted; the next open removes it.
+    /// Deletes one obsolete file and returns its size. Failures are counted; the next open removes the file.
     fn delete_obsolete_file(&self) -> Option<u64> {
         let (path, bytes) = self.obsolete_files.lock().pop()?;
         match self.vfs.unlink(&path) {
             Ok(()) => self.counters.tables_removed.add(1),
-            // A table that was damaged by losing its file.
+            // The file of a damaged table may already be missing.
             Err(e) if e.kind() == ErrorKind::NotFound => {}
             Err(_left) => self.counters.files_left.add(1),
         }
         Some(bytes)
     }
 
-    /// Starts a flush of the active memtables if anything is in them.
+    /// Starts a flush of the active memtables unless they are empty.
     fn flush_idle(&self) {
         let mut state = self.state.lock();
         if state.active.entries() == 0 || state.run_open || state.check_writable().is_err() {

@@ -1,14 +1,14 @@
-//! Rates in bytes per second: measuring one, and keeping to one.
+//! Measures and limits rates in bytes per second.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-/// A new measurement has this share in the smoothed value: one in four.
+/// The inverse weight of a new sample in the moving average.
 const SMOOTHING: u64 = 4;
 
-/// A smoothed measurement: no single one moves it far. Zero before the first.
+/// An exponential moving average. Zero until the first sample.
 #[derive(Debug, Default)]
 pub(crate) struct Smoothed(AtomicU64);
 
@@ -17,12 +17,12 @@ impl Smoothed {
         self.0.load(Ordering::Relaxed)
     }
 
-    /// Forgets what was measured before.
+    /// Resets the average to `measured`.
     pub(crate) fn set(&self, measured: u64) {
         self.0.store(measured, Ordering::Relaxed);
     }
 
-    /// Adds a measurement. Of two at the same time one may be lost.
+    /// Adds a sample. One of two concurrent samples may be lost.
     pub(crate) fn update(&self, measured: u64) {
         let before = self.get();
         let kept = before / SMOOTHING * (SMOOTHING - 1) + before % SMOOTHING;
@@ -31,23 +31,23 @@ impl Smoothed {
     }
 }
 
-/// Bytes per second; at least one, so that it can be divided by.
+/// Returns bytes per second, at least 1 so that the result is a valid divisor.
 pub(crate) fn rate(bytes: u64, took: Duration) -> u64 {
     let nanos = took.as_nanos().max(1);
     let per_second = u128::from(bytes) * 1_000_000_000 / nanos;
     u64::try_from(per_second).unwrap_or(u64::MAX).max(1)
 }
 
-/// Spreads bytes over time so that they keep to a rate. Time that was not used is not saved up: no bursts.
+/// A rate limiter without bursts: idle time earns no credit.
 #[derive(Debug, Default)]
 pub(crate) struct RateLimiter {
-    /// When everything charged so far will have taken its time.
+    /// The time at which all charges so far are paid off.
     free_at: Mutex<Option<Instant>>,
 }
 
 impl RateLimiter {
-    /// Charges `bytes` at `rate` bytes per second. Returns until when the caller has to wait, which is no longer than
-    /// `longest` from now; what that does not cover is forgotten.
+    /// Charges `bytes` at `rate` bytes per second and returns the time until which the caller must wait. The wait is
+    /// capped at `longest`; any excess is forgiven.
     pub(crate) fn charge(&self, now: Instant, bytes: u64, rate: u64, longest: Duration) -> Instant {
         let micros = u128::from(bytes) * 1_000_000 / u128::from(rate.max(1));
         let cost = u64::try_from(micros).map_or(longest, Duration::from_micros);
@@ -58,7 +58,7 @@ impl RateLimiter {
         until
     }
 
-    /// Forgets what was charged: the next charge starts now.
+    /// Clears all outstanding charges.
     pub(crate) fn reset(&self) {
         *self.free_at.lock() = None;
     }

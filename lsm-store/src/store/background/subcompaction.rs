@@ -1,5 +1,5 @@
-//! Subcompactions: one compaction's merge divided by key ranges, so that several threads can do it. Those of a job share
-//! its claim and its inputs and are installed together; what a job does is not decided here.
+//! Subcompactions split the merge of one compaction by key range, so that several threads can work on it. They share
+//! the job's claim and inputs and are installed together.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,17 +14,17 @@ use crate::sstable::reader::Table;
 use crate::store::background::flush::STEP_BYTES;
 use crate::store::inner::Inner;
 
-/// The merge of a range of a job's keys.
+/// The merge of one key range of a job.
 #[derive(Debug)]
 pub(super) struct Subcompaction {
     merge: Merge,
-    /// Of all inputs of the job: bytes and entries.
+    /// The total bytes and entries of the job's inputs.
     inputs: (u64, u64),
-    /// Files of outputs so far.
+    /// The output files created so far.
     pub(super) created: Vec<PathBuf>,
-    /// Bytes read and written that the rate limit was charged.
+    /// The bytes already charged to the rate limiter.
     pub(super) charged: u64,
-    /// What it did, once it is done.
+    /// The result, once the merge has finished.
     pub(super) merged: Option<Merged>,
 }
 
@@ -35,13 +35,13 @@ impl Subcompaction {
         Self { merge, inputs, created: Vec::new(), charged: 0, merged: None }
     }
 
-    /// Takes the bytes of files that were read and written since the last call, for the rate limit.
+    /// Returns the file bytes read and written since the last call, to be charged to the rate limiter.
     pub(super) fn charge(&mut self) -> u64 {
         let (bytes, entries) = self.inputs;
         let (entries_read, written) = self.merge.progress();
         let read = u128::from(bytes) * u128::from(entries_read) / u128::from(entries.max(1));
         let sofar = u64::try_from(read).unwrap_or(u64::MAX).saturating_add(written);
-        // The size of an output is an estimate, which may fall.
+        // The output size is an estimate and may decrease.
         let due = sofar.saturating_sub(self.charged);
         self.charged += due;
         due
@@ -49,7 +49,7 @@ impl Subcompaction {
 }
 
 impl Inner {
-    /// Goes on with a merge for at least `budget` bytes of entries. Returns whether it is done.
+    /// Advances a merge by at least `budget` bytes of entries. Returns whether it has finished.
     pub(super) fn step_subcompaction(
         &self,
         subcompaction: &mut Subcompaction,
@@ -61,11 +61,11 @@ impl Inner {
         Ok(subcompaction.merged.is_some())
     }
 
-    /// Finishes the subcompactions of a job that has several, each in a thread of its own. One whose thread cannot be
-    /// started is left as it is. Returns how long they waited for the rate limit, together.
+    /// Runs a job's subcompactions in parallel, if it has more than one, and returns their total throttled time. A
+    /// subcompaction whose thread cannot be spawned is left for the caller to run.
     ///
     /// # Errors
-    /// That of one of them; the others give up.
+    /// The error of a failed subcompaction, which cancels the others.
     pub(super) fn run_subcompactions(
         &self,
         subcompactions: &mut [Subcompaction],
@@ -107,7 +107,7 @@ impl Inner {
                 .collect();
             let own = merge(first);
             let others = spawned.into_iter().map(|thread| {
-                // A panic goes on in the thread that waits for it.
+                // Propagate a panic to the joining thread.
                 thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
             });
             std::iter::once(own).chain(others).collect()
@@ -116,8 +116,8 @@ impl Inner {
     }
 }
 
-/// The last user keys of all subcompactions but the last one, for as many as `count`: each has about the same number of
-/// entries, as far as the ends of index partitions tell.
+/// Returns the user keys that split `inputs` into at most `count` ranges with about the same number of entries,
+/// estimated from the index partitions. Each key is the inclusive upper bound of a range.
 pub(super) fn boundaries(inputs: &[Arc<Table>], count: usize) -> Vec<Vec<u8>> {
     let mut pieces: Vec<(&[u8], u64)> = inputs
         .iter()
@@ -130,7 +130,7 @@ pub(super) fn boundaries(inputs: &[Arc<Table>], count: usize) -> Vec<Vec<u8>> {
     let (mut ends, mut passed) = (Vec::<Vec<u8>>::new(), 0);
     for (key, entries) in pieces {
         passed += entries;
-        // What is left after the last key is nothing.
+        // A boundary at the largest key would leave the last range empty.
         let is_end = passed >= share * (ends.len() as u64 + 1) && Some(key) != largest;
         if is_end && ends.len() + 1 < count && ends.last().is_none_or(|last| last.as_slice() < key)
         {
@@ -161,7 +161,7 @@ mod tests {
     #[test]
     fn boundaries_rise_and_divide_the_entries_about_equally() {
         let keys: Vec<Vec<u8>> = (0..30_000_u32).map(|n| format!("{n:06}").into_bytes()).collect();
-        // One table with every second key, one with the others.
+        // Two tables with interleaved keys.
         let of = |rest: usize| -> Vec<&[u8]> {
             keys.iter().skip(rest).step_by(2).map(Vec::as_slice).collect()
         };
@@ -200,7 +200,7 @@ mod tests {
         n.to_be_bytes()
     }
 
-    /// Two runs of level 0, each with a version of every key.
+    /// Returns a store with two level 0 runs, each holding a version of every key.
     fn filled(vfs: &MemVfs) -> Store {
         let store =
             Store::open(Arc::new(vfs.clone()), Path::new("/db"), options(), Executor::Threads)
@@ -261,7 +261,7 @@ mod tests {
             u64::from_str_radix(name, 16).ok()
         };
         let last = before.iter().filter_map(number).max().expect("there are tables");
-        // Not the first output, so that there is something to remove.
+        // Fail a later output, so that there is an earlier one to clean up.
         let path_contains = format!("{:016x}.sst", last + 2);
         vfs.add_fault(Fault {
             ops: OpSet::WRITES,

@@ -1,7 +1,7 @@
 //! The threads that flush, compact, delete obsolete files and scrub.
 //!
-//! Each is woken through a channel that holds one message. What is to be done is in the store, not in messages, so any
-//! number of wake-ups is as good as one.
+//! Each thread is woken through a channel of capacity 1. Messages carry no work, which the thread finds in the store's
+//! state, so wakeups can be coalesced.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use crate::store::background::obsolete_files;
 use crate::store::inner::Inner;
 use crate::store::repair::scrub;
 
-/// Wait after a failed job, doubled by each further failure up to the longest.
+/// The backoff after a failed job. Doubles with each further failure, up to `BACKOFF_MAX`.
 const BACKOFF_MIN: Duration = Duration::from_millis(100);
 const BACKOFF_MAX: Duration = Duration::from_secs(5);
 
-/// Wakes the threads.
+/// The sending ends of the wakeup channels.
 #[derive(Debug)]
 pub(crate) struct Wakeups {
     flush: Sender<()>,
@@ -37,7 +37,7 @@ pub(crate) struct WakeupReceivers {
     scrub: Receiver<()>,
 }
 
-/// Both ends of the channels.
+/// Creates the wakeup channels.
 pub(crate) fn wakeups() -> (Wakeups, WakeupReceivers) {
     let (flush, flush_receiver) = bounded(1);
     let (compaction, compaction_receiver) = bounded(1);
@@ -52,7 +52,7 @@ pub(crate) fn wakeups() -> (Wakeups, WakeupReceivers) {
     (Wakeups { flush, compaction, obsolete_files, scrub }, receivers)
 }
 
-/// Wakes a thread. One that was not awake yet since the last time needs no second message.
+/// Wakes a thread, unless a wakeup is already pending.
 pub(super) fn wake(thread: &Sender<()>) {
     match thread.try_send(()) {
         Ok(()) | Err(TrySendError::Full(()) | TrySendError::Disconnected(())) => {}
@@ -60,14 +60,14 @@ pub(super) fn wake(thread: &Sender<()>) {
 }
 
 impl Inner {
-    /// Wakes the thread that flushes.
+    /// Wakes the flush thread.
     pub(crate) fn schedule_flush(&self) {
         if let Some(wakeups) = &self.wakeups {
             wake(&wakeups.flush);
         }
     }
 
-    /// Wakes a thread that compacts.
+    /// Wakes a compaction thread.
     pub(crate) fn schedule_compaction(&self) {
         if let Some(wakeups) = &self.wakeups {
             wake(&wakeups.compaction);
@@ -81,7 +81,7 @@ type Work = fn(&Inner, &Receiver<()>);
 /// Starts the threads.
 ///
 /// # Errors
-/// `Io` if the system has no more threads; those already started are ended.
+/// `Io` if a thread cannot be spawned; the threads already started are stopped.
 pub(crate) fn start(inner: &Arc<Inner>, receivers: WakeupReceivers) -> Result<Vec<JoinHandle<()>>> {
     let flush: Work = |inner, wakeup| run_jobs(inner, wakeup, Inner::flush_once);
     let compact: Work = |inner, wakeup| run_jobs(inner, wakeup, Inner::compact_once);
@@ -107,8 +107,7 @@ pub(crate) fn start(inner: &Arc<Inner>, receivers: WakeupReceivers) -> Result<Ve
     Ok(threads)
 }
 
-/// Ends the threads: a flush is finished before, a compaction is given up. Returns whether none had
-/// panicked.
+/// Stops the threads: a running flush finishes, and running compactions are aborted. Returns false if a thread panicked.
 pub(crate) fn stop(inner: &Inner, threads: Vec<JoinHandle<()>>) -> bool {
     inner.begin_closing();
     inner.wake_waiters();
@@ -125,8 +124,8 @@ pub(crate) fn stop(inner: &Inner, threads: Vec<JoinHandle<()>>) -> bool {
     sound
 }
 
-/// Whether the caller is that thread: an event listener may drop the last handle of the store. The thread then ends by
-/// itself when the listener returns.
+/// Returns whether `thread` is the current thread, which happens when an event listener drops the last store handle.
+/// The thread cannot join itself; it exits after the listener returns.
 pub(crate) fn is_current(thread: &JoinHandle<()>) -> bool {
     thread.thread().id() == std::thread::current().id()
 }
@@ -138,7 +137,7 @@ fn spawn(
     work: Work,
 ) -> Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
-        // A panic is a broken invariant: nothing may be written after it, and nobody may wait for this thread.
+        // A panic means a broken invariant: stop all writes and wake the threads that are waiting for this one.
         let guard = PoisonOnPanic(&inner);
         work(&inner, &wakeup);
         drop(guard);
@@ -157,7 +156,7 @@ impl Drop for PoisonOnPanic<'_> {
     }
 }
 
-/// Does jobs of one kind whenever it is woken, until none is due or one fails.
+/// Runs `job` after each wakeup until no work is due or it fails.
 fn run_jobs(inner: &Inner, wakeup: &Receiver<()>, job: fn(&Inner) -> Result<bool>) {
     let mut backoff = None;
     loop {
@@ -171,7 +170,7 @@ fn run_jobs(inner: &Inner, wakeup: &Receiver<()>, job: fn(&Inner) -> Result<bool
         }
         loop {
             if inner.state.lock().closing {
-                // One message wakes one thread, which passes it on.
+                // A message wakes only one thread, so pass it on.
                 inner.schedule_flush();
                 inner.schedule_compaction();
                 return;

@@ -1,21 +1,20 @@
-//! Taking over a copy of another store: received beside the live one, put in force in one step.
+//! Adopts a copy of another store: receives it alongside the live store, then switches to it atomically.
 //!
 //! ```text
-//! incoming/<snapshot id>/SNAPSHOT        what is expected
-//! incoming/<snapshot id>/<uid>.part      a table of which not all is here
-//! incoming/<snapshot id>/<uid>.sst       a table that is complete, checked and synced
+//! incoming/<snapshot id>/SNAPSHOT        the description
+//! incoming/<snapshot id>/<uid>.part      a partially received table
+//! incoming/<snapshot id>/<uid>.sst       a complete, verified and synced table
 //! ```
 //!
-//! 1. A table counts as received only if its bytes have the digest of the description; it is then synced
-//!    and gets its name. What the store has already, by uid and digest, is linked and not sent.
-//! 2. Adopting gives the received tables new numbers of this store (reserved before they are used, so that
-//!    none is used twice), syncs their names, and writes a manifest with the state of the copy. The marker
-//!    of that manifest is the one step: before it the old store is in force, after it the new one, and
-//!    either is whole.
-//! 3. Nothing of the old store's tables is mixed in but by uid and digest.
+//! 1. A table counts as received only if its digest matches the description; it is then synced and renamed. Tables that
+//!    the store already has, by uid and digest, are linked instead of transferred.
+//! 2. Adoption assigns new file numbers to the received tables (reserved first, so that none is reused), syncs their
+//!    names, and writes a manifest with the state of the copy. That manifest's marker is the commit point: a crash
+//!    leaves either the old store or the new one intact.
+//! 3. A table of the old store is reused only if its uid and digest match.
 //!
-//! The order of calls on both machines, and after a crash of either, is in the crate's documentation, "Sending a copy
-//! to another machine".
+//! "Sending a copy to another machine" in the crate documentation describes the sequence of calls on both machines,
+//! including crash recovery.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -45,7 +44,7 @@ use crate::types::{FileNumber, KeyRange, Position, SequenceNumber};
 use crate::vfs::{Vfs, VfsFile, create_dir_durable};
 use crate::wal;
 
-/// Where copies are received.
+/// Returns the directory for incoming copies.
 fn incoming_dir(dir: &Path) -> PathBuf {
     dir.join("incoming")
 }
@@ -54,29 +53,29 @@ fn snapshot_dir(dir: &Path, id: u128) -> PathBuf {
     incoming_dir(dir).join(format!("{id:032x}"))
 }
 
-/// What is still to be sent of a table.
+/// The part of a table that has yet to be sent.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Wanted {
-    /// The table.
+    /// The table's uid.
     pub uid: u128,
-    /// Everything below this was received.
+    /// The number of bytes received so far.
     pub offset: u64,
     /// Length of the whole table in bytes.
     pub len: u64,
 }
 
-/// A copy of another store that is being received, see [`Checkpoint`](crate::Checkpoint). What was received
-/// is still there after a crash: [resume](Self::resume) it, or begin again with the same description.
+/// A [`Checkpoint`](crate::Checkpoint) of another store that is being received. Received data survives a crash:
+/// [resume](Self::resume) the transfer, or begin again with the same description.
 pub struct IncomingSnapshot {
     vfs: Arc<dyn Vfs>,
     store_dir: PathBuf,
     dir: PathBuf,
     description: Description,
-    /// Tables of which not all is here.
+    /// The incomplete tables, by uid.
     open: BTreeMap<u128, Receiving>,
 }
 
-/// A table of which not all is here.
+/// A partially received table.
 struct Receiving {
     meta: TableMeta,
     offset: u64,
@@ -90,7 +89,7 @@ impl Receiving {
     }
 }
 
-/// A copy of another store that is complete, checked and durable, beside the store in `dir`.
+/// A complete, verified and durable copy of another store, staged alongside the local store.
 pub struct StagedSnapshot {
     vfs: Arc<dyn Vfs>,
     store_dir: PathBuf,
@@ -98,10 +97,10 @@ pub struct StagedSnapshot {
     pub(crate) description: Description,
 }
 
-/// The name in errors of a description that is not on disk.
+/// The path shown in errors for a description that is not on disk.
 const RECEIVED: &str = "SNAPSHOT as received";
 
-/// Without keys.
+/// Omits keys, which are user data.
 impl fmt::Debug for IncomingSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut shown = f.debug_struct("IncomingSnapshot");
@@ -109,7 +108,7 @@ impl fmt::Debug for IncomingSnapshot {
     }
 }
 
-/// Without keys.
+/// Omits keys, which are user data.
 impl fmt::Debug for StagedSnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("StagedSnapshot").field("dir", &self.dir).finish_non_exhaustive()
@@ -117,17 +116,16 @@ impl fmt::Debug for StagedSnapshot {
 }
 
 impl IncomingSnapshot {
-    /// Begins, or goes on, to receive the copy described, for the store in `store_dir`, open or not. An open
-    /// one is better asked with [`Store::receive`], which knows what it has already. Whatever
-    /// was being received of other copies is removed.
+    /// Begins or resumes receiving the described copy for the store in `store_dir`, and removes any other incoming
+    /// copy. If the store is open, prefer [`Store::receive`], which reuses its existing tables.
     ///
     /// # Errors
-    /// `Corruption`, `UnknownVersion`, `UnknownFeature` of the description; `Io`.
+    /// `Corruption`, `UnknownVersion` or `UnknownFeature` for an unreadable description; `Io`.
     pub fn begin(vfs: Arc<dyn Vfs>, store_dir: &Path, description: &[u8]) -> Result<Self> {
         Self::begin_with(vfs, store_dir, description, &mut |_| None)
     }
 
-    /// As [`begin`](Self::begin); `have` says where there is a table already.
+    /// Like [`begin`](Self::begin), but `have` returns the path of a table that already exists locally.
     pub(crate) fn begin_with(
         vfs: Arc<dyn Vfs>,
         store_dir: &Path,
@@ -148,7 +146,7 @@ impl IncomingSnapshot {
         create_dir_durable(&*vfs, &dir).context("create", &dir)?;
         let path = description_path(&dir);
         if vfs.exists(&path).context("look for", &path)? && read_whole(&*vfs, &path)? != encoded {
-            // Half written before a crash.
+            // A crash left a torn description.
             vfs.unlink(&path).context("remove", &path)?;
         }
         if !vfs.exists(&path).context("look for", &path)? {
@@ -171,22 +169,22 @@ impl IncomingSnapshot {
         Ok(this)
     }
 
-    /// The position of the described copy. Writes nothing.
+    /// Returns the position of the described copy without writing anything.
     ///
     /// # Errors
-    /// `Corruption`, `UnknownVersion` of the description.
+    /// `Corruption` or `UnknownVersion` for an unreadable description.
     pub fn described_position(description: &[u8]) -> Result<Position> {
         let described = Path::new(RECEIVED);
         Ok(Description::decode(description, described)?.state.position)
     }
 
-    /// What a process that ended was receiving for the store in `store_dir`, which need not be open, nor be there:
-    /// go on with it, [`finish`](Self::finish) it if nothing is [wanted](Self::wanted), or
-    /// [give it up](Self::abort). `None` if there is nothing. What cannot be of use any more is removed: a copy
-    /// whose description was not written to its end, and the one that is in force already.
+    /// Returns the interrupted transfer for the store in `store_dir`, if any. The store need not be open or even exist.
+    ///
+    /// The caller can continue the transfer, [`finish`](Self::finish) it if nothing is [wanted](Self::wanted), or
+    /// [`abort`](Self::abort) it. Copies that have a torn description or have already been adopted are removed.
     ///
     /// # Errors
-    /// `UnknownVersion`, `UnknownFeature` if a newer build was receiving it, or wrote the store; `Io`.
+    /// `UnknownVersion` or `UnknownFeature` if a newer build started the transfer or wrote the store; `Io`.
     pub fn resume(vfs: Arc<dyn Vfs>, store_dir: &Path) -> Result<Option<Self>> {
         let all = incoming_dir(store_dir);
         if !vfs.exists(&all).context("look for", &all)? {
@@ -210,7 +208,7 @@ impl IncomingSnapshot {
         Ok(None)
     }
 
-    /// What there is of a table; `None` if it is complete.
+    /// Returns the transfer state of a table, or `None` if it is complete.
     fn look_for(
         &self,
         meta: TableMeta,
@@ -223,7 +221,7 @@ impl IncomingSnapshot {
         if let Some(local) = have(&meta)
             && check_digest(&*self.vfs, &local, &meta).is_ok()
         {
-            // A copy that a crash cuts off must not have the name of a complete one.
+            // Use the temporary name, so that a crash cannot leave a partial file under the final one.
             if self.vfs.exists(&part).context("look for", &part)? {
                 self.vfs.unlink(&part).context("remove", &part)?;
             }
@@ -241,7 +239,7 @@ impl IncomingSnapshot {
             self.vfs.unlink(&part).context("remove", &part)?;
             return Ok(Some(receiving));
         }
-        // Whether these bytes are right, after a crash, is seen at the end of the table.
+        // These bytes may be corrupt after a crash; the digest check at the end of the table detects that.
         let digester = &mut receiving.digester;
         read_through(&*self.vfs, &part, len, &mut |_, chunk| {
             digester.update(chunk);
@@ -260,38 +258,38 @@ impl IncomingSnapshot {
         self.dir.join(format!("{uid:032x}.part"))
     }
 
-    /// Names the copy.
+    /// Returns the unique ID of the copy.
     #[must_use]
     pub const fn id(&self) -> u128 {
         self.description.snapshot_id
     }
 
-    /// The position of its store that the copy holds everything up to.
+    /// Returns the position up to which the copy holds all writes.
     #[must_use]
     pub const fn position(&self) -> &Position {
         &self.description.state.position
     }
 
-    /// The range the copy is of, and the sequence number up to which it has everything of it; `None`: the
-    /// whole store.
+    /// Returns the key range of an export and the sequence number up to which it is complete, or `None` for a copy of
+    /// the whole store.
     #[must_use]
     pub fn range(&self) -> Option<(&KeyRange, SequenceNumber)> {
         self.description.exported_range()
     }
 
-    /// What is to be sent: the tables that are not complete, and from where on.
+    /// Returns the incomplete tables and the offset at which each continues.
     #[must_use]
     pub fn wanted(&self) -> Vec<Wanted> {
         let wanted = |r: &Receiving| Wanted { uid: r.meta.uid, offset: r.offset, len: r.meta.len };
         self.open.values().map(wanted).collect()
     }
 
-    /// Takes the next bytes of a table. Returns whether the table is complete now.
+    /// Appends the next chunk of a table. Returns whether the table is now complete.
     ///
     /// # Errors
-    /// `InvalidArgument` for a table that is not wanted, another offset than is wanted, or more bytes than the
-    /// table has: nothing was changed. `Corruption` if the table, complete now, is not what the description
-    /// says; `Io`. After both the table is wanted from its beginning.
+    /// `InvalidArgument` for an unwanted table, a wrong offset, or bytes past the end of the table; nothing is changed.
+    /// `Corruption` if the completed table does not match the description, or `Io`; after either, the table must be
+    /// sent again from the start.
     pub fn write(&mut self, uid: u128, offset: u64, bytes: &[u8]) -> Result<bool> {
         let receiving = self.open.get(&uid).ok_or_else(|| unknown_table(uid))?;
         let left = receiving.meta.len - receiving.offset;
@@ -304,7 +302,7 @@ impl IncomingSnapshot {
         }
         let taken = self.take(uid, bytes);
         if taken.is_err() {
-            // After a failed write or sync nothing is known of the file: it is not used again.
+            // The file's contents are unknown after a failed write or sync, so discard it.
             let part = self.part_path(uid);
             let _removed_later = self.vfs.unlink(&part).is_err();
             if let Some(receiving) = self.open.get_mut(&uid) {
@@ -344,11 +342,11 @@ impl IncomingSnapshot {
         Ok(true)
     }
 
-    /// Ends the reception: everything is there, and durable.
+    /// Completes the transfer and makes the copy durable.
     ///
     /// # Errors
-    /// `InvalidArgument` if something is still wanted; `Corruption` if a file is not a valid table: it is wanted again
-    /// when the reception is resumed; `Io`.
+    /// `InvalidArgument` if a table is incomplete; `Corruption` if a file is not a valid table, in which case a resumed
+    /// transfer requests it again; `Io`.
     pub fn finish(self) -> Result<StagedSnapshot> {
         if !self.open.is_empty() {
             let detail = format!("{} tables of the snapshot are not complete", self.open.len());
@@ -368,7 +366,7 @@ impl IncomingSnapshot {
         Ok(StagedSnapshot { vfs, store_dir, dir, description })
     }
 
-    /// Gives the copy up and removes what was received.
+    /// Aborts the transfer and removes the received files.
     ///
     /// # Errors
     /// `Io`.
@@ -378,14 +376,14 @@ impl IncomingSnapshot {
 }
 
 impl StagedSnapshot {
-    /// The position of its store that the copy holds everything up to.
+    /// Returns the position up to which the copy holds all writes.
     #[must_use]
     pub const fn position(&self) -> &Position {
         &self.description.state.position
     }
 
-    /// The range the copy is of, and the sequence number up to which it has everything of it; `None`: the
-    /// whole store.
+    /// Returns the key range of an export and the sequence number up to which it is complete, or `None` for a copy of
+    /// the whole store.
     #[must_use]
     pub fn range(&self) -> Option<(&KeyRange, SequenceNumber)> {
         self.description.exported_range()
@@ -399,14 +397,12 @@ impl StagedSnapshot {
         remove_dir(&*self.vfs, &self.dir)
     }
 
-    /// Puts the copy in force in place of the store in the directory it was received for, which is not open.
-    /// What that store held is given up, even if it could not be read. A failure or crash leaves the old
-    /// store or the new one, whole; in doubt opening it says which.
+    /// Replaces the store that the copy was received for, which must be closed. The old contents are discarded, even if
+    /// they are unreadable. A failure or crash leaves either the old or the new store intact; open it to find out which.
     ///
     /// # Errors
-    /// `InvalidArgument` for options that make no sense, or other partitions than the copy's, for a copy of a
-    /// range, or a store with its own log; `WrongStore`; `UnknownVersion`, `UnknownFeature` if a newer build wrote
-    /// the store; `Locked`; `Io`.
+    /// `InvalidArgument` for invalid options, partitions that differ from the copy's, a range export, or a store with
+    /// its own log; `WrongStore`; `UnknownVersion` or `UnknownFeature` if a newer build wrote the store; `Locked`; `Io`.
     pub fn adopt(self, options: &Options, executor: Executor) -> Result<()> {
         if let Some(problem) = options.problem() {
             return Err(Error::InvalidArgument(problem));
@@ -443,7 +439,7 @@ impl StagedSnapshot {
                 catalog.replace(self.new_state(&numbers, next_file)?)?;
             }
             Err(Error::Corruption { .. }) => {
-                // Nothing of the old store can be used: numbers are above all names that there are.
+                // The old manifest is unusable, so allocate file numbers above those of all existing files.
                 let formats = newest_in(&*self.vfs, dir)?.max(self.description.formats);
                 let listing = Listing::read(&*self.vfs, dir)?;
                 let mut next = self.first_unused(&listing)?;
@@ -459,7 +455,7 @@ impl StagedSnapshot {
             }
             Err(e) => return Err(e),
         }
-        // If this fails the next opening does it.
+        // If this fails, the next open removes the directory.
         let _removed_later = remove_dir(&*self.vfs, &self.dir).is_err();
         options.events.emit(|| Event::Adopted {
             position: self.description.state.position.index,
@@ -478,7 +474,7 @@ impl StagedSnapshot {
         self.vfs.sync_dir(&tables).context("sync", &tables)
     }
 
-    /// Where a table of the copy is.
+    /// Returns the path of a received table.
     pub(crate) fn received(&self, uid: u128) -> PathBuf {
         self.dir.join(format!("{uid:032x}.sst"))
     }
@@ -503,7 +499,7 @@ impl StagedSnapshot {
     }
 }
 
-/// The state with its tables under other numbers, and what else is different in a copy.
+/// Returns the copy's state with its tables renumbered, marked as adopted.
 fn renumbered(
     description: &Description,
     number_of: &dyn Fn(u128) -> Option<FileNumber>,
@@ -520,7 +516,7 @@ fn renumbered(
                 Item::AddTable(Box::new(PlacedTable { meta, ..*placed }))
             }
             Item::NextFile(_) => Item::NextFile(next_file),
-            // The copy has no log, nor had its source one that matters here.
+            // The copy has no WAL, and the source's WAL and adoption record do not apply here.
             Item::MinWalSegment(_) | Item::Adopted { .. } => continue,
             other @ (Item::DeleteTable { .. }
             | Item::Flushed { .. }
@@ -536,7 +532,7 @@ fn renumbered(
     Ok(state)
 }
 
-/// The copy that the store in `dir` began as, if its manifest is not damaged.
+/// Returns the ID of the copy that the store in `dir` was created from, unless its manifest is damaged.
 fn copy_in_force(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
     let current = Listing::read(vfs, dir).ok().and_then(|listing| listing.current());
     let Some((_, number)) = current else { return Ok(None) };
@@ -547,14 +543,14 @@ fn copy_in_force(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
     }
 }
 
-/// Removes what a crash left of the copy that is in force.
+/// Removes the files of an adopted copy that a crash left behind.
 pub(crate) fn remove_adopted(vfs: &dyn Vfs, dir: &Path, id: u128) -> Result<()> {
     remove_dir(vfs, &snapshot_dir(dir, id))
 }
 
 impl Store {
-    /// Begins, or goes on, to receive a copy of another store, beside this one; tables that are here already
-    /// are not wanted. See [`IncomingSnapshot`].
+    /// Begins or resumes receiving a copy of another store. Tables that this store already has are not requested. See
+    /// [`IncomingSnapshot`].
     ///
     /// # Errors
     /// As [`IncomingSnapshot::begin`].
@@ -570,8 +566,8 @@ impl Store {
         })
     }
 
-    /// Closes this store, for all handles, puts a copy of another in its place, and opens that. Views of the
-    /// old store stay readable. A failure or crash leaves the old store or the new one, whole: open it again.
+    /// Closes this store for all handles, replaces it with the staged copy, and opens the result. Views of the old
+    /// store remain readable. A failure or crash leaves either the old or the new store intact; open it again.
     ///
     /// # Errors
     /// As [`close`](Store::close), [`StagedSnapshot::adopt`] and [`open`](Store::open).

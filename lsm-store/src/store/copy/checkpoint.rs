@@ -1,10 +1,10 @@
-//! Checkpoints: a second store made of the first one's tables, at one moment, without copying them.
+//! Checkpoints: point-in-time copies of a store that share its table files.
 //!
-//! Tables never change, so a second name is a copy. A checkpoint has them under the same numbers, a
-//! manifest of its own with nothing but their state, and a file `SNAPSHOT` that describes it (see
-//! `snapshot`). It has no log: what is in it is in tables. The marker comes last, after everything is synced: a
-//! directory without one is not a checkpoint, but may be what a crash left of one. A copy never has a manifest without
-//! a description: that distinguishes it from a store.
+//! Tables are immutable, so a hard link is as good as a copy. A checkpoint holds the tables under their original
+//! numbers, a manifest of its own, and a `SNAPSHOT` file that describes it (see `description`). It has no WAL: all of
+//! its data is in tables. The marker is written last, after everything else is synced, so a directory without one is at
+//! most a partial checkpoint left by a crash. A copy never has a manifest without a description, which distinguishes it
+//! from a store.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
@@ -28,9 +28,9 @@ use crate::store::recovery::lock;
 use crate::types::{FileNumber, KeyRange, PartitionId, Position, SequenceNumber};
 use crate::vfs::{Advice, Vfs, create_dir_durable};
 
-/// A copy of a store in a directory: whole (a checkpoint, which opens as a store) or of a range of keys (an
-/// export). It can be read table by table, to be sent to another store, which takes it with
-/// [`IncomingSnapshot`](crate::IncomingSnapshot). Lives until it is [removed](Checkpoint::remove).
+/// A copy of a store in a directory: either a checkpoint of the whole store, which can be opened as a store, or an
+/// export of a key range. It can be read table by table and sent to another store, which receives it with
+/// [`IncomingSnapshot`](crate::IncomingSnapshot). It stays on disk until it is [removed](Checkpoint::remove).
 #[derive(Clone)]
 pub struct Checkpoint {
     vfs: Arc<dyn Vfs>,
@@ -39,7 +39,7 @@ pub struct Checkpoint {
     encoded: Vec<u8>,
 }
 
-/// Without keys.
+/// Omits keys, which are user data.
 impl fmt::Debug for Checkpoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let tables = self.description.state.tables.len();
@@ -55,14 +55,14 @@ pub(crate) fn description_path(dir: &Path) -> PathBuf {
 }
 
 impl Checkpoint {
-    /// Opens a copy made earlier.
+    /// Opens an existing copy.
     ///
     /// # Errors
     /// `InvalidArgument` if there is no complete copy in `dir`; `Corruption`, `UnknownVersion`; `Io`.
     pub fn open(vfs: Arc<dyn Vfs>, dir: &Path) -> Result<Self> {
         let path = description_path(dir);
         let complete = vfs.exists(dir).context("look for", dir)?
-            // A store that was opened in it goes on from there, and is a copy no longer.
+            // Once opened as a store, the directory diverges and is no longer a copy.
             && Listing::read(&*vfs, dir)?.current().is_some_and(|(iteration, _)| iteration == 1);
         if !complete {
             let detail = format!(
@@ -76,64 +76,64 @@ impl Checkpoint {
         Ok(Self { vfs, dir: dir.to_path_buf(), description, encoded })
     }
 
-    /// The directory.
+    /// Returns the directory of the copy.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.dir
     }
 
-    /// Names the copy; no other has the same.
+    /// Returns the unique ID of the copy.
     #[must_use]
     pub const fn id(&self) -> u128 {
         self.description.snapshot_id
     }
 
-    /// The store it is of.
+    /// Returns the ID of the source store.
     #[must_use]
     pub const fn store_id(&self) -> u128 {
         self.description.store_id
     }
 
-    /// The position of the store that the copy holds everything up to.
+    /// Returns the position up to which the copy holds all writes.
     #[must_use]
     pub const fn position(&self) -> &Position {
         &self.description.state.position
     }
 
-    /// The last sequence number of a partition; 0 for an unknown one.
+    /// Returns the last sequence number of a partition, or 0 for an unknown partition.
     #[must_use]
     pub fn last_sequence(&self, partition: PartitionId) -> SequenceNumber {
         let sequences = &self.description.state.sequences;
         SequenceNumber(sequences.get(partition.slot()).copied().unwrap_or(0))
     }
 
-    /// The retention floor of a partition; 0 for an unknown one.
+    /// Returns the retention floor of a partition, or 0 for an unknown partition.
     #[must_use]
     pub fn floor(&self, partition: PartitionId) -> SequenceNumber {
         let floors = &self.description.state.floors;
         SequenceNumber(floors.get(partition.slot()).copied().unwrap_or(0))
     }
 
-    /// The range the copy is of, and the sequence number up to which it has everything of it; `None`: the
-    /// whole store.
+    /// Returns the key range of an export and the sequence number up to which it is complete, or `None` for a copy of
+    /// the whole store.
     #[must_use]
     pub fn range(&self) -> Option<(&KeyRange, SequenceNumber)> {
         self.description.exported_range()
     }
 
-    /// What is sent ahead of the tables: tells the receiver all of the above. Has its own digest.
+    /// Returns the encoded metadata of the copy, which is sent before the tables. It includes its own digest.
     #[must_use]
     pub fn description(&self) -> &[u8] {
         &self.encoded
     }
 
-    /// The tables, in no order that matters.
+    /// Returns the tables in unspecified order.
     #[must_use]
     pub fn tables(&self) -> Vec<SnapshotTable> {
         self.description.tables()
     }
 
-    /// Reads from a table into `buf`; returns how many bytes there were, 0 at its end.
+    /// Reads from a table into `buf`. Returns the number of bytes read, which is 0 at the end of the table.
     ///
     /// # Errors
     /// `InvalidArgument` for a table that is not part of the copy; `Io`.
@@ -149,8 +149,8 @@ impl Checkpoint {
         Ok(len)
     }
 
-    /// Reads every table and compares its digest with the description's: what is damaged here should not be
-    /// sent. The receiver compares again.
+    /// Checks the digest of every table against the description, to avoid sending damaged data. The receiver checks the
+    /// digests again.
     ///
     /// # Errors
     /// `Corruption` naming the table; `Io`.
@@ -162,8 +162,8 @@ impl Checkpoint {
         })
     }
 
-    /// As [`verify`](Self::verify), of one table: for a sender that checks each before its first byte leaves, and
-    /// so reads it from the medium once.
+    /// Like [`verify`](Self::verify), for one table. A sender that verifies each table just before sending it reads the
+    /// table from disk only once.
     ///
     /// # Errors
     /// As [`verify`](Self::verify); `InvalidArgument` for a table that is not part of the copy.
@@ -172,7 +172,7 @@ impl Checkpoint {
         check_digest(&*self.vfs, &table_path(&self.dir, meta.number), meta)
     }
 
-    /// Removes the copy. Until it is removed the space of its tables is not given back.
+    /// Removes the copy, which releases the disk space held by its tables.
     ///
     /// # Errors
     /// As [`discard`](Self::discard).
@@ -180,12 +180,12 @@ impl Checkpoint {
         Self::discard(&*self.vfs, &self.dir)
     }
 
-    /// Removes whatever there is of a copy in `dir`: a complete one, or what a process left that ended while it
-    /// made, exported or removed one. It is fine if there is nothing.
+    /// Removes the copy in `dir`, whether it is complete or left over from an interrupted checkpoint, export or
+    /// removal. Succeeds if there is none.
     ///
     /// # Errors
-    /// `Locked` if a store is open in it; `InvalidArgument` if it holds a store, or anything that is not of a copy.
-    /// Nothing was removed then. `Io`: what is left is no complete copy, and can be discarded again.
+    /// `Locked` if a store is open in `dir`, or `InvalidArgument` if it holds a store or unrelated files; nothing is
+    /// removed in these cases. After `Io`, the remains are not a complete copy and the call can be retried.
     pub fn discard(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
         if !vfs.exists(dir).context("look for", dir)? {
             return Ok(());
@@ -193,7 +193,7 @@ impl Checkpoint {
         let _lock = lock(vfs, dir)?;
         let listing = Listing::read(vfs, dir)?;
         refuse_others(vfs, dir, &listing)?;
-        // The marker first: without it, what is left does not count as a copy.
+        // Remove the marker first, so that the remains do not count as a copy.
         for (iteration, number) in &listing.markers {
             let marker = marker_path(dir, *iteration, *number);
             vfs.unlink(&marker).context("remove", &marker)?;
@@ -204,7 +204,7 @@ impl Checkpoint {
             let manifest = manifest_path(dir, *number);
             vfs.unlink(&manifest).context("remove", &manifest)?;
         }
-        // The description last: a manifest without one is a store's.
+        // Remove the description last: a manifest without one would look like a store.
         vfs.sync_dir(dir).context("sync", dir)?;
         remove_dir(vfs, dir)
     }
@@ -215,7 +215,7 @@ impl Checkpoint {
     }
 }
 
-/// Refuses to remove what is not of a copy, or is a store by now.
+/// Fails if `dir` holds a store or files that do not belong to a copy.
 fn refuse_others(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<()> {
     let refuse = |what: &Path, why: &str| {
         let detail = format!("{} {why}: it is not removed", what.display());
@@ -250,15 +250,15 @@ pub(crate) fn unknown_table(uid: u128) -> Error {
 }
 
 impl Inner {
-    /// Makes a checkpoint of what is in tables.
+    /// Creates a checkpoint of the flushed data.
     pub(crate) fn checkpoint(&self, dir: &Path) -> Result<Checkpoint> {
         let since = self.stopwatch();
         let mut catalog = self.catalog.lock();
         self.state.lock().check_writable()?;
-        // A file number is spent on the id, so that none is given twice.
+        // Consume a file number for the ID, which keeps IDs unique.
         let allocated = catalog.allocate();
         let (formats, mut state) = (catalog.formats(), catalog.state().clone());
-        // Keeps its files while they are linked.
+        // Holding the version keeps its files on disk while they are linked.
         let version = Arc::clone(&self.superversion.load().version);
         drop(catalog);
         let (_number, snapshot_id) = allocated.inspect_err(|e| self.edit_failed(e))?;
@@ -287,12 +287,12 @@ impl Inner {
         Ok(made)
     }
 
-    /// Whether the store is a copy that was never opened: then it has no log yet, and none is missing.
+    /// Returns whether the store is a copy that has never been opened, in which case it is expected to have no WAL.
     pub(crate) fn is_fresh_copy(&self) -> bool {
         self.catalog.lock().state().adopted.is_some_and(|(_, fresh)| fresh)
     }
 
-    /// Records that there is a log from now on.
+    /// Records that the copy now has a WAL.
     pub(crate) fn settle_copy(&self) -> Result<()> {
         let mut catalog = self.catalog.lock();
         let Some((id, true)) = catalog.state().adopted else { return Ok(()) };
@@ -312,7 +312,7 @@ impl Inner {
     }
 }
 
-/// Creates the directories of a copy, which must not be there or be empty.
+/// Creates the directories of a copy. `dir` must be empty or not exist.
 pub(crate) fn new_dir(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
     create_dir_durable(vfs, dir).context("create", dir)?;
     if !vfs.list(dir).context("list", dir)?.is_empty() {
@@ -323,13 +323,13 @@ pub(crate) fn new_dir(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
     create_dir_durable(vfs, &tables).context("create", &tables)
 }
 
-/// Removes the directories of a copy that could not be completed, as far as possible.
+/// Removes the directories of an incomplete copy, best effort.
 pub(crate) fn remove_incomplete(vfs: &dyn Vfs, dir: &Path) {
     let _as_far_as_possible = remove_dir(vfs, &table_dir(dir)).is_ok();
     let _as_far_as_possible = remove_dir(vfs, dir).is_ok();
 }
 
-/// Completes a copy whose tables are in place: description, manifest, marker, in this order.
+/// Completes a copy whose tables are in place by writing the description, manifest and marker, in that order.
 pub(crate) fn complete(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
@@ -339,7 +339,7 @@ pub(crate) fn complete(
     vfs.sync_dir(&tables).context("sync", &tables)?;
     let encoded = description.encode();
     write_whole(&**vfs, &description_path(dir), &encoded)?;
-    // Before there is a manifest, which without a description is a store's.
+    // The description must be durable first: a manifest without one would look like a store.
     vfs.sync_dir(dir).context("sync", dir)?;
     let mut state = description.state.clone();
     let number = state.next_file;

@@ -1,5 +1,4 @@
-//! What a copy of a store consists of: the file `SNAPSHOT` of a checkpoint, and what is sent ahead of its
-//! tables.
+//! The description of a copy: stored in a checkpoint's `SNAPSHOT` file, and sent before its tables.
 //!
 //! ```text
 //!  0  8 "LSMSNP\0\1"     8  4 format version     12  4 reserved
@@ -27,15 +26,15 @@ const DIGEST_BYTES: usize = 16;
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct SnapshotTable {
-    /// Names the table: the same uid is the same bytes, in every store.
+    /// Unique ID of the table. Tables with the same uid are identical, even across stores.
     pub uid: u128,
     /// Length of the file in bytes.
     pub len: u64,
     /// XXH3-128 of the file.
     pub digest: u128,
-    /// Whose entries.
+    /// Partition of the table.
     pub partition: PartitionId,
-    /// Level it is in.
+    /// Level of the table.
     pub level: usize,
     /// Smallest user key.
     pub smallest: Vec<u8>,
@@ -45,22 +44,22 @@ pub struct SnapshotTable {
     pub min_sequence: SequenceNumber,
     /// Largest sequence number.
     pub max_sequence: SequenceNumber,
-    /// Entries: versions, deletes included.
+    /// Number of entries, counting every version and delete.
     pub entries: u64,
 }
 
-/// The part of a store that a copy holds, if it is not all of it.
+/// The key range held by an export.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct ExportedRange {
     pub(crate) range: KeyRange,
-    /// The copy has everything of the range up to here.
+    /// The sequence number up to which the export is complete.
     pub(crate) sequence: u64,
 }
 
-/// See the module.
+/// The metadata of a checkpoint or export.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Description {
-    /// Its version; no table of the copy has a higher one.
+    /// The format version. No table of the copy has a higher one.
     pub(crate) formats: Formats,
     pub(crate) store_id: u128,
     pub(crate) snapshot_id: u128,
@@ -69,7 +68,7 @@ pub(crate) struct Description {
 }
 
 impl Description {
-    /// The range the copy is of, and how far it has everything of it; `None`: the whole store.
+    /// Returns the key range and sequence number of an export, or `None` for a copy of the whole store.
     pub(crate) fn exported_range(&self) -> Option<(&KeyRange, SequenceNumber)> {
         let exported = self.exported.as_ref()?;
         Some((&exported.range, SequenceNumber(exported.sequence)))
@@ -92,7 +91,7 @@ impl Description {
         buf
     }
 
-    /// Reads a description; `path` is where it is said to be from.
+    /// Decodes a description. `path` is only used in errors.
     ///
     /// # Errors
     /// `Corruption`, `UnknownVersion`, `UnknownFeature`.

@@ -1,10 +1,9 @@
-//! A range of keys out of a store: all that another copy of the store needs in place of what it has of it.
+//! Exports a key range, so that another copy of the store can replace its own data in that range.
 //!
-//! An export holds, of every key of the range, the versions above the retention floor and up to a sequence
-//! number, and the newest one at or below the floor unless that is a spent delete. It needs nothing below it, so
-//! it may replace whatever a store has of the range (see `ingest`), and only the whole of it: a single
-//! table must never be replaced, since deletes that another copy has dropped already may still be needed
-//! above what lies deeper here.
+//! For every key in the range, an export holds the versions above the retention floor up to a given sequence number,
+//! plus the newest version at or below the floor unless that is an obsolete tombstone. It is self-contained, so it can
+//! replace all of a store's data in the range (see `ingest`). It must never replace just one table: tombstones that the
+//! exporter has already dropped may still be needed to hide values in the receiver's lower levels.
 
 use std::path::Path;
 
@@ -25,24 +24,23 @@ use crate::store::copy::description::{Description, ExportedRange};
 use crate::store::inner::Inner;
 use crate::types::{FileNumber, KeyRange, SequenceNumber};
 
-/// Tells whether two copies of a store hold the same of a range.
+/// A digest for checking that two copies of a store hold the same data in a key range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RangeDigest {
-    /// Sum over the rows, independent of their order and of how tables are laid out.
+    /// Sum of the row digests, independent of row order and table layout.
     pub digest: u64,
-    /// Rows: keys with a value.
+    /// Number of keys that have a value.
     pub rows: u64,
 }
 
 impl Store {
-    /// Writes everything of a range of keys up to `sequence` into `dir`, which must be empty or not be there,
-    /// for another copy of this store to take in with
-    /// [`excise_and_ingest`](Store::excise_and_ingest). The result is read and sent like a checkpoint.
+    /// Exports a key range as of `sequence` into `dir`, which must be empty or not exist. The result is read and sent
+    /// like a checkpoint; another copy of this store applies it with [`excise_and_ingest`](Store::excise_and_ingest).
     ///
     /// # Errors
-    /// `FutureSequence` above the newest published number, `Compacted` below the retention floor (of a
-    /// partition that keeps the newest versions only, the floor is the newest number); `Corruption` if
-    /// something of the range is damaged here, too; `InvalidArgument`, `Io`, `Poisoned`, `Closed`.
+    /// `FutureSequence` above the newest published number; `Compacted` below the retention floor, which is the newest
+    /// number in a partition that keeps only the newest versions; `Corruption` if the range is damaged in this store;
+    /// `InvalidArgument`, `Io`, `Poisoned`, `Closed`.
     pub fn export_range(
         &self,
         range: &KeyRange,
@@ -51,7 +49,7 @@ impl Store {
     ) -> Result<Checkpoint> {
         self.check_partition(range.partition)?;
         let inner = self.inner();
-        // What is visible first, then what holds all of that, then the floor: jobs dropped nothing above it.
+        // Load the visible number, then a superversion that covers it, then the floor, above which no job dropped data.
         let visible = self.last_sequence(range.partition).0;
         let superversion = inner.superversion.load_full();
         let floor = self.floor(range.partition).0;
@@ -79,7 +77,7 @@ impl Store {
                 state.keeps_deletes.insert(range.partition.0);
             }
             let exported = Some(ExportedRange { range: range.clone(), sequence: sequence.0 });
-            // Asked for last: no table of the copy is above it.
+            // Read the format version last, so that no exported table has a higher one.
             let (formats, store_id) = (inner.catalog.lock().formats(), inner.options.store_id);
             let description = Description { formats, store_id, snapshot_id, state, exported };
             complete(&inner.vfs, dir, description)
@@ -87,11 +85,11 @@ impl Store {
         made.inspect_err(|_| remove_incomplete(&*inner.vfs, dir))
     }
 
-    /// The digest of what a reader at `sequence` finds in a range. Copies of a store that are at the same
-    /// number have the same one, however their tables are laid out; the floors may differ.
+    /// Returns the digest of a range as read at `sequence`. Copies of a store yield the same digest at the same number,
+    /// regardless of their table layouts and floors.
     ///
     /// # Errors
-    /// As [`view_at`](Store::view_at), and those of reading.
+    /// As [`view_at`](Store::view_at), or a read error.
     pub fn digest(&self, range: &KeyRange, sequence: SequenceNumber) -> Result<RangeDigest> {
         use std::ops::Bound::{Excluded, Included, Unbounded};
         let view = self.view_at(range.partition, sequence)?;
@@ -140,7 +138,7 @@ impl Inner {
     }
 }
 
-/// The tables of an export.
+/// The writer of an export's tables.
 struct Output<'a> {
     inner: &'a Inner,
     dir: &'a Path,
@@ -164,7 +162,7 @@ impl Output<'_> {
                         self.tables.push(full.finish()?);
                     }
                 }
-                // Nothing older is outside: what is replaced goes as a whole.
+                // No older version exists outside the export, because the receiver replaces the entire range.
                 if fate.next(merge.sequence(), merge.kind(), || false) == Fate::Keep {
                     let (at, kind) = (merge.sequence(), merge.kind());
                     self.builder()?.add(merge.key(), at, kind, merge.value())?;

@@ -1,4 +1,4 @@
-//! Whole files and directories of a copy: linking, copying, reading, writing, removing.
+//! File and directory helpers for copies: link, copy, read, write and remove.
 
 use std::io;
 use std::path::Path;
@@ -11,12 +11,12 @@ use crate::vfs::Vfs;
 /// Bytes copied or read at once.
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// Gives a table a second name; where that is not possible, a second copy.
+/// Hard-links a table, or copies it if that is not possible.
 pub(crate) fn link_or_copy(vfs: &dyn Vfs, from: &Path, to: &Path, meta: &TableMeta) -> Result<()> {
     use io::ErrorKind::{CrossesDevices, PermissionDenied, TooManyLinks, Unsupported};
     match vfs.link(from, to) {
         Ok(()) => Ok(()),
-        // Another file system, too many names, or one that knows no links.
+        // A different file system, too many links, or no support for hard links.
         Err(e)
             if [CrossesDevices, PermissionDenied, TooManyLinks, Unsupported]
                 .contains(&e.kind()) =>
@@ -49,7 +49,7 @@ pub(crate) fn wrong_digest(path: &Path) -> Error {
     Error::corruption(path, 0, "the file does not have the digest of the table it should be")
 }
 
-/// Reads `len` bytes of a file from its beginning and returns their digest.
+/// Reads the first `len` bytes of a file, passes each chunk to `each`, and returns their digest.
 pub(crate) fn read_through(
     vfs: &dyn Vfs,
     path: &Path,
@@ -86,7 +86,7 @@ pub(crate) fn read_whole(vfs: &dyn Vfs, path: &Path) -> Result<Vec<u8>> {
     Ok(bytes)
 }
 
-/// Removes a directory of files; it is fine if it is not there.
+/// Removes a directory and the files in it. Succeeds if the directory does not exist.
 pub(crate) fn remove_dir(vfs: &dyn Vfs, dir: &Path) -> Result<()> {
     if !vfs.exists(dir).context("look for", dir)? {
         return Ok(());

@@ -1,12 +1,11 @@
-//! Replacing what a store has of a range of keys by what another copy has of it.
+//! Replaces a key range of a store with an export from another copy.
 //!
-//! One edit of the manifest removes the range from every level and adds the other copy's tables at the
-//! deepest level, where nothing of the range is left to overlap them. Tables that reach over an end of the
-//! range are rewritten, in two pieces if over both; blocks that are wholly in the range are not even read,
-//! so damage in them does no harm. Before the edit the store has the old range, after it the new one.
+//! A single manifest edit atomically removes the range from every level and adds the exported tables to the last level,
+//! where nothing is left to overlap them. A table that straddles a boundary of the range is rewritten, as two pieces if
+//! it straddles both. Blocks entirely within the range are never read, so damage in them is harmless.
 //!
-//! Sequence numbers are the caller's: both copies must be at the same one, or the range would hold writes
-//! that the rest of the store does not have yet, or lack some that it has.
+//! The caller assigns sequence numbers, and both copies must be at the same one. Otherwise the range would be ahead of
+//! or behind the rest of the store.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,19 +28,19 @@ use crate::store::copy::files::link_or_copy;
 use crate::store::inner::Inner;
 use crate::types::{FileNumber, KeyRange};
 
-/// What [`Store::excise_and_ingest`] did.
+/// The result of [`Store::excise_and_ingest`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Replaced {
-    /// Tables removed, those included of which pieces were kept.
+    /// Tables removed, including those that were partly kept.
     pub tables_removed: usize,
-    /// Pieces of tables kept, as tables of their own.
+    /// New tables written for the parts that were kept.
     pub pieces: usize,
-    /// Tables taken over.
+    /// Tables ingested from the export.
     pub tables_added: usize,
 }
 
-/// Ends the exclusion of writers and jobs.
+/// A guard that lets writers and background jobs resume when it is dropped.
 struct Excluded<'a>(&'a Inner);
 
 impl Drop for Excluded<'_> {
@@ -58,15 +57,14 @@ impl Drop for Excluded<'_> {
 }
 
 impl Store {
-    /// Replaces everything this store has of a range of keys by what another copy of it
-    /// [exported](Store::export_range). What is damaged of the range is whole again. Nothing may be
-    /// written meanwhile: a run or batch begun then is refused as if a run were open. Readers wait for nothing.
+    /// Replaces a key range with an [export](Store::export_range) from another copy of this store, which repairs any
+    /// damage in the range. Concurrent writes are treated as if a run were open. Readers are not blocked.
     ///
     /// # Errors
-    /// `InvalidArgument`, with nothing changed: the copy is not of a range or of other partitions; this store
-    /// is not at the sequence number of the export; the floor of the export is above this store's, or a view
-    /// below it is in use; a run is open; damage that reaches beyond the range. `Stalled` if what is in
-    /// memory could not be flushed; `Corruption`, `Io`; `Poisoned`, `Closed`.
+    /// `InvalidArgument`, with nothing changed, if the copy is not an export or has different partitions, this store is
+    /// not at the export's sequence number, the export's floor is above this store's floor or oldest view, a run is
+    /// open, or damage extends beyond the range. `Stalled` if the memtables could not be flushed; `Corruption`, `Io`,
+    /// `Poisoned`, `Closed`.
     pub fn excise_and_ingest(&self, staged: &StagedSnapshot) -> Result<Replaced> {
         let inner = self.inner();
         let Some(exported) = &staged.description.exported else {
@@ -82,7 +80,7 @@ impl Store {
         }
         self.check_partition(exported.range.partition)?;
         let since = inner.stopwatch();
-        // No run from here on, so nothing is written; then everything in tables, then no job.
+        // Block writers, then flush everything, then stop background jobs.
         let target = {
             let mut state = inner.state.lock();
             state.check_writable()?;
@@ -127,7 +125,7 @@ impl Store {
         let deadline = since + inner.options.stall_max;
         let mut state = inner.state.lock();
         state.jobs_stopped = true;
-        // Those that wait to keep to their limit need not.
+        // Wake throttled compactions: the rate limit no longer applies.
         inner.changed.notify_all();
         while !state.frozen.is_empty() || state.flushing || state.compactions > 0 {
             state.check_writable()?;
@@ -201,7 +199,7 @@ impl Inner {
         done
     }
 
-    /// Writes and links all new tables; returns the edit and the tables it adds.
+    /// Writes and links the new tables. Returns the edit and the tables it adds.
     fn prepare(
         &self,
         staged: &StagedSnapshot,
@@ -245,7 +243,7 @@ impl Inner {
         Ok((items, opened))
     }
 
-    /// What a table has below and above a range, as tables of their own: between them there is room.
+    /// Rewrites the entries below and above `range` as separate tables, leaving a gap for the ingested ones.
     fn keep_outside(
         &self,
         table: &Table,

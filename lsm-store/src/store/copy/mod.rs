@@ -1,11 +1,11 @@
-//! Copies of a store, or of a range of its keys, and how another store takes them.
+//! Copies of a store or of a key range, and their transfer to another store.
 //!
-//! | of | made by | taken by |
+//! | scope | created by | applied by |
 //! |---|---|---|
 //! | the whole store | `checkpoint` | `adopt`: the copy replaces the store |
 //! | a range of keys | `export` | `ingest`: the copy replaces the range |
 //!
-//! Both kinds are described by the same file (`description`) and received in the same way (`adopt`).
+//! Both kinds use the same `description` file and are received in the same way (`adopt`).
 
 pub(crate) mod adopt;
 pub(crate) mod checkpoint;

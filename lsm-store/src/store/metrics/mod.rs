@@ -17,7 +17,7 @@ use crate::sstable::reader::Table;
 use crate::store::inner::Inner;
 use crate::wal::WalMetrics;
 
-/// A number that only rises.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -31,7 +31,7 @@ impl Counter {
     }
 }
 
-/// Waits of writers, by cause.
+/// Histograms of writer waits, by cause.
 #[derive(Debug, Default)]
 pub(crate) struct Waits {
     memtables: Recorder,
@@ -44,7 +44,7 @@ impl Waits {
         match cause {
             StallCause::Memtables => &self.memtables,
             StallCause::Level0 => &self.level0,
-            // Nothing waits for space.
+            // Writers never wait with the cause `Space`.
             StallCause::Debt | StallCause::Space => &self.debt,
         }
     }
@@ -58,19 +58,19 @@ impl Waits {
     }
 }
 
-/// How long writers waited, by cause, in microseconds; nothing with [`Executor::Inline`](crate::Executor::Inline).
+/// Writer wait times in microseconds, by cause. Empty with [`Executor::Inline`](crate::Executor::Inline).
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct WaitMetrics {
-    /// For memtables that wait for their flush.
+    /// Waits for frozen memtables to be flushed.
     pub memtables: Distribution,
-    /// For level 0 to become less deep.
+    /// Waits for level 0 to shrink.
     pub level0: Distribution,
-    /// For other work that compactions owe.
+    /// Waits caused by compaction debt.
     pub debt: Distribution,
 }
 
-/// Counted since the store was opened.
+/// Counters since the store was opened.
 #[derive(Debug, Default)]
 pub(crate) struct Counters {
     pub(crate) runs: Counter,
@@ -99,7 +99,7 @@ pub(crate) struct Counters {
     pub(crate) levels: Mutex<BTreeMap<(u8, usize), LevelWork>>,
 }
 
-/// What flushes and compactions did for a level, in bytes of tables.
+/// The table bytes that flushes and compactions read, wrote and moved for a level.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct LevelWork {
     pub(crate) read: u64,
@@ -108,7 +108,7 @@ pub(crate) struct LevelWork {
 }
 
 impl Counters {
-    /// Counts a job that is installed.
+    /// Records the work of an installed job.
     pub(crate) fn worked(&self, partition: u8, level: usize, work: LevelWork) {
         let mut levels = self.levels.lock();
         let sum = levels.entry((partition, level)).or_default();
@@ -118,40 +118,40 @@ impl Counters {
     }
 }
 
-/// Work that takes long, as [`Store::durations`](crate::Store::durations) counts it.
+/// An operation whose duration [`Store::durations`](crate::Store::durations) reports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum Work {
     /// Flushes, see [`Metrics::flush_micros`].
     Flush,
-    /// Merges of tables, see [`Metrics::compaction_micros`].
+    /// Compactions that merge tables, see [`Metrics::compaction_micros`].
     Compaction,
-    /// Waits of writers, see [`Metrics::stall_micros`].
+    /// Write stalls, see [`Metrics::stall_micros`].
     Stall(StallCause),
 }
 
-/// One level of one partition.
+/// Metrics of one level of a partition.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct LevelMetrics {
     /// Tables in the level.
     pub tables: usize,
-    /// Their size in bytes.
+    /// Total size of the tables in bytes.
     pub bytes: u64,
-    /// Their entries: versions, deletes included.
+    /// Number of entries, counting every version and delete.
     pub entries: u64,
-    /// Those of them that no view and no read at or above the floor can see any more, by the tables' own
-    /// estimate: what a compaction would drop.
+    /// Estimated number of entries that a compaction would drop, because they are invisible to all views and to all
+    /// reads at or above the floor.
     pub garbage: u64,
-    /// Bytes that compactions into this level read, from here and above.
+    /// Bytes read by compactions into this level, from this level and those above.
     pub bytes_read: u64,
-    /// Bytes that they wrote into it; for level 0, flushes too.
+    /// Bytes written to this level by compactions and, for level 0, by flushes.
     pub bytes_written: u64,
-    /// Bytes of tables that they moved into it as they are.
+    /// Bytes moved into this level by trivial moves.
     pub bytes_moved: u64,
 }
 
-/// One partition.
+/// Metrics of one partition.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PartitionMetrics {
@@ -163,122 +163,120 @@ pub struct PartitionMetrics {
     pub floor: u64,
     /// Newest published sequence number.
     pub last_sequence: u64,
-    /// The oldest number that a view in use reads at: while it is far behind `last_sequence`, garbage stays.
+    /// Sequence number of the oldest live view. Garbage accumulates while it lags far behind `last_sequence`.
     pub oldest_view: Option<u64>,
-    /// For how long, in microseconds, it is known that there is a view at it: since the first flush, compaction or
-    /// call for metrics after it was taken. Nothing with [`Executor::Inline`](crate::Executor::Inline).
+    /// Age of the oldest view in microseconds, counted from the first flush, compaction or metrics call after its
+    /// creation. `None` with [`Executor::Inline`](crate::Executor::Inline).
     pub oldest_view_micros: Option<u64>,
 }
 
-/// The state of the store now, and what it did since it was opened. All sizes in bytes.
+/// The current state of a store and its counters since it was opened. All sizes are in bytes.
 #[cfg_attr(feature = "serde", derive(serde::Serialize))]
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Metrics {
-    /// Per partition.
+    /// Metrics of each partition.
     pub partitions: Vec<PartitionMetrics>,
     /// Memory of the active memtables.
     pub active_memtable_bytes: u64,
-    /// Memory of frozen memtables that wait for their flush.
+    /// Memory of the frozen memtables waiting to be flushed.
     pub frozen_memtable_bytes: u64,
     /// Frozen memtable sets.
     pub frozen_memtables: usize,
-    /// Views in use.
+    /// Live views.
     pub views: usize,
     /// Index of the last published position.
     pub visible_index: u64,
-    /// Index of the position that tables hold everything up to.
+    /// Index of the position up to which all writes have been flushed.
     pub durable_index: u64,
     /// Runs published.
     pub runs: u64,
-    /// Bytes of keys and values in them, deletes included; what was replayed, too.
+    /// Bytes of keys and values in published runs, including deletes and replayed writes.
     pub user_bytes: u64,
-    /// Flushes done, those that only moved the position included.
+    /// Completed flushes, including those that only advanced the position.
     pub flushes: u64,
     /// Size of the tables that flushes wrote.
     pub flush_bytes: u64,
-    /// How long flushes took, in microseconds; nothing with [`Executor::Inline`](crate::Executor::Inline),
-    /// which has no clock.
+    /// Flush durations in microseconds. Empty with [`Executor::Inline`](crate::Executor::Inline), which has no clock.
     pub flush_micros: Distribution,
-    /// Compactions under way.
+    /// Running compactions.
     pub compactions_running: usize,
-    /// Compactions done that merged tables.
+    /// Completed compactions that merged tables.
     pub compactions: u64,
-    /// Compactions done by moving tables as they are.
+    /// Completed compactions that moved tables without rewriting them.
     pub trivial_moves: u64,
     /// Size of the tables that compactions read.
     pub compaction_bytes_read: u64,
     /// Size of the tables that compactions wrote.
     pub compaction_bytes_written: u64,
-    /// How long merges took, in microseconds; nothing with [`Executor::Inline`](crate::Executor::Inline).
+    /// Merge durations in microseconds. Empty with [`Executor::Inline`](crate::Executor::Inline).
     pub compaction_micros: Distribution,
-    /// Bytes a second that compactions may read and write while nothing waits for them; 0 for any number. See
+    /// Limit on compaction I/O in bytes per second while there is no back-pressure; 0 for no limit. See
     /// [`Options::compaction_rate`](crate::Options::compaction_rate).
     pub compaction_rate: u64,
-    /// Compactions that wait now because of that.
+    /// Compactions currently waiting for the rate limiter.
     pub compactions_throttled: usize,
-    /// How long they waited for that, each time.
+    /// Durations of the waits for the rate limiter, in microseconds.
     pub throttle_micros: Distribution,
     /// Versions dropped because a newer one hides them.
     pub shadowed_dropped: u64,
     /// Deletes dropped because nothing was left to hide.
     pub deletes_dropped: u64,
-    /// Times a writer was stopped at a limit until background work had caught up.
+    /// Write stalls: times a writer was blocked at a limit until background work caught up.
     pub stalls: u64,
-    /// How long each of these waits took.
+    /// Durations of the write stalls.
     pub stall_micros: WaitMetrics,
-    /// How long runs were delayed because background work was behind, for those that were.
+    /// Durations of the delays imposed on runs while background work was behind.
     pub delay_micros: WaitMetrics,
-    /// Bytes that compactions would have to write until nothing is due, smoothed.
+    /// Moving average of the bytes that compactions must write until none is due.
     pub compaction_debt: u64,
-    /// Merges put off because they would have taken the reserve of free space.
+    /// Merges deferred because they would have used up the disk space reserve.
     pub merges_refused: u64,
-    /// Bytes free on the device when last measured; `None` before, or without a reserve.
+    /// Free bytes on the device at the last measurement. `None` before the first one, or without a reserve.
     pub free_space_bytes: Option<u64>,
-    /// Tables whose files are open now, at most [`Options::max_open_files`](crate::Options::max_open_files).
+    /// Open table files, at most [`Options::max_open_files`](crate::Options::max_open_files).
     pub open_tables: usize,
-    /// Memory of all tables, whose files are open or not: bounds, top index, properties. Not what they hold of the
-    /// cache's bytes, see [`CacheMetrics::held_bytes`].
+    /// Memory for the bounds, top-level index and properties of all tables, open or not. Excludes memory charged to the
+    /// cache, see [`CacheMetrics::held_bytes`].
     pub table_memory_bytes: u64,
-    /// Tables of which something is damaged.
+    /// Tables with known damage.
     pub damaged_tables: usize,
-    /// Bytes read in search of damage.
+    /// Bytes read by scrubbing.
     pub scrub_bytes: u64,
-    /// Times all tables were read in search of damage.
+    /// Completed scrub passes.
     pub scrub_passes: u64,
-    /// Flushes because nothing was written for a while.
+    /// Flushes triggered by a period without writes.
     pub idle_flushes: u64,
-    /// Files of replaced tables that are to be removed, see [`Options::deletion_rate`](crate::Options::deletion_rate).
+    /// Files of replaced tables awaiting deletion, see [`Options::deletion_rate`](crate::Options::deletion_rate).
     pub obsolete_files: usize,
     /// Files of replaced tables that were removed.
     pub tables_removed: u64,
     /// Files that could not be removed; the next open tries again.
     pub files_left: u64,
-    /// Failed background jobs; they are tried again.
+    /// Failed background jobs. Failed jobs are retried.
     pub job_failures: u64,
-    /// The error of the last failed background job; empty without one.
+    /// The error of the last failed background job; empty if none has failed.
     pub last_job_failure: String,
-    /// Why the store accepts no more writes, if so.
+    /// The reason the store rejects writes, if it is poisoned.
     pub poisoned: Option<String>,
-    /// The store's own log, if it has one.
+    /// Write-ahead log metrics, if the store has its own log.
     pub log: Option<WalMetrics>,
-    /// The block cache, and what tables hold of its bytes.
+    /// Block cache metrics, including the memory that tables charge to the cache.
     pub cache: CacheMetrics,
-    /// What lookups and iterators did.
+    /// Lookup and iterator metrics.
     pub reads: ReadMetrics,
 }
 
 impl Metrics {
-    /// Bytes written to tables per byte that flushes wrote: what compactions make of a write. `NaN` before
-    /// the first flush. The log is not in it.
+    /// Returns the bytes written to tables per byte flushed, excluding the log. `NaN` before the first flush.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a ratio for eyes")]
     pub fn write_amplification(&self) -> f64 {
         (self.flush_bytes + self.compaction_bytes_written) as f64 / self.flush_bytes as f64
     }
 
-    /// Bytes written to tables per byte of keys and values that users wrote; the log is not in it, which has each of
-    /// them once more. `NaN` before they wrote. Below 1 while most is in memtables, or if it is overwritten there.
+    /// Returns the bytes written to tables per byte of user keys and values, excluding the log, which adds one more
+    /// copy. `NaN` before the first write; below 1 while most data is still in memtables or was overwritten there.
     #[must_use]
     #[expect(clippy::cast_precision_loss, reason = "a ratio for eyes")]
     pub fn user_write_amplification(&self) -> f64 {

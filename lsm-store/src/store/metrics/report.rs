@@ -1,6 +1,6 @@
-//! [`Metrics`] as text for people: a section for each question about a store, a line for each answer.
+//! Formats [`Metrics`] as a human-readable report with one section per topic.
 //!
-//! The text is not an interface: programs use the fields, or the feature `serde`.
+//! The text is not a stable interface: programs should use the fields or the `serde` feature.
 
 use std::fmt;
 
@@ -8,7 +8,7 @@ use crate::cache::CacheLookups;
 use crate::histogram::Distribution;
 use crate::store::metrics::{LevelMetrics, Metrics, PartitionMetrics};
 
-/// Bytes.
+/// Formats a byte count.
 struct Size(u64);
 
 impl fmt::Display for Size {
@@ -24,7 +24,7 @@ impl fmt::Display for Size {
     }
 }
 
-/// Microseconds.
+/// Formats a duration given in microseconds.
 struct Time(u64);
 
 impl fmt::Display for Time {
@@ -38,7 +38,7 @@ impl fmt::Display for Time {
     }
 }
 
-/// How long something took, each time.
+/// Formats a latency distribution.
 struct Times(Distribution);
 
 impl fmt::Display for Times {
@@ -52,7 +52,7 @@ impl fmt::Display for Times {
     }
 }
 
-/// One figure per another; nothing per nothing.
+/// Formats a ratio, or `-` if it is undefined.
 struct Ratio(f64);
 
 impl fmt::Display for Ratio {

@@ -1,4 +1,4 @@
-//! Iterates the newest visible versions of a partition, both ways, within bounds.
+//! A bounded, bidirectional iterator over the newest visible versions of a partition.
 
 use std::fmt;
 use std::ops::Bound;
@@ -22,54 +22,53 @@ use crate::types::SequenceNumber;
 /// After skipping this many versions, a seek is cheaper than more steps.
 const STEPS_BEFORE_SEARCH: usize = 8;
 
-/// Keys with their values at a fixed sequence number, in order, within bounds.
+/// An iterator over the keys and values within bounds, in key order, at a fixed sequence number.
 ///
-/// Moves return whether there is an entry. After an error the iterator stands nowhere, and only a seek
-/// brings it back: an error never looks like the end. It keeps the memtables and tables it reads alive,
-/// so do not keep it for long.
+/// Positioning methods return whether the iterator is on an entry. After an error it is invalid until the next seek, so
+/// an error is never mistaken for the end. It keeps the memtables and tables it reads alive, so do not hold it for long.
 pub struct Iter {
     merge: MergeIter,
     partition: usize,
     options: IterOptions,
-    /// Of the superversion it reads.
+    /// The generation of the superversion being read.
     generation: u64,
     sequence: u64,
     bounds: SharedBounds,
     place: Place,
-    /// The key of the entry, where the merge does not stand on it; otherwise scratch.
+    /// The current key in the `BeforeKey` state; otherwise a scratch buffer.
     key: Vec<u8>,
     entry_sequence: u64,
     value: Bytes,
-    /// Where reads are counted.
+    /// Holds the read counters.
     cache: Arc<BlockCache>,
 }
 
-/// How an iterator reads. [`IterOptions::default`] is right for most.
+/// Options for an iterator. [`IterOptions::default`] suits most uses.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct IterOptions {
-    /// Whether blocks that were not in the cache are kept there.
+    /// The policy for adding blocks read from disk to the cache.
     pub fill_cache: FillCache,
 }
 
 impl IterOptions {
-    /// These options with another [`fill_cache`](IterOptions::fill_cache).
+    /// Sets [`fill_cache`](IterOptions::fill_cache).
     #[must_use]
     pub const fn fill_cache(self, fill_cache: FillCache) -> Self {
         Self { fill_cache }
     }
 }
 
-/// Where an iterator stands.
+/// The state of an iterator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
-    /// Never moved, or bounds changed since.
+    /// Not positioned since creation or the last change of bounds.
     Fresh,
-    /// On an entry, the newest visible of its key; so is the merge, which goes forward.
+    /// On the newest visible version of a key. The merge is on the same entry, moving forward.
     Forward,
-    /// On an entry, the newest of its key; so is the merge, which goes backward.
+    /// On the newest version of a key. The merge is on the same entry, moving backward.
     Backward,
-    /// On an entry; the merge, which goes backward, is before all versions of its key.
+    /// On a buffered entry. The merge, moving backward, has passed all versions of its key.
     BeforeKey,
     /// Past either end.
     End,
@@ -77,7 +76,7 @@ enum Place {
     Failed,
 }
 
-/// Without keys and values: they are user data.
+/// Omits keys and values, which are user data.
 impl fmt::Debug for Iter {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Iter")
@@ -116,31 +115,31 @@ impl Iter {
         }
     }
 
-    /// Changes the bounds. The iterator then stands nowhere, as if new; it keeps what it has read, so this
-    /// is cheaper than a new one.
+    /// Changes the bounds and resets the iterator to its unpositioned state. This is cheaper than creating a new
+    /// iterator, because loaded blocks are kept.
     pub fn set_bounds(&mut self, lower: Bound<&[u8]>, upper: Bound<&[u8]>) {
         self.bounds = Bounds::shared(lower, upper);
         self.merge.set_bounds(self.bounds.clone());
         self.place = Place::Fresh;
     }
 
-    /// How often memtables were frozen or tables replaced since the iterator was created or refreshed: above 0 it may
-    /// keep memory and files alive that the store has released. `view` is any view of the same store.
+    /// Returns how many times memtables were frozen or tables replaced since the iterator was created or refreshed. If
+    /// nonzero, it may be pinning memory and files that the store has released. `view` is any view of the same store.
     ///
-    /// There is no clock in it, so that it is the same in every run of the inline executor.
+    /// The age involves no clock, so it is deterministic with the inline executor.
     #[must_use]
     pub fn age(&self, view: &View) -> u64 {
         view.superversion().generation.saturating_sub(self.generation)
     }
 
-    /// Releases the memtables and tables it holds and continues with the current ones, as of `view`: the same view, for
-    /// a long scan, or a newer one of the same store. Bounds stay. An iterator on a key stands on it again, or, if the
-    /// view does not see it, on the next one in the direction of its last move.
+    /// Releases the pinned memtables and tables and continues on the current ones, as of `view`: the same view, for a
+    /// long scan, or a newer view of the same store. The bounds are kept. A positioned iterator stays on its key or, if
+    /// the view does not contain that key, moves to the next one in the direction of its last move.
     ///
-    /// Returns whether it stands on an entry.
+    /// Returns whether the iterator is on an entry.
     ///
     /// # Errors
-    /// As [`Iter::seek_to_first`], and the iterator is as after any failed move.
+    /// As [`Iter::seek_to_first`]. The iterator is then invalid until the next seek.
     pub fn refresh(&mut self, view: &View) -> Result<bool> {
         let backward = matches!(self.place, Place::Backward | Place::BeforeKey);
         if matches!(self.place, Place::Forward | Place::Backward) {
@@ -161,7 +160,7 @@ impl Iter {
         if backward { self.seek_for_prev(&key) } else { self.seek(&key) }
     }
 
-    /// To the first key in bounds.
+    /// Moves to the first key in bounds.
     ///
     /// # Errors
     /// `Io` or `Corruption` of a table.
@@ -176,7 +175,7 @@ impl Iter {
         })
     }
 
-    /// To the last key in bounds.
+    /// Moves to the last key in bounds.
     ///
     /// # Errors
     /// As [`Iter::seek_to_first`].
@@ -191,7 +190,7 @@ impl Iter {
         })
     }
 
-    /// To the first key in bounds at or after `key`.
+    /// Moves to the first key in bounds at or after `key`.
     ///
     /// # Errors
     /// As [`Iter::seek_to_first`].
@@ -205,7 +204,7 @@ impl Iter {
         })
     }
 
-    /// To the last key in bounds at or before `key`.
+    /// Moves to the last key in bounds at or before `key`.
     ///
     /// # Errors
     /// As [`Iter::seek_to_first`].
@@ -219,7 +218,7 @@ impl Iter {
         })
     }
 
-    /// To the next key; on a new iterator to the first. Past an end it stays there.
+    /// Moves to the next key, or to the first key if the iterator is new. Does nothing once it is past either end.
     ///
     /// # Errors
     /// As [`Iter::seek_to_first`]; `InvalidArgument` after a failed move.
@@ -244,7 +243,7 @@ impl Iter {
         }
     }
 
-    /// To the first key after `self.key`, by a search.
+    /// Seeks to the first key after `self.key`.
     fn next_after_key(&mut self) -> Result<bool> {
         self.moving(|this| {
             this.merge.seek(&this.key, SEQUENCE_BELOW_ALL)?;
@@ -252,7 +251,7 @@ impl Iter {
         })
     }
 
-    /// To the previous key; on a new iterator to the last. Past an end it stays there.
+    /// Moves to the previous key, or to the last key if the iterator is new. Does nothing once it is past either end.
     ///
     /// # Errors
     /// As [`Iter::next`].
@@ -274,13 +273,13 @@ impl Iter {
         }
     }
 
-    /// Whether the iterator stands on an entry.
+    /// Returns whether the iterator is on an entry.
     #[must_use]
     pub const fn valid(&self) -> bool {
         matches!(self.place, Place::Forward | Place::Backward | Place::BeforeKey)
     }
 
-    /// The key; empty unless [`valid`](Iter::valid).
+    /// Returns the current key; empty unless [`valid`](Iter::valid).
     #[must_use]
     pub fn key(&self) -> &[u8] {
         match self.place {
@@ -290,8 +289,8 @@ impl Iter {
         }
     }
 
-    /// The value; empty unless [`valid`](Iter::valid). Not touched before it is asked for: a walk over keys
-    /// alone leaves values where they are.
+    /// Returns the current value; empty unless [`valid`](Iter::valid). Values are accessed lazily, so a key-only scan
+    /// does not touch them.
     #[must_use]
     pub fn value(&self) -> &[u8] {
         match self.place {
@@ -301,7 +300,7 @@ impl Iter {
         }
     }
 
-    /// The value, sharing the engine's memory; empty unless [`valid`](Iter::valid).
+    /// Returns the current value, sharing the engine's memory; empty unless [`valid`](Iter::valid).
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
         match self.place {
@@ -311,7 +310,7 @@ impl Iter {
         }
     }
 
-    /// The number of the write that set the value; 0 unless [`valid`](Iter::valid).
+    /// Returns the sequence number of the current entry; 0 unless [`valid`](Iter::valid).
     #[must_use]
     pub fn sequence(&self) -> SequenceNumber {
         SequenceNumber(match self.place {
@@ -321,7 +320,7 @@ impl Iter {
         })
     }
 
-    /// Runs a move; whatever it leaves behind when it fails is not an end.
+    /// Runs a move. On error the state is `Failed`, never `End`.
     #[inline]
     fn moving(&mut self, step: impl FnOnce(&mut Self) -> Result<Place>) -> Result<bool> {
         self.place = Place::Failed;
@@ -329,14 +328,14 @@ impl Iter {
         Ok(self.valid())
     }
 
-    /// A move that begins with a search.
+    /// Runs a move that starts with a seek, and counts the seek.
     fn searching(&mut self, search: impl FnOnce(&mut Self) -> Result<Place>) -> Result<bool> {
         self.cache.counts().add(ReadCount::Seeks, 1);
         self.moving(search)
     }
 
-    /// Counts versions that were passed, among them one that decides for its key, if there is: a value of
-    /// those is an entry, and not passed.
+    /// Counts skipped versions. `deciding` is the kind of the newest visible version among them, if any: a delete is
+    /// counted separately, and a value is yielded rather than skipped.
     fn skipped(&self, versions: u64, deciding: Option<Kind>) {
         let others = versions - u64::from(deciding.is_some());
         if others > 0 {
@@ -349,14 +348,14 @@ impl Iter {
         }
     }
 
-    /// Copies the key the iterator stands on, before the merge leaves it.
+    /// Copies the current key before the merge moves on.
     fn keep_key(&mut self) {
         self.key.clear();
         self.key.extend_from_slice(self.merge.key());
     }
 
-    /// From where the merge stands to the next key with a visible value. `decided` says that nothing more
-    /// is wanted of the user key the merge was on before.
+    /// Advances the merge to the next key with a visible value. If `decided`, the remaining versions of the previous
+    /// user key are skipped.
     fn find_forward(&mut self, decided: bool) -> Result<Place> {
         let mut decided = decided;
         let mut steps = 0;
@@ -364,7 +363,7 @@ impl Iter {
             let passed = decided && self.merge.repeats_key();
             let too_new = self.merge.sequence() > self.sequence;
             if !passed && !too_new {
-                // The newest version that is old enough decides for its key.
+                // The newest visible version determines the key's state.
                 if self.merge.kind() == Kind::Value {
                     return Ok(Place::Forward);
                 }
@@ -376,7 +375,7 @@ impl Iter {
             }
             self.skipped(1, None);
             decided = passed;
-            // Many versions of one key are passed by a search, many keys are not.
+            // Seek past a long run of versions of one key, but step over distinct keys.
             steps = if self.merge.repeats_key() { steps + 1 } else { 1 };
             if steps < STEPS_BEFORE_SEARCH {
                 self.merge.next()?;
@@ -389,12 +388,11 @@ impl Iter {
         Ok(Place::End)
     }
 
-    /// From where the merge stands, on the oldest version of a key that was not looked at, to the previous key
-    /// with a visible value.
+    /// Moves the merge back to the nearest key with a visible value, starting on the oldest version of an unvisited key.
     fn find_backward(&mut self) -> Result<Place> {
         while self.merge.valid() {
             if self.merge.is_newest() {
-                // Only now can the merge stay on the entry: no need to look at what is before.
+                // This is known to be the newest version, so the merge can stay on it without looking further back.
                 if self.merge.sequence() <= self.sequence && self.merge.kind() == Kind::Value {
                     return Ok(Place::Backward);
                 }
@@ -414,7 +412,7 @@ impl Iter {
         Ok(Place::End)
     }
 
-    /// Passes all versions of `self.key`, oldest first, and returns the newest visible one.
+    /// Moves back over all versions of `self.key`, oldest first, and returns the newest visible one.
     fn newest_visible_backward(&mut self) -> Result<Option<(u64, Kind)>> {
         let mut newest = None;
         let mut steps = 0;
@@ -465,7 +463,7 @@ mod tests {
         let mut run =
             store.begin_run(Position { index: 1, term: 1, extra: vec![] }).expect("begins");
         let data = PartitionId(0);
-        // In a table, the key before tells that this version of the key is the newest.
+        // In a table, the preceding key reveals that this version is the newest of its key.
         let puts = [b"a", b"k"].map(|key| Op::Put { key, value: b"in a memtable" });
         run.apply(data, SequenceNumber(1), &puts).expect("applies");
         run.publish().expect("publishes");

@@ -1,8 +1,8 @@
-//! The read path: what is visible, what a reader looks at, and how long old versions are kept for it.
+//! The read path: visibility, the memtables and tables that readers search, and the retention of old versions.
 //!
-//! A read fixes a sequence number (`visible`), then loads memtables and tables (`superversion`). A `view` fixes the
-//! number for many reads; `retention` keeps jobs from dropping what it sees. `iter` walks over the newest versions,
-//! `versions` over all of them.
+//! A read fixes a sequence number (`visible`), then loads the memtables and tables (`superversion`). A `view` pins the
+//! number for many reads, and `retention` keeps jobs from dropping the versions it sees. `iter` iterates over the
+//! newest versions, `versions` over all of them.
 
 pub(crate) mod iter;
 pub(crate) mod retention;

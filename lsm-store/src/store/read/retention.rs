@@ -1,7 +1,7 @@
-//! Floors and pins: which sequence numbers may be read, hence what a job may drop.
+//! Floors and pins, which determine the readable sequence numbers and hence the versions that a job may drop.
 //!
-//! A pin is registered under the same lock that raises floors and that jobs take their bound under, so no
-//! job can drop what a view that was granted still sees.
+//! One lock guards registering pins, raising floors and computing a job's bound, so no job can drop a version that a
+//! live view sees.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -16,21 +16,20 @@ struct Partition {
     floor: u64,
     /// The latest floor that was set with its deletes kept.
     kept_deletes: Option<u64>,
-    /// Views in use per sequence number.
+    /// Live views by sequence number.
     pins: BTreeMap<u64, Pin>,
 }
 
-/// Views that read at one number.
+/// The views that read at one sequence number.
 #[derive(Debug, Default)]
 struct Pin {
     views: usize,
-    /// When it was first noticed. Taking a view does not read the clock: that may cost more than everything else it
-    /// does.
+    /// The time the pin was first observed. Creating a view does not read the clock, which could dominate its cost.
     since: Option<Instant>,
 }
 
 impl Partition {
-    /// The oldest sequence number a new view may have.
+    /// Returns the oldest sequence number at which a view can be created.
     const fn floor_at(&self, visible: u64) -> u64 {
         match self.keep {
             Keep::All => self.floor,
@@ -39,26 +38,26 @@ impl Partition {
     }
 }
 
-/// See the module.
+/// The floors and pins of all partitions.
 #[derive(Debug)]
 pub(crate) struct Retention {
     partitions: Vec<Partition>,
 }
 
 impl Retention {
-    /// Floors and retention per partition, as the manifest has them.
+    /// Creates the state from each partition's retention policy and floor, as recorded in the manifest.
     pub(crate) fn new(partitions: impl Iterator<Item = (Keep, u64)>) -> Self {
         let partition =
             |(keep, floor)| Partition { keep, floor, kept_deletes: None, pins: BTreeMap::new() };
         Self { partitions: partitions.map(partition).collect() }
     }
 
-    /// The oldest sequence number that can be read when `visible` is the newest.
+    /// Returns the oldest readable sequence number, given that `visible` is the newest.
     pub(crate) fn floor(&self, partition: usize, visible: u64) -> u64 {
         self.partitions.get(partition).map_or(0, |p| p.floor_at(visible))
     }
 
-    /// Raises a floor; a lower one changes nothing.
+    /// Raises a floor. A lower value is ignored.
     pub(crate) fn raise(&mut self, partition: usize, floor: u64) {
         if let Some(p) = self.partitions.get_mut(partition) {
             p.floor = p.floor.max(floor);
@@ -86,15 +85,15 @@ impl Retention {
         }
     }
 
-    /// Pins what is visible, for a view. It is loaded here, under the retention lock: a job that took its bound before
-    /// may drop only what was hidden then, and one that takes it later respects the view.
+    /// Pins the visible numbers for a view. They are loaded under the retention lock: a job that computed its bound
+    /// earlier drops only versions that were already hidden, and a later job respects the pin.
     pub(crate) fn pin_visible(&mut self, visible: &VisibleCell) -> Visible {
         let now = visible.load();
         self.pin(&now.sequences);
         now
     }
 
-    /// As [`pin_visible`](Self::pin_visible), with another number of one partition.
+    /// Like [`pin_visible`](Self::pin_visible), but pins one partition at `sequence`.
     ///
     /// # Errors
     /// `FutureSequence`, `Compacted`.
@@ -118,14 +117,14 @@ impl Retention {
         }
     }
 
-    /// Notes the time for views in use that have none yet; nothing without a clock.
+    /// Timestamps the pins that have no time yet. Does nothing without a clock.
     pub(crate) fn look(&mut self, now: Option<Instant>) {
         for pin in self.partitions.iter_mut().flat_map(|p| p.pins.values_mut()) {
             pin.since = pin.since.or(now);
         }
     }
 
-    /// Ends a view.
+    /// Releases the pins of a view.
     pub(crate) fn unpin(&mut self, sequences: &[u64]) {
         for (partition, sequence) in self.partitions.iter_mut().zip(sequences) {
             if let Some(pin) = partition.pins.get_mut(sequence) {
@@ -137,7 +136,7 @@ impl Retention {
         }
     }
 
-    /// Whether a new view may be at `asked` when `visible` is the newest.
+    /// Checks that a view can be created at `asked`, given that `visible` is the newest number.
     ///
     /// # Errors
     /// `FutureSequence`, `Compacted`.
@@ -152,30 +151,30 @@ impl Retention {
         Ok(())
     }
 
-    /// [`bound`](Self::bound) at what is visible now.
+    /// Returns the [`bound`](Self::bound) for the currently visible number.
     pub(crate) fn bound_now(&self, partition: usize, visible: &VisibleCell) -> u64 {
         self.bound(partition, visible.sequence(partition))
     }
 
-    /// The bound a job starting now may drop below: no read at or above it, now or later, may change.
+    /// Returns the retention bound for a job that starts now. The job must not change any read at or above it.
     pub(crate) fn bound(&self, partition: usize, visible: u64) -> u64 {
         let Some(p) = self.partitions.get(partition) else { return 0 };
         let oldest_pin = p.pins.first_key_value().map_or(u64::MAX, |(sequence, _)| *sequence);
         p.floor_at(visible).min(visible).min(oldest_pin)
     }
 
-    /// The oldest number that a view reads at.
+    /// Returns the oldest pinned sequence number.
     pub(crate) fn oldest_pin(&self, partition: usize) -> Option<u64> {
         let p = self.partitions.get(partition)?;
         p.pins.first_key_value().map(|(sequence, _)| *sequence)
     }
 
-    /// Since when, as far as is known, there has always been a view at the oldest number; nothing without a clock.
+    /// Returns the time since which the oldest pin is known to have been held continuously; `None` without a clock.
     pub(crate) fn oldest_pin_since(&self, partition: usize) -> Option<Instant> {
         self.partitions.get(partition)?.pins.first_key_value()?.1.since
     }
 
-    /// Views in use: those of any one partition, which are the same for all.
+    /// Returns the number of live views. Every view pins every partition, so counting one partition suffices.
     pub(crate) fn pins(&self) -> usize {
         self.partitions.first().map_or(0, |p| p.pins.values().map(|pin| pin.views).sum())
     }

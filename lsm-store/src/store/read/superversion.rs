@@ -1,4 +1,4 @@
-//! What a reader searches: memtables and tables at one moment.
+//! The superversion: a snapshot of the memtables and tables that a reader searches.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -18,29 +18,29 @@ use crate::sstable::TableMeta;
 use crate::sstable::filter::key_hash;
 use crate::types::{Found, SequenceNumber};
 
-/// Blocks of this many keys are prefetched at once.
+/// The number of keys whose blocks are prefetched at once.
 const ANNOUNCED: usize = 64;
 
-/// Memtables and tables. Immutable but for the active memtable, which only grows; replaced as a whole
-/// when a memtable is frozen, a flush or a compaction installed.
+/// A set of memtables and tables. Immutable except for the active memtable, which only grows. It is replaced whenever a
+/// memtable is frozen or a flush or compaction is installed.
 ///
-/// Every superversion holds all that later ones hold at or below what was visible when it was made, so a
-/// reader may use whichever it loads *after* it has fixed the sequence number it reads at.
+/// Up to the sequence number visible at its creation, a superversion contains everything that later ones do. A reader
+/// may therefore use any superversion that it loads *after* fixing its sequence number.
 #[derive(Debug)]
 pub(crate) struct SuperVersion {
-    /// Counts the superversions of this store since it was opened.
+    /// The number of earlier superversions since the store was opened.
     pub(crate) generation: u64,
     pub(crate) active: Arc<MemSet>,
     /// Oldest first.
     pub(crate) frozen: Vec<Arc<MemSet>>,
     pub(crate) version: Arc<Version>,
-    /// Where reads are counted.
+    /// Holds the read counters.
     pub(crate) cache: Arc<BlockCache>,
 }
 
 impl SuperVersion {
-    /// The value of `key` at `sequence`. Sources from newest to oldest; the first that knows the key
-    /// decides, and an error of any before that is an error of the read.
+    /// Returns the value of `key` at `sequence`. Sources are searched from newest to oldest until one has a version of
+    /// the key; an error in any source searched fails the read.
     pub(crate) fn get(&self, partition: usize, key: &[u8], sequence: u64) -> Result<Option<Found>> {
         self.cache.counts().add(ReadCount::Gets, 1);
         if let Some(entry) = self.get_in_memtables(partition, key, sequence) {
@@ -51,7 +51,7 @@ impl SuperVersion {
         Ok(version.and_then(|v| found(v.kind, v.value, v.sequence)))
     }
 
-    /// As [`get`](SuperVersion::get), if it needs nothing but memory; otherwise `None`.
+    /// Like [`get`](SuperVersion::get), but returns `None` if the lookup would need I/O.
     pub(crate) fn get_in_memory(
         &self,
         partition: usize,
@@ -70,9 +70,9 @@ impl SuperVersion {
         Some(version)
     }
 
-    /// [`get`](SuperVersion::get) for many keys; results in the order of the keys. The keys are looked up in ascending
-    /// order, so that those in one block share it. Once one had to wait for the disk, the blocks of the next ones are
-    /// prefetched, so that the disk can do many reads at once.
+    /// Looks up many keys and returns the results in the order of `keys`. Lookups run in ascending key order, so that
+    /// keys in the same block share it. Once a lookup has waited for the disk, the blocks of the following keys are
+    /// prefetched, so that the disk can serve them in parallel.
     pub(crate) fn multi_get(
         &self,
         partition: usize,
@@ -111,7 +111,7 @@ impl SuperVersion {
         Ok(results)
     }
 
-    /// What the memtables know of a key, newest first; those without entries are passed over.
+    /// Searches the non-empty memtables for a key, newest first.
     fn get_in_memtables(&self, partition: usize, key: &[u8], sequence: u64) -> Option<MemFound> {
         let sets = std::iter::once(&self.active).chain(self.frozen.iter().rev());
         sets.filter_map(|set| set.table(partition)).filter(|table| !table.is_empty()).find_map(
@@ -122,7 +122,7 @@ impl SuperVersion {
         )
     }
 
-    /// Bytes of the tables of which all keys are within bounds.
+    /// Returns the total size of the tables that lie entirely within the bounds.
     pub(crate) fn bytes_within(
         &self,
         partition: usize,
@@ -140,7 +140,7 @@ impl SuperVersion {
         within.map(|meta| meta.len).sum()
     }
 
-    /// The entries of a partition in order; all that are wanted, and perhaps others.
+    /// Returns a merging iterator over a partition. It yields at least the entries that `reading` selects.
     pub(crate) fn merge(&self, partition: usize, reading: Reading) -> MergeIter {
         let mut sources = Vec::new();
         for set in std::iter::once(&self.active).chain(self.frozen.iter().rev()) {

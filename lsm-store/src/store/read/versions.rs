@@ -1,4 +1,4 @@
-//! Iterates versions, not only the newest one of each key: history, and what changed since a number.
+//! An iterator over all versions of each key, for reading history and the changes since a sequence number.
 
 use std::fmt;
 use std::ops::{Bound, RangeInclusive};
@@ -18,21 +18,21 @@ use crate::types::SequenceNumber;
 /// After skipping this many versions, a seek is cheaper than more steps.
 const STEPS_BEFORE_SEARCH: usize = 8;
 
-/// Versions of keys, deletes among them: keys in order, of each the newest version first. Goes forward only.
+/// A forward iterator over the versions of keys, including deletes, ordered by key and then newest first.
 ///
-/// Moves return whether there is a version. After an error the iterator stands nowhere, and only a seek
-/// brings it back: an error never looks like the end. It keeps the memtables and tables it reads alive,
-/// so do not keep it for long. Blocks it reads are not kept in the cache.
+/// Positioning methods return whether the iterator is on a version. After an error it is invalid until the next seek,
+/// so an error is never mistaken for the end. It keeps the memtables and tables it reads alive, so do not hold it for
+/// long. It does not add blocks to the cache.
 pub struct Versions {
     merge: MergeIter,
     wanted: RangeInclusive<u64>,
     bounds: SharedBounds,
     place: Place,
-    /// A copy, for searches.
+    /// A scratch copy of the current key, for seeks.
     key: Vec<u8>,
 }
 
-/// Without keys and values: they are user data.
+/// Omits keys and values, which are user data.
 impl fmt::Debug for Versions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Versions")
@@ -42,12 +42,12 @@ impl fmt::Debug for Versions {
     }
 }
 
-/// Where it stands.
+/// The state of the iterator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Place {
-    /// Never moved.
+    /// Not positioned yet.
     Fresh,
-    /// On a version; so is the merge.
+    /// On the version that the merge is on.
     Here,
     End,
     /// A move failed.
@@ -55,7 +55,7 @@ enum Place {
 }
 
 impl Versions {
-    /// `wanted` are sequence numbers.
+    /// Creates an iterator over the versions whose sequence numbers are in `wanted`.
     pub(crate) fn new(
         superversion: &SuperVersion,
         partition: usize,
@@ -69,18 +69,17 @@ impl Versions {
         Self { merge, wanted, bounds, place: Place::Fresh, key: Vec::new() }
     }
 
-    /// As [`Versions::new`], if every one of the `wanted` versions is still there.
+    /// Like [`Versions::new`], but checks that all `wanted` versions are still retained.
     ///
     /// # Errors
-    /// `Compacted` with the smallest number that can be asked for.
+    /// `Compacted`, with the smallest available sequence number.
     pub(crate) fn complete(
         inner: &Inner,
         partition: usize,
         wanted: RangeInclusive<u64>,
         bounds: (Bound<&[u8]>, Bound<&[u8]>),
     ) -> Result<Self> {
-        // First what is read, then the floor: jobs that dropped something of it took their bound, which is
-        // at or below the floor, before what they made could be loaded.
+        // Load the superversion before the floor: any job whose output it contains used a bound at or below that floor.
         let superversion = inner.superversion.load_full();
         let visible = inner.visible.load();
         let floor = inner.retention.lock().complete_from(partition, visible.sequence(partition));
@@ -91,7 +90,7 @@ impl Versions {
         Ok(Self::new(&superversion, partition, wanted, bounds))
     }
 
-    /// To the first version in bounds.
+    /// Moves to the first version in bounds.
     ///
     /// # Errors
     /// `Io` or `Corruption` of a table.
@@ -103,7 +102,7 @@ impl Versions {
         })
     }
 
-    /// To the newest version of the first key in bounds at or after `key`.
+    /// Moves to the newest version of the first key in bounds at or after `key`.
     ///
     /// # Errors
     /// As [`Versions::seek_to_first`].
@@ -114,8 +113,8 @@ impl Versions {
         self.moving(|this| this.merge.seek(key, SEQUENCE_ABOVE_ALL))
     }
 
-    /// To the next version: an older one of the same key, or the newest of the next key. On a new iterator
-    /// to the first one; past the end it stays there.
+    /// Moves to the next version: an older one of the same key, or the newest of the next key. A new iterator moves to
+    /// the first version. Does nothing past the end.
     ///
     /// # Errors
     /// As [`Versions::seek_to_first`]; `InvalidArgument` after a failed move.
@@ -131,7 +130,7 @@ impl Versions {
         }
     }
 
-    /// To the newest version of the next key, past what is left of the present one.
+    /// Moves to the newest version of the next key, skipping the remaining versions of the current key.
     ///
     /// # Errors
     /// As [`Versions::next`].
@@ -150,31 +149,31 @@ impl Versions {
         })
     }
 
-    /// Whether the iterator stands on a version.
+    /// Returns whether the iterator is on a version.
     #[must_use]
     pub const fn valid(&self) -> bool {
         matches!(self.place, Place::Here)
     }
 
-    /// The key; empty unless [`valid`](Versions::valid).
+    /// Returns the current key; empty unless [`valid`](Versions::valid).
     #[must_use]
     pub fn key(&self) -> &[u8] {
         if self.valid() { self.merge.key() } else { &[] }
     }
 
-    /// The number of the write; 0 unless [`valid`](Versions::valid).
+    /// Returns the sequence number of the current version; 0 unless [`valid`](Versions::valid).
     #[must_use]
     pub fn sequence(&self) -> SequenceNumber {
         SequenceNumber(if self.valid() { self.merge.sequence() } else { 0 })
     }
 
-    /// What the write set the key to; `None` if it deleted it, or unless [`valid`](Versions::valid).
+    /// Returns the current value, or `None` if the version is a delete or the iterator is not [`valid`](Versions::valid).
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
         self.has_value().then(|| self.merge.value())
     }
 
-    /// The value, perhaps sharing the engine's memory; otherwise as [`Versions::value`].
+    /// Like [`Versions::value`], but the result may share the engine's memory.
     #[must_use]
     pub fn value_bytes(&self) -> Option<Bytes> {
         self.has_value().then(|| self.merge.value_bytes())
@@ -184,7 +183,7 @@ impl Versions {
         self.valid() && self.merge.kind() == Kind::Value
     }
 
-    /// Runs a move, and goes on to a version that is wanted.
+    /// Runs a move, then advances to the first wanted version.
     fn moving(&mut self, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<bool> {
         self.place = Place::Failed;
         step(self)?;
@@ -192,7 +191,7 @@ impl Versions {
         Ok(self.valid())
     }
 
-    /// From where the merge stands.
+    /// Advances the merge to the first wanted version at or after its current entry.
     fn find(&mut self) -> Result<Place> {
         let mut steps = 0;
         while self.merge.valid() {
@@ -200,20 +199,20 @@ impl Versions {
             if self.wanted.contains(&sequence) {
                 return Ok(Place::Here);
             }
-            // Many versions of one key are passed by a search, many keys are not.
+            // Seek past a long run of versions of one key, but step over distinct keys.
             steps = if self.merge.repeats_key() { steps + 1 } else { 1 };
             if steps < STEPS_BEFORE_SEARCH {
                 self.merge.next()?;
                 continue;
             }
-            // Too new: perhaps an older one is wanted. Too old: so are all that follow of this key.
+            // If this version is too new, an older one may be wanted. If it is too old, so are the key's remaining ones.
             let too_new = sequence > *self.wanted.end();
             self.search(if too_new { *self.wanted.end() } else { SEQUENCE_BELOW_ALL })?;
         }
         Ok(Place::End)
     }
 
-    /// To the present key's first version at or below a number, or to the next key.
+    /// Seeks to the current key's newest version at or below `sequence`, or else to the next key.
     fn search(&mut self, sequence: u64) -> Result<()> {
         self.key.clear();
         self.key.extend_from_slice(self.merge.key());

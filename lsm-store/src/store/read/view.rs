@@ -1,4 +1,4 @@
-//! A view: reads at fixed sequence numbers, whatever is written, flushed or compacted meanwhile.
+//! Views: reads at fixed sequence numbers, isolated from concurrent writes, flushes and compactions.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -12,8 +12,8 @@ use crate::store::read::visible::Visible;
 use crate::store::write::run::unknown;
 use crate::types::{Found, PartitionId, Position, SequenceNumber};
 
-/// Reads at fixed sequence numbers of all partitions. Cheap to clone. While it lives, no version it sees
-/// is dropped, so do not keep it for long; it keeps no files or memory alive by itself.
+/// A consistent read snapshot of all partitions. Cheap to clone. The versions it sees are retained while it is alive,
+/// so do not hold it for long. It does not itself pin any files or memtables.
 #[derive(Clone, Debug)]
 pub struct View(Arc<Pinned>);
 
@@ -21,7 +21,7 @@ pub struct View(Arc<Pinned>);
 struct Pinned {
     inner: Arc<Inner>,
     position: Position,
-    /// Registered with the retention until dropped.
+    /// Pinned in `Inner::retention` until drop.
     sequences: Vec<u64>,
     /// The view that this one was [advanced](View::advance) from, which retains the history in between.
     origin: Option<View>,
@@ -34,13 +34,13 @@ impl Drop for Pinned {
 }
 
 impl View {
-    /// Fixes what is visible now.
+    /// Creates a view at the currently visible sequence numbers.
     pub(crate) fn now(inner: Arc<Inner>) -> Self {
         let Visible { position, sequences } = inner.retention.lock().pin_visible(&inner.visible);
         Self(Arc::new(Pinned { inner, position, sequences, origin: None }))
     }
 
-    /// As [`View::now`], with another number of one partition.
+    /// Like [`View::now`], but reads one partition at `sequence`.
     pub(crate) fn at(
         inner: Arc<Inner>,
         partition: PartitionId,
@@ -49,7 +49,7 @@ impl View {
         if partition.slot() >= inner.options.partitions.len() {
             return Err(unknown(partition));
         }
-        // A superversion is loaded at each read, hence after this, and holds all that is visible now.
+        // Each read loads a superversion after this point, so it covers everything that is visible now.
         let mut retention = inner.retention.lock();
         let pinned = retention.pin_at(partition.slot(), sequence.0, &inner.visible);
         drop(retention);
@@ -84,19 +84,19 @@ impl View {
         Ok(Self(Arc::new(Pinned { inner, position: self.0.position.clone(), sequences, origin })))
     }
 
-    /// The number a partition is read at; 0 for an unknown one.
+    /// Returns the sequence number at which a partition is read, or 0 for an unknown partition.
     #[must_use]
     pub fn sequence(&self, partition: PartitionId) -> SequenceNumber {
         SequenceNumber(self.number(partition.slot()))
     }
 
-    /// The position that was visible when the view was made.
+    /// Returns the position that was visible when the view was created.
     #[must_use]
     pub fn position(&self) -> &Position {
         &self.0.position
     }
 
-    /// The newest version of a key at the view's number.
+    /// Returns the newest version of a key that is visible in this view.
     ///
     /// # Errors
     /// `Io` or `Corruption` of a table; `InvalidArgument` for an unknown partition.
@@ -105,7 +105,7 @@ impl View {
         self.0.inner.superversion.load().get(partition.slot(), key, sequence)
     }
 
-    /// As [`get`](View::get), but `None` if it might have to wait for the disk: for threads that must not.
+    /// Like [`get`](View::get), but returns `None` if the lookup might need disk I/O. For threads that must not block.
     ///
     /// # Errors
     /// As [`get`](View::get).
@@ -122,8 +122,8 @@ impl View {
         sequence.map_or_else(|error| Some(Err(error)), find)
     }
 
-    /// [`get`](View::get) for many keys, in any order; results in the order of the keys. Keys in one block
-    /// share it, so this costs less than one call per key.
+    /// Looks up many keys, given in any order, and returns the results in that order. This is cheaper than one
+    /// [`get`](View::get) per key, because keys in the same block share it.
     ///
     /// # Errors
     /// As [`get`](View::get): one failed key fails the call.
@@ -145,7 +145,7 @@ impl View {
         self.iter_with(partition, lower, upper, IterOptions::default())
     }
 
-    /// [`iter`](View::iter) with options.
+    /// Like [`iter`](View::iter), with options.
     ///
     /// # Errors
     /// As [`iter`](View::iter).
@@ -161,10 +161,11 @@ impl View {
         Ok(Iter::new(&superversion, partition.slot(), sequence, (lower, upper), options))
     }
 
-    /// Every version that is left of the keys within bounds, at or below the view's number, deletes included.
+    /// Iterates over all retained versions of the keys within bounds, including deletes, up to the view's number.
     ///
-    /// Above the retention floor ([`Store::floor`](crate::Store::floor)) that is the whole history; of what is at or below it, at
-    /// least what any permitted read finds. With [`Keep::NewestOnly`](crate::Keep::NewestOnly) nothing but the newest is sure to be there.
+    /// History is complete above the retention floor ([`Store::floor`](crate::Store::floor)). At or below the floor, it
+    /// includes at least the versions that a permitted read can see. With [`Keep::NewestOnly`](crate::Keep::NewestOnly),
+    /// only the newest version is guaranteed.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown partition.
@@ -179,17 +180,16 @@ impl View {
         Ok(Versions::new(&superversion, partition.slot(), 0..=sequence, (lower, upper)))
     }
 
-    /// Every version of the keys within bounds from `from` up to the view's number, deletes included: what is new to
-    /// somebody who knows everything below `from`.
+    /// Iterates over the changes to the keys within bounds, including deletes, from `from` up to the view's number.
     ///
-    /// The order is by key, and newest first within a key, not by sequence number: whoever needs the order of
-    /// the writes sorts them. Tables and parts of tables whose entries are all older are not read.
+    /// Versions are ordered by key and then newest first; sort by sequence number to get the write order. Tables and
+    /// parts of tables that hold only older entries are not read.
     ///
     /// # Errors
-    /// `Compacted` with the smallest number that can be asked for, if that is above `from`: what is at or below the
-    /// retention floor is not complete, nor is anything with [`Keep::NewestOnly`](crate::Keep::NewestOnly). `InvalidArgument` for
-    /// an unknown partition. [`Store::set_floor_keeping_deletes`](crate::Store::set_floor_keeping_deletes) and
-    /// [`advance`](View::advance) make more history available.
+    /// `Compacted`, with the smallest available number, if that is above `from`. History is incomplete at or below the
+    /// retention floor, and always with [`Keep::NewestOnly`](crate::Keep::NewestOnly);
+    /// [`Store::set_floor_keeping_deletes`](crate::Store::set_floor_keeping_deletes) and [`advance`](View::advance)
+    /// make more of it available. `InvalidArgument` for an unknown partition.
     pub fn changes(
         &self,
         partition: PartitionId,
@@ -205,7 +205,7 @@ impl View {
         Versions::complete(&self.0.inner, slot, wanted, (lower, upper))
     }
 
-    /// Bytes of the tables that hold nothing but keys within these bounds: a quick answer to whether there is much to read.
+    /// Returns the total size of the tables that lie entirely within the bounds: a cheap estimate of a scan's size.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown partition.
@@ -220,12 +220,12 @@ impl View {
         Ok(superversion.bytes_within(partition.slot(), (lower, upper)))
     }
 
-    /// What the store holds now.
+    /// Returns the store's current superversion.
     pub(crate) fn superversion(&self) -> Arc<SuperVersion> {
         self.0.inner.superversion.load_full()
     }
 
-    /// The number a partition (by slot) is read at; 0 for an unknown one.
+    /// Returns the sequence number of the partition in `slot`, or 0 for an unknown partition.
     pub(crate) fn number(&self, slot: usize) -> u64 {
         self.0.sequences.get(slot).copied().unwrap_or(0)
     }

@@ -1,17 +1,17 @@
-//! What readers see: the position of the last published run and each partition's last sequence number.
+//! The state visible to readers: the position of the last published run and each partition's last sequence number.
 //!
-//! Two slots take turns: a publish fills the one that is not current, then makes it current. So a reader never waits
-//! for a writer, not even for one that was preempted in the middle; it retries only if a whole publish happened
-//! meanwhile. All numbers a reader gets are of one publish.
+//! The state is double-buffered: a publish fills the inactive slot, then makes it current. A reader therefore never
+//! waits for a writer, even a preempted one, and retries only if a publish completed during its read. All numbers that
+//! it reads come from the same publish.
 //!
-//! One publish at a time: the run that does it is the only one open.
+//! Publishes never overlap, because only one run is open at a time.
 
 use crate::sync::atomic::{AtomicU64, Ordering, fence};
 use crate::types::{MAX_EXTRA_BYTES, Position};
 
 const WORD_BYTES: usize = 8;
 
-/// How far readers see, all of one publish.
+/// The position and sequence numbers of one publish.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Visible {
     pub(crate) position: Position,
@@ -25,10 +25,10 @@ impl Visible {
     }
 }
 
-/// See the module.
+/// A single-writer, lock-free cell that holds the latest [`Visible`].
 #[derive(Debug)]
 pub(crate) struct VisibleCell {
-    /// Publishes so far; its lowest bit names the slot of the last one.
+    /// The number of publishes so far. Its lowest bit selects the current slot.
     published: AtomicU64,
     slots: [Slot; 2],
 }
@@ -87,30 +87,29 @@ impl Slot {
 }
 
 impl VisibleCell {
-    /// A cell where this is visible.
+    /// Creates a cell that holds `visible`.
     pub(crate) fn new(visible: &Visible) -> Self {
         let slots = [Slot::new(visible.sequences.len()), Slot::new(visible.sequences.len())];
         slots[0].fill(&visible.position, &visible.sequences);
         Self { published: AtomicU64::new(0), slots }
     }
 
-    /// Everything, of one publish.
+    /// Returns a consistent copy of the latest publish.
     pub(crate) fn load(&self) -> Visible {
         self.read(Slot::copy)
     }
 
-    /// A partition's last sequence number; 0 for an unknown partition.
+    /// Returns a partition's last sequence number, or 0 for an unknown partition.
     pub(crate) fn sequence(&self, partition: usize) -> u64 {
         self.read(|slot| {
             slot.sequences.get(partition).map_or(0, |word| word.load(Ordering::Relaxed))
         })
     }
 
-    /// What a read of the newest versions looks at: what `load` gives of memtables and tables, and the number to read
-    /// a partition at.
+    /// Returns a superversion from `load` and the matching sequence number, for an unpinned read of the newest versions.
     ///
-    /// They are loaded first: a job may drop what was visible before. And again after, because only then are they
-    /// certain to hold all that was visible.
+    /// The superversion is loaded before the number, because a later one may have dropped versions visible at that
+    /// number. It is loaded again afterwards, because it is only certain to cover the number if it is still current.
     pub(crate) fn newest<S>(
         &self,
         partition: usize,
@@ -128,15 +127,15 @@ impl VisibleCell {
         }
     }
 
-    /// The position's index.
+    /// Returns the index of the visible position.
     pub(crate) fn index(&self) -> u64 {
         self.read(|slot| slot.index.load(Ordering::Relaxed))
     }
 
-    /// Makes `position` and `sequences` what readers see. The caller is the only one that does.
+    /// Makes `position` and `sequences` visible to readers. Must not be called concurrently.
     pub(crate) fn publish(&self, position: &Position, sequences: &[u64]) {
         let before = self.published.load(Ordering::Relaxed);
-        // A reader that sees a word of what follows also sees that the slot it read is not the newest.
+        // A reader that observes any of the following stores also observes that its slot is no longer current.
         fence(Ordering::Release);
         self.slot(before + 1).fill(position, sequences);
         self.published.store(before + 1, Ordering::Release);
@@ -147,7 +146,7 @@ impl VisibleCell {
             let published = self.published.load(Ordering::Acquire);
             let value = read(self.slot(published));
             fence(Ordering::Acquire);
-            // The slot is filled again only after the next publish.
+            // The slot is only overwritten after the next publish.
             if self.published.load(Ordering::Relaxed) == published {
                 return value;
             }

@@ -1,4 +1,4 @@
-//! Beside the file it tests, which is also compiled against a model checker (`tests/models/readers.rs`).
+//! Tests for `visible.rs`, kept separate because the model checker also compiles that file (`tests/models/readers.rs`).
 
 use super::visible::{Visible, VisibleCell};
 use crate::types::{MAX_EXTRA_BYTES, Position};

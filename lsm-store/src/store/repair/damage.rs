@@ -1,17 +1,17 @@
-//! Damaged tables: found by any read, recorded in the manifest, left out of compactions.
+//! Damaged tables: detected by any read, recorded in the manifest and excluded from compactions.
 //!
 //! ```text
 //! read, scrub, compaction, verify ─report─► DamageReports ─settle─► read again ─► manifest edit, event
 //! ```
 //!
-//! 1. A report leaves its table out of compactions at once; a compaction would only fail on it, or worse.
-//! 2. Settling reads the place again: what is whole then was a fault of memory or of the transfer, and is
-//!    forgotten. The rest is recorded, so that it is known after the next opening without being met again.
-//! 3. Everything else of the table, and of the store, is read as before. Reads of a damaged range are
-//!    errors; no option makes them skip it.
+//! 1. A report immediately quarantines its table, since a compaction would at best fail on it.
+//! 2. Settling a report rereads the block. If it is intact, the fault was transient (memory or transfer) and the report
+//!    is dropped. Otherwise the damage is recorded, so that it is still known after a restart.
+//! 3. The rest of the table and of the store stays readable. Reads of a damaged range always fail; there is no option
+//!    to skip it.
 //!
-//! A table that cannot even be opened stands in the version as one that is damaged as a whole. That is not
-//! recorded: the next opening sees it again, or finds the file in its place.
+//! A table that cannot be opened is represented in the version by a placeholder that is damaged throughout. This is not
+//! recorded: the next open either detects it again or finds the file restored.
 
 use std::panic::resume_unwind;
 use std::path::{Path, PathBuf};
@@ -37,10 +37,10 @@ use crate::vfs::FilePool;
 const THREADS_MAX: usize = 8;
 const TABLES_PER_THREAD: usize = 64;
 
-/// The detail of damage that was recorded before the store was opened.
+/// The detail text for damage recorded before the store was opened.
 const FOUND_EARLIER: &str = "found before the store was opened";
 
-/// A range of keys that cannot be read, because the bytes of a table are not what was written there.
+/// A key range that is unreadable because a table is corrupt.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Damage {
     /// Partition of the keys.
@@ -49,26 +49,26 @@ pub struct Damage {
     pub smallest: Vec<u8>,
     /// Last key that may be affected.
     pub largest: Vec<u8>,
-    /// The table.
+    /// Path of the table.
     pub file: PathBuf,
-    /// What was wrong with it.
+    /// Description of the corruption.
     pub detail: String,
 }
 
 impl Damage {
-    /// The range to ask another copy of the store for, see [`Store::export_range`](crate::Store::export_range).
+    /// Returns the range to request from another copy, see [`Store::export_range`](crate::Store::export_range).
     #[must_use]
     pub fn range(&self) -> KeyRange {
         let (partition, start) = (self.partition, self.smallest.clone());
-        // The first key behind the last one of the range.
+        // The immediate successor of the largest key.
         let end = Some([self.largest.as_slice(), &[0]].concat());
         KeyRange { partition, start, end }
     }
 }
 
 impl Inner {
-    /// Reads again what was reported since the last call, and records what is still damaged. Without disk space for the
-    /// record it is tried again.
+    /// Rereads the blocks reported since the last call and records those that are still damaged. If the disk is full, a
+    /// later call retries.
     ///
     /// # Errors
     /// If the record cannot be made durable; the store is then poisoned.
@@ -110,7 +110,7 @@ impl Inner {
 
     fn record_damage(&self, mut items: Vec<Item>) -> Result<()> {
         let mut catalog = self.catalog.lock();
-        // A table may have gone meanwhile.
+        // A table may have been removed in the meantime.
         items.retain(|item| {
             matches!(item, Item::Damaged { number, .. } if catalog.state().tables.contains_key(number))
         });
@@ -123,21 +123,21 @@ impl Inner {
         committed.inspect_err(|e| self.edit_failed(e))
     }
 
-    /// Whether a table is to be left out of compactions.
+    /// Returns whether a table is excluded from compactions.
     pub(crate) fn is_quarantined(&self, table: FileNumber) -> bool {
         self.reports.is_damaged(table)
     }
 
-    /// Reports what a check of a whole table found.
+    /// Reports the damage behind a failed check of an entire table.
     pub(crate) fn report_table(&self, table: &Table, error: &Error) {
         let Error::Corruption { detail, .. } = error else { return };
-        // If all blocks are whole and it is so again, it is what the whole table depends on.
+        // If every block is intact but verification fails again, attribute the damage to the table as a whole.
         if locate_damage(table) == 0 && verify_table(table).is_err() {
             self.reports.report((table.meta().number, table.meta().len), detail);
         }
     }
 
-    /// All damage that is known.
+    /// Returns all known damage.
     pub(crate) fn damage(&self) -> Result<Vec<Damage>> {
         self.settle_damage()?;
         let version = Arc::clone(&self.superversion.load().version);
@@ -159,7 +159,7 @@ impl Inner {
             }
             let ranges = recorded.get(&meta.number).into_iter().flatten();
             all.extend(ranges.cloned().map(&damage));
-            // There was no room to record these.
+            // These could not be recorded for lack of disk space.
             let put_off = self.reports.unsettled(meta.number).into_iter();
             let extents = put_off.map(|(offset, _)| extent(table, offset));
             all.extend(extents.map(|found| damage((found.smallest, found.largest))));
@@ -168,7 +168,7 @@ impl Inner {
     }
 }
 
-/// What tables are opened with.
+/// The shared resources needed to open tables.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Opener<'a> {
     pub(crate) files: &'a Arc<FilePool>,
@@ -191,7 +191,7 @@ impl Opener<'_> {
         )
     }
 
-    /// Opens tables, many of them by several threads: each waits for the disk most of the time.
+    /// Opens tables, in parallel if there are many, since opening is dominated by I/O latency.
     fn open_each(&self, dir: &Path, metas: &[&TableMeta]) -> Vec<Result<Table>> {
         let threads = match self.executor {
             Executor::Inline => 1,
@@ -209,8 +209,7 @@ impl Opener<'_> {
                 .collect();
             let mut opened = open(own);
             for (share, thread) in spawned {
-                // A panic continues in the thread that waits for it. If a thread could not be started, this one does
-                // its share.
+                // Propagate panics. If a thread could not be spawned, open its share here.
                 opened.extend(thread.map_or_else(
                     |_none| open(share),
                     |thread| thread.join().unwrap_or_else(|panic| resume_unwind(panic)),
@@ -221,12 +220,11 @@ impl Opener<'_> {
     }
 }
 
-/// Opens the tables of a store, damaged ones as what they are.
+/// Opens the tables of a store, substituting placeholders for damaged ones.
 ///
 /// # Errors
-/// `Io` of a file that is there; `UnknownVersion`; with `refuse_damaged` any damage. `Corruption` of the
-/// manifest if a table is missing and there are others that it does not list: then it is the manifest that
-/// is wrong, cut off or an old copy, and its tables are not the store's.
+/// `Io` for a file that exists; `UnknownVersion`; any damage if `refuse_damaged` is set. `Corruption` of the manifest
+/// if a table is missing while unlisted tables exist, which means that the manifest is truncated or stale.
 pub(crate) fn open_tables(
     opener: Opener<'_>,
     dir: &Path,

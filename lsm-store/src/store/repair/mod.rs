@@ -1,8 +1,8 @@
-//! Damage on disk: finding it, living with it, saving what is left.
+//! On-disk damage: detection, quarantine and salvage.
 //!
-//! `verify` reads everything once, `scrub` again and again in the background. What they or any reader find is recorded
-//! by `damage`, and everything else is served as before. `salvage` makes a new store of what can be read, by `rebuild`
-//! even without a manifest. To get a damaged range back from another copy, see [`copy`](super::copy).
+//! `verify` reads everything once; `scrub` does so repeatedly in the background. `damage` records the corruption found
+//! by these or by any reader, while all other data stays available. `salvage` builds a new store from the readable data,
+//! using `rebuild` if the manifest is lost. To restore a damaged range from another copy, see [`copy`](super::copy).
 
 pub(crate) mod damage;
 mod rebuild;

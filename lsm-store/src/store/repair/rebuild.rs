@@ -1,15 +1,12 @@
-//! Rebuilds the state of a store whose manifest is gone from its tables: the last resort of `salvage`.
+//! Rebuilds a store's state from its tables when the manifest is lost: the last resort of `salvage`.
 //!
-//! A table says which partition, keys and sequence numbers it has, but not whether it was still in force: one
-//! that a merge had replaced may not have been removed yet, one that was being made may never have been put in
-//! force. So no table is believed to be newer than another: those that share keys are merged by sequence
-//! number, which is exact for all that is in any of them. Newer versions are never hidden by older ones. But
-//! a delete that a merge had already dropped, together with what it deleted, is not there to say so if a table
-//! that the merge replaced still is.
+//! A table records its partition, keys and sequence numbers, but not whether it was live: a compaction input may not
+//! have been deleted yet, and an output may never have been installed. No table is therefore assumed to be newer than
+//! another. Overlapping tables are merged by sequence number, so older versions never hide newer ones. However, a
+//! deleted key can reappear if a compaction dropped its tombstone and an obsolete table still holds its value.
 //!
-//! A store with its own log is at the position where that begins: what tables have from there on the log
-//! brings back. Without one the position is not known. Nothing vouches for history: reads before the newest
-//! number are refused.
+//! A store with a WAL is rebuilt at the position where the WAL starts, and replay restores the later writes. Without a
+//! WAL the position is unknown. History may be incomplete, so reads below the newest sequence number are rejected.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -41,7 +38,7 @@ use crate::wal;
 
 const LAST_LEVEL: usize = LEVELS - 1;
 
-/// Makes tables in `to` of what those in `dir` have, and returns the state of the store that they are.
+/// Creates tables in `to` from those in `dir` and returns the resulting store state.
 pub(super) fn rebuild(
     vfs: &Arc<dyn Vfs>,
     options: &Options,
@@ -66,7 +63,7 @@ pub(super) fn rebuild(
             Err(error) => return Err(error),
         };
         let meta = table.meta();
-        // The same table under another name.
+        // Skip a duplicate of a table under another name.
         if uids.insert(meta.uid, number).is_some() {
             continue;
         }
@@ -112,14 +109,14 @@ pub(super) fn rebuild(
     Ok(state)
 }
 
-/// The files that are named like tables, in the order in which they were made.
+/// Lists the files named like tables, in order of creation.
 fn listed(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeMap<FileNumber, PathBuf>> {
     let tables = table_dir(dir);
     let paths = vfs.list(&tables).context("list", &tables)?;
     Ok(paths.into_iter().filter_map(|path| Some((parse_table(&path)?, path))).collect())
 }
 
-/// Opens a table as what it says it is.
+/// Opens a table using the metadata stored in the file itself.
 fn open(
     vfs: &Arc<dyn Vfs>,
     files: &Arc<FilePool>,
@@ -166,7 +163,7 @@ struct Merging<'a> {
 }
 
 impl Merging<'_> {
-    /// Merges tables in `to` into new ones, which take their place: every entry below a sequence number, once.
+    /// Replaces tables in `to` with merged ones that hold each entry with a sequence number below `below` exactly once.
     fn merge(&mut self, metas: &[TableMeta], below: u64) -> Result<Vec<TableMeta>> {
         let paths: Vec<_> = metas.iter().map(|meta| table_path(self.to, meta.number)).collect();
         let mut sources = Vec::new();
@@ -225,17 +222,17 @@ impl Merging<'_> {
     }
 }
 
-/// Where the store's own log begins.
+/// The start of the store's WAL.
 #[derive(Debug, Default)]
 struct LogStart {
-    /// Of the last batch before it.
+    /// The position of the last batch before the WAL.
     position: u64,
-    /// Per partition the first sequence number in it.
+    /// The first sequence number of each partition in the WAL.
     sequences: BTreeMap<usize, u64>,
 }
 
 impl LogStart {
-    /// Reads the log, if there is one, as far as that goes: opening the store judges it.
+    /// Reads as much of the WAL as possible, if there is one. Corruption is ignored here; opening the store reports it.
     fn read(vfs: &dyn Vfs, dir: &Path, store_id: u128) -> Result<Self> {
         let mut start = Self { position: u64::MAX, ..Self::default() };
         let mut segments = BTreeMap::new();

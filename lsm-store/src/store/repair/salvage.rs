@@ -1,8 +1,8 @@
-//! What can be read of a damaged store, as a new store: the last resort, when no other copy is left.
+//! Builds a new store from the readable parts of a damaged one: the last resort when no other copy exists.
 //!
-//! Tables that are whole are taken as they are; of others, the blocks that can be read. What is lost is
-//! reported by range: there, deletes and newer versions may be missing, so older values may come back. The
-//! damaged store is not touched. Without a manifest, see `rebuild`.
+//! Intact tables are reused; of damaged ones, the readable blocks are kept. Losses are reported as key ranges, in which
+//! deletes and newer versions may be missing and older values may reappear. The damaged store is not modified. If the
+//! manifest is lost, see `rebuild`.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -36,42 +36,40 @@ use crate::types::PartitionId;
 use crate::vfs::{FilePool, Vfs, create_dir_durable};
 use crate::wal;
 
-/// What [`Store::salvage`] kept and lost.
+/// The result of [`Store::salvage`].
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct Salvaged {
-    /// Tables taken as they are.
+    /// Tables that were intact.
     pub tables_whole: usize,
-    /// Tables of which something could be read.
+    /// Tables that were partly readable.
     pub tables_in_part: usize,
-    /// Tables of which nothing could be read.
+    /// Tables that were entirely unreadable.
     pub tables_lost: usize,
     /// Entries kept.
     pub entries: u64,
-    /// Ranges of which entries are lost.
+    /// Key ranges in which entries were lost.
     pub lost: Vec<Damage>,
-    /// Why the manifest could not be used, if so: what the store was was then taken from its tables. Keys that
-    /// were deleted may be back, if a table that a merge had replaced was still there.
+    /// The reason the manifest was unusable, if the state had to be rebuilt from the tables. Deleted keys may then have
+    /// reappeared from obsolete tables that were still on disk.
     pub manifest: Option<String>,
-    /// Without a manifest, entries that were in more than one table, and are now in one: some of those tables
-    /// had been replaced, or were being made.
+    /// Duplicate entries removed while rebuilding without a manifest. They come from obsolete or uninstalled tables.
     pub repeated: u64,
 }
 
 impl Store {
-    /// Makes a new store in `to`, which must not be there or be empty, of what can be read of the damaged one in
-    /// `dir`, which is not changed and must not be open. In the ranges reported as lost, versions and deletes
-    /// are missing: reads there may find older values, or nothing. Better than this, if there is another
-    /// copy of the store, is [`excise_and_ingest`](Store::excise_and_ingest).
+    /// Creates a new store in `to`, which must be empty or not exist, from the readable data of the damaged store in
+    /// `dir`, which must be closed and is not modified. In the ranges reported as lost, reads may return older values
+    /// or nothing. If another copy of the store exists, prefer [`excise_and_ingest`](Store::excise_and_ingest).
     ///
-    /// If the manifest or its marker is damaged or missing, the tables tell what the store was: the newest
-    /// version of every key that is in any of them. Retention floors then rise to the newest sequence number. With
-    /// [`Mode::Wal`](crate::Mode::Wal) the log brings the position; otherwise that is 0, for it is not known which
-    /// part of the caller's log the tables hold: nothing should be replayed on it.
+    /// If the manifest or its marker is damaged or missing, the state is rebuilt from the newest version of every key
+    /// in any table, and the retention floors rise to the newest sequence number. With [`Mode::Wal`](crate::Mode::Wal)
+    /// the position is recovered from the log. Otherwise it is 0, because it is unknown which part of the caller's log
+    /// the tables hold: do not replay that log onto the result.
     ///
     /// # Errors
-    /// `Locked`, `WrongStore`, `InvalidArgument`; `UnknownVersion`, `UnknownFeature` if a newer build wrote any of it,
-    /// which that one can save; `Io`.
+    /// `Locked`, `WrongStore`, `InvalidArgument`; `UnknownVersion` or `UnknownFeature` if a newer build wrote any file,
+    /// in which case salvage with that build; `Io`.
     pub fn salvage(
         vfs: Arc<dyn Vfs>,
         dir: &Path,
@@ -111,14 +109,14 @@ impl Store {
     }
 }
 
-/// Whether an error says that the manifest is not what it was.
+/// Returns whether an error indicates a missing or corrupt manifest.
 fn is_lost(error: &Error) -> bool {
     let missing = matches!(error, Error::Io { source, .. } if source.kind() == ErrorKind::NotFound);
     missing || matches!(error, Error::Corruption { .. })
 }
 
-/// What the manifest says, and the tables that it lists. If only the marker is lost, it is the newest manifest
-/// that counts: either it was in force, or it says the same as the one that was and an edit that was about to be.
+/// Reads the manifest and opens its tables. If only the marker is lost, the newest manifest is used: it was either
+/// current, or equal to the current one plus an edit that was being committed.
 fn in_manifest(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
@@ -179,7 +177,7 @@ impl Salvaged {
             return Ok(Some(placed.clone()));
         }
         let mut builder: Option<TableBuilder> = None;
-        // Other content under the same uid would not be told apart.
+        // The contents change, so the table needs a new uid.
         let uid = checksum::digest(&[&meta.uid.to_le_bytes()[..], b"salvaged"].concat());
         let lost = &mut self.lost;
         readable(
@@ -219,7 +217,7 @@ impl Salvaged {
     }
 }
 
-/// The state with other tables.
+/// Returns `state` with its tables replaced by `tables`.
 fn with_tables(state: &ManifestState, tables: Vec<PlacedTable>) -> Result<ManifestState> {
     let gone = state.tables.values().map(|placed| Item::DeleteTable {
         partition: placed.meta.partition,
@@ -233,13 +231,13 @@ fn with_tables(state: &ManifestState, tables: Vec<PlacedTable>) -> Result<Manife
     Ok(state)
 }
 
-/// The state as that of a copy that is to be opened.
+/// Marks `state` as that of a copy that has never been opened.
 fn as_copy(mut state: ManifestState, id: u128) -> Result<ManifestState> {
     state.apply(&[Item::Adopted { id, fresh: true }]).map_err(Error::InvalidArgument)?;
     Ok(state)
 }
 
-/// The log, if the store has one, as it is: opening the new store reads it.
+/// Copies the WAL verbatim, if there is one. Opening the new store replays it.
 fn copy_log(vfs: &dyn Vfs, dir: &Path, to: &Path) -> Result<()> {
     if !wal::exists(vfs, dir)? {
         return Ok(());

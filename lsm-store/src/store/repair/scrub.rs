@@ -1,9 +1,8 @@
-//! Scrubbing: reads every table again and again, slowly, so that damage is found while there are intact copies
-//! elsewhere.
+//! Scrubbing: slowly and repeatedly reads every table, to detect damage while intact copies still exist elsewhere.
 //!
-//! A pass goes through the tables in the order of their numbers and compares the digest of each file with
-//! the manifest's. It reads past the block cache and asks the operating system to forget its copy first, so
-//! that it is the medium that is read. A difference is looked for block by block and reported as damage.
+//! A pass visits the tables in file number order and compares each file's digest with the manifest. It bypasses the
+//! block cache and evicts the data from the page cache first, so that reads hit the disk. On a mismatch, the damage is
+//! located block by block and reported.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -22,23 +21,23 @@ use crate::vfs::Advice;
 /// Bytes read at once.
 const CHUNK_BYTES: u64 = 256 * 1024;
 
-/// From the end of a pass in the background to the beginning of the next; no other wait is longer.
+/// The pause between background passes, and the upper bound on any other wait.
 const REST: Duration = Duration::from_secs(24 * 3600);
 
-/// What one call of [`Store::scrub_step`](crate::Store::scrub_step) did.
+/// The result of one call to [`Store::scrub_step`](crate::Store::scrub_step).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[non_exhaustive]
 pub struct ScrubProgress {
     /// Bytes read.
     pub bytes: u64,
-    /// Whether the last table of the pass was reached; the next call begins a new pass.
+    /// True if the pass is complete; the next call starts a new one.
     pub pass_ended: bool,
 }
 
-/// Where a pass is.
+/// The progress of a scrub pass.
 #[derive(Debug, Default)]
 pub(crate) struct Cursor {
-    /// Tables up to this one are done.
+    /// The last table that the pass has started to read.
     done: Option<FileNumber>,
     table: Option<Reading>,
     chunk: Vec<u8>,
@@ -52,10 +51,10 @@ struct Reading {
 }
 
 impl Inner {
-    /// Reads about `budget` bytes further. What is found is reported as damage and is no error.
+    /// Scrubs about `budget` more bytes. Corruption is reported as damage rather than returned as an error.
     ///
     /// # Errors
-    /// `Io`: the next call goes on with the next table. That of the record of damage.
+    /// `Io`, after which the next call continues with the next table; or a failure to record damage.
     pub(crate) fn scrub_step(&self, budget: u64) -> Result<ScrubProgress> {
         let mut cursor = self.scrub.lock();
         let mut progress = ScrubProgress::default();
@@ -80,7 +79,7 @@ impl Inner {
             let Some(reading) = table else { continue };
             let number = reading.table.meta().number;
             if !version.tables().any(|t| t.meta().number == number) {
-                // Compacted away meanwhile.
+                // The table was compacted away in the meantime.
                 *table = None;
                 continue;
             }
@@ -118,7 +117,7 @@ impl Reading {
         file.advise(self.offset, len, Advice::DontNeed);
         match file.read_exact_at(chunk, self.offset) {
             Ok(()) => self.digester.update(chunk),
-            // A file that ends early is damaged, whatever is read of the rest.
+            // A truncated file is damaged, so force a digest mismatch.
             Err(e) if e.kind() == std::io::ErrorKind::UnexpectedEof => self.digester.update(&[0]),
             Err(e) => return Err(e).context("read", self.table.path()),
         }
@@ -127,7 +126,7 @@ impl Reading {
     }
 }
 
-/// The main function of the thread that records damage when it is woken, and scrubs in between.
+/// Runs the scrub thread, which records reported damage when woken and scrubs in between.
 pub(crate) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let rate = inner.options.scrub_bytes_per_second;
     let limiter = RateLimiter::default();

@@ -1,4 +1,4 @@
-//! Checks everything on disk against everything else.
+//! Verifies the manifest and tables on disk and their consistency with each other.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -9,14 +9,14 @@ use crate::manifest::version::{Levels, Version};
 use crate::sstable::verify::verify_table;
 use crate::store::inner::Inner;
 
-/// What [`Store::verify`](crate::Store::verify) looked at; all of it is sound.
+/// Statistics of a successful [`Store::verify`](crate::Store::verify).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct VerifyReport {
     /// Tables read in full.
     pub tables: usize,
     /// Data, index and filter blocks read.
     pub blocks: u64,
-    /// Entries seen: versions, deletes included.
+    /// Entries read, counting every version and delete.
     pub entries: u64,
     /// Bytes of tables read.
     pub bytes: u64,
@@ -50,9 +50,9 @@ impl Inner {
         version.tables().try_for_each(|table| table.check_ends(&*self.vfs))
     }
 
-    /// Compares the manifest with what is in use, and with the names of files.
+    /// Checks the manifest against the in-memory state and the files on disk.
     fn check_manifest(&self) -> Result<(PathBuf, Arc<Version>)> {
-        // A superversion keeps its files while they are read; the manifest is compared under its lock.
+        // The superversion keeps its files alive while they are read; the catalog lock keeps the manifest stable.
         let catalog = self.catalog.lock();
         if catalog.reread()? != *catalog.state() {
             return Err(Error::corruption(
@@ -72,7 +72,7 @@ impl Inner {
                 "the manifest does not list the tables in use",
             ));
         }
-        // No table leaves the manifest while its lock is held, so each must be there under its name.
+        // No table can leave the manifest while the catalog lock is held, so every file must exist.
         for number in listed {
             let path = table_path(&self.dir, number);
             if !self.vfs.exists(&path).context("look for", &path)? {
@@ -89,7 +89,7 @@ impl Inner {
     }
 }
 
-/// A newer run of level 0 holds only newer writes than an older one.
+/// Checks that each level 0 run holds only newer writes than the runs before it, and describes any violation.
 fn age_problem(levels: &Levels) -> Option<String> {
     for (newer, older) in levels.runs.iter().zip(levels.runs.iter().skip(1)) {
         let oldest_of_newer = newer.tables.iter().map(|t| t.meta().min_sequence).min();

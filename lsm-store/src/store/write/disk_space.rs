@@ -1,14 +1,14 @@
-//! The reserve of free disk space: it keeps a store able to flush, and lets it refuse writes in time.
+//! The disk space reserve, which keeps a store able to flush by rejecting writes before the disk is full.
 //!
 //! ```text
-//! free ≥ reserve           everything goes on
-//! reserve/2 ≤ free         merges only as far as their outputs leave half of the reserve
-//! free < reserve/2         writes are refused before anything is touched; reads, flushes and `reclaim` go on
+//! free ≥ reserve           no restrictions
+//! reserve/2 ≤ free         merges run only if their outputs leave half of the reserve free
+//! free < reserve/2         writes are rejected up front; reads, flushes and `reclaim` continue
 //! ```
 //!
-//! Free space is measured when a run begins, but not more than once per 1/32 of the reserve written; after a flush; and
-//! before a merge. While writes are refused it is measured at every attempt, so that they resume once there is room. A
-//! measurement that fails changes nothing.
+//! Free space is measured when a run begins (at most once per 1/32 of the reserve written), after a flush and before a
+//! merge. While writes are rejected, every attempt measures it, so that they resume as soon as space is available. A
+//! failed measurement is ignored.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
@@ -23,23 +23,23 @@ const SAMPLES_PER_RESERVE: u64 = 32;
 /// Reclaiming leaves this fraction of the reserve free, for the manifest and the log.
 const SPARED_BY_RECLAIM: u64 = 32;
 
-/// See the module.
+/// The reserve and the latest measurement of free disk space.
 #[derive(Debug)]
 pub(crate) struct Space {
-    /// Bytes; 0 watches nothing.
+    /// In bytes; 0 disables monitoring.
     reserve: u64,
-    /// As measured last.
+    /// Free bytes at the last measurement.
     free: AtomicU64,
-    /// Size of the active memtables then.
+    /// Size of the active memtables when a run last measured free space.
     active_then: AtomicU64,
-    /// Whether writes were refused after the last measurement.
+    /// True if the last measurement caused writes to be rejected.
     refusing: AtomicBool,
 }
 
 impl Space {
     pub(crate) fn new(options: &Options) -> Self {
         let reserve = options.space_reserve_bytes.unwrap_or_else(|| options.default_reserve());
-        // The first run measures.
+        // `u64::MAX` makes the first run measure.
         Self {
             reserve,
             free: AtomicU64::new(u64::MAX),
@@ -48,12 +48,12 @@ impl Space {
         }
     }
 
-    /// Bytes free as last measured; `None` before the first time.
+    /// Returns the free bytes at the last measurement, or `None` before the first.
     pub(crate) fn free(&self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
     }
 
-    /// How near the free space is to where writes are refused, from 0 to 1: from twice the reserve on.
+    /// Returns the space pressure: 0 with twice the reserve free, rising to 1 where writes are rejected.
     #[expect(clippy::cast_precision_loss, reason = "a ratio")]
     pub(crate) fn pressure(&self) -> f64 {
         let free = self.free.load(Ordering::Relaxed);
@@ -68,7 +68,7 @@ impl Space {
         self.reserve / 2
     }
 
-    /// Whether merges are restricted.
+    /// Returns whether free space is below the reserve, which restricts merges.
     pub(crate) fn is_low(&self) -> bool {
         self.free.load(Ordering::Relaxed) < self.reserve
     }
@@ -103,7 +103,7 @@ impl Inner {
         }
     }
 
-    /// Whether a merge that reads `bytes` may run: it writes at most as many before it removes any.
+    /// Returns whether a merge of `bytes` of input may run. It writes at most that much before it frees any space.
     pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
         self.measure_space();
         if self.space.reserve == 0 {
@@ -123,12 +123,12 @@ impl Inner {
         bytes <= self.space.free.load(Ordering::Relaxed).saturating_sub(spare)
     }
 
-    /// The error of a wait that cannot end: nothing is merged until there is disk space.
+    /// Returns the error for a stall that cannot end because compactions lack disk space, if space is low.
     pub(crate) fn out_of_space(&self) -> Option<Error> {
         self.space.is_low().then(|| self.space.no_space())
     }
 
-    /// Measures how much is free.
+    /// Measures the free disk space.
     pub(crate) fn measure_space(&self) {
         if self.space.reserve == 0 {
             return;
@@ -145,7 +145,7 @@ impl Inner {
             });
         }
         if was_low && !self.space.is_low() {
-            // Merges that were refused are due now, and nothing else schedules them.
+            // Deferred merges can run now, and nothing else would schedule them.
             self.schedule_compaction();
         }
     }

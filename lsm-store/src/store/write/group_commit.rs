@@ -1,20 +1,21 @@
-//! Writes to a store with its own log: group commit.
+//! Group commit: the write path of a store with its own write-ahead log.
 //!
 //! ```text
-//! write ─► queue ─► the writer in front leads: room in memory ─► append, write ─► sync ─► apply ─► publish ─► answer
+//! write ─► queue ─► first writer leads: wait for memtable space ─► append ─► sync ─► apply ─► publish ─► return
 //! ```
 //!
-//! * Order in the log, order of numbers and order of visibility are the same.
-//! * Nothing becomes visible before it is in the log, and synced if its writer or one before it asked for it. A
-//!   buffered batch waits for a sync only if a batch before it in the log wants one that is not done.
-//! * The first failure of the log poisons the store, before anybody is woken. What is refused before the log
-//!   was touched (no room in memory, no space for a new segment) can be tried again.
-//! * A segment ends where memtables are frozen, if it is not too small, and is removed when everything in it is
-//!   in tables; closing the store then, too, leaves only an empty one. All partitions are frozen together, so a cold
-//!   one pins nothing; a log above [`Options::wal_max_bytes`](crate::Options::wal_max_bytes) freezes them.
+//! * Log order, sequence number order and visibility order are the same.
+//! * A batch becomes visible only once it is in the log, and synced if it or an earlier batch requested that. A
+//!   buffered batch waits for a sync only if an earlier batch has one pending.
+//! * The first log failure poisons the store before any writer is woken. A write rejected before the log was touched
+//!   (memtables full, no space for a new segment) can be retried.
+//! * A segment ends when the memtables are frozen, unless it is too small, and is removed once all its batches are
+//!   flushed. Closing a fully flushed store leaves only an empty segment. All partitions are frozen together, so a cold
+//!   partition pins no segment. A log larger than [`Options::wal_max_bytes`](crate::Options::wal_max_bytes) forces a
+//!   freeze.
 //!
-//! Lock: `log` is taken by the leader, by who begins a sync and when the store closes. It comes before those of the
-//! store, see `store/inner.rs`.
+//! Locking: `log` is taken by the leader, by the thread that starts a sync, and on close. It precedes the store's locks
+//! in the lock order, see `store/inner.rs`.
 
 use std::sync::Arc;
 
@@ -36,18 +37,17 @@ use crate::wal::queue::{Answers, CommitQueue, Items, Stages};
 use crate::wal::{self, Durability, SequenceNumbers, WalMetrics, WriteBatch};
 
 impl Store {
-    /// Writes a batch into the store's own log and makes it visible. Many threads may write at once: what
-    /// waits while one of them syncs is written and synced together next.
+    /// Appends a batch to the store's write-ahead log and makes it visible. Many threads may write concurrently:
+    /// batches that queue up during a sync are written and synced together as the next group.
     ///
-    /// An empty batch with [`Durability::Sync`] syncs everything buffered before it. There is no limit to a batch but
-    /// those that [`WriteBatch`] keeps, where it also says what becomes of several operations on one key.
+    /// An empty batch with [`Durability::Sync`] syncs all earlier buffered batches. See [`WriteBatch`] for the only
+    /// size limits and for the handling of multiple operations on one key.
     ///
     /// # Errors
-    /// `InvalidArgument` for a store without a log of its own or an unknown partition; `Stalled` if
-    /// background work does not keep up; `NoSpace`, or `Io` in creating it, if there is no file for what
-    /// comes next of the log: in these cases nothing was written, and the write can be tried again. After
-    /// any other `Io` the store is poisoned, and whether the batch is in the log is known when it is opened
-    /// again. `Poisoned`, `Closed`.
+    /// `InvalidArgument` for a store without its own log or for an unknown partition; `Stalled` if background work
+    /// cannot keep up; `NoSpace` or `Io` if the next log segment cannot be created. In these cases nothing was written
+    /// and the write can be retried. Any other `Io` error poisons the store, and only reopening it reveals whether the
+    /// batch reached the log. `Poisoned`, `Closed`.
     pub fn write(&self, batch: WriteBatch, durability: Durability) -> Result<SequenceNumbers> {
         let Some(wal) = self.wal() else {
             let detail = "this store has no log of its own: write to it with runs";
@@ -61,7 +61,7 @@ impl Store {
     }
 }
 
-/// The log of an open store.
+/// The write-ahead log of an open store.
 #[derive(Debug)]
 pub(crate) struct Wal {
     queue: CommitQueue<Work, Result<SequenceNumbers>>,
@@ -77,12 +77,12 @@ enum Work {
         batch: WriteBatch,
         durability: Durability,
     },
-    /// Sync the log and end it.
+    /// Syncs and closes the log.
     Close,
 }
 
 impl Work {
-    /// The batch, if there is anything to log.
+    /// Returns the batch, unless there is nothing to log.
     fn batch(&self) -> Option<&WriteBatch> {
         match self {
             Self::Write { batch, .. } => Some(batch).filter(|batch| !batch.is_empty()),
@@ -97,29 +97,29 @@ struct Log {
     journal: Option<Journal>,
     /// The number of the last batch in the log.
     last: u64,
-    /// Per partition the last sequence number in the log.
+    /// The last logged sequence number of each partition.
     sequences: Vec<u64>,
-    /// The front of the payload that is being encoded; kept for its capacity.
+    /// A reusable buffer for encoding the payload prefix.
     prefix: Vec<u8>,
 }
 
-/// A group on its way from the log into the memtables.
+/// A group that has been logged but not yet applied to the memtables.
 #[derive(Debug)]
 struct Logged {
     own: SequenceNumbers,
     others: Vec<SequenceNumbers>,
-    /// The number of its last batch; of the last one before if there is none.
+    /// The number of the group's last batch, or of the preceding batch if the group has none.
     last: u64,
     batches: u64,
-    /// What is to be done to the memtables before.
+    /// The conditions for freezing the memtables before the group is applied.
     freeze: Freeze,
-    /// A segment that was begun for it.
+    /// The segment that was started for this group, if any.
     segment: Option<u64>,
     failure: Option<Error>,
 }
 
 impl Wal {
-    /// Opens the log of `store`, which holds what is in tables, and replays the rest into it.
+    /// Opens the WAL of `store` and replays the unflushed batches into it.
     pub(crate) fn open(store: &Store) -> Result<Self> {
         let inner = store.inner();
         let dir = wal::directory(&inner.dir);
@@ -155,14 +155,14 @@ impl Wal {
         })
     }
 
-    /// Has everything that follows in the log written in this version of the formats.
+    /// Sets the format version for subsequent log writes.
     pub(crate) fn set_formats(&self, formats: Formats) {
         if let Some(journal) = &mut self.log.lock().journal {
             journal.set_formats(formats);
         }
     }
 
-    /// What the log did since it was opened.
+    /// Returns the log's metrics since it was opened.
     pub(crate) fn metrics(&self) -> WalMetrics {
         let log = self.log.lock();
         let journal = log.journal.as_ref().map(Journal::metrics).unwrap_or_default();
@@ -177,7 +177,7 @@ impl Wal {
         }
     }
 
-    /// Syncs the log and ends it.
+    /// Syncs and closes the log.
     pub(crate) fn close(&self, store: &Store) -> Result<()> {
         let closed = self.queue.commit(&Commit { wal: self, store }, Work::Close);
         closed.map(|_no_numbers| ())
@@ -243,7 +243,7 @@ impl Stages for Commit<'_> {
     }
 
     fn sync(&self, logged: &mut Logged) {
-        // The lock is not held while the disk works.
+        // Release the lock before the I/O.
         let mut log = self.wal.log.lock();
         let pending = log.journal.as_mut().ok_or(Error::Closed).and_then(Journal::start_sync);
         drop(log);
@@ -292,15 +292,15 @@ impl Stages for Commit<'_> {
 }
 
 impl Commit<'_> {
-    /// Brings batches into the log and hands it to the operating system. With an error nothing of them is
-    /// to become visible; unless the store is poisoned by it, nothing of them is in the log either.
+    /// Appends batches to the log and writes it out to the operating system. On error, none of them may become visible;
+    /// unless the error poisoned the store, none of them is in the log either.
     fn append(
         &self,
         items: &Batches<'_>,
         logged: &mut Logged,
         mut keep: impl FnMut(&mut Logged, SequenceNumbers),
     ) -> Result<()> {
-        // The room on the device and in memory first: what is logged cannot be refused any more.
+        // Check disk and memtable space first: a logged batch can no longer be rejected.
         self.store.inner().check_space()?;
         let full = self.store.make_room()?;
         let mut log = self.wal.log.lock();
@@ -312,7 +312,7 @@ impl Commit<'_> {
         if room > 0 {
             let newest = journal.newest_segment();
             if full {
-                // The flush that follows then leaves nothing to keep of the segment.
+                // End the segment here, so that the upcoming flush makes all of it obsolete.
                 logged.freeze.full = true;
                 journal.end_segment();
             }
@@ -323,7 +323,7 @@ impl Commit<'_> {
                 .inspect_err(|error| self.poison_with(journal, error))?;
             if journal.newest_segment() != newest {
                 logged.segment = Some(journal.newest_segment());
-                // Once for each segment: what a freeze gains is known only when it is in tables.
+                // Check only once per segment: a freeze shrinks the log only after its flush.
                 logged.freeze.always = journal.bytes() > self.store.inner().options.wal_max_bytes;
                 self.store.inner().prune_wal()?;
             }
@@ -358,7 +358,7 @@ impl Commit<'_> {
         Ok(())
     }
 
-    /// Ends the log; of batches that are all in tables nothing stays.
+    /// Closes the log, discarding its batches if all of them are flushed.
     fn close(&self, journal: Journal, last: u64) -> Result<()> {
         if self.store.durable_position().index < last {
             return journal.close();
@@ -400,7 +400,7 @@ impl Commit<'_> {
     }
 }
 
-/// One failure for all: as it is for the first, and for the others the same as far as it can be said twice.
+/// Fails every writer in the group. The first gets `error` itself and the others an equivalent, as it is not `Clone`.
 fn failed(error: Error, items: &Batches<'_>) -> Results {
     let mut again = for_followers(&error);
     let mut first = Some(error);
@@ -413,7 +413,7 @@ fn failed(error: Error, items: &Batches<'_>) -> Results {
 }
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "whatever else went wrong ended the store")]
-/// The same failure for another writer of the group: what can be tried again stays that.
+/// Duplicates an error for another writer in the group. Retryable errors stay retryable.
 fn for_followers(error: &Error) -> Error {
     match error {
         Error::Closed => Error::Closed,

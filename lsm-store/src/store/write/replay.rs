@@ -1,4 +1,4 @@
-//! Brings what the store's own log holds and the tables do not into the memtables, when the store is opened.
+//! Replays the unflushed batches of the WAL into the memtables when a store is opened.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,19 +13,19 @@ use crate::store::write::run::Run;
 use crate::types::{Position, SequenceNumber};
 use crate::wal::batch;
 
-/// What is known of the log after its replay.
+/// The state of the log after replay.
 #[derive(Debug)]
 pub(super) struct Replayed {
-    /// The number of its last batch; of the last batch in tables if that is later.
+    /// The number of the last batch in the log or in tables, whichever is later.
     pub(super) last: u64,
-    /// For each segment with batches the number of the last one.
+    /// The last batch number of each non-empty segment.
     pub(super) segments: BTreeMap<u64, u64>,
 }
 
-/// Applies what `recovery` reads from the log in `dir` and the tables do not hold, many batches to a run.
+/// Applies the unflushed batches that `recovery` reads from the log in `dir`, grouping many batches into each run.
 ///
 /// # Errors
-/// `Corruption`, `UnknownFeature` of the log; those of a run.
+/// `Corruption` or `UnknownFeature` for an unreadable log, or the error of a run.
 pub(super) fn replay(store: &Store, dir: &Path, recovery: &mut Recovery) -> Result<Replayed> {
     let durable = store.durable_position().index;
     let segments = BTreeMap::new();
@@ -43,7 +43,7 @@ pub(super) fn replay(store: &Store, dir: &Path, recovery: &mut Recovery) -> Resu
 struct Replay<'a> {
     store: &'a Store,
     dir: &'a Path,
-    /// Tables hold the batches up to here.
+    /// The last flushed batch.
     durable: u64,
     /// The last batch seen.
     last: u64,

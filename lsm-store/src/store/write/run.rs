@@ -1,4 +1,4 @@
-//! A run: batches applied one after the other that become visible together.
+//! Runs: sequences of batches that become visible atomically.
 
 use std::fmt;
 use std::ops::{Bound, RangeInclusive};
@@ -19,22 +19,22 @@ use crate::types::{
     SequenceNumber,
 };
 
-/// Batches that become visible together by [`publish`](Run::publish). One run is open at a time.
+/// A sequence of batches that become visible atomically on [`publish`](Run::publish). One run is open at a time.
 ///
-/// Reads of a run see the newest versions, its own batches included. A run that is dropped without
-/// having been published poisons the store: what it applied cannot be taken back.
+/// Reads through a run see the newest versions, including its own batches. Dropping an unpublished run poisons the
+/// store, because applied batches cannot be rolled back.
 pub struct Run {
     inner: Arc<Inner>,
     active: Arc<MemSet>,
     position: Position,
-    /// Per partition the last number applied, this run included.
+    /// The last sequence number applied to each partition, including by this run.
     sequences: Vec<u64>,
     /// Bytes of keys and values applied.
     bytes: u64,
     published: bool,
 }
 
-/// Shows how far it goes, and not what it holds.
+/// Omits keys and values, which are user data.
 impl fmt::Debug for Run {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Run")
@@ -45,7 +45,7 @@ impl fmt::Debug for Run {
 }
 
 impl Run {
-    /// Opens a run; the caller has made sure that none is open.
+    /// Opens a run. The caller must ensure that no other run is open.
     pub(crate) fn begin(
         inner: &Arc<Inner>,
         state: &mut MutexGuard<'_, State>,
@@ -62,13 +62,13 @@ impl Run {
         }
     }
 
-    /// The position the run moves the store to.
+    /// Returns the position that the run advances the store to.
     #[must_use]
     pub const fn position(&self) -> &Position {
         &self.position
     }
 
-    /// Replaces [`Position::extra`]: often it is known only when the run was applied.
+    /// Replaces [`Position::extra`], which is often known only after the batches have been applied.
     ///
     /// # Errors
     /// `TooLarge` above [`MAX_EXTRA_BYTES`].
@@ -78,13 +78,13 @@ impl Run {
         Ok(())
     }
 
-    /// Applies a batch to a partition, under a number above the partition's last. All operations share
-    /// the number; of several on one key the last one wins.
+    /// Applies a batch to a partition at `sequence`, which must be above the partition's last sequence number. All
+    /// operations share that number; if several affect the same key, the last one wins.
     ///
     /// # Errors
     /// `AlreadyApplied` if the number is not above the last; `TooLarge` for a key or value above its
     /// limit; `InvalidArgument` for an unknown partition or a number above [`SequenceNumber::MAX`];
-    /// `Poisoned`, `Closed`. With any of them nothing of the batch was applied, and the run goes on.
+    /// `Poisoned`, `Closed`. On error, none of the batch is applied and the run stays open.
     pub fn apply(
         &mut self,
         partition: PartitionId,
@@ -111,8 +111,8 @@ impl Run {
         Ok(())
     }
 
-    /// Applies more operations under the number of the run's last batch for a partition, as if they had been part of
-    /// it: for batches too large to build in memory first.
+    /// Extends the run's last batch for a partition with more operations at the same sequence number. Use it for
+    /// batches that are too large to build in memory.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown partition, or one that the run has applied nothing to; else as
@@ -134,8 +134,7 @@ impl Run {
         self.active.apply(partition.slot(), sequence, ops);
     }
 
-    /// Applies operations that the store's own log holds under this number: all of them, or some of them if
-    /// more follow with the same number.
+    /// Applies operations from the WAL. A batch may be split over several calls with the same sequence number.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown partition.
@@ -155,12 +154,12 @@ impl Run {
         Ok(())
     }
 
-    /// Moves the run to a later position than it was begun with.
+    /// Advances the run's position to `index`.
     pub(crate) fn advance(&mut self, index: u64) {
         self.position.index = index;
     }
 
-    /// The newest version of a key, the run's own batches included.
+    /// Returns the newest version of a key, including the run's own writes.
     ///
     /// # Errors
     /// `Io` or `Corruption` of a table; `InvalidArgument` for an unknown partition.
@@ -169,7 +168,7 @@ impl Run {
         self.inner.superversion.load().get(partition.slot(), key, SEQUENCE_ABOVE_ALL)
     }
 
-    /// [`get`](Run::get) for many keys; results in the order of the keys.
+    /// Like [`get`](Run::get) for many keys. Returns the results in the order of `keys`.
     ///
     /// # Errors
     /// As [`get`](Run::get): one failed key fails the call.
@@ -178,7 +177,7 @@ impl Run {
         self.inner.superversion.load().multi_get(partition.slot(), keys, SEQUENCE_ABOVE_ALL)
     }
 
-    /// Iterates the newest versions within bounds, with the run's own batches up to now.
+    /// Iterates over the newest versions within bounds, including the run's own writes so far.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown partition.
@@ -194,11 +193,11 @@ impl Run {
         Ok(Iter::new(&superversion, slot, sequence, (lower, upper), IterOptions::default()))
     }
 
-    /// Every version of the keys within bounds whose number is one of `wanted`, deletes and the run's own batches included:
-    /// what is new to somebody who knows everything before them. See [`View::changes`](crate::View::changes).
+    /// Iterates over the versions within bounds whose sequence numbers are in `wanted`, including deletes and the run's
+    /// own writes. See [`View::changes`](crate::View::changes).
     ///
     /// # Errors
-    /// As those of [`View::changes`](crate::View::changes).
+    /// As [`View::changes`](crate::View::changes).
     pub fn changes(
         &self,
         partition: PartitionId,
@@ -211,26 +210,26 @@ impl Run {
         Versions::complete(&self.inner, partition.slot(), wanted, (lower, upper))
     }
 
-    /// The last number applied to a partition, this run included.
+    /// Returns the last sequence number applied to a partition, including by this run.
     #[must_use]
     pub fn last_sequence(&self, partition: PartitionId) -> SequenceNumber {
         SequenceNumber(self.sequences.get(partition.slot()).copied().unwrap_or(0))
     }
 
-    /// Whether the memtables will be frozen when the next run begins: what must be in tables together
+    /// Returns whether the memtables will be frozen when the next run begins. If so, data that must be flushed together
     /// with this run's position has to be applied now.
     #[must_use]
     pub fn freeze_is_due(&self) -> bool {
         self.inner.freeze_is_due(&self.active)
     }
 
-    /// Makes all batches visible at once, together with the position. Nothing is durable by this.
+    /// Makes all batches and the position visible atomically. This does not make them durable.
     ///
     /// # Errors
     /// `Poisoned`, `Closed`: nothing became visible.
     ///
     /// # Panics
-    /// If the visible position would fall, which the store excludes when it begins a run.
+    /// If the visible position would move backwards, which the store rules out when it begins a run.
     pub fn publish(mut self) -> Result<()> {
         let mut state = self.inner.state.lock();
         state.check_writable()?;
@@ -271,19 +270,19 @@ impl Drop for Run {
     }
 }
 
-/// Which memtables are to be frozen before batches of the store's own log are applied: decided when they are
-/// logged, so that a segment of the log can end where a memtable does.
+/// The conditions for freezing the memtables before WAL batches are applied. They are determined when the batches are
+/// logged, so that segment boundaries can coincide with memtable boundaries.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Freeze {
-    /// Full ones.
+    /// Freeze if the memtables are full.
     pub(crate) full: bool,
-    /// Others, too: the log is too large.
+    /// Freeze regardless, because the log is too large.
     pub(crate) always: bool,
 }
 
 impl Store {
-    /// Makes room for batches before they are logged: waits out the delay that is due, and, if the memtables are full
-    /// and no more may be frozen, until they may. One thread at a time. Returns whether the memtables are full.
+    /// Applies back-pressure before batches are logged: waits out any delay and, if the memtables are full, waits until
+    /// they can be frozen. Returns whether they are full. Must not be called concurrently.
     ///
     /// # Errors
     /// `Stalled`, `Poisoned`, `Closed`.
@@ -302,15 +301,15 @@ impl Store {
         Ok(true)
     }
 
-    /// Begins a run of batches that are in the store's own log and so cannot be refused any more: full memtables are
-    /// frozen if that is allowed, and otherwise take these batches too. One call at a time.
+    /// Begins a run for batches that are already in the WAL and can no longer be rejected. Full memtables are frozen if
+    /// the limit allows; otherwise they keep growing. Must not be called concurrently.
     ///
     /// # Errors
     /// `Poisoned`, `Closed`.
     pub(crate) fn begin_logged(&self, index: u64, freeze: Freeze) -> Result<Run> {
         let inner = self.inner();
         let mut state = inner.state.lock();
-        // Only `excise_and_ingest` excludes runs here.
+        // Only `excise_and_ingest` can be blocking runs here.
         inner.wait_for_run(&mut state);
         state.check_writable()?;
         let due = freeze.always || (freeze.full && inner.freeze_is_due(&state.active));
@@ -318,7 +317,7 @@ impl Store {
             inner.freeze(&mut state);
             if inner.executor == Executor::Inline {
                 drop(state);
-                // A failed job is recorded, and tried again at the next freeze.
+                // A failed job is recorded and retried at the next freeze.
                 let _recorded = inner.work_inline().is_err();
                 state = inner.state.lock();
                 state.check_writable()?;

@@ -1,24 +1,24 @@
-//! Write stalls: how far background work is behind, and how much that slows writers down, long before they would have to
-//! stop.
+//! Write stalls: measures how far background work lags and slows writers down in proportion, long before they would
+//! have to stop.
 //!
 //! ```text
-//! cause       behind                               room                                   work
-//! memtables   what the flush under way has to do   what may be written until none may be  flush
-//!                                                  frozen any more
-//! level 0     depth above the trigger              depth until writers stop               level 0 into the base
-//! debt        above the usual                      until it is too much                   level 0 into the base
+//! cause       behind                            room                                work
+//! memtables   bytes left in the running flush   bytes writable until the limit on   flush
+//!                                               frozen memtables is reached
+//! level 0     depth above the trigger           depth until writers stop            level 0 into the base level
+//! debt        debt above the normal amount      debt until the maximum              level 0 into the base level
 //!
 //! pressure = behind / (behind + room)              speed of writers = speed of the work × room / behind
 //! ```
 //!
-//! * So writers may be many times faster than the work while little is behind, and come down to its speed halfway
-//!   to the limit. The nearer the limit, the slower they get: they would reach it only when the work is done.
-//! * A delay is in proportion to the bytes of the runs before it, never a fixed sleep; it ends early when nothing is
-//!   behind any more, and no run is delayed by more than [`DELAY_MAX`], so no single write waits for many.
-//! * Whoever waits schedules the job first: no wait is for something that nobody does.
-//! * Debt is smoothed, and the targets of levels do not depend on level 0, so pressure does not swing when it drains.
-//!   Once no compaction is due or under way, the debt is what it was last measured to be.
-//! * With [`Executor::Inline`](crate::Executor::Inline) nobody is delayed; writers compact instead, see
+//! * Writers may be many times faster than background work while the lag is small, and match its speed halfway to the
+//!   limit. They keep slowing down beyond that, so they would reach the limit only when the work is done.
+//! * A delay is proportional to the bytes of the preceding runs, never a fixed sleep. It ends early once the lag is
+//!   gone and is capped at [`DELAY_MAX`], so no single write pays for many others.
+//! * A writer schedules the job before it waits, so it never waits for work that is not running.
+//! * Debt is smoothed, and level targets do not depend on level 0, so pressure does not oscillate as level 0 drains.
+//!   Once no compaction is due or running, the debt is reset to its last measurement.
+//! * With [`Executor::Inline`](crate::Executor::Inline) there are no delays; writers compact instead, see
 //!   `background/inline`.
 
 #[cfg(test)]
@@ -38,46 +38,46 @@ use crate::store::background::rate_limiter::{RateLimiter, Smoothed, rate};
 use crate::store::inner::{Inner, State};
 use crate::store::read::superversion::SuperVersion;
 
-/// The longest delay of one run: half of what the longest write may take beyond the disk's own pauses.
+/// The longest delay of one run: half of the latency budget of a write, excluding the disk's own pauses.
 const DELAY_MAX: Duration = Duration::from_millis(50);
-/// Shorter delays add up until they are worth a wait.
+/// Shorter delays accumulate until they reach this length.
 const DELAY_MIN: Duration = Duration::from_millis(1);
 
-/// The end of a flush, syncs above all, does not show in its progress: at least this fraction of the flush counts as left.
+/// At least this fraction of a running flush counts as remaining, because its progress omits the final syncs.
 const FLUSH_END: u64 = 4;
 
-/// Debt up to this many tables or memtables, whichever are larger, slows nobody down …
+/// The debt up to which writers are not slowed, in units of the table or memtable size, whichever is larger.
 const DEBT_USUAL: u64 = 64;
-/// … and from this many on it slows writers down most.
+/// The debt, in the same units, at which writers are slowed most.
 const DEBT_MAX: u64 = 256;
-/// Debt does not stop writers: at worst they are this many times slower than the work.
+/// Debt never stops writers: at worst they are this many times slower than background work.
 const DEBT_SLOWEST: u64 = 4;
 
-/// How near the store is to stopping writers, by cause, each from 0 (nothing is behind) to 1 (writers are stopped).
+/// How close the store is to stalling writers, by cause, each from 0 (no backlog) to 1 (writers are stopped).
 /// Above 0.5, writers are slower than background work. See [`Store::pressure`](crate::Store::pressure).
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 #[non_exhaustive]
 pub struct Pressure {
-    /// By memtables that wait for their flush.
+    /// Pressure from memtables waiting to be flushed.
     pub memtables: f64,
-    /// By the depth of level 0, between [`Options::l0_trigger`](crate::Options::l0_trigger) and
+    /// Pressure from the depth of level 0, between [`Options::l0_trigger`](crate::Options::l0_trigger) and
     /// [`Options::l0_stop`](crate::Options::l0_stop).
     pub level0: f64,
-    /// By what compactions would have to write until nothing is due, smoothed. It only slows writers down.
+    /// Pressure from the smoothed compaction debt. It slows writers down but never stops them.
     pub debt: f64,
-    /// By free space, between twice the reserve and the half of it below which writes are refused. It does not slow
-    /// writers down: they have to write less by themselves.
+    /// Pressure from free disk space, between twice the reserve and half of it, where writes are rejected. It does not
+    /// delay writers: they must back off on their own.
     pub space: f64,
 }
 
 impl Pressure {
-    /// The largest.
+    /// Returns the highest pressure of any cause.
     #[must_use]
     pub const fn level(&self) -> f64 {
         self.memtables.max(self.level0).max(self.debt).max(self.space)
     }
 
-    /// Where the largest comes from; `None` without pressure.
+    /// Returns the cause with the highest pressure, or `None` if there is no pressure.
     #[must_use]
     pub fn cause(&self) -> Option<StallCause> {
         let causes = [
@@ -91,7 +91,7 @@ impl Pressure {
     }
 }
 
-/// How far one cause is from where writers stop.
+/// The backlog of one cause and its remaining headroom until writers stop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Lag {
     behind: u64,
@@ -99,7 +99,7 @@ struct Lag {
 }
 
 impl Lag {
-    /// Between nothing behind at `from` and the limit at `to`.
+    /// Returns the lag of `value` on a scale from no backlog at `from` to the limit at `to`.
     const fn at(value: u64, from: u64, to: u64) -> Self {
         Self { behind: value.saturating_sub(from), room: to.saturating_sub(value) }
     }
@@ -112,8 +112,8 @@ impl Lag {
         self.behind as f64 / self.behind.saturating_add(self.room) as f64
     }
 
-    /// The rate limit of the work, if it is `speed` while nothing is behind: twice that a quarter of the way to where
-    /// writers stop, and none (`None`) from half of it on, where writers come down to the speed of the work.
+    /// Scales the base rate limit `speed` of background work. It doubles at a quarter of the way to the stop and is
+    /// lifted (`None`) at half of the way, where writers are slowed to the speed of the work.
     fn relaxed(self, speed: u64) -> Option<u64> {
         if self.behind == 0 {
             return Some(speed);
@@ -123,7 +123,7 @@ impl Lag {
         Some(u64::try_from(u128::from(speed) * whole / u128::from(left)).unwrap_or(u64::MAX))
     }
 
-    /// The speed of writers when the work has this speed; `None` is any speed, if nothing is behind.
+    /// Returns the write rate allowed when background work runs at `work`, or `None` (unlimited) without a backlog.
     fn speed(self, work: u64) -> Option<u64> {
         if self.behind == 0 {
             return None;
@@ -133,40 +133,40 @@ impl Lag {
     }
 }
 
-/// What is behind, and how fast it is worked off.
+/// The backlog of background work and the rates at which it drains.
 #[derive(Debug, Default)]
 pub(crate) struct Backlog {
     /// Depth of level 0.
     depth: AtomicU64,
-    /// Bytes that compactions would have to write until nothing is due: smoothed, and as last measured.
+    /// The compaction debt in bytes: smoothed, and as last measured.
     debt: Smoothed,
     debt_now: AtomicU64,
-    /// Memory of the memtables that are being flushed, and the part of it that is in tables already.
+    /// The size of the memtables being flushed, and the part already written.
     flushing: AtomicU64,
     flushed: AtomicU64,
-    /// Bytes of memtables that flushes, and of level 0 that compactions, take away per second.
+    /// The bytes per second that flushes drain from memtables, and compactions from level 0.
     flush_rate: Smoothed,
     level0_rate: Smoothed,
-    /// That of the flush under way: during the first flush there is no other.
+    /// The rate of the running flush, which is the only estimate during the first flush.
     flush_rate_now: AtomicU64,
     /// Size of the active memtables at the last charge.
     active_then: AtomicU64,
     limiter: RateLimiter,
-    /// Whether `delays` is there.
+    /// True if `delays` is `Some`.
     delaying: AtomicBool,
     delays: Mutex<Option<Delays>>,
 }
 
-/// Writers are being delayed.
+/// Statistics of the current period of write delays.
 #[derive(Clone, Copy, Debug, Default)]
 struct Delays {
-    /// Writers that wait now: the event of the end comes after them.
+    /// The number of writers currently waiting. `DelaysEnded` is emitted only after they are done.
     waiting: usize,
     count: u64,
     waited: Duration,
 }
 
-/// What a writer has to wait for now.
+/// A delay that a writer must wait out.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Delay {
     now: Instant,
@@ -181,12 +181,12 @@ impl Backlog {
         self.debt.update(debt);
     }
 
-    /// Nothing is due: the debt is what was last measured, without its past.
+    /// Resets the smoothed debt to the last measurement. Called when no compaction is due.
     fn settle(&self) {
         self.debt.set(self.debt_now.load(Ordering::Relaxed));
     }
 
-    /// Bytes that compactions owe, smoothed.
+    /// Returns the smoothed compaction debt in bytes.
     pub(crate) fn debt(&self) -> u64 {
         self.debt.get()
     }
@@ -196,7 +196,7 @@ impl Backlog {
         self.flushing.store(bytes, Ordering::Relaxed);
     }
 
-    /// Another step of the flush is done.
+    /// Records one step of the running flush.
     pub(crate) fn flush_goes_on(&self, since: Option<Instant>) {
         let done = self.flushed.fetch_add(STEP_BYTES, Ordering::Relaxed) + STEP_BYTES;
         if let Some(since) = since {
@@ -211,12 +211,12 @@ impl Backlog {
         }
     }
 
-    /// A compaction has taken `bytes` out of level 0.
+    /// Records that a compaction removed `bytes` from level 0.
     pub(crate) fn level0_drained(&self, bytes: u64, took: Duration) {
         self.level0_rate.update(rate(bytes, took));
     }
 
-    /// `frozen` is the number of frozen memtable sets and their size, `active` the size of the active one.
+    /// Returns the memtable lag. `frozen` is the count and size of the frozen sets, `active` the size of the active one.
     fn memtables(&self, options: &Options, frozen: (usize, u64), active: u64) -> Lag {
         let (sets, bytes) = frozen;
         let memtable = options.memtable_bytes as u64;
@@ -244,20 +244,20 @@ impl Backlog {
         Lag::at(self.debt(), usual, most)
     }
 
-    /// The rate limit of compactions now, if it is `rate` while nothing is behind; `None` without a limit.
+    /// Returns the compaction rate limit, scaled up from the base `rate` by the backlog, or `None` if it is lifted.
     pub(crate) fn relaxed(&self, options: &Options, rate: u64) -> Option<u64> {
         let (level0, debt) =
             (self.level0(options).relaxed(rate)?, self.owed(options).relaxed(rate)?);
         Some(level0.max(debt))
     }
 
-    /// How fast writers may be, and why not faster. `None` is any speed, also before anything was measured.
+    /// Returns the allowed write rate and its cause, or `None` without a backlog or before any rate has been measured.
     fn limit(&self, options: &Options, now: &SuperVersion) -> Option<(u64, StallCause)> {
         let (frozen, active) = memory(now);
         self.limit_at(options, frozen, active)
     }
 
-    /// For memory that is `frozen`, sets of it and bytes, and `active` bytes.
+    /// Like `limit`, given the count and size of the frozen sets and the size of the active one.
     fn limit_at(
         &self,
         options: &Options,
@@ -281,7 +281,7 @@ impl Backlog {
 }
 
 impl Inner {
-    /// Why no more memtables may be frozen now, if so.
+    /// Returns the cause that currently prevents freezing more memtables, if any.
     fn is_full(&self, state: &State) -> Option<StallCause> {
         if state.frozen.len() >= self.options.frozen_max {
             return Some(StallCause::Memtables);
@@ -301,8 +301,8 @@ impl Inner {
         }
     }
 
-    /// Charges what was written since the last call, and returns the delay if the writer has to wait. One writer at a
-    /// time.
+    /// Charges the bytes written since the last call and returns the resulting delay, if any. Must not be called
+    /// concurrently.
     pub(crate) fn delay_due(&self) -> Option<Delay> {
         if self.executor == Executor::Inline {
             return None;
@@ -320,10 +320,10 @@ impl Inner {
         (until >= now + DELAY_MIN).then_some(Delay { now, until, cause })
     }
 
-    /// Waits as long as is due, or until nothing is behind any more. No lock of the store may be held.
+    /// Waits until the delay has elapsed or the backlog is gone. The caller must hold no store lock.
     ///
     /// # Errors
-    /// `Poisoned`, `Closed`, if the store became so meanwhile.
+    /// `Poisoned` or `Closed` if the store is poisoned or closed during the wait.
     pub(crate) fn wait_out(&self, delay: Delay) -> Result<()> {
         let Delay { now, until, cause } = delay;
         let mut delays = self.backlog.delays.lock();
@@ -401,7 +401,7 @@ impl Inner {
         }
         let since = Instant::now();
         let deadline = since + self.options.stall_max;
-        // Once: a wake-up is not lost, and after a failure the threads wait before they try again.
+        // Schedule only once: wakeups are not lost, and repeating them would defeat the backoff after a failure.
         self.schedule_flush();
         self.schedule_compaction();
         while full(&state) {
@@ -413,7 +413,7 @@ impl Inner {
         Ok(state)
     }
 
-    /// No compaction is due.
+    /// Resets the debt and ends write delays if no compaction is running. Called when none is due.
     pub(crate) fn no_compaction_is_due(&self) {
         if self.state.lock().compactions == 0 {
             self.backlog.settle();
@@ -421,7 +421,7 @@ impl Inner {
         }
     }
 
-    /// Emits the end of delays, if writers were delayed and nothing is behind any more.
+    /// Emits `DelaysEnded` if writers were being delayed and the backlog is gone.
     pub(crate) fn emit_delays_ended(&self) {
         if !self.backlog.delaying.load(Ordering::Relaxed)
             || self.backlog.limit(&self.options, &self.superversion.load()).is_some()
@@ -438,7 +438,7 @@ impl Inner {
     }
 }
 
-/// Frozen memtables, how many and their size, and the size of the active ones.
+/// Returns the count and size of the frozen memtable sets, and the size of the active one.
 fn memory(now: &SuperVersion) -> ((usize, u64), u64) {
     let frozen = now.frozen.iter().map(|set| set.bytes() as u64).sum();
     ((now.frozen.len(), frozen), now.active.bytes() as u64)

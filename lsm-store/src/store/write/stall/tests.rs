@@ -1,4 +1,4 @@
-//! Write stalls: when writers are slowed down, by how much, and that they never stand still for long.
+//! Tests when and by how much writers are slowed down, and that they never stall for long.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -52,8 +52,8 @@ fn a_limit_of_compactions_gives_way_before_writers_come_down_to_their_speed() {
     assert_eq!(late.relaxed(&options, 100), None, "too much debt for any limit");
 }
 
-/// A writer that writes whatever it may, and flushes that take `ticks` longer than their progress shows.
-/// Returns how much it wrote until it had to stand still, or in 20 000 ticks.
+/// Simulates a writer running at the allowed rate, and flushes that take `end` ticks longer than their progress shows.
+/// Returns the bytes written in 20,000 ticks, or `Err` with the bytes written until the first stall.
 fn flushes_follow(options: &Options, work: u64, end: u64) -> std::result::Result<u64, u64> {
     let backlog = Backlog::default();
     backlog.flush_rate.update(WORK);
@@ -62,7 +62,7 @@ fn flushes_follow(options: &Options, work: u64, end: u64) -> std::result::Result
     for _ in 0..20_000 {
         let bytes = frozen.iter().sum();
         let way = backlog.memtables(options, (frozen.len(), bytes), active);
-        // Faster than this no memory is.
+        // Cap the rate at a plausible memory speed.
         let step = way.speed(WORK).unwrap_or(u64::MAX).min(WORK * 20);
         active += step;
         total += step;
@@ -112,7 +112,7 @@ fn no_writer_stands_still_for_a_flush_even_if_it_is_slower_than_ever_before() {
 
 #[test]
 fn no_writer_stands_still_for_a_compaction_of_level_0_that_takes_ten_times_as_long() {
-    // Sixteenths of a run each tick, and jobs that take all there is.
+    // Depth is counted in sixteenths of a run, and each job takes all of level 0.
     let (mut depth, mut job, mut most) = (0_u64, None, 0);
     for tick in 0..20_000_u64 {
         let speed = Lag::at(depth / 16, 4, 36).speed(4).unwrap_or(64).min(64);
@@ -158,7 +158,7 @@ fn writers_have_the_speed_of_the_cause_that_slows_them_down_most() {
     assert_eq!(at(0, 0), Some((500, StallCause::Level0)), "what compactions of level 0 do");
     backlog.set_tables(4, 0);
     assert_eq!(at(0, 0), None, "nothing is behind");
-    // Room for half a memtable, and all of two behind.
+    // Half a memtable of headroom, and a backlog of two.
     let (two, half) = (2 * MEMTABLE, MEMTABLE / 2);
     let full = backlog.limit_at(&options, (2, two), half);
     assert_eq!(full, Some((2000 / 4, StallCause::Memtables)), "of the speed of flushes");
@@ -192,7 +192,7 @@ fn the_end_of_a_flush_which_no_progress_shows_counts_for_a_quarter_of_it() {
     assert_eq!(behind(), 100, "what was frozen meanwhile");
 }
 
-/// Counts the events of delays.
+/// Counts `DelaysBegan` and `DelaysEnded` events.
 #[derive(Debug, Default)]
 struct Delaying(AtomicU64, AtomicU64);
 
@@ -217,7 +217,7 @@ fn delays_for_debt_end_once_nothing_is_due_though_nothing_is_written_any_more() 
     backlog.set_tables(0, u64::MAX);
     let mut index = 0;
     while listener.0.load(Ordering::Relaxed) == 0 {
-        // As long as it takes: a compaction thread that finds nothing due may settle in between.
+        // Set the debt on every iteration, because an idle compaction thread may reset it.
         backlog.set_tables(0, u64::MAX);
         index += 1;
         let position = Position { index, ..Position::default() };
@@ -231,7 +231,7 @@ fn delays_for_debt_end_once_nothing_is_due_though_nothing_is_written_any_more() 
     assert!(!inner.compact_once().expect("finds nothing"), "nothing is due");
     assert_eq!(backlog.owed(&inner.options).behind, 0, "nothing is owed");
     let deadline = Instant::now() + Duration::from_secs(60);
-    // Another thread that found nothing, either, may be about to tell it.
+    // Another idle thread may be about to emit the event.
     while listener.1.load(Ordering::Relaxed) == 0 {
         assert!(Instant::now() < deadline, "nobody is told");
         std::thread::yield_now();
