@@ -1,8 +1,8 @@
-//! Keys and values, and the choice of keys.
+//! Generates keys, values and key distributions.
 //!
-//! A value is `number u64 ‖ check u64 ‖ body`: the number of its key, the fold of the body mixed with the number, and
-//! bytes out of a pool of 1 MiB of which every piece compresses to about half. So a check reads all of a value, costs
-//! a few nanoseconds, and needs nothing but the value.
+//! A value is `number u64 ‖ check u64 ‖ body`: its key's number, a checksum of the body and that number, and bytes from
+//! a 1 MiB pool that compresses to about half. Verification reads the entire value, takes a few nanoseconds, and needs
+//! no other state.
 
 use crate::rng::SplitMix64;
 
@@ -14,10 +14,10 @@ pub type Key = [u8; KEY_BYTES];
 
 const POOL_BYTES: usize = 1 << 20;
 const HEAD_BYTES: usize = 16;
-/// A run of random bytes and one of the same length that repeats them are this long together.
+/// The length of one piece of the pool: a run of random bytes followed by a copy of it.
 const PIECE_BYTES: usize = 100;
 
-/// The key of a number.
+/// Formats a number as a key.
 #[must_use]
 #[inline]
 pub fn key(number: u64) -> Key {
@@ -33,7 +33,7 @@ pub fn key(number: u64) -> Key {
     key
 }
 
-/// Where values come from.
+/// A generator of verifiable values.
 #[derive(Debug)]
 pub struct Values {
     pool: Vec<u8>,
@@ -41,7 +41,7 @@ pub struct Values {
 }
 
 impl Values {
-    /// Values of this length, at least 16 bytes and below 1 MiB.
+    /// Creates a generator for values of `value_bytes` bytes, clamped to between 16 bytes and 512 KiB.
     #[must_use]
     pub fn new(value_bytes: usize, seed: u64) -> Self {
         let mut rng = SplitMix64::new(seed);
@@ -57,7 +57,7 @@ impl Values {
         Self { pool, value_bytes: value_bytes.clamp(HEAD_BYTES, POOL_BYTES / 2) }
     }
 
-    /// Appends a value for the key of a number to `out`.
+    /// Appends a value for key `number` to `out`.
     pub fn append(&self, number: u64, rng: &mut SplitMix64, out: &mut Vec<u8>) {
         let body_bytes = self.value_bytes - HEAD_BYTES;
         let room = (self.pool.len() - body_bytes) as u64;
@@ -68,7 +68,7 @@ impl Values {
         out.extend_from_slice(body);
     }
 
-    /// The number that a value was made for, if it is whole and has the right length.
+    /// Returns the key number that a value was generated for, if the value is intact and has the right length.
     #[must_use]
     #[inline]
     pub fn verified(&self, value: &[u8]) -> Option<u64> {
@@ -80,14 +80,14 @@ impl Values {
         whole.then_some(number)
     }
 
-    /// The length of a value.
+    /// Returns the length of each value.
     #[must_use]
     pub const fn value_bytes(&self) -> usize {
         self.value_bytes
     }
 }
 
-/// Depends on every bit of the body and of the number.
+/// Returns a checksum that depends on every bit of the body and the number.
 #[inline]
 fn check_word(number: u64, body: &[u8]) -> u64 {
     let (words, rest) = body.as_chunks::<8>();
@@ -101,7 +101,7 @@ fn check_word(number: u64, body: &[u8]) -> u64 {
     fold
 }
 
-/// All numbers below `count`, shuffled.
+/// Returns a random permutation of the numbers below `count`.
 pub(crate) fn shuffled(count: u64, rng: &mut SplitMix64) -> Vec<u32> {
     let mut all: Vec<u32> = (0..u32::try_from(count).unwrap_or(u32::MAX)).collect();
     for last in (1..all.len()).rev() {
@@ -111,13 +111,13 @@ pub(crate) fn shuffled(count: u64, rng: &mut SplitMix64) -> Vec<u32> {
     all
 }
 
-/// Numbers below `count`, all as likely.
+/// Draws uniformly distributed numbers below `count`.
 pub(crate) fn uniform(count: u64, how_many: u64, rng: &mut SplitMix64) -> Vec<u32> {
     (0..how_many).map(|_| u32::try_from(rng.below(count)).unwrap_or(u32::MAX)).collect()
 }
 
-/// Numbers below `count` by Zipf's law with exponent 0.99, as YCSB draws them (Gray and others, "Quickly generating
-/// billion-record synthetic databases", 1994), the popular ones scattered by a hash.
+/// Draws numbers below `count` from YCSB's scrambled Zipfian distribution with exponent 0.99 (Gray et al., "Quickly
+/// generating billion-record synthetic databases", 1994).
 #[expect(
     clippy::cast_possible_truncation,
     clippy::cast_sign_loss,

@@ -1,4 +1,4 @@
-//! What an engine has to offer to be measured. Generic throughout: no call goes through a table of functions.
+//! The traits that an engine implements to be benchmarked. All calls are statically dispatched.
 
 use std::fmt::Debug;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use crate::bench::Outcome;
 use crate::bench::data::Key;
 
-/// The settings that every engine is given alike.
+/// The settings shared by all engines.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Settings {
     /// Bytes for blocks or pages in memory.
@@ -17,7 +17,7 @@ pub struct Settings {
     pub block_bytes: usize,
     /// Bits of Bloom filter per key.
     pub filter_bits_per_key: usize,
-    /// Whether tables are compressed, with LZ4 where the engine has it.
+    /// Enables table compression, with LZ4 if the engine supports it.
     pub compressed: bool,
     /// Threads for flushes and compactions.
     pub background_threads: usize,
@@ -37,21 +37,21 @@ impl Default for Settings {
     }
 }
 
-/// What a write waits for.
+/// The durability that a write waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Durability {
-    /// The log record is with the operating system: it survives the end of the process.
+    /// The log record has reached the operating system and survives a process crash.
     Buffered,
     /// The log record is on disk.
     Sync,
 }
 
-/// An engine that is open. One thread or many call it.
+/// An open engine, which may be called from multiple threads.
 pub trait Engine: Sync + Sized + Debug {
-    /// Its name in the table.
+    /// The engine's name in the results table.
     const NAME: &'static str;
 
-    /// What reads.
+    /// The engine's per-thread reader.
     type Reader<'a>: Reader
     where
         Self: 'a;
@@ -59,73 +59,72 @@ pub trait Engine: Sync + Sized + Debug {
     /// Opens the store in a directory, or creates it.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn open(dir: &Path, settings: &Settings) -> Outcome<Self>;
 
     /// Sets a key to a value.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn put(&self, key: &Key, value: &[u8], durability: Durability) -> Outcome<()>;
 
-    /// Removes a key; buffered.
+    /// Deletes a key with a buffered write.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn delete(&self, key: &Key) -> Outcome<()>;
 
-    /// Writes all of them at once, or none; buffered. `values` holds a value for each key, one after the other.
+    /// Writes a batch atomically with a buffered write. `values` is the concatenation of one value per key.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn put_batch(&self, keys: &[Key], values: &[u8]) -> Outcome<()>;
 
-    /// A reader for one thread. With `live` it sees what is written meanwhile; else it may keep a snapshot or
-    /// transaction open for all its reads, where that is cheaper.
+    /// Returns a reader for one thread. If `live`, it sees concurrent writes; otherwise it may use one snapshot or
+    /// transaction for all its reads, if that is cheaper.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn reader(&self, live: bool) -> Outcome<Self::Reader<'_>>;
 
-    /// What is in memory goes into tables. Returns when that is done or well under way: the caller waits until the
-    /// process comes to rest.
+    /// Flushes in-memory data to tables. May return before the flush is complete, because the caller then waits for the
+    /// process to become idle.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn flush(&self) -> Outcome<()>;
 
-    /// Everything into the last level.
+    /// Compacts all data into the last level.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn compact(&mut self) -> Outcome<()>;
 
-    /// Ends it in good order.
+    /// Shuts the engine down cleanly.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn close(self) -> Outcome<()>;
 }
 
-/// Reads for one thread.
+/// A single-threaded reader.
 pub trait Reader {
-    /// Shows the value of a key where the engine has it, without a copy of the benchmark's. Returns whether there
-    /// is one.
+    /// Passes the value of a key to `show` without an extra copy. Returns whether the key exists.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn get(&mut self, key: &Key, show: impl FnOnce(&[u8])) -> Outcome<bool>;
 
-    /// Shows entries from `from` on, ascending, until `show` returns false or there are no more. Each call is a new
-    /// iterator.
+    /// Passes entries to `show` in ascending order, starting at `from`, until it returns false or the entries run out.
+    /// Each call creates a new iterator.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn seek(&mut self, from: &Key, show: impl FnMut(&[u8], &[u8]) -> bool) -> Outcome<()>;
 
-    /// Shows all entries, ascending or descending.
+    /// Passes all entries to `show`, in ascending or descending order.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     fn scan(&mut self, backward: bool, show: impl FnMut(&[u8], &[u8])) -> Outcome<()>;
 }

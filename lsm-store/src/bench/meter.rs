@@ -1,7 +1,7 @@
-//! Measures a row, and the row itself.
+//! Measures a workload and reports it as a row of the results table.
 //!
-//! The clock runs over the workload's own operations. Processor time and bytes written are taken after the
-//! background work that the workload caused has come to rest as well, so that no engine can put it off.
+//! Wall time covers only the workload's own operations. CPU time and bytes written are sampled after the resulting
+//! background work has finished, so that an engine gains nothing by deferring it.
 
 use std::fmt::Write as _;
 use std::path::Path;
@@ -11,40 +11,40 @@ use hdrhistogram::Histogram;
 
 use crate::bench::{Outcome, system};
 
-/// Longest time that background work is waited for.
+/// The longest wait for background work.
 const REST_MAX: Duration = Duration::from_secs(120);
-/// The process is at rest when it used less than [`REST_WORK`] of processor time in so long.
+/// The process is idle if it uses less than [`IDLE_CPU_TIME`] within this window.
 const REST_WINDOW: Duration = Duration::from_millis(150);
 const REST_WORK: Duration = Duration::from_micros(1500);
 
-/// Share of all cores that others may use before a row is marked as disturbed.
+/// The share of all cores that other processes may use before a row is marked as noisy.
 const DISTURBED: f64 = 0.12;
 
-/// One result. Times in microseconds, sizes in bytes.
+/// The result of one workload. Times are in microseconds and sizes in bytes, unless the name says otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
 #[non_exhaustive]
 pub struct Row {
     /// The workload's name.
     pub workload: String,
-    /// Operations done; entries for scans, keys for batches.
+    /// Operations completed; entries for scans, keys for batches.
     pub operations: u64,
-    /// What they took.
+    /// Elapsed wall time.
     pub seconds: f64,
-    /// Latencies of single operations. Of a scan, of 1000 entries; of a batch, of the whole batch.
+    /// Latencies per operation, per 1000 entries of a scan, or per batch.
     pub latencies: Latencies,
-    /// Processor time of the process per operation, background work to its end included.
+    /// Process CPU time per operation, including the resulting background work.
     pub cpu_per_operation: f64,
-    /// Bytes written to files for each byte of keys and values given, background work to its end included; 0 for reads.
+    /// Bytes written to files per byte of keys and values, including the resulting background work; 0 for reads.
     pub write_amplification: f64,
-    /// What the store takes on disk at the end.
+    /// The store's final size on disk.
     pub disk_bytes: u64,
-    /// Most resident memory during the row, less the benchmark's own buffers.
+    /// Peak resident memory during the workload, excluding the benchmark's own buffers.
     pub peak_memory_bytes: u64,
     /// Share of all cores that other processes used during the timed part, 0 to 1.
     pub other_cpu: f64,
-    /// Of a workload that reads and writes: writes a second.
+    /// The write rate of a workload that both reads and writes.
     pub writes_per_second: f64,
-    /// After a crash: writes that are gone.
+    /// Writes lost in a crash.
     pub lost: u64,
 }
 
@@ -54,28 +54,28 @@ pub struct Row {
 pub struct Latencies {
     /// Median.
     pub p50: f64,
-    /// 99 of 100.
+    /// 99th percentile.
     pub p99: f64,
-    /// 999 of 1000.
+    /// 99.9th percentile.
     pub p999: f64,
-    /// The longest.
+    /// Maximum.
     pub max: f64,
 }
 
 impl Row {
-    /// Operations per second.
+    /// Returns the operations per second.
     #[must_use]
     pub fn rate(&self) -> f64 {
         if self.seconds > 0.0 { self.operations as f64 / self.seconds } else { 0.0 }
     }
 
-    /// What the columns of [`line`](Row::line) are.
+    /// The column headings for [`line`](Row::line).
     pub const HEADER: &str = "workload                ops/s    p50 us    p99 us  p99.9 us     max us   cpu us    wamp  disk MB  mem MiB";
 
-    /// Its numbers as a line of a table. `~` says that others used the machine meanwhile.
+    /// Formats the row as a table line. `~` marks a result disturbed by other processes.
     #[must_use]
     pub fn line(&self) -> String {
-        // One operation is a duration; many are a rate.
+        // Show a duration for a single operation, and a rate otherwise.
         let speed = if self.operations == 1 {
             format!("{:.2} ms", self.seconds * 1e3)
         } else {
@@ -93,13 +93,13 @@ impl Row {
         )
     }
 
-    /// Its numbers as members of a JSON object, without the braces.
+    /// Formats the row as the members of a JSON object, without the braces.
     #[must_use]
     pub fn json_members(&self) -> String {
         let mut out = String::new();
         let mut number = |name: &str, value: f64| {
             let separator = if out.is_empty() { "" } else { "," };
-            // A string takes whatever is written to it.
+            // Writing to a `String` cannot fail.
             let _always = write!(out, "{separator}\"{name}\":{value:.4}").is_ok();
         };
         number("operations", self.operations as f64);
@@ -120,19 +120,18 @@ impl Row {
     }
 }
 
-/// Latencies of one thread, kept as they come: one store to memory that is written in order.
+/// The raw latencies of one thread. Recording one costs a single sequential store.
 #[derive(Debug)]
 pub(crate) struct Samples(Vec<u32>);
 
 impl Samples {
-    /// With room for `samples` values, whose memory was already touched.
+    /// Preallocates and pre-faults memory for `samples` values.
     pub(crate) fn with_room(samples: u64) -> Self {
         let mut room = vec![1; usize::try_from(samples).unwrap_or(0)];
         room.clear();
         Self(room)
     }
 
-    /// How many fit.
     pub(crate) fn room(&self) -> usize {
         self.0.capacity()
     }
@@ -145,11 +144,11 @@ impl Samples {
     }
 }
 
-/// A row under measurement.
+/// A measurement in progress.
 #[derive(Debug)]
 pub(crate) struct Meter {
     workload: &'static str,
-    /// Memory of the benchmark itself.
+    /// Memory used by the benchmark itself.
     own_bytes: u64,
     cpu: Duration,
     written: u64,
@@ -165,7 +164,7 @@ struct Stopped {
 }
 
 impl Meter {
-    /// Starts the clock. `own_bytes` of what is resident are the benchmark's own.
+    /// Starts the clock. `own_bytes` is the resident memory of the benchmark itself.
     pub(crate) fn start(workload: &'static str, own_bytes: u64) -> Self {
         system::reset_peak_memory();
         Self {
@@ -185,7 +184,7 @@ impl Meter {
         let busy = system::machine_busy().saturating_sub(self.busy);
         let own = system::processor_time().saturating_sub(self.cpu);
         let all = took * system::cores();
-        // Ticks of the machine are coarse, so short rows say nothing here.
+        // The system's CPU ticks are too coarse for short workloads.
         let other_cpu = if took < Duration::from_millis(200) {
             0.0
         } else {
@@ -194,8 +193,7 @@ impl Meter {
         self.stopped = Some(Stopped { took, other_cpu });
     }
 
-    /// The row, of so many operations that gave the engine so many bytes of keys and values. Background work has
-    /// come to rest.
+    /// Builds the row for `operations` that wrote `user_bytes` of keys and values. Background work must have finished.
     pub(crate) fn row(
         mut self,
         operations: u64,
@@ -245,7 +243,7 @@ impl Meter {
     }
 }
 
-/// Waits until the process uses hardly any processor time, two minutes at most: background work is done.
+/// Waits for up to two minutes until the process is nearly idle, which indicates that background work has finished.
 pub fn rest() {
     let deadline = Instant::now() + REST_MAX;
     loop {
@@ -258,7 +256,7 @@ pub fn rest() {
     }
 }
 
-/// Lets time pass: what is waited for is a quiet span of it, or a moment to write at.
+/// Sleeps for `span`, to observe an idle window or to pace writes.
 pub fn pause(span: Duration) {
     let until = Instant::now() + span;
     while let Some(left) = until.checked_duration_since(Instant::now()) {

@@ -1,16 +1,16 @@
-//! The workloads that other engines call `db_bench`, with their names, for any engine (feature `bench`).
+//! The `db_bench` workloads, under their usual names, for any engine (feature `bench`).
 //!
-//! `benches/db_bench.rs` runs them on this store, the comparison with other engines on all of them: the loops,
-//! the keys, the clock and the checks are the same. A row goes through these rooms:
+//! `benches/db_bench.rs` runs them on this store, and the engine comparison on every engine, with identical loops, keys,
+//! timing and checks. The modules are:
 //!
-//! * `data` makes keys and values. Even numbers are written, odd ones are for misses. A value says which key
-//!   it belongs to and carries a checksum, so that whatever is read is read in full and verified.
-//! * `engine` is what an engine has to offer; `own` offers it for [`Store`](crate::Store).
-//! * `run` has the loops, one for each kind of [`Workload`].
-//! * `meter` measures: latencies, processor time of the whole process with its background threads, bytes
-//!   written, peak memory, and how much of the machine others used meanwhile. `system` asks the system.
+//! * `data` generates keys and values. Even key numbers are written; odd ones are for misses. Each value carries its key
+//!   number and a checksum, so every value is read in full and verified.
+//! * `engine` defines the engine traits; `own` implements them for [`Store`](crate::Store).
+//! * `run` has one loop for each kind of [`Workload`].
+//! * `meter` measures latencies, process CPU time including background threads, bytes written, peak memory, and the
+//!   load from other processes. `system` reads these from the operating system.
 //!
-//! What may not enter: knowledge of a particular engine outside `own`.
+//! Only `own` may contain engine-specific code.
 
 mod data;
 mod engine;
@@ -30,71 +30,71 @@ pub use own::{LsmStore, StoreReader};
 pub use run::Bench;
 pub use system::peak_memory;
 
-/// What a benchmark gives back: any engine's error ends it.
+/// The result type of benchmarks. Any engine error aborts the run.
 pub type Outcome<T> = Result<T, Box<dyn Error + Send + Sync>>;
 
-/// What a [`Bench`] works with.
+/// The configuration of a [`Bench`].
 #[derive(Clone, Debug)]
 pub struct Config {
-    /// Where the engine keeps its files. It is emptied whenever a workload starts from nothing.
+    /// The engine's directory. It is cleared whenever a workload needs an empty store.
     pub dir: PathBuf,
-    /// How many keys there are, at least 1000.
+    /// Number of keys, at least 1000.
     pub keys: u64,
     /// Length of every value, at least 16 bytes.
     pub value_bytes: usize,
-    /// A row ends after this time, whether or not it came to its number of operations. What loads a store for
-    /// other rows is not cut.
+    /// Time limit for each workload, even if it has operations left. Does not apply to loading a store for other
+    /// workloads.
     pub row_time_max: Duration,
-    /// Repeats the same choices of keys and values.
+    /// Seed for the random keys and values.
     pub seed: u64,
     /// The engine's own settings.
     pub settings: Settings,
 }
 
-/// One row of the table. In this order they find what they need: a store is filled, changed, loaded again, compacted,
-/// read, and read while it is written.
+/// A workload, reported as one row of the table. They are listed in dependency order: a store is filled, modified,
+/// reloaded, compacted, read, and read during writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Workload {
-    /// Every key once, ascending, into an empty store.
+    /// Writes every key once, in ascending order, into an empty store.
     FillSeq,
-    /// Every key once, in random order, into an empty store.
+    /// Writes every key once, in random order, into an empty store.
     FillRandom,
-    /// Random keys of a filled store.
+    /// Overwrites random keys of a filled store.
     Overwrite,
     /// Deletes random keys of a filled store.
     DeleteRandom,
-    /// Random keys into an empty store, one thread, each synced.
+    /// Writes random keys into an empty store from one thread, syncing each write.
     FillSync,
-    /// The same from eight threads.
+    /// Like `FillSync`, from eight threads.
     FillSync8,
-    /// Every key once, in random order, into an empty store, in batches of 1000. Never cut: what follows reads it.
+    /// Like `FillRandom`, in batches of 1000. Has no time limit, because later workloads read its data.
     FillBatch,
-    /// The whole store into its last level.
+    /// Compacts the whole store into the last level.
     Compact,
-    /// Close, open, first read.
+    /// Reopens the store and performs the first read.
     Reopen,
-    /// Random keys that are there.
+    /// Reads random existing keys.
     ReadRandom,
-    /// The same from two threads.
+    /// Like `ReadRandom`, from two threads.
     ReadRandom2,
-    /// Random keys between those that are there.
+    /// Reads random missing keys that fall between existing ones.
     ReadMissing,
-    /// Keys that are there, skewed as YCSB does it: Zipf's law with exponent 0.99, popular keys scattered.
+    /// Reads existing keys with YCSB's scrambled Zipfian distribution (exponent 0.99).
     ReadHot,
-    /// To a random key, then ten more.
+    /// Seeks to a random key and reads the next ten.
     SeekRandom,
-    /// All keys ascending.
+    /// Scans all keys in ascending order.
     ReadSeq,
-    /// All keys descending.
+    /// Scans all keys in descending order.
     ReadReverse,
-    /// Random keys that are there, while another thread writes 20,000 times a second.
+    /// Reads random existing keys while another thread writes 20,000 times per second.
     ReadWhileWriting,
-    /// 95 % reads and 5 % writes of skewed keys.
+    /// Runs 95 % reads and 5 % writes on Zipfian keys.
     Mixed,
 }
 
 impl Workload {
-    /// All of them, in an order in which each finds what it needs.
+    /// All workloads, in dependency order.
     pub const ALL: [Self; 18] = [
         Self::FillSeq,
         Self::FillSync,
@@ -116,7 +116,7 @@ impl Workload {
         Self::Mixed,
     ];
 
-    /// Its name, as on the command line and in the table.
+    /// Returns the name used on the command line and in the table.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -141,7 +141,7 @@ impl Workload {
         }
     }
 
-    /// The workload of this name.
+    /// Looks up a workload by name.
     #[must_use]
     pub fn from_name(name: &str) -> Option<Self> {
         Self::ALL.into_iter().find(|workload| workload.name() == name)

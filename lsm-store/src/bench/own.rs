@@ -1,4 +1,4 @@
-//! This store, as one of the engines.
+//! Implements the benchmark traits for this crate's store.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -21,7 +21,7 @@ const DATA: PartitionId = PartitionId(0);
 pub struct LsmStore(Store);
 
 impl LsmStore {
-    /// The store itself.
+    /// Returns the underlying store.
     #[must_use]
     pub const fn store(&self) -> &Store {
         &self.0
@@ -96,7 +96,7 @@ impl Engine for LsmStore {
     }
 }
 
-/// Reads the newest, or of one view if nothing is written meanwhile.
+/// A reader for [`LsmStore`]. Unless it is live, its iterators share one view.
 #[derive(Debug)]
 pub struct StoreReader<'a> {
     store: &'a Store,

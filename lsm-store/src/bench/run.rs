@@ -1,7 +1,7 @@
-//! The workloads on an open engine.
+//! Runs the workloads on an engine.
 //!
-//! Which keys an operation takes is decided before the clock starts; the value is made, the key formatted and the
-//! clock read within it, the same for every engine. A wrong or missing value fails the row.
+//! Keys are chosen before the clock starts. Generating the value, formatting the key and reading the clock are timed,
+//! equally for every engine. A wrong or missing value fails the workload.
 
 use std::fs;
 use std::sync::Barrier;
@@ -16,25 +16,25 @@ use crate::rng::SplitMix64;
 
 /// Keys in a batch of [`Workload::FillBatch`].
 const BATCH_KEYS: usize = 1000;
-/// Entries of a scan for which the clock is read once.
+/// Entries per latency sample in a scan.
 const SCAN_ENTRIES: u64 = 1000;
-/// A scan is repeated until it took this long, at most so often.
+/// A scan is repeated until this much time has passed, at most `SCANS_MAX` times.
 const SCAN_TIME_MIN: Duration = Duration::from_secs(1);
 const SCANS_MAX: u64 = 10;
-/// Entries after the one that [`Workload::SeekRandom`] goes to.
+/// Entries read after each seek of [`Workload::SeekRandom`].
 const NEXT_ENTRIES: u64 = 10;
-/// Writes a second beside the reads of [`Workload::ReadWhileWriting`].
+/// Writes per second during [`Workload::ReadWhileWriting`].
 const PACED_WRITES: f64 = 20_000.0;
 /// In [`Workload::Mixed`] one in this many operations writes.
 const MIXED_WRITES: u64 = 20;
-/// Synced writes of a thread.
+/// The maximum number of synced writes per thread.
 const SYNCS_MAX: u64 = 20_000;
-/// What is written before a crash fits into a memtable.
+/// The most data written before a crash, chosen to fit in one memtable.
 const UNSYNCED_BYTES_MAX: u64 = 30 << 20;
 /// Reopening takes about a millisecond, so the median of this many is reported.
 const REOPENINGS: usize = 5;
 
-/// An engine, a directory, and what is known to be in it.
+/// A benchmark runner, which tracks an engine and the contents of its directory.
 #[derive(Debug)]
 pub struct Bench<E> {
     config: Config,
@@ -42,14 +42,14 @@ pub struct Bench<E> {
     rng: SplitMix64,
     engine: Option<E>,
     content: Content,
-    /// Every block was read since the engine was opened.
+    /// True if every block has been read since the engine was opened.
     warm: bool,
 }
 
-/// What the store holds.
+/// The known contents of the store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Content {
-    /// Nothing that is known.
+    /// Not initialised by this benchmark.
     Unknown,
     /// Some keys.
     Some,
@@ -58,7 +58,7 @@ enum Content {
 }
 
 impl<E: Engine> Bench<E> {
-    /// For a directory of which nothing is known. It is emptied by the first workload.
+    /// Creates a runner for a directory with unknown contents, which the first workload clears.
     #[must_use]
     pub fn new(config: Config) -> Self {
         let values = Values::new(config.value_bytes, config.seed);
@@ -66,16 +66,17 @@ impl<E: Engine> Bench<E> {
         Self { config, values, rng, engine: None, content: Content::Unknown, warm: false }
     }
 
-    /// For a directory that [`Workload::FillBatch`] of the same configuration filled, in another process maybe.
+    /// Creates a runner for a directory that [`Workload::FillBatch`] has filled with the same configuration, possibly
+    /// in another process.
     #[must_use]
     pub fn on_loaded(config: Config) -> Self {
         Self { content: Content::All, ..Self::new(config) }
     }
 
-    /// Runs a workload. What it needs and is not there is made before the clock starts.
+    /// Runs a workload, first loading any data that it needs without timing that.
     ///
     /// # Errors
-    /// The engine's; a value that is not what was written.
+    /// Any engine error, or a value that fails verification.
     pub fn run(&mut self, workload: Workload) -> Outcome<Row> {
         match workload {
             Workload::FillSeq => {
@@ -105,11 +106,11 @@ impl<E: Engine> Bench<E> {
         }
     }
 
-    /// Writes as many keys as fit a memtable, buffered, and returns how many. The caller then ends the process
-    /// the hard way, and another one calls [`recover`](Self::recover).
+    /// Writes up to a memtable's worth of buffered keys and returns their number. The caller then kills the process,
+    /// and another process calls [`recover`](Self::recover).
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     pub fn write_unsynced(&mut self) -> Outcome<u64> {
         self.start_empty()?;
         let entry = (KEY_BYTES + self.values.value_bytes()) as u64;
@@ -123,11 +124,11 @@ impl<E: Engine> Bench<E> {
         Ok(count)
     }
 
-    /// Opens what [`write_unsynced`](Self::write_unsynced) left, up to the first read. [`Row::lost`] says how many
-    /// of its writes are not there.
+    /// Measures recovery after [`write_unsynced`](Self::write_unsynced), up to the first read. [`Row::lost`] is the
+    /// number of missing writes.
     ///
     /// # Errors
-    /// The engine's; a value that is not what was written.
+    /// Any engine error, or a value that fails verification.
     pub fn recover(&mut self, written: u64) -> Outcome<Row> {
         let mut meter = Meter::start("recover", 0);
         let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
@@ -144,15 +145,15 @@ impl<E: Engine> Bench<E> {
         Ok(row)
     }
 
-    /// The engine, after a workload.
+    /// Returns the engine, once a workload has opened it.
     pub const fn engine(&self) -> Option<&E> {
         self.engine.as_ref()
     }
 
-    /// Closes the engine. The directory stays.
+    /// Closes the engine and keeps its directory.
     ///
     /// # Errors
-    /// The engine's.
+    /// Any engine error.
     pub fn close(mut self) -> Outcome<()> {
         self.close_engine()
     }
@@ -161,7 +162,7 @@ impl<E: Engine> Bench<E> {
         self.engine.take().map_or(Ok(()), E::close)
     }
 
-    /// The next workload finds an empty store.
+    /// Closes the engine and clears its directory.
     fn start_empty(&mut self) -> Outcome<()> {
         self.close_engine()?;
         if self.config.dir.exists() {
@@ -184,7 +185,7 @@ impl<E: Engine> Bench<E> {
         self.write(Workload::Overwrite, order, Durability::Buffered)
     }
 
-    /// One thread.
+    /// Writes the keys in `order` from one thread.
     fn write(&mut self, workload: Workload, order: Vec<u32>, how: Durability) -> Outcome<Row> {
         let mut samples = Samples::with_room(order.len() as u64);
         let own = buffers(&[&order], &[&samples]);
@@ -459,7 +460,7 @@ impl<E: Engine> Bench<E> {
         meter.row(done, 0, &[samples], &self.config.dir)
     }
 
-    /// Flushes, and waits until the engine has nothing more to do.
+    /// Flushes and waits until the engine is idle.
     fn settle(&mut self) -> Outcome<()> {
         let (engine, _) = opened(&mut self.engine, &self.config, &self.values)?;
         engine.flush()?;
@@ -474,7 +475,7 @@ impl<E: Engine> Bench<E> {
         Ok(())
     }
 
-    /// All keys are there, and what the cache can hold is in it.
+    /// Ensures that all keys are loaded and the cache is warm.
     fn need_all_warm(&mut self) -> Outcome<()> {
         if self.content != Content::All {
             self.fill_batch()?;
@@ -494,7 +495,7 @@ impl<E: Engine> Bench<E> {
     }
 }
 
-/// The engine, opened if it was not, and the values; apart, so that the rest of a [`Bench`] stays usable.
+/// Opens the engine if necessary. Takes the fields separately, so that the rest of a [`Bench`] stays borrowable.
 fn opened<'a, E: Engine>(
     engine: &'a mut Option<E>,
     config: &Config,
@@ -507,14 +508,14 @@ fn opened<'a, E: Engine>(
     Ok((engine, values))
 }
 
-/// What the benchmark itself holds in memory.
+/// Returns the size of the benchmark's own buffers.
 fn buffers(orders: &[&Vec<u32>], samples: &[&Samples]) -> u64 {
     let numbers: usize = orders.iter().map(|order| order.capacity()).sum();
     let latencies: usize = samples.iter().map(|samples| samples.room()).sum();
     ((numbers + latencies) * size_of::<u32>()) as u64
 }
 
-/// Time since the last lap.
+/// Records the time since the last lap.
 #[inline]
 fn lap(last: &mut Instant, samples: &mut Samples) {
     let now = Instant::now();
@@ -522,7 +523,7 @@ fn lap(last: &mut Instant, samples: &mut Samples) {
     *last = now;
 }
 
-/// Does an operation for each number, with one reading of the clock, until the time is up. Returns how many it did.
+/// Runs `operation` for each number until `limit` has passed, reading the clock once per operation. Returns the count.
 fn clocked(
     order: &[u32],
     limit: Duration,
@@ -543,7 +544,7 @@ fn clocked(
     Ok(done)
 }
 
-/// Runs `work` in a thread for each order; the clock starts when all are ready and stops when all are done.
+/// Runs `work` on one thread per order. The clock starts when all are ready and stops when all are done.
 fn in_threads(
     workload: Workload,
     orders: &[Vec<u32>],
@@ -579,7 +580,7 @@ fn in_threads(
     Ok((done, samples, meter))
 }
 
-/// Writes with values of its own.
+/// A writer with its own value generator.
 struct Writer<'a, E> {
     engine: &'a E,
     values: &'a Values,
@@ -600,7 +601,7 @@ impl<'a, E: Engine> Writer<'a, E> {
     }
 }
 
-/// Reads, verifies and counts.
+/// A verifier that counts found and wrong values.
 struct Checked<'a> {
     values: &'a Values,
     found: u64,

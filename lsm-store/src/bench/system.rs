@@ -1,4 +1,4 @@
-//! What the system knows of this process and of the machine. Where there is no `/proc` the answers are zero.
+//! Process and machine statistics from the operating system. Those read from `/proc` are zero where it is unavailable.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// Processor time of this process, user and system, all threads.
+/// Returns the user and system CPU time of all threads of this process.
 pub(crate) fn processor_time() -> Duration {
     let time = clock_gettime(ClockId::ProcessCPUTime);
     let seconds = u64::try_from(time.tv_sec).unwrap_or(0);
@@ -15,23 +15,23 @@ pub(crate) fn processor_time() -> Duration {
     Duration::new(seconds, nanos)
 }
 
-/// Bytes that this process handed to `write` and its like, into files of any kind.
+/// Returns the bytes that this process has passed to `write` and similar system calls, for any kind of file.
 pub(crate) fn bytes_written() -> u64 {
     field("/proc/self/io", "wchar:").unwrap_or(0)
 }
 
-/// The most memory this process had resident since it began or last measured a row, in bytes.
+/// Returns the peak resident memory in bytes since the process, or the latest measurement, started.
 #[must_use]
 pub fn peak_memory() -> u64 {
     field("/proc/self/status", "VmHWM:").unwrap_or(0) * 1024
 }
 
-/// From here on [`peak_memory`] counts anew. Where the system does not allow that, it counts from the beginning.
+/// Resets [`peak_memory`], if the system allows it.
 pub(crate) fn reset_peak_memory() {
     let _allowed = fs::write("/proc/self/clear_refs", "5").is_ok();
 }
 
-/// Time that all cores together spent working, for anybody.
+/// Returns the total busy time of all cores, across all processes.
 pub(crate) fn machine_busy() -> Duration {
     /// `/proc/stat` counts in hundredths of a second on every Linux.
     const TICK: Duration = Duration::from_millis(10);
@@ -44,30 +44,29 @@ pub(crate) fn machine_busy() -> Duration {
         .skip(1)
         .filter_map(|ticks| ticks.parse().ok())
         .collect();
-    // user nice system idle iowait irq softirq steal; the rest is counted in user already.
+    // The columns are: user nice system idle iowait irq softirq steal. Later ones are already included in user.
     let busy: u64 =
         ticks.iter().take(8).enumerate().filter(|(i, _)| !matches!(i, 3 | 4)).map(|(_, t)| t).sum();
     TICK * u32::try_from(busy).unwrap_or(u32::MAX)
 }
 
-/// How many cores there are.
 pub(crate) fn cores() -> u32 {
     std::thread::available_parallelism().map_or(1, |n| u32::try_from(n.get()).unwrap_or(1))
 }
 
-/// What a directory takes on the disk, in bytes.
+/// Returns the disk usage of a directory in bytes.
 pub(crate) fn disk_bytes(dir: &Path) -> u64 {
     let Ok(entries) = fs::read_dir(dir) else { return 0 };
     let size = |entry: fs::DirEntry| match entry.metadata() {
         Ok(meta) if meta.is_dir() => disk_bytes(&entry.path()),
         Ok(meta) => meta.blocks() * 512,
-        // It was removed meanwhile.
+        // The file was removed concurrently.
         Err(_) => 0,
     };
     entries.flatten().map(size).sum()
 }
 
-/// The number after `name` in a file of lines `name number …`.
+/// Returns the number after `name` in a file with lines of the form `name number …`.
 fn field(file: &str, name: &str) -> Option<u64> {
     let text = fs::read_to_string(file).ok()?;
     let line = text.lines().find_map(|line| line.strip_prefix(name))?;

@@ -1,4 +1,4 @@
-//! The benchmark measures nothing if it cannot tell a wrong value.
+//! Tests for the key and value generators, including the detection of wrong values.
 
 use super::data::{Values, key, shuffled, skewed};
 use crate::rng::SplitMix64;
@@ -39,7 +39,7 @@ fn skewed_choices_repeat_a_few_numbers_often() {
         counts[number as usize] += 1;
     }
     counts.sort_unstable_by(|a, b| b.cmp(a));
-    // The first of 10,000 by Zipf's law with exponent 0.99 has a share of about a tenth.
+    // With exponent 0.99, the most popular of 10,000 keys gets about a tenth of all draws.
     assert!((1600..2600).contains(&counts[0]), "most popular: {}", counts[0]);
     let top: u32 = counts[..100].iter().sum();
     assert!(top > 9000, "the hundred most popular: {top}");

@@ -1,4 +1,4 @@
-//! `bench`: the workloads of [`crate::bench`] from the command line.
+//! `bench`: runs the workloads of [`crate::bench`] from the command line.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -9,10 +9,10 @@ use clap::Args;
 use super::Format;
 use crate::bench::{Bench, Config, LsmStore, Outcome, Row, Settings, Workload};
 
-/// What to run.
+/// The arguments of the `bench` command.
 #[derive(Debug, Args)]
 pub(super) struct Asked {
-    /// Workloads to run, by name or the beginning of a name [default: all]
+    /// Workloads to run, by name or name prefix [default: all]
     #[arg(value_parser = beginning)]
     workloads: Vec<String>,
     /// An empty directory for the store; removed at the end [default: a temporary one]
@@ -36,7 +36,7 @@ pub(super) struct Asked {
     /// Also print the store's metrics at the end
     #[arg(long)]
     metrics: bool,
-    /// Output format: a table, or a JSON object for each line
+    /// Output format: a table, or one JSON object per line
     #[arg(short, long, default_value = "plain")]
     output: Format,
 }

@@ -1,4 +1,4 @@
-//! `dump`: what one file says, record by record.
+//! `dump`: prints the contents of one file, record by record.
 
 use std::path::Path;
 
@@ -97,7 +97,7 @@ fn show_item(item: &Item, show: Show) -> String {
 
 fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
     let file = vfs.open_read(path).context("open", path)?;
-    // Only a manifest has the digest of the file.
+    // The file digest is only recorded in the manifest.
     let meta = read_meta(&*file, path, parse_table(path).unwrap_or(FileNumber(0)), 0)?;
     let table = Table::open_alone(file, path, meta)?;
     let meta = table.meta();
@@ -135,7 +135,7 @@ fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
     Ok(())
 }
 
-/// An operation or entry as it is shown.
+/// An operation or entry to print.
 struct Shown<'a> {
     kind: String,
     key: &'a [u8],
@@ -185,7 +185,7 @@ fn record(found: &Found<'_>, show: Show) {
     if header.kind != kind::BATCH {
         return;
     }
-    // The log of a store holds batches; other users of the journal have records of their own.
+    // A store's WAL holds batches, but other users of the journal have their own record formats.
     let Ok((numbers, operations)) = batch::decode(found.payload) else { return };
     let mut of = None;
     let damaged = |e: Unreadable| Error::InvalidArgument(e.error.to_string());

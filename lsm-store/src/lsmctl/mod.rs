@@ -1,13 +1,13 @@
 //! `lsmctl`: inspect, verify, benchmark and repair a store from a terminal or a script.
 //!
-//! * `stats` and `dump` show what is in a store, a manifest, a table or a log segment; `verify` checks all of it. They
-//!   change nothing, and lock the store so that no other process does.
-//! * `bench` runs the workloads known as `db_bench`; `repair` saves what is left of a damaged store into a new one.
+//! * `stats` and `dump` show the contents of a store, manifest, table or log segment; `verify` checks them. These
+//!   commands are read-only. `stats` and `verify` lock the store against other processes.
+//! * `bench` runs the `db_bench` workloads; `repair` salvages a damaged store into a new one.
 //!
-//! It is a module of the library, behind the feature `lsmctl`, because it looks at formats that the public API does
-//! not show; the binary is a call of [`main`]. Keys and values are shown only where they are asked for.
+//! This is a library module, behind the `lsmctl` feature, because it reads formats that the public API does not expose;
+//! the binary only calls [`main`]. Keys and values are printed only on request.
 //!
-//! Exit codes: 0 done, 1 damage found or data lost, 2 wrong usage, 3 the operation failed (no such store, locked, I/O).
+//! Exit codes: 0 success, 1 damage found or data lost, 2 usage error, 3 operation failed (no such store, locked, I/O).
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "a program's module: it prints")]
 
@@ -30,7 +30,7 @@ use crate::manifest::state::ManifestState;
 use crate::store::recovery::lock;
 use crate::vfs::{RealVfs, Vfs, VfsLock};
 
-/// Inspect, verify, benchmark and repair stores of lsm-store
+/// Inspect, verify, benchmark and repair lsm-store databases
 #[derive(Debug, Parser)]
 #[command(name = "lsmctl", version, max_term_width = 100)]
 struct Cli {
@@ -40,7 +40,7 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 enum Command {
-    /// Show what a store consists of: partitions, levels, sizes, floors, position
+    /// Show a store's partitions, levels, sizes, floors and position
     Stats {
         /// The store's directory
         dir: PathBuf,
@@ -59,9 +59,9 @@ enum Command {
         #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
         limit: u64,
     },
-    /// Check every byte of a store that is not open: checksums, order, bounds, counts, filters, levels, log
+    /// Verify every byte of a closed store: checksums, order, bounds, counts, filters, levels and log
     ///
-    /// Prints a line for each finding and goes on. Exit code 1 if there is any.
+    /// Prints one line per problem and continues. Exits with code 1 if any problem is found.
     Verify {
         /// The store's directory
         dir: PathBuf,
@@ -69,26 +69,26 @@ enum Command {
         #[arg(short, long, default_value = "plain")]
         output: Format,
     },
-    /// Run the workloads known as `db_bench` on a new store, and print a line for each
+    /// Run the `db_bench` workloads on a new store and print one line for each
     Bench(bench::Asked),
-    /// Save what can be read of a damaged store into a new one, and say what is lost
+    /// Salvage the readable data of a damaged store into a new one, and report any losses
     ///
-    /// The damaged store is not changed. In the ranges reported as lost, newer values and deletes are
-    /// missing, so older values may come back there: another copy of the store is always better.
-    /// Without a readable manifest the store is rebuilt from its tables, and deleted keys may be back.
-    /// Exit code 1 if anything is lost.
+    /// The damaged store is not modified. In the ranges reported as lost, newer values and deletes are
+    /// missing, so older values may reappear; prefer restoring from another copy of the store.
+    /// Without a readable manifest the store is rebuilt from its tables, and deleted keys may reappear.
+    /// Exits with code 1 if anything is lost.
     Repair {
         /// The damaged store's directory
         dir: PathBuf,
         /// The new store's directory, which must be missing or empty
         to: PathBuf,
-        /// Accept that data may be lost; nothing is done without it
+        /// Confirm that data may be lost (required)
         #[arg(long, required = true)]
         accept_loss: bool,
         /// The store's id, if no manifest can be read
         #[arg(long, value_name = "ID", requires = "partition")]
         store_id: Option<u128>,
-        /// A partition of the store, if no manifest can be read; once for each, in order. NAME keeps all
+        /// A partition of the store, if no manifest can be read; repeat for each, in order. NAME keeps all
         /// versions, NAME:newest only the newest
         #[arg(long, value_name = "NAME", requires = "store_id")]
         partition: Vec<String>,
@@ -101,27 +101,27 @@ enum Command {
     },
 }
 
-/// How results are printed.
+/// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, ValueEnum)]
 enum Format {
-    /// Text for people
+    /// Human-readable text
     Plain,
     /// One JSON object
     Json,
 }
 
-/// How much of an entry is shown.
+/// The level of detail for entries.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, ValueEnum)]
 enum Show {
     /// Sequence numbers, kinds and sizes
     None,
-    /// Keys too
+    /// Also keys
     Keys,
     /// Keys and values
     Values,
 }
 
-/// How a command ended, when nothing failed.
+/// The result of a command that ran to completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outcome {
     Sound,
@@ -156,14 +156,14 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// A store that is not open, and what its manifest says.
+/// A closed store and its manifest state.
 #[derive(Debug)]
 struct Closed {
     dir: PathBuf,
     manifest: PathBuf,
     header: Header,
     state: ManifestState,
-    /// Held as long as the store is looked at.
+    /// Held while the store is inspected.
     _lock: Box<dyn VfsLock>,
 }
 
@@ -183,12 +183,12 @@ impl Closed {
     }
 }
 
-/// Bytes for display: as text where that is possible, with the rest escaped.
+/// Formats bytes as a quoted string, escaping everything but printable ASCII.
 fn readable(bytes: &[u8]) -> String {
     format!("\"{}\"", bytes.escape_ascii())
 }
 
-/// The names in a directory, sorted; none if it is not there.
+/// Returns the sorted entries of a directory, or none if it does not exist.
 fn names(vfs: &dyn Vfs, dir: &Path) -> Result<Vec<PathBuf>> {
     if !vfs.exists(dir).context("look for", dir)? {
         return Ok(Vec::new());

@@ -1,4 +1,4 @@
-//! `repair`: what is left of a damaged store, as a new one.
+//! `repair`: salvages a damaged store into a new one.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -85,7 +85,7 @@ pub(super) fn run(
     Ok(if whole { Outcome::Sound } else { Outcome::Damaged })
 }
 
-/// The store's id and partitions, by its newest manifest that says them.
+/// Returns the store ID and partitions from the newest manifest that records them.
 fn identity(vfs: &dyn Vfs, dir: &Path) -> Result<(u128, Vec<PartitionOptions>)> {
     for number in Listing::read(vfs, dir)?.manifests.into_iter().rev() {
         match said_by(vfs, &manifest_path(dir, number)) {
@@ -103,7 +103,7 @@ fn identity(vfs: &dyn Vfs, dir: &Path) -> Result<(u128, Vec<PartitionOptions>)> 
     Err(Error::InvalidArgument(detail))
 }
 
-/// What a manifest, which may be damaged further on, says first; no partitions if it does not say them.
+/// Reads the store ID and partitions from the start of a possibly damaged manifest. The partitions may be empty.
 fn said_by(vfs: &dyn Vfs, path: &Path) -> Result<(u128, Vec<PartitionOptions>)> {
     let header = Header::read(&first_bytes(vfs, path, FIRST_RECORD)?, path)?;
     let file = vfs.open_read(path).context("open", path)?;
@@ -125,7 +125,7 @@ fn said_by(vfs: &dyn Vfs, path: &Path) -> Result<(u128, Vec<PartitionOptions>)> 
     Ok((header.store_id, items.into_iter().filter_map(partition).collect()))
 }
 
-/// As named by an operator.
+/// Parses a `--partition` argument.
 fn partition(said: &str) -> PartitionOptions {
     match said.strip_suffix(":newest") {
         Some(name) => PartitionOptions { name: name.to_owned(), keep: Keep::NewestOnly },

@@ -1,4 +1,4 @@
-//! `stats`: what the manifest says of a store.
+//! `stats`: summarises a store from its manifest.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::options::Keep;
 use crate::vfs::Vfs;
 use crate::wal;
 
-/// What is summed over the tables of a level.
+/// Totals over the tables of a level.
 #[derive(Clone, Copy, Default, Debug)]
 struct Sum {
     runs: usize,
@@ -21,11 +21,11 @@ struct Sum {
     bytes: u64,
     entries: u64,
     deletes: u64,
-    /// Entries that may go now that the floor is where it is.
+    /// Entries that can be dropped at the current floor.
     garbage: u64,
 }
 
-/// Per partition, and per level that has tables.
+/// Returns the totals for each partition and non-empty level.
 fn levels(state: &ManifestState) -> BTreeMap<u8, BTreeMap<usize, Sum>> {
     let mut sums: BTreeMap<u8, BTreeMap<usize, Sum>> = BTreeMap::new();
     let mut epochs: BTreeMap<u8, Vec<u64>> = BTreeMap::new();

@@ -1,4 +1,4 @@
-//! `verify`: everything on disk against everything else, without opening the store.
+//! `verify`: checks all files and their consistency with each other, without opening the store.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,10 +20,10 @@ use crate::types::FileNumber;
 use crate::vfs::{FilePool, Vfs};
 use crate::wal;
 
-/// Tables that are open at the same time.
+/// The maximum number of open table files.
 const OPEN_FILES: usize = 64;
 
-/// What was looked at, and what is wrong with it.
+/// The totals of a verification and the problems it found.
 #[derive(Debug, Default)]
 struct Report {
     tables: usize,
@@ -117,7 +117,7 @@ fn log(vfs: &dyn Vfs, store: &Closed, report: &mut Report) -> Result<()> {
         }
     }
     report.segments = segments.len();
-    // From the newest to the oldest, each by what its successor says of it; what none of them names was copied.
+    // Check each segment against its successor's seal, newest first. Skip segments that recovery copied and superseded.
     let mut seal = None;
     let mut expected = segments.keys().next_back().copied();
     for (number, (path, header)) in segments.iter().rev() {
@@ -138,8 +138,8 @@ fn log(vfs: &dyn Vfs, store: &Closed, report: &mut Report) -> Result<()> {
     Ok(())
 }
 
-/// How a segment says that its predecessor ended. One that was prepared says nothing if the power was lost
-/// before its first record was durable.
+/// Returns the seal that a segment records for its predecessor. A prepared segment has none if power was lost before
+/// its first record became durable.
 fn seal_of_predecessor(vfs: &dyn Vfs, path: &Path, header: &SegmentHeader) -> Result<Option<Seal>> {
     if !header.prepared {
         return Ok(Some(header.predecessor));
@@ -153,7 +153,7 @@ fn seal_of_predecessor(vfs: &dyn Vfs, path: &Path, header: &SegmentHeader) -> Re
     })
 }
 
-/// Reads a segment up to its seal, or, of the last one, settles its end. Returns its records.
+/// Reads a segment up to its seal or, without one, up to its recovered end. Returns the number of records.
 fn check_segment(
     vfs: &dyn Vfs,
     path: &Path,
