@@ -1,17 +1,17 @@
-//! A store ten times larger than the memory it may use: does it load, compact and stay within its limits, how near
-//! do random reads come to the disk, and how long does the longest write take?
+//! Benchmarks a store ten times larger than its memory limit: whether it loads and compacts within the limit, how close
+//! random reads come to raw disk speed, and how long the slowest write takes.
 //!
 //! `cargo bench -p lsm-store --bench big [-- --rows N --value-bytes N --cache-mib N --limit-mib N --dir DIR]`
 //!
-//! * The work is done by a process of its own whose address space is limited (`RLIMIT_AS`, what `ulimit -v` sets): an
-//!   allocation above it fails and ends the process. Stacks and reserved but unused memory count as well, so the limit
-//!   is stricter than one on resident memory; the peak of that is printed too.
-//! * Loading: every key once, in random order, buffered. Beside it, a thread appends 4 KiB to a file in the same
-//!   directory and syncs it, fifty times a second at most: its slowest sync is what the disk itself does to whoever
-//!   waits for it meanwhile. The longest write may be 100 ms longer than that.
-//! * Reading: random keys that are there, verified, against plain reads of 4 KiB at random aligned offsets of the same
-//!   tables, the least that a read of a block can cost. They take turns, and before each turn the tables are dropped
-//!   from the page cache, so both wait for the disk; the store has its own cache of the size given, and no more.
+//! * The work runs in a child process with a limited address space (`RLIMIT_AS`, as set by `ulimit -v`), which aborts
+//!   if an allocation exceeds it. Stacks and reserved but unused memory count too, so this is stricter than a limit on
+//!   resident memory, whose peak is also printed.
+//! * Loading writes every key once, buffered and in random order. Meanwhile a probe thread appends and syncs 4 KiB in
+//!   the same directory up to fifty times per second; its slowest sync measures the disk's own latency under this load.
+//!   The slowest write may take 100 ms longer than that.
+//! * Reading compares verified gets of random existing keys with raw 4 KiB reads at random aligned offsets in the same
+//!   tables, the minimum cost of a block read. The two alternate, and the tables are evicted from the page cache before
+//!   each round, so both hit the disk. The store has only its block cache of the given size.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -32,14 +32,14 @@ use rustix::fs::{Advice, fadvise};
 use rustix::process::{Resource, Rlimit, setrlimit};
 
 const MIB: u64 = 1 << 20;
-/// What is read at once by the plain reads; also the size of a block.
+/// The size of a raw read, which is also the block size.
 const READ_BYTES: usize = 4096;
-/// Reads of a turn, and turns.
+/// The reads per round, and the number of rounds.
 const TURN_READS: u64 = 1000;
 const TURNS: u64 = 12;
-/// The disk is asked to sync this often beside the writes.
+/// The interval between the probe's syncs.
 const PROBE_EVERY: Duration = Duration::from_millis(20);
-/// Goals: reads against plain reads, and how much longer than a sync a write may take.
+/// The targets: get throughput relative to raw reads, and the most that a write may exceed the slowest sync by.
 const READ_SHARE_MIN: f64 = 0.7;
 const PUT_OVER_SYNC_MAX: Duration = Duration::from_millis(100);
 
@@ -52,13 +52,13 @@ fn main() -> Outcome<()> {
     let dir = tempfile::Builder::new().prefix("big-").tempdir_in(parent)?;
     let mut command = Command::new(std::env::current_exe()?);
     command.arg("--child").args(asked.to_arguments()).arg("--dir").arg(dir.path());
-    // One heap for all threads: glibc reserves 64 MiB of address space for each further one.
+    // Use a single malloc arena: glibc reserves 64 MiB of address space for each additional one.
     command.env("MALLOC_ARENA_MAX", "1");
     let status = command.status()?;
     if status.success() { Ok(()) } else { Err(format!("the limited process: {status}").into()) }
 }
 
-/// Everything, in the limited process.
+/// Runs the benchmark in the memory-limited child process.
 fn work(asked: &Asked) -> Outcome<()> {
     let limit = asked.limit_mib * MIB;
     setrlimit(Resource::As, Rlimit { current: Some(limit), maximum: Some(limit) })?;
@@ -92,7 +92,7 @@ fn work(asked: &Asked) -> Outcome<()> {
     store.compact()?;
     rest();
     let took = started.elapsed();
-    // With its end, files of replaced tables are gone.
+    // Closing the store deletes the files of replaced tables.
     store.close()?;
     let store = LsmStore::open(&store_dir, &settings)?;
     let tables = tables(&store_dir)?;
@@ -135,7 +135,7 @@ fn verdict(good: bool) -> &'static str {
     if good { "reached" } else { "NOT reached" }
 }
 
-/// Writes every key once. Returns the longest write, the disk's worst sync beside it, and the time of all.
+/// Writes every key once. Returns the slowest write, the slowest concurrent sync, and the total time.
 fn load(
     store: &LsmStore,
     values: &Values,
@@ -168,8 +168,8 @@ fn load(
     })
 }
 
-/// The `place`-th number below `rows` in an order that visits each once and looks random to the store, without the
-/// memory that a shuffled list takes: a Feistel network on the next power of four, walked until it falls below `rows`.
+/// Maps `place` through a pseudorandom permutation of the numbers below `rows`, without the memory of a shuffled list:
+/// a Feistel network over the next power of four, with cycle walking.
 fn scattered(place: u64, rows: u64) -> u64 {
     let half_bits = (64 - rows.saturating_sub(1).leading_zeros()).div_ceil(2).max(1);
     let mask = (1_u64 << half_bits) - 1;
@@ -187,7 +187,7 @@ fn scattered(place: u64, rows: u64) -> u64 {
     }
 }
 
-/// Appends and syncs until told to end; the slowest sync.
+/// Appends and syncs until `ended` is set, and returns the slowest sync.
 fn worst_sync(dir: &Path, ended: &AtomicBool) -> Outcome<Duration> {
     let mut file = OpenOptions::new().create(true).append(true).open(dir.join("probe"))?;
     let mut worst = Duration::ZERO;
@@ -201,7 +201,7 @@ fn worst_sync(dir: &Path, ended: &AtomicBool) -> Outcome<Duration> {
     Ok(worst)
 }
 
-/// Every table with its size.
+/// Returns the path and size of every table.
 fn tables(dir: &Path) -> Outcome<Vec<(PathBuf, u64)>> {
     let mut found = Vec::new();
     for entry in fs::read_dir(dir)? {
@@ -216,7 +216,7 @@ fn tables(dir: &Path) -> Outcome<Vec<(PathBuf, u64)>> {
     Ok(found)
 }
 
-/// Reads a second: of keys from the store, and of plain blocks from its tables.
+/// Returns the gets per second from the store and the raw block reads per second from its tables.
 fn read_in_turns(
     store: &LsmStore,
     values: &Values,
@@ -232,14 +232,14 @@ fn read_in_turns(
         Ok(())
     };
     for (file, _) in &files {
-        // As the store's own: no reading ahead of what is asked for.
+        // Disable read-ahead, as the store does.
         fadvise(file, 0, None, Advice::Random)?;
     }
     let blocks: u64 = files.iter().map(|(_, len)| len / READ_BYTES as u64).sum();
     let mut rng = SplitMix64::new(2);
     let mut block = [0; READ_BYTES];
     let (mut getting, mut plain) = (Duration::ZERO, Duration::ZERO);
-    // The first turn is not counted: it fills the store's cache with indexes and filters.
+    // The first round only warms the store's cache with indexes and filters.
     for turn in 0..=TURNS {
         forget()?;
         let mut reader = store.reader(false)?;
@@ -276,7 +276,7 @@ fn read_in_turns(
     Ok((all / getting.as_secs_f64(), all / plain.as_secs_f64()))
 }
 
-/// The command line.
+/// The command-line arguments.
 struct Asked {
     rows: u64,
     value_bytes: usize,
@@ -309,7 +309,7 @@ impl Asked {
                 "--limit-mib" => asked.limit_mib = value()?.parse()?,
                 "--dir" => asked.dir = Some(value()?.into()),
                 "--child" => asked.child = true,
-                // Cargo adds it.
+                // Passed by Cargo.
                 "--bench" => {}
                 other => return Err(format!("{other:?} is no option of this bench").into()),
             }

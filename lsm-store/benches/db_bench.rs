@@ -1,8 +1,8 @@
-//! The workloads known as `db_bench` on this store, on a real directory.
+//! Runs the `db_bench` workloads on this store, on a real file system.
 //!
 //! `cargo bench -p lsm-store --bench db_bench [-- [--keys N] [--value-bytes N] [--cache-mib N] [--seconds N]
-//! [--lz4] [--dir DIR] [--json] [WORKLOAD…]]`, where a workload is a name or the beginning of one. Without any, all
-//! of them run. `lsm_store::bench` says what each does.
+//! [--lz4] [--dir DIR] [--json] [WORKLOAD…]]`, where a workload is a name or name prefix. By default all of them run.
+//! See `lsm_store::bench` for their descriptions.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -31,7 +31,7 @@ fn main() -> Outcome<()> {
     bench.close()
 }
 
-/// The command line.
+/// The command-line arguments.
 struct Asked {
     config: Config,
     dir: Option<PathBuf>,
@@ -67,7 +67,7 @@ impl Asked {
                 "--lz4" => asked.config.settings.compressed = true,
                 "--dir" => asked.dir = Some(value()?.into()),
                 "--json" => asked.json = true,
-                // Cargo adds it.
+                // Passed by Cargo.
                 "--bench" => {}
                 name => {
                     let found = Workload::ALL.into_iter().filter(|w| w.name().starts_with(name));

@@ -1,9 +1,9 @@
-//! What old versions cost the reads of the present, and what reads of the past cost: CPU time of the thread, per read.
+//! Measures the cost of old versions for current and historical reads, in thread CPU time per read.
 //!
-//! `cargo bench -p lsm-store --bench history`. `KEYS` keys (50,000) with values of 256 bytes are written once, and then
-//! again in random order until each has as many versions as the row says (1 to 100, or `VERSIONS`), all of which are kept. Then the store is
-//! opened anew, and reads go to random places: single keys, and ranges of a hundred. The second half of a row reads as of
-//! half way through the versions.
+//! `cargo bench -p lsm-store --bench history`. `KEYS` keys (50,000) with 256-byte values are written once, then
+//! overwritten at random until they average the row's number of versions (1 to 100, or `VERSIONS`), all retained. The
+//! store is then reopened and read at random positions: single keys, and ranges of a hundred. The second half of each
+//! row reads at the midpoint of the history.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -51,7 +51,7 @@ fn main() -> Outcome<()> {
     Ok(())
 }
 
-/// With the settings of a server.
+/// Opens the store with a server's settings.
 fn open(dir: &Path) -> Outcome<Store> {
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options =
@@ -73,7 +73,7 @@ fn write(dir: &Path, keys: u64, versions: u64) -> Outcome<()> {
     Ok(store.close()?)
 }
 
-/// Microseconds of one read, once what it needs is in memory.
+/// Returns the microseconds per read with a warm cache.
 fn clocked(times: u32, mut read: impl FnMut(&mut SplitMix64) -> Outcome<()>) -> Outcome<f64> {
     let mut rng = SplitMix64::new(7);
     for _ in 0..times {

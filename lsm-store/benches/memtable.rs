@@ -1,9 +1,9 @@
-//! What the memtable costs: inserts, lookups, a scan, and reads beside a writer.
+//! Benchmarks the memtable: inserts, lookups, a scan, and reads concurrent with a writer.
 //!
-//! `cargo bench -p lsm-store --features internals --bench memtable [-- WORKLOAD]`. 16-digit keys, as hard as keys get that
-//! differ late; 100-byte values. Times are CPU time of the thread per operation, except for `readers`, which gives
-//! quantiles of what one lookup takes while another thread writes. `KEYS` (400,000) and `ROUNDS` (3) are read from the
-//! environment; the best round is printed.
+//! `cargo bench -p lsm-store --features internals --bench memtable [-- WORKLOAD]`. Keys are 16 digits, a hard case
+//! because they differ only near the end; values are 100 bytes. Times are thread CPU time per operation, except for
+//! `readers`, which reports lookup latency quantiles while another thread writes. `KEYS` (400,000) and `ROUNDS` (3) are
+//! read from the environment; the best round is printed.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -46,7 +46,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
     std::env::var(name).ok().and_then(|n| n.parse().ok()).unwrap_or(otherwise)
 }
 
-/// Nanoseconds per operation in the best round, by name; the digit before each name is its place in the output.
+/// Nanoseconds per operation in the best round, by name. Each name starts with a digit that orders the output.
 #[derive(Default)]
 struct Best(BTreeMap<&'static str, f64>);
 
@@ -70,7 +70,7 @@ fn get_all(table: &Memtable, keys: &[[u8; 16]]) {
     }
 }
 
-/// Random keys below `keys`, as `number` makes them of that.
+/// Returns keys for random numbers below `keys`, mapped through `number`.
 fn random_keys(keys: u64, seed: u64, number: impl Fn(u64) -> u64) -> Vec<[u8; 16]> {
     let mut rng = SplitMix64::new(seed);
     (0..keys).map(|_| key(number(rng.below(keys)))).collect()
@@ -107,7 +107,7 @@ fn random(keys: u64, best: &mut Best) {
     best.note("6 scan", rows as u64, from);
 }
 
-/// Passes all entries; returns how many.
+/// Scans all entries and returns their number.
 fn scan(table: &Memtable) -> usize {
     let mut scan = Scan::default();
     let mut from = Some(&b""[..]);
@@ -125,7 +125,7 @@ fn scan(table: &Memtable) -> usize {
     }
 }
 
-/// One writer inserts random keys while one reader gets keys and takes the time of each.
+/// Times each get of one reader while one writer inserts random keys.
 fn readers(keys: u64) {
     let table = Memtable::new();
     let done = AtomicBool::new(false);

@@ -1,8 +1,8 @@
-//! What a flush and a compaction cost: CPU time of the thread that does them, per row.
+//! Measures the cost of a flush and a compaction, in thread CPU time per row.
 //!
 //! `cargo bench -p lsm-store --bench rewrite`. 16-byte keys in random order, 100-byte values that compress to half;
-//! `KEYS` rows (2,000,000) come as four runs of level 0, and are then merged into one level, once without
-//! compression and once with.
+//! `KEYS` rows (2,000,000) are flushed as four level 0 runs and then merged into one level, with and without
+//! compression.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -45,7 +45,7 @@ fn rewrite(keys: u64, compression: Compression) -> Outcome<()> {
     let mut flushes = 0;
     for run in 1..=RUNS {
         if run == RUNS {
-            // The last flush is not measured: the merge of level 0 follows it at once.
+            // The last flush is not measured, because it immediately triggers the level 0 compaction.
             report("flush", flushes, per_run * (RUNS - 1));
         }
         for _ in 0..per_run / BATCH {
@@ -76,7 +76,7 @@ fn report(name: &str, nanos: u128, rows: u64) {
     println!("{name:<12} {:>7} ns a row", nanos / u128::from(rows.max(1)));
 }
 
-/// 16 digits, and a value of which half is noise.
+/// Returns a 16-digit key and a value that is half random.
 fn row(rng: &mut SplitMix64) -> ([u8; 16], [u8; 100]) {
     let key = key(rng.below(100_000_000));
     let mut value = [b'v'; 100];

@@ -1,8 +1,7 @@
-//! What many tables cost: opening a store, an edit of its manifest, and the first read after one.
+//! Measures the cost of many tables for opening a store, editing its manifest, and the first read after an edit.
 //!
-//! `cargo bench -p lsm-store --bench tables`. `TABLES` tables (10,000) of a few rows each, in the directory
-//! for temporary files; all but the opening is processor time of the thread. The same with ten tables shows what
-//! does not depend on their number.
+//! `cargo bench -p lsm-store --bench tables`. Creates `TABLES` tables (10,000) of a few rows each in the temporary
+//! directory. All times except opening are thread CPU time. A run with ten tables provides the baseline.
 
 #![expect(clippy::print_stdout, reason = "prints its results")]
 
@@ -20,7 +19,7 @@ use lsm_store::{
 };
 
 const DATA: PartitionId = PartitionId(0);
-/// Of which a table of 4 KiB has room for.
+/// The number of rows that fit in a 4 KiB table.
 const ROWS_PER_TABLE: u64 = 71;
 const EDITS: u32 = 50;
 

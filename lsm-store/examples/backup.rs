@@ -1,5 +1,5 @@
-//! A backup while the store goes on: a checkpoint shares its tables with the store, opens as a store of its own, and
-//! can be checked and removed.
+//! An online backup: a checkpoint shares its tables with the store, opens as an independent store, and can be verified
+//! and removed.
 //!
 //! `cargo run -p lsm-store --example backup`
 
@@ -19,7 +19,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     run(tempfile::tempdir()?.path(), &mut std::io::stdout())
 }
 
-/// The example; the tests run it as well.
+/// Runs the example. Also called by the tests.
 pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     let partitions = vec![PartitionOptions { name: "accounts".to_owned(), keep: Keep::NewestOnly }];
     let options = Options { mode: Mode::Wal, ..Options::new(0xbac0, partitions) };
@@ -27,7 +27,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
     let store = Store::open(vfs.clone(), &dir.join("store"), options.clone(), Executor::Threads)?;
     set(&store, "100")?;
 
-    // On the same file system this costs hard links, not copies. The directory must not be there yet.
+    // On the same file system, tables are hard-linked rather than copied. The directory must be empty or not exist.
     let backup = store.checkpoint(&dir.join("backup"))?;
     backup.verify()?;
     writeln!(out, "the backup has everything up to write {}", backup.position().index)?;
@@ -36,7 +36,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
     store.close()?;
     drop(backup);
 
-    // The backup is a store. What is written to one of the two is not in the other.
+    // The backup is an independent store: writes to one do not affect the other.
     let restored =
         Store::open(vfs.clone(), &dir.join("backup"), options.clone(), Executor::Threads)?;
     writeln!(out, "alice in the backup: {}", balance(&restored)?)?;
@@ -44,8 +44,8 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
     let store = Store::open(vfs, &dir.join("store"), options, Executor::Threads)?;
     writeln!(out, "alice in the store: {}", balance(&store)?)?;
 
-    // A copy that was not opened is removed as one; opened, it is a store like any other. Until then its tables take
-    // space, also those that the store itself has compacted away.
+    // `remove` deletes a checkpoint that was never opened as a store. Until then it holds on to its tables' disk space,
+    // even after the store has compacted them away.
     let unused = store.checkpoint(&dir.join("unused"))?;
     unused.remove()?;
     writeln!(out, "the unused backup is there: {}", dir.join("unused").exists())?;

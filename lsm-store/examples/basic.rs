@@ -1,4 +1,4 @@
-//! A store whose write-ahead log is somebody else's: runs in, reads at any sequence number, flush, reopen.
+//! A store with an external write-ahead log: write runs, read at any sequence number, flush and reopen.
 //!
 //! `cargo run -p lsm-store --example basic`
 
@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let vfs = Arc::new(RealVfs::new());
     let store = Store::open(vfs.clone(), &dir, options.clone(), Executor::Threads)?;
 
-    // A run is what the log's entry at `index` did. Its batches become visible together.
+    // A run applies the log entry at `index`. Its batches become visible atomically.
     let mut run = store.begin_run(Position { index: 1, term: 1, extra: vec![] })?;
     run.apply(FRUIT, SequenceNumber(1), &[Op::Put { key: b"apple", value: b"red" }])?;
     run.apply(FRUIT, SequenceNumber(2), &[Op::Put { key: b"pear", value: b"green" }])?;
@@ -43,7 +43,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         }
     }
 
-    // After a flush the log is needed only above this position.
+    // After a flush, the log is only needed above the returned position.
     println!("flushed up to index {}", store.flush()?.index);
     store.close()?;
     let store = Store::open(vfs, &dir, options, Executor::Threads)?;

@@ -1,4 +1,4 @@
-//! Range scans both ways, within bounds, from a place inside them.
+//! Bounded range scans in both directions, and seeking.
 //!
 //! `cargo run -p lsm-store --example scans`
 
@@ -20,13 +20,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     run(&tempfile::tempdir()?.path().join("store"), &mut std::io::stdout())
 }
 
-/// The example; the tests run it as well.
+/// Runs the example. Also called by the tests.
 pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     let partitions = vec![PartitionOptions { name: "events".to_owned(), keep: Keep::NewestOnly }];
     let options = Options { mode: Mode::Wal, ..Options::new(0x5ca7, partitions) };
     let store = Store::open(Arc::new(RealVfs::new()), dir, options, Executor::Threads)?;
 
-    // Keys are ordered by their bytes, so numbers are written with leading zeros.
+    // Keys are ordered bytewise, so pad numbers with leading zeros.
     let mut batch = WriteBatch::new();
     for hour in 0..24 {
         batch.put(EVENTS, format!("2026-11-24T{hour:02}").as_bytes(), b"measured")?;
@@ -42,7 +42,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
         show(&iter, out)?;
     }
 
-    // The same iterator turns around. At its end it stands on no entry.
+    // Reuse the iterator in reverse. It is past the end, so reposition it first.
     write!(out, "\nbackward:")?;
     iter.seek_to_last()?;
     while iter.valid() {

@@ -1,5 +1,5 @@
-//! Group commit: many threads write at once, each waits until its batch is on disk, and those that wait together
-//! share one sync.
+//! Group commit: many threads write concurrently, each waits until its batch is durable, and concurrent writers share
+//! one sync.
 //!
 //! `cargo run -p lsm-store --example threads`
 
@@ -22,14 +22,14 @@ fn main() -> Result<(), Box<dyn Error>> {
     run(&tempfile::tempdir()?.path().join("store"), &mut std::io::stdout())
 }
 
-/// The example; the tests run it as well.
+/// Runs the example. Also called by the tests.
 pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     let partitions = vec![PartitionOptions { name: "orders".to_owned(), keep: Keep::NewestOnly }];
     let options = Options { mode: Mode::Wal, ..Options::new(0x7457, partitions) };
     let vfs = Arc::new(RealVfs::new());
     let store = Store::open(vfs.clone(), dir, options.clone(), Executor::Threads)?;
 
-    // A handle is cheap to clone, and a reference will do as well.
+    // Threads can share a reference or use cheap clones of the handle.
     std::thread::scope(|scope| -> Result<(), Box<dyn Error>> {
         let writers: Vec<_> = (0..THREADS)
             .map(|thread| {
@@ -45,11 +45,11 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
         Ok(())
     })?;
 
-    // Every batch has its own number, and they have no gaps.
+    // Batches get consecutive sequence numbers.
     let last = store.last_sequence(ORDERS);
     writeln!(out, "{} writes, the last has number {last}", THREADS * ORDERS_EACH)?;
 
-    // Each was on disk when its write returned: nothing is missing after a reopening.
+    // Each batch was durable when its write returned, so all of them survive a reopen.
     store.close()?;
     let store = Store::open(vfs, dir, options, Executor::Threads)?;
     let mut iter = store.view().iter(ORDERS, Bound::Unbounded, Bound::Unbounded)?;

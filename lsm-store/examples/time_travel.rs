@@ -21,7 +21,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     run(&tempfile::tempdir()?.path().join("store"), &mut std::io::stdout())
 }
 
-/// The example; the tests run it as well.
+/// Runs the example. Also called by the tests.
 pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>> {
     let partitions = vec![PartitionOptions { name: "prices".to_owned(), keep: Keep::All }];
     let options = Options { mode: Mode::Wal, ..Options::new(0x7173, partitions) };
@@ -35,7 +35,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
         store.write(batch, Durability::Sync)?;
     }
 
-    // A view sees the same for as long as it lives, whatever is written meanwhile.
+    // A view is a stable snapshot, unaffected by later writes.
     let before = store.view();
     let mut batch = WriteBatch::new();
     batch.delete(PRICES, b"milk")?;
@@ -47,7 +47,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
     writeln!(out, "milk in the view: {}", milk(before.get(PRICES, b"milk")?))?;
     writeln!(out, "milk in the store: {}", milk(store.get(PRICES, b"milk")?))?;
 
-    // Any number can be read, also one that was never taken as a view.
+    // Any sequence number can be read, even if no view was created at the time.
     for number in 1..=4 {
         let view = store.view_at(PRICES, SequenceNumber(number))?;
         let mut iter = view.iter(PRICES, Bound::Unbounded, Bound::Unbounded)?;
@@ -59,7 +59,7 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
         writeln!(out)?;
     }
 
-    // What is below the floor may be forgotten, and can no longer be asked for.
+    // History below the floor may be dropped and can no longer be read.
     store.set_floor(PRICES, SequenceNumber(3))?;
     let refused = store.view_at(PRICES, SequenceNumber(2)).is_err();
     writeln!(out, "at 2 with the floor at 3: {}", if refused { "refused" } else { "answered" })?;

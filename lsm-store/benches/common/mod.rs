@@ -1,15 +1,15 @@
-//! What benchmarks of one thread share: their clock and their keys.
+//! The clock and key format shared by the single-threaded benchmarks.
 
 use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
-/// CPU time of this thread: unlike wall time, it means something on a machine that does other things too.
+/// Returns this thread's CPU time, which, unlike wall time, is meaningful on a busy machine.
 pub(crate) fn cpu_time() -> Duration {
     Duration::try_from(clock_gettime(ClockId::ThreadCPUTime)).unwrap_or_default()
 }
 
-/// 16 digits.
+/// Formats a number as a 16-digit key.
 pub(crate) fn key(n: u64) -> [u8; 16] {
     let mut key = [b'0'; 16];
     let mut rest = n;

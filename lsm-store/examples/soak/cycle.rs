@@ -1,11 +1,11 @@
-//! One cycle of the soak: a process with a store under load, its end by `SIGKILL`, and the examination of
-//! what it left. Shared by the example and by the test that runs a few cycles.
+//! One soak cycle: run a store under load in a child process, kill it with `SIGKILL`, and check the data it left.
+//! Shared by the example and by the test that runs a few cycles.
 //!
-//! Each writer has keys of its own, and its batch number `n` is a pure function of the writer and `n`; so what must be there follows from how many batches are. Beside the store lies a file of
-//! claims, per writer: `issued`, written before a batch is handed to the store, and `acknowledged`,
-//! written after. Both are plain writes: the end of a process takes none of them, nor any batch that
-//! was acknowledged, synced or buffered. After the kill there must be, of each writer, all batches up
-//! to some number between the two, and nothing else.
+//! Each writer has its own keys, and batch `n` is a pure function of the writer and `n`, so the batch counts determine
+//! the expected contents. A claims file next to the store holds two counters per writer: `issued`, written before a
+//! batch is submitted, and `acknowledged`, written afterwards. Both are unsynced writes, which survive a process kill,
+//! as does every acknowledged batch, synced or buffered. After the kill, the store must hold exactly each writer's
+//! batches up to some number between the two.
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -25,24 +25,24 @@ use lsm_store::{
 };
 
 const DATA: PartitionId = PartitionId(0);
-/// How many batches of each writer there are.
+/// The partition that holds each writer's batch count.
 const COUNTS: PartitionId = PartitionId(1);
 const WRITERS: u64 = 2;
 const READERS: u64 = 2;
-/// Keys of each writer.
+/// Keys per writer.
 const KEYS: u64 = 600;
-/// Sequence numbers that stay readable.
+/// The number of sequence numbers that stay readable.
 const HISTORY: u64 = 2000;
 
-// Bounds of what the process may take: generous, but a leak of one thing per batch passes them in minutes.
+// Resource limits for the child. They are generous, but any per-batch leak exceeds them within minutes.
 const RSS_KIB_MAX: u64 = 256 << 10;
 const FILES_MAX: u64 = 400;
 const THREADS_MAX: u64 = 32;
-/// Log segments, memtables and outputs of jobs, whatever the data.
+/// The fixed disk allowance for log segments, flushed memtables and job outputs.
 const DISK_BYTES_FIXED: u64 = 16 << 20;
-/// What is live and what history keeps may be on disk so many times.
+/// The allowed ratio of disk usage to live data plus retained history.
 const SPACE_AMPLIFICATION_MAX: u64 = 4;
-/// A batch has fewer operations, and a value fewer bytes, in all.
+/// An upper bound on the size of a batch: operations times bytes per value.
 const BATCH_BYTES_MAX: u64 = 6 * 400;
 
 type Content = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -73,9 +73,9 @@ fn must<T>(what: &str, result: Result<T, impl std::fmt::Display>) -> T {
     result.unwrap_or_else(|error| unreachable!("cannot {what}: {error}"))
 }
 
-// ---------------------------------------------------------------- what is written
+// ---------------------------------------------------------------- workload
 
-/// Says what it belongs to, so that a reader can check it alone.
+/// Returns a self-describing value, which a reader can verify without other state.
 fn value(key: &[u8], writer: u64, n: u64, len: u64) -> Vec<u8> {
     let mut value = n.to_le_bytes().to_vec();
     value.extend_from_slice(&hash(&[key, &writer.to_le_bytes(), &value].concat()).to_le_bytes());
@@ -83,7 +83,7 @@ fn value(key: &[u8], writer: u64, n: u64, len: u64) -> Vec<u8> {
     value
 }
 
-/// The batch number of a value; everything else in it must fit.
+/// Verifies a value and returns its batch number.
 fn check_value(key: &[u8], found: &[u8]) -> u64 {
     let (writer, n) = (key.first().copied().unwrap_or(0), found.first_chunk::<8>());
     let n =
@@ -93,7 +93,7 @@ fn check_value(key: &[u8], found: &[u8]) -> u64 {
     n
 }
 
-/// Batch `n` of a writer: keys, and values or none for a delete.
+/// Returns batch `n` of a writer. A value of `None` is a delete.
 fn batch(writer: u64, n: u64) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
     let mut rng = SplitMix64::new((writer << 56) ^ n.wrapping_mul(0x9E37));
     (0..=rng.below(5))
@@ -111,7 +111,7 @@ fn count_key(writer: u64) -> [u8; 8] {
     writer.to_le_bytes()
 }
 
-/// How many batches of a writer are in the store.
+/// Returns the number of a writer's batches in the store.
 fn count(store: &Store, writer: u64) -> u64 {
     let found = must("read a count", store.get(COUNTS, &count_key(writer)));
     found.map_or(0, |found| {
@@ -121,7 +121,7 @@ fn count(store: &Store, writer: u64) -> u64 {
 
 // ---------------------------------------------------------------- claims
 
-/// See the module.
+/// The file that records each writer's issued and acknowledged batch numbers.
 struct Claims(File);
 
 #[derive(Clone, Copy)]
@@ -156,9 +156,9 @@ impl Claims {
     }
 }
 
-// ---------------------------------------------------------------- the process that is killed
+// ---------------------------------------------------------------- child process
 
-/// Loads the store in `dir` until it is killed. Returns only after something went wrong.
+/// Puts the store in `dir` under load until the process is killed. Returns only on failure.
 pub(crate) fn child(dir: &Path, seed: u64) {
     let (store, claims) = (open(dir), Claims::open(dir));
     std::thread::scope(|scope| {
@@ -174,7 +174,7 @@ pub(crate) fn child(dir: &Path, seed: u64) {
     });
 }
 
-/// A thread that fails ends the process: the others would go on for ever.
+/// Exits the process if `work` panics, since the other threads would run forever.
 #[expect(clippy::exit, reason = "the process that watches this one is to see it")]
 fn guarded(work: impl FnOnce()) {
     if std::panic::catch_unwind(std::panic::AssertUnwindSafe(work)).is_err() {
@@ -236,7 +236,7 @@ fn maintain(store: &Store, dir: &Path, seed: u64) {
             6 => {
                 let floor = store.floor(DATA).0;
                 let at = SequenceNumber(floor + rng.below(last - floor + 1));
-                // The floor may rise in between.
+                // The floor may have risen in the meantime.
                 if let Ok(view) = store.view_at(DATA, at) {
                     let mut iter = must("iterate", view.iter(DATA, Unbounded, Unbounded));
                     while must("move", iter.next()) {
@@ -259,7 +259,7 @@ fn maintain(store: &Store, dir: &Path, seed: u64) {
     }
 }
 
-/// A checkpoint opens as a store of its own, while the first one goes on: their files have two names.
+/// Opens and verifies a checkpoint, which shares hard-linked files with the running store.
 fn copy(store: &Store, dir: &Path) {
     if dir.exists() {
         must("remove a copy", std::fs::remove_dir_all(dir));
@@ -276,9 +276,9 @@ fn copy(store: &Store, dir: &Path) {
     must("close a copy", copy.close());
 }
 
-// ---------------------------------------------------------------- the process that watches
+// ---------------------------------------------------------------- parent process
 
-/// What was seen of a process while it ran, at most.
+/// The peak resource usage of a process.
 #[derive(Clone, Copy, Default)]
 struct Usage {
     rss_kib: u64,
@@ -287,7 +287,7 @@ struct Usage {
 }
 
 impl Usage {
-    /// Reads what the kernel says of a process; nothing on systems without `/proc`.
+    /// Reads the usage of a process from `/proc`. All values are zero where that is unavailable.
     fn of(pid: u32) -> Self {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
         let field = |name: &str| {
@@ -315,16 +315,16 @@ impl Usage {
     }
 }
 
-/// Starts the process that runs [`child`] with a directory and a seed.
+/// A function that builds the command to run [`child`] with a directory and a seed.
 pub(crate) type Start<'a> = &'a dyn Fn(&Path, u64) -> Command;
 
-/// A directory that goes through cycles.
+/// The state of a soak test across cycles.
 pub(crate) struct Soak {
     dir: PathBuf,
     rng: SplitMix64,
     cycles: u64,
     began: Instant,
-    /// What each writer has left, after so many batches.
+    /// Each writer's batch count and expected contents.
     models: Vec<(u64, Content)>,
     most: Usage,
 }
@@ -341,10 +341,10 @@ impl Soak {
         }
     }
 
-    /// Load, kill, examination. Returns a line about it.
+    /// Runs one cycle of load, kill and check, and returns a one-line summary.
     ///
     /// # Panics
-    /// If anything is wrong.
+    /// If any check fails.
     pub(crate) fn cycle(&mut self, start: Start<'_>) -> String {
         self.cycles += 1;
         let child = must("start a process", start(&self.dir, self.rng.next_u64()).spawn());
@@ -375,12 +375,12 @@ impl Soak {
         )
     }
 
-    /// How many batches there are by now.
+    /// Returns the total number of batches so far.
     pub(crate) fn batches(&self) -> u64 {
         self.models.iter().map(|(n, _)| n).sum()
     }
 
-    /// Opens what was left, and compares it with the claims. Returns batches and bytes on disk.
+    /// Opens the store and checks it against the claims. Returns the batch count and the bytes on disk.
     fn examine(&mut self) -> (u64, u64) {
         let (store, claims) = (open(&self.dir), Claims::open(&self.dir));
         let mut expected = Content::new();
@@ -426,7 +426,7 @@ impl Soak {
     }
 }
 
-/// Lets a process live for so long, and kills it.
+/// Monitors a process for `life`, then kills it.
 fn watch(mut child: Child, life: Duration) -> Usage {
     let tick = crossbeam_channel::tick(Duration::from_millis(20));
     let end = Instant::now() + life;

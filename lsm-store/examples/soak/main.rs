@@ -1,12 +1,11 @@
-//! Kills a store under load again and again, and checks each time that nothing is lost that was
-//! acknowledged.
+//! Repeatedly kills a store under load and checks that no acknowledged write is lost.
 //!
 //! ```text
 //! cargo run --release -p lsm-store --example soak -- --seconds 3600 --seed 7 --dir /mnt/scratch
 //! ```
 //!
-//! Without `--dir` a temporary directory is used, which is removed at the end. One line per cycle, and a
-//! summary; the first thing that is wrong ends it with a message and leaves the directory as it is.
+//! Without `--dir`, a temporary directory is used and removed at the end. Prints one line per cycle and a summary. The
+//! first failed check aborts the run with a message; a directory given with `--dir` is left as it is.
 
 #![expect(clippy::print_stdout, clippy::print_stderr, reason = "this is a program with output")]
 
@@ -18,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use cycle::{Soak, child};
 
-/// Named by the first argument, a process is the one that is to be killed.
+/// The first argument of the child process that will be killed.
 const CHILD: &str = "--child";
 
 struct Arguments {

@@ -1,8 +1,8 @@
-//! Model checkers play the parts of the store that many threads share: schedules that no test on real threads would meet.
+//! Model checks of the store's concurrent components, covering schedules that tests on real threads would never hit.
 //!
-//! The sources of these parts are compiled here once more, against the checkers' locks, threads and atomics: they name no
-//! others (see `src/sync.rs`). That needs neither a build flag for all dependencies nor type parameters that only a test
-//! would use. The other modules here stand for those of the store that these sources import.
+//! The components' sources are compiled again here against the checkers' locks, threads and atomics, which works because
+//! they take all primitives from `src/sync.rs`. This needs neither a build flag for all dependencies nor test-only type
+//! parameters. The inline modules below stand in for the modules that these sources import.
 
 #[path = "../../src/wal/queue.rs"]
 mod queue;
@@ -29,8 +29,8 @@ mod options {
     pub(crate) use lsm_store::Keep;
 }
 
-/// What is waited and shared with. Locks and threads are those of the checker that draws schedules, for the commit queue;
-/// atomics those of the one that knows the memory model, for what is visible.
+/// Synchronisation primitives. Locks and threads come from shuttle, which randomises schedules for the commit queue;
+/// atomics come from loom, which models memory ordering for `VisibleCell`.
 mod sync {
     use std::sync::PoisonError;
 

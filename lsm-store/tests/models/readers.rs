@@ -1,5 +1,5 @@
-//! What is visible and what a reader finds: every schedule of one writer and one reader, and everything that the memory
-//! model lets a reader see of the writer's stores.
+//! Checks visibility for one writer and one reader, under every schedule and every reordering that the memory model
+//! allows.
 
 use loom::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use loom::sync::{Arc, Mutex};
@@ -10,7 +10,7 @@ use crate::retention::Retention;
 use crate::types::Position;
 use crate::visible::{Visible, VisibleCell};
 
-/// What publish `n` makes visible: all of it says `n`.
+/// Returns the state of publish `n`. Every field is derived from `n`, so torn reads are detectable.
 fn publish(n: u64) -> Visible {
     let position = Position { index: n, term: n + 10, extra: n.to_le_bytes().to_vec() };
     Visible { position, sequences: vec![n, n + 100] }
@@ -68,11 +68,11 @@ fn whoever_sees_a_number_sees_what_was_written_before_it_was_published() {
     });
 }
 
-/// A store with one key, of which only the newest version has to stay. Sets of versions are bits.
+/// A model store with one key that retains only its newest version. Sets of versions are bitmasks.
 struct Store {
     visible: VisibleCell,
     retention: Mutex<Retention>,
-    /// 0: the first memtable. 1: that, frozen, and the second. 2: the table that a job made of both.
+    /// 0: the first memtable. 1: the frozen first memtable and the second. 2: the table merged from both.
     superversion: AtomicUsize,
     memtables: [AtomicU64; 2],
     table: AtomicU64,
@@ -96,7 +96,7 @@ impl Store {
         self.visible.publish(&position, &sequences);
     }
 
-    /// A version into each memtable, then a job that merges both and drops what nobody can see.
+    /// Writes a version to each memtable, then merges both and drops the invisible versions.
     fn live(&self) {
         self.write(0, 1);
         self.superversion.store(1, Ordering::Release);
@@ -122,12 +122,12 @@ impl Store {
     }
 }
 
-/// The newest version at or below a number; 0 for none.
+/// Returns the newest version at or below `at`, or 0 if there is none.
 fn newest(versions: u64, at: u64) -> u64 {
     (1..=at).rev().find(|version| versions & 1 << version != 0).unwrap_or(0)
 }
 
-/// Runs `read` beside a life of the store.
+/// Runs `read` concurrently with the store's writes and merge.
 fn beside_a_job(read: fn(&Store)) {
     check(move || {
         let store = Arc::new(Store::new());

@@ -1,6 +1,6 @@
-//! The commit queue: many schedules of a few writers, each the whole test.
+//! Checks the commit queue under many random schedules of a few writers.
 //!
-//! `LSM_STORE_SCHEDULES` runs more schedules; a failed one is printed and replayed with `shuttle::replay`.
+//! `LSM_STORE_SCHEDULES` sets the number of schedules. A failing one is printed for use with `shuttle::replay`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::SeqCst};
@@ -13,14 +13,14 @@ use crate::queue::{Answers, CommitQueue, Items, Stages};
 struct Item {
     id: usize,
     sync: bool,
-    /// The log has no room for it.
+    /// True if the log rejects the item for lack of space.
     refused: bool,
 }
 
-/// Where an item is in the log, or that it was refused.
+/// An item's index in the log, or `None` if it was rejected.
 type Outcome = Option<usize>;
 
-/// A log that knows what it promised. Only the queue keeps its stages apart; each looks whether it does.
+/// A model log. It relies on the queue for mutual exclusion within each stage, and asserts it.
 #[derive(Debug, Default)]
 struct Model {
     log: parking_lot::Mutex<Vec<Item>>,
@@ -29,12 +29,12 @@ struct Model {
     in_log: AtomicBool,
     in_sync: AtomicBool,
     in_apply: AtomicBool,
-    /// A sync ends only once so many items are applied.
+    /// A sync completes only after this many items have been applied.
     sync_ends_at: usize,
     syncs: AtomicUsize,
 }
 
-/// Stays in a stage for a while, alone.
+/// Runs a stage with yields around it, asserting that no other thread is in the same stage.
 fn alone<T>(stage: &AtomicBool, name: &str, work: impl FnOnce() -> T) -> T {
     assert!(!stage.swap(true, SeqCst), "two at once {name}");
     thread::yield_now();
@@ -61,7 +61,7 @@ impl Model {
 impl Stages for Model {
     type Item = Item;
     type Outcome = Outcome;
-    /// The first item's place, and how many there are.
+    /// The index of the first item and the number of items.
     type Logged = (usize, usize);
 
     fn bytes(&self, _: &Item) -> usize {
@@ -128,11 +128,11 @@ fn schedules() -> usize {
     asked.ok().and_then(|count| count.parse().ok()).unwrap_or(5_000)
 }
 
-/// Commits an item and checks what the writer was told.
+/// Commits an item and checks the outcome.
 fn commit(queue: &CommitQueue<Item, Outcome>, model: &Model, item: Item) {
     let outcome = queue.commit(model, item);
     let Some(place) = outcome else {
-        // Refused with somebody who was: it is not in the log.
+        // An item in a rejected group must not be in the log.
         assert!(!model.log.lock().contains(&item), "{item:?} was refused but logged");
         return;
     };
@@ -141,7 +141,7 @@ fn commit(queue: &CommitQueue<Item, Outcome>, model: &Model, item: Item) {
     assert!(!item.sync || model.synced.load(SeqCst) > place, "{item:?} was told before its sync");
 }
 
-/// Each writer commits some items, given by whether they want a sync.
+/// Runs one thread per writer. Each flag is an item to commit, and says whether it requests a sync.
 fn write_all(writers: &'static [&'static [bool]], refused: Option<usize>) {
     let queue = Arc::new(CommitQueue::default());
     let model = Arc::new(Model::default());
@@ -204,7 +204,7 @@ fn a_buffered_write_does_not_wait_for_the_sync_of_one_behind_it() {
     shuttle::check_random(
         || {
             let queue = Arc::new(CommitQueue::default());
-            // The sync ends only after both buffered items are applied: if they wait for it, nobody goes on.
+            // The sync completes only after both buffered items are applied, so waiting for it would deadlock.
             let model = Arc::new(Model { sync_ends_at: 2, ..Model::default() });
             let item = |id, sync| Item { id, sync, refused: false };
             let spawn = |item| {

@@ -1,12 +1,12 @@
-//! Tests that limit or measure their process, each in a process of its own: this program, started once more for one test.
+//! Runs a test that limits or measures its process in isolation, by re-executing the test binary for that test alone.
 
 use std::env;
 use std::process::Command;
 
-/// Set in such a process.
+/// The environment variable that marks the isolated process.
 const ALONE: &str = "TEST_ALONE";
 
-/// Runs `body`, the test of this name, in a process where nothing else runs.
+/// Runs `body` in a separate process. `test` must be the full name of the calling test.
 pub(crate) fn alone(test: &str, body: impl FnOnce()) {
     if env::var_os(ALONE).is_some() {
         return body();
@@ -16,7 +16,7 @@ pub(crate) fn alone(test: &str, body: impl FnOnce()) {
     let run = run.expect("this program starts once more");
     let [out, err] =
         [run.stdout, run.stderr].map(|text| String::from_utf8_lossy(&text).into_owned());
-    // With a wrong name nothing would have run, and nothing failed.
+    // A wrong name would run no test and still succeed.
     assert!(
         run.status.success() && out.contains(" 1 passed;"),
         "{test}: {}\n{out}{err}",

@@ -1,10 +1,9 @@
-//! Operations committed in one go, by a store of either mode.
+//! A helper that commits operations atomically in either mode.
 
 use lsm_store::{Durability, Mode, Op, PartitionId, Position, SequenceNumber, Store, WriteBatch};
 
-/// Commits operations at `position`. In the mode without a log of the store's own, its index is also their
-/// sequence number; with one, the store numbers them itself, and if every batch writes every partition it
-/// comes to the same.
+/// Commits operations at `position`. In `External` mode, the index is also their sequence number. In `Wal` mode the
+/// store assigns the numbers, which are the same if every batch writes to every partition.
 pub(crate) fn commit(store: &Store, mode: Mode, position: Position, ops: &[(PartitionId, Op<'_>)]) {
     match mode {
         Mode::External => {

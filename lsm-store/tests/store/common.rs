@@ -1,5 +1,5 @@
-//! A workload that is a pure function of the batch's number, its model, and the comparison of a store with
-//! the model: shared by the crash tests and the corruption tests.
+//! A deterministic workload, its model, and checks of a store against the model. Shared by the crash and corruption
+//! tests.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
@@ -21,12 +21,12 @@ pub(crate) const META: PartitionId = PartitionId(1);
 /// Batches in the whole workload.
 pub(crate) const BATCHES: u64 = 60;
 
-/// Whether everything is to be run instead of a fixed sample.
+/// Returns whether to run all cases instead of a fixed sample.
 pub(crate) fn exhaustive() -> bool {
     std::env::var_os("LSM_STORE_EXHAUSTIVE").is_some()
 }
 
-/// What was acknowledged as durable.
+/// The state that has been acknowledged as durable.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Acked {
     /// Batches up to this number.
@@ -38,19 +38,19 @@ pub(crate) struct Acked {
 /// The content of a partition: key to sequence number and value.
 pub(crate) type Content = BTreeMap<Vec<u8>, (u64, Vec<u8>)>;
 
-/// What a number of batches leaves.
+/// The expected state after a number of batches.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct State {
-    /// Per partition its content.
+    /// The content of each partition.
     pub(crate) maps: [Content; 2],
-    /// Per partition the last sequence number.
+    /// The last sequence number of each partition.
     pub(crate) last: [u64; 2],
 }
 
-/// One operation: partition, key, value (none: delete).
+/// One operation: partition, key and value (`None` for a delete).
 type Operation = (PartitionId, Vec<u8>, Option<Vec<u8>>);
 
-/// Keys that are prefixes of keys, the empty one, and runs of the largest byte.
+/// Returns a key from a set of edge cases: the empty key, prefixes of other keys, and runs of 0xFF.
 fn key(n: u64) -> Vec<u8> {
     const KEYS: [&[u8]; 12] = [
         b"",
@@ -69,7 +69,7 @@ fn key(n: u64) -> Vec<u8> {
     KEYS[usize::try_from(n).unwrap_or(0) % KEYS.len()].to_vec()
 }
 
-/// The operations of batch `number`.
+/// Returns the operations of batch `number`.
 pub(crate) fn batch(number: u64) -> Vec<Operation> {
     let mut rng = SplitMix64::new(number);
     (0..1 + rng.below(4))
@@ -86,7 +86,7 @@ pub(crate) fn batch(number: u64) -> Vec<Operation> {
         .collect()
 }
 
-/// The state after the first `number` batches.
+/// Returns the state after the first `number` batches.
 pub(crate) fn model(number: u64) -> &'static State {
     static STATES: OnceLock<Vec<State>> = OnceLock::new();
     let states = STATES.get_or_init(|| {
@@ -116,7 +116,7 @@ pub(crate) fn model(number: u64) -> &'static State {
     &states[usize::try_from(number).unwrap_or(usize::MAX)]
 }
 
-/// Small enough that a few batches make tables and compactions.
+/// Returns options small enough that a few batches cause flushes and compactions.
 pub(crate) fn options(mode: Mode) -> Options {
     let partition = |name: &str, keep| PartitionOptions { name: name.to_owned(), keep };
     let partitions = vec![partition("data", Keep::All), partition("meta", Keep::NewestOnly)];
@@ -133,7 +133,7 @@ pub(crate) fn options(mode: Mode) -> Options {
         l0_trigger: 2,
         l0_stop: 6,
         cache_bytes: 16 << 10,
-        // The device is to be met when it is full, not before.
+        // No reserve, so that tests reach a completely full disk.
         space_reserve_bytes: Some(0),
         ..Options::new(0xfeed, partitions)
     }
@@ -143,8 +143,8 @@ pub(crate) fn open(vfs: &MemVfs, mode: Mode) -> Result<Store, Error> {
     Store::open(Arc::new(vfs.clone()), Path::new("/db"), options(mode), Executor::Inline)
 }
 
-/// Compares the store with the model and returns the number of batches it holds. Wrong data panics; what
-/// the store reports is returned.
+/// Compares the store with the model and returns the number of batches it holds. Panics on wrong data; returns the
+/// store's own errors.
 pub(crate) fn check(store: &Store, mode: Mode, acked: Acked, context: &str) -> Result<u64, Error> {
     let position = store.visible_position();
     let batches = position.index;
@@ -198,8 +198,8 @@ pub(crate) fn compare(store: &Store, batches: u64, context: &str) -> Result<(), 
         }
     }
     let (floor, last) = (store.floor(DATA).0, state.last[0]);
-    // A floor is durable at once, the batches it was computed from perhaps not: after a crash without a
-    // log it may be above what is there, until the caller has applied its log again.
+    // A floor is durable immediately, but the batches below it may not be. After a crash in `External` mode it can be
+    // above the last sequence number until the caller replays its log.
     let readable = if floor <= last { vec![floor, floor.midpoint(last), last] } else { Vec::new() };
     for sequence in readable {
         let view = store.view_at(DATA, SequenceNumber(sequence))?;
@@ -290,8 +290,7 @@ pub(crate) fn write(
     Ok(())
 }
 
-/// Opens the store and does what is left of the workload up to batch `to`; see [`work`]. At the end the
-/// store is closed.
+/// Opens the store, runs the rest of the workload up to batch `to` (see [`work`]), and closes it.
 pub(crate) fn run(
     vfs: &MemVfs,
     mode: Mode,
@@ -303,11 +302,10 @@ pub(crate) fn run(
     store.map_or(Ok(()), Store::close)
 }
 
-/// Does what is left of the workload up to batch `to`: writes, flushes, floors, clean restarts; compares
-/// with the model on the way; tells `ack` whenever more was acknowledged as durable. On an error `store`
-/// holds the store that gave it, unless that was closed.
+/// Runs the rest of the workload up to batch `to`: writes, flushes, floors and clean restarts, with checks against the
+/// model. Calls `ack` whenever more becomes durable. On error, `slot` holds the failed store unless it was closed.
 ///
-/// When a write fails, what is visible is compared once more: an error is not an excuse for wrong data.
+/// After a failed write the visible data is checked again, because an error must not cause wrong reads.
 pub(crate) fn work(
     vfs: &MemVfs,
     slot: &mut Option<Store>,
@@ -363,7 +361,7 @@ pub(crate) fn work(
     Ok(())
 }
 
-/// Compares everything readable with the model after as many batches as are visible, and returns those.
+/// Compares all readable data with the model at the visible batch count, and returns that count.
 fn compare_now(store: &Store, context: &str) -> Result<u64, Error> {
     let batches = store.visible_position().index;
     compare(store, batches, context)?;

@@ -1,4 +1,4 @@
-//! Background work as a whole: what it leaves, what stops it, what it costs whoever writes.
+//! End-to-end tests of background work: its results, its failures, and its effect on writers.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -16,9 +16,9 @@ use lsm_store::{
 
 const DATA: PartitionId = PartitionId(0);
 const KEYS: u64 = 500;
-/// However slow the machine: what is waited for happens long before.
+/// Generous enough for the slowest machine.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// More flushes than a test has.
+/// More flushes than any test performs.
 const FLUSHES_MAX: usize = 1000;
 
 fn options() -> Options {
@@ -43,7 +43,7 @@ fn key(n: u64) -> Vec<u8> {
     format!("key/{n:05}").into_bytes()
 }
 
-/// Write `n`: a random key gets a value, or is deleted in every seventh.
+/// Performs write `n`: a put to a random key, or a delete for every seventh.
 fn write(store: &Store, n: u64) -> lsm_store::Result<()> {
     let key = key(SplitMix64::new(n).below(KEYS));
     let value = n.to_le_bytes().repeat(8);
@@ -61,7 +61,7 @@ fn fill(store: &Store, from: u64, to: u64) {
     (from..=to).for_each(|n| write(store, n).expect("writes"));
 }
 
-/// Every key reads as the last of `last` writes left it.
+/// Checks that every key has the value expected after `last` writes.
 fn check(store: &Store, last: u64) {
     let mut newest = vec![None; usize::try_from(KEYS).expect("small")];
     for n in 1..=last {
@@ -75,7 +75,7 @@ fn check(store: &Store, last: u64) {
     store.verify().expect("sound");
 }
 
-/// Waits until `done`, for as long as it takes within reason.
+/// Polls until `done` returns true, and panics on timeout.
 fn until(what: &str, done: impl Fn() -> bool) {
     let deadline = Instant::now() + PATIENCE;
     while !done() {
@@ -142,13 +142,13 @@ fn a_writer_that_stood_still_goes_on_by_itself_and_the_wait_is_counted_by_its_ca
     assert!(stalls.memtables.count == 1 && stalls.memtables.max >= 20_000, "{stalls:?}");
     assert_eq!(stalls.level0.count, 0, "{stalls:?}");
     vfs.clear_faults();
-    // Nobody but the background can end it.
+    // Only background work can end the stall.
     until("room again", || store.metrics().frozen_memtables == 0);
     fill(&store, last + 1, last + 500);
     check(&store, last + 500);
 }
 
-/// Keeps what is told of waits. Holds the first flush at its end until a write is delayed.
+/// Records stall and delay events, and blocks the first flush at its end until a write is delayed.
 #[derive(Debug)]
 struct HoldFlush {
     told: parking_lot::Mutex<Vec<Event>>,
@@ -163,7 +163,7 @@ impl Listener for HoldFlush {
             held.expect("a write is delayed while the flush does not end");
         }
         if matches!(event, Event::DelaysBegan { .. }) {
-            // For this flush and all after it.
+            // Release this flush and all later ones.
             (0..FLUSHES_MAX).for_each(|_| self.go.try_send(()).unwrap_or_default());
         }
         if matches!(
@@ -228,7 +228,7 @@ fn replaced_files_are_removed_at_a_pace_and_all_of_them_at_the_end() {
     store.compact_all().expect("compacts");
     assert!(store.metrics().tables_removed + store.metrics().obsolete_files as u64 > 20, "many");
     until("more than a few are not kept waiting", || store.metrics().obsolete_files <= 8);
-    // Each flush rings whoever removes them.
+    // Each flush wakes the deletion thread.
     for n in 3001..3003 {
         write(&store, n).expect("writes");
         store.flush().expect("flushes");
@@ -253,7 +253,7 @@ fn what_nobody_adds_to_is_flushed_and_its_log_is_short() {
     assert!(store.metrics().idle_flushes > 0, "by itself");
 }
 
-/// Jobs of many steps, with a limit of so many bytes a second.
+/// Returns options for multi-step jobs limited to `compaction_rate` bytes per second.
 fn limited(compaction_rate: u64) -> Options {
     let (memtable_bytes, large) = (64 << 10, 1 << 20);
     Options {
@@ -265,7 +265,7 @@ fn limited(compaction_rate: u64) -> Options {
     }
 }
 
-/// Writes from `n` on until a compaction waits for the limit. Returns the last write.
+/// Writes from `n` on until a compaction is throttled. Returns the number of the last write.
 fn fill_until_throttled(store: &Store, mut n: u64) -> u64 {
     let deadline = Instant::now() + PATIENCE;
     while store.metrics().compactions_throttled == 0 {
@@ -276,7 +276,7 @@ fn fill_until_throttled(store: &Store, mut n: u64) -> u64 {
     n - 1
 }
 
-/// Returns whether `what` ends, by itself.
+/// Returns whether `what` finishes before the timeout.
 fn ends(what: impl FnOnce() + Send + 'static) -> bool {
     let (done, ended) = bounded(1);
     let thread = std::thread::spawn(move || {
@@ -297,7 +297,7 @@ fn a_compaction_that_keeps_to_its_limit_goes_on_with_another_one_and_is_given_up
     let n = fill_until_throttled(&store, 1);
     let metrics = store.metrics();
     assert_eq!((metrics.compactions, metrics.compaction_rate), (0, 1), "{metrics:?}");
-    // Another limit, at which next to nothing is to be paid: what was owed at the old one is forgiven.
+    // Raising the limit forgives the wait accumulated at the old one.
     store.set_compaction_rate(1 << 40);
     until("the compaction is done", || store.metrics().compactions > 0);
     until("nothing waits", || store.metrics().compactions_throttled == 0);
@@ -337,7 +337,7 @@ fn a_limit_takes_the_time_it_says_and_none_without_a_clock() {
             continue;
         }
         let bytes = metrics.compaction_bytes_read + metrics.compaction_bytes_written;
-        // All but the last step is paid for before the end.
+        // All steps but the last are throttled before the job ends.
         let least = bytes * 1_000_000 / RATE / 2;
         assert!(metrics.compaction_micros.max >= least, "{least} for {bytes}: {metrics:?}");
         assert!(metrics.throttle_micros.sum <= metrics.compaction_micros.sum, "{metrics:?}");

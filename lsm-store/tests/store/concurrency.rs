@@ -1,5 +1,5 @@
-//! Many threads on one store, with its own background threads: what each of them sees is right by itself,
-//! since values follow from keys and numbers, and never goes back.
+//! Many threads on one store with background threads. Values are derived from keys and sequence numbers, so each thread
+//! can check that its reads are correct and monotonic.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -12,7 +12,7 @@ use lsm_store::{
     SequenceNumber, Store, View, WriteBatch,
 };
 
-/// Tiny, so that flushes and compactions never rest.
+/// Returns options small enough to keep flushes and compactions running constantly.
 fn options(partitions: &[(&str, Keep)]) -> Options {
     let partitions = partitions
         .iter()
@@ -30,8 +30,8 @@ fn options(partitions: &[(&str, Keep)]) -> Options {
     }
 }
 
-/// Readers beside a writer, flushes and compactions. Run `n` puts key `n % KEYS` with value `n`, so what
-/// any view must find follows from its sequence number alone.
+/// Readers run concurrently with a writer, flushes and compactions. Run `n` puts key `n % KEYS` with value `n`, so a
+/// view's sequence number determines its contents.
 #[test]
 fn readers_beside_a_writer_see_exactly_their_sequence_number() {
     const KEYS: u64 = 97;
@@ -43,7 +43,7 @@ fn readers_beside_a_writer_see_exactly_their_sequence_number() {
     let key = |n: u64| (n % KEYS).to_be_bytes();
     let done = AtomicBool::new(false);
     let checked = AtomicU64::new(0);
-    // What the newest write of a key is at a sequence number.
+    // The newest write of key `k` at sequence number `at`.
     let newest = |k: u64, at: u64| {
         (at + 1..=at + KEYS)
             .find(|n| n % KEYS == k)
@@ -126,21 +126,21 @@ fn readers_beside_a_writer_see_exactly_their_sequence_number() {
 const DATA: PartitionId = PartitionId(0);
 const META: PartitionId = PartitionId(1);
 const WRITERS: u64 = 3;
-/// Keys of each writer.
+/// Keys per writer.
 const KEYS: u64 = 40;
-/// Batches of each writer.
+/// Batches per writer.
 const BATCHES: u64 = 1200;
 
 fn key(writer: u64, k: u64) -> Vec<u8> {
     [writer.to_be_bytes(), k.to_be_bytes()].concat()
 }
 
-/// Says which key it belongs to, and the how-manieth write of it this is.
+/// Returns a value that encodes its key and its `turn`: how many times the key has been written.
 fn value(key: &[u8], turn: u64) -> Vec<u8> {
     [key, &turn.to_be_bytes(), &vec![7; usize::try_from(turn % 50).expect("small")]].concat()
 }
 
-/// The turn of a value, which must belong to `key`.
+/// Checks that a value belongs to `key` and returns its turn.
 fn turn_of(key: &[u8], value: &[u8]) -> u64 {
     assert!(value.starts_with(key), "a value of another key");
     let turn = value[key.len()..][..8].try_into().expect("8 bytes");
@@ -149,7 +149,7 @@ fn turn_of(key: &[u8], value: &[u8]) -> u64 {
     turn
 }
 
-/// All keys of a partition in a view, with their turns.
+/// Returns all keys of a partition in a view, with their turns.
 fn turns(view: &View, partition: PartitionId, backward: bool) -> Turns {
     let mut iter = view.iter(partition, Bound::Unbounded, Bound::Unbounded).expect("opens");
     let mut rows = Vec::new();
@@ -165,7 +165,7 @@ fn turns(view: &View, partition: PartitionId, backward: bool) -> Turns {
 /// Keys in order, with their turns.
 type Turns = Vec<(Vec<u8>, u64)>;
 
-/// One reader: newest reads, views of both partitions, and a view that is kept for long.
+/// Runs one reader: point reads, views of both partitions, and a long-lived view.
 fn read_until(done: &AtomicBool, store: &Store, reader: u64) -> u64 {
     let mut seen = std::collections::BTreeMap::new();
     let mut old: Option<(View, Turns)> = None;
@@ -183,7 +183,7 @@ fn read_until(done: &AtomicBool, store: &Store, reader: u64) -> u64 {
         }
         let view = store.view();
         let rows = turns(&view, DATA, rounds % 2 == 0);
-        // Every batch writes both, so a view that sees half of one is wrong.
+        // Every batch writes both partitions, so they must be equal in any view.
         assert_eq!(rows, turns(&view, META, rounds % 3 == 0), "both partitions in one view");
         if let Some((view, rows)) = &old {
             assert_eq!(turns(view, DATA, rounds % 2 == 1), *rows, "a view never changes");
@@ -206,7 +206,7 @@ fn write_all(store: &Store, writer: u64) {
         let durability = if n % 7 == writer { Durability::Sync } else { Durability::Buffered };
         let numbers = store.write(batch, durability).expect("writes");
         let mine = numbers.get(DATA).expect("touched");
-        // What was written is visible to its writer at once, and history has it under its number.
+        // A write is immediately visible to its writer, at the returned sequence number.
         let found = store.get(DATA, &key).expect("reads").expect("just written");
         assert_eq!((found.value.to_vec(), found.sequence), (value, mine), "reads its own write");
         if n % 300 == 299 {

@@ -1,9 +1,9 @@
-//! Damage to any file of a closed store: the right answer, or an error that names the damaged file and an
-//! offset in it; never wrong data, never silent loss, never a panic.
+//! Damage to any file of a closed store yields either correct data or an error with the damaged file and offset: never
+//! wrong data, silent loss or a panic.
 //!
-//! A bit of every third byte is flipped, files are cut at every third length, blocks, records and whole files change
-//! places, old copies come back, stretches are zero, garbage follows. With `LSM_STORE_EXHAUSTIVE=1` it is every bit and
-//! every length, and garbage of more.
+//! The tests flip bits, truncate files, swap blocks, records and files, restore stale copies, zero ranges and append
+//! garbage. By default they sample the offsets and lengths; `LSM_STORE_EXHAUSTIVE=1` covers every bit and length, and
+//! longer garbage.
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -14,12 +14,12 @@ use crate::stride;
 use lsm_store::vfs::{MemVfs, Vfs};
 use lsm_store::{Durability, Error, Mode};
 
-/// How a damaged store was found out.
+/// The way in which damage was detected.
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
-    /// Everything was right, and `verify` had nothing to say either.
+    /// All reads were correct and `verify` passed.
     Whole,
-    /// Everything was right when read, but `verify` noticed.
+    /// All reads were correct, but `verify` failed.
     ByVerify,
     /// Opening or reading returned an error.
     ByUse,
@@ -27,7 +27,7 @@ enum Found {
     Older,
 }
 
-/// A closed store with tables on several levels, and in `Wal` mode a log with batches that are in no table.
+/// Returns a closed store with tables on several levels and, in `Wal` mode, unflushed batches in the log.
 fn sample(mode: Mode) -> MemVfs {
     let vfs = MemVfs::new(1);
     run(&vfs, mode, 52, &mut |_| {}).expect("no fault");
@@ -43,10 +43,10 @@ fn sample(mode: Mode) -> MemVfs {
     vfs
 }
 
-/// Opens the store, reads everything, verifies. Wrong data panics in `compare`; `blamed` are the files that
-/// an error may name. A manifest that lost its last edits whole is an older manifest, which nothing in it
-/// can tell: without a log the store is then exactly at an older position, and the caller's log goes on from
-/// there; with a log of its own the batches between are missing there, and that is noticed.
+/// Opens the store, reads everything and verifies it. Panics on wrong data; an error may only name the `blamed` files.
+///
+/// A manifest that lost whole edits at its end is indistinguishable from an older one. In `External` mode the store is
+/// then exactly at an older position, from which the caller replays. In `Wal` mode the gap in the log is detected.
 #[expect(clippy::wildcard_enum_match_arm, reason = "any other error is one too many")]
 fn examine(vfs: &MemVfs, mode: Mode, blamed: &[&Path], context: &str) -> Found {
     let manifest = blamed.iter().any(|path| is_manifest(path));
@@ -63,7 +63,7 @@ fn examine(vfs: &MemVfs, mode: Mode, blamed: &[&Path], context: &str) -> Found {
         Error::UnknownVersion { file, .. } | Error::WrongStore { file, .. } => {
             assert!(may_blame(file), "{context}: blames {}: {error}", file.display());
         }
-        // A name that is gone is told by the operating system.
+        // A missing file is reported by the operating system.
         Error::Io { path, source, .. } if source.kind() == std::io::ErrorKind::NotFound => {
             assert!(path.starts_with("/db"), "{context}: {error}");
         }
@@ -93,7 +93,7 @@ fn examine(vfs: &MemVfs, mode: Mode, blamed: &[&Path], context: &str) -> Found {
     }
 }
 
-/// Files with content, and how much of each was ever written.
+/// Returns the non-empty files and their lengths without trailing zeros.
 fn files(vfs: &MemVfs) -> Vec<(PathBuf, usize)> {
     vfs.files()
         .into_iter()
@@ -135,8 +135,7 @@ fn flip_everywhere(mode: Mode) {
                     Found::ByVerify => verified += 1,
                     Found::Older => unreachable!("{context}: a bit is not an edit"),
                     Found::Whole => {
-                        // What nothing depends on: one of two copies of a header, the note at the log's end,
-                        // what lies behind a seal.
+                        // Some bytes are redundant: one copy of a header, the final note of a log, data after a seal.
                         assert!(is_log(&path) || is_manifest(&path), "{context}: unnoticed");
                         whole += 1;
                     }
@@ -172,7 +171,7 @@ fn a_file_cut_anywhere_is_noticed() {
                 let context =
                     format!("{mode:?}, {} cut to {len} of {}", path.display(), content.len());
                 let found = examine(&vfs, mode, &[&path], &context);
-                // The note at the end of a log protects; nothing is lost with it alone.
+                // The final note of a log only protects earlier records; losing just the note loses no data.
                 let harmless = is_manifest(&path) || (is_log(&path) && len >= 4096);
                 assert!(found == Found::ByUse || harmless, "{context}: {found:?}");
             }
@@ -261,7 +260,7 @@ fn an_undamaged_store_passes_the_examination_that_damaged_ones_fail() {
     }
 }
 
-/// Where the blocks and records of a file are, trailers and headers included.
+/// Returns the byte ranges of a file's blocks and records, including trailers and headers.
 fn stretches(path: &Path, content: &[u8]) -> Vec<Range<usize>> {
     let stretch = |part: &Part| match *part {
         Part::Block { offset, len } => Some(offset..offset + len + parts::TRAILER),
@@ -273,7 +272,7 @@ fn stretches(path: &Path, content: &[u8]) -> Vec<Range<usize>> {
     parts::parts(path, content).iter().filter_map(stretch).collect()
 }
 
-/// Whole blocks and records at places that are not theirs: each is intact by itself.
+/// Moves individually intact blocks and records to the wrong offsets.
 #[test]
 fn intact_blocks_and_records_at_another_place_are_noticed() {
     for mode in [Mode::Wal, Mode::External] {
@@ -288,8 +287,8 @@ fn intact_blocks_and_records_at_another_place_are_noticed() {
                         continue;
                     }
                     let context = format!("{mode:?}, {} {one:?} and {two:?}", path.display());
-                    // Exchanged. In a log nothing between may move: that would take all proof of what was
-                    // synced, and an end without any proof is one that a crash leaves.
+                    // Swap the two. In a log, the records in between must not shift: that would destroy all proof of
+                    // syncs, and the result would look like a torn tail.
                     if one.len() != two.len() && !is_table(&path) {
                         continue;
                     }
@@ -301,11 +300,11 @@ fn intact_blocks_and_records_at_another_place_are_noticed() {
                     let vfs = sample.fork();
                     vfs.replace(&path, &exchanged).expect("exchanged");
                     let found = examine(&vfs, mode, &[&path], &format!("{context} exchanged"));
-                    // The two notes at a log's end say the same of the same bytes. Of a table that newer ones
-                    // hide, some blocks are read by nobody but a verification.
+                    // The two final notes of a log are equivalent. In a table shadowed by newer ones, some blocks are
+                    // read only by verification.
                     assert!(found != Found::Whole || !is_table(&path), "{context}: {found:?}");
                     swapped += 1;
-                    // One in the place of the other.
+                    // Overwrite one with the other.
                     if one.len() <= two.len() {
                         let mut copied = content.clone();
                         copied.copy_within(one.clone(), two.start);
@@ -322,8 +321,7 @@ fn intact_blocks_and_records_at_another_place_are_noticed() {
     }
 }
 
-/// An old copy of a file, as a careless restore leaves it: the file as it was whenever something was
-/// acknowledged.
+/// Restores a stale copy of a file, taken at each acknowledgement, as a careless restore might.
 #[test]
 fn an_old_copy_of_a_file_is_noticed_or_harmless() {
     for mode in [Mode::Wal, Mode::External] {
@@ -339,7 +337,7 @@ fn an_old_copy_of_a_file_is_noticed_or_harmless() {
         .expect("no fault");
         let mut tried = 0;
         for (to, path, content) in &old {
-            // What is gone, or has not changed, cannot be put back.
+            // Skip files that have been removed or have not changed.
             if vfs.content(path).is_ok_and(|now| now != *content) {
                 let damaged = vfs.fork();
                 damaged.replace(path, content).expect("there");
@@ -367,7 +365,7 @@ fn a_zeroed_page_is_noticed_or_harmless() {
                 vfs.replace(&path, &content).expect("zeroed");
                 let context = format!("{mode:?}, {} zeroed from {start} to {end}", path.display());
                 let found = examine(&vfs, mode, &[&path], &context);
-                // The second of the notes at a log's end is alone in its page.
+                // The second of a log's final notes is alone in its page.
                 assert!(found == Found::ByUse || is_log(&path), "{context}: {found:?}");
             }
         }

@@ -1,18 +1,16 @@
-//! The whole store against crashes before every call that changes the disk, in both modes, with every
-//! policy of what a crash takes, and again inside the recovery that follows.
+//! Crashes the store before every mutating file system call, in both modes and under every crash policy, and again
+//! during the following recovery.
 //!
-//! The workload is a pure function of the batch's number, so the model is too: state `n` is what the first
-//! `n` batches leave. After a crash the store must be exactly in some state `n`, at or above everything
-//! acknowledged as durable; in external mode exactly at its durable position. So batches that were only
-//! buffered are a prefix without holes.
+//! The workload is deterministic, and state `n` of the model is the result of the first `n` batches. After a crash the
+//! store must be in exactly some state `n` that includes everything acknowledged as durable; in `External` mode, at its
+//! durable position. Surviving buffered batches therefore form a prefix without holes.
 //!
-//! A crash *in* a call is a crash before the next one: what the call did is not synced, and the policies
-//! take any part of it. Disks that are byte for byte the same after a crash, with the same
-//! acknowledged, are looked at once: most crashes leave a disk that was seen before.
+//! A crash *during* a call is equivalent to a crash before the next one: the call's effect is unsynced, and the policies
+//! may drop any part of it. Most crashes yield a disk seen before, so identical disks with the same acknowledgements are
+//! checked only once.
 //!
-//! By default bytes are lost in every way at every place, names in one way after the other, and recovery is
-//! interrupted after a sample of them; `LSM_STORE_EXHAUSTIVE=1` plays every policy and interrupts recovery after
-//! all of them, on all processors.
+//! By default, crash policies and interrupted recoveries are sampled. `LSM_STORE_EXHAUSTIVE=1` runs every policy and
+//! interrupts every recovery, using all CPUs.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -26,8 +24,8 @@ use lsm_store::checksum::Digester;
 use lsm_store::vfs::{CrashPolicy, DataLoss, MemVfs, NameLoss, Vfs};
 use parking_lot::Mutex;
 
-/// What a crash does to bytes, and independently of that to names, which changes fastest: every third policy from any
-/// on has each way to lose bytes.
+/// Returns every combination of data loss and name loss. Name loss varies fastest, so that a strided sample covers
+/// different kinds of data loss.
 fn policies() -> Vec<CrashPolicy> {
     let data = [
         DataLoss::LoseAll,
@@ -43,14 +41,14 @@ fn policies() -> Vec<CrashPolicy> {
         .collect()
 }
 
-/// A place to crash at: the disk there, and what was acknowledged by then.
+/// A crash point: the disk at that moment and the acknowledgements so far.
 struct Point {
     call: u64,
     world: MemVfs,
     acked: Acked,
 }
 
-/// Runs the workload once and returns every place of it.
+/// Runs the workload once and returns all its crash points.
 fn record(mode: Mode) -> Vec<Point> {
     let vfs = MemVfs::new(1);
     vfs.record();
@@ -72,18 +70,18 @@ fn record(mode: Mode) -> Vec<Point> {
     points
 }
 
-/// Goes through places, and remembers which disks it has seen.
+/// An explorer of crash points that skips disks it has already seen.
 struct Explorer {
     mode: Mode,
-    /// Disks from which recovery was followed, and disks that were only to survive.
+    /// The disks seen after a first crash, and after a second crash during recovery.
     seen: [Mutex<BTreeSet<(u128, Acked)>>; 2],
     crashes: AtomicU64,
     disks: AtomicU64,
-    /// Calls inside recoveries: one that finds everything settled makes none.
+    /// The number of mutating calls made during recoveries. A clean recovery makes none.
     inside: AtomicU64,
 }
 
-/// Every byte that a store could read, and the directories it could find.
+/// Returns a digest of all file contents and directories that a store could observe.
 fn fingerprint(vfs: &MemVfs) -> u128 {
     let mut digest = Digester::new();
     for path in vfs.files().iter().filter(|path| !path.ends_with("LOCK")) {
@@ -109,7 +107,7 @@ impl Explorer {
         }
     }
 
-    /// Crashes, and says whether that left a disk that was not seen at this depth.
+    /// Crashes and returns whether the resulting disk is new at this depth.
     fn crash(
         &self,
         vfs: &MemVfs,
@@ -130,7 +128,7 @@ impl Explorer {
         survive(vfs, self.mode, acked, work_on, context);
     }
 
-    /// The policies at one place.
+    /// Tests the policies at one crash point.
     fn at(&self, point: &Point, policies: &[CrashPolicy]) {
         let first = usize::try_from(point.call).expect("few") % stride();
         for (nth, policy) in (0_u64..).zip(policies).skip(first).step_by(stride()) {
@@ -142,7 +140,7 @@ impl Explorer {
                 self.survive(&vfs, point.acked, to_the_end, &context);
             }
         }
-        // The process alone ends: nothing is lost, and nothing is more durable than it was.
+        // Kill only the process: nothing is lost, but unsynced data stays unsynced.
         let vfs = point.world.fork();
         vfs.kill();
         let context = format!("{:?}, killed before call {}", self.mode, point.call);
@@ -155,7 +153,7 @@ impl Explorer {
         format!("{:?}, crash before call {}, {policy:?}, seed {seed}", self.mode, point.call)
     }
 
-    /// A second crash before every call of the recovery from a first one, or from the end of the process.
+    /// Crashes again before every call of the recovery from a first crash or process kill.
     fn inside_recovery(&self, point: &Point, policies: &[CrashPolicy]) {
         let kill = self.sampled(point, 0).then(|| point.world.fork());
         if let Some(vfs) = kill {
@@ -179,7 +177,7 @@ impl Explorer {
 
     fn recover(&self, vfs: &MemVfs, acked: Acked, then: &[CrashPolicy], seed: u64, context: &str) {
         vfs.record();
-        // What the first recovery shows may be acted upon, so the second must not show less.
+        // Callers may act on the result of the first recovery, so the second must not recover less.
         let shown = open(vfs, self.mode).and_then(|store| check(&store, self.mode, acked, context));
         let shown = shown.unwrap_or_else(|failure| unreachable!("{context}: {failure}"));
         let after = vfs.fork();
@@ -207,7 +205,7 @@ impl Explorer {
         }
     }
 
-    /// Goes through all places, on all processors if there is much to do.
+    /// Visits all crash points, on all CPUs in exhaustive mode.
     fn explore(&self, points: &[Point], at: impl Fn(&Point) + Sync) -> String {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let workers = if exhaustive() { processors } else { 1 };

@@ -1,5 +1,5 @@
-//! Damaged tables: whatever is damaged and whoever finds it, reads of what it holds are errors, everything
-//! else is right, compactions leave it alone, and it is known after the next opening.
+//! Damaged tables: however damage is detected, reads of the affected range fail, all other reads succeed, compactions
+//! skip the table, and the damage is still known after reopening.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::{Path, PathBuf};
@@ -49,7 +49,7 @@ fn write(store: &Store, n: u64) {
     run.publish().expect("publishes");
 }
 
-/// All keys in several tables of the last level, every fifth key once more in level 0.
+/// Returns a store with all keys in several last-level tables, and every fifth key again in level 0.
 fn sample() -> (MemVfs, u64) {
     sample_of(options())
 }
@@ -74,7 +74,7 @@ fn sample_of(options: Options) -> (MemVfs, u64) {
     (vfs, last)
 }
 
-/// The number of the newest write of a key.
+/// Returns the sequence number of a key's newest write.
 fn newest(k: u64, last: u64) -> u64 {
     match k {
         _ if k.is_multiple_of(5) && 2 * KEYS + k <= last => 2 * KEYS + k,
@@ -83,7 +83,6 @@ fn newest(k: u64, last: u64) -> u64 {
     }
 }
 
-/// All tables.
 fn tables(vfs: &MemVfs) -> Vec<PathBuf> {
     vfs.files().into_iter().filter(|p| p.extension().is_some_and(|e| e == "sst")).collect()
 }
@@ -114,7 +113,7 @@ impl Harm {
         Self::Swapped,
     ];
 
-    /// Whether opening the table meets it.
+    /// Returns whether opening the table detects this damage.
     fn is_met_by_open(self) -> bool {
         !matches!(self, Self::Data | Self::Filter | Self::Index)
     }
@@ -148,7 +147,7 @@ fn covered(damage: &[Damage], key: &[u8]) -> bool {
     damage.iter().any(|d| d.smallest.as_slice() <= key && key <= d.largest.as_slice())
 }
 
-/// Reads everything by key; returns the keys whose read is an error, which must name `table`.
+/// Reads every key and returns those whose read fails. Each error must name `table`.
 fn read_all(store: &Store, last: u64, table: &Path, context: &str) -> Vec<Vec<u8>> {
     let mut failed = Vec::new();
     for k in 0..KEYS {
@@ -167,7 +166,7 @@ fn read_all(store: &Store, last: u64, table: &Path, context: &str) -> Vec<Vec<u8
     failed
 }
 
-/// Scans a range; an error must name the table.
+/// Scans a range in both directions and returns the number of rows.
 fn scan(store: &Store, bounds: (std::ops::Bound<&[u8]>, std::ops::Bound<&[u8]>)) -> Result<usize> {
     let view = store.view();
     let mut iter = view.iter(DATA, bounds.0, bounds.1)?;
@@ -184,7 +183,7 @@ fn scan(store: &Store, bounds: (std::ops::Bound<&[u8]>, std::ops::Bound<&[u8]>))
     Ok(rows)
 }
 
-/// Every kind of harm to every table, each on a disk of its own, with the table and a name for messages.
+/// Applies every kind of damage to every table, each on its own disk. Also yields the table and a label for messages.
 fn harmed(good: &MemVfs) -> impl Iterator<Item = (Harm, MemVfs, PathBuf, String)> {
     let all = tables(good);
     Harm::ALL.into_iter().flat_map(move |harm| {
@@ -218,7 +217,7 @@ fn every_kind_of_damage_costs_its_range_and_nothing_else() {
             let error = read.expect("opens").next().expect_err(&context).to_string();
             assert!(error.contains(&damage[0].detail), "{context}: why, not just that: {error}");
         }
-        // By keys.
+        // Point reads.
         let failed = read_all(&store, last, &table, &context);
         let mut damage = store.damage().expect("recorded");
         if !failed.is_empty() {
@@ -227,7 +226,7 @@ fn every_kind_of_damage_costs_its_range_and_nothing_else() {
         for key in &failed {
             assert!(covered(&damage, key), "{context}: {key:?} is in a damaged range");
         }
-        // By scan.
+        // A full scan.
         let scanned = scan(&store, (Unbounded, Unbounded));
         if harm == Harm::Filter {
             assert_eq!(scanned.expect(&context), 240, "{context}: a scan needs no filter");
@@ -241,8 +240,8 @@ fn every_kind_of_damage_costs_its_range_and_nothing_else() {
             let keys = (0..KEYS).filter(|k| covered(&damage, &key(*k))).count();
             assert!((1..30).contains(&keys), "{context}: a block and not a table: {keys} keys");
         }
-        // Around it. A scan looks at the next key of every table, beyond its bounds; in level 0 that
-        // is up to five keys on.
+        // Scans around the damage. A scan reads one key past its bounds in every table, which in level 0 is up to five
+        // keys further.
         let below = (0..KEYS).filter(|k| key(*k) < damage[0].smallest).count().saturating_sub(6);
         let above = (0..KEYS).filter(|k| key(*k) <= damage[0].largest).count() + 6;
         let bound = |k: usize| key(k.min(239) as u64);
@@ -256,7 +255,7 @@ fn every_kind_of_damage_costs_its_range_and_nothing_else() {
         }
         assert!(store.verify().is_err(), "{context}: verification sees it");
         assert_eq!(store.metrics().damaged_tables, 1, "{context}: counted");
-        // Compactions leave it alone, and the store goes on.
+        // Compactions skip the table, and the store stays writable.
         let failures = store.metrics().job_failures;
         for round in 4..8 {
             for n in (0..KEYS).step_by(5) {
@@ -269,7 +268,7 @@ fn every_kind_of_damage_costs_its_range_and_nothing_else() {
         assert_eq!(metrics.poisoned, None, "{context}: goes on");
         let known = store.damage().expect("known");
         assert_eq!(known, damage, "{context}: still there");
-        // Known after the next opening, without being met again.
+        // The damage is known after reopening, without being read again.
         store.close().expect("closes");
         let store = open(&vfs);
         let ranges = |damage: &[Damage]| -> Vec<_> {
@@ -422,7 +421,7 @@ fn the_quick_check_sees_what_is_missing_shortened_or_swapped_while_the_store_is_
         let error = store.verify_quick().expect_err("harmed");
         assert!(error.to_string().contains(&*all[1].to_string_lossy()), "{harm:?}: {error}");
     }
-    // The same entries in a table of another store: only the uid differs.
+    // A table of another store with the same entries, which differs only in its uid.
     let (twin, _) = sample_of(Options { uid_seed: 99, ..options() });
     let vfs = good.fork();
     let store = open(&vfs);
@@ -453,7 +452,7 @@ fn what_can_be_read_is_salvaged_and_what_is_lost_is_told_exactly() {
         let store = Store::open(shared, to, options(), Executor::Inline).expect(&context);
         store.verify().expect(&context);
         if harm == Harm::Filter {
-            // A filter is made anew from the keys.
+            // The filter is rebuilt from the keys.
             assert_eq!(salvaged.lost, [], "{context}: no entry is lost");
             assert_eq!(salvaged.tables_in_part, 1, "{context}");
         } else {

@@ -50,7 +50,7 @@ fn position(index: u64) -> Position {
     Position { index, term: 1, extra: index.to_le_bytes().to_vec() }
 }
 
-/// One run with one batch of one put.
+/// Publishes a run with a single put.
 fn put(store: &Store, index: u64, sequence: u64, key: &[u8], value: &[u8]) {
     let mut run = store.begin_run(position(index)).expect("begins");
     run.apply(DATA, SequenceNumber(sequence), &[Op::Put { key, value }]).expect("applies");
@@ -361,7 +361,7 @@ fn a_writer_that_background_work_cannot_follow_stalls_and_goes_on_when_it_can() 
     assert!(matches!(store.flush(), Err(Error::Stalled { .. })), "a flush says so, too");
     assert_eq!(get(&store, b"k").map(|found| found.1), Some(n - 1), "reads go on");
     vfs.clear_faults();
-    // The flush thread tries again by itself; a flush waits for it.
+    // The flush thread retries on its own, and `flush` waits for it.
     while store.flush().is_err() {}
     put(&store, n, n, b"k", b"v");
     assert_eq!(store.flush().expect("flushes").index, n, "goes on");

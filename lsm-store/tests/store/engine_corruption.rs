@@ -1,5 +1,4 @@
-//! Damage on disk: whatever byte changes, the store gives the right answer or an error that names the
-//! file, never wrong data, never a panic.
+//! Whichever byte changes on disk, the store returns correct data or an error that names the file, and never panics.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
@@ -38,7 +37,7 @@ fn key(n: u64) -> Vec<u8> {
     format!("a/common/prefix/{:04}", n * 37 % KEYS).into_bytes()
 }
 
-/// A store with compressed tables in the last level and an uncompressed run in level 0, closed.
+/// Returns a closed store with compressed tables in the last level and an uncompressed run in level 0.
 fn sample() -> MemVfs {
     let vfs = MemVfs::new(1);
     let store = open(&vfs).expect("opens");
@@ -61,10 +60,10 @@ fn sample() -> MemVfs {
     vfs
 }
 
-/// Sequence numbers that everything is read at.
+/// The sequence numbers at which all data is read.
 const READ_AT: [u64; 3] = [KEYS, 2 * KEYS + 7, 3 * KEYS];
 
-/// The newest write of each key at one of [`READ_AT`].
+/// Returns the newest write of each key at one of [`READ_AT`].
 fn newest_at(at: u64) -> &'static BTreeMap<Vec<u8>, u64> {
     static NEWEST: OnceLock<Vec<BTreeMap<Vec<u8>, u64>>> = OnceLock::new();
     let all = NEWEST.get_or_init(|| {
@@ -74,7 +73,7 @@ fn newest_at(at: u64) -> &'static BTreeMap<Vec<u8>, u64> {
     &all[place]
 }
 
-/// Opens and reads everything there is. Whatever is returned without an error must be right.
+/// Opens the store and reads everything. Any data returned without an error must be correct.
 fn read_all(vfs: &MemVfs, context: &str) -> Result<()> {
     let store = open(vfs)?;
     assert_eq!(
@@ -147,7 +146,7 @@ fn a_flipped_byte_of_a_table_is_found_and_the_table_named() {
     assert!(tables.len() >= 3, "{tables:?}");
     for table in &tables {
         let len = good.content(table).expect("there").len() as u64;
-        // `corruption.rs` looks at every byte; here the tables are compressed, and history is read.
+        // `corruption.rs` covers the bytes more densely; this test adds compressed tables and historical reads.
         for offset in (0..len).step_by(5 * stride()) {
             let vfs = good.fork();
             vfs.flip(table, offset, 1 << (offset % 8)).expect("flips");
@@ -175,7 +174,7 @@ fn a_flipped_byte_of_the_manifest_gives_an_error_or_the_whole_truth() {
             errors += 1;
         }
     }
-    // Only the header, which is there twice, and the last note may be damaged without harm.
+    // Only damage to the duplicated header or the final note is harmless.
     assert_eq!(errors, len - 256 - 32, "of {len} bytes");
 }
 
@@ -200,8 +199,7 @@ fn truncated_and_lengthened_tables_are_refused() {
     }
 }
 
-/// An end that is missing cannot be told from one that was never written; but what is left must be a
-/// state that the store was in.
+/// A truncated tail is indistinguishable from one that was never written, but the rest must be an earlier valid state.
 #[test]
 fn a_truncated_manifest_is_refused_or_an_earlier_state() {
     let good = sample();
@@ -248,7 +246,7 @@ fn intact_bytes_at_a_wrong_place_are_refused() {
         let error = read_all(&vfs, "swapped tables").expect_err("another table");
         assert_eq!(named_file(&error), Some(table.as_path()), "{error}");
     }
-    // Two stretches of equal length within one table, exchanged: each is intact, neither belongs there.
+    // Swap two adjacent ranges of equal length within a table.
     for (table, content) in tables.iter().zip(&contents) {
         for len in [64, 128] {
             for start in (0..content.len().saturating_sub(2 * len)).step_by(len) {

@@ -1,4 +1,4 @@
-//! What a listener is told.
+//! Tests the events that listeners receive.
 
 use std::ops::Bound::Unbounded;
 use std::path::Path;
@@ -15,7 +15,7 @@ use lsm_store::{
 };
 use parking_lot::Mutex;
 
-/// Keeps every event.
+/// Records every event.
 #[derive(Debug, Default)]
 struct Record(Mutex<Vec<Event>>);
 
@@ -40,11 +40,11 @@ fn put(store: &Store, index: u64) {
     run.publish().expect("publishes");
 }
 
-/// Drops the last handle of a store when it is told of a flush.
+/// Drops the last store handle on a flush event.
 #[derive(Debug)]
 struct LetGo {
     store: Mutex<Option<Store>>,
-    /// Ends when there is no other handle.
+    /// Disconnects once all other handles are gone.
     others: Mutex<Receiver<()>>,
     dropped: Sender<()>,
 }
@@ -78,7 +78,7 @@ fn a_listener_may_drop_the_last_handle() {
         .expect("the thread that flushes does not wait for itself");
 }
 
-/// Uses the store when it hears that writing has ended.
+/// Calls into the store on a `Poisoned` event.
 #[derive(Debug)]
 struct Asks {
     store: Mutex<Option<Store>>,
@@ -90,15 +90,15 @@ impl Listener for Asks {
         if matches!(event, Event::Poisoned { .. })
             && let Some(store) = &*self.store.lock()
         {
-            // Whatever it finds: it needs the manifest for that.
+            // The result is irrelevant; the call takes the catalog lock.
             let _found = store.verify_quick().is_ok();
             self.answered.send(()).expect("the test waits");
         }
     }
 }
 
-/// Symptom: a deadlock if the manifest failed when a new file number was needed, because the event was emitted with the
-/// lock of the manifest held.
+/// Regression test: a manifest failure during file number allocation deadlocked, because the event was emitted with
+/// the catalog lock held.
 #[test]
 fn a_listener_may_use_the_store_when_the_manifest_has_failed() {
     let vfs = Arc::new(MemVfs::new(1));
@@ -117,7 +117,7 @@ fn a_listener_may_use_the_store_when_the_manifest_has_failed() {
         kind: FaultKind::Io,
         path_contains: "/store/MANIFEST".to_owned(),
     });
-    // Numbers are reserved many at a time: each checkpoint takes one, until the manifest is needed for more.
+    // File numbers are reserved in batches. Each checkpoint uses one, until the next reservation writes the manifest.
     let checkpoints = std::thread::spawn(move || {
         (0..1000).find_map(|n| store.checkpoint(Path::new(&format!("/copy/{n}"))).err())
     });
@@ -248,7 +248,7 @@ fn new_manifests_segments_checkpoints_and_copies_are_told() {
     let floor = || store.set_floor(PartitionId(0), SequenceNumber(2)).expect("raised");
     let ((), counts) = measure(floor);
     assert!(counts.sync_nanos > 0, "an edit is synced: {counts:?}");
-    // Each floor is an edit: at last there are too many.
+    // Each floor change is an edit, so the manifest eventually rolls.
     let mut rolled = Vec::new();
     for index in 3..60_000 {
         put(&store, index);

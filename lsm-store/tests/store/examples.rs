@@ -1,4 +1,4 @@
-//! The examples do what they say: each is run, and its output compared.
+//! Runs the examples and checks their output.
 
 #[path = "../../examples/backup.rs"]
 #[expect(dead_code, reason = "its `main` is for running it alone")]

@@ -1,12 +1,11 @@
-//! Calls that fail: each one once, many at random, a device that is full for a while, a sync that lies.
+//! Injects I/O errors: at each call in turn, at random, from a temporarily full disk, and in syncs that lose data.
 //!
-//! Rules: a call of the store gives the right result or an error, never something wrong; after an error the
-//! store is usable, or it is poisoned and says so until it is opened again; nothing that was acknowledged
-//! is lost, not even if the power goes after a failed sync was followed by one that succeeded. An error is
-//! never absence.
+//! Every store call must return a correct result or an error. After an error the store is either usable or reports
+//! itself as poisoned until it is reopened. No acknowledged write is lost, even if power fails after a failed sync was
+//! followed by a successful one. An error is never reported as a missing key.
 //!
-//! By default two of nine calls fail, each in one way; `LSM_STORE_EXHAUSTIVE=1` fails all, in both ways.
-//! `LSM_STORE_SEEDS` draws more random failures.
+//! By default two in nine calls fail, each with one kind of error; `LSM_STORE_EXHAUSTIVE=1` fails every call with both.
+//! `LSM_STORE_SEEDS` sets the number of random runs.
 
 use std::ops::Bound::Unbounded;
 
@@ -19,7 +18,7 @@ use lsm_store::rng::SplitMix64;
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 use lsm_store::{Durability, Error, Mode, Position, Store};
 
-/// Errors that a failing disk may give; any other is one too many.
+/// Returns whether a failing disk may cause this error.
 fn is_honest(error: &Error) -> bool {
     matches!(
         error,
@@ -27,14 +26,15 @@ fn is_honest(error: &Error) -> bool {
     )
 }
 
-/// Acknowledgements after a failure that are put to the test at once.
+/// The number of acknowledgements after a failure that are checked with an immediate crash.
 const SUSPECT_ACKS: u64 = 2;
 
-/// Works until something fails, then as long as the store takes writes; `failed` is told of each error.
-/// What is acknowledged right after a failure must survive a loss of power: a sync that failed has lost
-/// bytes that still read back, and a second one that succeeds does not bring them back.
+/// Runs the workload for as long as the store accepts writes, passing each error to `failed`.
 ///
-/// Returns whether the end was reached.
+/// Writes acknowledged right after a failure must survive a power loss: a failed sync drops data that can still be
+/// read back, and a later successful sync does not restore it.
+///
+/// Returns whether the workload completed.
 fn work_while_usable(
     vfs: &MemVfs,
     slot: &mut Option<Store>,
@@ -69,7 +69,7 @@ fn work_while_usable(
     false
 }
 
-/// A poisoned store refuses writes, and says why.
+/// Checks that a poisoned store rejects writes and flushes.
 fn check_poisoned(store: &Store, mode: Mode, context: &str) {
     let next = store.visible_position().index + 1;
     let refused = if mode == Mode::Wal {
@@ -112,11 +112,11 @@ fn fail_everywhere(mode: Mode) {
             drop(slot);
             // Not every call is reached after an early failure.
             vfs.clear_faults();
-            // The machine stops: what a failed sync left in memory is not on disk.
+            // Crash now: data dropped by a failed sync is not on disk.
             let crashed = vfs.fork();
             crashed.crash(CrashPolicy::LOSE_UNSYNCED, call);
             survive(&crashed, mode, acked, WorkOn::OneBatch, &format!("{context}, crash"));
-            // Or goes on for long, and stops later.
+            // Alternatively, finish the workload first and crash later.
             if exhaustive() || call % 3 == 0 {
                 survive(&vfs, mode, acked, WorkOn::ToTheEnd, &format!("{context}, reopened"));
                 vfs.crash(CrashPolicy::LOSE_UNSYNCED, call);
@@ -138,7 +138,7 @@ fn an_error_at_any_call_never_gives_a_wrong_answer_nor_loses_anything_without_a_
     fail_everywhere(Mode::External);
 }
 
-/// One call in 64 fails, for the whole life of a store: through reopenings, crashes and ends of the process.
+/// Fails one call in 64 throughout a store's life, across reopens, crashes and process kills.
 fn fail_at_random(mode: Mode, test: &str) {
     let mut errors = 0;
     for seed in seeds(60) {
@@ -170,7 +170,7 @@ fn fail_at_random(mode: Mode, test: &str) {
             match rng.below(3) {
                 0 => vfs.kill(),
                 1 => vfs.crash(CrashPolicy::ALL[index(&mut rng, 8)], rng.next_u64()),
-                // The process goes on, with what the kernel has in memory.
+                // Reopen without a crash, keeping the page cache.
                 _ => {}
             }
             if done {
@@ -196,7 +196,7 @@ fn random_errors_all_life_long_lose_nothing_without_a_log() {
     fail_at_random(Mode::External, "random_errors_all_life_long_lose_nothing_without_a_log");
 }
 
-/// The device is full at a certain size, and has room again later.
+/// Fills the disk at various capacities, then frees space again.
 fn fill_up(mode: Mode) {
     let mut met = [0, 0];
     for capacity in (0..40_000_u64).step_by(if exhaustive() { 97 } else { 997 }) {
@@ -218,7 +218,7 @@ fn fill_up(mode: Mode) {
             let said = no_room || error.to_string().contains("full");
             assert!(said, "{context}: the error names the cause: {error}");
             vfs.set_capacity(None);
-            // It may have been full when the work opened the store again.
+            // The disk may have filled up while the workload was reopening the store.
             if let Some(store) = slot.as_ref() {
                 let reason = store.metrics().poisoned;
                 met[usize::from(reason.is_none())] += 1;
@@ -235,7 +235,7 @@ fn fill_up(mode: Mode) {
         vfs.set_capacity(None);
         survive(&vfs, mode, acked, WorkOn::ToTheEnd, &context);
     }
-    // Only a log that could not be appended to ends writing.
+    // Only a failed WAL append poisons the store.
     let [poisoned, went_on] = met;
     assert!(went_on > 10, "{mode:?}: {poisoned} poisoned, {went_on} went on");
 }
@@ -291,7 +291,7 @@ fn a_read_error_is_an_error_and_never_absence() {
         let state = model(BATCHES);
         let mut errors = 0;
         for turn in 0..60_u64 {
-            // A new store has nothing in its cache.
+            // Reopen to start with an empty cache.
             let store = open(&vfs, mode).expect("whole");
             vfs.add_fault(Fault {
                 ops: OpSet::READS,

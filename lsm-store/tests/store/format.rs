@@ -1,9 +1,8 @@
-//! The bytes on disk: what this build writes is exactly what `tests/fixtures/v1` holds, and what is there can
-//! be opened. What a later version writes: `versions.rs`.
+//! On-disk format tests: this build writes exactly the bytes in `tests/fixtures/v1` and can open them. See
+//! `versions.rs` for later format versions.
 //!
-//! A change that makes these tests fail changes the format: it needs a new version number, a new
-//! fixture, a word in `FORMAT.md`, and the old fixture must stay readable. `UPDATE_FIXTURES=1` writes
-//! the files anew.
+//! A change that breaks these tests changes the format. It needs a new version number, a new fixture and an update to
+//! `FORMAT.md`, and the old fixture must stay readable. `UPDATE_FIXTURES=1` regenerates the files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -38,7 +37,7 @@ fn open(vfs: &Arc<MemVfs>) -> lsm_store::Result<Store> {
     Store::open(vfs, Path::new(DIR), options(), Executor::Inline)
 }
 
-/// The same store every time: compressed tables in the last level, a run in level 0, several versions,
+/// Builds a deterministic store with compressed tables in the last level, a run in level 0, several versions,
 /// deletes, a key that is a prefix of another, an empty key, an empty value, a value above the block size.
 fn written() -> Arc<MemVfs> {
     let vfs = Arc::new(MemVfs::new(1));
@@ -78,7 +77,7 @@ fn fixtures() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1")
 }
 
-/// Name and content of everything but the lock, whose content is of the moment.
+/// Returns the name and content of every file except the lock, whose content varies.
 fn content(vfs: &MemVfs) -> Vec<(PathBuf, Vec<u8>)> {
     let files = vfs.files().into_iter().filter(|p| !p.ends_with("LOCK"));
     files
@@ -164,7 +163,7 @@ fn a_store_of_version_1_opens_with_everything_in_it() {
     assert_eq!(meta.value, 60_u64.to_le_bytes().as_slice(), "the other partition");
 }
 
-/// Batches of the store with its own log: the first of them are in tables, the rest in the log alone.
+/// The number of batches in the WAL fixture. The first half is flushed; the rest is only in the log.
 const LOGGED: u64 = 30;
 
 fn open_logged(vfs: &Arc<MemVfs>) -> lsm_store::Result<Store> {
@@ -177,8 +176,7 @@ fn logged_row(n: u64) -> (Vec<u8>, Vec<u8>) {
     (format!("key/{:02}", n % 12).into_bytes(), vec![n.to_le_bytes()[0]; 150])
 }
 
-/// The fixture was written by the first version that had a log; how a log is cut into records and notes
-/// may change, but not that this one is read.
+/// The first version with a WAL wrote this fixture. The framing of new logs may change, but it must stay readable.
 #[test]
 fn a_store_of_version_1_with_its_own_log_opens_with_everything_in_it() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1-log");
@@ -200,7 +198,7 @@ fn a_store_of_version_1_with_its_own_log_opens_with_everything_in_it() {
                 store.flush().expect("flushes");
             }
         }
-        // Not closed: the log ends as it was written.
+        // Kill instead of closing, so that the log has no clean ending.
         vfs.kill();
         write_fixture(&root, &content(&vfs));
     }
@@ -223,8 +221,8 @@ fn a_store_of_version_1_with_its_own_log_opens_with_everything_in_it() {
     store.verify().expect("sound");
 }
 
-/// A segment that was prepared before its predecessor ended: both copies of its header say so, and its first record,
-/// the joint, tells where the other one ended and with which checksum.
+/// Covers a segment that was prepared before its predecessor ended. Both header copies flag this, and the first record,
+/// the joint, holds the predecessor's end offset and last checksum.
 #[test]
 fn the_bytes_of_a_prepared_segment_of_the_log_are_these() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));

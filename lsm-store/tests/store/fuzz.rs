@@ -1,12 +1,11 @@
-//! Every decoder against bytes that nobody wrote: a part of a real store is changed and its checksums are
-//! made to fit again, so that the change reaches the code behind them.
+//! Fuzzes every decoder by mutating part of a real store and fixing up its checksums, so that the mutation reaches the
+//! decoding logic.
 //!
-//! The parts are blocks and footers of tables, records and headers of log and manifest. A changed store
-//! must open or say what is wrong, and so must every read, a verification, a flush and a compaction; what
-//! it says names a file of the store. Nothing may panic, and nothing may take more memory than a small
-//! multiple of what is on disk, whatever lengths it is told: each test has a process that may not take more.
+//! The parts are table blocks and footers, and the records and headers of the log and manifest. Opening, reading,
+//! verifying, flushing and compacting must succeed or return an error that names a file of the store. Nothing may panic
+//! or allocate based on an unchecked length; each test runs in a memory-limited process to enforce that.
 //!
-//! `LSM_STORE_SEEDS` or `LSM_STORE_EXHAUSTIVE=1` draws more, `LSM_STORE_SEED` one again.
+//! `LSM_STORE_SEEDS` or `LSM_STORE_EXHAUSTIVE=1` runs more seeds, and `LSM_STORE_SEED` replays one.
 
 use std::ops::Bound::Unbounded;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -25,7 +24,7 @@ use crate::parts::{
 };
 use crate::seeds::{index, replay, seeds};
 
-/// Changed stores per seed.
+/// Mutated stores per seed.
 const CHANGES: usize = 60;
 /// Address space of the test process.
 const MEMORY_BYTES: u64 = 3 << 30;
@@ -37,13 +36,13 @@ fn put_u64(bytes: &mut [u8], at: usize, value: u64) {
     bytes[at..at + 8].copy_from_slice(&value.to_le_bytes());
 }
 
-/// The bytes of a part that may be changed.
+/// Returns the byte range of a part that may be mutated.
 fn range(part: Part, content: &[u8]) -> std::ops::Range<usize> {
     match part {
-        // With kind, codec and raw length.
+        // Include the kind, codec and raw length.
         Part::Block { offset, len } => offset..offset + len + 8,
         Part::Footer => content.len() - FOOTER..content.len() - TRAILER,
-        // Kind, flags, sequence number and promise now and then; the payload mostly.
+        // Mostly the payload, but also the kind, flags, sequence number and durable-to offset.
         Part::Record { offset, len } => offset + 4..offset + RECORD_HEADER + len,
         Part::Header => 8..120,
     }
@@ -58,7 +57,7 @@ fn seal_record(file: &mut [u8], offset: usize, len: usize) {
     put_u64(file, offset + 24, sum.wrapping_add(bind(epoch, offset as u64)));
 }
 
-/// Makes the checksums fit what is there now.
+/// Recomputes the checksums of a mutated part.
 fn seal(part: Part, file: &mut [u8], parts: &[Part]) {
     match part {
         Part::Block { offset, len } => {
@@ -72,7 +71,7 @@ fn seal(part: Part, file: &mut [u8], parts: &[Part]) {
         }
         Part::Record { offset, len } => {
             seal_record(file, offset, len);
-            // The end of a snapshot has a digest of its parts.
+            // The snapshot's end record holds a digest of its parts.
             if file[offset + 4] == SNAPSHOT_PART {
                 let payload = file[offset + RECORD_HEADER..offset + RECORD_HEADER + len].to_vec();
                 let end = parts.iter().find_map(|part| match part {
@@ -97,14 +96,14 @@ fn seal(part: Part, file: &mut [u8], parts: &[Part]) {
     }
 }
 
-/// Changes a stretch of bytes in one of the ways that decoders dislike.
+/// Applies one mutation that is likely to trip up a decoder.
 fn change(bytes: &mut [u8], rng: &mut SplitMix64) {
     const NUMBERS: [u64; 9] =
         [0, 1, 0x7F, 0x80, 0xFFFF, 1 << 31, u32::MAX as u64, 1 << 56, u64::MAX];
     if bytes.is_empty() {
         return;
     }
-    // Lengths and counts stand at both ends of most parts.
+    // Most parts keep their lengths and counts near either end.
     let at = match rng.below(4) {
         0 => index(rng, bytes.len().min(24)),
         1 => bytes.len() - 1 - index(rng, bytes.len().min(24)),
@@ -121,17 +120,17 @@ fn change(bytes: &mut [u8], rng: &mut SplitMix64) {
             let width = [1, 2, 4, 8][index(rng, 4)].min(rest);
             bytes[at..at + width].copy_from_slice(&number.to_le_bytes()[..width]);
         }
-        // A number as long as any.
+        // An overlong varint.
         5 => {
             let width = (1 + index(rng, 9)).min(rest);
             bytes[at..at + width].fill(0xFF);
         }
-        // Something is missing, and what follows moves up.
+        // Drop some bytes and shift the rest down.
         6 => {
             let by = (1 + index(rng, 8)).min(rest);
             bytes[at..].rotate_left(by);
         }
-        // One stretch again in the place of another.
+        // Overwrite one range with another.
         _ => {
             let len = (1 + index(rng, 32)).min(rest);
             let from = index(rng, bytes.len() - len + 1);
@@ -140,7 +139,7 @@ fn change(bytes: &mut [u8], rng: &mut SplitMix64) {
     }
 }
 
-/// A closed store with tables on several levels, and in `Wal` mode batches that are in the log alone.
+/// Returns a closed store with tables on several levels and, in `Wal` mode, unflushed batches in the log.
 fn sample(mode: Mode) -> MemVfs {
     let vfs = MemVfs::new(1);
     run(&vfs, mode, BATCHES - 8, &mut |_| {}).expect("no fault");
@@ -155,7 +154,7 @@ fn sample(mode: Mode) -> MemVfs {
     vfs
 }
 
-/// Everything that can be asked of a store, until the first error.
+/// Exercises all store operations and returns the first error.
 fn exercise(store: &Store, mode: Mode) -> Result<(), Error> {
     let mut first = Ok(());
     let mut keep = |result: Result<(), Error>| {
@@ -180,7 +179,7 @@ fn exercise(store: &Store, mode: Mode) -> Result<(), Error> {
         }
     }
     keep(store.verify().map(drop));
-    // Into a flush and a compaction.
+    // Trigger flushes and compactions.
     for number in BATCHES + 1..BATCHES + 6 {
         keep(write(store, mode, number, Durability::Buffered));
         keep(store.flush().map(drop));
@@ -188,20 +187,20 @@ fn exercise(store: &Store, mode: Mode) -> Result<(), Error> {
     first
 }
 
-/// Whether an error is one that a changed file may give, and what it says of the place.
+/// Checks that a mutated file may cause this error, and that the error names a file of the store.
 fn check_error(error: &Error, vfs: &MemVfs, context: &str) {
     let file = match error {
         Error::Corruption { file, .. }
         | Error::UnknownVersion { file, .. }
         | Error::UnknownFeature { file, .. }
         | Error::WrongStore { file, .. } => file,
-        // A file that a changed manifest asks for is not there.
+        // The mutated manifest refers to a missing file.
         Error::Io { path, source, .. } if source.kind() == std::io::ErrorKind::NotFound => path,
-        // A floor, a position or numbers that are ahead of what is written.
+        // A floor, position or sequence number is ahead of the data.
         Error::AlreadyApplied { .. } | Error::Compacted { .. } | Error::FutureSequence { .. } => {
             return;
         }
-        // Partitions that are not those asked for; numbers that do not go on.
+        // Mismatched partitions or inconsistent sequence numbers.
         Error::InvalidArgument(_) | Error::Poisoned { .. } | Error::Stalled { .. } => return,
         Error::Io { .. }
         | Error::Locked { .. }
@@ -218,7 +217,7 @@ fn check_error(error: &Error, vfs: &MemVfs, context: &str) {
     );
 }
 
-/// Changes a store as often as a seed says, and uses each.
+/// Exercises `CHANGES` mutated stores for each seed.
 fn fuzz(mode: Mode, test: &str) {
     let limit = getrlimit(Resource::As);
     setrlimit(Resource::As, Rlimit { current: Some(MEMORY_BYTES), ..limit })
@@ -285,7 +284,7 @@ fn changed_bytes_with_right_checksums_never_panic_with_its_own_log() {
     alone(test, || fuzz(Mode::Wal, test));
 }
 
-/// What is changed nowhere is as good as before: parts are found, and sealing is right.
+/// Tests the fuzzer itself: resealing unmodified parts must reproduce the same bytes.
 #[test]
 fn a_store_whose_parts_are_all_sealed_anew_is_the_same() {
     for mode in [Mode::External, Mode::Wal] {

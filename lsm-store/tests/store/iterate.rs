@@ -1,4 +1,4 @@
-//! Iterators beside writes, flushes and compactions: what they hold, how they go on, what they cost.
+//! Iterators under writes, flushes and compactions: pinned resources, refreshing, and I/O cost.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::path::Path;
@@ -24,7 +24,7 @@ fn open(vfs: &Arc<MemVfs>) -> Store {
     Store::open(vfs, Path::new("/store"), options, Executor::Inline).expect("opens")
 }
 
-/// One run with one batch per number, from the one after the last on.
+/// Publishes one run with the given batches at consecutive sequence numbers.
 fn write(store: &Store, batches: &[&[Op<'_>]]) {
     let index = store.visible_position().index + 1;
     let mut run = store.begin_run(Position { index, term: 1, extra: vec![] }).expect("begins");
@@ -69,7 +69,7 @@ fn an_iterator_goes_on_with_the_tables_of_now_after_a_refresh() {
     assert_eq!(iter.key(), b"c", "after a move backward it goes on backward");
 }
 
-/// Two versions of each key, so that backward an iterator is past the entry it stands on.
+/// Each key has two versions, so that a backward iterator has already moved past its current entry.
 #[test]
 fn a_refresh_goes_on_backward_from_a_key_that_is_gone_in_memory_as_in_tables() {
     for flushed in [false, true] {
@@ -124,7 +124,7 @@ fn changes_come_by_key_with_deletes_and_only_above_the_floor() {
     assert_eq!(changes(3).expect("reads").len(), 3, "above the floor");
 }
 
-/// More versions than are stepped over one by one, above, within and below what is wanted.
+/// Uses enough versions above, within and below the wanted range to trigger seeks instead of steps.
 #[test]
 fn wanted_versions_are_found_among_many_that_are_not() {
     let store = open(&Arc::new(MemVfs::new(1)));
@@ -151,7 +151,7 @@ fn wanted_versions_are_found_among_many_that_are_not() {
     assert_eq!(above.key(), b"b", "a is out of bounds");
 }
 
-/// Counts calls of the file system: what is passed over is not read.
+/// Counts file system calls to check that skipped data is not read.
 #[test]
 fn parts_of_tables_outside_the_bounds_or_without_changes_are_not_read() {
     const KEYS: u32 = 4000;
@@ -192,7 +192,7 @@ fn parts_of_tables_outside_the_bounds_or_without_changes_are_not_read() {
     assert!(took <= 2, "one change took {took} reads");
 }
 
-/// A table of about 1 MiB and a cache of `cache_bytes`.
+/// Returns a store with a table of about 1 MiB and a cache of `cache_bytes`.
 fn large(vfs: &Arc<MemVfs>, cache_bytes: usize) -> Store {
     let mut options =
         Options::new(7, vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }]);
@@ -208,7 +208,7 @@ fn large(vfs: &Arc<MemVfs>, cache_bytes: usize) -> Store {
     store
 }
 
-/// Calls of the file system that a walk over everything takes.
+/// Returns the number of file system calls made by a full scan.
 fn walk_all(vfs: &MemVfs, store: &Store, options: IterOptions) -> u64 {
     let before = vfs.calls();
     let view = store.view();

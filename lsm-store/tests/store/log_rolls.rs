@@ -1,5 +1,5 @@
-//! What writers wait for when the log goes on in its next segment: told by the calls made to the file system, by
-//! which thread, while every sync of the log is held back.
+//! Tests which operations block writers when the WAL rolls to a new segment, by recording each thread's file system
+//! calls while log syncs are blocked.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use parking_lot::{Condvar, Mutex};
 
 const P: PartitionId = PartitionId(0);
 const LOG: &str = "/db/wal";
-/// Longest wait for what has to happen; only a failing test takes that long.
+/// Only a failing test waits this long.
 const AT_MOST: Duration = Duration::from_secs(60);
 
 /// A call that changes the log's files or makes them durable.
@@ -31,7 +31,7 @@ enum Call {
     SyncDir,
 }
 
-/// A call, by whom and of what; a sync is noted a second time when it is done.
+/// A recorded call with its thread and file. A sync is recorded again when it completes.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Noted {
     thread: String,
@@ -41,7 +41,7 @@ struct Noted {
     done: bool,
 }
 
-/// A file system that notes the calls of the log, and holds its syncs back while it is told to.
+/// A file system that records calls on the log and can block its syncs.
 #[derive(Debug, Clone)]
 struct Held {
     vfs: MemVfs,
@@ -96,7 +96,7 @@ impl Calls {
         self.changed.notify_all();
     }
 
-    /// Waits until there were so many such calls.
+    /// Waits until `count` matching calls have been recorded.
     fn wait_for(&self, what: &str, count: usize, is_it: impl Fn(&Noted) -> bool) {
         let deadline = Instant::now() + AT_MOST;
         let mut state = self.state.lock();
@@ -220,7 +220,7 @@ fn put(store: &Store, number: u32, durability: Durability) {
     store.write(batch, durability).expect("written");
 }
 
-/// Runs `work` on a thread of this name; what it sends is received here.
+/// Runs `work` on a named thread and returns the receiver for its messages.
 fn on<T: Send + 'static>(
     name: &str,
     store: &Store,
@@ -240,11 +240,11 @@ fn is(noted: &Noted, thread: &str, call: Call, name: &str) -> bool {
     noted.thread == thread && noted.call == call && noted.name == name
 }
 
-/// A store that went on in its second segment while no sync of the log could be done; what the writer's calls
-/// were, and the number of the next batch.
+/// Rolls a store to its second segment while log syncs are blocked. Returns the store, the writer's calls and the next
+/// batch number.
 fn rolled(held: &Held) -> (Store, Vec<Noted>, u32) {
     let store = open(held);
-    // A third of the first segment: the next one is due.
+    // Filling a third of the first segment triggers the preparation of the next.
     let first = 40;
     (0..first).for_each(|number| put(&store, number, Durability::Buffered));
     held.calls.wait_for("the second segment to be prepared", 1, |noted| {
@@ -299,7 +299,7 @@ fn a_writer_goes_on_in_the_next_segment_without_a_sync_or_a_new_file() {
 fn a_second_roll_waits_for_the_syncs_of_the_first_and_for_nothing_else() {
     let held = Held::new();
     let (store, _, second_from) = rolled(&held);
-    // All segments hold as many, give or take what their first records take.
+    // Every segment holds the same number of batches, apart from the space taken by its first records.
     let whole_segment = second_from - 3;
     let last = second_from + 2 * whole_segment;
     let (writer, told) = on("writer", &store, move |store, tell| {
@@ -336,7 +336,7 @@ fn batches_are_logged_while_the_sync_behind_a_roll_is_under_way() {
         held.calls.wait_for("a batch to be logged", writes, is_it);
     };
     let writers: Vec<_> = [
-        // Its second write, of zeros ahead, is part of its sync: it leads no more, and takes nobody with it.
+        // Its second write, which pre-zeroes the file, is part of its sync, so no other writer can join its group.
         ("first", Durability::Sync, 2),
         ("second", Durability::Buffered, 1),
         ("third", Durability::Sync, 1),

@@ -1,4 +1,4 @@
-//! Point reads: what they may keep in memory, what they share, and what damage does to them.
+//! Point reads: memory use, block sharing, and behaviour under corruption.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -64,13 +64,13 @@ fn memory_of_reads_stays_within_the_cache_however_much_the_store_holds() {
     let within = |when: &str| {
         let cache = store.metrics().cache;
         assert!(cache.held_bytes <= cache_bytes as u64 / 2, "{when}: {cache:?}");
-        // Each part of the cache rounds its share up.
+        // Each cache shard rounds its share up.
         assert!(cache.bytes() <= cache_bytes as u64 + 64, "{when}: {cache:?}");
         cache
     };
     check(&store, KEYS, 1);
     let cache = within("everything read once");
-    // Of 20 000 keys filters alone are 25 000 bytes, and indexes more.
+    // The filters for 20,000 keys alone take 25,000 bytes, and the indexes more.
     assert!(cache.held_bytes > cache_bytes as u64 / 4, "tables hold what fits: {cache:?}");
     assert!(cache.index.misses + cache.filter.misses > 100, "the rest is cached: {cache:?}");
     check(&store, KEYS, 1);
@@ -78,7 +78,7 @@ fn memory_of_reads_stays_within_the_cache_however_much_the_store_holds() {
     let missed =
         again.index.misses + again.filter.misses - cache.index.misses - cache.filter.misses;
     assert!(missed > 100, "what was not granted is not held: {missed} misses");
-    // All tables are replaced: what they held is given back.
+    // Replacing all tables releases the memory that they held.
     for round in 2..=options().l0_trigger as u64 + 1 {
         fill(&store, KEYS, round);
     }
@@ -118,7 +118,7 @@ fn a_block_in_use_stays_in_memory_whatever_else_is_read() {
         blocks_read(in_use);
     }
     let (mut again, mut others) = (0, 0);
-    // Ten times everything, far more than fits.
+    // Read far more data than the cache holds.
     for n in (0..10).flat_map(|pass| (pass..KEYS).step_by(10)) {
         others += blocks_read(n);
         again += blocks_read(in_use);
@@ -132,7 +132,7 @@ fn many_keys_at_once_give_what_each_gives_alone_and_share_their_blocks() {
     const KEYS: u64 = 500;
     let store = open(&MemVfs::new(1), options()).expect("opens");
     fill(&store, KEYS, 1);
-    // Newer versions, some of them in memory, some deleted.
+    // Add newer versions and deletes in the memtable.
     let mut run = store.begin_run(Position { index: 2, term: 1, extra: vec![] }).expect("begins");
     for n in (0..KEYS).step_by(7) {
         let (key, value) = (key(n), value(n, 2));
@@ -145,7 +145,7 @@ fn many_keys_at_once_give_what_each_gives_alone_and_share_their_blocks() {
     }
     run.publish().expect("publishes");
     let view = store.view();
-    // Out of order, with absent keys and repetitions.
+    // Unordered, with missing and duplicate keys.
     let keys: Vec<Vec<u8>> = (0..2 * KEYS).map(|n| key(n * 367 % (KEYS + 50))).collect();
     let slices: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
     let alone: Vec<_> = slices.iter().map(|key| view.get(DATA, key).expect("reads")).collect();
@@ -155,7 +155,7 @@ fn many_keys_at_once_give_what_each_gives_alone_and_share_their_blocks() {
     assert!(together.iter().any(Option::is_none) && together.iter().any(Option::is_some), "both");
     let after = store.metrics().cache.data;
     let lookups = after.hits + after.misses - before.hits - before.misses;
-    // A block of 256 bytes has more than four of these entries.
+    // A 256-byte block holds more than four of these entries.
     assert!(lookups < KEYS / 4, "{lookups} blocks looked up for {} keys", slices.len());
 }
 
@@ -165,7 +165,7 @@ fn the_disk_is_told_what_many_keys_need_only_if_one_had_to_wait_for_it() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, options()).expect("opens");
     fill(&store, KEYS, 1);
-    // Each in a block of its own; the first half is in memtables, too.
+    // Each key is in a different block, and the first half is also in the memtable.
     let keys: Vec<Vec<u8>> = (0..KEYS).step_by(20).map(key).collect();
     let slices: Vec<&[u8]> = keys.iter().map(Vec::as_slice).collect();
     let mut run = store.begin_run(Position { index: 2, term: 1, extra: vec![] }).expect("begins");
@@ -195,7 +195,7 @@ fn a_flipped_bit_of_any_byte_of_a_table_gives_lookups_the_truth_or_an_error_what
     let [table] = tables.as_slice() else { panic!("one table: {tables:?}") };
     let len = good.content(table).expect("there").len() as u64;
     for cache_bytes in [0, 1 << 20] {
-        // The bits of a byte take turns.
+        // Flip a different bit in each byte.
         for bit in (0..len).map(|byte| byte * 8 + byte % 8) {
             let vfs = good.fork();
             vfs.flip(table, bit / 8, 1 << (bit % 8)).expect("flips");
@@ -203,7 +203,7 @@ fn a_flipped_bit_of_any_byte_of_a_table_gives_lookups_the_truth_or_an_error_what
             let options = Options { cache_bytes, ..small.clone() };
             let store = open(&vfs, options).expect("opens, if need be without the table");
             let mut errors = 0;
-            // The second time from what is held or cached.
+            // The second pass reads from memory.
             for n in (0..KEYS).chain(0..KEYS) {
                 match store.get(DATA, &key(n)) {
                     Ok(found) => {

@@ -1,4 +1,4 @@
-//! `lsmctl` on a store of a few tables, whole and damaged.
+//! Runs `lsmctl` on a small store, both intact and damaged.
 
 use std::path::Path;
 use std::process::{Command, Output};
@@ -9,7 +9,7 @@ use lsm_store::{
     Durability, Executor, Keep, Mode, Options, PartitionId, PartitionOptions, Store, WriteBatch,
 };
 
-/// A store with its own log: two flushed tables and one batch that is only in the log.
+/// Creates a store with a WAL, two flushed tables and a few unflushed batches.
 fn store(dir: &Path) {
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options = Options { mode: Mode::Wal, ..Options::new(7, partitions) };
@@ -178,7 +178,7 @@ fn repair_makes_a_store_from_tables_and_log_when_the_manifest_is_gone() {
     }
 }
 
-/// The name of each workload in these lines of JSON.
+/// Returns the workload name from each line of JSON.
 fn workloads(lines: &str) -> Vec<String> {
     let name = |line: &str| {
         let row: serde_json::Value = serde_json::from_str(line).expect("JSON");
@@ -188,7 +188,7 @@ fn workloads(lines: &str) -> Vec<String> {
     lines.lines().map(name).collect()
 }
 
-/// Each workload waits until the process does nothing else: beside other tests that would take long.
+/// Runs in a subprocess, because each workload waits for its process to become idle, which other tests would delay.
 #[test]
 fn bench_runs_every_workload_and_counts_its_operations() {
     let dir = tempfile::tempdir().expect("temporary directory");

@@ -1,4 +1,4 @@
-//! The store from outside, in one program, so that it is compiled and linked once.
+//! Integration tests of the store, in a single binary so that they are compiled and linked once.
 
 mod alone;
 mod commit;
@@ -42,7 +42,7 @@ mod survive;
 mod versions;
 mod wal;
 
-/// From one of many cases that are alike to the next one that is run.
+/// Returns the step size for sampling similar cases.
 fn stride() -> usize {
     if common::exhaustive() { 1 } else { 5 }
 }

@@ -1,4 +1,4 @@
-//! What a store says its memtable takes is what the process grows by.
+//! Checks that the reported memtable size matches the growth of the process's resident memory.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::alone::alone;
 
 const DATA: PartitionId = PartitionId(0);
 
-/// Resident memory of this process, in bytes.
+/// Returns the resident memory of this process in bytes.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").expect("procfs");
     let line = status.lines().find(|l| l.starts_with("VmRSS:")).expect("a line for it");
@@ -23,7 +23,7 @@ fn resident() -> u64 {
 
 #[test]
 fn counted_memory_is_what_the_process_grows_by() {
-    // So that nothing else grows meanwhile.
+    // Run in isolation, so that other tests do not affect the measurement.
     alone("memory::counted_memory_is_what_the_process_grows_by", || {
         let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::NewestOnly }];
         let mut options = Options::new(1, partitions);

@@ -1,4 +1,4 @@
-//! That every figure of `Metrics` counts what it says.
+//! Checks that each field of `Metrics` counts what its documentation says.
 
 use std::collections::BTreeSet;
 use std::ops::Bound::Unbounded;
@@ -23,7 +23,7 @@ fn open(vfs: &Arc<MemVfs>, options: Options, executor: Executor) -> Store {
     Store::open(vfs, Path::new("/store"), options, executor).expect("opens")
 }
 
-/// A run of one put.
+/// Publishes a run with a single put.
 fn put(store: &Store, index: u64, key: &[u8], value: &[u8]) {
     let mut run = store.begin_run(Position { index, ..Position::default() }).expect("begins");
     run.apply(DATA, SequenceNumber(index), &[Op::Put { key, value }]).expect("applies");
@@ -39,7 +39,7 @@ fn durations_are_of_flushes_and_merges_that_were_installed_and_there_are_none_wi
             store.flush().expect("flushes");
         }
         store.compact_all().expect("compacts");
-        // A flush is counted after those who wait for it were told: the end of the threads is waited for.
+        // A flush is counted after its waiters are woken, so join the background threads first.
         store.clone().close().expect("closes");
         let metrics = store.metrics();
         assert_eq!((metrics.flushes, metrics.compactions), (3, 1), "{executor:?}: {metrics:?}");
@@ -62,7 +62,7 @@ fn delete(store: &Store, index: u64, key: &[u8]) {
 #[test]
 fn lookups_count_the_tables_that_filters_excluded_that_were_searched_in_vain_and_that_answered() {
     let vfs = Arc::new(MemVfs::new(1));
-    // Few bits per key: filters are wrong often.
+    // Use few bits per key to get many false positives.
     let store = open(&vfs, Options { filter_bits_per_key: 4, ..options() }, Executor::Inline);
     let key = |n: u64| format!("key-{n:04}").into_bytes();
     for index in 1..=200 {
@@ -103,7 +103,7 @@ fn iterators_count_searches_and_what_they_pass_and_compactions_are_not_in_it() {
     let view = store.view();
     put(&store, 1, b"a", b"value");
     store.flush().expect("flushes");
-    // Within a table, readers of the present are not shown what is superseded.
+    // Within one table, reads of the newest data never see superseded versions.
     put(&store, 2, b"a", b"value");
     put(&store, 3, b"b", b"value");
     delete(&store, 4, b"c");
@@ -160,7 +160,7 @@ fn garbage_is_what_no_view_sees_and_the_oldest_view_says_why_it_stays() {
     assert_eq!(metrics.write_amplification(), (flushed + merged) / flushed, "{metrics:?}");
 }
 
-/// Names of fields, those of structs with the path to them.
+/// Collects the paths of all leaf fields.
 fn names(value: &serde_json::Value, path: &str, all: &mut BTreeSet<String>) {
     if let Some(fields) = value.as_object() {
         fields.iter().for_each(|(name, value)| names(value, &format!("{path}.{name}"), all));
@@ -286,7 +286,7 @@ fn memory_of_tables_grows_with_them_and_goes_with_them() {
     (1..=500).for_each(|index| put(&store, index, &key(index), b"value"));
     store.flush().expect("flushes");
     let memory = store.metrics().table_memory_bytes;
-    // A key for each index partition, of which there is one for every few blocks.
+    // One key per index partition, and one partition for every few blocks.
     assert!((10_000..1_000_000).contains(&memory), "{memory}");
     (501..=1000).for_each(|index| delete(&store, index, &key(index - 500)));
     store.compact_all().expect("compacts");

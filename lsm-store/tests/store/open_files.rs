@@ -1,4 +1,4 @@
-//! A store with more tables than its process may have files open.
+//! Tests a store with more tables than the process's file descriptor limit.
 
 use std::ops::Bound::Unbounded;
 use std::sync::Arc;
@@ -32,7 +32,7 @@ fn key(number: u64) -> [u8; 8] {
     number.to_be_bytes()
 }
 
-/// Of a size that makes a table.
+/// Returns a value large enough to fill a table.
 fn value(number: u64) -> Vec<u8> {
     number.to_le_bytes().repeat(128)
 }
@@ -57,7 +57,7 @@ fn write_compact_reopen_and_read() {
     for number in 0..KEYS {
         let position = Position { index: number + 1, term: 1, extra: vec![] };
         let mut run = store.begin_run(position).expect("begins");
-        // Written here and there, so that every table of the end is merged.
+        // Scatter the writes, so that every final table is the result of a merge.
         let number = number * 199 % KEYS;
         let (key, value) = (key(number), value(number));
         let put = Op::Put { key: &key, value: &value };

@@ -1,10 +1,10 @@
-//! Where the parts of a file are that have a checksum of their own, found without the engine's decoders.
+//! Locates the individually checksummed parts of a file without using the engine's decoders.
 
 use std::path::Path;
 
 use lsm_store::checksum::{bind, fold64, hash_pair};
 
-/// What follows the payload of a block.
+/// The size of a block trailer.
 pub(crate) const TRAILER: usize = 16;
 pub(crate) const FOOTER: usize = 96;
 pub(crate) const RECORD_HEADER: usize = 32;
@@ -13,11 +13,11 @@ const FIRST_RECORD: usize = 256;
 /// A part with a checksum of its own.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Part {
-    /// A block of a table: where, and the length of its payload.
+    /// A table block, with its offset and payload length.
     Block { offset: usize, len: usize },
     /// The footer of a table.
     Footer,
-    /// A record of a log or manifest, and the length of its payload.
+    /// A log or manifest record, with its offset and payload length.
     Record { offset: usize, len: usize },
     /// Both copies of the header of a log segment or manifest.
     Header,
@@ -35,18 +35,18 @@ pub(crate) fn u128_at(bytes: &[u8], at: usize) -> u128 {
     u128::from_le_bytes(bytes[at..at + 16].try_into().expect("16 bytes"))
 }
 
-/// What the checksums of a table are bound to.
+/// Returns the folded uid that a table's checksums are bound to.
 pub(crate) fn uid(table: &[u8]) -> u64 {
     fold64(u128_at(table, table.len() - FOOTER))
 }
 
-/// The checksum that a block should have.
+/// Returns the expected checksum of a block.
 pub(crate) fn block_sum(table: &[u8], offset: usize, len: usize, uid: u64) -> u64 {
     let (payload, rest) = table[offset..].split_at(len);
     hash_pair(payload, &rest[..8]).wrapping_add(bind(uid, offset as u64))
 }
 
-/// The blocks of a table, found by their checksums alone.
+/// Finds the blocks of a table using only their checksums.
 fn blocks(table: &[u8]) -> Vec<Part> {
     let (end, uid) = (table.len() - FOOTER, uid(table));
     let mut parts = Vec::new();
@@ -62,12 +62,12 @@ fn blocks(table: &[u8]) -> Vec<Part> {
     parts
 }
 
-/// The bytes of a record behind its header: payload and padding.
+/// Returns the size of a record after its header: payload and padding.
 pub(crate) fn record_body(len: usize) -> usize {
     len.next_multiple_of(8)
 }
 
-/// The records of a log segment or a manifest.
+/// Returns the records of a log segment or manifest.
 fn records(file: &[u8]) -> Vec<Part> {
     let mut parts = Vec::new();
     let mut offset = FIRST_RECORD;
@@ -79,7 +79,7 @@ fn records(file: &[u8]) -> Vec<Part> {
     parts
 }
 
-/// All parts of a file of a store; none of one that has no checksums.
+/// Returns all checksummed parts of a store file.
 pub(crate) fn parts(path: &Path, content: &[u8]) -> Vec<Part> {
     if path.extension().is_some_and(|extension| extension == "sst") {
         let mut parts = blocks(content);

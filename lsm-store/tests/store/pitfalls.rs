@@ -1,16 +1,16 @@
-//! `PITFALLS.md` cannot rot: every pitfall has its row, and every test named there exists.
+//! Keeps `PITFALLS.md` up to date: every pitfall has a row, and every test that it names exists.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// How many pitfalls there are.
+/// The number of pitfalls.
 const PITFALLS: usize = 70;
 
 fn crate_dir() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// The rows of the tables: number, and the tests in the last column.
+/// Parses the table rows into each pitfall's number and the tests in its last column.
 fn rows(text: &str) -> Vec<(usize, Vec<(String, String)>)> {
     let mut rows = Vec::new();
     for line in text.lines().filter(|line| line.starts_with("| ")) {
@@ -29,8 +29,7 @@ fn rows(text: &str) -> Vec<(usize, Vec<(String, String)>)> {
     rows
 }
 
-/// Whether `text` has a test of this name: a function behind an attribute `#[test]`, or one inside
-/// `proptest!`, which carries it, too.
+/// Returns whether `text` has a function of this name with a `#[test]` attribute, including inside `proptest!`.
 fn has_test(text: &str, name: &str) -> bool {
     let head = format!("fn {name}(");
     let lines: Vec<&str> = text.lines().map(str::trim).collect();

@@ -1,4 +1,4 @@
-//! Opening what is there: what it costs after a clean close, and on what it relies to cost so little.
+//! Reopening a store: its cost after a clean close, and the assumptions that keep it cheap.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use crate::common::{Acked, BATCHES, DATA, check, open, options, run, write};
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 use lsm_store::{Durability, Executor, Mode, Store, WriteBatch};
 
-/// Files whose path contains `part`, with their content.
+/// Returns the files whose path contains `part`, with their content.
 fn files(vfs: &MemVfs, part: &str) -> Vec<(PathBuf, Vec<u8>)> {
     let named = |path: &PathBuf| path.to_string_lossy().contains(part);
     let with_content = |path: PathBuf| (path.clone(), vfs.content(&path).expect("listed"));
@@ -57,7 +57,7 @@ fn the_first_commit_after_opening_goes_into_a_manifest_of_its_own() {
 #[test]
 fn a_log_that_is_all_in_tables_is_empty_after_a_close() {
     let vfs = MemVfs::new(1);
-    // Several segments' worth, of which the last few are still there when the store is closed.
+    // Write several segments' worth, so that the last few still exist when the store is closed.
     let store = open(&vfs, Mode::Wal).expect("new");
     for n in 0..2_000_u64 {
         let mut batch = WriteBatch::new();
@@ -74,7 +74,7 @@ fn a_log_that_is_all_in_tables_is_empty_after_a_close() {
     batch.put(DATA, b"next", b"").expect("small");
     let numbers = store.write(batch, Durability::Sync).expect("written");
     assert_eq!(numbers.get(DATA).map(|n| n.0), Some(2_001), "numbers go on");
-    // What is not in tables stays in the log.
+    // Unflushed batches stay in the log.
     store.close().expect("closes");
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
     let store = open(&vfs, Mode::Wal).expect("opens");
@@ -100,8 +100,8 @@ fn a_close_without_room_for_an_empty_segment_keeps_the_log() {
     assert_eq!(check(&store, Mode::Wal, Acked::default(), "reopened").expect("readable"), 1);
 }
 
-/// The process ends anywhere, the store is opened while the system still has in memory what was never
-/// synced, and then the power fails: opening must not have relied on those bytes and names.
+/// Kills the process at every point, reopens the store while unsynced data is still in the page cache, and then cuts
+/// the power. Recovery must not have relied on the unsynced bytes and names.
 #[test]
 fn power_lost_after_the_process_was_killed_anywhere_and_the_store_reopened_loses_nothing() {
     for mode in [Mode::Wal, Mode::External] {
@@ -132,7 +132,7 @@ fn power_lost_after_the_process_was_killed_anywhere_and_the_store_reopened_loses
     }
 }
 
-/// With no entropy but the seed, openings of one store still bind their log segments differently.
+/// Even with the seed as the only entropy, each open binds its log segments to a different epoch.
 #[test]
 fn openings_that_write_no_manifest_draw_different_epochs() {
     let vfs = MemVfs::new(1);

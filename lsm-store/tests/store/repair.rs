@@ -1,5 +1,5 @@
-//! Repair from another copy: a damaged range is replaced as a whole by what a sound copy exports, and then
-//! both hold the same, whatever call the machine stops or fails at.
+//! Repair from another copy: after a damaged range is replaced with a healthy copy's export, both hold the same data,
+//! despite a crash or failure at any call.
 
 #![expect(clippy::panic, reason = "helpers of tests fail by panicking")]
 
@@ -54,7 +54,7 @@ fn key(n: u64) -> Vec<u8> {
     format!("key/{:03}", n % KEYS).into_bytes()
 }
 
-/// The same writes to every copy.
+/// Applies write `n`, which is the same for every copy.
 fn write(store: &Store, n: u64) {
     let mut rng = SplitMix64::new(n);
     let mut run = store.begin_run(Position { index: n, term: 1, extra: vec![] }).expect("begins");
@@ -79,7 +79,7 @@ fn fill(store: &Store, to: u64) {
     }
 }
 
-/// Two copies of one history.
+/// Returns two copies with the same history.
 fn pair(vfs: &MemVfs) -> (Store, Store) {
     let (good, bad) = (open(vfs, "/good", 1).expect("opens"), open(vfs, "/bad", 2).expect("opens"));
     for store in [&good, &bad] {
@@ -131,7 +131,7 @@ fn check_same(good: &Store, other: &Store, context: &str) {
     other.verify().unwrap_or_else(|e| panic!("{context}: {e}"));
 }
 
-/// Exports from one store, receives for the other.
+/// Exports a range from one store and stages it in the other.
 fn fetch(from: &Store, to: &Store, range: &KeyRange, dir: &str) -> Result<StagedSnapshot> {
     let at = to.last_sequence(range.partition);
     let export = from.export_range(range, at, Path::new(dir))?;
@@ -182,7 +182,7 @@ fn an_export_for_a_copy_that_is_behind_has_nothing_that_was_written_after() {
     assert_eq!(behind.last_sequence(DATA).0, LAST - 100, "as far as it was");
     assert_eq!(rows_at(&behind, DATA, LAST - 100).expect("reads"), before, "the same");
     for n in 0..KEYS {
-        // Past any view: whatever is in tables shows.
+        // Read without a view, which would hide newer versions.
         let found = behind.get(DATA, &key(n)).expect("reads");
         assert!(found.is_none_or(|f| f.sequence.0 <= LAST - 100), "a write of later: key {n}");
     }
@@ -211,7 +211,7 @@ fn a_range_is_replaced_by_what_a_copy_exports_and_both_hold_the_same() {
         let context = format!("{range:?}");
         check_same(&good, &bad, &context);
         assert_eq!(rows_at(&bad, DATA, LAST).expect("reads"), before, "{context}");
-        // Both go on alike.
+        // Both copies stay equal under further writes.
         for store in [&good, &bad] {
             fill(store, LAST + 100);
             store.flush().expect("flushes");
@@ -421,12 +421,12 @@ fn an_export_is_of_its_number_even_if_the_copy_is_further() {
     let digests = [&good, &bad].map(|store| store.digest(&range, at).expect("reads"));
     assert_eq!(digests[0], digests[1], "the same at that number");
     bad.verify().expect("sound");
-    // What comes later is applied here, too, and is not there twice.
+    // Later writes apply normally and are not duplicated.
     fill(&bad, LAST + 80);
     check_same(&good, &bad, "afterwards");
 }
 
-/// Harms a table of the first flush, before any other job can know it, and hands on what happens.
+/// Damages a table of the first flush before any other job can read it, and forwards all events.
 #[derive(Debug)]
 struct Saboteur {
     vfs: MemVfs,
@@ -453,7 +453,7 @@ impl Listener for Saboteur {
     }
 }
 
-/// Tells a writer that it is enough, also when the test fails: nobody would ever end it then.
+/// Stops the writer on drop, so that a failing test does not hang.
 struct Enough<'a>(&'a AtomicBool);
 
 impl Drop for Enough<'_> {
@@ -462,7 +462,7 @@ impl Drop for Enough<'_> {
     }
 }
 
-/// Takes events until one of each of `wanted` came.
+/// Receives events until each predicate in `wanted` has matched one.
 fn await_each(told: &Receiver<Event>, wanted: &[&dyn Fn(&Event) -> bool]) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut missing: Vec<_> = wanted.iter().collect();
@@ -496,7 +496,7 @@ fn a_table_of_level_0_that_is_damaged_under_load_is_left_alone_and_repaired_whil
             last
         });
         let ends = Enough(&enough);
-        // A merge meets it, whoever reads first.
+        // A compaction detects the damage, unless another read does first.
         await_each(&told, &[&|event| matches!(event, Event::Damaged { .. })]);
         let flushed = |event: &Event| matches!(event, Event::Flushed { .. });
         let merged = |event: &Event| {

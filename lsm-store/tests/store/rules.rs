@@ -1,5 +1,4 @@
-//! Rules of the engine that have no better place: each is held by a test of its own. `PITFALLS.md` says
-//! what each is good for.
+//! Tests for miscellaneous engine invariants. `PITFALLS.md` explains the reason for each.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound::Unbounded;
@@ -43,7 +42,7 @@ fn open(vfs: &MemVfs) -> Store {
     open_with(vfs, options()).expect("opens")
 }
 
-/// Run `n`: one put, or a delete in every fifth.
+/// Publishes run `n`: a put, or a delete for every fifth.
 fn write(store: &Store, n: u64) {
     let mut run = store.begin_run(Position { index: n, ..Position::default() }).expect("begins");
     let key = (n % 37).to_be_bytes();
@@ -87,8 +86,8 @@ fn whatever_a_manifest_names_is_durable_before_it_is_named() {
         if n % 10 == 0 {
             store.flush().expect("flushes");
         }
-        // Between two runs no job is under way with this executor: what is there is in force. The manifest
-        // itself ends with a note that need not be on disk.
+        // With the inline executor no job is running between runs, so every file is live. The manifest is excluded
+        // because its final note need not be durable.
         for path in ["sst/", "CURRENT"].iter().flat_map(|part| files(&vfs, part)) {
             assert!(vfs.is_durable(&path).expect("there"), "{} after run {n}", path.display());
         }
@@ -110,7 +109,7 @@ fn a_log_segment_is_reserved_before_it_is_written() {
     assert!(len >= segment, "{} has {len} bytes of {segment}", newest.display());
 }
 
-/// Through crashes of every kind: a name that was seen stands for the same bytes for ever.
+/// Across crashes of every kind, a table name always refers to the same bytes.
 #[test]
 fn a_file_number_is_never_used_twice_whatever_is_lost() {
     for seed in 0..if exhaustive() { 200 } else { 15 } {
@@ -130,7 +129,7 @@ fn a_file_number_is_never_used_twice_whatever_is_lost() {
                     run.apply(DATA, sequence, &[op]).expect("applies");
                     run.publish().expect("publishes");
                     for path in files(&vfs, "sst/") {
-                        // What is being written grows; a finished table is durable and does not change.
+                        // Skip tables that are still being written. Finished ones are durable and immutable.
                         if vfs.is_durable(&path).expect("listed") {
                             let content = vfs.content(&path).expect("listed");
                             let before =
@@ -164,7 +163,7 @@ fn uids(vfs: &MemVfs) -> Vec<Vec<u8>> {
 #[test]
 fn no_two_tables_ever_have_the_same_id() {
     let mut seen = BTreeSet::new();
-    // Stores of one id and seed, as a generator that repeats itself would give; and another store.
+    // Two stores with the same ID and seed, as a faulty generator would produce, and a different store.
     for (store_id, executor) in
         [(5, Executor::Threads), (5, Executor::Threads), (6, Executor::Inline)]
     {
@@ -203,8 +202,8 @@ fn no_file_is_mapped_into_memory() {
     assert!(read > 40, "{read} files");
 }
 
-/// A reference counted by every lookup would pass from processor to processor; nothing that a lookup returns tells
-/// whether it is, so the sources do.
+/// Updating a reference count on every lookup would bounce its cache line between CPUs. That is not observable through
+/// the API, so this test inspects the source.
 #[test]
 fn point_reads_borrow_the_present_tables_and_count_no_reference() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/store");
@@ -223,10 +222,10 @@ fn point_reads_borrow_the_present_tables_and_count_no_reference() {
     assert!(seen >= 8, "{seen} lookups");
 }
 
-/// No single delete with a contract of its own, no range delete, no pointer to elsewhere.
+/// The engine has no single delete, range delete or blob pointer.
 #[test]
 fn an_operation_puts_or_deletes_and_nothing_else() {
-    // A third kind would not compile here, and needs a word in `PITFALLS.md`.
+    // A third kind would fail to compile here, and needs an entry in `PITFALLS.md`.
     let kind = |op: &Op<'_>| match op {
         Op::Put { .. } => 0,
         Op::Delete { .. } => 1,
@@ -252,8 +251,8 @@ fn number_zero_is_before_everything_and_never_written() {
     assert!(store.get(DATA, b"k").expect("reads").is_some(), "and something at 1");
 }
 
-/// One table with one data block at its beginning; `change` may touch it, and what its trailer says of it, before its
-/// checksum is made.
+/// Reads from a table with a single data block after `change` has modified the block or its trailer and the checksum
+/// has been recomputed.
 fn with_changed_block(change: impl FnOnce(&mut [u8], &mut [u8])) -> Result<(), Error> {
     let vfs = MemVfs::new(1);
     let options = Options { block_bytes: 1 << 16, ..options() };
@@ -281,7 +280,7 @@ fn with_changed_block(change: impl FnOnce(&mut [u8], &mut [u8])) -> Result<(), E
     store.get(DATA, b"k").map(drop)
 }
 
-/// Under a checksum that is right they are no damage, but what a newer build wrote.
+/// Asserts `UnknownFeature`: with a valid checksum, reserved values indicate a newer build rather than damage.
 fn expect_unknown(result: Result<(), Error>, what: &str) {
     assert!(matches!(&result, Err(Error::UnknownFeature { .. })), "{what}: {result:?}");
 }
@@ -289,7 +288,7 @@ fn expect_unknown(result: Result<(), Error>, what: &str) {
 #[test]
 fn reserved_kinds_of_entries_are_refused() {
     with_changed_block(|_, _| {}).expect("as it was written");
-    // Header of 16 bytes with a common prefix of 1: then shared, unshared, sequence, length and kind.
+    // A 16-byte header and the common prefix, then shared, unshared, sequence, and length with kind.
     let kind_at = |block: &[u8]| 16 + usize::from(block[14]) + 3;
     for kind in 2..8_u8 {
         let changed = with_changed_block(|block, _| {
@@ -303,7 +302,7 @@ fn reserved_kinds_of_entries_are_refused() {
 
 #[test]
 fn reserved_parts_of_blocks_are_refused() {
-    // Bit 2 of the flags stands for a hash index; bits 1, 3 and 4 for nothing yet.
+    // Flag bit 2 is reserved for a hash index; bits 1, 3 and 4 are unassigned.
     for bit in 1..5 {
         expect_unknown(
             with_changed_block(|block, _| block[15] ^= 1 << bit),
@@ -349,7 +348,7 @@ fn a_hundred_thousand_views_are_counted_and_let_go() {
     store.verify().expect("sound");
 }
 
-/// A store of some 20 000 keys in one level, opened afresh.
+/// Returns a freshly opened store with 20,000 keys in one level.
 fn large(cache_bytes: usize) -> Store {
     let vfs = MemVfs::new(1);
     let options = Options {
@@ -373,11 +372,11 @@ fn large(cache_bytes: usize) -> Store {
 
 #[test]
 fn a_point_read_loads_partitions_and_not_whole_filters() {
-    // With bytes to spare, neighbours come along; here there are none.
+    // With spare cache space, neighbouring partitions would be loaded too.
     let store = large(24 << 10);
     store.get(DATA, &777_u64.to_be_bytes()).expect("reads").expect("there");
     let metrics = store.metrics();
-    // 20 000 keys of 10 bits each are 25 000 bytes of filter.
+    // 20,000 keys at 10 bits each make 25,000 bytes of filter.
     assert!(metrics.cache.misses() <= 3, "filter, index, data: {}", metrics.cache.misses());
     assert!(metrics.cache.bytes() < 10_000, "{} bytes for one key", metrics.cache.bytes());
 }

@@ -1,5 +1,4 @@
-//! Stores whose manifest or marker is damaged or gone: what their tables tell is saved, and it is said what
-//! they do not tell.
+//! Salvaging stores whose manifest or marker is damaged or missing: table data is recovered and losses are reported.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -46,7 +45,7 @@ fn key(n: u64) -> Vec<u8> {
     format!("key/{:03}", n * 7 % KEYS).into_bytes()
 }
 
-/// Write `n`: some are deletes; each writes to one or both partitions.
+/// Applies write `n`, a put or a delete, to one or both partitions.
 fn write(store: &Store, mode: Mode, n: u64) {
     let (key, value) = (key(n), [n.to_le_bytes(); 6].concat());
     let deletes = n.is_multiple_of(5);
@@ -76,7 +75,7 @@ fn write(store: &Store, mode: Mode, n: u64) {
 
 type Newest = BTreeMap<(PartitionId, Vec<u8>), (u64, Vec<u8>)>;
 
-/// The newest versions of all keys.
+/// Returns the newest versions of all keys.
 fn newest(store: &Store) -> Newest {
     let mut all = Newest::new();
     for partition in [DATA, META] {
@@ -89,7 +88,7 @@ fn newest(store: &Store) -> Newest {
     all
 }
 
-/// A store of many writes, merged and unmerged, flushed and closed; and what it has.
+/// Returns a closed store with both compacted and uncompacted data, and its contents.
 fn sample(mode: Mode) -> (MemVfs, Newest) {
     let vfs = MemVfs::new(1);
     let store = open_in(&vfs, "/db", mode);
@@ -124,7 +123,7 @@ fn salvage(vfs: &MemVfs, mode: Mode) -> lsm_store::Result<Salvaged> {
     Store::salvage(shared(vfs), Path::new("/db"), &options(mode), Path::new("/saved"))
 }
 
-/// Opens what was salvaged, checks that it is sound and can be written to, and returns what it had.
+/// Opens the salvaged store, checks that it is intact and writable, and returns its original contents.
 fn opened(vfs: &MemVfs, mode: Mode, context: &str) -> Newest {
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
     let store = open_in(vfs, "/saved", mode);
@@ -205,10 +204,10 @@ fn history_and_position_are_not_made_up() {
     assert!(matches!(again, Err(Error::AlreadyApplied { .. })), "no number twice: {again:?}");
 }
 
-/// A store with a delete in one table and, below it, what it deletes; the tables before and after their merge.
+/// Compacts a delete in one table with its value in another. Returns the disk, both inputs, and the older one's path.
 fn merged() -> (MemVfs, Vec<(PathBuf, Vec<u8>)>, PathBuf) {
     let vfs = MemVfs::new(1);
-    // Nothing is merged before it is asked for.
+    // Avoid automatic compactions.
     let calm = Options { l0_trigger: 8, ..options(Mode::External) };
     let store = Store::open(shared(&vfs), Path::new("/db"), calm, Executor::Inline).expect("opens");
     let apply = |n: u64, ops: &[Op<'_>]| {
@@ -260,7 +259,7 @@ fn tables_that_were_replaced_but_not_removed_hide_nothing_newer() {
         assert_eq!(get(b"a").as_deref(), Some(&b"new"[..]), "{which}: the newest version");
         assert_eq!(get(b"b").as_deref(), Some(&b"only"[..]), "{which}");
         assert_eq!(get(b"z").as_deref(), Some(&b"only"[..]), "{which}");
-        // The delete is in the newer one alone: what the documentation warns of, and nothing more.
+        // Only the newer table has the delete, so the key reappears in exactly the documented case.
         assert_eq!(get(b"deleted").is_some(), comes_back, "{which}: a deleted key");
     }
 }

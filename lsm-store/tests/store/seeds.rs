@@ -1,7 +1,6 @@
-//! Seeds of random tests, and how deep a run goes: one place, so that all of them are replayed alike.
+//! Seed handling shared by the randomised tests, so that all of them are replayed in the same way.
 //!
-//! `LSM_STORE_SEED=S` runs the one seed `S`; `LSM_STORE_SEEDS=N` runs `N` seeds instead of the few of
-//! the default run.
+//! `LSM_STORE_SEED=S` runs only seed `S`; `LSM_STORE_SEEDS=N` runs `N` seeds instead of the default number.
 
 use std::ops::Range;
 
@@ -12,7 +11,7 @@ fn number(name: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| unreachable!("{name}={text} is not a number")))
 }
 
-/// The seeds of this run: `default` of them, unless the environment says otherwise.
+/// Returns the seeds to run: `default` of them, unless the environment overrides it.
 pub(crate) fn seeds(default: u64) -> Range<u64> {
     match number("LSM_STORE_SEED") {
         Some(seed) => seed..seed + 1,
@@ -20,12 +19,12 @@ pub(crate) fn seeds(default: u64) -> Range<u64> {
     }
 }
 
-/// The command that runs `seed` of a test alone.
+/// Returns the command that replays one seed of a test.
 pub(crate) fn replay(seed: u64, target: &str, test: &str) -> String {
     format!("LSM_STORE_SEED={seed} cargo test -p lsm-store --test {target} -- --exact {test}")
 }
 
-/// Draws a place in something of `len` elements; 0 if it has none.
+/// Draws an index below `len`, or 0 if `len` is 0.
 pub(crate) fn index(rng: &mut SplitMix64, len: usize) -> usize {
     usize::try_from(rng.below(len as u64)).unwrap_or(0)
 }

@@ -1,5 +1,5 @@
-//! A few cycles of the soak: a process with a store under load is killed, and what it left is examined.
-//! The example `soak` does it for as long as it is told.
+//! Runs a few soak cycles: kill a process with a store under load, then check the store. The `soak` example runs them
+//! for any duration.
 
 #[path = "../../examples/soak/cycle.rs"]
 mod cycle;
@@ -9,11 +9,11 @@ use std::process::Command;
 
 use cycle::{Soak, child};
 
-/// Tells this program that it is the process to be killed: the store's directory and a seed.
+/// The environment variables that pass the store's directory and a seed to the child process.
 const DIR: &str = "LSM_STORE_SOAK_CHILD_DIR";
 const SEED: &str = "LSM_STORE_SOAK_CHILD_SEED";
 
-/// Does nothing unless [`DIR`] is set.
+/// The entry point of the child process. Does nothing unless [`DIR`] is set.
 #[test]
 fn the_process_that_is_killed() {
     let Some(dir) = std::env::var_os(DIR) else { return };

@@ -1,5 +1,5 @@
-//! A device that fills up: writes are refused in time and before anything is touched, reads and flushes go
-//! on, and so do writes once there is room, without opening the store again.
+//! A full disk: writes are rejected early and without side effects, reads and flushes continue, and writes resume
+//! without a reopen once space is available.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,7 +61,7 @@ fn used(vfs: &MemVfs) -> u64 {
     files(vfs).iter().map(|(_, content)| content.len() as u64).sum()
 }
 
-/// Writes until it is refused; returns the number of the refused write.
+/// Writes until a write is rejected, and returns its number.
 fn fill(store: &Store, vfs: &MemVfs, mode: Mode) -> u64 {
     for n in store.visible_position().index + 1..20_000 {
         let near = vfs.free_space(Path::new("/db")).expect("measures") < RESERVE;
@@ -121,7 +121,7 @@ fn writes_are_refused_before_anything_is_touched_and_go_on_when_there_is_room() 
     }
 }
 
-/// Keeps what is told of space.
+/// Records disk space events.
 #[derive(Debug, Default)]
 struct Told(parking_lot::Mutex<Vec<&'static str>>);
 
@@ -173,7 +173,7 @@ fn a_merge_that_would_take_the_reserve_waits_until_there_is_room() {
     }
     let merged = store.metrics().compactions;
     assert!(merged > 0, "there was room to merge");
-    // More than half of the reserve, but not that and the outputs.
+    // Leave half of the reserve free, but too little for compaction outputs on top of it.
     let tight = |vfs: &MemVfs| vfs.set_capacity(Some(used(vfs) + RESERVE / 2 + 1000));
     tight(&vfs);
     for n in 901..=1200 {
@@ -233,7 +233,7 @@ fn background_threads_take_up_merges_when_there_is_room_again() {
     store.close().expect("closes");
 }
 
-/// A store with all sizes small, and some writes that are not in tables yet.
+/// Returns a small store with some unflushed writes.
 fn unflushed(vfs: &MemVfs) -> Store {
     let store = open(vfs, Mode::External, Executor::Inline);
     for n in store.visible_position().index + 1..=20 {
@@ -275,7 +275,7 @@ fn a_device_full_anywhere_in_a_flush_ends_nothing_and_the_flush_is_repeated_when
         assert_eq!(store.metrics().poisoned, None, "room for {room}: nothing is broken");
         check_all(&store, 20, room);
         if room % 64 == 0 {
-            // What is on disk now is what was said to be.
+            // The state on disk matches the results that were returned.
             let now = vfs.fork();
             now.kill();
             now.set_capacity(None);
@@ -320,7 +320,7 @@ fn a_manifest_that_is_long_and_cannot_be_shortened_for_want_of_room_goes_on() {
         vfs.files().into_iter().filter(is_one).collect::<Vec<_>>()
     };
     let first = manifests();
-    // Each edit names two of these keys.
+    // Each edit contains both keys as table bounds.
     let (low, high) = (vec![b'a'; 60_000], vec![b'b'; 60_000]);
     let flush = |n: u64| {
         let mut run = store.begin_run(Position { index: n, term: 1, extra: vec![] })?;
@@ -347,7 +347,7 @@ fn a_manifest_that_is_long_and_cannot_be_shortened_for_want_of_room_goes_on() {
     assert_eq!(open(&vfs, Mode::External, Executor::Inline).last_sequence(DATA).0, 25, "all");
 }
 
-/// What a store whose writes go to tables can be asked for that ends in an edit.
+/// The operations that end in a manifest edit.
 const ASKED: [fn(&Store) -> lsm_store::Result<()>; 3] = [
     |store| store.flush().map(drop),
     |store| store.set_floor(DATA, SequenceNumber(5)),
@@ -368,14 +368,14 @@ fn a_device_that_is_full_from_any_call_on_ends_nothing_in_a_store_without_a_log(
     store.close().expect("closes");
     let mut refused = [0; ASKED.len()];
     for (nth, ask) in ASKED.iter().enumerate() {
-        // The first edit of an opening writes a manifest anew, later ones are appended to it.
+        // The first edit after opening writes a new manifest; later edits are appended to it.
         for edited in [false, true] {
             for call in 0.. {
                 let context = format!("request {nth}, edited {edited}, full from call {call} on");
                 let vfs = good.fork();
                 let store = unflushed(&vfs);
                 if nth == 2 {
-                    // So that it is nothing but a merge.
+                    // Flush first, so that only the compaction is tested.
                     store.flush().expect("room");
                 }
                 if edited {
@@ -407,7 +407,7 @@ fn a_device_that_is_full_from_any_call_on_ends_nothing_in_a_store_without_a_log(
                 let fired = vfs.faults_fired() > 0;
                 check(&store, 20);
                 vfs.clear_faults();
-                // What is on disk now is what was said to be.
+                // The state on disk matches the results that were returned.
                 let now = vfs.fork();
                 now.crash(CrashPolicy::LOSE_UNSYNCED, call);
                 let again = open(&now, Mode::External, Executor::Inline);

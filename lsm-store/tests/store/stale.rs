@@ -1,6 +1,5 @@
-//! A manifest that is cut off exactly between two edits, and old copies of files put back: each is intact,
-//! but not of now. The store gives the right answer or an error; where only the caller can know better, an
-//! expected position tells.
+//! Files that are intact but stale: a manifest truncated between two edits, and restored old copies. The store returns
+//! correct data or an error. Where only the caller can tell, `expect_position_at_least` detects the problem.
 
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
@@ -56,7 +55,7 @@ fn write(store: &Store, mode: Mode, n: u64) {
     commit(store, mode, Position { index: n, term: 1, extra: vec![] }, &[(DATA, op)]);
 }
 
-/// The newest write of each key at a number.
+/// Returns the newest write of each key at sequence number `at`.
 fn rows(at: u64) -> BTreeMap<Vec<u8>, u64> {
     let mut rows = BTreeMap::new();
     for n in 1..=at {
@@ -69,7 +68,7 @@ fn rows(at: u64) -> BTreeMap<Vec<u8>, u64> {
     rows
 }
 
-/// Every kind of edit: flushes, merges and moves, floors, damage, a replaced range; then closed.
+/// Runs a history with flushes, merges, moves, floors and replaced ranges, then closes the store.
 fn history(mode: Mode, vfs: &MemVfs, each: &mut dyn FnMut(u64)) {
     let store = open(vfs, mode, 0).expect("opens");
     for n in 1..=LAST {
@@ -105,7 +104,7 @@ fn history(mode: Mode, vfs: &MemVfs, each: &mut dyn FnMut(u64)) {
     each(LAST + 1);
 }
 
-/// Whether everything that can be read is what it is at the store's number; an error is not wrong.
+/// Checks that all readable data is correct for the store's sequence number. Read errors are returned.
 fn check(store: &Store, context: &str) -> Result<()> {
     let at = store.last_sequence(DATA).0;
     let mut failure = None;
@@ -150,7 +149,7 @@ fn manifest(vfs: &MemVfs) -> PathBuf {
     vfs.files().into_iter().find(named).expect("there is one")
 }
 
-/// Ends of the records behind the snapshot.
+/// Returns the end offsets of the records from the end of the snapshot on.
 fn boundaries(content: &[u8]) -> Vec<usize> {
     let mut at = 256;
     let mut ends = Vec::new();
@@ -185,7 +184,7 @@ fn a_manifest_cut_between_two_edits_is_refused_or_tells_its_position_or_changes_
                 Err(_) => refused += 1,
                 Ok(store) => {
                     let at = store.last_sequence(DATA).0;
-                    // Whatever it holds is a state that was, and reads of it are right or errors.
+                    // The store is in an earlier valid state, and reads either are correct or fail.
                     let read = check(&store, &context);
                     if mode == Mode::Wal {
                         assert!(read.is_err() || at == LAST, "{context}: the log knows, but {at}");
@@ -194,7 +193,7 @@ fn a_manifest_cut_between_two_edits_is_refused_or_tells_its_position_or_changes_
                     same += usize::from(at == LAST);
                 }
             }
-            // A caller that knows where it was is not told anything else.
+            // With an expected position, a stale state is never accepted.
             match open(&vfs, mode, LAST) {
                 Err(error) => {
                     let named = matches!(&error, Error::Corruption { .. });
@@ -236,7 +235,7 @@ fn old_copies_of_files_give_the_right_answer_or_an_error() {
             }
         });
         let now = vfs.files();
-        // What the newest segment lacks cannot be known from anything else.
+        // A stale newest segment is undetectable.
         let newest = now.iter().filter(|p| p.extension().is_some_and(|e| e == "wal")).max();
         let (mut refused, mut right) = (0, 0);
         for (path, content) in then.into_iter().flatten() {

@@ -1,5 +1,5 @@
-//! The version that a file of a store says it has, read and changed without the engine's decoders: a file of the next
-//! release is one of this release with another number, under the checksum that belongs to it.
+//! Reads and rewrites the format version of a file without the engine's decoders. A file from a future release is
+//! simulated by changing the version and recomputing the checksum.
 
 use lsm_store::checksum::{bound_hash, digest, fold64};
 
@@ -14,7 +14,7 @@ fn u128_at(bytes: &[u8], at: usize) -> u128 {
     u128::from_le_bytes(bytes[at..at + 16].try_into().expect("16 bytes"))
 }
 
-/// Where in a file its version stands; `None` if it has none, or is not complete.
+/// Returns the offset of a file's version, or `None` if it has none or is incomplete.
 fn place(content: &[u8]) -> Option<usize> {
     if content.ends_with(b"LSMSST\0\x01") {
         return Some(content.len() - FOOTER + 48);
@@ -23,13 +23,13 @@ fn place(content: &[u8]) -> Option<usize> {
     (begins(b"LSMWAL") || begins(b"LSMMAN") || begins(b"LSMSNP")).then_some(8)
 }
 
-/// The version of a file; `None` if it has none.
+/// Returns the version of a file, if it has one.
 pub(crate) fn version(content: &[u8]) -> Option<u32> {
     let at = place(content)?;
     Some(u32::from_le_bytes(content[at..at + 4].try_into().expect("4 bytes")))
 }
 
-/// The file as another version has it; `None` if it has none.
+/// Returns the file with its version replaced, or `None` if it has no version.
 pub(crate) fn stamped(content: &[u8], version: u32) -> Option<Vec<u8>> {
     let at = place(content)?;
     let mut bytes = content.to_vec();
@@ -44,7 +44,7 @@ pub(crate) fn stamped(content: &[u8], version: u32) -> Option<Vec<u8>> {
         let sum = digest(&bytes[..summed]).to_le_bytes();
         bytes[summed..].copy_from_slice(&sum);
     } else {
-        // Two copies of the header, one behind the other.
+        // The header is stored twice in a row.
         let (store, number) = (fold64(u128_at(&bytes, 16)), u64_at(&bytes, 32));
         let sum = bound_hash(&bytes[..120], store, number);
         bytes[120..HEADER].copy_from_slice(&sum.to_le_bytes());

@@ -1,4 +1,4 @@
-//! What must hold after a crash or a failure, whichever it was: shared by `crash.rs` and `faults.rs`.
+//! The checks after any crash or failure, shared by `crash.rs` and `faults.rs`.
 
 use std::path::PathBuf;
 
@@ -8,23 +8,23 @@ use lsm_store::{Durability, Error, Mode, Store};
 use crate::common::{Acked, BATCHES, check, compare, open, run, write};
 
 impl Acked {
-    /// What both acknowledge.
+    /// Returns the union of both acknowledgements.
     pub(crate) fn and(self, other: Self) -> Self {
         Self { batches: self.batches.max(other.batches), floor: self.floor.max(other.floor) }
     }
 }
 
-/// How far a survivor works on.
+/// The amount of work to do after recovery.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum WorkOn {
-    /// For one batch and a flush.
+    /// One batch and a flush.
     OneBatch,
-    /// Through the rest of the workload, and is opened again.
+    /// The rest of the workload, followed by a reopen.
     ToTheEnd,
 }
 
-/// Opens the store, which must hold what was acknowledged and be in a state that it was in; works on, and
-/// checks again.
+/// Opens the store and checks that it is in a valid state that includes all acknowledged writes. Then continues the
+/// workload and checks again.
 pub(crate) fn survive(vfs: &MemVfs, mode: Mode, acked: Acked, work_on: WorkOn, context: &str) {
     let finish = || -> Result<(), Error> {
         let mut store = open(vfs, mode)?;
@@ -49,8 +49,7 @@ pub(crate) fn survive(vfs: &MemVfs, mode: Mode, acked: Acked, work_on: WorkOn, c
     }
 }
 
-/// There are as many table files as tables in use: nothing is left behind. A compaction under way may
-/// have written some of its own.
+/// Checks that every table file is in use. Extra files are allowed only while a compaction is running.
 pub(crate) fn no_orphans(vfs: &MemVfs, store: &Store, context: &str) {
     let metrics = store.metrics();
     let tables: usize = metrics.partitions.iter().flat_map(|p| &p.levels).map(|l| l.tables).sum();

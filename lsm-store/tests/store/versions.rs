@@ -1,8 +1,8 @@
-//! Versions of the formats: a store that was raised to the next one goes on with old and new files side by side; what
-//! the next release wrote is refused by name, and not a byte of it changes.
+//! Format versions: an upgraded store reads old and new files side by side, and files from a newer release are rejected
+//! by name without being modified.
 //!
-//! There is one version so far. The next is pretended: what this build writes at `Formats::PRETENDED` is the same but
-//! for its number, and the next release's files are those with a number that it does not know.
+//! Only one version exists so far, so the next is simulated: `Formats::PRETENDED` differs only in its number, and files
+//! from a newer release carry a number that this build does not know.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -20,18 +20,18 @@ use lsm_store::{
 
 const OLD: u32 = Formats::OLDEST.number();
 const NEW: u32 = Formats::PRETENDED.number();
-/// The next release's.
+/// The version of a future release.
 const UNKNOWN: u32 = Formats::NEWEST.number() + 1;
 
 const MODES: [Mode; 2] = [Mode::External, Mode::Wal];
 
-/// All files with content but the lock, whose content is of the moment.
+/// Returns the content of every file except the lock, whose content varies.
 fn files(vfs: &MemVfs) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = vfs.files().into_iter().filter(|path| !path.ends_with("LOCK"));
     files.map(|path| (path.clone(), vfs.content(&path).expect("listed"))).collect()
 }
 
-/// The versions of the files whose names have a part in common, each once.
+/// Returns the distinct versions of the files whose paths contain `part`.
 fn versions(vfs: &MemVfs, part: &str) -> Vec<u32> {
     let named = |path: &Path| path.to_string_lossy().contains(part);
     let files = files(vfs).into_iter().filter(|(path, _)| named(path));
@@ -41,7 +41,7 @@ fn versions(vfs: &MemVfs, part: &str) -> Vec<u32> {
     found
 }
 
-/// Nothing in a store's directory is above its manifest.
+/// Checks that no file of the store has a higher version than its manifest.
 fn check_order(vfs: &MemVfs, context: &str) {
     let manifest = versions(vfs, "/MANIFEST").pop();
     let others = [versions(vfs, "/sst/"), versions(vfs, "/wal/")].concat();
@@ -120,8 +120,8 @@ fn a_crash_while_a_store_is_raised_leaves_it_whole_in_one_version_or_the_other()
     }
 }
 
-/// A store that was not closed: its log has an end that an opening would settle, a segment that was prepared, and
-/// there are tables that nothing refers to and a copy that is being received.
+/// Returns a killed store with everything that opening would clean up: an unclosed log, a prepared segment, an orphaned
+/// table and an incoming copy.
 fn unsettled(mode: Mode) -> MemVfs {
     let vfs = MemVfs::new(1);
     run(&vfs, mode, 40, &mut |_| {}).expect("no fault");
@@ -131,7 +131,7 @@ fn unsettled(mode: Mode) -> MemVfs {
     }
     let as_dyn: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let copy = store.checkpoint(Path::new("/copy")).expect("copies");
-    // Files of its own, not second names of the store's.
+    // Replace the hard links with independent files.
     for (path, content) in files(&vfs).into_iter().filter(|(path, _)| path.starts_with("/copy")) {
         vfs.unlink(&path).expect("there");
         vfs.create_new(&path).expect("creates").write_all_at(&content, 0).expect("writes");
@@ -156,7 +156,7 @@ fn unsettled(mode: Mode) -> MemVfs {
 
 type Use = (&'static str, fn(&Arc<dyn Vfs>, Mode) -> Result<(), Error>);
 
-/// Everything that opens, mends or replaces a store in a directory.
+/// Every operation that opens, repairs or replaces a store.
 const USES: [Use; 4] = [
     ("open", |vfs, mode| {
         let (vfs, dir) = (Arc::clone(vfs), Path::new("/db"));
@@ -172,7 +172,7 @@ const USES: [Use; 4] = [
     }),
     ("adopt", |vfs, mode| {
         if mode == Mode::Wal {
-            // A store with its own log takes no copies.
+            // A store with a WAL cannot adopt copies.
             return Store::open(Arc::clone(vfs), Path::new("/db"), options(mode), Executor::Inline)
                 .map(drop);
         }
@@ -200,7 +200,7 @@ fn expect_refusal(vfs: &MemVfs, mode: Mode, newer: &dyn Fn(&Path) -> bool, conte
         );
         assert!(named && error.is_newer(), "{context}, {name}: {error}");
         let mut after = files(&vfs);
-        // What is received beside the store is no part of it.
+        // Incoming copies are not part of the store.
         after.retain(|path, _| before.contains_key(path) || !path.starts_with("/db/incoming"));
         let changed: Vec<_> = before
             .keys()
@@ -222,13 +222,13 @@ fn what_the_next_release_wrote_is_refused_by_file_and_version_and_not_a_byte_of_
             .filter_map(|(path, bytes)| Some((stamped(&bytes, UNKNOWN)?, path)))
             .collect();
         assert!(own.len() > 3, "{mode:?}: {} files with a version", own.len());
-        // All of them, as a raise leaves it in the end.
+        // Upgrade all files, as a completed upgrade would.
         let all = good.fork();
         for (bytes, path) in &own {
             all.replace(path, bytes).expect("there");
         }
         expect_refusal(&all, mode, &|_| true, &format!("{mode:?}, all"));
-        // With the marker lost, or the manifest damaged, nothing is an excuse to begin anew.
+        // A damaged manifest must not cause the newer files to be discarded.
         let is_manifest = |path: &Path| path.to_string_lossy().contains("/MANIFEST");
         let (_, manifest) = own.iter().find(|(_, path)| is_manifest(path)).expect("there is one");
         for copy in [20, 148] {
@@ -256,7 +256,7 @@ fn one_newer_file_is_enough_to_refuse_the_store() {
             let Some(newer) = stamped(&bytes, UNKNOWN).filter(|_| listed) else { continue };
             let vfs = good.fork();
             vfs.replace(&path, &newer).expect("there");
-            // A table that nothing refers to is removed, whatever it is; the store does not need it.
+            // An orphaned table is removed whatever its version, since the store does not need it.
             if open(&vfs.fork(), mode).is_ok() {
                 assert!(path.starts_with("/db/sst"), "{mode:?}: {} is ignored", path.display());
                 continue;
@@ -272,7 +272,7 @@ fn one_newer_file_is_enough_to_refuse_the_store() {
     }
 }
 
-/// Should a newer build have broken the rule that nothing is added within a version, its records are no torn tail.
+/// If a newer build adds a flag without raising the version, its records must not be mistaken for a torn tail.
 #[test]
 fn a_record_with_an_unknown_flag_is_not_cut_off_the_end_of_a_log() {
     let vfs = MemVfs::new(1);
@@ -374,7 +374,7 @@ fn a_log_goes_on_in_a_segment_of_the_new_version_and_finds_it_again() {
             journal.append(kind::BATCH, number, &[&payload], &mut |_| {}).expect("appended")
         };
         let (mut journal, _) = open();
-        // Enough that the next segment is prepared.
+        // Write enough that the next segment gets prepared.
         let old = (1..=5).map(|number| append(&mut journal, number)).last().expect("some");
         journal.sync().expect("synced");
         journal.set_formats(Formats::PRETENDED);

@@ -1,5 +1,4 @@
-//! The store with its own log, on a real file system and in memory: what it promises to one writer and
-//! to many at once.
+//! The guarantees of a store with a WAL for single and concurrent writers, in memory and on a real file system.
 
 use std::ops::Bound;
 use std::path::Path;
@@ -219,7 +218,7 @@ fn a_full_disk_refuses_writes_before_the_log_is_touched_and_they_work_again_once
         let vfs = MemVfs::new(1);
         let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
         store.write(one(P, b"k", b"before"), Durability::Sync).expect("written");
-        // Whatever is done to the file of the next segment fails, until there is room.
+        // Fail operations on the next segment's file until the fault is cleared.
         vfs.add_fault(Fault {
             ops: op,
             when: FaultWhen::Always,
@@ -308,7 +307,7 @@ fn a_log_of_batches_far_larger_than_the_memtables_replays_within_their_limit() {
     }
 }
 
-/// Every version in a partition: key, sequence number, value or none for a delete.
+/// Returns every version in a partition: key, sequence number and value (`None` for a delete).
 fn versions(store: &Store) -> Vec<(Vec<u8>, u64, Option<Vec<u8>>)> {
     let view = store.view();
     let mut versions = view.versions(P, Bound::Unbounded, Bound::Unbounded).expect("a partition");
@@ -328,7 +327,7 @@ fn of_several_operations_of_a_batch_on_one_key_only_the_last_is_ever_seen() {
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     store.write(one(P, b"deleted", b"before"), Durability::Sync).expect("written");
     let mut batch = WriteBatch::new();
-    // More operations than are handed on at once, and another partition's in between.
+    // Use more operations than fit in one chunk, interleaved with another partition's.
     for n in 0..40_u8 {
         batch.put(P, b"put", &[n]).expect("small");
         batch.put(P, b"deleted", &[n]).expect("small");

@@ -1,4 +1,4 @@
-//! What a process that ended left of a copy: found again and used, or recognised and removed.
+//! Copies left behind by a crashed process are either resumed or removed.
 
 use std::ops::Bound::Unbounded;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::common::exhaustive;
 use super::replaced::{check_old_or_new, staged_world};
 use super::{DATA, content, fill, follower, leader, open_at, options, send};
 
-/// What was being received for the follower.
+/// Returns the follower's interrupted transfer, if any.
 fn left(vfs: &MemVfs) -> Option<IncomingSnapshot> {
     let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
     IncomingSnapshot::resume(vfs, Path::new("/follower")).expect("reads")
@@ -101,14 +101,14 @@ fn a_reception_that_was_cut_off_goes_on_or_is_given_up() {
     let resumed = left(&vfs).expect("begun");
     assert_eq!((resumed.id(), resumed.wanted()), (copy.id(), wanted.clone()), "from there on");
     drop(resumed);
-    // With the store open it is the description that the sender repeats.
+    // With the store open, the transfer resumes when the sender repeats the description.
     let old = open_at(&vfs, "/follower", 2, Mode::External).expect("opens");
     let mut resumed = old.receive(copy.description()).expect("goes on");
     assert_eq!(resumed.wanted(), wanted, "from there on");
     send(&copy, &mut resumed, 300).expect("the rest");
     resumed.finish().expect("complete").remove().expect("nobody wants it");
     assert!(left(&vfs).is_none() && received(&vfs) == 0, "nothing is left");
-    // What was begun of another copy goes when a new one is begun, or when it is given up.
+    // A partial transfer is removed when another one begins or when it is aborted.
     drop(old.receive(copy.description()).expect("begins"));
     fill(&store, Mode::External, 100, b'm');
     store.flush().expect("flushes");
@@ -120,7 +120,7 @@ fn a_reception_that_was_cut_off_goes_on_or_is_given_up() {
     assert!(left(&vfs).is_none() && received(&vfs) == 0, "nothing is left");
 }
 
-/// Where no second names are possible, what the receiver has already is copied, which takes its time.
+/// Without hard links, the receiver's existing tables are copied, which is not atomic.
 #[test]
 fn a_crash_while_tables_that_are_here_are_copied_leaves_none_that_passes_for_whole() {
     let vfs = MemVfs::new(1);
@@ -154,7 +154,7 @@ fn a_crash_while_tables_that_are_here_are_copied_leaves_none_that_passes_for_who
     assert!(worlds.len() > 10, "{} places to crash at", worlds.len());
     for (at, world) in worlds.iter().enumerate() {
         let policies = (0..).zip(CrashPolicy::ALL);
-        // Without `LSM_STORE_EXHAUSTIVE` they take turns.
+        // Without `LSM_STORE_EXHAUSTIVE`, rotate through the policies.
         let due = |(nth, _): &(usize, CrashPolicy)| exhaustive() || nth % 8 == at % 8;
         for (nth, policy) in policies.filter(due) {
             let context = format!("crash before call {at}, {policy:?}");
@@ -170,7 +170,7 @@ fn a_crash_while_tables_that_are_here_are_copied_leaves_none_that_passes_for_who
     }
 }
 
-/// Whatever a crash leaves of a copy is removed by its directory's name, and the store it was of is as it was.
+/// Checks that after any crash, `discard` removes the copy in `dir` and the source store is intact.
 fn check_discarded(worlds: &[MemVfs], dir: &str) {
     assert!(worlds.len() > 10, "{} places to crash at", worlds.len());
     for (at, world) in worlds.iter().enumerate() {

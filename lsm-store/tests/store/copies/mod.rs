@@ -1,5 +1,5 @@
-//! Copies of a store: checkpoints open as stores of their own, are received piece by piece, and replace
-//! another store in one step, whatever call the machine stops or fails at.
+//! Checkpoints open as independent stores, are received in chunks, and replace another store atomically, despite a
+//! crash or failure at any call.
 
 #![expect(clippy::panic, reason = "helpers of tests fail by panicking")]
 
@@ -70,7 +70,7 @@ fn fill(store: &Store, mode: Mode, to: u64, salt: u8) {
 
 type Content = BTreeMap<(u8, Vec<u8>), (u64, Vec<u8>)>;
 
-/// Everything that is visible, and the history of the data partition from its floor on.
+/// Returns all visible data, and the history of the data partition from its floor on.
 fn content(store: &Store) -> (Position, Content, Vec<Content>) {
     let read = |view: &lsm_store::View, partition: PartitionId| -> Content {
         let mut iter = view.iter(partition, Unbounded, Unbounded).expect("opens");
@@ -90,7 +90,7 @@ fn content(store: &Store) -> (Position, Content, Vec<Content>) {
     (store.visible_position(), all, history.collect())
 }
 
-/// Sends what is wanted, in pieces.
+/// Sends the wanted tables in chunks of `piece` bytes.
 fn send(from: &Checkpoint, to: &mut IncomingSnapshot, piece: usize) -> Result<u64> {
     let mut sent = 0;
     for wanted in to.wanted() {
@@ -109,7 +109,7 @@ fn send(from: &Checkpoint, to: &mut IncomingSnapshot, piece: usize) -> Result<u6
     Ok(sent)
 }
 
-/// A leader with a checkpoint in `/copy`, and what is in it.
+/// Returns a leader and its checkpoint in `/copy`.
 fn leader(vfs: &MemVfs) -> (Store, Checkpoint) {
     let store = open_at(vfs, "/leader", 1, Mode::External).expect("opens");
     fill(&store, Mode::External, 60, b'l');
@@ -120,7 +120,7 @@ fn leader(vfs: &MemVfs) -> (Store, Checkpoint) {
     (store, copy)
 }
 
-/// A follower with content of its own.
+/// Returns a follower with different content.
 fn follower(vfs: &MemVfs) -> Store {
     let store = open_at(vfs, "/follower", 2, Mode::External).expect("opens");
     fill(&store, Mode::External, 40, b'f');
@@ -151,7 +151,7 @@ fn a_checkpoint_opens_as_a_store_of_its_own_and_the_original_goes_on() {
         assert!(vfs.files().iter().all(|f| !f.starts_with("/copies/one/wal")), "no log");
         fill(&store, mode, 200, b'b');
         store.flush().expect("flushes");
-        // Everything of the copy is durable on its own.
+        // The copy is durable independently of the original.
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
         for table in copy.tables() {
             let count = copy.tables().iter().filter(|t| t.uid == table.uid).count();
@@ -164,7 +164,7 @@ fn a_checkpoint_opens_as_a_store_of_its_own_and_the_original_goes_on() {
         copied.flush().expect("flushes");
         copied.verify().expect("sound");
         if mode == Mode::Wal {
-            // Once it has a log of its own, losing that is not taken for never having had one.
+            // Once the copy has a WAL, losing it must be detected as corruption.
             let world = vfs.fork();
             let inside = |p: &PathBuf| p.starts_with("/copies/one/wal");
             for segment in vfs.files().into_iter().filter(inside) {
@@ -203,7 +203,7 @@ fn a_copy_across_file_systems_has_files_of_its_own() {
     };
     vfs.add_fault(far);
     let copy = store.checkpoint(Path::new("/far")).expect("copies");
-    // The last note of a manifest is not synced: losing it loses nothing.
+    // A manifest's final note is not synced, since losing it is harmless.
     let far = |p: &&PathBuf| p.starts_with("/far") && !p.to_string_lossy().contains("MANIFEST");
     for path in vfs.files().iter().filter(far) {
         assert!(vfs.is_durable(path).expect("there"), "{}", path.display());
@@ -238,7 +238,7 @@ fn a_copy_is_received_in_pieces_resumed_after_crashes_and_adopted() {
     let old = follower(&vfs);
     let (old_view, old_rows) = (old.view(), content(&old).1);
     let total: u64 = copy.tables().iter().map(|t| t.len).sum();
-    // Pieces of every size, a crash after each few, the sender's answer at what is wanted.
+    // Send chunks of varying size from the requested offset, crashing after every third.
     let mut follower = Some(old);
     let mut sent = 0;
     for round in 0.. {
@@ -273,7 +273,7 @@ fn a_copy_is_received_in_pieces_resumed_after_crashes_and_adopted() {
     assert_eq!(content(&adopted), then, "what the leader had");
     assert_eq!(adopted.floor(DATA), SequenceNumber(31), "its floor");
     adopted.verify().expect("sound");
-    // A view of the old store still sees what it saw.
+    // A view of the old store remains readable and unchanged.
     let mut iter = view.iter(DATA, Unbounded, Unbounded).expect("opens");
     let mut rows = 0;
     while iter.next().expect("reads") {
@@ -293,7 +293,7 @@ fn a_copy_is_received_in_pieces_resumed_after_crashes_and_adopted() {
 #[test]
 fn tables_that_are_here_already_are_not_wanted_unless_they_are_damaged() {
     let vfs = MemVfs::new(1);
-    // Without compactions, tables of before stay.
+    // Avoid compactions, so that the earlier tables stay.
     let lazy = Options { l0_trigger: 30, ..options(1, Mode::External) };
     let store = Store::open(Arc::new(vfs.clone()), Path::new("/leader"), lazy, Executor::Inline);
     let store = store.expect("opens");
@@ -324,7 +324,7 @@ fn tables_that_are_here_already_are_not_wanted_unless_they_are_damaged() {
             next.tables().iter().any(|t| t.digest == digest)
         })
         .expect("a table of both");
-    // The link shares the leader's bytes here, so the damage is of both; what counts is that it is seen.
+    // The hard link also damages the leader's table; this only checks that the damage is detected.
     vfs.flip(&table, 7, 1).expect("flips");
     let incoming = adopted.receive(next.description()).expect("begins");
     assert_eq!(incoming.wanted().len(), new.len() + 1, "the damaged one is wanted, too");
@@ -434,7 +434,7 @@ fn a_failure_while_a_checkpoint_is_made_harms_nothing_and_it_can_be_made_again()
                 Ok(copy) => copy,
                 Err(_) => match store.checkpoint(Path::new("/copy-2")) {
                     Ok(copy) => copy,
-                    // The number of the snapshot is reserved in the manifest of the store.
+                    // The snapshot ID is reserved in the store's manifest, and a failure there poisons the store.
                     Err(Error::Poisoned { .. }) => continue,
                     Err(e) => panic!("{context}: again: {e}"),
                 },

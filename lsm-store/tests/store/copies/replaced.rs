@@ -1,4 +1,4 @@
-//! A store is replaced by a copy of another: received and adopted, with crashes and failures at every call.
+//! Receiving and adopting a copy of another store, with a crash or failure at every call.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use crate::stride;
 
 use super::{Content, content, follower, leader, open_at, options, send, stage};
 
-/// A follower that has staged the leader's copy, closed; the content of both.
+/// Returns a disk with a closed follower that has staged the leader's copy, and the content of both stores.
 pub(crate) fn staged_world() -> (MemVfs, StagedContent) {
     let vfs = MemVfs::new(1);
     let (store, copy) = leader(&vfs);
@@ -70,7 +70,7 @@ fn a_crash_while_a_copy_is_adopted_leaves_the_old_store_or_the_new_one_whole() {
             let world = world.fork();
             world.crash(policy, seed);
             if at % 2 == 0 {
-                // The recovery crashes, too.
+                // Crash during recovery too.
                 world.crash_at(world.mutating_calls() + (at as u64 * 5 + seed) % 14);
                 let _stopped = open_at(&world, "/follower", 2, Mode::External).is_err();
                 world.crash(policy, seed + 1);
@@ -78,7 +78,7 @@ fn a_crash_while_a_copy_is_adopted_leaves_the_old_store_or_the_new_one_whole() {
             let is_new = check_old_or_new(&world, &staged, &context);
             outcomes[usize::from(is_new)] += 1;
             if !is_new {
-                // What was received is still there, and can be adopted.
+                // The staged copy survives and can still be adopted.
                 let ready = staged_again(&world, &staged.description);
                 let ready = ready.unwrap_or_else(|e| panic!("{context}: {e}"));
                 let adopted = ready.adopt(&options(2, Mode::External), Executor::Inline);
@@ -170,7 +170,7 @@ fn a_copy_replaces_only_what_it_fits() {
     assert!(!check_old_or_new(&vfs, &staged, "refused"), "nothing was changed");
 }
 
-/// Receives the copy in `/copy` for the follower, from wherever it was left.
+/// Receives the copy in `/copy` for the follower, resuming any earlier transfer.
 fn receive_all(vfs: &MemVfs) -> Result<StagedSnapshot> {
     let shared: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let copy = Checkpoint::open(Arc::clone(&shared), Path::new("/copy"))?;
@@ -179,7 +179,7 @@ fn receive_all(vfs: &MemVfs) -> Result<StagedSnapshot> {
     incoming.finish()
 }
 
-/// Leader, its copy, and a follower that is closed.
+/// Returns a disk with a leader, its copy and a closed follower.
 fn ready_to_receive() -> (MemVfs, StagedContent) {
     let vfs = MemVfs::new(1);
     let (store, copy) = leader(&vfs);
@@ -206,7 +206,7 @@ fn a_crash_while_a_copy_is_received_costs_only_what_was_not_synced() {
             if at % 4 == 0 {
                 assert!(!check_old_or_new(&world, &staged, &context), "{context}: not adopted");
             }
-            // Bytes that were not synced may have come back wrong: that is noticed when the table is whole.
+            // Unsynced bytes may be corrupt after the crash, which is detected when the table is complete.
             let mut received = receive_all(&world);
             for _ in 0..staged.new.1.len() {
                 if !matches!(received, Err(Error::Corruption { .. })) {
@@ -240,7 +240,7 @@ fn a_failure_while_a_copy_is_received_is_made_good_by_receiving_on() {
             vfs.clear_faults();
             let ready = received.or_else(|_| receive_all(&vfs));
             ready.unwrap_or_else(|e| panic!("{context}: {e}"));
-            // What counts as received is on disk.
+            // Tables that count as received are durable.
             vfs.crash(CrashPolicy::LOSE_UNSYNCED, call);
             let ready = staged_again(&vfs, &staged.description);
             let ready = ready.unwrap_or_else(|e| panic!("{context}: {e}"));

@@ -1,13 +1,12 @@
-//! One history, many option sets, one truth: nothing that a store shows may depend on its options, its
-//! mode, its executor, or on when it flushes, compacts, is closed, killed or loses power.
+//! Metamorphic tests: a store's results must not depend on its options, mode or executor, or on when it flushes,
+//! compacts, closes, is killed or loses power.
 //!
-//! A seed gives a history over the whole interface. It is played by a model (a map) and by stores under
-//! drawn options; each operation's outcome must be the model's, hence that of every other store. What
-//! a crash took is written again from the log that the caller has, so histories stay equal after it.
-//! After Pebble's metamorphic tests (<https://github.com/cockroachdb/pebble>, `metamorphic/`).
+//! Each seed generates a history over the whole API, which runs against a model and against stores with random options.
+//! Every outcome must match the model's. Writes lost in a crash are replayed from the caller's log, so the histories
+//! stay equal. Based on Pebble's metamorphic tests (<https://github.com/cockroachdb/pebble>, `metamorphic/`).
 //!
-//! A failure is made small, operations and options, and printed with the command that repeats it.
-//! `LSM_STORE_SEEDS=1000` goes deeper.
+//! A failure is shrunk, in both operations and options, and printed with the command that reproduces it.
+//! `LSM_STORE_SEEDS=1000` runs more seeds.
 
 mod model;
 mod ops;
@@ -23,11 +22,11 @@ use ops::{Generator, Op, Preset};
 use player::{Player, Setup};
 use shrink::{Failure, describe, shrink};
 
-/// Stores that play each history.
+/// The number of stores that run each history.
 const SETUPS: u64 = 5;
 
-/// Plays a history and returns the first difference from the model, or the message of a panic. `lie`
-/// may change what a store said.
+/// Runs a history and returns the first difference from the model, or the panic message. `tamper` may alter the
+/// store's outcomes.
 fn difference(history: &[Op], setup: &Setup, lie: &dyn Fn(&Op, &mut Outcome)) -> Option<String> {
     let mut at = 0;
     let played = catch_unwind(AssertUnwindSafe(|| {
@@ -61,7 +60,7 @@ fn play_all(test: &str, preset: Preset, default_seeds: u64, length: usize) {
             let setup = setups::draw(seed, nth);
             let fails = |ops: &[Op], setup: &Setup| difference(ops, setup, &honest);
             if let Some(what) = fails(&ops, &setup) {
-                // Each of the many attempts may panic; only the result is of interest.
+                // Silence the panics of the many shrinking attempts.
                 std::panic::set_hook(Box::new(|_| {}));
                 let failure = shrink(Failure { ops: ops.clone(), setup, what }, fails);
                 drop(std::panic::take_hook());
@@ -84,7 +83,7 @@ fn options_and_interruptions_never_change_what_is_read_of_many_versions() {
     play_all(test, Preset::ManyVersions, 8, 150);
 }
 
-/// A store that answers one kind of question wrongly is found, and little is left of the history.
+/// Tests the harness: an injected wrong result is detected and the history is shrunk to a minimum.
 #[test]
 fn a_lie_is_found_and_cut_down_to_what_it_takes() {
     let lie = |op: &Op, found: &mut Outcome| {

@@ -1,4 +1,4 @@
-//! What every store must say: a map of all versions, and iterators over lists of rows.
+//! The reference model: a map of all versions, and iterators over lists of rows.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -13,30 +13,30 @@ pub(crate) type Row = (Key, Value, u64);
 /// Value and sequence number.
 pub(crate) type Hit = Option<(Value, u64)>;
 
-/// All versions of all keys, newest first; none: deleted.
+/// All versions of all keys, newest first. `None` is a delete.
 type Versions = BTreeMap<(Key, Reverse<u64>), Option<Value>>;
 
-/// A version: key, number, value or none for a delete.
+/// A version: key, sequence number and value (`None` for a delete).
 pub(crate) type Version = (Key, u64, Option<Value>);
 
-/// What an operation shows.
+/// The observable result of an operation.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Outcome {
     Nothing,
     Hits(Vec<Hit>),
     Rows(Vec<Row>),
     Versions(Vec<Version>),
-    /// Where an iterator stands after each move.
+    /// The iterator's entry after each move.
     Stops(Vec<Option<Row>>),
-    /// A view was granted at this number.
+    /// A view was created at this sequence number.
     Granted(u64),
     /// A number below this floor was refused.
     Compacted(u64),
     /// A number above this last one was refused.
     Future(u64),
-    /// The digest of a range, and its rows.
+    /// The digest and row count of a range.
     Digest(u64, u64),
-    /// What a copy holds: both partitions.
+    /// The rows of both partitions of a copy.
     Copied([Vec<Row>; 2]),
     /// Retention floor and newest numbers after an operation that may touch them.
     Stands {
@@ -58,7 +58,7 @@ struct RowIter {
     place: Place,
 }
 
-/// The model.
+/// The expected state of a store, including its views and iterators.
 #[derive(Default)]
 pub(crate) struct Model {
     versions: [Versions; 2],
@@ -68,7 +68,7 @@ pub(crate) struct Model {
     iters: Vec<RowIter>,
 }
 
-/// Which element `number` names; none without elements.
+/// Maps `number` to an index into `of`, or `None` if it is empty.
 pub(crate) fn pick<T>(number: usize, of: &[T]) -> Option<usize> {
     (!of.is_empty()).then(|| number % of.len())
 }
@@ -114,7 +114,7 @@ impl Model {
         Outcome::Stands { floor: self.floor, last: self.last }
     }
 
-    /// A view taken before, or one of now.
+    /// Returns the sequence numbers of an existing view or of a new one, as selected by `number`.
     fn view(&self, number: usize) -> [u64; 2] {
         match (number % (self.views.len() + 1)).checked_sub(1) {
             Some(i) => self.views[i],
@@ -126,7 +126,7 @@ impl Model {
         if partition == 0 { self.floor } else { self.last[partition] }
     }
 
-    /// The answer to whoever wants a view at a number that has none.
+    /// Returns the expected error if no view can be created at `at`.
     fn refused(&self, partition: usize, at: u64) -> Option<Outcome> {
         let (floor, last) = (self.floor(partition), self.last[partition]);
         if at > last {
@@ -135,7 +135,7 @@ impl Model {
         (at < floor).then_some(Outcome::Compacted(floor))
     }
 
-    /// The number that `at` names in a partition: any up to one above the last.
+    /// Maps `at` to a sequence number of at most `last + 1`.
     pub(crate) fn sequence(at: u64, last: u64) -> u64 {
         at % (last + 2)
     }
@@ -270,7 +270,7 @@ fn within((lower, upper): &Bounds, key: &Key) -> bool {
     above && below
 }
 
-/// The digest of one row, as `FORMAT.md` has it.
+/// Returns the digest of one row, as specified in `FORMAT.md`.
 fn row_digest((key, value, sequence): &Row) -> u64 {
     let lengths = (key.len() as u64).to_le_bytes();
     hash(&[&lengths[..], key, &sequence.to_le_bytes(), &[0], value].concat())

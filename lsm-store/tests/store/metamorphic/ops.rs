@@ -1,8 +1,7 @@
-//! The operations of a history, and how they are drawn.
+//! The operations of a history and their random generation.
 //!
-//! Every operation makes sense wherever it stands: views and iterators are named by a number that is
-//! taken modulo how many there are, sequence numbers modulo what was written. So any part of a history
-//! is a history, and a failing one can be cut down.
+//! Every operation is valid at any point: view and iterator indexes are taken modulo their count, and sequence numbers
+//! modulo the number written. Any subsequence of a history is therefore a history, which makes shrinking possible.
 
 use std::ops::Bound;
 
@@ -15,7 +14,7 @@ pub(crate) type Key = Vec<u8>;
 pub(crate) type Value = Vec<u8>;
 pub(crate) type Bounds = (Bound<Key>, Bound<Key>);
 
-/// One batch: partition, key, value (none: delete), and whether a store with its own log syncs it.
+/// A batch of partition, key and value (`None` for a delete), and whether to sync it in `Wal` mode.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Batch {
     pub(crate) ops: Vec<(usize, Key, Option<Value>)>,
@@ -32,25 +31,25 @@ pub(crate) enum Move {
     Seek(Key),
     SeekForPrev(Key),
     SetBounds(Bounds),
-    /// Goes on with the memtables and tables of now.
+    /// Switches to the current memtables and tables.
     Refresh,
 }
 
 /// One operation.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) enum Op {
-    /// Batches that become visible together where the caller has the log, one by one elsewhere; the keys
-    /// are read before, during and after.
+    /// Writes batches: atomically in `External` mode, one by one in `Wal` mode. The keys in `read` are read before,
+    /// during and after.
     Run {
         batches: Vec<Batch>,
         read: Vec<Key>,
     },
-    /// The newest versions.
+    /// Reads the newest versions.
     Get {
         partition: usize,
         keys: Vec<Key>,
     },
-    /// What a view sees, by single and by many reads.
+    /// Reads through a view, with both `get` and `multi_get`.
     Read {
         view: usize,
         partition: usize,
@@ -61,7 +60,7 @@ pub(crate) enum Op {
         partition: usize,
         backward: bool,
     },
-    /// All changes from a number on, as a view at another one sees them.
+    /// Reads all changes since `from` through a view at `at`.
     History {
         partition: usize,
         at: u64,
@@ -85,35 +84,35 @@ pub(crate) enum Op {
     },
     DropIter(usize),
     SetFloor(u64),
-    /// The digest of what a reader at a number finds from one key up to another.
+    /// Computes the digest of a key range at a sequence number.
     Digest {
         partition: usize,
         at: u64,
         start: Key,
         end: Option<Key>,
     },
-    /// A checkpoint, opened as a store of its own.
+    /// Creates a checkpoint and opens it as a store.
     Copy,
-    /// A range exported, received and taken in again, in place of what is there.
+    /// Exports a range, receives it and ingests it in place.
     Repair {
         partition: usize,
         start: Key,
         end: Option<Key>,
     },
-    /// A range brought down to the last level; without an end, everything from a key on.
+    /// Compacts a range into the last level. Without an `end`, the range is unbounded above.
     Compact {
         partition: usize,
         start: Key,
         end: Option<Key>,
     },
-    /// Reads so many bytes of tables in search of damage, which there is none of.
+    /// Scrubs this many bytes and expects no damage.
     Scrub(u64),
     Flush,
     StartFlush,
     Verify,
-    /// Closed and opened again; views and iterators from before stay readable.
+    /// Closes and reopens the store. Existing views and iterators stay readable.
     Close,
-    /// The process ends without a word.
+    /// Kills the process.
     Kill,
     /// The machine loses power.
     Crash {
@@ -122,16 +121,16 @@ pub(crate) enum Op {
     },
 }
 
-/// What a history is like.
+/// The key distribution of a history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Preset {
-    /// Keys of a small alphabet, so that some are prefixes of others and most are written again.
+    /// Keys from a small alphabet, so that some are prefixes of others and most are overwritten.
     ManyKeys,
     /// A handful of keys with very many versions each, read at old numbers.
     ManyVersions,
 }
 
-/// Draws histories.
+/// A generator of random histories.
 pub(crate) struct Generator {
     rng: SplitMix64,
     preset: Preset,
@@ -161,7 +160,7 @@ impl Generator {
             return FEW[index(&mut self.rng, FEW.len())].to_vec();
         }
         let prefix = match self.rng.below(12) {
-            // Beyond what one restart head, and what one common prefix, can hold.
+            // Longer than the common prefix of a block, or as long as a restart head.
             0 => vec![b'p'; 300],
             1 => b"eight by".to_vec(),
             _ => Vec::new(),

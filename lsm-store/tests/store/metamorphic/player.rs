@@ -1,4 +1,4 @@
-//! Plays a history against a store under given options.
+//! Runs a history against a store with the given options.
 
 use std::ops::Bound;
 use std::path::{Path, PathBuf};
@@ -17,25 +17,25 @@ use super::ops::{Batch, Bounds, Key, Move, Op};
 #[derive(Clone, Debug)]
 pub(crate) struct Setup {
     pub(crate) executor: Executor,
-    /// Each opening takes the other one: options may change between openings.
+    /// Two option sets, used alternately each time the store is opened.
     pub(crate) options: [Options; 2],
 }
 
-/// The store, and what its caller keeps.
+/// A store and its caller's state.
 pub(crate) struct Player {
     setup: Setup,
     vfs: MemVfs,
     store: Option<Store>,
     openings: usize,
-    /// All batches, with the numbers they were given: what a replicated log would hold.
+    /// All batches with their sequence numbers, as a replicated log would hold them.
     log: Vec<(Batch, [u64; 2])>,
     /// Batches up to here were acknowledged as durable.
     durable: u64,
     last: [u64; 2],
     views: Vec<View>,
-    /// Each with the view it was made from.
+    /// Each iterator with the view that it was created from.
     iters: Vec<(Iter, View)>,
-    /// Directories made for copies.
+    /// The number of directories created for copies.
     dirs: usize,
 }
 
@@ -43,7 +43,7 @@ fn id(partition: usize) -> PartitionId {
     PartitionId(u8::try_from(partition).expect("two of them"))
 }
 
-/// What a refusal of a number says.
+/// Converts the error for a rejected sequence number into an outcome.
 fn refused(error: &Error, number: u64) -> Outcome {
     if let Error::Compacted { asked, floor } = error
         && *asked == number
@@ -125,7 +125,7 @@ impl Player {
         self.log.len() as u64
     }
 
-    /// Opens the store and gives it what it has lost, which must be nothing that was durable.
+    /// Opens the store, checks that nothing durable was lost, and replays the missing batches.
     fn open(&mut self) {
         let options = self.setup.options[self.openings % 2].clone();
         self.openings += 1;
@@ -155,8 +155,8 @@ impl Player {
         self.store = None;
     }
 
-    /// The process ends without warning: its threads change nothing any more. Else they would go on for a moment in the
-    /// world after it, and remove files of the next process.
+    /// Simulates a process kill. File system changes are blocked first, because otherwise the store's threads would keep
+    /// running briefly and remove files of the next process.
     fn die(&mut self) {
         self.vfs.crash_at(self.vfs.mutating_calls());
         self.end();
@@ -172,7 +172,7 @@ impl Player {
         found.map(|found| (found.value.to_vec(), found.sequence.0))
     }
 
-    /// Writes batches, the last of which has the number `index`, and acknowledges what is durable.
+    /// Writes batches, the last of which has the number `index`, and records which of them are durable.
     fn write(&mut self, index: u64, batches: &[(Batch, [u64; 2])], read: &[Key]) {
         if self.mode() == Mode::Wal {
             let mut number = index - batches.len() as u64;
@@ -291,7 +291,7 @@ impl Player {
             assert_eq!(other, value, "both forms of a value");
             versions.push((changes.key().to_vec(), changes.sequence().0, value));
         }
-        // The same key by key, and what is left of all that was ever written.
+        // Cross-check the result with `next_key` and with `versions`.
         let mut keys: Vec<&Key> = versions.iter().map(|v| &v.0).collect();
         keys.dedup();
         changes.seek_to_first().expect("moves");
@@ -312,7 +312,7 @@ impl Player {
         Outcome::Versions(versions)
     }
 
-    /// A directory that was not there yet.
+    /// Returns an unused directory name.
     fn fresh_dir(&mut self) -> PathBuf {
         self.dirs += 1;
         PathBuf::from(format!("/copy-{}", self.dirs))
@@ -452,7 +452,7 @@ impl Player {
                 let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
                 let lower = Bound::Included(start.as_slice());
                 self.store().compact(id(*partition), lower, upper).expect("compacts");
-                // It begins with a flush.
+                // `compact` starts with a flush.
                 self.durable = self.written();
                 self.stands()
             }
@@ -488,7 +488,7 @@ impl Player {
         }
     }
 
-    /// The end of every history: everything is still there, and no pin is left behind.
+    /// Runs the final checks of a history: the store verifies, no pin has leaked, and no job has failed.
     pub(crate) fn finish(&mut self) {
         self.views.clear();
         self.iters.clear();

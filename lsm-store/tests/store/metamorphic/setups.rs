@@ -1,4 +1,4 @@
-//! Drawing options: every boundary inside the engine somewhere within a few dozen keys, and far away.
+//! Random options that range from hitting every internal limit within a few dozen keys to hitting none.
 
 use lsm_store::rng::SplitMix64;
 use lsm_store::{Compression, Executor, Keep, Mode, Options, PartitionOptions};
@@ -6,24 +6,24 @@ use lsm_store::{Compression, Executor, Keep, Mode, Options, PartitionOptions};
 use super::player::Setup;
 use crate::seeds::index;
 
-/// Draws a number of `[low, high]` so that each order of magnitude is as likely as another.
+/// Draws a log-uniform number in `[low, high]`.
 pub(crate) fn scaled(rng: &mut SplitMix64, low: u64, high: u64) -> u64 {
     let octaves = u64::from(high.ilog2() - low.max(1).ilog2());
     let base = low.max(1) << rng.below(octaves + 1);
     (base + rng.below(base)).clamp(low, high)
 }
 
-/// The defaults, for the two partitions of every history.
+/// Returns the default options for the two partitions that every history uses.
 pub(crate) fn default_options(mode: Mode) -> Options {
     let partition = |name: &str, keep| PartitionOptions { name: name.to_owned(), keep };
     let partitions = vec![partition("data", Keep::All), partition("meta", Keep::NewestOnly)];
     Options { mode, ..Options::new(11, partitions) }
 }
 
-/// One way to make a setup less special; what makes no difference to a failure is taken away with these.
+/// A named step that resets one option to its default, used to remove options irrelevant to a failure.
 pub(crate) type Simplify = (&'static str, fn(&mut Options, &Options));
 
-/// All of them, one for each option that is drawn.
+/// One step for each randomised option.
 pub(crate) const SIMPLIFY: [Simplify; 16] = [
     ("wal_segment_bytes", |o, d| o.wal_segment_bytes = d.wal_segment_bytes),
     ("uid_seed", |o, d| o.uid_seed = d.uid_seed),
@@ -67,13 +67,13 @@ fn draw_options(rng: &mut SplitMix64, mode: Mode) -> Options {
     }
 }
 
-/// Draws the setup number `nth` for a history: both modes, mostly without threads.
+/// Draws setup `nth` for a history. Setups alternate between the modes and mostly use the inline executor.
 pub(crate) fn draw(seed: u64, nth: u64) -> Setup {
     let mut rng = SplitMix64::new(seed.wrapping_mul(1 << 16) ^ nth ^ 0x7365_7475);
     let mode = if nth.is_multiple_of(2) { Mode::External } else { Mode::Wal };
     let executor = if nth % 5 == 4 { Executor::Threads } else { Executor::Inline };
     let first = draw_options(&mut rng, mode);
-    // Half of the stores keep their options over their openings.
+    // Half of the stores keep the same options across reopens.
     let second = if index(&mut rng, 2) == 0 { first.clone() } else { draw_options(&mut rng, mode) };
     Setup { executor, options: [first, second] }
 }

@@ -1,6 +1,5 @@
-//! Makes a failing history small, and its options plain: delta debugging (Zeller, Hildebrandt:
-//! "Simplifying and isolating failure-inducing input", 2002) over operations, then within them, then
-//! over options.
+//! Shrinks a failing history by delta debugging (Zeller, Hildebrandt: "Simplifying and isolating failure-inducing
+//! input", 2002): across operations, within them, and across options.
 
 use lsm_store::Executor;
 
@@ -8,18 +7,18 @@ use super::ops::Op;
 use super::player::Setup;
 use super::setups::{SIMPLIFY, default_options};
 
-/// Histories to try at most: enough for hundreds of operations, and an end in any case.
+/// The limit on attempts. It suffices for hundreds of operations and guarantees termination.
 const TRIES_MAX: usize = 3000;
 
-/// A failure and what is needed for it.
+/// A failure and the input that reproduces it.
 pub(crate) struct Failure {
     pub(crate) ops: Vec<Op>,
     pub(crate) setup: Setup,
-    /// What went wrong, and at which operation.
+    /// A description of the mismatch and the operation at which it occurred.
     pub(crate) what: String,
 }
 
-/// Tries histories, and remembers the smallest that fails.
+/// The state of a search for the smallest failing history.
 struct Shrinker<F> {
     fails: F,
     best: Failure,
@@ -37,7 +36,7 @@ impl<F: Fn(&[Op], &Setup) -> Option<String>> Shrinker<F> {
         true
     }
 
-    /// Leaves out stretches of operations, shorter and shorter ones.
+    /// Removes ranges of operations of decreasing length.
     fn fewer_ops(&mut self) -> bool {
         let mut any = false;
         let mut length = self.best.ops.len() / 2;
@@ -58,7 +57,7 @@ impl<F: Fn(&[Op], &Setup) -> Option<String>> Shrinker<F> {
         any
     }
 
-    /// Leaves out parts of single operations.
+    /// Removes parts of individual operations.
     fn smaller_ops(&mut self) -> bool {
         let mut any = false;
         for i in 0..self.best.ops.len() {
@@ -76,7 +75,7 @@ impl<F: Fn(&[Op], &Setup) -> Option<String>> Shrinker<F> {
         any
     }
 
-    /// Cuts values to one byte.
+    /// Truncates values to one byte.
     fn shorter_values(&mut self) -> bool {
         let mut any = false;
         for i in 0..self.best.ops.len() {
@@ -118,7 +117,7 @@ impl<F: Fn(&[Op], &Setup) -> Option<String>> Shrinker<F> {
     }
 }
 
-/// The operation without its part number `part`; none if it has no such part.
+/// Returns the operation without its part number `part`, or `None` if it has no such part.
 fn without(op: &Op, part: usize) -> Option<Op> {
     let mut op = op.clone();
     match &mut op {
@@ -133,7 +132,7 @@ fn without(op: &Op, part: usize) -> Option<Op> {
                     left -= if here { 0 } else { batch.ops.len() };
                     here
                 })?;
-                // An empty batch is none.
+                // Batches must not be empty.
                 if batch.ops.len() > 1 {
                     batch.ops.remove(left);
                 }
@@ -175,7 +174,7 @@ fn without(op: &Op, part: usize) -> Option<Op> {
     Some(op)
 }
 
-/// The smallest failure that is found from a given one.
+/// Returns the smallest failure that can be derived from `failure`.
 pub(crate) fn shrink(failure: Failure, fails: impl Fn(&[Op], &Setup) -> Option<String>) -> Failure {
     let mut shrinker = Shrinker { fails, best: failure, tries: 0 };
     while shrinker.fewer_ops()
@@ -186,7 +185,7 @@ pub(crate) fn shrink(failure: Failure, fails: impl Fn(&[Op], &Setup) -> Option<S
     shrinker.best
 }
 
-/// The failure as a text: operations, and the options that are not the defaults.
+/// Formats a failure: its operations and non-default options.
 pub(crate) fn describe(failure: &Failure) -> String {
     use std::fmt::Write;
     let mut text = format!("{}\n\noperations:\n", failure.what);
