@@ -10,7 +10,7 @@ fn keys_are_sixteen_digits() {
 }
 
 #[test]
-fn a_value_with_any_flipped_bit_is_not_verified() {
+fn flipped_bit_fails_verification() {
     let values = Values::new(100, 3);
     let mut value = Vec::new();
     values.append(42, &mut SplitMix64::new(9), &mut value);
@@ -24,7 +24,7 @@ fn a_value_with_any_flipped_bit_is_not_verified() {
 }
 
 #[test]
-fn a_shuffle_has_every_number_once() {
+fn shuffle_is_a_permutation() {
     let mut all = shuffled(1000, &mut SplitMix64::new(1));
     assert!(!all.is_sorted(), "shuffled");
     all.sort_unstable();
@@ -32,7 +32,7 @@ fn a_shuffle_has_every_number_once() {
 }
 
 #[test]
-fn skewed_choices_repeat_a_few_numbers_often() {
+fn skewed_keys_follow_zipf() {
     let chosen = skewed(10_000, 20_000, &mut SplitMix64::new(1));
     let mut counts = vec![0_u32; 10_000];
     for number in chosen {

@@ -23,7 +23,7 @@ fn check(model: impl Fn() + Sync + Send + 'static) {
 }
 
 #[test]
-fn a_reader_sees_one_publish_whole_and_never_an_older_one_later() {
+fn loads_are_atomic_and_monotonic() {
     check(|| {
         let cell = Arc::new(VisibleCell::new(&publish(0)));
         let writer = {
@@ -45,7 +45,7 @@ fn a_reader_sees_one_publish_whole_and_never_an_older_one_later() {
 }
 
 #[test]
-fn whoever_sees_a_number_sees_what_was_written_before_it_was_published() {
+fn publish_makes_earlier_writes_visible() {
     check(|| {
         let cell = Arc::new(VisibleCell::new(&publish(0)));
         let memtable = Arc::new(AtomicU64::new(0));
@@ -141,7 +141,7 @@ fn beside_a_job(read: fn(&Store)) {
 }
 
 #[test]
-fn a_read_finds_what_is_visible_whatever_is_frozen_merged_and_dropped_meanwhile() {
+fn read_survives_concurrent_freeze_and_merge() {
     beside_a_job(|store| {
         let (superversion, at) = store.visible.newest(0, || store.load(), |a, b| a == b);
         assert_eq!(newest(store.versions(superversion), at), at, "in superversion {superversion}");
@@ -149,7 +149,7 @@ fn a_read_finds_what_is_visible_whatever_is_frozen_merged_and_dropped_meanwhile(
 }
 
 #[test]
-fn a_view_finds_what_was_visible_when_it_was_made_as_long_as_it_lives() {
+fn view_survives_concurrent_freeze_and_merge() {
     beside_a_job(|store| {
         let pinned = store.retention.lock().expect("no panic").pin_visible(&store.visible);
         let (at, superversion) = (pinned.sequence(0), store.load());

@@ -171,7 +171,7 @@ fn write_all(writers: &'static [&'static [bool]], refused: Option<usize>) {
 }
 
 #[test]
-fn synced_writers_get_one_order_and_what_they_asked_for() {
+fn synced_writers_commit_in_order() {
     shuttle::check_random(
         || write_all(&[&[true, true], &[true, true], &[true, true]], None),
         schedules(),
@@ -179,7 +179,7 @@ fn synced_writers_get_one_order_and_what_they_asked_for() {
 }
 
 #[test]
-fn buffered_and_synced_writers_get_one_order_and_what_they_asked_for() {
+fn mixed_writers_commit_in_order() {
     shuttle::check_random(
         || write_all(&[&[true, false], &[false, true, false], &[false, false]], None),
         schedules(),
@@ -192,7 +192,7 @@ fn buffered_and_synced_writers_get_one_order_and_what_they_asked_for() {
 }
 
 #[test]
-fn what_the_log_refuses_holds_up_nobody() {
+fn rejected_item_blocks_no_writer() {
     shuttle::check_random(
         || write_all(&[&[true, true], &[false, true], &[true, false]], Some(2)),
         schedules(),
@@ -200,7 +200,7 @@ fn what_the_log_refuses_holds_up_nobody() {
 }
 
 #[test]
-fn a_buffered_write_does_not_wait_for_the_sync_of_one_behind_it() {
+fn buffered_write_does_not_wait_for_a_later_sync() {
     shuttle::check_random(
         || {
             let queue = Arc::new(CommitQueue::default());

@@ -94,7 +94,7 @@ fn no_table_can_be_written() -> Fault {
 }
 
 #[test]
-fn pressure_is_none_in_an_idle_store_and_rises_all_the_way_to_the_stop() {
+fn pressure_rises_until_writers_stall() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, options(), Executor::Inline);
     assert_eq!(store.pressure().cause(), None, "empty: {:?}", store.pressure());
@@ -119,7 +119,7 @@ fn pressure_is_none_in_an_idle_store_and_rises_all_the_way_to_the_stop() {
 }
 
 #[test]
-fn a_writer_that_stood_still_goes_on_by_itself_and_the_wait_is_counted_by_its_cause() {
+fn stall_ends_and_is_counted_by_cause() {
     let vfs = MemVfs::new(1);
     let store = open(
         &vfs,
@@ -176,7 +176,7 @@ impl Listener for HoldFlush {
 }
 
 #[test]
-fn a_writer_is_delayed_before_it_would_have_to_stop_and_beginning_and_end_are_told() {
+fn delays_precede_stalls_and_emit_events() {
     for mode in [Mode::External, Mode::Wal] {
         let vfs = MemVfs::new(1);
         let (go, wait) = bounded(FLUSHES_MAX);
@@ -221,7 +221,7 @@ fn table_files(vfs: &MemVfs) -> usize {
 }
 
 #[test]
-fn replaced_files_are_removed_at_a_pace_and_all_of_them_at_the_end() {
+fn obsolete_files_are_paced_and_deleted_on_close() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Options { deletion_rate: 1, ..options() }, Executor::Threads);
     fill(&store, 1, 3000);
@@ -242,7 +242,7 @@ fn replaced_files_are_removed_at_a_pace_and_all_of_them_at_the_end() {
 }
 
 #[test]
-fn what_nobody_adds_to_is_flushed_and_its_log_is_short() {
+fn idle_store_is_flushed() {
     let vfs = MemVfs::new(1);
     let idle_flush = Duration::from_millis(5);
     let store = open(&vfs, Options { mode: Mode::Wal, idle_flush, ..options() }, Executor::Threads);
@@ -291,7 +291,7 @@ fn ends(what: impl FnOnce() + Send + 'static) -> bool {
 }
 
 #[test]
-fn a_compaction_that_keeps_to_its_limit_goes_on_with_another_one_and_is_given_up_at_the_end() {
+fn throttled_compaction_follows_rate_change_and_close() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, limited(1), Executor::Threads);
     let n = fill_until_throttled(&store, 1);
@@ -318,7 +318,7 @@ fn a_compaction_that_keeps_to_its_limit_goes_on_with_another_one_and_is_given_up
 }
 
 #[test]
-fn a_limit_takes_the_time_it_says_and_none_without_a_clock() {
+fn rate_limit_applies_only_with_threads() {
     const RATE: u64 = 1 << 20;
     for executor in [Executor::Threads, Executor::Inline] {
         let vfs = MemVfs::new(1);
@@ -345,7 +345,7 @@ fn a_limit_takes_the_time_it_says_and_none_without_a_clock() {
 }
 
 #[test]
-fn no_writer_stands_still_because_compactions_are_limited() {
+fn rate_limit_never_stalls_writers() {
     let vfs = MemVfs::new(1);
     let limits = Options { l0_stop: 12, stall_max: PATIENCE / 3, ..limited(1) };
     let store = open(&vfs, limits, Executor::Threads);
@@ -357,7 +357,7 @@ fn no_writer_stands_still_because_compactions_are_limited() {
 }
 
 #[test]
-fn whoever_waits_until_no_compaction_is_under_way_does_not_wait_for_their_limit() {
+fn ingest_does_not_wait_for_the_rate_limit() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, limited(1), Executor::Threads);
     let n = fill_until_throttled(&store, 1);

@@ -33,7 +33,7 @@ fn options(partitions: &[(&str, Keep)]) -> Options {
 /// Readers run concurrently with a writer, flushes and compactions. Run `n` puts key `n % KEYS` with value `n`, so a
 /// view's sequence number determines its contents.
 #[test]
-fn readers_beside_a_writer_see_exactly_their_sequence_number() {
+fn concurrent_views_are_consistent() {
     const KEYS: u64 = 97;
     const RUNS: u64 = 4000;
     let options = options(&[("data", Keep::All)]);
@@ -217,7 +217,7 @@ fn write_all(store: &Store, writer: u64) {
 }
 
 #[test]
-fn newest_reads_never_go_back() {
+fn newest_reads_are_monotonic() {
     let vfs = MemVfs::new(5);
     let options = Options {
         mode: Mode::Wal,
@@ -275,7 +275,7 @@ fn newest_reads_never_go_back() {
 }
 
 #[test]
-fn a_flush_that_one_thread_starts_is_seen_by_another_that_waits_for_it() {
+fn wait_durable_sees_flush_from_another_thread() {
     let open = |executor| {
         let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(7));
         let store = Store::open(vfs, Path::new("/db"), options(&[("data", Keep::All)]), executor);

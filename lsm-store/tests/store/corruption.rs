@@ -150,17 +150,17 @@ fn flip_everywhere(mode: Mode) {
 }
 
 #[test]
-fn a_flipped_bit_anywhere_in_a_store_with_its_own_log_is_noticed_or_harmless() {
+fn bit_flip_is_detected_or_harmless_with_wal() {
     flip_everywhere(Mode::Wal);
 }
 
 #[test]
-fn a_flipped_bit_anywhere_in_a_store_without_a_log_is_noticed_or_harmless() {
+fn bit_flip_is_detected_or_harmless_without_wal() {
     flip_everywhere(Mode::External);
 }
 
 #[test]
-fn a_file_cut_anywhere_is_noticed() {
+fn truncation_is_detected() {
     for mode in [Mode::Wal, Mode::External] {
         let sample = sample(mode);
         for (path, _) in files(&sample) {
@@ -180,7 +180,7 @@ fn a_file_cut_anywhere_is_noticed() {
 }
 
 #[test]
-fn garbage_behind_the_end_of_a_file_is_noticed_or_harmless() {
+fn trailing_garbage_is_detected_or_harmless() {
     for mode in [Mode::Wal, Mode::External] {
         let sample = sample(mode);
         for (path, _) in files(&sample) {
@@ -203,7 +203,7 @@ fn garbage_behind_the_end_of_a_file_is_noticed_or_harmless() {
 }
 
 #[test]
-fn a_lost_zeroed_swapped_or_foreign_file_is_noticed() {
+fn missing_zeroed_or_swapped_file_is_detected() {
     for mode in [Mode::Wal, Mode::External] {
         let sample = sample(mode);
         let all = files(&sample);
@@ -246,7 +246,7 @@ fn a_lost_zeroed_swapped_or_foreign_file_is_noticed() {
 }
 
 #[test]
-fn an_undamaged_store_passes_the_examination_that_damaged_ones_fail() {
+fn undamaged_store_passes() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = sample(mode);
         assert_eq!(examine(&vfs.fork(), mode, &[], "undamaged"), Found::Whole, "{mode:?}");
@@ -274,7 +274,7 @@ fn stretches(path: &Path, content: &[u8]) -> Vec<Range<usize>> {
 
 /// Moves individually intact blocks and records to the wrong offsets.
 #[test]
-fn intact_blocks_and_records_at_another_place_are_noticed() {
+fn misplaced_blocks_and_records_are_detected() {
     for mode in [Mode::Wal, Mode::External] {
         let sample = sample(mode);
         let (mut swapped, mut doubled) = (0, 0);
@@ -323,7 +323,7 @@ fn intact_blocks_and_records_at_another_place_are_noticed() {
 
 /// Restores a stale copy of a file, taken at each acknowledgement, as a careless restore might.
 #[test]
-fn an_old_copy_of_a_file_is_noticed_or_harmless() {
+fn stale_file_is_detected_or_harmless() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);
         let mut old: Vec<(u64, PathBuf, Vec<u8>)> = Vec::new();
@@ -352,7 +352,7 @@ fn an_old_copy_of_a_file_is_noticed_or_harmless() {
 }
 
 #[test]
-fn a_zeroed_page_is_noticed_or_harmless() {
+fn zeroed_page_is_detected_or_harmless() {
     const PAGE: usize = 4096;
     for mode in [Mode::Wal, Mode::External] {
         let sample = sample(mode);

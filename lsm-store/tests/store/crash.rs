@@ -240,27 +240,27 @@ fn crash_inside_recovery(mode: Mode) -> String {
 }
 
 #[test]
-fn a_store_with_its_own_log_survives_a_crash_at_every_call() {
+fn survives_crash_at_every_call_with_wal() {
     println!("{}", crash_everywhere(Mode::Wal));
 }
 
 #[test]
-fn a_store_without_a_log_is_exactly_at_its_durable_position_after_a_crash_at_every_call() {
+fn survives_crash_at_every_call_without_wal() {
     println!("{}", crash_everywhere(Mode::External));
 }
 
 #[test]
-fn a_crash_inside_recovery_loses_nothing_with_its_own_log() {
+fn survives_crash_during_recovery_with_wal() {
     println!("{}", crash_inside_recovery(Mode::Wal));
 }
 
 #[test]
-fn a_crash_inside_recovery_loses_nothing_without_a_log() {
+fn survives_crash_during_recovery_without_wal() {
     println!("{}", crash_inside_recovery(Mode::External));
 }
 
 #[test]
-fn the_workload_flushes_compacts_and_deletes_so_that_the_tests_above_mean_something() {
+fn workload_exercises_flushes_and_compactions() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);
         run(&vfs, mode, BATCHES, &mut |_| {}).expect("no fault");

@@ -198,7 +198,7 @@ fn harmed(good: &MemVfs) -> impl Iterator<Item = (Harm, MemVfs, PathBuf, String)
 }
 
 #[test]
-fn every_kind_of_damage_costs_its_range_and_nothing_else() {
+fn damage_affects_only_its_range() {
     let (good, last) = sample();
     for (harm, vfs, table, context) in harmed(&good) {
         if harm.is_met_by_open() {
@@ -284,7 +284,7 @@ fn every_kind_of_damage_costs_its_range_and_nothing_else() {
 }
 
 #[test]
-fn a_missing_table_beside_an_unlisted_one_means_that_the_manifest_is_wrong() {
+fn missing_and_unlisted_tables_indicate_a_stale_manifest() {
     let (good, _) = sample();
     let table = tables(&good).remove(0);
     let vfs = good.fork();
@@ -302,7 +302,7 @@ fn a_missing_table_beside_an_unlisted_one_means_that_the_manifest_is_wrong() {
 }
 
 #[test]
-fn damage_that_is_gone_when_it_is_looked_at_again_is_forgotten() {
+fn transient_damage_is_forgotten() {
     let (vfs, last) = sample();
     let table = tables(&vfs).remove(1);
     let store = open(&vfs);
@@ -317,7 +317,7 @@ fn damage_that_is_gone_when_it_is_looked_at_again_is_forgotten() {
 }
 
 #[test]
-fn a_crash_while_damage_is_recorded_leaves_it_recorded_or_to_be_met_again() {
+fn damage_is_found_again_after_a_crash() {
     let (good, last) = sample();
     let table = tables(&good).remove(1);
     good.flip(&table, 40, 1).expect("flips");
@@ -342,7 +342,7 @@ fn a_crash_while_damage_is_recorded_leaves_it_recorded_or_to_be_met_again() {
 }
 
 #[test]
-fn scrubbing_finds_a_flipped_byte_anywhere_and_nothing_in_a_sound_store() {
+fn scrub_finds_any_flipped_byte() {
     let (good, last) = sample();
     let store = open(&good);
     let bytes: u64 = store.metrics().partitions[0].levels.iter().map(|l| l.bytes).sum();
@@ -387,7 +387,7 @@ impl Listener for Tell {
 }
 
 #[test]
-fn the_background_finds_damage_by_itself_and_tells() {
+fn background_scrub_reports_damage() {
     let (vfs, _) = sample();
     let table = tables(&vfs).remove(1);
     vfs.flip(&table, 40, 1).expect("flips");
@@ -410,7 +410,7 @@ fn the_background_finds_damage_by_itself_and_tells() {
 }
 
 #[test]
-fn the_quick_check_sees_what_is_missing_shortened_or_swapped_while_the_store_is_open() {
+fn verify_quick_detects_missing_or_replaced_tables() {
     let (good, _) = sample();
     let all = tables(&good);
     for harm in [Harm::Missing, Harm::Shortened, Harm::Swapped, Harm::Footer] {
@@ -433,7 +433,7 @@ fn the_quick_check_sees_what_is_missing_shortened_or_swapped_while_the_store_is_
 }
 
 #[test]
-fn what_can_be_read_is_salvaged_and_what_is_lost_is_told_exactly() {
+fn salvage_reports_exact_losses() {
     let (good, last) = sample();
     for (harm, vfs, _table, context) in harmed(&good) {
         let known = {

@@ -62,7 +62,7 @@ fn get(store: &Store, key: &[u8]) -> Option<(Vec<u8>, u64)> {
 }
 
 #[test]
-fn an_addendum_is_in_tables_together_with_the_position_it_belongs_to() {
+fn addendum_is_flushed_with_its_position() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     put(&store, 5, 10, b"a", b"1");
@@ -83,7 +83,7 @@ fn an_addendum_is_in_tables_together_with_the_position_it_belongs_to() {
 }
 
 #[test]
-fn a_run_becomes_visible_as_a_whole_and_reads_itself() {
+fn run_is_atomic_and_reads_its_own_writes() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     let mut run = store.begin_run(position(5)).expect("begins");
     run.apply(DATA, SequenceNumber(10), &[Op::Put { key: b"a", value: b"1" }]).expect("applies");
@@ -114,7 +114,7 @@ fn a_run_becomes_visible_as_a_whole_and_reads_itself() {
 }
 
 #[test]
-fn flushed_runs_survive_a_reopening_and_others_are_applied_again() {
+fn only_flushed_runs_survive_reopen() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     put(&store, 1, 1, b"a", b"1");
@@ -133,7 +133,7 @@ fn flushed_runs_survive_a_reopening_and_others_are_applied_again() {
 }
 
 #[test]
-fn an_empty_flush_moves_the_position() {
+fn empty_flush_advances_the_position() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     store.begin_run(position(9)).expect("begins").publish().expect("publishes");
@@ -144,7 +144,7 @@ fn an_empty_flush_moves_the_position() {
 }
 
 #[test]
-fn what_was_applied_is_not_applied_twice() {
+fn duplicate_apply_is_rejected() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     put(&store, 3, 7, b"a", b"1");
     assert!(
@@ -167,7 +167,7 @@ fn what_was_applied_is_not_applied_twice() {
 }
 
 #[test]
-fn limits_are_errors_of_the_caller() {
+fn oversized_or_invalid_input_is_rejected() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     let mut run = store.begin_run(position(1)).expect("begins");
     let long = vec![0; lsm_store::MAX_KEY_BYTES + 1];
@@ -184,7 +184,7 @@ fn limits_are_errors_of_the_caller() {
 }
 
 #[test]
-fn a_run_that_is_dropped_poisons_the_store() {
+fn dropped_run_poisons_the_store() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     put(&store, 1, 1, b"a", b"1");
     let mut run = store.begin_run(position(2)).expect("begins");
@@ -197,7 +197,7 @@ fn a_run_that_is_dropped_poisons_the_store() {
 }
 
 #[test]
-fn only_one_run_is_open_and_no_flush_cuts_it() {
+fn open_run_excludes_other_runs_and_flushes() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     let run = store.begin_run(position(1)).expect("begins");
     assert!(matches!(store.begin_run(position(2)), Err(Error::InvalidArgument(_))), "second run");
@@ -207,7 +207,7 @@ fn only_one_run_is_open_and_no_flush_cuts_it() {
 }
 
 #[test]
-fn history_is_readable_down_to_the_floor_and_no_further() {
+fn history_is_readable_down_to_the_floor() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     for n in 1..=9 {
@@ -254,7 +254,7 @@ fn history_is_readable_down_to_the_floor_and_no_further() {
 }
 
 #[test]
-fn a_partition_of_newest_versions_keeps_what_a_view_still_sees() {
+fn newest_only_partition_retains_pinned_versions() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     let write = |index: u64, value: &[u8]| {
         let mut run = store.begin_run(position(index)).expect("begins");
@@ -281,7 +281,7 @@ fn a_partition_of_newest_versions_keeps_what_a_view_still_sees() {
 }
 
 #[test]
-fn a_wrong_store_other_partitions_and_a_second_opening_are_refused() {
+fn open_rejects_mismatched_or_locked_store() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     assert!(matches!(try_open(&vfs, options()), Err(Error::Locked { .. })), "second opening");
@@ -301,7 +301,7 @@ fn a_wrong_store_other_partitions_and_a_second_opening_are_refused() {
 }
 
 #[test]
-fn a_closed_store_refuses_writes_and_closing_again_is_nothing() {
+fn closed_store_rejects_writes() {
     let store = open(&Arc::new(MemVfs::new(1)), options());
     put(&store, 1, 1, b"a", b"1");
     let other = store.clone();
@@ -312,7 +312,7 @@ fn a_closed_store_refuses_writes_and_closing_again_is_nothing() {
 }
 
 #[test]
-fn verification_notices_a_file_that_was_removed() {
+fn verify_detects_a_removed_file() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     put(&store, 1, 1, b"a", b"1");
@@ -326,7 +326,7 @@ fn verification_notices_a_file_that_was_removed() {
 }
 
 #[test]
-fn a_writer_that_background_work_cannot_follow_stalls_and_goes_on_when_it_can() {
+fn writer_stalls_until_flushes_recover() {
     let vfs = Arc::new(MemVfs::new(1));
     let mut options = tiny();
     options.stall_max = std::time::Duration::from_millis(300);
@@ -370,7 +370,7 @@ fn a_writer_that_background_work_cannot_follow_stalls_and_goes_on_when_it_can() 
 }
 
 #[test]
-fn a_store_on_a_real_disk_with_threads_comes_back() {
+fn reopens_on_a_real_disk() {
     let dir = tempfile::tempdir().expect("a directory");
     let open = || {
         Store::open(Arc::new(RealVfs::new()), dir.path(), tiny(), Executor::Threads).expect("opens")
@@ -396,7 +396,7 @@ fn a_store_on_a_real_disk_with_threads_comes_back() {
 }
 
 #[test]
-fn a_manifest_that_grows_is_replaced_by_a_short_one() {
+fn long_manifest_is_rolled() {
     const FLOORS: u64 = 20_000;
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
@@ -426,7 +426,7 @@ fn a_manifest_that_grows_is_replaced_by_a_short_one() {
 }
 
 #[test]
-fn many_runs_in_tiny_tables_reach_all_parts_of_the_tree_and_stay_readable() {
+fn data_stays_readable_across_all_levels() {
     let vfs = Arc::new(MemVfs::new(1));
     let mut store = open(&vfs, tiny());
     let key = |n: u64| format!("key-{:03}", n * 7919 % 200).into_bytes();
@@ -472,7 +472,7 @@ fn many_runs_in_tiny_tables_reach_all_parts_of_the_tree_and_stay_readable() {
 }
 
 #[test]
-fn a_lookup_that_must_not_wait_answers_from_memory_or_not_at_all() {
+fn get_in_memory_never_reads_from_disk() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, options());
     put(&store, 1, 1, b"key", b"old");

@@ -139,7 +139,7 @@ fn files(vfs: &MemVfs, part: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_flipped_byte_of_a_table_is_found_and_the_table_named() {
+fn flipped_table_byte_is_reported() {
     let good = sample();
     read_all(&good.fork(), "unharmed").expect("sound");
     let tables = files(&good, ".sst");
@@ -158,7 +158,7 @@ fn a_flipped_byte_of_a_table_is_found_and_the_table_named() {
 }
 
 #[test]
-fn a_flipped_byte_of_the_manifest_gives_an_error_or_the_whole_truth() {
+fn flipped_manifest_byte_is_reported_or_harmless() {
     let good = sample();
     let manifests = files(&good, "MANIFEST");
     assert_eq!(manifests.len(), 1, "{manifests:?}");
@@ -179,7 +179,7 @@ fn a_flipped_byte_of_the_manifest_gives_an_error_or_the_whole_truth() {
 }
 
 #[test]
-fn truncated_and_lengthened_tables_are_refused() {
+fn table_with_wrong_length_is_rejected() {
     let good = sample();
     for file in files(&good, ".sst") {
         let content = good.content(&file).expect("there");
@@ -201,7 +201,7 @@ fn truncated_and_lengthened_tables_are_refused() {
 
 /// A truncated tail is indistinguishable from one that was never written, but the rest must be an earlier valid state.
 #[test]
-fn a_truncated_manifest_is_refused_or_an_earlier_state() {
+fn truncated_manifest_is_rejected_or_older() {
     let good = sample();
     let manifest = files(&good, "MANIFEST").remove(0);
     let content = good.content(&manifest).expect("there");
@@ -235,7 +235,7 @@ fn a_truncated_manifest_is_refused_or_an_earlier_state() {
 }
 
 #[test]
-fn intact_bytes_at_a_wrong_place_are_refused() {
+fn misplaced_bytes_are_rejected() {
     let good = sample();
     let tables = files(&good, ".sst");
     let contents: Vec<_> = tables.iter().map(|t| good.content(t).expect("there")).collect();
@@ -266,7 +266,7 @@ fn intact_bytes_at_a_wrong_place_are_refused() {
 }
 
 #[test]
-fn missing_files_are_named() {
+fn missing_files_are_reported() {
     let good = sample();
     for table in files(&good, ".sst") {
         let vfs = good.fork();
@@ -284,7 +284,7 @@ fn missing_files_are_named() {
 }
 
 #[test]
-fn files_of_others_are_left_alone_and_orphans_go() {
+fn open_removes_orphans_and_keeps_foreign_files() {
     let good = sample();
     let table = files(&good, ".sst").remove(0);
     let content = good.content(&table).expect("there");

@@ -62,7 +62,7 @@ impl Listener for LetGo {
 }
 
 #[test]
-fn a_listener_may_drop_the_last_handle() {
+fn listener_may_drop_the_last_handle() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));
     let ((other, others), (dropped, end)) = (channel(), channel());
     let let_go = Arc::new(LetGo { store: Mutex::default(), others: Mutex::new(others), dropped });
@@ -100,7 +100,7 @@ impl Listener for Asks {
 /// Regression test: a manifest failure during file number allocation deadlocked, because the event was emitted with
 /// the catalog lock held.
 #[test]
-fn a_listener_may_use_the_store_when_the_manifest_has_failed() {
+fn listener_may_use_the_store_after_manifest_failure() {
     let vfs = Arc::new(MemVfs::new(1));
     let (answered, has_answered) = channel();
     let asks = Arc::new(Asks { store: Mutex::default(), answered });
@@ -127,7 +127,7 @@ fn a_listener_may_use_the_store_when_the_manifest_has_failed() {
 }
 
 #[test]
-fn a_failed_job_and_the_end_of_writing_are_told_once_each_and_without_keys() {
+fn job_failure_and_poisoning_emit_one_event_each() {
     let vfs = Arc::new(MemVfs::new(1));
     let listener = Arc::new(Record::default());
     let store = open(&vfs, &listener);
@@ -169,7 +169,7 @@ fn a_failed_job_and_the_end_of_writing_are_told_once_each_and_without_keys() {
 }
 
 #[test]
-fn the_counters_of_a_call_say_where_its_time_went() {
+fn perf_counters_describe_a_call() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, &Arc::new(Record::default()));
     put(&store, 1);
@@ -201,7 +201,7 @@ fn the_counters_of_a_call_say_where_its_time_went() {
 }
 
 #[test]
-fn new_manifests_segments_checkpoints_and_copies_are_told() {
+fn manifest_and_copy_events_are_emitted() {
     let vfs = Arc::new(MemVfs::new(1));
     let listener = Arc::new(Record::default());
     let taken = || std::mem::take(&mut *listener.0.lock());
@@ -266,7 +266,7 @@ fn new_manifests_segments_checkpoints_and_copies_are_told() {
 }
 
 #[test]
-fn the_segments_of_the_log_are_told_as_they_begin() {
+fn log_roll_events_are_emitted() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));
     let listener = Arc::new(Record::default());
     let told: Arc<dyn Listener> = Arc::<Record>::clone(&listener);

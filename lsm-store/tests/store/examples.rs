@@ -26,7 +26,7 @@ fn check(run: impl FnOnce(&Path, &mut Vec<u8>) -> Result<(), Box<dyn Error>>, ex
 }
 
 #[test]
-fn time_travel_reads_every_version_and_refuses_what_is_below_the_floor() {
+fn time_travel_output() {
     check(
         time_travel::run,
         &[
@@ -42,7 +42,7 @@ fn time_travel_reads_every_version_and_refuses_what_is_below_the_floor() {
 }
 
 #[test]
-fn scans_go_both_ways_within_their_bounds() {
+fn scans_output() {
     check(
         scans::run,
         &["forward: 09 10 11", "backward: 11 10 09", "the last three before 21:30: 21 20 19"],
@@ -50,7 +50,7 @@ fn scans_go_both_ways_within_their_bounds() {
 }
 
 #[test]
-fn a_backup_keeps_what_the_store_changes() {
+fn backup_output() {
     check(
         |dir, out| {
             std::fs::create_dir(dir)?;
@@ -66,6 +66,6 @@ fn a_backup_keeps_what_the_store_changes() {
 }
 
 #[test]
-fn threads_share_syncs_and_lose_nothing() {
+fn threads_output() {
     check(threads::run, &["400 writes, the last has number 400", "400 orders after reopening"]);
 }

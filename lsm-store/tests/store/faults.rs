@@ -129,12 +129,12 @@ fn fail_everywhere(mode: Mode) {
 }
 
 #[test]
-fn an_error_at_any_call_never_gives_a_wrong_answer_nor_loses_anything_with_its_own_log() {
+fn survives_error_at_every_call_with_wal() {
     fail_everywhere(Mode::Wal);
 }
 
 #[test]
-fn an_error_at_any_call_never_gives_a_wrong_answer_nor_loses_anything_without_a_log() {
+fn survives_error_at_every_call_without_wal() {
     fail_everywhere(Mode::External);
 }
 
@@ -187,13 +187,13 @@ fn fail_at_random(mode: Mode, test: &str) {
 }
 
 #[test]
-fn random_errors_all_life_long_lose_nothing_with_its_own_log() {
-    fail_at_random(Mode::Wal, "random_errors_all_life_long_lose_nothing_with_its_own_log");
+fn survives_random_errors_with_wal() {
+    fail_at_random(Mode::Wal, "survives_random_errors_with_wal");
 }
 
 #[test]
-fn random_errors_all_life_long_lose_nothing_without_a_log() {
-    fail_at_random(Mode::External, "random_errors_all_life_long_lose_nothing_without_a_log");
+fn survives_random_errors_without_wal() {
+    fail_at_random(Mode::External, "survives_random_errors_without_wal");
 }
 
 /// Fills the disk at various capacities, then frees space again.
@@ -241,17 +241,17 @@ fn fill_up(mode: Mode) {
 }
 
 #[test]
-fn a_device_that_is_full_for_a_while_loses_nothing_with_its_own_log() {
+fn survives_full_disk_with_wal() {
     fill_up(Mode::Wal);
 }
 
 #[test]
-fn a_device_that_is_full_for_a_while_loses_nothing_without_a_log() {
+fn survives_full_disk_without_wal() {
     fill_up(Mode::External);
 }
 
 #[test]
-fn tables_that_cannot_be_written_stall_writers_until_there_is_room() {
+fn failing_flushes_stall_writers() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::External).expect("a new store");
     vfs.add_fault(Fault {
@@ -284,7 +284,7 @@ fn tables_that_cannot_be_written_stall_writers_until_there_is_room() {
 }
 
 #[test]
-fn a_read_error_is_an_error_and_never_absence() {
+fn read_error_is_never_a_missing_key() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);
         run(&vfs, mode, BATCHES, &mut |_| {}).expect("no fault");

@@ -45,7 +45,7 @@ fn versions_after_compaction(store: &Store) -> u64 {
 }
 
 #[test]
-fn kept_deletes_outlive_their_values_until_the_floor_rises() {
+fn kept_deletes_last_until_the_floor_rises() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db");
     write(&store, 1, Some(b"value"));
@@ -73,7 +73,7 @@ fn kept_deletes_outlive_their_values_until_the_floor_rises() {
 }
 
 #[test]
-fn an_advanced_view_reads_below_the_floor() {
+fn advanced_view_reads_below_the_floor() {
     let store = open(&MemVfs::new(1), "/db");
     write(&store, 1, Some(b"one"));
     let origin = store.view();

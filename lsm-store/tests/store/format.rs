@@ -125,7 +125,7 @@ fn write_fixture(root: &Path, files: &[(PathBuf, Vec<u8>)]) {
 }
 
 #[test]
-fn this_build_writes_exactly_the_bytes_of_version_1() {
+fn output_matches_v1_fixture() {
     let written = content(&written());
     if updating() {
         write_fixture(&fixtures(), &written);
@@ -142,7 +142,7 @@ fn this_build_writes_exactly_the_bytes_of_version_1() {
 }
 
 #[test]
-fn a_store_of_version_1_opens_with_everything_in_it() {
+fn v1_fixture_opens() {
     let store = open(&fixture_vfs()).expect("opens");
     assert_eq!(
         store.durable_position(),
@@ -178,7 +178,7 @@ fn logged_row(n: u64) -> (Vec<u8>, Vec<u8>) {
 
 /// The first version with a WAL wrote this fixture. The framing of new logs may change, but it must stay readable.
 #[test]
-fn a_store_of_version_1_with_its_own_log_opens_with_everything_in_it() {
+fn v1_wal_fixture_opens() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1-log");
     if updating() {
         let vfs = Arc::new(MemVfs::new(1));
@@ -224,7 +224,7 @@ fn a_store_of_version_1_with_its_own_log_opens_with_everything_in_it() {
 /// Covers a segment that was prepared before its predecessor ended. Both header copies flag this, and the first record,
 /// the joint, holds the predecessor's end offset and last checksum.
 #[test]
-fn the_bytes_of_a_prepared_segment_of_the_log_are_these() {
+fn prepared_segment_matches_golden_file() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));
     let dir = Path::new("/log");
     let options = JournalOptions {

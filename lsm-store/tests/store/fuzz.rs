@@ -273,20 +273,20 @@ fn fuzz(mode: Mode, test: &str) {
 }
 
 #[test]
-fn changed_bytes_with_right_checksums_never_panic_without_a_log() {
-    let test = "fuzz::changed_bytes_with_right_checksums_never_panic_without_a_log";
+fn mutations_never_panic_without_wal() {
+    let test = "fuzz::mutations_never_panic_without_wal";
     alone(test, || fuzz(Mode::External, test));
 }
 
 #[test]
-fn changed_bytes_with_right_checksums_never_panic_with_its_own_log() {
-    let test = "fuzz::changed_bytes_with_right_checksums_never_panic_with_its_own_log";
+fn mutations_never_panic_with_wal() {
+    let test = "fuzz::mutations_never_panic_with_wal";
     alone(test, || fuzz(Mode::Wal, test));
 }
 
 /// Tests the fuzzer itself: resealing unmodified parts must reproduce the same bytes.
 #[test]
-fn a_store_whose_parts_are_all_sealed_anew_is_the_same() {
+fn resealing_is_a_no_op() {
     for mode in [Mode::External, Mode::Wal] {
         let good = sample(mode);
         for path in good.files() {

@@ -44,7 +44,7 @@ fn key(n: u32) -> [u8; 4] {
 }
 
 #[test]
-fn an_iterator_goes_on_with_the_tables_of_now_after_a_refresh() {
+fn refresh_switches_to_current_tables() {
     let store = open(&Arc::new(MemVfs::new(1)));
     write(&store, &[&[put(b"a", b"1"), put(b"b", b"1"), put(b"c", b"1"), put(b"d", b"1")]]);
     let old = store.view();
@@ -71,7 +71,7 @@ fn an_iterator_goes_on_with_the_tables_of_now_after_a_refresh() {
 
 /// Each key has two versions, so that a backward iterator has already moved past its current entry.
 #[test]
-fn a_refresh_goes_on_backward_from_a_key_that_is_gone_in_memory_as_in_tables() {
+fn refresh_continues_backward_from_a_deleted_key() {
     for flushed in [false, true] {
         let store = open(&Arc::new(MemVfs::new(1)));
         for value in [b"1", b"2"] {
@@ -93,7 +93,7 @@ fn a_refresh_goes_on_backward_from_a_key_that_is_gone_in_memory_as_in_tables() {
 }
 
 #[test]
-fn changes_come_by_key_with_deletes_and_only_above_the_floor() {
+fn changes_include_deletes_above_the_floor() {
     let store = open(&Arc::new(MemVfs::new(1)));
     write(&store, &[&[put(b"a", b"1"), put(b"b", b"1")], &[put(b"b", b"2")]]);
     store.flush().expect("flushes");
@@ -126,7 +126,7 @@ fn changes_come_by_key_with_deletes_and_only_above_the_floor() {
 
 /// Uses enough versions above, within and below the wanted range to trigger seeks instead of steps.
 #[test]
-fn wanted_versions_are_found_among_many_that_are_not() {
+fn changes_skip_unwanted_versions() {
     let store = open(&Arc::new(MemVfs::new(1)));
     for n in 1..=60_u8 {
         write(&store, &[&[put(b"a", &[n]), put(b"b", &[n])]]);
@@ -153,7 +153,7 @@ fn wanted_versions_are_found_among_many_that_are_not() {
 
 /// Counts file system calls to check that skipped data is not read.
 #[test]
-fn parts_of_tables_outside_the_bounds_or_without_changes_are_not_read() {
+fn scans_skip_irrelevant_blocks() {
     const KEYS: u32 = 4000;
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs);
@@ -222,7 +222,7 @@ fn walk_all(vfs: &MemVfs, store: &Store, options: IterOptions) -> u64 {
 }
 
 #[test]
-fn a_long_walk_reads_many_blocks_at_once_and_pushes_nothing_out_of_the_cache() {
+fn long_scan_reads_ahead_without_evicting() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = large(&vfs, 600_000);
     let hot = || {
@@ -240,7 +240,7 @@ fn a_long_walk_reads_many_blocks_at_once_and_pushes_nothing_out_of_the_cache() {
 }
 
 #[test]
-fn walks_are_cached_while_there_is_room_or_when_asked() {
+fn scan_fills_free_cache_unless_disabled() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = large(&vfs, 8 << 20);
     let never = IterOptions::default().fill_cache(FillCache::Never);
@@ -251,7 +251,7 @@ fn walks_are_cached_while_there_is_room_or_when_asked() {
 }
 
 #[test]
-fn a_field_of_deletes_beside_a_range_is_not_walked_through() {
+fn scan_skips_tombstones_outside_its_bounds() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = large(&vfs, 0);
     let keys: Vec<[u8; 4]> = (0..10_000).map(key).collect();

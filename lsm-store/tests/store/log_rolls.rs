@@ -281,7 +281,7 @@ fn check_all_there(store: Store, held: &Held, count: u32) {
 }
 
 #[test]
-fn a_writer_goes_on_in_the_next_segment_without_a_sync_or_a_new_file() {
+fn roll_needs_no_sync_or_file_creation() {
     let held = Held::new();
     let (store, own, next) = rolled(&held);
     held.calls.wait_for("the helper to begin with the syncs", 1, |noted| {
@@ -296,7 +296,7 @@ fn a_writer_goes_on_in_the_next_segment_without_a_sync_or_a_new_file() {
 }
 
 #[test]
-fn a_second_roll_waits_for_the_syncs_of_the_first_and_for_nothing_else() {
+fn second_roll_waits_only_for_earlier_syncs() {
     let held = Held::new();
     let (store, _, second_from) = rolled(&held);
     // Every segment holds the same number of batches, apart from the space taken by its first records.
@@ -328,7 +328,7 @@ fn a_second_roll_waits_for_the_syncs_of_the_first_and_for_nothing_else() {
 }
 
 #[test]
-fn batches_are_logged_while_the_sync_behind_a_roll_is_under_way() {
+fn batches_are_logged_during_roll_sync() {
     let held = Held::new();
     let (store, _, next) = rolled(&held);
     let logged = |name: &'static str, writes| {

@@ -55,7 +55,7 @@ fn check(store: &Store, keys: u64, round: u64) {
 }
 
 #[test]
-fn memory_of_reads_stays_within_the_cache_however_much_the_store_holds() {
+fn read_memory_stays_within_the_cache_size() {
     const KEYS: u64 = 20_000;
     let cache_bytes = 48 * 1024;
     let vfs = MemVfs::new(1);
@@ -90,7 +90,7 @@ fn memory_of_reads_stays_within_the_cache_however_much_the_store_holds() {
 }
 
 #[test]
-fn a_table_looks_up_its_index_and_filter_in_the_cache_once() {
+fn table_pins_its_index_and_filter() {
     let store = open(&MemVfs::new(1), options()).expect("opens");
     fill(&store, 1000, 1);
     check(&store, 1000, 1);
@@ -103,7 +103,7 @@ fn a_table_looks_up_its_index_and_filter_in_the_cache_once() {
 }
 
 #[test]
-fn a_block_in_use_stays_in_memory_whatever_else_is_read() {
+fn hot_block_stays_cached() {
     const KEYS: u64 = 20_000;
     let store = open(&MemVfs::new(1), Options { cache_bytes: 64 * 1024, ..options() });
     let store = store.expect("opens");
@@ -128,7 +128,7 @@ fn a_block_in_use_stays_in_memory_whatever_else_is_read() {
 }
 
 #[test]
-fn many_keys_at_once_give_what_each_gives_alone_and_share_their_blocks() {
+fn multi_get_matches_get_and_shares_blocks() {
     const KEYS: u64 = 500;
     let store = open(&MemVfs::new(1), options()).expect("opens");
     fill(&store, KEYS, 1);
@@ -160,7 +160,7 @@ fn many_keys_at_once_give_what_each_gives_alone_and_share_their_blocks() {
 }
 
 #[test]
-fn the_disk_is_told_what_many_keys_need_only_if_one_had_to_wait_for_it() {
+fn multi_get_prefetches_only_after_a_miss() {
     const KEYS: u64 = 2000;
     let vfs = MemVfs::new(1);
     let store = open(&vfs, options()).expect("opens");
@@ -184,7 +184,7 @@ fn the_disk_is_told_what_many_keys_need_only_if_one_had_to_wait_for_it() {
 }
 
 #[test]
-fn a_flipped_bit_of_any_byte_of_a_table_gives_lookups_the_truth_or_an_error_whatever_is_held() {
+fn bit_flip_never_yields_a_wrong_lookup() {
     const KEYS: u64 = 30;
     let good = MemVfs::new(1);
     let small = Options { index_partition_bytes: 32, ..options() };

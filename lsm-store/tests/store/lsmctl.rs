@@ -43,7 +43,7 @@ fn only_file(dir: &Path, extension: &str) -> std::path::PathBuf {
 }
 
 #[test]
-fn stats_and_verify_tell_what_is_there_and_change_nothing() {
+fn stats_and_verify_describe_the_store() {
     let dir = tempfile::tempdir().expect("temporary directory");
     store(dir.path());
     let stats = lsmctl(&["stats", "--output", "json"], dir.path());
@@ -62,7 +62,7 @@ fn stats_and_verify_tell_what_is_there_and_change_nothing() {
 }
 
 #[test]
-fn dump_shows_keys_and_values_only_when_asked() {
+fn dump_hides_user_data_by_default() {
     let dir = tempfile::tempdir().expect("temporary directory");
     store(dir.path());
     let files = [
@@ -83,7 +83,7 @@ fn dump_shows_keys_and_values_only_when_asked() {
 }
 
 #[test]
-fn damage_is_named_with_file_and_offset_and_the_rest_is_still_checked() {
+fn verify_reports_damage_and_continues() {
     let dir = tempfile::tempdir().expect("temporary directory");
     store(dir.path());
     let table = only_file(&dir.path().join("sst"), "sst");
@@ -98,7 +98,7 @@ fn damage_is_named_with_file_and_offset_and_the_rest_is_still_checked() {
 }
 
 #[test]
-fn what_is_no_store_or_in_use_is_refused() {
+fn missing_or_locked_store_is_rejected() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let none = lsmctl(&["stats"], dir.path());
     assert_eq!(none.status.code(), Some(3), "{none:?}");
@@ -116,7 +116,7 @@ fn what_is_no_store_or_in_use_is_refused() {
 }
 
 #[test]
-fn repair_needs_consent_and_says_what_is_lost() {
+fn repair_requires_consent_and_reports_losses() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let source = dir.path().join("damaged");
     std::fs::create_dir(&source).expect("creates");
@@ -145,7 +145,7 @@ fn repair_needs_consent_and_says_what_is_lost() {
 }
 
 #[test]
-fn repair_makes_a_store_from_tables_and_log_when_the_manifest_is_gone() {
+fn repair_rebuilds_without_a_manifest() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let source = dir.path().join("damaged");
     std::fs::create_dir(&source).expect("creates");
@@ -190,7 +190,7 @@ fn workloads(lines: &str) -> Vec<String> {
 
 /// Runs in a subprocess, because each workload waits for its process to become idle, which other tests would delay.
 #[test]
-fn bench_runs_every_workload_and_counts_its_operations() {
+fn bench_runs_all_workloads() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let bench =
         lsmctl(&["bench", "--keys", "1000", "-o", "json", "--dir"], &dir.path().join("bench"));
@@ -200,7 +200,7 @@ fn bench_runs_every_workload_and_counts_its_operations() {
 }
 
 #[test]
-fn bench_runs_what_is_named_and_leaves_nothing() {
+fn bench_runs_selected_workloads_and_cleans_up() {
     let dir = tempfile::tempdir().expect("temporary directory");
     let at = dir.path().join("bench");
     let arguments = ["bench", "--keys", "1000", "-o", "json", "fillrandom", "readr", "--dir"];

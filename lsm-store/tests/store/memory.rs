@@ -22,9 +22,9 @@ fn resident() -> u64 {
 }
 
 #[test]
-fn counted_memory_is_what_the_process_grows_by() {
+fn memtable_size_matches_resident_memory() {
     // Run in isolation, so that other tests do not affect the measurement.
-    alone("memory::counted_memory_is_what_the_process_grows_by", || {
+    alone("memory::memtable_size_matches_resident_memory", || {
         let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::NewestOnly }];
         let mut options = Options::new(1, partitions);
         options.memtable_bytes = 1 << 30;

@@ -31,7 +31,7 @@ fn put(store: &Store, index: u64, key: &[u8], value: &[u8]) {
 }
 
 #[test]
-fn durations_are_of_flushes_and_merges_that_were_installed_and_there_are_none_without_a_clock() {
+fn job_durations_require_a_clock() {
     for executor in [Executor::Inline, Executor::Threads] {
         let store = open(&Arc::new(MemVfs::new(1)), options(), executor);
         for index in 1..4 {
@@ -60,7 +60,7 @@ fn delete(store: &Store, index: u64, key: &[u8]) {
 }
 
 #[test]
-fn lookups_count_the_tables_that_filters_excluded_that_were_searched_in_vain_and_that_answered() {
+fn lookups_count_filter_outcomes() {
     let vfs = Arc::new(MemVfs::new(1));
     // Use few bits per key to get many false positives.
     let store = open(&vfs, Options { filter_bits_per_key: 4, ..options() }, Executor::Inline);
@@ -98,7 +98,7 @@ fn lookups_count_the_tables_that_filters_excluded_that_were_searched_in_vain_and
 }
 
 #[test]
-fn iterators_count_searches_and_what_they_pass_and_compactions_are_not_in_it() {
+fn iterators_count_seeks_and_skips() {
     let store = open(&Arc::new(MemVfs::new(1)), options(), Executor::Inline);
     let view = store.view();
     put(&store, 1, b"a", b"value");
@@ -137,7 +137,7 @@ fn iterators_count_searches_and_what_they_pass_and_compactions_are_not_in_it() {
 }
 
 #[test]
-fn garbage_is_what_no_view_sees_and_the_oldest_view_says_why_it_stays() {
+fn garbage_depends_on_the_oldest_view() {
     let store = open(&Arc::new(MemVfs::new(1)), options(), Executor::Inline);
     let garbage = || store.metrics().partitions[0].levels.iter().map(|l| l.garbage).sum::<u64>();
     put(&store, 1, b"key", b"value");
@@ -172,7 +172,7 @@ fn names(value: &serde_json::Value, path: &str, all: &mut BTreeSet<String>) {
 }
 
 #[test]
-fn the_names_of_figures_are_those_that_scripts_know() {
+fn serialized_names_are_stable() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, Options { mode: Mode::Wal, ..options() }, Executor::Inline);
     let value = serde_json::to_value(store.metrics()).expect("serializes");
@@ -185,7 +185,7 @@ fn the_names_of_figures_are_those_that_scripts_know() {
 }
 
 #[test]
-fn what_flushes_and_compactions_do_is_counted_by_level_and_what_users_write_in_bytes() {
+fn bytes_are_counted_by_level() {
     let store = open(&Arc::new(MemVfs::new(1)), options(), Executor::Inline);
     put(&store, 1, b"key", b"value");
     delete(&store, 2, b"other");
@@ -215,7 +215,7 @@ fn what_flushes_and_compactions_do_is_counted_by_level_and_what_users_write_in_b
 }
 
 #[test]
-fn tables_that_move_as_they_are_count_for_the_level_they_move_to() {
+fn trivial_moves_count_for_the_target_level() {
     let small = Options {
         memtable_bytes: 16 << 10,
         table_bytes: 4 << 10,
@@ -239,7 +239,7 @@ fn tables_that_move_as_they_are_count_for_the_level_they_move_to() {
 }
 
 #[test]
-fn a_view_that_somebody_forgot_grows_old_and_there_is_no_age_without_a_clock() {
+fn view_age_requires_a_clock() {
     for executor in [Executor::Inline, Executor::Threads] {
         let store = open(&Arc::new(MemVfs::new(1)), options(), executor);
         let age = || store.metrics().partitions[0].oldest_view_micros;
@@ -263,7 +263,7 @@ fn a_view_that_somebody_forgot_grows_old_and_there_is_no_age_without_a_clock() {
 }
 
 #[test]
-fn a_flush_notices_views_so_that_their_age_is_known_when_somebody_asks() {
+fn flush_timestamps_views() {
     let store = open(&Arc::new(MemVfs::new(1)), options(), Executor::Threads);
     let _view = store.view();
     put(&store, 1, b"key", b"value");
@@ -278,7 +278,7 @@ fn a_flush_notices_views_so_that_their_age_is_known_when_somebody_asks() {
 }
 
 #[test]
-fn memory_of_tables_grows_with_them_and_goes_with_them() {
+fn table_memory_tracks_live_tables() {
     let small = Options { block_bytes: 64, index_partition_bytes: 64, ..options() };
     let store = open(&Arc::new(MemVfs::new(1)), small, Executor::Inline);
     assert_eq!(store.metrics().table_memory_bytes, 0, "no tables");
@@ -294,7 +294,7 @@ fn memory_of_tables_grows_with_them_and_goes_with_them() {
 }
 
 #[test]
-fn metrics_read_as_a_report_in_sections() {
+fn report_has_sections() {
     let vfs = Arc::new(MemVfs::new(1));
     let store = open(&vfs, Options { mode: Mode::Wal, ..options() }, Executor::Inline);
     let mut batch = WriteBatch::new();

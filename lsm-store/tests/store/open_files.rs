@@ -42,8 +42,8 @@ fn open(dir: &std::path::Path) -> Store {
 }
 
 #[test]
-fn a_store_of_hundreds_of_tables_is_written_compacted_reopened_and_read_with_few_files_open() {
-    let test = "open_files::a_store_of_hundreds_of_tables_is_written_compacted_reopened_and_read_with_few_files_open";
+fn works_with_more_tables_than_descriptors() {
+    let test = "open_files::works_with_more_tables_than_descriptors";
     alone(test, write_compact_reopen_and_read);
 }
 

@@ -44,7 +44,7 @@ fn has_test(text: &str, name: &str) -> bool {
 }
 
 #[test]
-fn every_pitfall_has_its_row_and_every_test_named_there_exists() {
+fn every_pitfall_names_existing_tests() {
     let text = std::fs::read_to_string(crate_dir().join("PITFALLS.md")).expect("the table");
     let rows = rows(&text);
     let numbers: Vec<usize> = rows.iter().map(|(number, _)| *number).collect();
@@ -66,7 +66,7 @@ fn every_pitfall_has_its_row_and_every_test_named_there_exists() {
 }
 
 #[test]
-fn a_name_that_is_not_a_test_is_not_taken_for_one() {
+fn has_test_ignores_non_tests() {
     let text = "#[test]\n#[ignore = \"slow\"]\nfn one() {\n}\nfn two() {}\n// fn three() {\n";
     assert!(has_test(text, "one"), "with another attribute between");
     assert!(!has_test(text, "two"), "a helper");

@@ -56,7 +56,7 @@ fn used(vfs: &MemVfs) -> u64 {
 }
 
 #[test]
-fn values_overwritten_in_other_level_0_runs_are_freed_once_no_view_needs_them() {
+fn frees_overwritten_level_0_values() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, options(), Executor::Inline);
     fill(&store, 0..4, 5_000);
@@ -73,7 +73,7 @@ fn values_overwritten_in_other_level_0_runs_are_freed_once_no_view_needs_them() 
 }
 
 #[test]
-fn one_large_value_is_found_among_small_ones_and_other_tables_are_not_rewritten() {
+fn rewrites_only_tables_with_garbage() {
     let store = open(&MemVfs::new(1), options(), Executor::Inline);
     fill(&store, 0..2_000, 200);
     fill(&store, 1_000..1_001, 50_000);
@@ -90,7 +90,7 @@ fn one_large_value_is_found_among_small_ones_and_other_tables_are_not_rewritten(
 }
 
 #[test]
-fn a_nearly_full_disk_needs_room_for_the_live_part_of_one_table() {
+fn needs_space_for_only_one_table() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, options(), Executor::Inline);
     fill(&store, 0..600, 1_000);
@@ -109,7 +109,7 @@ fn a_nearly_full_disk_needs_room_for_the_live_part_of_one_table() {
 }
 
 #[test]
-fn no_read_at_or_above_the_floor_changes() {
+fn preserves_reads_at_or_above_the_floor() {
     const KEYS: u64 = 60;
     for seed in 0..8_u64 {
         let executor = if seed % 2 == 0 { Executor::Inline } else { Executor::Threads };
@@ -169,7 +169,7 @@ fn no_read_at_or_above_the_floor_changes() {
 }
 
 #[test]
-fn a_tombstone_stays_while_an_older_run_has_the_value() {
+fn keeps_tombstones_that_hide_older_values() {
     let store = open(&MemVfs::new(1), options(), Executor::Inline);
     fill(&store, 100..200, 200);
     // A run of two tables. The second has the tombstone, and garbage that makes it worth a rewrite.
@@ -185,7 +185,7 @@ fn a_tombstone_stays_while_an_older_run_has_the_value() {
 }
 
 #[test]
-fn a_delete_at_the_floor_frees_its_value_and_can_be_kept() {
+fn frees_the_value_of_a_kept_delete() {
     let store = open(&MemVfs::new(1), options(), Executor::Inline);
     fill(&store, 0..1, 20_000);
     let deleted = write(&store, 0, None);

@@ -24,7 +24,7 @@ fn fail_syncs(vfs: &MemVfs) {
 }
 
 #[test]
-fn opening_what_was_closed_cleanly_syncs_nothing_and_leaves_the_manifest_alone() {
+fn clean_reopen_writes_nothing() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);
         run(&vfs, mode, BATCHES, &mut |_| {}).expect("no fault");
@@ -41,7 +41,7 @@ fn opening_what_was_closed_cleanly_syncs_nothing_and_leaves_the_manifest_alone()
 }
 
 #[test]
-fn the_first_commit_after_opening_goes_into_a_manifest_of_its_own() {
+fn first_commit_starts_a_new_manifest() {
     let vfs = MemVfs::new(1);
     run(&vfs, Mode::Wal, BATCHES, &mut |_| {}).expect("no fault");
     let before = files(&vfs, "MANIFEST");
@@ -55,7 +55,7 @@ fn the_first_commit_after_opening_goes_into_a_manifest_of_its_own() {
 }
 
 #[test]
-fn a_log_that_is_all_in_tables_is_empty_after_a_close() {
+fn close_empties_a_flushed_log() {
     let vfs = MemVfs::new(1);
     // Write several segments' worth, so that the last few still exist when the store is closed.
     let store = open(&vfs, Mode::Wal).expect("new");
@@ -82,7 +82,7 @@ fn a_log_that_is_all_in_tables_is_empty_after_a_close() {
 }
 
 #[test]
-fn a_close_without_room_for_an_empty_segment_keeps_the_log() {
+fn close_on_a_full_disk_keeps_the_log() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::Wal).expect("new");
     write(&store, Mode::Wal, 1, Durability::Sync).expect("written");
@@ -103,7 +103,7 @@ fn a_close_without_room_for_an_empty_segment_keeps_the_log() {
 /// Kills the process at every point, reopens the store while unsynced data is still in the page cache, and then cuts
 /// the power. Recovery must not have relied on the unsynced bytes and names.
 #[test]
-fn power_lost_after_the_process_was_killed_anywhere_and_the_store_reopened_loses_nothing() {
+fn survives_power_loss_after_kill_and_reopen() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);
         vfs.record();
@@ -134,7 +134,7 @@ fn power_lost_after_the_process_was_killed_anywhere_and_the_store_reopened_loses
 
 /// Even with the seed as the only entropy, each open binds its log segments to a different epoch.
 #[test]
-fn openings_that_write_no_manifest_draw_different_epochs() {
+fn each_open_uses_a_new_epoch() {
     let vfs = MemVfs::new(1);
     run(&vfs, Mode::Wal, BATCHES, &mut |_| {}).expect("no fault");
     let epoch = |content: &[u8]| content[40..48].to_vec();

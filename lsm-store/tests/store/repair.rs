@@ -168,7 +168,7 @@ fn ranges() -> Vec<KeyRange> {
 }
 
 #[test]
-fn an_export_for_a_copy_that_is_behind_has_nothing_that_was_written_after() {
+fn export_for_a_lagging_copy_omits_later_writes() {
     let vfs = MemVfs::new(1);
     let (good, behind) =
         (open(&vfs, "/good", 1).expect("opens"), open(&vfs, "/bad", 2).expect("opens"));
@@ -191,7 +191,7 @@ fn an_export_for_a_copy_that_is_behind_has_nothing_that_was_written_after() {
 }
 
 #[test]
-fn a_range_is_replaced_by_what_a_copy_exports_and_both_hold_the_same() {
+fn ingest_makes_both_copies_equal() {
     for (i, range) in ranges().into_iter().enumerate() {
         let vfs = MemVfs::new(1);
         let (good, bad) = pair(&vfs);
@@ -229,7 +229,7 @@ fn a_range_is_replaced_by_what_a_copy_exports_and_both_hold_the_same() {
 }
 
 #[test]
-fn a_damaged_block_or_table_is_repaired_from_a_copy() {
+fn damaged_table_is_repaired_from_a_copy() {
     let base = MemVfs::new(1);
     let (good, bad) = pair(&base);
     bad.close().expect("closes");
@@ -260,7 +260,7 @@ fn a_damaged_block_or_table_is_repaired_from_a_copy() {
 }
 
 #[test]
-fn a_missing_table_is_repaired_from_a_copy() {
+fn missing_table_is_repaired_from_a_copy() {
     let vfs = MemVfs::new(1);
     let (good, bad) = pair(&vfs);
     bad.close().expect("closes");
@@ -276,7 +276,7 @@ fn a_missing_table_is_repaired_from_a_copy() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused_and_changes_nothing() {
+fn mismatched_export_is_rejected() {
     let vfs = MemVfs::new(1);
     let (good, bad) = pair(&vfs);
     let range = ranges().remove(1);
@@ -308,7 +308,7 @@ fn what_does_not_fit_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_crash_leaves_the_old_range_or_the_new_one() {
+fn ingest_is_atomic_across_crashes() {
     let vfs = MemVfs::new(1);
     let (good, bad) = pair(&vfs);
     let range = ranges().remove(1);
@@ -337,7 +337,7 @@ fn a_crash_leaves_the_old_range_or_the_new_one() {
 }
 
 #[test]
-fn a_failing_call_leaves_the_old_range_or_the_new_one() {
+fn ingest_is_atomic_across_failures() {
     let base = MemVfs::new(1);
     let (good, bad) = pair(&base);
     let range = ranges().remove(1);
@@ -384,7 +384,7 @@ fn a_failing_call_leaves_the_old_range_or_the_new_one() {
 }
 
 #[test]
-fn background_jobs_and_a_replacement_do_not_meet() {
+fn ingest_excludes_background_jobs() {
     let vfs = MemVfs::new(1);
     let shared: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let threads = |dir: &str, id| {
@@ -407,7 +407,7 @@ fn background_jobs_and_a_replacement_do_not_meet() {
 }
 
 #[test]
-fn an_export_is_of_its_number_even_if_the_copy_is_further() {
+fn export_uses_the_requested_sequence_number() {
     let vfs = MemVfs::new(1);
     let (good, bad) = pair(&vfs);
     fill(&good, LAST + 80);
@@ -476,7 +476,7 @@ fn await_each(told: &Receiver<Event>, wanted: &[&dyn Fn(&Event) -> bool]) {
 }
 
 #[test]
-fn a_table_of_level_0_that_is_damaged_under_load_is_left_alone_and_repaired_while_all_goes_on() {
+fn level_0_damage_under_load_is_repaired() {
     let vfs = MemVfs::new(1);
     let (tell, told) = channel();
     let saboteur = Arc::new(Saboteur { vfs: vfs.clone(), harmed: OnceLock::new(), tell });

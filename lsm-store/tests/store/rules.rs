@@ -62,7 +62,7 @@ fn files(vfs: &MemVfs, part: &str) -> Vec<PathBuf> {
 }
 
 #[test]
-fn the_manifest_in_force_is_named_by_an_empty_file() {
+fn manifest_marker_is_an_empty_file() {
     let vfs = MemVfs::new(1);
     drop(open(&vfs));
     let markers = files(&vfs, "CURRENT");
@@ -78,7 +78,7 @@ fn the_manifest_in_force_is_named_by_an_empty_file() {
 }
 
 #[test]
-fn whatever_a_manifest_names_is_durable_before_it_is_named() {
+fn referenced_files_are_durable() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs);
     for n in 1..=300 {
@@ -96,7 +96,7 @@ fn whatever_a_manifest_names_is_durable_before_it_is_named() {
 }
 
 #[test]
-fn a_log_segment_is_reserved_before_it_is_written() {
+fn log_segment_is_preallocated() {
     let vfs = MemVfs::new(1);
     let segment = 64 << 10;
     let options = Options { mode: Mode::Wal, wal_segment_bytes: segment, ..options() };
@@ -111,7 +111,7 @@ fn a_log_segment_is_reserved_before_it_is_written() {
 
 /// Across crashes of every kind, a table name always refers to the same bytes.
 #[test]
-fn a_file_number_is_never_used_twice_whatever_is_lost() {
+fn file_numbers_are_never_reused() {
     for seed in 0..if exhaustive() { 200 } else { 15 } {
         let mut rng = SplitMix64::new(seed);
         let vfs = MemVfs::new(seed);
@@ -161,7 +161,7 @@ fn uids(vfs: &MemVfs) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn no_two_tables_ever_have_the_same_id() {
+fn table_uids_are_unique() {
     let mut seen = BTreeSet::new();
     // Two stores with the same ID and seed, as a faulty generator would produce, and a different store.
     for (store_id, executor) in
@@ -184,7 +184,7 @@ fn no_two_tables_ever_have_the_same_id() {
 }
 
 #[test]
-fn no_file_is_mapped_into_memory() {
+fn no_file_is_memory_mapped() {
     let mut dirs = vec![Path::new(env!("CARGO_MANIFEST_DIR")).join("src")];
     let mut read = 0;
     while let Some(dir) = dirs.pop() {
@@ -205,7 +205,7 @@ fn no_file_is_mapped_into_memory() {
 /// Updating a reference count on every lookup would bounce its cache line between CPUs. That is not observable through
 /// the API, so this test inspects the source.
 #[test]
-fn point_reads_borrow_the_present_tables_and_count_no_reference() {
+fn point_reads_touch_no_reference_count() {
     let src = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/store");
     let mut seen = 0;
     for file in ["mod.rs", "read/view.rs", "write/run.rs", "read/superversion.rs"] {
@@ -224,7 +224,7 @@ fn point_reads_borrow_the_present_tables_and_count_no_reference() {
 
 /// The engine has no single delete, range delete or blob pointer.
 #[test]
-fn an_operation_puts_or_deletes_and_nothing_else() {
+fn operations_are_only_put_and_delete() {
     // A third kind would fail to compile here, and needs an entry in `PITFALLS.md`.
     let kind = |op: &Op<'_>| match op {
         Op::Put { .. } => 0,
@@ -234,7 +234,7 @@ fn an_operation_puts_or_deletes_and_nothing_else() {
 }
 
 #[test]
-fn number_zero_is_before_everything_and_never_written() {
+fn sequence_number_zero_is_reserved() {
     let store = open(&MemVfs::new(1));
     let before = store.view();
     assert_eq!(before.sequence(DATA), SequenceNumber::ZERO, "a new store stands before everything");
@@ -286,7 +286,7 @@ fn expect_unknown(result: Result<(), Error>, what: &str) {
 }
 
 #[test]
-fn reserved_kinds_of_entries_are_refused() {
+fn reserved_entry_kinds_are_rejected() {
     with_changed_block(|_, _| {}).expect("as it was written");
     // A 16-byte header and the common prefix, then shared, unshared, sequence, and length with kind.
     let kind_at = |block: &[u8]| 16 + usize::from(block[14]) + 3;
@@ -301,7 +301,7 @@ fn reserved_kinds_of_entries_are_refused() {
 }
 
 #[test]
-fn reserved_parts_of_blocks_are_refused() {
+fn reserved_block_fields_are_rejected() {
     // Flag bit 2 is reserved for a hash index; bits 1, 3 and 4 are unassigned.
     for bit in 1..5 {
         expect_unknown(
@@ -316,7 +316,7 @@ fn reserved_parts_of_blocks_are_refused() {
 }
 
 #[test]
-fn reserved_kinds_and_codecs_of_blocks_are_refused() {
+fn reserved_block_kinds_and_codecs_are_rejected() {
     for (at, value) in [(0, 4), (0, 5), (0, 200), (1, 2), (1, 3), (2, 1), (3, 1)] {
         let changed = with_changed_block(|_, trailer| trailer[at] = value);
         expect_unknown(changed, &format!("{value} in byte {at} of the trailer"));
@@ -326,7 +326,7 @@ fn reserved_kinds_and_codecs_of_blocks_are_refused() {
 }
 
 #[test]
-fn a_hundred_thousand_views_are_counted_and_let_go() {
+fn many_views_are_counted_and_released() {
     let store = open(&MemVfs::new(1));
     for n in 1..=200 {
         write(&store, n);
@@ -371,7 +371,7 @@ fn large(cache_bytes: usize) -> Store {
 }
 
 #[test]
-fn a_point_read_loads_partitions_and_not_whole_filters() {
+fn point_read_loads_one_filter_partition() {
     // With spare cache space, neighbouring partitions would be loaded too.
     let store = large(24 << 10);
     store.get(DATA, &777_u64.to_be_bytes()).expect("reads").expect("there");
@@ -382,7 +382,7 @@ fn a_point_read_loads_partitions_and_not_whole_filters() {
 }
 
 #[test]
-fn a_scan_does_not_push_out_what_point_reads_use() {
+fn scan_does_not_evict_hot_blocks() {
     let store = large(16 << 10);
     let read = || store.get(DATA, &777_u64.to_be_bytes()).expect("reads").expect("there");
     for _ in 0..3 {
@@ -401,7 +401,7 @@ fn a_scan_does_not_push_out_what_point_reads_use() {
 }
 
 #[test]
-fn errors_metrics_and_debug_output_show_no_keys_or_values() {
+fn diagnostics_contain_no_user_data() {
     let (key, value) = (b"SECRETKEY-0123456789".as_slice(), b"SECRETVALUE-0123456789".as_slice());
     let vfs = MemVfs::new(1);
     let store = open(&vfs);

@@ -137,7 +137,7 @@ fn opened(vfs: &MemVfs, mode: Mode, context: &str) -> Newest {
 }
 
 #[test]
-fn a_manifest_damaged_anywhere_or_gone_costs_no_key_that_is_in_a_table_or_the_log() {
+fn damaged_manifest_loses_no_keys() {
     for mode in [Mode::External, Mode::Wal] {
         let (good, had) = sample(mode);
         let manifest = named(&good, "MANIFEST-");
@@ -176,7 +176,7 @@ fn a_manifest_damaged_anywhere_or_gone_costs_no_key_that_is_in_a_table_or_the_lo
 }
 
 #[test]
-fn a_lost_marker_costs_nothing_if_the_manifest_is_whole() {
+fn lost_marker_loses_nothing() {
     for mode in [Mode::External, Mode::Wal] {
         let (vfs, had) = sample(mode);
         vfs.unlink(&named(&vfs, "CURRENT")).expect("unlinks");
@@ -191,7 +191,7 @@ fn a_lost_marker_costs_nothing_if_the_manifest_is_whole() {
 }
 
 #[test]
-fn history_and_position_are_not_made_up() {
+fn rebuild_discards_history_and_position() {
     let (vfs, _) = sample(Mode::External);
     vfs.unlink(&named(&vfs, "MANIFEST-")).expect("unlinks");
     salvage(&vfs, Mode::External).expect("salvages");
@@ -233,7 +233,7 @@ fn merged() -> (MemVfs, Vec<(PathBuf, Vec<u8>)>, PathBuf) {
 }
 
 #[test]
-fn tables_that_were_replaced_but_not_removed_hide_nothing_newer() {
+fn obsolete_tables_hide_no_newer_versions() {
     let (good, inputs, first) = merged();
     for (which, comes_back) in [("both", false), ("the newer", false), ("the older", true)] {
         let vfs = good.fork();
@@ -265,7 +265,7 @@ fn tables_that_were_replaced_but_not_removed_hide_nothing_newer() {
 }
 
 #[test]
-fn without_a_manifest_damaged_tables_cost_what_is_said_to_be_lost() {
+fn rebuild_reports_losses_in_damaged_tables() {
     let (good, had) = sample(Mode::External);
     good.unlink(&named(&good, "MANIFEST-")).expect("unlinks");
     let (mut in_part, mut unreadable) = (0, 0);
@@ -292,7 +292,7 @@ fn without_a_manifest_damaged_tables_cost_what_is_said_to_be_lost() {
 }
 
 #[test]
-fn what_does_not_fit_is_refused() {
+fn mismatched_partitions_are_rejected() {
     let (vfs, _) = sample(Mode::External);
     vfs.unlink(&named(&vfs, "MANIFEST-")).expect("unlinks");
     let mut one = options(Mode::External);

@@ -15,7 +15,7 @@ const SEED: &str = "LSM_STORE_SOAK_CHILD_SEED";
 
 /// The entry point of the child process. Does nothing unless [`DIR`] is set.
 #[test]
-fn the_process_that_is_killed() {
+fn child_process() {
     let Some(dir) = std::env::var_os(DIR) else { return };
     let seed = std::env::var(SEED).expect("set with the directory").parse().expect("a number");
     child(Path::new(&dir), seed);
@@ -23,12 +23,12 @@ fn the_process_that_is_killed() {
 }
 
 #[test]
-fn a_store_that_is_killed_under_load_loses_nothing_that_was_acknowledged() {
+fn acknowledged_writes_survive_kills() {
     let dir = tempfile::tempdir().expect("a directory");
     let program = std::env::current_exe().expect("this test");
     let start = |dir: &Path, seed: u64| {
         let mut command = Command::new(&program);
-        command.args(["--exact", "soak::the_process_that_is_killed", "--nocapture"]);
+        command.args(["--exact", "soak::child_process", "--nocapture"]);
         command.env(DIR, dir).env(SEED, seed.to_string());
         command
     };

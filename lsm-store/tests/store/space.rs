@@ -91,7 +91,7 @@ fn check(store: &Store, last: u64) {
 }
 
 #[test]
-fn writes_are_refused_before_anything_is_touched_and_go_on_when_there_is_room() {
+fn writes_are_rejected_early_and_resume() {
     for mode in [Mode::External, Mode::Wal] {
         let vfs = MemVfs::new(1);
         let store = open(&vfs, mode, Executor::Inline);
@@ -138,7 +138,7 @@ impl Listener for Told {
 }
 
 #[test]
-fn the_listener_is_told_once_when_writes_are_refused_and_once_when_they_go_on() {
+fn space_events_are_emitted_once() {
     let vfs = MemVfs::new(1);
     let told = Arc::new(Told::default());
     let listener: Arc<dyn Listener> = Arc::<Told>::clone(&told);
@@ -154,7 +154,7 @@ fn the_listener_is_told_once_when_writes_are_refused_and_once_when_they_go_on() 
 }
 
 #[test]
-fn a_flush_goes_on_while_writes_are_refused() {
+fn flush_continues_while_writes_are_rejected() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::External, Executor::Inline);
     put(&store, Mode::External, 1).expect("room");
@@ -165,7 +165,7 @@ fn a_flush_goes_on_while_writes_are_refused() {
 }
 
 #[test]
-fn a_merge_that_would_take_the_reserve_waits_until_there_is_room() {
+fn merge_is_deferred_to_protect_the_reserve() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::External, Executor::Inline);
     for n in 1..=900 {
@@ -197,7 +197,7 @@ fn a_merge_that_would_take_the_reserve_waits_until_there_is_room() {
 }
 
 #[test]
-fn a_measurement_that_fails_refuses_nothing() {
+fn failed_measurement_rejects_nothing() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::External, Executor::Inline);
     let fault = Fault {
@@ -212,7 +212,7 @@ fn a_measurement_that_fails_refuses_nothing() {
 }
 
 #[test]
-fn background_threads_take_up_merges_when_there_is_room_again() {
+fn background_merges_resume_when_space_returns() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::Wal, Executor::Threads);
     vfs.set_capacity(Some(200 * 1024));
@@ -243,7 +243,7 @@ fn unflushed(vfs: &MemVfs) -> Store {
 }
 
 #[test]
-fn a_device_full_anywhere_in_a_flush_ends_nothing_and_the_flush_is_repeated_when_there_is_room() {
+fn flush_is_retried_after_a_full_disk() {
     let good = MemVfs::new(1);
     let store = open(&good, Mode::External, Executor::Inline);
     (1..=10).for_each(|n| put(&store, Mode::External, n).expect("room"));
@@ -306,7 +306,7 @@ fn check_all(store: &Store, last: u64, room: u64) {
 }
 
 #[test]
-fn a_manifest_that_is_long_and_cannot_be_shortened_for_want_of_room_goes_on() {
+fn failed_manifest_roll_keeps_the_old_manifest() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, Mode::External, Executor::Inline);
     vfs.add_fault(Fault {
@@ -360,7 +360,7 @@ fn tables(vfs: &MemVfs) -> Vec<PathBuf> {
 }
 
 #[test]
-fn a_device_that_is_full_from_any_call_on_ends_nothing_in_a_store_without_a_log() {
+fn full_disk_never_poisons_without_wal() {
     let good = MemVfs::new(1);
     let store = open(&good, Mode::External, Executor::Inline);
     (1..=10).for_each(|n| put(&store, Mode::External, n).expect("room"));

@@ -166,7 +166,7 @@ fn boundaries(content: &[u8]) -> Vec<usize> {
 }
 
 #[test]
-fn a_manifest_cut_between_two_edits_is_refused_or_tells_its_position_or_changes_nothing() {
+fn manifest_truncated_between_edits_is_safe() {
     for mode in [Mode::External, Mode::Wal] {
         let good = MemVfs::new(1);
         history(mode, &good, &mut |_| {});
@@ -209,7 +209,7 @@ fn a_manifest_cut_between_two_edits_is_refused_or_tells_its_position_or_changes_
 }
 
 #[test]
-fn a_store_that_is_gone_or_empty_is_not_taken_for_a_new_one_by_who_expects_more() {
+fn expected_position_rejects_an_empty_store() {
     let vfs = MemVfs::new(1);
     let error = open(&vfs, Mode::External, 1).expect_err("nothing is there");
     assert!(
@@ -222,7 +222,7 @@ fn a_store_that_is_gone_or_empty_is_not_taken_for_a_new_one_by_who_expects_more(
 }
 
 #[test]
-fn old_copies_of_files_give_the_right_answer_or_an_error() {
+fn stale_files_never_yield_wrong_data() {
     for mode in [Mode::External, Mode::Wal] {
         let vfs = MemVfs::new(1);
         let mut then: Vec<Vec<(PathBuf, Vec<u8>)>> = Vec::new();

@@ -49,7 +49,7 @@ fn check_order(vfs: &MemVfs, context: &str) {
 }
 
 #[test]
-fn a_raised_store_writes_the_new_version_and_reads_both() {
+fn upgraded_store_reads_both_versions() {
     for mode in MODES {
         let vfs = MemVfs::new(1);
         run(&vfs, mode, 40, &mut |_| {}).expect("no fault");
@@ -89,7 +89,7 @@ fn a_raised_store_writes_the_new_version_and_reads_both() {
 }
 
 #[test]
-fn a_crash_while_a_store_is_raised_leaves_it_whole_in_one_version_or_the_other() {
+fn upgrade_is_atomic_across_crashes() {
     for mode in MODES {
         let good = MemVfs::new(1);
         run(&good, mode, 40, &mut |_| {}).expect("no fault");
@@ -212,7 +212,7 @@ fn expect_refusal(vfs: &MemVfs, mode: Mode, newer: &dyn Fn(&Path) -> bool, conte
 }
 
 #[test]
-fn what_the_next_release_wrote_is_refused_by_file_and_version_and_not_a_byte_of_it_changes() {
+fn newer_store_is_rejected_unmodified() {
     for mode in MODES {
         let good = unsettled(mode);
         open(&good.fork(), mode).expect("whole, as long as nothing is newer");
@@ -245,7 +245,7 @@ fn what_the_next_release_wrote_is_refused_by_file_and_version_and_not_a_byte_of_
 }
 
 #[test]
-fn one_newer_file_is_enough_to_refuse_the_store() {
+fn single_newer_file_rejects_the_store() {
     for mode in MODES {
         let good = unsettled(mode);
         let state = open(&good.fork(), mode).expect("whole");
@@ -274,7 +274,7 @@ fn one_newer_file_is_enough_to_refuse_the_store() {
 
 /// If a newer build adds a flag without raising the version, its records must not be mistaken for a torn tail.
 #[test]
-fn a_record_with_an_unknown_flag_is_not_cut_off_the_end_of_a_log() {
+fn unknown_record_flag_is_not_a_torn_tail() {
     let vfs = MemVfs::new(1);
     let open = |vfs: &MemVfs| {
         let options = JournalOptions { preallocate: false, ..JournalOptions::new(7, 99) };
@@ -320,7 +320,7 @@ fn a_record_with_an_unknown_flag_is_not_cut_off_the_end_of_a_log() {
 }
 
 #[test]
-fn a_copy_brings_its_version_and_a_range_must_not() {
+fn adopt_upgrades_but_ingest_does_not() {
     let vfs = MemVfs::new(1);
     run(&vfs, Mode::External, 40, &mut |_| {}).expect("no fault");
     let store = open(&vfs, Mode::External).expect("opens");
@@ -357,7 +357,7 @@ fn a_copy_brings_its_version_and_a_range_must_not() {
 }
 
 #[test]
-fn a_log_goes_on_in_a_segment_of_the_new_version_and_finds_it_again() {
+fn log_upgrade_starts_a_new_segment() {
     for helper in [false, true] {
         let vfs = MemVfs::new(1);
         let open = || {

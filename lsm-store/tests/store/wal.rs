@@ -41,7 +41,7 @@ fn value(store: &Store, partition: PartitionId, key: &[u8]) -> Option<Vec<u8>> {
 }
 
 #[test]
-fn a_write_is_visible_at_once_and_there_after_a_crash() {
+fn synced_write_is_visible_and_durable() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     let mut batch = one(P, b"a", b"1");
@@ -69,7 +69,7 @@ fn a_write_is_visible_at_once_and_there_after_a_crash() {
 }
 
 #[test]
-fn buffered_writes_survive_the_process_and_an_empty_synced_batch_makes_them_durable() {
+fn empty_synced_batch_makes_buffered_writes_durable() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     store.write(one(P, b"a", b"1"), Durability::Buffered).expect("written");
@@ -87,7 +87,7 @@ fn buffered_writes_survive_the_process_and_an_empty_synced_batch_makes_them_dura
 }
 
 #[test]
-fn the_log_stays_small_however_much_is_written() {
+fn log_size_stays_bounded() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     let mut most = 0;
@@ -107,7 +107,7 @@ fn the_log_stays_small_however_much_is_written() {
 }
 
 #[test]
-fn runs_and_writes_belong_to_different_modes_and_the_mode_is_not_mixed_up() {
+fn modes_cannot_be_mixed() {
     let vfs = MemVfs::new(1);
     let external = open(&vfs, "/ext", Mode::External).expect("a new store");
     assert!(matches!(
@@ -135,7 +135,7 @@ fn runs_and_writes_belong_to_different_modes_and_the_mode_is_not_mixed_up() {
 }
 
 #[test]
-fn a_failed_sync_poisons_the_store_before_anything_is_visible() {
+fn failed_sync_poisons_the_store() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     store.write(one(P, b"a", b"1"), Durability::Sync).expect("written");
@@ -164,7 +164,7 @@ fn a_failed_sync_poisons_the_store_before_anything_is_visible() {
 }
 
 #[test]
-fn many_writers_share_syncs_and_every_one_of_them_gets_its_own_numbers() {
+fn concurrent_writers_get_distinct_numbers() {
     let dir = tempfile::tempdir().expect("a temporary directory");
     let vfs: Arc<dyn Vfs> = Arc::new(RealVfs::new());
     let store = Store::open(Arc::clone(&vfs), dir.path(), options(Mode::Wal), Executor::Threads)
@@ -213,7 +213,7 @@ fn many_writers_share_syncs_and_every_one_of_them_gets_its_own_numbers() {
 }
 
 #[test]
-fn a_full_disk_refuses_writes_before_the_log_is_touched_and_they_work_again_once_there_is_room() {
+fn full_disk_rejects_writes_before_logging() {
     for op in [OpSet::NAMES, OpSet::WRITES, OpSet::SYNCS] {
         let vfs = MemVfs::new(1);
         let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
@@ -254,7 +254,7 @@ fn a_full_disk_refuses_writes_before_the_log_is_touched_and_they_work_again_once
 }
 
 #[test]
-fn a_log_above_its_budget_freezes_memtables_that_are_not_full() {
+fn oversized_log_forces_a_freeze() {
     let vfs = MemVfs::new(1);
     let dir = Path::new("/db");
     let budget =
@@ -277,7 +277,7 @@ fn a_log_above_its_budget_freezes_memtables_that_are_not_full() {
 }
 
 #[test]
-fn a_log_of_batches_far_larger_than_the_memtables_replays_within_their_limit() {
+fn replay_of_large_batches_bounds_memory() {
     for executor in [Executor::Inline, Executor::Threads] {
         let vfs = MemVfs::new(1);
         let open =
@@ -322,7 +322,7 @@ fn versions(store: &Store) -> Vec<(Vec<u8>, u64, Option<Vec<u8>>)> {
 }
 
 #[test]
-fn of_several_operations_of_a_batch_on_one_key_only_the_last_is_ever_seen() {
+fn last_operation_on_a_key_wins() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     store.write(one(P, b"deleted", b"before"), Durability::Sync).expect("written");
@@ -353,7 +353,7 @@ fn of_several_operations_of_a_batch_on_one_key_only_the_last_is_ever_seen() {
 }
 
 #[test]
-fn the_largest_batch_that_can_be_built_can_be_written_and_is_replayed() {
+fn largest_batch_is_written_and_replayed() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, "/db", Mode::Wal).expect("a new store");
     let mut batch = WriteBatch::new();

@@ -121,7 +121,7 @@ mod tests {
     };
 
     #[test]
-    fn a_compaction_is_charged_step_by_step_for_the_bytes_of_files_that_it_reads_and_writes() {
+    fn compaction_is_charged_per_step() {
         let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::NewestOnly }];
         let options = Options {
             l0_trigger: 2,

@@ -10,7 +10,7 @@ use crate::{
 };
 
 #[test]
-fn a_value_that_changed_in_memory_stops_the_flush_and_the_store() {
+fn memtable_corruption_poisons_the_store() {
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let vfs = Arc::new(MemVfs::new(1));
     let store = Store::open(vfs, Path::new("/db"), Options::new(1, partitions), Executor::Inline)

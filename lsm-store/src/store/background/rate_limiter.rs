@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_measurement_moves_the_smoothed_value_by_a_quarter_of_the_difference() {
+    fn sample_has_a_weight_of_one_quarter() {
         let smoothed = Smoothed::default();
         smoothed.update(100);
         assert_eq!(smoothed.get(), 100, "the first is taken as it is");
@@ -82,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_spaced_out_at_the_rate_and_idle_time_is_not_saved_up() {
+    fn limiter_paces_without_bursts() {
         let limiter = RateLimiter::default();
         let start = Instant::now();
         let second = Duration::from_secs(1);
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rate_is_bytes_per_second() {
+    fn rate_is_bytes_per_second() {
         assert_eq!(rate(500, Duration::from_millis(500)), 1000, "half a second");
         assert_eq!(rate(0, Duration::ZERO), 1, "never zero");
     }

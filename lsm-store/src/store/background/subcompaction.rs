@@ -159,7 +159,7 @@ mod tests {
     const ALL: KeyRange<'_> = KeyRange { smallest: None, largest: None };
 
     #[test]
-    fn boundaries_rise_and_divide_the_entries_about_equally() {
+    fn boundaries_split_entries_evenly() {
         let keys: Vec<Vec<u8>> = (0..30_000_u32).map(|n| format!("{n:06}").into_bytes()).collect();
         // Two tables with interleaved keys.
         let of = |rest: usize| -> Vec<&[u8]> {
@@ -238,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn subcompactions_leave_what_a_single_merge_would() {
+    fn subcompactions_match_a_single_merge() {
         let vfs = MemVfs::new(1);
         let store = filled(&vfs);
         let inner = store.inner();
@@ -252,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subcompaction_that_fails_ends_the_job_without_a_trace() {
+    fn failed_subcompaction_leaves_no_files() {
         let vfs = MemVfs::new(1);
         let store = filled(&vfs);
         let before = vfs.files();

@@ -225,7 +225,7 @@ mod tests {
     }
 
     #[test]
-    fn a_description_comes_back_and_every_flipped_bit_and_cut_is_noticed() {
+    fn round_trips_and_detects_corruption() {
         let path = Path::new("SNAPSHOT");
         for exported in [None, Some(range(None)), Some(range(Some(b""))), Some(range(Some(b"m")))] {
             let description = sample(exported);
@@ -244,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_are_those_of_the_format() {
+    fn encoding_matches_the_format() {
         let bytes = sample(Some(range(Some(b"m")))).encode();
         assert_eq!(&bytes[..16], b"LSMSNP\0\x01\x01\0\0\0\0\0\0\0", "magic and version");
         assert_eq!(&bytes[16..48], [&[0x77; 1][..], &[0; 15], &[0xbc, 0x0a], &[0; 14]].concat());
@@ -257,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_version_is_refused_by_name() {
+    fn rejects_newer_version() {
         let decode = |at: usize| {
             let mut next = sample(None).encode();
             next[at] = 2;

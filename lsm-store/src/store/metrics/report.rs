@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_times_and_ratios_are_short() {
+    fn formats_sizes_times_and_ratios() {
         let sizes = [0, 1023, 1024, 1536, 5 << 20, 3 << 30, u64::MAX].map(|n| Size(n).to_string());
         let expected =
             ["0 B", "1023 B", "1.0 KiB", "1.5 KiB", "5.0 MiB", "3.0 GiB", "16777216.0 TiB"];

@@ -456,7 +456,7 @@ mod tests {
     use crate::vfs::MemVfs;
 
     #[test]
-    fn a_refresh_keeps_nothing_of_the_memory_that_is_given_up() {
+    fn refresh_releases_the_memtable() {
         let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
         let (vfs, options) = (Arc::new(MemVfs::new(1)), Options::new(7, partitions));
         let store = Store::open(vfs, Path::new("/db"), options, Executor::Inline).expect("opens");

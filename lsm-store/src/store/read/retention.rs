@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bound_never_passes_a_pin_the_floor_or_what_is_visible() {
+    fn bound_respects_pins_floor_and_visibility() {
         let mut retention = Retention::new([(Keep::All, 10), (Keep::NewestOnly, 0)].into_iter());
         assert_eq!(retention.bound(0, 100), 10, "the floor");
         assert_eq!(retention.bound(0, 5), 5, "a floor ahead of replay");
@@ -204,7 +204,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_number_is_as_old_as_it_is_known_that_views_read_at_it_without_a_pause() {
+    fn oldest_pin_age_counts_from_first_observation() {
         let mut retention = Retention::new(std::iter::once((Keep::All, 0)));
         let start = Instant::now();
         let at = |seconds| Some(start + Duration::from_secs(seconds));
@@ -228,7 +228,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_at_the_floor_is_allowed_and_below_it_is_not() {
+    fn reads_below_the_floor_are_rejected() {
         let retention = Retention::new(std::iter::once((Keep::All, 10)));
         assert!(retention.check(0, 10, 20).is_ok(), "at the floor");
         assert!(

@@ -4,7 +4,7 @@ use super::visible::{Visible, VisibleCell};
 use crate::types::{MAX_EXTRA_BYTES, Position};
 
 #[test]
-fn what_was_published_last_is_read_whole_with_an_extra_of_any_length() {
+fn load_returns_the_last_publish() {
     let visible = |n: u64, extra: Vec<u8>| Visible {
         position: Position { index: n, term: n / 2, extra },
         sequences: vec![n, n + 100],

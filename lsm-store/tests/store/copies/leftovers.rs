@@ -25,7 +25,7 @@ fn received(vfs: &MemVfs) -> usize {
 }
 
 #[test]
-fn a_staged_copy_is_found_by_the_next_process_and_adopted_before_a_store_is_opened() {
+fn staged_copy_is_adopted_after_restart() {
     for readable in [true, false] {
         let (vfs, staged) = staged_world();
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
@@ -45,7 +45,7 @@ fn a_staged_copy_is_found_by_the_next_process_and_adopted_before_a_store_is_open
 }
 
 #[test]
-fn a_copy_that_is_in_force_is_not_offered_again_if_it_could_not_be_removed() {
+fn adopted_copy_is_not_resumed() {
     let (vfs, staged) = staged_world();
     let ready = left(&vfs).expect("staged").finish().expect("complete");
     let stuck = Fault {
@@ -70,7 +70,7 @@ fn a_copy_that_is_in_force_is_not_offered_again_if_it_could_not_be_removed() {
 }
 
 #[test]
-fn a_table_that_was_damaged_after_it_arrived_is_wanted_again() {
+fn table_damaged_after_transfer_is_requested_again() {
     let (vfs, _staged) = staged_world();
     let table = |f: &PathBuf| f.starts_with("/follower/incoming") && f.extension().is_some();
     let table = vfs.files().into_iter().find(table).expect("a table");
@@ -85,7 +85,7 @@ fn a_table_that_was_damaged_after_it_arrived_is_wanted_again() {
 }
 
 #[test]
-fn a_reception_that_was_cut_off_goes_on_or_is_given_up() {
+fn interrupted_transfer_resumes_or_aborts() {
     let vfs = MemVfs::new(1);
     let (store, copy) = leader(&vfs);
     let old = follower(&vfs);
@@ -122,7 +122,7 @@ fn a_reception_that_was_cut_off_goes_on_or_is_given_up() {
 
 /// Without hard links, the receiver's existing tables are copied, which is not atomic.
 #[test]
-fn a_crash_while_tables_that_are_here_are_copied_leaves_none_that_passes_for_whole() {
+fn crash_during_local_copy_leaves_no_partial_table() {
     let vfs = MemVfs::new(1);
     let lazy = |store_id| Options { l0_trigger: 30, ..options(store_id, Mode::External) };
     let open = |vfs: &MemVfs, dir: &str, store_id| {
@@ -190,7 +190,7 @@ fn check_discarded(worlds: &[MemVfs], dir: &str) {
 }
 
 #[test]
-fn what_is_left_of_a_checkpoint_or_an_export_is_removed_wherever_its_process_ended() {
+fn discard_cleans_up_after_any_crash() {
     let vfs = MemVfs::new(1);
     let (store, copy) = leader(&vfs);
     vfs.record();
@@ -206,7 +206,7 @@ fn what_is_left_of_a_checkpoint_or_an_export_is_removed_wherever_its_process_end
 }
 
 #[test]
-fn nothing_but_a_copy_is_discarded() {
+fn discard_removes_only_copies() {
     let vfs = MemVfs::new(1);
     let (store, copy) = leader(&vfs);
     let discard = |dir: &str| Checkpoint::discard(&vfs, Path::new(dir));

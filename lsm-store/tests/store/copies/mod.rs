@@ -135,7 +135,7 @@ fn stage(vfs: &MemVfs, store: &Store, copy: &Checkpoint) -> StagedSnapshot {
 }
 
 #[test]
-fn a_checkpoint_opens_as_a_store_of_its_own_and_the_original_goes_on() {
+fn checkpoint_opens_as_an_independent_store() {
     for mode in [Mode::External, Mode::Wal] {
         let vfs = MemVfs::new(1);
         let store = open_at(&vfs, "/db", 1, mode).expect("opens");
@@ -190,7 +190,7 @@ fn a_checkpoint_opens_as_a_store_of_its_own_and_the_original_goes_on() {
 }
 
 #[test]
-fn a_copy_across_file_systems_has_files_of_its_own() {
+fn checkpoint_copies_across_file_systems() {
     let vfs = MemVfs::new(1);
     let store = open_at(&vfs, "/db", 1, Mode::External).expect("opens");
     fill(&store, Mode::External, 70, b'a');
@@ -218,7 +218,7 @@ fn a_copy_across_file_systems_has_files_of_its_own() {
 }
 
 #[test]
-fn a_damaged_store_is_not_copied() {
+fn checkpoint_rejects_a_damaged_store() {
     let vfs = MemVfs::new(1);
     let store = open_at(&vfs, "/db", 1, Mode::External).expect("opens");
     fill(&store, Mode::External, 70, b'a');
@@ -231,7 +231,7 @@ fn a_damaged_store_is_not_copied() {
 }
 
 #[test]
-fn a_copy_is_received_in_pieces_resumed_after_crashes_and_adopted() {
+fn transfer_resumes_after_crashes() {
     let vfs = MemVfs::new(1);
     let (store, copy) = leader(&vfs);
     let then = content(&store);
@@ -291,7 +291,7 @@ fn a_copy_is_received_in_pieces_resumed_after_crashes_and_adopted() {
 }
 
 #[test]
-fn tables_that_are_here_already_are_not_wanted_unless_they_are_damaged() {
+fn transfer_reuses_intact_local_tables() {
     let vfs = MemVfs::new(1);
     // Avoid compactions, so that the earlier tables stay.
     let lazy = Options { l0_trigger: 30, ..options(1, Mode::External) };
@@ -331,7 +331,7 @@ fn tables_that_are_here_already_are_not_wanted_unless_they_are_damaged() {
 }
 
 #[test]
-fn a_table_that_is_damaged_after_the_copy_was_made_is_named_before_it_is_sent() {
+fn verify_table_detects_later_damage() {
     let vfs = MemVfs::new(1);
     let (_store, copy) = leader(&vfs);
     let tables = copy.tables();
@@ -349,7 +349,7 @@ fn a_table_that_is_damaged_after_the_copy_was_made_is_named_before_it_is_sent() 
 }
 
 #[test]
-fn a_table_that_arrives_wrong_is_refused_and_wanted_from_its_beginning() {
+fn corrupt_table_is_requested_again() {
     let vfs = MemVfs::new(1);
     let (_store, copy) = leader(&vfs);
     let store = follower(&vfs);
@@ -374,7 +374,7 @@ fn a_table_that_arrives_wrong_is_refused_and_wanted_from_its_beginning() {
 }
 
 #[test]
-fn a_crash_while_a_checkpoint_is_made_leaves_it_complete_or_none() {
+fn checkpoint_is_atomic_across_crashes() {
     let vfs = MemVfs::new(1);
     let store = open_at(&vfs, "/db", 1, Mode::External).expect("opens");
     fill(&store, Mode::External, 70, b'a');
@@ -408,7 +408,7 @@ fn a_crash_while_a_checkpoint_is_made_leaves_it_complete_or_none() {
 }
 
 #[test]
-fn a_failure_while_a_checkpoint_is_made_harms_nothing_and_it_can_be_made_again() {
+fn failed_checkpoint_can_be_retried() {
     let good = MemVfs::new(1);
     let store = open_at(&good, "/db", 1, Mode::External).expect("opens");
     fill(&store, Mode::External, 70, b'a');

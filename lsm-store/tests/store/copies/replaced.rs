@@ -56,7 +56,7 @@ pub(crate) fn check_old_or_new(world: &MemVfs, staged: &StagedContent, context: 
 }
 
 #[test]
-fn a_crash_while_a_copy_is_adopted_leaves_the_old_store_or_the_new_one_whole() {
+fn adopt_is_atomic_across_crashes() {
     let (vfs, staged) = staged_world();
     vfs.record();
     let ready = staged_again(&vfs, &staged.description).expect("complete");
@@ -91,7 +91,7 @@ fn a_crash_while_a_copy_is_adopted_leaves_the_old_store_or_the_new_one_whole() {
 }
 
 #[test]
-fn a_failure_while_a_copy_is_adopted_leaves_the_old_store_or_the_new_one_whole() {
+fn adopt_is_atomic_across_failures() {
     let (good, staged) = staged_world();
     let calls = {
         let vfs = good.fork();
@@ -114,7 +114,7 @@ fn a_failure_while_a_copy_is_adopted_leaves_the_old_store_or_the_new_one_whole()
 }
 
 #[test]
-fn a_store_that_cannot_be_read_is_replaced_all_the_same() {
+fn adopt_replaces_an_unreadable_store() {
     let (good, staged) = staged_world();
     for harm in ["MANIFEST", "CURRENT"] {
         let vfs = good.fork();
@@ -151,7 +151,7 @@ fn a_store_that_cannot_be_read_is_replaced_all_the_same() {
 }
 
 #[test]
-fn a_copy_replaces_only_what_it_fits() {
+fn adopt_rejects_a_mismatched_or_open_store() {
     let (vfs, staged) = staged_world();
     let ready = || staged_again(&vfs, &staged.description).expect("complete");
     let other = Options {
@@ -192,7 +192,7 @@ fn ready_to_receive() -> (MemVfs, StagedContent) {
 }
 
 #[test]
-fn a_crash_while_a_copy_is_received_costs_only_what_was_not_synced() {
+fn crash_during_transfer_loses_only_unsynced_data() {
     let (vfs, staged) = ready_to_receive();
     vfs.record();
     receive_all(&vfs).expect("received");
@@ -223,7 +223,7 @@ fn a_crash_while_a_copy_is_received_costs_only_what_was_not_synced() {
 }
 
 #[test]
-fn a_failure_while_a_copy_is_received_is_made_good_by_receiving_on() {
+fn failed_transfer_can_be_resumed() {
     let (good, staged) = ready_to_receive();
     let calls = {
         let vfs = good.fork();

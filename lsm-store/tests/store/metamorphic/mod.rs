@@ -72,20 +72,20 @@ fn play_all(test: &str, preset: Preset, default_seeds: u64, length: usize) {
 }
 
 #[test]
-fn options_and_interruptions_never_change_what_is_read() {
-    let test = "options_and_interruptions_never_change_what_is_read";
+fn matches_model_with_many_keys() {
+    let test = "matches_model_with_many_keys";
     play_all(test, Preset::ManyKeys, 15, 150);
 }
 
 #[test]
-fn options_and_interruptions_never_change_what_is_read_of_many_versions() {
-    let test = "options_and_interruptions_never_change_what_is_read_of_many_versions";
+fn matches_model_with_many_versions() {
+    let test = "matches_model_with_many_versions";
     play_all(test, Preset::ManyVersions, 8, 150);
 }
 
 /// Tests the harness: an injected wrong result is detected and the history is shrunk to a minimum.
 #[test]
-fn a_lie_is_found_and_cut_down_to_what_it_takes() {
+fn injected_bug_is_found_and_shrunk() {
     let lie = |op: &Op, found: &mut Outcome| {
         if let (Op::Scan { backward: true, .. }, Outcome::Rows(rows)) = (op, found) {
             rows.retain(|(key, ..)| key.first() != Some(&0xFF));

@@ -18,7 +18,7 @@ fn options() -> Options {
 }
 
 #[test]
-fn writers_come_down_to_the_speed_of_the_work_halfway_to_the_limit_and_further() {
+fn write_rate_matches_work_rate_halfway_to_the_limit() {
     let at = |depth| Lag::at(depth, 4, 36);
     assert_eq!((at(4).speed(100), at(3).speed(100)), (None, None), "nothing is behind");
     assert_eq!((at(5).speed(100), at(20).speed(100)), (Some(3100), Some(100)), "halfway");
@@ -33,7 +33,7 @@ fn writers_come_down_to_the_speed_of_the_work_halfway_to_the_limit_and_further()
 }
 
 #[test]
-fn a_limit_of_compactions_gives_way_before_writers_come_down_to_their_speed() {
+fn compaction_limit_yields_to_backlog() {
     let at = |depth| Lag::at(depth, 4, 36).relaxed(100);
     assert_eq!((at(0), at(4)), (Some(100), Some(100)), "nothing is behind");
     assert_eq!((at(8), at(12)), (Some(133), Some(200)), "a quarter of the way");
@@ -96,7 +96,7 @@ fn flushes_follow(options: &Options, work: u64, end: u64) -> std::result::Result
 }
 
 #[test]
-fn no_writer_stands_still_for_a_flush_even_if_it_is_slower_than_ever_before() {
+fn slow_flush_does_not_stall_writers() {
     for frozen_max in [1, 2, 5] {
         let options = Options { frozen_max, ..options() };
         for (work, end) in [(WORK, 0), (WORK, 250), (WORK / 2, 0), (WORK / 2, 500)] {
@@ -111,7 +111,7 @@ fn no_writer_stands_still_for_a_flush_even_if_it_is_slower_than_ever_before() {
 }
 
 #[test]
-fn no_writer_stands_still_for_a_compaction_of_level_0_that_takes_ten_times_as_long() {
+fn slow_level_0_compaction_does_not_stall_writers() {
     // Depth is counted in sixteenths of a run, and each job takes all of level 0.
     let (mut depth, mut job, mut most) = (0_u64, None, 0);
     for tick in 0..20_000_u64 {
@@ -131,7 +131,7 @@ fn no_writer_stands_still_for_a_compaction_of_level_0_that_takes_ten_times_as_lo
 }
 
 #[test]
-fn debt_slows_writers_down_but_never_stops_them() {
+fn debt_slows_but_never_stops_writers() {
     let backlog = Backlog::default();
     let options = options();
     backlog.set_tables(0, 64 * MEMTABLE);
@@ -145,7 +145,7 @@ fn debt_slows_writers_down_but_never_stops_them() {
 }
 
 #[test]
-fn writers_have_the_speed_of_the_cause_that_slows_them_down_most() {
+fn slowest_cause_sets_the_write_rate() {
     let (backlog, options) = (Backlog::default(), Options { frozen_max: 2, ..options() });
     let at = |sets: usize, active| backlog.limit_at(&options, (sets, sets as u64 * 100), active);
     backlog.set_tables(20, 0);
@@ -175,7 +175,7 @@ fn writers_have_the_speed_of_the_cause_that_slows_them_down_most() {
 }
 
 #[test]
-fn the_end_of_a_flush_which_no_progress_shows_counts_for_a_quarter_of_it() {
+fn flush_backlog_is_at_least_a_quarter() {
     let (backlog, options) = (Backlog::default(), Options { frozen_max: 2, ..options() });
     let behind = || backlog.memtables(&options, (1, 100), 0).behind;
     assert_eq!(backlog.memtables(&options, (0, 0), 0).behind, 0, "nothing is frozen");
@@ -205,7 +205,7 @@ impl Listener for Delaying {
 }
 
 #[test]
-fn delays_for_debt_end_once_nothing_is_due_though_nothing_is_written_any_more() {
+fn debt_delays_end_when_idle() {
     let listener = Arc::new(Delaying::default());
     let events = EventSink::new(Arc::<Delaying>::clone(&listener));
     let data = PartitionOptions { name: "data".to_owned(), keep: Keep::All };
@@ -239,7 +239,7 @@ fn delays_for_debt_end_once_nothing_is_due_though_nothing_is_written_any_more() 
 }
 
 #[test]
-fn the_cause_of_the_largest_pressure_is_named() {
+fn cause_is_the_highest_pressure() {
     assert_eq!(Pressure::default().cause(), None, "none");
     let pressure = Pressure { memtables: 0.2, debt: 0.3, ..Pressure::default() };
     assert_eq!((pressure.cause(), pressure.level()), (Some(StallCause::Debt), 0.3), "debt");
