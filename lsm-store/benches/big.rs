@@ -35,23 +35,23 @@ const MIB: u64 = 1 << 20;
 /// The size of a raw read, which is also the block size.
 const READ_BYTES: usize = 4096;
 /// The reads per round, and the number of rounds.
-const TURN_READS: u64 = 1000;
-const TURNS: u64 = 12;
+const ROUND_READS: u64 = 1000;
+const ROUNDS: u64 = 12;
 /// The interval between the probe's syncs.
-const PROBE_EVERY: Duration = Duration::from_millis(20);
+const PROBE_INTERVAL: Duration = Duration::from_millis(20);
 /// The targets: get throughput relative to raw reads, and the most that a write may exceed the slowest sync by.
 const READ_SHARE_MIN: f64 = 0.7;
 const PUT_OVER_SYNC_MAX: Duration = Duration::from_millis(100);
 
 fn main() -> Outcome<()> {
-    let asked = Asked::from_arguments(std::env::args().skip(1))?;
-    if asked.child {
-        return work(&asked);
+    let args = Arguments::from_arguments(std::env::args().skip(1))?;
+    if args.child {
+        return work(&args);
     }
-    let parent = asked.dir.clone().unwrap_or_else(std::env::temp_dir);
+    let parent = args.dir.clone().unwrap_or_else(std::env::temp_dir);
     let dir = tempfile::Builder::new().prefix("big-").tempdir_in(parent)?;
     let mut command = Command::new(std::env::current_exe()?);
-    command.arg("--child").args(asked.to_arguments()).arg("--dir").arg(dir.path());
+    command.arg("--child").args(args.to_arguments()).arg("--dir").arg(dir.path());
     // Use a single malloc arena: glibc reserves 64 MiB of address space for each additional one.
     command.env("MALLOC_ARENA_MAX", "1");
     let status = command.status()?;
@@ -59,27 +59,27 @@ fn main() -> Outcome<()> {
 }
 
 /// Runs the benchmark in the memory-limited child process.
-fn work(asked: &Asked) -> Outcome<()> {
-    let limit = asked.limit_mib * MIB;
+fn work(args: &Arguments) -> Outcome<()> {
+    let limit = args.limit_mib * MIB;
     setrlimit(Resource::As, Rlimit { current: Some(limit), maximum: Some(limit) })?;
-    let dir = asked.dir.clone().ok_or("a child is told its directory")?;
-    let values = Values::new(asked.value_bytes, 1);
+    let dir = args.dir.clone().ok_or("the child needs --dir")?;
+    let values = Values::new(args.value_bytes, 1);
     let settings = Settings {
-        cache_bytes: usize::try_from(asked.cache_mib * MIB)?,
-        memtable_bytes: usize::try_from(asked.memtable_mib * MIB)?,
+        cache_bytes: usize::try_from(args.cache_mib * MIB)?,
+        memtable_bytes: usize::try_from(args.memtable_mib * MIB)?,
         ..Settings::default()
     };
     let store_dir = dir.join("store");
     fs::create_dir_all(&store_dir)?;
     let mut store = LsmStore::open(&store_dir, &settings)?;
 
-    let (longest_put, worst_sync, took) = load(&store, &values, asked.rows, &dir)?;
+    let (longest_put, worst_sync, took) = load(&store, &values, args.rows, &dir)?;
     println!(
         "loaded     {} rows of {} bytes in {:.1} s, {:.0} rows/s",
-        asked.rows,
-        asked.value_bytes,
+        args.rows,
+        args.value_bytes,
         took.as_secs_f64(),
-        asked.rows as f64 / took.as_secs_f64()
+        args.rows as f64 / took.as_secs_f64()
     );
     let spare = longest_put.saturating_sub(worst_sync);
     println!(
@@ -103,10 +103,10 @@ fn work(asked: &Asked) -> Outcome<()> {
         tables.len(),
         bytes / MIB,
         bytes as f64 / limit as f64,
-        asked.limit_mib,
-        bytes as f64 / (asked.cache_mib * MIB) as f64
+        args.limit_mib,
+        bytes as f64 / (args.cache_mib * MIB) as f64
     );
-    let (gets, preads) = read_in_turns(&store, &values, asked.rows, &tables)?;
+    let (gets, preads) = compare_reads(&store, &values, args.rows, &tables)?;
     println!(
         "reads      {gets:.0} gets/s, {preads:.0} plain reads/s: {:.0} % of the disk: {}",
         gets / preads * 100.0,
@@ -118,14 +118,14 @@ fn work(asked: &Asked) -> Outcome<()> {
         cache.data.misses,
         cache.index.misses,
         cache.filter.misses,
-        (TURNS + 1) * TURN_READS,
+        (ROUNDS + 1) * ROUND_READS,
         cache.held_bytes / 1024
     );
     store.close()?;
     println!(
         "memory     peak resident {} MiB of {} MiB allowed: {}",
         peak_memory() / MIB,
-        asked.limit_mib,
+        args.limit_mib,
         verdict(peak_memory() <= limit)
     );
     Ok(())
@@ -196,7 +196,7 @@ fn worst_sync(dir: &Path, ended: &AtomicBool) -> Outcome<Duration> {
         let before = Instant::now();
         file.sync_data()?;
         worst = worst.max(before.elapsed());
-        pause(PROBE_EVERY);
+        pause(PROBE_INTERVAL);
     }
     Ok(worst)
 }
@@ -217,7 +217,7 @@ fn tables(dir: &Path) -> Outcome<Vec<(PathBuf, u64)>> {
 }
 
 /// Returns the gets per second from the store and the raw block reads per second from its tables.
-fn read_in_turns(
+fn compare_reads(
     store: &LsmStore,
     values: &Values,
     rows: u64,
@@ -225,7 +225,7 @@ fn read_in_turns(
 ) -> Outcome<(f64, f64)> {
     let files: Vec<(File, u64)> =
         tables.iter().map(|(path, len)| Ok((File::open(path)?, *len))).collect::<Outcome<_>>()?;
-    let forget = || -> Outcome<()> {
+    let drop_page_cache = || -> Outcome<()> {
         for (file, _) in &files {
             fadvise(file, 0, None, Advice::DontNeed)?;
         }
@@ -240,11 +240,11 @@ fn read_in_turns(
     let mut block = [0; READ_BYTES];
     let (mut getting, mut plain) = (Duration::ZERO, Duration::ZERO);
     // The first round only warms the store's cache with indexes and filters.
-    for turn in 0..=TURNS {
-        forget()?;
+    for round in 0..=ROUNDS {
+        drop_page_cache()?;
         let mut reader = store.reader(false)?;
         let started = Instant::now();
-        for _ in 0..TURN_READS {
+        for _ in 0..ROUND_READS {
             let number = rng.below(rows);
             let mut read = None;
             reader.get(&key(number), |value| read = values.verified(value))?;
@@ -252,12 +252,12 @@ fn read_in_turns(
                 return Err(format!("row {number} is not what was written").into());
             }
         }
-        if turn > 0 {
+        if round > 0 {
             getting += started.elapsed();
         }
-        forget()?;
+        drop_page_cache()?;
         let started = Instant::now();
-        for _ in 0..TURN_READS {
+        for _ in 0..ROUND_READS {
             let mut place = rng.below(blocks);
             for (file, len) in &files {
                 let here = len / READ_BYTES as u64;
@@ -268,16 +268,16 @@ fn read_in_turns(
                 place -= here;
             }
         }
-        if turn > 0 {
+        if round > 0 {
             plain += started.elapsed();
         }
     }
-    let all = (TURNS * TURN_READS) as f64;
+    let all = (ROUNDS * ROUND_READS) as f64;
     Ok((all / getting.as_secs_f64(), all / plain.as_secs_f64()))
 }
 
 /// The command-line arguments.
-struct Asked {
+struct Arguments {
     rows: u64,
     value_bytes: usize,
     cache_mib: u64,
@@ -287,9 +287,9 @@ struct Asked {
     child: bool,
 }
 
-impl Asked {
+impl Arguments {
     fn from_arguments(mut arguments: impl Iterator<Item = String>) -> Outcome<Self> {
-        let mut asked = Self {
+        let mut args = Self {
             rows: 3_000_000,
             value_bytes: 1000,
             cache_mib: 48,
@@ -302,19 +302,19 @@ impl Asked {
             let mut value =
                 || arguments.next().ok_or_else(|| format!("{argument} needs a value after it"));
             match argument.as_str() {
-                "--rows" => asked.rows = value()?.parse()?,
-                "--value-bytes" => asked.value_bytes = value()?.parse()?,
-                "--cache-mib" => asked.cache_mib = value()?.parse()?,
-                "--memtable-mib" => asked.memtable_mib = value()?.parse()?,
-                "--limit-mib" => asked.limit_mib = value()?.parse()?,
-                "--dir" => asked.dir = Some(value()?.into()),
-                "--child" => asked.child = true,
+                "--rows" => args.rows = value()?.parse()?,
+                "--value-bytes" => args.value_bytes = value()?.parse()?,
+                "--cache-mib" => args.cache_mib = value()?.parse()?,
+                "--memtable-mib" => args.memtable_mib = value()?.parse()?,
+                "--limit-mib" => args.limit_mib = value()?.parse()?,
+                "--dir" => args.dir = Some(value()?.into()),
+                "--child" => args.child = true,
                 // Passed by Cargo.
                 "--bench" => {}
                 other => return Err(format!("{other:?} is no option of this bench").into()),
             }
         }
-        Ok(asked)
+        Ok(args)
     }
 
     fn to_arguments(&self) -> Vec<String> {

@@ -12,17 +12,17 @@ use std::time::Duration;
 use lsm_store::bench::{Bench, Config, LsmStore, Outcome, Row, Settings, Workload};
 
 fn main() -> Outcome<()> {
-    let asked = Asked::from_arguments(std::env::args().skip(1))?;
+    let args = Arguments::from_arguments(std::env::args().skip(1))?;
     let temporary = tempfile::tempdir()?;
-    let dir = asked.dir.clone().unwrap_or_else(|| temporary.path().to_owned()).join("store");
-    let config = Config { dir, ..asked.config.clone() };
+    let dir = args.dir.clone().unwrap_or_else(|| temporary.path().to_owned()).join("store");
+    let config = Config { dir, ..args.config.clone() };
     let mut bench = Bench::<LsmStore>::new(config);
-    if !asked.json {
+    if !args.json {
         println!("{}", Row::HEADER);
     }
-    for workload in asked.workloads {
+    for workload in args.workloads {
         let row = bench.run(workload)?;
-        if asked.json {
+        if args.json {
             println!("{{{}}}", row.json_members());
         } else {
             println!("{}", row.line());
@@ -32,16 +32,16 @@ fn main() -> Outcome<()> {
 }
 
 /// The command-line arguments.
-struct Asked {
+struct Arguments {
     config: Config,
     dir: Option<PathBuf>,
     json: bool,
     workloads: Vec<Workload>,
 }
 
-impl Asked {
+impl Arguments {
     fn from_arguments(mut arguments: impl Iterator<Item = String>) -> Outcome<Self> {
-        let mut asked = Self {
+        let mut args = Self {
             config: Config {
                 dir: PathBuf::new(),
                 keys: 200_000,
@@ -58,30 +58,30 @@ impl Asked {
             let mut value =
                 || arguments.next().ok_or_else(|| format!("{argument} needs a value after it"));
             match argument.as_str() {
-                "--keys" => asked.config.keys = value()?.parse()?,
-                "--value-bytes" => asked.config.value_bytes = value()?.parse()?,
+                "--keys" => args.config.keys = value()?.parse()?,
+                "--value-bytes" => args.config.value_bytes = value()?.parse()?,
                 "--cache-mib" => {
-                    asked.config.settings.cache_bytes = value()?.parse::<usize>()? << 20
+                    args.config.settings.cache_bytes = value()?.parse::<usize>()? << 20
                 }
-                "--seconds" => asked.config.row_time_max = Duration::from_secs(value()?.parse()?),
-                "--lz4" => asked.config.settings.compressed = true,
-                "--dir" => asked.dir = Some(value()?.into()),
-                "--json" => asked.json = true,
+                "--seconds" => args.config.row_time_max = Duration::from_secs(value()?.parse()?),
+                "--lz4" => args.config.settings.compressed = true,
+                "--dir" => args.dir = Some(value()?.into()),
+                "--json" => args.json = true,
                 // Passed by Cargo.
                 "--bench" => {}
                 name => {
                     let found = Workload::ALL.into_iter().filter(|w| w.name().starts_with(name));
-                    let before = asked.workloads.len();
-                    asked.workloads.extend(found);
-                    if asked.workloads.len() == before {
+                    let before = args.workloads.len();
+                    args.workloads.extend(found);
+                    if args.workloads.len() == before {
                         return Err(format!("no workload begins with {name:?}").into());
                     }
                 }
             }
         }
-        if asked.workloads.is_empty() {
-            asked.workloads = Workload::ALL.to_vec();
+        if args.workloads.is_empty() {
+            args.workloads = Workload::ALL.to_vec();
         }
-        Ok(asked)
+        Ok(args)
     }
 }

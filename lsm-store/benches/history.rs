@@ -74,7 +74,7 @@ fn write(dir: &Path, keys: u64, versions: u64) -> Outcome<()> {
 }
 
 /// Returns the microseconds per read with a warm cache.
-fn clocked(times: u32, mut read: impl FnMut(&mut SplitMix64) -> Outcome<()>) -> Outcome<f64> {
+fn time_reads(times: u32, mut read: impl FnMut(&mut SplitMix64) -> Outcome<()>) -> Outcome<f64> {
     let mut rng = SplitMix64::new(7);
     for _ in 0..times {
         read(&mut rng)?;
@@ -87,14 +87,14 @@ fn clocked(times: u32, mut read: impl FnMut(&mut SplitMix64) -> Outcome<()>) -> 
 }
 
 fn gets(view: &View, keys: u64) -> Outcome<f64> {
-    clocked(GETS, |rng| {
+    time_reads(GETS, |rng| {
         let found = view.get(DATA, &key(rng.below(keys)))?.ok_or("a key is missing")?;
         if found.sequence > view.sequence(DATA) { Err("a newer version")? } else { Ok(()) }
     })
 }
 
 fn ranges(view: &View, keys: u64) -> Outcome<f64> {
-    clocked(RANGES, |rng| {
+    time_reads(RANGES, |rng| {
         let from = key(rng.below(keys - RANGE_KEYS));
         let mut iter = view.iter(DATA, Bound::Included(&from), Bound::Unbounded)?;
         for _ in 0..RANGE_KEYS {

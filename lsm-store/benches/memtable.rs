@@ -51,7 +51,7 @@ fn number(name: &str, otherwise: u64) -> u64 {
 struct Best(BTreeMap<&'static str, f64>);
 
 impl Best {
-    fn note(&mut self, name: &'static str, operations: u64, from: Duration) {
+    fn record(&mut self, name: &'static str, operations: u64, from: Duration) {
         let nanos = (cpu_time() - from).as_secs_f64() * 1e9 / operations.max(1) as f64;
         let before = self.0.entry(name).or_insert(nanos);
         *before = before.min(nanos);
@@ -81,11 +81,11 @@ fn sequential(keys: u64, best: &mut Best) {
     let rising: Vec<_> = (0..keys).map(key).collect();
     let from = cpu_time();
     insert_all(&table, &rising);
-    best.note("1 insert sequential", keys, from);
+    best.record("1 insert sequential", keys, from);
     let wanted = random_keys(keys, 3, |n| n);
     let from = cpu_time();
     get_all(&table, &wanted);
-    best.note("2 get of sequential", keys, from);
+    best.record("2 get of sequential", keys, from);
 }
 
 fn random(keys: u64, best: &mut Best) {
@@ -93,18 +93,18 @@ fn random(keys: u64, best: &mut Best) {
     let even = random_keys(keys, 5, |n| 2 * n);
     let from = cpu_time();
     insert_all(&table, &even);
-    best.note("3 insert random", keys, from);
+    best.record("3 insert random", keys, from);
     let wanted = random_keys(keys, 7, |n| 2 * n);
     let from = cpu_time();
     get_all(&table, &wanted);
-    best.note("4 get", keys, from);
+    best.record("4 get", keys, from);
     let missing = random_keys(keys, 7, |n| 2 * n + 1);
     let from = cpu_time();
     get_all(&table, &missing);
-    best.note("5 get missing", keys, from);
+    best.record("5 get missing", keys, from);
     let from = cpu_time();
     let rows = scan(&table);
-    best.note("6 scan", rows as u64, from);
+    best.record("6 scan", rows as u64, from);
 }
 
 /// Scans all entries and returns their number.

@@ -53,13 +53,13 @@ pub(crate) fn run(dir: &Path, out: &mut impl Write) -> Result<(), Box<dyn Error>
     // The newest three at or before a key that need not exist.
     write!(out, "\nthe last three before 21:30:")?;
     let mut iter = view.iter(EVENTS, Unbounded, Unbounded)?;
-    let mut there = iter.seek_for_prev(b"2026-11-24T21:30")?;
+    let mut valid = iter.seek_for_prev(b"2026-11-24T21:30")?;
     for _ in 0..3 {
-        if !there {
+        if !valid {
             break;
         }
         show(&iter, out)?;
-        there = iter.prev()?;
+        valid = iter.prev()?;
     }
     writeln!(out)?;
     Ok(store.close()?)

@@ -112,8 +112,8 @@ pub(crate) fn shuffled(count: u64, rng: &mut SplitMix64) -> Vec<u32> {
 }
 
 /// Draws uniformly distributed numbers below `count`.
-pub(crate) fn uniform(count: u64, how_many: u64, rng: &mut SplitMix64) -> Vec<u32> {
-    (0..how_many).map(|_| u32::try_from(rng.below(count)).unwrap_or(u32::MAX)).collect()
+pub(crate) fn uniform(count: u64, draws: u64, rng: &mut SplitMix64) -> Vec<u32> {
+    (0..draws).map(|_| u32::try_from(rng.below(count)).unwrap_or(u32::MAX)).collect()
 }
 
 /// Draws numbers below `count` from YCSB's scrambled Zipfian distribution with exponent 0.99 (Gray et al., "Quickly
@@ -123,7 +123,7 @@ pub(crate) fn uniform(count: u64, how_many: u64, rng: &mut SplitMix64) -> Vec<u3
     clippy::cast_sign_loss,
     reason = "ranks below 2^32, never negative, pass through f64 and back"
 )]
-pub(crate) fn skewed(count: u64, how_many: u64, rng: &mut SplitMix64) -> Vec<u32> {
+pub(crate) fn skewed(count: u64, draws: u64, rng: &mut SplitMix64) -> Vec<u32> {
     const THETA: f64 = 0.99;
     let zeta = |terms: u64| -> f64 { (1..=terms).map(|rank| (rank as f64).powf(-THETA)).sum() };
     let total = zeta(count);
@@ -142,5 +142,5 @@ pub(crate) fn skewed(count: u64, how_many: u64, rng: &mut SplitMix64) -> Vec<u32
         let scattered = SplitMix64::new(rank).next_u64() % count;
         u32::try_from(scattered).unwrap_or(u32::MAX)
     };
-    (0..how_many).map(|_| draw()).collect()
+    (0..draws).map(|_| draw()).collect()
 }

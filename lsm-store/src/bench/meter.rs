@@ -12,13 +12,13 @@ use hdrhistogram::Histogram;
 use crate::bench::{Outcome, system};
 
 /// The longest wait for background work.
-const REST_MAX: Duration = Duration::from_secs(120);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
 /// The process is idle if it uses less than [`IDLE_CPU_TIME`] within this window.
-const REST_WINDOW: Duration = Duration::from_millis(150);
-const REST_WORK: Duration = Duration::from_micros(1500);
+const IDLE_WINDOW: Duration = Duration::from_millis(150);
+const IDLE_CPU_TIME: Duration = Duration::from_micros(1500);
 
 /// The share of all cores that other processes may use before a row is marked as noisy.
-const DISTURBED: f64 = 0.12;
+const NOISY_CPU_SHARE: f64 = 0.12;
 
 /// The result of one workload. Times are in microseconds and sizes in bytes, unless the name says otherwise.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -81,7 +81,7 @@ impl Row {
         } else {
             format!("{:.0}", self.rate())
         };
-        let disturbed = if self.other_cpu >= DISTURBED { "~" } else { "" };
+        let disturbed = if self.other_cpu >= NOISY_CPU_SHARE { "~" } else { "" };
         let Latencies { p50, p99, p999, max } = self.latencies;
         format!(
             "{:<17} {speed:>11}{disturbed:1}{p50:>8.2} {p99:>9.2} {p999:>9.2} {max:>10.1} {:>8.3} {:>7.2} {:>8.1} {:>8.1}",
@@ -126,13 +126,13 @@ pub(crate) struct Samples(Vec<u32>);
 
 impl Samples {
     /// Preallocates and pre-faults memory for `samples` values.
-    pub(crate) fn with_room(samples: u64) -> Self {
-        let mut room = vec![1; usize::try_from(samples).unwrap_or(0)];
-        room.clear();
-        Self(room)
+    pub(crate) fn with_capacity(samples: u64) -> Self {
+        let mut capacity = vec![1; usize::try_from(samples).unwrap_or(0)];
+        capacity.clear();
+        Self(capacity)
     }
 
-    pub(crate) fn room(&self) -> usize {
+    pub(crate) fn capacity(&self) -> usize {
         self.0.capacity()
     }
 
@@ -170,7 +170,7 @@ impl Meter {
         Self {
             workload,
             own_bytes,
-            cpu: system::processor_time(),
+            cpu: system::cpu_time(),
             written: system::bytes_written(),
             busy: system::machine_busy(),
             started: Instant::now(),
@@ -182,7 +182,7 @@ impl Meter {
     pub(crate) fn stop(&mut self) {
         let took = self.started.elapsed();
         let busy = system::machine_busy().saturating_sub(self.busy);
-        let own = system::processor_time().saturating_sub(self.cpu);
+        let own = system::cpu_time().saturating_sub(self.cpu);
         let all = took * system::cores();
         // The system's CPU ticks are too coarse for short workloads.
         let other_cpu = if took < Duration::from_millis(200) {
@@ -204,7 +204,7 @@ impl Meter {
         if self.stopped.is_none() {
             self.stop();
         }
-        let cpu = system::processor_time().saturating_sub(self.cpu);
+        let cpu = system::cpu_time().saturating_sub(self.cpu);
         let written = system::bytes_written().saturating_sub(self.written);
         let (took, other_cpu) =
             self.stopped.map_or((Duration::ZERO, 0.0), |stopped| (stopped.took, stopped.other_cpu));
@@ -245,12 +245,12 @@ impl Meter {
 
 /// Waits for up to two minutes until the process is nearly idle, which indicates that background work has finished.
 pub fn rest() {
-    let deadline = Instant::now() + REST_MAX;
+    let deadline = Instant::now() + IDLE_TIMEOUT;
     loop {
-        let before = system::processor_time();
-        pause(REST_WINDOW);
-        let worked = system::processor_time().saturating_sub(before);
-        if worked < REST_WORK || Instant::now() >= deadline {
+        let before = system::cpu_time();
+        pause(IDLE_WINDOW);
+        let worked = system::cpu_time().saturating_sub(before);
+        if worked < IDLE_CPU_TIME || Instant::now() >= deadline {
             return;
         }
     }

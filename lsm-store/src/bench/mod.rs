@@ -1,10 +1,10 @@
 //! The `db_bench` workloads, under their usual names, for any engine (feature `bench`).
 //!
-//! `benches/db_bench.rs` runs them on this store, and the engine comparison on every engine, with identical loops, keys,
-//! timing and checks. The modules are:
+//! `benches/db_bench.rs` runs them on this store, and the engine comparison on every engine, with identical loops,
+//! keys, timing and checks. The modules are:
 //!
-//! * `data` generates keys and values. Even key numbers are written; odd ones are for misses. Each value carries its key
-//!   number and a checksum, so every value is read in full and verified.
+//! * `data` generates keys and values. Even key numbers are written; odd ones are for misses. Each value carries its
+//!   key number and a checksum, so every value is read in full and verified.
 //! * `engine` defines the engine traits; `own` implements them for [`Store`](crate::Store).
 //! * `run` has one loop for each kind of [`Workload`].
 //! * `meter` measures latencies, process CPU time including background threads, bytes written, peak memory, and the

@@ -107,11 +107,11 @@ impl Reader for StoreReader<'_> {
     #[inline]
     fn get(&mut self, key: &Key, show: impl FnOnce(&[u8])) -> Outcome<bool> {
         let found = self.store.get(DATA, key)?;
-        let there = found.is_some();
+        let exists = found.is_some();
         if let Some(found) = found {
             show(&found.value);
         }
-        Ok(there)
+        Ok(exists)
     }
 
     #[inline]

@@ -32,7 +32,7 @@ const SYNCS_MAX: u64 = 20_000;
 /// The most data written before a crash, chosen to fit in one memtable.
 const UNSYNCED_BYTES_MAX: u64 = 30 << 20;
 /// Reopening takes about a millisecond, so the median of this many is reported.
-const REOPENINGS: usize = 5;
+const REOPENS: usize = 5;
 
 /// A benchmark runner, which tracks an engine and the contents of its directory.
 #[derive(Debug)]
@@ -116,7 +116,7 @@ impl<E: Engine> Bench<E> {
         let entry = (KEY_BYTES + self.values.value_bytes()) as u64;
         let count = self.config.keys.min(UNSYNCED_BYTES_MAX / entry);
         let order = shuffled(count, &mut self.rng);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut writer = Writer::new(engine, values, self.rng.clone());
         for number in order {
             writer.put(u64::from(number) * 2, Durability::Buffered)?;
@@ -131,17 +131,17 @@ impl<E: Engine> Bench<E> {
     /// Any engine error, or a value that fails verification.
     pub fn recover(&mut self, written: u64) -> Outcome<Row> {
         let mut meter = Meter::start("recover", 0);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut reader = engine.reader(true)?;
-        let mut checked = Checked::new(values);
-        checked.get(&mut reader, 0)?;
+        let mut verifier = Verifier::new(values);
+        verifier.get(&mut reader, 0)?;
         meter.stop();
         for number in 1..written {
-            checked.get(&mut reader, number * 2)?;
+            verifier.get(&mut reader, number * 2)?;
         }
-        checked.nothing_wrong("recover")?;
+        verifier.check_values("recover")?;
         let mut row = meter.row(1, 0, &[], &self.config.dir)?;
-        row.lost = written - checked.found;
+        row.lost = written - verifier.found;
         Ok(row)
     }
 
@@ -180,19 +180,19 @@ impl<E: Engine> Bench<E> {
     }
 
     fn overwrite(&mut self) -> Outcome<Row> {
-        self.need_some()?;
+        self.ensure_loaded()?;
         let order = uniform(self.config.keys, self.config.keys, &mut self.rng);
         self.write(Workload::Overwrite, order, Durability::Buffered)
     }
 
     /// Writes the keys in `order` from one thread.
     fn write(&mut self, workload: Workload, order: Vec<u32>, how: Durability) -> Outcome<Row> {
-        let mut samples = Samples::with_room(order.len() as u64);
+        let mut samples = Samples::with_capacity(order.len() as u64);
         let own = buffers(&[&order], &[&samples]);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut writer = Writer::new(engine, values, self.rng.clone());
         let mut meter = Meter::start(workload.name(), own);
-        let done = clocked(&order, self.config.row_time_max, &mut samples, |number| {
+        let done = run_timed(&order, self.config.row_time_max, &mut samples, |number| {
             writer.put(u64::from(number) * 2, how)
         })?;
         meter.stop();
@@ -202,14 +202,14 @@ impl<E: Engine> Bench<E> {
     }
 
     fn delete_random(&mut self) -> Outcome<Row> {
-        self.need_some()?;
+        self.ensure_loaded()?;
         self.content = Content::Some;
         let order = uniform(self.config.keys, self.config.keys, &mut self.rng);
-        let mut samples = Samples::with_room(order.len() as u64);
+        let mut samples = Samples::with_capacity(order.len() as u64);
         let own = buffers(&[&order], &[&samples]);
-        let (engine, _) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, _) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut meter = Meter::start(Workload::DeleteRandom.name(), own);
-        let done = clocked(&order, self.config.row_time_max, &mut samples, |number| {
+        let done = run_timed(&order, self.config.row_time_max, &mut samples, |number| {
             engine.delete(&key(u64::from(number) * 2))
         })?;
         meter.stop();
@@ -222,14 +222,14 @@ impl<E: Engine> Bench<E> {
         let each = SYNCS_MAX.min(self.config.keys / 20) / if threads == 1 { 1 } else { 4 };
         let orders: Vec<Vec<u32>> =
             (0..threads).map(|_| uniform(self.config.keys, each, &mut self.rng)).collect();
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let limit = self.config.row_time_max;
         let rng = &self.rng;
         let (done, samples, meter) = in_threads(workload, &orders, |thread, order, samples| {
             let mut rng = rng.clone();
             let rng = SplitMix64::new(rng.next_u64() ^ thread);
             let mut writer = Writer::new(engine, values, rng);
-            clocked(order, limit, samples, |number| {
+            run_timed(order, limit, samples, |number| {
                 writer.put(u64::from(number) * 2, Durability::Sync)
             })
         })?;
@@ -241,9 +241,9 @@ impl<E: Engine> Bench<E> {
     fn fill_batch(&mut self) -> Outcome<Row> {
         self.start_empty()?;
         let order = shuffled(self.config.keys, &mut self.rng);
-        let mut samples = Samples::with_room(order.len().div_ceil(BATCH_KEYS) as u64);
+        let mut samples = Samples::with_capacity(order.len().div_ceil(BATCH_KEYS) as u64);
         let own = buffers(&[&order], &[&samples]);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let (mut keys, mut bodies): (Vec<Key>, Vec<u8>) = (Vec::new(), Vec::new());
         let mut meter = Meter::start(Workload::FillBatch.name(), own);
         let mut last = Instant::now();
@@ -267,8 +267,8 @@ impl<E: Engine> Bench<E> {
     }
 
     fn compact(&mut self) -> Outcome<Row> {
-        self.need_some()?;
-        opened(&mut self.engine, &self.config, &self.values)?;
+        self.ensure_loaded()?;
+        ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut meter = Meter::start(Workload::Compact.name(), 0);
         if let Some(engine) = &mut self.engine {
             engine.compact()?;
@@ -279,22 +279,22 @@ impl<E: Engine> Bench<E> {
     }
 
     fn reopen(&mut self) -> Outcome<Row> {
-        self.need_some()?;
+        self.ensure_loaded()?;
         let mut rows = Vec::new();
-        for _ in 0..REOPENINGS {
+        for _ in 0..REOPENS {
             if self.engine.is_some() {
                 self.settle()?;
             }
             self.close_engine()?;
             let mut meter = Meter::start(Workload::Reopen.name(), 0);
-            let (engine, _) = opened(&mut self.engine, &self.config, &self.values)?;
+            let (engine, _) = ensure_open(&mut self.engine, &self.config, &self.values)?;
             engine.reader(false)?.get(&key(0), |_| ())?;
             meter.stop();
             rows.push(meter.row(1, 0, &[], &self.config.dir)?);
         }
         self.warm = false;
         rows.sort_by(|a, b| a.seconds.total_cmp(&b.seconds));
-        Ok(rows.swap_remove(REOPENINGS / 2))
+        Ok(rows.swap_remove(REOPENS / 2))
     }
 
     fn read(
@@ -302,38 +302,38 @@ impl<E: Engine> Bench<E> {
         workload: Workload,
         threads: u64,
         choose: impl Fn(u64, u64, &mut SplitMix64) -> Vec<u32>,
-        there: bool,
+        exists: bool,
     ) -> Outcome<Row> {
-        self.need_all_warm()?;
+        self.ensure_warm()?;
         let orders: Vec<Vec<u32>> = (0..threads)
             .map(|_| choose(self.config.keys, self.config.keys, &mut self.rng))
             .collect();
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let limit = self.config.row_time_max;
         let (done, samples, meter) = in_threads(workload, &orders, |_, order, samples| {
             let mut reader = engine.reader(false)?;
-            let mut checked = Checked::new(values);
-            let odd = u64::from(!there);
-            let done = clocked(order, limit, samples, |number| {
-                checked.get(&mut reader, u64::from(number) * 2 + odd)
+            let mut verifier = Verifier::new(values);
+            let odd = u64::from(!exists);
+            let done = run_timed(order, limit, samples, |number| {
+                verifier.get(&mut reader, u64::from(number) * 2 + odd)
             })?;
-            checked.found_exactly(workload.name(), if there { done } else { 0 })?;
+            verifier.check_found(workload.name(), if exists { done } else { 0 })?;
             Ok(done)
         })?;
         meter.row(done, 0, &samples, &self.config.dir)
     }
 
     fn seek_random(&mut self) -> Outcome<Row> {
-        self.need_all_warm()?;
+        self.ensure_warm()?;
         let order = uniform(self.config.keys, self.config.keys / 2, &mut self.rng);
-        let mut samples = Samples::with_room(order.len() as u64);
+        let mut samples = Samples::with_capacity(order.len() as u64);
         let own = buffers(&[&order], &[&samples]);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let end = self.config.keys * 2;
         let mut reader = engine.reader(false)?;
         let mut wrong = 0_u64;
         let mut meter = Meter::start(Workload::SeekRandom.name(), own);
-        let done = clocked(&order, self.config.row_time_max, &mut samples, |number| {
+        let done = run_timed(&order, self.config.row_time_max, &mut samples, |number| {
             let from = u64::from(number) * 2;
             let last = (from + 2 * NEXT_ENTRIES).min(end - 2);
             let mut next = from;
@@ -353,11 +353,11 @@ impl<E: Engine> Bench<E> {
     }
 
     fn scan(&mut self, workload: Workload, backward: bool) -> Outcome<Row> {
-        self.need_all_warm()?;
+        self.ensure_warm()?;
         let keys = self.config.keys;
-        let mut samples = Samples::with_room(SCANS_MAX * keys / SCAN_ENTRIES);
+        let mut samples = Samples::with_capacity(SCANS_MAX * keys / SCAN_ENTRIES);
         let own = buffers(&[], &[&samples]);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut reader = engine.reader(false)?;
         let mut wrong = 0_u64;
         let mut passes = 0;
@@ -386,12 +386,12 @@ impl<E: Engine> Bench<E> {
     }
 
     fn read_while_writing(&mut self) -> Outcome<Row> {
-        self.need_all_warm()?;
+        self.ensure_warm()?;
         let keys = self.config.keys;
         let order = uniform(keys, keys, &mut self.rng);
-        let mut samples = Samples::with_room(order.len() as u64);
+        let mut samples = Samples::with_capacity(order.len() as u64);
         let own = buffers(&[&order], &[&samples]);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let limit = self.config.row_time_max;
         let (mut rng, ended) = (self.rng.clone(), AtomicBool::new(false));
         let mut meter = Meter::start(Workload::ReadWhileWriting.name(), own);
@@ -413,11 +413,11 @@ impl<E: Engine> Bench<E> {
             });
             let mut read = || -> Outcome<u64> {
                 let mut reader = engine.reader(true)?;
-                let mut checked = Checked::new(values);
-                let done = clocked(&order, limit, &mut samples, |number| {
-                    checked.get(&mut reader, u64::from(number) * 2)
+                let mut verifier = Verifier::new(values);
+                let done = run_timed(&order, limit, &mut samples, |number| {
+                    verifier.get(&mut reader, u64::from(number) * 2)
                 })?;
-                checked.found_exactly(Workload::ReadWhileWriting.name(), done)?;
+                verifier.check_found(Workload::ReadWhileWriting.name(), done)?;
                 Ok(done)
             };
             let done = read();
@@ -433,28 +433,28 @@ impl<E: Engine> Bench<E> {
     }
 
     fn mixed(&mut self) -> Outcome<Row> {
-        self.need_all_warm()?;
+        self.ensure_warm()?;
         let order = skewed(self.config.keys, self.config.keys, &mut self.rng);
-        let mut samples = Samples::with_room(order.len() as u64);
+        let mut samples = Samples::with_capacity(order.len() as u64);
         let own = buffers(&[&order], &[&samples]);
-        let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         let mut reader = engine.reader(true)?;
         let mut writer = Writer::new(engine, values, self.rng.clone());
-        let mut checked = Checked::new(values);
+        let mut verifier = Verifier::new(values);
         let mut rng = self.rng.clone();
         let mut writes = 0;
         let mut meter = Meter::start(Workload::Mixed.name(), own);
-        let done = clocked(&order, self.config.row_time_max, &mut samples, |number| {
+        let done = run_timed(&order, self.config.row_time_max, &mut samples, |number| {
             let number = u64::from(number) * 2;
             if rng.chance(1, MIXED_WRITES) {
                 writes += 1;
                 writer.put(number, Durability::Buffered)
             } else {
-                checked.get(&mut reader, number)
+                verifier.get(&mut reader, number)
             }
         })?;
         meter.stop();
-        checked.found_exactly(Workload::Mixed.name(), done - writes)?;
+        verifier.check_found(Workload::Mixed.name(), done - writes)?;
         drop(reader);
         self.settle()?;
         meter.row(done, 0, &[samples], &self.config.dir)
@@ -462,13 +462,13 @@ impl<E: Engine> Bench<E> {
 
     /// Flushes and waits until the engine is idle.
     fn settle(&mut self) -> Outcome<()> {
-        let (engine, _) = opened(&mut self.engine, &self.config, &self.values)?;
+        let (engine, _) = ensure_open(&mut self.engine, &self.config, &self.values)?;
         engine.flush()?;
         rest();
         Ok(())
     }
 
-    fn need_some(&mut self) -> Outcome<()> {
+    fn ensure_loaded(&mut self) -> Outcome<()> {
         if self.content == Content::Unknown {
             self.fill_batch()?;
         }
@@ -476,18 +476,18 @@ impl<E: Engine> Bench<E> {
     }
 
     /// Ensures that all keys are loaded and the cache is warm.
-    fn need_all_warm(&mut self) -> Outcome<()> {
+    fn ensure_warm(&mut self) -> Outcome<()> {
         if self.content != Content::All {
             self.fill_batch()?;
         }
         if !self.warm {
-            let (engine, values) = opened(&mut self.engine, &self.config, &self.values)?;
+            let (engine, values) = ensure_open(&mut self.engine, &self.config, &self.values)?;
             let mut reader = engine.reader(false)?;
-            let mut checked = Checked::new(values);
+            let mut verifier = Verifier::new(values);
             for number in 0..self.config.keys {
-                checked.get(&mut reader, number * 2)?;
+                verifier.get(&mut reader, number * 2)?;
             }
-            checked.found_exactly("reading all keys", self.config.keys)?;
+            verifier.check_found("reading all keys", self.config.keys)?;
             self.warm = true;
             rest();
         }
@@ -496,7 +496,7 @@ impl<E: Engine> Bench<E> {
 }
 
 /// Opens the engine if necessary. Takes the fields separately, so that the rest of a [`Bench`] stays borrowable.
-fn opened<'a, E: Engine>(
+fn ensure_open<'a, E: Engine>(
     engine: &'a mut Option<E>,
     config: &Config,
     values: &'a Values,
@@ -511,7 +511,7 @@ fn opened<'a, E: Engine>(
 /// Returns the size of the benchmark's own buffers.
 fn buffers(orders: &[&Vec<u32>], samples: &[&Samples]) -> u64 {
     let numbers: usize = orders.iter().map(|order| order.capacity()).sum();
-    let latencies: usize = samples.iter().map(|samples| samples.room()).sum();
+    let latencies: usize = samples.iter().map(|samples| samples.capacity()).sum();
     ((numbers + latencies) * size_of::<u32>()) as u64
 }
 
@@ -524,7 +524,7 @@ fn lap(last: &mut Instant, samples: &mut Samples) {
 }
 
 /// Runs `operation` for each number until `limit` has passed, reading the clock once per operation. Returns the count.
-fn clocked(
+fn run_timed(
     order: &[u32],
     limit: Duration,
     samples: &mut Samples,
@@ -551,7 +551,7 @@ fn in_threads(
     work: impl Fn(u64, &[u32], &mut Samples) -> Outcome<u64> + Sync,
 ) -> Outcome<(u64, Vec<Samples>, Meter)> {
     let mut samples: Vec<Samples> =
-        orders.iter().map(|order| Samples::with_room(order.len() as u64)).collect();
+        orders.iter().map(|order| Samples::with_capacity(order.len() as u64)).collect();
     let own = buffers(&orders.iter().collect::<Vec<_>>(), &samples.iter().collect::<Vec<_>>());
     let ready = Barrier::new(orders.len() + 1);
     let (mut done, mut meter) = (0, None);
@@ -602,13 +602,13 @@ impl<'a, E: Engine> Writer<'a, E> {
 }
 
 /// A verifier that counts found and wrong values.
-struct Checked<'a> {
+struct Verifier<'a> {
     values: &'a Values,
     found: u64,
     wrong: u64,
 }
 
-impl<'a> Checked<'a> {
+impl<'a> Verifier<'a> {
     fn new(values: &'a Values) -> Self {
         Self { values, found: 0, wrong: 0 }
     }
@@ -616,22 +616,22 @@ impl<'a> Checked<'a> {
     #[inline]
     fn get<R: Reader>(&mut self, reader: &mut R, number: u64) -> Outcome<()> {
         let mut right = false;
-        let there = reader
+        let exists = reader
             .get(&key(number), |value| right = self.values.verified(value) == Some(number))?;
-        self.found += u64::from(there);
-        self.wrong += u64::from(there && !right);
+        self.found += u64::from(exists);
+        self.wrong += u64::from(exists && !right);
         Ok(())
     }
 
-    fn nothing_wrong(&self, what: &str) -> Outcome<()> {
+    fn check_values(&self, what: &str) -> Outcome<()> {
         if self.wrong == 0 {
             return Ok(());
         }
         Err(format!("{what}: {} values are not what was written", self.wrong).into())
     }
 
-    fn found_exactly(&self, what: &str, expected: u64) -> Outcome<()> {
-        self.nothing_wrong(what)?;
+    fn check_found(&self, what: &str, expected: u64) -> Outcome<()> {
+        self.check_values(what)?;
         if self.found == expected {
             return Ok(());
         }

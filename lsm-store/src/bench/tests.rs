@@ -14,7 +14,7 @@ fn flipped_bit_fails_verification() {
     let values = Values::new(100, 3);
     let mut value = Vec::new();
     values.append(42, &mut SplitMix64::new(9), &mut value);
-    assert_eq!(values.verified(&value), Some(42), "whole");
+    assert_eq!(values.verified(&value), Some(42), "intact");
     for bit in 0..value.len() * 8 {
         value[bit / 8] ^= 1 << (bit % 8);
         assert_ne!(values.verified(&value), Some(42), "bit {bit} flipped");

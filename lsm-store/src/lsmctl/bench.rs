@@ -11,9 +11,9 @@ use crate::bench::{Bench, Config, LsmStore, Outcome, Row, Settings, Workload};
 
 /// The arguments of the `bench` command.
 #[derive(Debug, Args)]
-pub(super) struct Asked {
+pub(super) struct BenchArgs {
     /// Workloads to run, by name or name prefix [default: all]
-    #[arg(value_parser = beginning)]
+    #[arg(value_parser = parse_prefix)]
     workloads: Vec<String>,
     /// An empty directory for the store; removed at the end [default: a temporary one]
     #[arg(long)]
@@ -45,7 +45,7 @@ fn matching(start: &str) -> impl Iterator<Item = Workload> {
     Workload::ALL.into_iter().filter(move |workload| workload.name().starts_with(start))
 }
 
-fn beginning(start: &str) -> Result<String, String> {
+fn parse_prefix(start: &str) -> Result<String, String> {
     if matching(start).next().is_some() {
         return Ok(start.to_owned());
     }
@@ -53,8 +53,8 @@ fn beginning(start: &str) -> Result<String, String> {
     Err(format!("no workload has this prefix; there are {}", names.join(", ")))
 }
 
-pub(super) fn run(asked: Asked) -> ExitCode {
-    match measure(asked) {
+pub(super) fn run(args: BenchArgs) -> ExitCode {
+    match measure(args) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             eprintln!("error: {error}");
@@ -63,10 +63,9 @@ pub(super) fn run(asked: Asked) -> ExitCode {
     }
 }
 
-fn measure(asked: Asked) -> Outcome<()> {
+fn measure(args: BenchArgs) -> Outcome<()> {
     let process = std::process::id();
-    let parent =
-        asked.dir.unwrap_or_else(|| std::env::temp_dir().join(format!("lsmctl-{process}")));
+    let parent = args.dir.unwrap_or_else(|| std::env::temp_dir().join(format!("lsmctl-{process}")));
     let ours = !parent.exists();
     let dir = parent.join("store");
     if dir.exists() {
@@ -77,37 +76,37 @@ fn measure(asked: Asked) -> Outcome<()> {
     std::fs::create_dir_all(&parent)?;
     let config = Config {
         dir: dir.clone(),
-        keys: asked.keys,
-        value_bytes: usize::try_from(asked.value_bytes)?,
-        row_time_max: Duration::from_secs(asked.seconds),
+        keys: args.keys,
+        value_bytes: usize::try_from(args.value_bytes)?,
+        row_time_max: Duration::from_secs(args.seconds),
         seed: 1,
         settings: Settings {
-            cache_bytes: asked.cache_mib << 20,
-            compressed: asked.lz4,
+            cache_bytes: args.cache_mib << 20,
+            compressed: args.lz4,
             ..Settings::default()
         },
     };
-    let workloads: Vec<_> = if asked.workloads.is_empty() {
+    let workloads: Vec<_> = if args.workloads.is_empty() {
         Workload::ALL.to_vec()
     } else {
-        asked.workloads.iter().flat_map(|start| matching(start)).collect()
+        args.workloads.iter().flat_map(|start| matching(start)).collect()
     };
     let mut bench = Bench::<LsmStore>::new(config);
-    if asked.output == Format::Plain {
+    if args.output == Format::Plain {
         println!("{}", Row::HEADER);
     }
     for workload in workloads {
         let row = bench.run(workload)?;
-        match asked.output {
+        match args.output {
             Format::Plain => println!("{}", row.line()),
             Format::Json => println!("{{{}}}", row.json_members()),
         }
     }
-    if asked.metrics
+    if args.metrics
         && let Some(engine) = bench.engine()
     {
         let metrics = engine.store().metrics();
-        match asked.output {
+        match args.output {
             Format::Plain => print!("\n{metrics}"),
             Format::Json => println!("{}", serde_json::json!({ "metrics": metrics })),
         }

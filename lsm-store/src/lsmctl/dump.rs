@@ -36,7 +36,7 @@ pub(super) fn run(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<
         );
         return Err(Error::InvalidArgument(detail));
     }
-    Ok(Outcome::Sound)
+    Ok(Outcome::Intact)
 }
 
 fn manifest(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
@@ -125,7 +125,7 @@ fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
                     return Ok(());
                 }
                 entries += 1;
-                let op = Shown { kind: format!("{:?}", data.kind()), key: data.key() };
+                let op = Entry { kind: format!("{:?}", data.kind()), key: data.key() };
                 println!("  {} sequence {}", op.text(data.value(), show), data.sequence());
                 data.next()?;
             }
@@ -136,12 +136,12 @@ fn table(vfs: &dyn Vfs, path: &Path, show: Show, limit: u64) -> Result<()> {
 }
 
 /// An operation or entry to print.
-struct Shown<'a> {
+struct Entry<'a> {
     kind: String,
     key: &'a [u8],
 }
 
-impl Shown<'_> {
+impl Entry<'_> {
     fn text(&self, value: &[u8], show: Show) -> String {
         let (kind, key) = (&self.kind, self.key);
         match show {
@@ -198,7 +198,7 @@ fn record(found: &Found<'_>, show: Show) {
                 Op::Put { value, .. } => ("Value", *value),
                 Op::Delete { .. } => ("Delete", &[][..]),
             };
-            println!("    {}", Shown { kind: kind.to_owned(), key: op.key() }.text(value, show));
+            println!("    {}", Entry { kind: kind.to_owned(), key: op.key() }.text(value, show));
         }
         Ok(())
     });

@@ -70,7 +70,7 @@ enum Command {
         output: Format,
     },
     /// Run the `db_bench` workloads on a new store and print one line for each
-    Bench(bench::Asked),
+    Bench(bench::BenchArgs),
     /// Salvage the readable data of a damaged store into a new one, and report any losses
     ///
     /// The damaged store is not modified. In the ranges reported as lost, newer values and deletes are
@@ -124,7 +124,7 @@ enum Show {
 /// The result of a command that ran to completion.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Outcome {
-    Sound,
+    Intact,
     Damaged,
 }
 
@@ -137,13 +137,13 @@ pub fn main() -> ExitCode {
         Command::Stats { dir, output } => stats::run(&*vfs, &dir, output),
         Command::Dump { path, show, limit } => dump::run(&*vfs, &path, show, limit),
         Command::Verify { dir, output } => verify::run(&vfs, &dir, output),
-        Command::Bench(asked) => return bench::run(asked),
+        Command::Bench(args) => return bench::run(args),
         Command::Repair { dir, to, accept_loss: _, store_id, partition, keys, output } => {
             repair::run(vfs, (&dir, &to), store_id.map(|id| (id, partition)), keys, output)
         }
     };
     match ended {
-        Ok(Outcome::Sound) => ExitCode::SUCCESS,
+        Ok(Outcome::Intact) => ExitCode::SUCCESS,
         Ok(Outcome::Damaged) => ExitCode::from(1),
         Err(error @ Error::Corruption { .. }) => {
             eprintln!("damaged: {error}");
@@ -158,7 +158,7 @@ pub fn main() -> ExitCode {
 
 /// A closed store and its manifest state.
 #[derive(Debug)]
-struct Closed {
+struct ClosedStore {
     dir: PathBuf,
     manifest: PathBuf,
     header: Header,
@@ -167,7 +167,7 @@ struct Closed {
     _lock: Box<dyn VfsLock>,
 }
 
-impl Closed {
+impl ClosedStore {
     /// Locks the store in `dir` and reads its manifest.
     fn read(vfs: &dyn Vfs, dir: &Path) -> Result<Self> {
         let listing = Listing::read(vfs, dir)?;

@@ -19,11 +19,11 @@ use crate::wal;
 pub(super) fn run(
     vfs: Arc<dyn Vfs>,
     (dir, to): (&Path, &Path),
-    said: Option<(u128, Vec<String>)>,
+    given: Option<(u128, Vec<String>)>,
     keys: bool,
     output: Format,
 ) -> Result<Outcome> {
-    let (store_id, partitions) = match said {
+    let (store_id, partitions) = match given {
         Some((id, names)) => (id, names.iter().map(|name| partition(name)).collect()),
         None => identity(&*vfs, dir)?,
     };
@@ -82,13 +82,13 @@ pub(super) fn run(
         );
     }
     let whole = salvaged.lost.is_empty() && salvaged.manifest.is_none();
-    Ok(if whole { Outcome::Sound } else { Outcome::Damaged })
+    Ok(if whole { Outcome::Intact } else { Outcome::Damaged })
 }
 
 /// Returns the store ID and partitions from the newest manifest that records them.
 fn identity(vfs: &dyn Vfs, dir: &Path) -> Result<(u128, Vec<PartitionOptions>)> {
     for number in Listing::read(vfs, dir)?.manifests.into_iter().rev() {
-        match said_by(vfs, &manifest_path(dir, number)) {
+        match read_identity(vfs, &manifest_path(dir, number)) {
             Ok((store_id, partitions)) if !partitions.is_empty() => {
                 return Ok((store_id, partitions));
             }
@@ -104,7 +104,7 @@ fn identity(vfs: &dyn Vfs, dir: &Path) -> Result<(u128, Vec<PartitionOptions>)> 
 }
 
 /// Reads the store ID and partitions from the start of a possibly damaged manifest. The partitions may be empty.
-fn said_by(vfs: &dyn Vfs, path: &Path) -> Result<(u128, Vec<PartitionOptions>)> {
+fn read_identity(vfs: &dyn Vfs, path: &Path) -> Result<(u128, Vec<PartitionOptions>)> {
     let header = Header::read(&first_bytes(vfs, path, FIRST_RECORD)?, path)?;
     let file = vfs.open_read(path).context("open", path)?;
     let len = file.len().context("measure", path)?;
@@ -126,9 +126,9 @@ fn said_by(vfs: &dyn Vfs, path: &Path) -> Result<(u128, Vec<PartitionOptions>)> 
 }
 
 /// Parses a `--partition` argument.
-fn partition(said: &str) -> PartitionOptions {
-    match said.strip_suffix(":newest") {
+fn partition(given: &str) -> PartitionOptions {
+    match given.strip_suffix(":newest") {
         Some(name) => PartitionOptions { name: name.to_owned(), keep: Keep::NewestOnly },
-        None => PartitionOptions { name: said.to_owned(), keep: Keep::All },
+        None => PartitionOptions { name: given.to_owned(), keep: Keep::All },
     }
 }

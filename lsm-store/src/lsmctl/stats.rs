@@ -6,7 +6,7 @@ use std::path::Path;
 use comfy_table::{CellAlignment, Table, presets};
 use serde_json::{Value, json};
 
-use super::{Closed, Format, Outcome, names};
+use super::{ClosedStore, Format, Outcome, names};
 use crate::error::Result;
 use crate::manifest::state::ManifestState;
 use crate::options::Keep;
@@ -50,14 +50,14 @@ fn levels(state: &ManifestState) -> BTreeMap<u8, BTreeMap<usize, Sum>> {
 }
 
 pub(super) fn run(vfs: &dyn Vfs, dir: &Path, output: Format) -> Result<Outcome> {
-    let store = Closed::read(vfs, dir)?;
+    let store = ClosedStore::read(vfs, dir)?;
     let log = names(vfs, &wal::directory(dir))?;
     let segments = log.iter().filter(|path| path.extension().is_some_and(|e| e == "wal")).count();
     match output {
         Format::Json => println!("{}", as_json(&store, segments)),
         Format::Plain => print(&store, segments),
     }
-    Ok(Outcome::Sound)
+    Ok(Outcome::Intact)
 }
 
 fn keep(keep: Keep) -> &'static str {
@@ -67,7 +67,7 @@ fn keep(keep: Keep) -> &'static str {
     }
 }
 
-fn as_json(store: &Closed, segments: usize) -> Value {
+fn as_json(store: &ClosedStore, segments: usize) -> Value {
     let sums = levels(&store.state);
     let partitions: Vec<_> = (0_u8..)
         .zip(&store.state.partitions)
@@ -99,7 +99,7 @@ fn as_json(store: &Closed, segments: usize) -> Value {
     })
 }
 
-fn print(store: &Closed, segments: usize) {
+fn print(store: &ClosedStore, segments: usize) {
     let state = &store.state;
     println!("store      {:032x}", store.header.store_id);
     println!("manifest   {}", store.manifest.display());

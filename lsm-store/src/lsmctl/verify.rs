@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use serde_json::json;
 
-use super::{Closed, Format, Outcome, names};
+use super::{ClosedStore, Format, Outcome, names};
 use crate::error::{Error, IoContext, Result};
 use crate::journal::end::joint_seal;
 use crate::journal::scan::{Scanner, Step, settle_tail};
@@ -37,7 +37,7 @@ struct Report {
 }
 
 pub(super) fn run(vfs: &Arc<dyn Vfs>, dir: &Path, output: Format) -> Result<Outcome> {
-    let store = Closed::read(&**vfs, dir)?;
+    let store = ClosedStore::read(&**vfs, dir)?;
     let mut report = Report::default();
     tables(vfs, &store, &mut report)?;
     log(&**vfs, &store, &mut report)?;
@@ -64,10 +64,10 @@ pub(super) fn run(vfs: &Arc<dyn Vfs>, dir: &Path, output: Format) -> Result<Outc
             report.findings.len()
         );
     }
-    Ok(if report.findings.is_empty() { Outcome::Sound } else { Outcome::Damaged })
+    Ok(if report.findings.is_empty() { Outcome::Intact } else { Outcome::Damaged })
 }
 
-fn tables(vfs: &Arc<dyn Vfs>, store: &Closed, report: &mut Report) -> Result<()> {
+fn tables(vfs: &Arc<dyn Vfs>, store: &ClosedStore, report: &mut Report) -> Result<()> {
     let files = FilePool::new(Arc::clone(vfs), OPEN_FILES);
     let mut open: BTreeMap<FileNumber, Arc<Table>> = BTreeMap::new();
     for (number, placed) in &store.state.tables {
@@ -100,7 +100,7 @@ fn tables(vfs: &Arc<dyn Vfs>, store: &Closed, report: &mut Report) -> Result<()>
     Ok(())
 }
 
-fn log(vfs: &dyn Vfs, store: &Closed, report: &mut Report) -> Result<()> {
+fn log(vfs: &dyn Vfs, store: &ClosedStore, report: &mut Report) -> Result<()> {
     let mut segments = BTreeMap::new();
     for path in names(vfs, &wal::directory(&store.dir))? {
         let Some(number) = path.file_name().and_then(|n| n.to_str()).and_then(parse_file_name)

@@ -217,7 +217,7 @@ impl Inner {
     }
 
     /// Poisons the store after a failed edit, except on `NoSpace`, which guarantees that nothing changed.
-    pub(crate) fn edit_failed(&self, error: &Error) {
+    pub(crate) fn on_edit_failure(&self, error: &Error) {
         if !matches!(error, Error::NoSpace { .. }) {
             self.poison(error);
         }
@@ -272,7 +272,7 @@ impl Inner {
     pub(crate) fn allocate(&self) -> Result<(FileNumber, u128)> {
         let allocated = self.catalog.lock().allocate();
         // The lock must be released by now: poisoning emits an event, and the listener may call into the store.
-        allocated.inspect_err(|e| self.edit_failed(e))
+        allocated.inspect_err(|e| self.on_edit_failure(e))
     }
 
     /// Opens a new table, reading its footer and properties back from disk before anything refers to it.
@@ -313,17 +313,17 @@ impl Inner {
         let state = self.state.lock();
         state.check_writable()?;
         // The version is only replaced here, under the catalog lock.
-        let present = Arc::clone(&state.version);
+        let current = Arc::clone(&state.version);
         drop(state);
         let items = edit(catalog.state());
-        let installed = present
+        let installed = current
             .edited(&items, opened, catalog.state(), catalog.path())
             .and_then(|edited| catalog.commit(&items).map(|()| edited));
-        let (version, gone) = match installed {
+        let (version, removed) = match installed {
             Ok(edited) => edited,
             Err(e) => {
                 drop(catalog);
-                self.edit_failed(&e);
+                self.on_edit_failure(&e);
                 return Err(e);
             }
         };
@@ -335,8 +335,8 @@ impl Inner {
         let before = self.superversion.swap(Arc::new(next));
         drop(state);
         drop(catalog);
-        gone.iter().for_each(|table| table.retire());
-        drop((gone, present, before));
+        removed.iter().for_each(|table| table.retire());
+        drop((removed, current, before));
         self.changed.notify_all();
         self.emit_manifest_rolled();
         Ok(())
@@ -381,17 +381,17 @@ impl Inner {
     }
 
     /// Records the failure of a background job. `Closed` does not count as a failure.
-    pub(crate) fn record_failure(&self, failure: &Error, of_flush: bool) {
+    pub(crate) fn record_failure(&self, failure: &Error, is_flush: bool) {
         if matches!(failure, Error::Closed) {
             return self.wake_waiters();
         }
         let mut state = self.state.lock();
         state.failures += 1;
-        state.flush_failures += u64::from(of_flush);
+        state.flush_failures += u64::from(is_flush);
         state.last_failure = failure.to_string();
         drop(state);
         self.wake_waiters();
-        let job = if of_flush { "flush" } else { "compaction" };
+        let job = if is_flush { "flush" } else { "compaction" };
         self.options.events.emit(|| Event::JobFailed { job, error: failure.to_string() });
     }
 }

@@ -83,11 +83,11 @@ impl Handle {
     /// Stops background work and releases the directory. Returns false if a background thread panicked.
     fn stop(&self) -> bool {
         let threads = std::mem::take(&mut *self.threads.lock());
-        let is_within = threads.iter().any(threads::is_current);
-        let sound = threads::stop(&self.inner, threads);
-        if is_within {
+        let on_background_thread = threads.iter().any(threads::is_current);
+        let no_panic = threads::stop(&self.inner, threads);
+        if on_background_thread {
             // Keep the directory locked until this background thread has exited.
-            return sound;
+            return no_panic;
         }
         // An aborted rewrite removes its outputs, whose names the next owner of the directory may reuse.
         drop(self.reclaiming.lock());
@@ -95,7 +95,7 @@ impl Handle {
         self.inner.delete_all_obsolete_files();
         let lock = self.inner.dir_lock.lock().take();
         drop(lock);
-        sound
+        no_panic
     }
 }
 
@@ -147,7 +147,7 @@ impl Store {
         }));
         if mode == Mode::Wal {
             let wal = Wal::open(&store)?;
-            store.inner().settle_copy()?;
+            store.inner().mark_copy_opened()?;
             store.0.wal.get_or_init(|| wal);
         }
         Ok(store)
@@ -165,7 +165,7 @@ impl Store {
         self.0.wal.get()
     }
 
-    fn check_takes_runs(&self) -> Result<()> {
+    fn check_external_mode(&self) -> Result<()> {
         if self.inner().options.mode == Mode::Wal {
             let detail = "this store has its own log: write to it with `write`, not with runs";
             return Err(Error::InvalidArgument(detail.to_owned()));
@@ -183,7 +183,7 @@ impl Store {
     /// `AlreadyApplied` if the index is not above the last; `NoSpace`; `Stalled`; `InvalidArgument` if a run is
     /// open, or with [`Mode::Wal`]; `TooLarge` for `extra`; `Poisoned`, `Closed`. Nothing was changed.
     pub fn begin_run(&self, position: Position) -> Result<Run> {
-        self.check_takes_runs()?;
+        self.check_external_mode()?;
         self.inner().check_space()?;
         self.begin(position)
     }
@@ -196,7 +196,7 @@ impl Store {
     /// As [`begin_run`](Store::begin_run); `NoSpace` only if [`waits_for_space`](Store::waits_for_space) would have
     /// been true.
     pub fn begin_promised_run(&self, position: Position) -> Result<Run> {
-        self.check_takes_runs()?;
+        self.check_external_mode()?;
         self.begin(position)
     }
 
@@ -224,7 +224,7 @@ impl Store {
     /// # Errors
     /// `InvalidArgument` if a run is open, or with [`Mode::Wal`]; `Poisoned`, `Closed`.
     pub fn begin_addendum(&self) -> Result<Run> {
-        self.check_takes_runs()?;
+        self.check_external_mode()?;
         let inner = self.inner();
         let mut state = inner.state.lock();
         check_no_run(&state)?;
@@ -239,7 +239,7 @@ impl Store {
         let mut state = inner.state.lock();
         inner.check_next(&state, position.index)?;
         if inner.freeze_is_due(&state.active) {
-            state = inner.wait_for_room(state)?;
+            state = inner.wait_until_freezable(state)?;
             // The lock may have been released while waiting.
             inner.check_next(&state, position.index)?;
             inner.freeze(&mut state);
@@ -260,7 +260,7 @@ impl Store {
             inner.check_next(&state, position.index)?;
         } else if let Some(delay) = inner.delay_due() {
             drop(state);
-            inner.wait_out(delay)?;
+            inner.wait_for_delay(delay)?;
             state = inner.state.lock();
             inner.check_next(&state, position.index)?;
         }
@@ -468,7 +468,7 @@ impl Store {
         }
         drop(catalog);
         if let Err(e) = committed {
-            inner.edit_failed(&e);
+            inner.on_edit_failure(&e);
             return Err(e);
         }
         inner.emit_manifest_rolled();
@@ -488,7 +488,7 @@ impl Store {
         inner.state.lock().check_writable()?;
         let raised = catalog.raise(formats);
         drop(catalog);
-        raised.inspect_err(|e| inner.edit_failed(e))?;
+        raised.inspect_err(|e| inner.on_edit_failure(e))?;
         inner.emit_manifest_rolled();
         if let Some(wal) = self.wal() {
             wal.set_formats(formats);
@@ -603,12 +603,12 @@ impl Store {
         let logged = self.wal().map_or(Ok(()), |wal| wal.close(&self));
         // Record pending damage reports. A failure poisons the store.
         let _poisoned = inner.settle_damage().is_err();
-        let sound = self.0.stop();
+        let no_panic = self.0.stop();
         let poison = inner.state.lock().poison.clone();
         match poison {
             Some(reason) => Err(Error::Poisoned { reason }),
             None if logged.is_err() => logged,
-            None if sound => inner.catalog.lock().sync(),
+            None if no_panic => inner.catalog.lock().sync(),
             None => Err(Error::Poisoned { reason: "a background thread panicked".to_owned() }),
         }
     }

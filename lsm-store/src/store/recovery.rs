@@ -99,7 +99,7 @@ pub(crate) fn open(
     };
     let tables = open_tables(opener, dir, &options, &manifest, state, &orphans)?;
     let tables: BTreeMap<_, _> = tables.into_iter().map(|t| (t.meta().number, t)).collect();
-    let given_out = state.next_file;
+    let allocated_below = state.next_file;
     let catalog = Catalog::start(Arc::clone(&vfs), dir, &options, executor, contents, &listing)?;
     let state = catalog.state();
     let version = Arc::new(Version::build(state, &tables, catalog.path())?);
@@ -110,7 +110,7 @@ pub(crate) fn open(
         left += 1;
     }
     for path in orphans {
-        let given = parse_table(&path).is_some_and(|number| number < given_out);
+        let given = parse_table(&path).is_some_and(|number| number < allocated_below);
         if given && vfs.unlink(&path).is_err() {
             left += 1;
         }

@@ -1,8 +1,8 @@
 //! Model checks of the store's concurrent components, covering schedules that tests on real threads would never hit.
 //!
-//! The components' sources are compiled again here against the checkers' locks, threads and atomics, which works because
-//! they take all primitives from `src/sync.rs`. This needs neither a build flag for all dependencies nor test-only type
-//! parameters. The inline modules below stand in for the modules that these sources import.
+//! The components' sources are compiled again here against the checkers' locks, threads and atomics, which works
+//! because they take all primitives from `src/sync.rs`. This needs neither a build flag for all dependencies nor
+//! test-only type parameters. The inline modules below stand in for the modules that these sources import.
 
 #[path = "../../src/wal/queue.rs"]
 mod queue;

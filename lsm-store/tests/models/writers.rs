@@ -82,7 +82,7 @@ impl Stages for Model {
         items: Items<'_, Item, Outcome>,
     ) -> Result<(), Answers<Outcome>> {
         let first = self.append(&items)?;
-        assert_eq!(first, logged.0 + logged.1, "nobody logged in between");
+        assert_eq!(first, logged.0 + logged.1, "the group is contiguous");
         logged.1 += items.iter().count();
         Ok(())
     }
@@ -90,11 +90,11 @@ impl Stages for Model {
     fn sync(&self, logged: &mut (usize, usize)) {
         alone(&self.in_sync, "sync", || {
             let end = self.log.lock().len();
-            assert!(end >= logged.0 + logged.1, "what is synced was logged");
+            assert!(end >= logged.0 + logged.1, "logged before the sync");
             let mut turns = 0;
             while self.applied.load(SeqCst) < self.sync_ends_at {
                 turns += 1;
-                assert!(turns < 10_000, "somebody waits for a sync that is none of theirs");
+                assert!(turns < 10_000, "a writer waits for an unrelated sync");
                 thread::yield_now();
             }
             self.synced.store(end, SeqCst);
@@ -136,9 +136,9 @@ fn commit(queue: &CommitQueue<Item, Outcome>, model: &Model, item: Item) {
         assert!(!model.log.lock().contains(&item), "{item:?} was refused but logged");
         return;
     };
-    assert_eq!(model.log.lock().get(place), Some(&item), "{item:?} is where it was told");
-    assert!(model.applied.load(SeqCst) > place, "{item:?} was told before it was applied");
-    assert!(!item.sync || model.synced.load(SeqCst) > place, "{item:?} was told before its sync");
+    assert_eq!(model.log.lock().get(place), Some(&item), "{item:?} is at the returned index");
+    assert!(model.applied.load(SeqCst) > place, "{item:?} returned before it was applied");
+    assert!(!item.sync || model.synced.load(SeqCst) > place, "{item:?} returned before its sync");
 }
 
 /// Runs one thread per writer. Each flag is an item to commit, and says whether it requests a sync.

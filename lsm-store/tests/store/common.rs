@@ -161,11 +161,7 @@ pub(crate) fn check(store: &Store, mode: Mode, acked: Acked, context: &str) -> R
             "{context}: nothing above the durable position"
         );
         if batches > 0 {
-            assert_eq!(
-                position.extra,
-                extra(batches),
-                "{context}: what was recorded with the position"
-            );
+            assert_eq!(position.extra, extra(batches), "{context}: extra bytes of the position");
         }
     }
     let floor = store.floor(DATA).0;
@@ -334,7 +330,7 @@ pub(crate) fn work(
         }
         if number.is_multiple_of(7) {
             let position = store.flush()?;
-            assert_eq!(position.index, number, "a flush reaches what is published");
+            assert_eq!(position.index, number, "a flush covers all published runs");
             acked.batches = number;
             ack(acked);
         }

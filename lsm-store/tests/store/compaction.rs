@@ -17,7 +17,7 @@ use lsm_store::{
 const DATA: PartitionId = PartitionId(0);
 const KEYS: u64 = 500;
 /// Generous enough for the slowest machine.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// More flushes than any test performs.
 const FLUSHES_MAX: usize = 1000;
 
@@ -72,19 +72,19 @@ fn check(store: &Store, last: u64) {
         let found = store.get(DATA, &key(k)).expect("reads").map(|f| f.sequence.0);
         assert_eq!(found, *expected, "key {k} after {last} writes");
     }
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
 }
 
 /// Polls until `done` returns true, and panics on timeout.
-fn until(what: &str, done: impl Fn() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+fn wait_until(what: &str, done: impl Fn() -> bool) {
+    let deadline = Instant::now() + TIMEOUT;
     while !done() {
-        assert!(Instant::now() < deadline, "{what}: not after {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: not after {TIMEOUT:?}");
         std::thread::yield_now();
     }
 }
 
-fn no_table_can_be_written() -> Fault {
+fn table_write_fault() -> Fault {
     Fault {
         ops: OpSet::WRITES,
         when: FaultWhen::Always,
@@ -98,7 +98,7 @@ fn pressure_rises_until_writers_stall() {
     let vfs = MemVfs::new(1);
     let store = open(&vfs, options(), Executor::Inline);
     assert_eq!(store.pressure().cause(), None, "empty: {:?}", store.pressure());
-    vfs.add_fault(no_table_can_be_written());
+    vfs.add_fault(table_write_fault());
     let (mut last, mut n) = (0.0, 0);
     let stopped = loop {
         n += 1;
@@ -126,7 +126,7 @@ fn stall_ends_and_is_counted_by_cause() {
         Options { stall_max: Duration::from_millis(20), ..options() },
         Executor::Threads,
     );
-    vfs.add_fault(no_table_can_be_written());
+    vfs.add_fault(table_write_fault());
     let mut last = 0;
     let stalled = loop {
         match measure(|| write(&store, last + 1)) {
@@ -143,7 +143,7 @@ fn stall_ends_and_is_counted_by_cause() {
     assert_eq!(stalls.level0.count, 0, "{stalls:?}");
     vfs.clear_faults();
     // Only background work can end the stall.
-    until("room again", || store.metrics().frozen_memtables == 0);
+    wait_until("room again", || store.metrics().frozen_memtables == 0);
     fill(&store, last + 1, last + 500);
     check(&store, last + 500);
 }
@@ -151,7 +151,7 @@ fn stall_ends_and_is_counted_by_cause() {
 /// Records stall and delay events, and blocks the first flush at its end until a write is delayed.
 #[derive(Debug)]
 struct HoldFlush {
-    told: parking_lot::Mutex<Vec<Event>>,
+    recorded: parking_lot::Mutex<Vec<Event>>,
     go: Sender<()>,
     wait: Receiver<()>,
 }
@@ -159,7 +159,7 @@ struct HoldFlush {
 impl Listener for HoldFlush {
     fn on_event(&self, event: &Event) {
         if matches!(event, Event::Flushed { .. }) {
-            let held = self.wait.recv_timeout(PATIENCE);
+            let held = self.wait.recv_timeout(TIMEOUT);
             held.expect("a write is delayed while the flush does not end");
         }
         if matches!(event, Event::DelaysBegan { .. }) {
@@ -170,7 +170,7 @@ impl Listener for HoldFlush {
             event,
             Event::DelaysBegan { .. } | Event::DelaysEnded { .. } | Event::Stalled { .. }
         ) {
-            self.told.lock().push(event.clone());
+            self.recorded.lock().push(event.clone());
         }
     }
 }
@@ -180,7 +180,7 @@ fn delays_precede_stalls_and_emit_events() {
     for mode in [Mode::External, Mode::Wal] {
         let vfs = MemVfs::new(1);
         let (go, wait) = bounded(FLUSHES_MAX);
-        let listener = Arc::new(HoldFlush { told: parking_lot::Mutex::default(), go, wait });
+        let listener = Arc::new(HoldFlush { recorded: parking_lot::Mutex::default(), go, wait });
         let events = EventSink::new(Arc::<HoldFlush>::clone(&listener) as Arc<dyn Listener>);
         let large =
             Options { mode, memtable_bytes: 1 << 20, table_bytes: 1 << 20, events, ..options() };
@@ -194,18 +194,18 @@ fn delays_precede_stalls_and_emit_events() {
             }
         };
         let (mut n, mut waited) = (0, 0);
-        while listener.told.lock().is_empty() {
+        while listener.recorded.lock().is_empty() {
             n += 1;
             let (put, counts) = measure(|| put(n));
             put.expect("writes");
             waited = counts.wait_nanos;
         }
         assert!(waited > 0, "{mode:?}: part of the last call");
-        let first = listener.told.lock().first().cloned();
+        let first = listener.recorded.lock().first().cloned();
         let expected = Event::DelaysBegan { cause: StallCause::Memtables };
-        assert_eq!(first, Some(expected), "{mode:?}: delayed, before it stood still");
-        until("the end of delays", || listener.told.lock().len() > 1);
-        let last = listener.told.lock().last().cloned();
+        assert_eq!(first, Some(expected), "{mode:?}: delayed before any stall");
+        wait_until("the end of delays", || listener.recorded.lock().len() > 1);
+        let last = listener.recorded.lock().last().cloned();
         assert!(
             matches!(last, Some(Event::DelaysEnded { delays: 1.., waited }) if waited > Duration::ZERO),
             "{mode:?}: {last:?}"
@@ -227,7 +227,7 @@ fn obsolete_files_are_paced_and_deleted_on_close() {
     fill(&store, 1, 3000);
     store.compact_all().expect("compacts");
     assert!(store.metrics().tables_removed + store.metrics().obsolete_files as u64 > 20, "many");
-    until("more than a few are not kept waiting", || store.metrics().obsolete_files <= 8);
+    wait_until("more than a few are not kept waiting", || store.metrics().obsolete_files <= 8);
     // Each flush wakes the deletion thread.
     for n in 3001..3003 {
         write(&store, n).expect("writes");
@@ -249,7 +249,7 @@ fn idle_store_is_flushed() {
     let mut batch = WriteBatch::new();
     batch.put(DATA, b"key", b"value").expect("small");
     store.write(batch, Durability::Sync).expect("writes");
-    until("an idle flush", || store.durable_position().index == 1);
+    wait_until("an idle flush", || store.durable_position().index == 1);
     assert!(store.metrics().idle_flushes > 0, "by itself");
 }
 
@@ -267,7 +267,7 @@ fn limited(compaction_rate: u64) -> Options {
 
 /// Writes from `n` on until a compaction is throttled. Returns the number of the last write.
 fn fill_until_throttled(store: &Store, mut n: u64) -> u64 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while store.metrics().compactions_throttled == 0 {
         assert!(Instant::now() < deadline, "after {n} writes no compaction waits");
         fill(store, n, n + 99);
@@ -277,15 +277,15 @@ fn fill_until_throttled(store: &Store, mut n: u64) -> u64 {
 }
 
 /// Returns whether `what` finishes before the timeout.
-fn ends(what: impl FnOnce() + Send + 'static) -> bool {
+fn finishes_in_time(what: impl FnOnce() + Send + 'static) -> bool {
     let (done, ended) = bounded(1);
     let thread = std::thread::spawn(move || {
         what();
         done.send(()).unwrap_or_default();
     });
-    let in_time = ended.recv_timeout(PATIENCE).is_ok();
+    let in_time = ended.recv_timeout(TIMEOUT).is_ok();
     if in_time {
-        thread.join().expect("sound");
+        thread.join().expect("verifies");
     }
     in_time
 }
@@ -299,8 +299,8 @@ fn throttled_compaction_follows_rate_change_and_close() {
     assert_eq!((metrics.compactions, metrics.compaction_rate), (0, 1), "{metrics:?}");
     // Raising the limit forgives the wait accumulated at the old one.
     store.set_compaction_rate(1 << 40);
-    until("the compaction is done", || store.metrics().compactions > 0);
-    until("nothing waits", || store.metrics().compactions_throttled == 0);
+    wait_until("the compaction is done", || store.metrics().compactions > 0);
+    wait_until("nothing waits", || store.metrics().compactions_throttled == 0);
     let metrics = store.metrics();
     assert!(metrics.throttle_micros.count > 0, "{metrics:?}");
     assert_eq!(metrics.compaction_rate, 1 << 40, "{metrics:?}");
@@ -309,7 +309,10 @@ fn throttled_compaction_follows_rate_change_and_close() {
     let n = fill_until_throttled(&store, n + 1);
     assert!(store.metrics().throttle_micros.count > 0, "counted when the wait is over");
     let closing = store.clone();
-    assert!(ends(move || closing.close().expect("closes")), "closing waits for the limit");
+    assert!(
+        finishes_in_time(move || closing.close().expect("closes")),
+        "closing waits for the limit"
+    );
     drop(store);
     let store = open(&vfs, limited(0), Executor::Inline);
     let durable = store.durable_position().index;
@@ -347,7 +350,7 @@ fn rate_limit_applies_only_with_threads() {
 #[test]
 fn rate_limit_never_stalls_writers() {
     let vfs = MemVfs::new(1);
-    let limits = Options { l0_stop: 12, stall_max: PATIENCE / 3, ..limited(1) };
+    let limits = Options { l0_stop: 12, stall_max: TIMEOUT / 3, ..limited(1) };
     let store = open(&vfs, limits, Executor::Threads);
     fill(&store, 1, 40_000);
     let metrics = store.metrics();

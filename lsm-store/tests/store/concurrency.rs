@@ -116,7 +116,7 @@ fn concurrent_views_are_consistent() {
     });
     assert!(checked.load(Ordering::Relaxed) > 100, "readers read");
     store.flush().expect("flushes");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     let metrics = store.metrics();
     assert!(metrics.compactions > 0 && metrics.flushes > 3, "background work ran: {metrics:?}");
     assert_eq!(metrics.job_failures, 0, "without failures: {}", metrics.last_job_failure);
@@ -145,7 +145,7 @@ fn turn_of(key: &[u8], value: &[u8]) -> u64 {
     assert!(value.starts_with(key), "a value of another key");
     let turn = value[key.len()..][..8].try_into().expect("8 bytes");
     let turn = u64::from_be_bytes(turn);
-    assert_eq!(value.len() as u64, key.len() as u64 + 8 + turn % 50, "whole");
+    assert_eq!(value.len() as u64, key.len() as u64 + 8 + turn % 50, "intact");
     turn
 }
 
@@ -255,7 +255,7 @@ fn newest_reads_are_monotonic() {
             writers.into_iter().map(std::thread::ScopedJoinHandle::join).collect();
         done.store(true, Ordering::Release);
         assert!(written.iter().all(Result::is_ok), "a writer failed");
-        assert!(flusher.join().expect("no panic") > 0, "flushed beside the writers");
+        assert!(flusher.join().expect("no panic") > 0, "flushed concurrently");
         readers.into_iter().map(|reader| reader.join().expect("no panic")).sum::<u64>()
     });
     assert!(rounds >= 40, "{rounds} rounds of reading");
@@ -264,7 +264,7 @@ fn newest_reads_are_monotonic() {
         assert_eq!(rows.len() as u64, WRITERS * KEYS, "all keys");
         assert!(rows.iter().all(|(_, turn)| *turn == BATCHES / KEYS), "the last turn of each");
         assert_eq!(store.last_sequence(DATA).0, WRITERS * BATCHES, "one number for each batch");
-        store.verify().expect("sound");
+        store.verify().expect("verifies");
     };
     check(&store);
     let metrics = store.metrics();
@@ -294,7 +294,7 @@ fn wait_durable_sees_flush_from_another_thread() {
         assert_eq!(waiter.join().expect("no panic"), 9);
     });
     let alone = open(Executor::Inline);
-    assert!(alone.wait_durable(9).is_err(), "nobody else could do it");
+    assert!(alone.wait_durable(9).is_err(), "no background thread can flush");
     alone.start_flush().expect("works");
     assert_eq!(alone.wait_durable(9).expect("done").index, 9);
 }

@@ -18,11 +18,11 @@ use lsm_store::{Durability, Error, Mode};
 #[derive(Debug, PartialEq, Eq)]
 enum Found {
     /// All reads were correct and `verify` passed.
-    Whole,
+    Intact,
     /// All reads were correct, but `verify` failed.
     ByVerify,
     /// Opening or reading returned an error.
-    ByUse,
+    ByRead,
     /// The store is exactly as it was at an older durable position.
     Older,
 }
@@ -32,7 +32,7 @@ fn sample(mode: Mode) -> MemVfs {
     let vfs = MemVfs::new(1);
     run(&vfs, mode, 52, &mut |_| {}).expect("no fault");
     if mode == Mode::Wal {
-        let store = open(&vfs, mode).expect("whole");
+        let store = open(&vfs, mode).expect("intact");
         for number in 53..=BATCHES {
             write(&store, mode, number, Durability::Sync).expect("written");
         }
@@ -73,7 +73,7 @@ fn examine(vfs: &MemVfs, mode: Mode, blamed: &[&Path], context: &str) -> Found {
         Ok(store) => store,
         Err(error) => {
             judge(error);
-            return Found::ByUse;
+            return Found::ByRead;
         }
     };
     let batches = store.visible_position().index;
@@ -81,11 +81,11 @@ fn examine(vfs: &MemVfs, mode: Mode, blamed: &[&Path], context: &str) -> Found {
     assert!(batches == BATCHES || older, "{context}: only {batches} batches are left, silently");
     if let Err(error) = compare(&store, batches, context) {
         judge(error);
-        return Found::ByUse;
+        return Found::ByRead;
     }
     match store.verify() {
         Ok(_) if older => Found::Older,
-        Ok(_) => Found::Whole,
+        Ok(_) => Found::Intact,
         Err(error) => {
             judge(error);
             Found::ByVerify
@@ -121,7 +121,7 @@ fn is_manifest(path: &Path) -> bool {
 
 fn flip_everywhere(mode: Mode) {
     let sample = sample(mode);
-    let (mut noticed, mut verified, mut whole) = (0, 0, 0);
+    let (mut detected, mut verified, mut whole) = (0, 0, 0);
     for (path, used) in files(&sample) {
         for offset in (0..used).step_by(stride()) {
             let one = offset % 8;
@@ -131,10 +131,10 @@ fn flip_everywhere(mode: Mode) {
                 let context =
                     format!("{mode:?}, {}, byte {offset} of {used}, bit {bit}", path.display());
                 match examine(&vfs, mode, &[&path], &context) {
-                    Found::ByUse => noticed += 1,
+                    Found::ByRead => detected += 1,
                     Found::ByVerify => verified += 1,
                     Found::Older => unreachable!("{context}: a bit is not an edit"),
-                    Found::Whole => {
+                    Found::Intact => {
                         // Some bytes are redundant: one copy of a header, the final note of a log, data after a seal.
                         assert!(is_log(&path) || is_manifest(&path), "{context}: unnoticed");
                         whole += 1;
@@ -144,8 +144,8 @@ fn flip_everywhere(mode: Mode) {
         }
     }
     assert!(
-        noticed > 440 / stride(),
-        "{mode:?}: {noticed} noticed when used, {verified} by verify, {whole} harmless"
+        detected > 440 / stride(),
+        "{mode:?}: {detected} noticed when used, {verified} by verify, {whole} harmless"
     );
 }
 
@@ -173,7 +173,7 @@ fn truncation_is_detected() {
                 let found = examine(&vfs, mode, &[&path], &context);
                 // The final note of a log only protects earlier records; losing just the note loses no data.
                 let harmless = is_manifest(&path) || (is_log(&path) && len >= 4096);
-                assert!(found == Found::ByUse || harmless, "{context}: {found:?}");
+                assert!(found == Found::ByRead || harmless, "{context}: {found:?}");
             }
         }
     }
@@ -195,7 +195,7 @@ fn trailing_garbage_is_detected_or_harmless() {
                     &vfs,
                     mode,
                     &[&path],
-                    &format!("{mode:?}, garbage behind {}", path.display()),
+                    &format!("{mode:?}, garbage after {}", path.display()),
                 );
             }
         }
@@ -212,7 +212,7 @@ fn missing_zeroed_or_swapped_file_is_detected() {
             vfs.unlink(path).expect("removed");
             let context = format!("{mode:?}, {} lost", path.display());
             let wal = Path::new("/db/wal");
-            assert_eq!(examine(&vfs, mode, &[path, wal], &context), Found::ByUse, "{context}");
+            assert_eq!(examine(&vfs, mode, &[path, wal], &context), Found::ByRead, "{context}");
             for start in (0..*used).step_by(512) {
                 let vfs = sample.fork();
                 let mut content = vfs.content(path).expect("there");
@@ -225,7 +225,7 @@ fn missing_zeroed_or_swapped_file_is_detected() {
                 let context = format!("{mode:?}, {} zeroed from {start} to {end}", path.display());
                 let found = examine(&vfs, mode, &[path], &context);
                 assert!(
-                    found == Found::ByUse || is_log(path) || is_manifest(path),
+                    found == Found::ByRead || is_log(path) || is_manifest(path),
                     "{context}: {found:?}"
                 );
             }
@@ -239,7 +239,7 @@ fn missing_zeroed_or_swapped_file_is_detected() {
                 vfs.replace(one, &second).expect("swapped");
                 vfs.replace(two, &first).expect("swapped");
                 let context = format!("{mode:?}, {} and {} swapped", one.display(), two.display());
-                assert_eq!(examine(&vfs, mode, &[one, two], &context), Found::ByUse, "{context}");
+                assert_eq!(examine(&vfs, mode, &[one, two], &context), Found::ByRead, "{context}");
             }
         }
     }
@@ -249,27 +249,27 @@ fn missing_zeroed_or_swapped_file_is_detected() {
 fn undamaged_store_passes() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = sample(mode);
-        assert_eq!(examine(&vfs.fork(), mode, &[], "undamaged"), Found::Whole, "{mode:?}");
+        assert_eq!(examine(&vfs.fork(), mode, &[], "undamaged"), Found::Intact, "{mode:?}");
         let kinds: Vec<String> =
             files(&vfs).iter().map(|(path, used)| format!("{} {used}", path.display())).collect();
         let tables = kinds.iter().filter(|name| name.contains(".sst")).count();
         let logs = kinds.iter().filter(|name| name.contains(".wal")).count();
         assert!(tables >= 2 && (logs > 0) == (mode == Mode::Wal), "{kinds:?}");
-        let store = open(&vfs, mode).expect("whole");
-        check(&store, mode, Acked { batches: BATCHES, floor: 0 }, "undamaged").expect("whole");
+        let store = open(&vfs, mode).expect("intact");
+        check(&store, mode, Acked { batches: BATCHES, floor: 0 }, "undamaged").expect("intact");
     }
 }
 
 /// Returns the byte ranges of a file's blocks and records, including trailers and headers.
-fn stretches(path: &Path, content: &[u8]) -> Vec<Range<usize>> {
-    let stretch = |part: &Part| match *part {
+fn part_ranges(path: &Path, content: &[u8]) -> Vec<Range<usize>> {
+    let part_range = |part: &Part| match *part {
         Part::Block { offset, len } => Some(offset..offset + len + parts::TRAILER),
         Part::Record { offset, len } => {
             Some(offset..offset + parts::RECORD_HEADER + parts::record_body(len))
         }
         Part::Footer | Part::Header => None,
     };
-    parts::parts(path, content).iter().filter_map(stretch).collect()
+    parts::parts(path, content).iter().filter_map(part_range).collect()
 }
 
 /// Moves individually intact blocks and records to the wrong offsets.
@@ -280,9 +280,9 @@ fn misplaced_blocks_and_records_are_detected() {
         let (mut swapped, mut doubled) = (0, 0);
         for (path, _) in files(&sample) {
             let content = sample.content(&path).expect("there");
-            let stretches = stretches(&path, &content);
-            for (nth, one) in stretches.iter().enumerate() {
-                for two in &stretches[nth + 1..] {
+            let part_ranges = part_ranges(&path, &content);
+            for (nth, one) in part_ranges.iter().enumerate() {
+                for two in &part_ranges[nth + 1..] {
                     if content[one.clone()] == content[two.clone()] {
                         continue;
                     }
@@ -302,7 +302,7 @@ fn misplaced_blocks_and_records_are_detected() {
                     let found = examine(&vfs, mode, &[&path], &format!("{context} exchanged"));
                     // The two final notes of a log are equivalent. In a table shadowed by newer ones, some blocks are
                     // read only by verification.
-                    assert!(found != Found::Whole || !is_table(&path), "{context}: {found:?}");
+                    assert!(found != Found::Intact || !is_table(&path), "{context}: {found:?}");
                     swapped += 1;
                     // Overwrite one with the other.
                     if one.len() <= two.len() {
@@ -311,7 +311,7 @@ fn misplaced_blocks_and_records_are_detected() {
                         let vfs = sample.fork();
                         vfs.replace(&path, &copied).expect("copied");
                         let found = examine(&vfs, mode, &[&path], &format!("{context} doubled"));
-                        assert!(found != Found::Whole || !is_table(&path), "{context}: {found:?}");
+                        assert!(found != Found::Intact || !is_table(&path), "{context}: {found:?}");
                         doubled += 1;
                     }
                 }
@@ -343,7 +343,7 @@ fn stale_file_is_detected_or_harmless() {
                 damaged.replace(path, content).expect("there");
                 let context = format!("{mode:?}, {} as after batch {to}", path.display());
                 let found = examine(&damaged, mode, &[path], &context);
-                assert!(found == Found::ByUse || !is_table(path), "{context}: {found:?}");
+                assert!(found == Found::ByRead || !is_table(path), "{context}: {found:?}");
                 tried += 1;
             }
         }
@@ -366,7 +366,7 @@ fn zeroed_page_is_detected_or_harmless() {
                 let context = format!("{mode:?}, {} zeroed from {start} to {end}", path.display());
                 let found = examine(&vfs, mode, &[&path], &context);
                 // The second of a log's final notes is alone in its page.
-                assert!(found == Found::ByUse || is_log(&path), "{context}: {found:?}");
+                assert!(found == Found::ByRead || is_log(&path), "{context}: {found:?}");
             }
         }
     }

@@ -5,9 +5,9 @@
 //! store must be in exactly some state `n` that includes everything acknowledged as durable; in `External` mode, at its
 //! durable position. Surviving buffered batches therefore form a prefix without holes.
 //!
-//! A crash *during* a call is equivalent to a crash before the next one: the call's effect is unsynced, and the policies
-//! may drop any part of it. Most crashes yield a disk seen before, so identical disks with the same acknowledgements are
-//! checked only once.
+//! A crash *during* a call is equivalent to a crash before the next one: the call's effect is unsynced, and the
+//! policies may drop any part of it. Most crashes yield a disk seen before, so identical disks with the same
+//! acknowledgements are checked only once.
 //!
 //! By default, crash policies and interrupted recoveries are sampled. `LSM_STORE_EXHAUSTIVE=1` runs every policy and
 //! interrupts every recovery, using all CPUs.
@@ -18,7 +18,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
 use crate::common::{Acked, BATCHES, check, exhaustive, model, open, run};
 use crate::stride;
-use crate::survive::{WorkOn, no_orphans, survive};
+use crate::survive::{FollowUp, no_orphans, survive};
 use lsm_store::Mode;
 use lsm_store::checksum::Digester;
 use lsm_store::vfs::{CrashPolicy, DataLoss, MemVfs, NameLoss, Vfs};
@@ -124,8 +124,8 @@ impl Explorer {
     }
 
     fn survive(&self, vfs: &MemVfs, acked: Acked, to_the_end: bool, context: &str) {
-        let work_on = if to_the_end { WorkOn::ToTheEnd } else { WorkOn::OneBatch };
-        survive(vfs, self.mode, acked, work_on, context);
+        let follow_up = if to_the_end { FollowUp::ToTheEnd } else { FollowUp::OneBatch };
+        survive(vfs, self.mode, acked, follow_up, context);
     }
 
     /// Tests the policies at one crash point.
@@ -233,10 +233,10 @@ fn crash_everywhere(mode: Mode) -> String {
 
 fn crash_inside_recovery(mode: Mode) -> String {
     let (explorer, points, policies) = (Explorer::new(mode), record(mode), policies());
-    let told = explorer.explore(&points, |point| explorer.inside_recovery(point, &policies));
+    let summary = explorer.explore(&points, |point| explorer.inside_recovery(point, &policies));
     let inside = explorer.inside.load(Ordering::Relaxed);
     assert!(inside > 500, "{inside} calls inside recoveries to crash at");
-    told
+    summary
 }
 
 #[test]
@@ -264,7 +264,7 @@ fn workload_exercises_flushes_and_compactions() {
     for mode in [Mode::Wal, Mode::External] {
         let vfs = MemVfs::new(1);
         run(&vfs, mode, BATCHES, &mut |_| {}).expect("no fault");
-        let store = open(&vfs, mode).expect("whole");
+        let store = open(&vfs, mode).expect("intact");
         no_orphans(&vfs, &store, "at the end");
         let metrics = store.metrics();
         let levels = metrics.partitions.iter().flat_map(|p| &p.levels);

@@ -69,7 +69,7 @@ fn sample_of(options: Options) -> (MemVfs, u64) {
     store.flush().expect("flushes");
     let levels = &store.metrics().partitions[0].levels;
     assert!(levels[6].tables >= 3 && levels[0].tables > 0, "{levels:?}");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     store.close().expect("closes");
     (vfs, last)
 }
@@ -114,7 +114,7 @@ impl Harm {
     ];
 
     /// Returns whether opening the table detects this damage.
-    fn is_met_by_open(self) -> bool {
+    fn is_detected_on_open(self) -> bool {
         !matches!(self, Self::Data | Self::Filter | Self::Index)
     }
 
@@ -201,7 +201,7 @@ fn harmed(good: &MemVfs) -> impl Iterator<Item = (Harm, MemVfs, PathBuf, String)
 fn damage_affects_only_its_range() {
     let (good, last) = sample();
     for (harm, vfs, table, context) in harmed(&good) {
-        if harm.is_met_by_open() {
+        if harm.is_detected_on_open() {
             let strict = Options { refuse_damaged: true, ..options() };
             let refused = open_with(&vfs, strict, Executor::Inline).expect_err(&context);
             assert!(
@@ -210,9 +210,9 @@ fn damage_affects_only_its_range() {
             );
         }
         let store = open(&vfs);
-        if harm.is_met_by_open() {
+        if harm.is_detected_on_open() {
             let damage = store.damage().expect("known");
-            assert_eq!(damage.len(), 1, "{context}: met by opening");
+            assert_eq!(damage.len(), 1, "{context}: detected on open");
             let read = store.view().iter(DATA, Included(&damage[0].smallest), Unbounded);
             let error = read.expect("opens").next().expect_err(&context).to_string();
             assert!(error.contains(&damage[0].detail), "{context}: why, not just that: {error}");
@@ -221,7 +221,7 @@ fn damage_affects_only_its_range() {
         let failed = read_all(&store, last, &table, &context);
         let mut damage = store.damage().expect("recorded");
         if !failed.is_empty() {
-            assert!(!damage.is_empty(), "{context}: what reads met is known");
+            assert!(!damage.is_empty(), "{context}: failed reads report damage");
         }
         for key in &failed {
             assert!(covered(&damage, key), "{context}: {key:?} is in a damaged range");
@@ -264,8 +264,8 @@ fn damage_affects_only_its_range() {
             store.flush().expect(&context);
         }
         let metrics = store.metrics();
-        assert_eq!(metrics.job_failures, failures, "{context}: no job tries in vain");
-        assert_eq!(metrics.poisoned, None, "{context}: goes on");
+        assert_eq!(metrics.job_failures, failures, "{context}: no job fails");
+        assert_eq!(metrics.poisoned, None, "{context}: not poisoned");
         let known = store.damage().expect("known");
         assert_eq!(known, damage, "{context}: still there");
         // The damage is known after reopening, without being read again.
@@ -290,15 +290,15 @@ fn missing_and_unlisted_tables_indicate_a_stale_manifest() {
     let vfs = good.fork();
     let content = vfs.content(&table).expect("there");
     vfs.unlink(&table).expect("unlinks");
-    let stranger = Path::new("/db/sst/0000000000000030.sst");
-    vfs.create_new(stranger).expect("creates").write_all_at(&content, 0).expect("writes");
+    let unlisted = Path::new("/db/sst/0000000000000030.sst");
+    vfs.create_new(unlisted).expect("creates").write_all_at(&content, 0).expect("writes");
     let error = open_with(&vfs, options(), Executor::Inline).expect_err("refused");
     assert!(
         matches!(&error, Error::Corruption { file, detail, .. }
             if file.to_string_lossy().contains("MANIFEST") && detail.contains("old copy")),
         "{error}"
     );
-    assert!(vfs.files().contains(&stranger.to_path_buf()), "nothing was removed");
+    assert!(vfs.files().contains(&unlisted.to_path_buf()), "nothing was removed");
 }
 
 #[test]
@@ -307,13 +307,13 @@ fn transient_damage_is_forgotten() {
     let table = tables(&vfs).remove(1);
     let store = open(&vfs);
     vfs.flip(&table, 40, 1).expect("flips");
-    assert!(!read_all(&store, last, &table, "flipped").is_empty(), "met");
+    assert!(!read_all(&store, last, &table, "flipped").is_empty(), "detected");
     assert_eq!(store.metrics().damaged_tables, 1, "left alone at once");
     vfs.flip(&table, 40, 1).expect("flips back");
-    assert_eq!(store.damage().expect("looked at"), [], "whole again");
+    assert_eq!(store.damage().expect("looked at"), [], "intact again");
     assert_eq!(store.metrics().damaged_tables, 0, "as before");
-    assert!(read_all(&store, last, &table, "whole").is_empty(), "all is read");
-    store.verify().expect("sound");
+    assert!(read_all(&store, last, &table, "intact").is_empty(), "all is read");
+    store.verify().expect("verifies");
 }
 
 #[test]
@@ -322,7 +322,7 @@ fn damage_is_found_again_after_a_crash() {
     let table = tables(&good).remove(1);
     good.flip(&table, 40, 1).expect("flips");
     let store = open(&good);
-    assert!(!read_all(&store, last, &table, "flipped").is_empty(), "met");
+    assert!(!read_all(&store, last, &table, "flipped").is_empty(), "detected");
     good.record();
     assert_eq!(store.damage().expect("recorded").len(), 1, "one block");
     let worlds = good.take_recorded();
@@ -335,7 +335,7 @@ fn damage_is_found_again_after_a_crash() {
             let store = open(&world);
             let known = store.damage().expect("known").len();
             assert!(known <= 1, "{context}: {known}");
-            assert!(!read_all(&store, last, &table, &context).is_empty(), "{context}: met");
+            assert!(!read_all(&store, last, &table, &context).is_empty(), "{context}: detected");
             assert_eq!(store.damage().expect("known").len(), 1, "{context}: recorded");
         }
     }
@@ -378,9 +378,9 @@ fn scrub_finds_any_flipped_byte() {
 }
 
 #[derive(Debug)]
-struct Tell(std::sync::mpsc::Sender<Event>);
+struct Forwarder(std::sync::mpsc::Sender<Event>);
 
-impl Listener for Tell {
+impl Listener for Forwarder {
     fn on_event(&self, event: &Event) {
         let _gone = self.0.send(event.clone()).is_err();
     }
@@ -391,15 +391,15 @@ fn background_scrub_reports_damage() {
     let (vfs, _) = sample();
     let table = tables(&vfs).remove(1);
     vfs.flip(&table, 40, 1).expect("flips");
-    let (tell, told) = std::sync::mpsc::channel();
+    let (sender, receiver) = std::sync::mpsc::channel();
     let options = Options {
-        events: EventSink::new(Arc::new(Tell(tell))),
+        events: EventSink::new(Arc::new(Forwarder(sender))),
         scrub_bytes_per_second: 1 << 30,
         ..options()
     };
     let store = open_with(&vfs, options, Executor::Threads).expect("opens");
     let found = loop {
-        let event = told.recv_timeout(Duration::from_secs(60)).expect("found in time");
+        let event = receiver.recv_timeout(Duration::from_secs(60)).expect("found in time");
         if let Event::Damaged { file, .. } = event {
             break file;
         }
@@ -416,7 +416,7 @@ fn verify_quick_detects_missing_or_replaced_tables() {
     for harm in [Harm::Missing, Harm::Shortened, Harm::Swapped, Harm::Footer] {
         let vfs = good.fork();
         let store = open(&vfs);
-        store.verify_quick().expect("sound");
+        store.verify_quick().expect("verifies");
         harm.apply(&vfs, &all[1], &all[2]);
         let error = store.verify_quick().expect_err("harmed");
         assert!(error.to_string().contains(&*all[1].to_string_lossy()), "{harm:?}: {error}");

@@ -97,11 +97,11 @@ fn run_is_atomic_and_reads_its_own_writes() {
     let own = run.multi_get(DATA, &[b"b", b"a"]).expect("reads");
     assert_eq!(own[0], None, "never put");
     assert_eq!(own[1].as_ref().expect("own write").value, "2", "its own newest");
-    assert_eq!(get(&store, b"a"), None, "nobody else sees it");
+    assert_eq!(get(&store, b"a"), None, "invisible outside the run");
     let before = store.view();
     run.publish().expect("publishes");
     assert_eq!(get(&store, b"a"), Some((b"2".to_vec(), 11)), "visible now");
-    assert!(before.get(DATA, b"a").expect("reads").is_none(), "not in a view of before");
+    assert!(before.get(DATA, b"a").expect("reads").is_none(), "not in an earlier view");
     assert_eq!(store.visible_position(), position(5), "position moved");
     assert_eq!(store.last_sequence(DATA), SequenceNumber(11), "last of data");
     assert_eq!(store.last_sequence(META), SequenceNumber(5), "last of meta");
@@ -129,7 +129,7 @@ fn only_flushed_runs_survive_reopen() {
     assert_eq!(get(&store, b"b"), None, "not flushed");
     put(&store, 2, 2, b"b", b"2");
     assert_eq!(get(&store, b"b"), Some((b"2".to_vec(), 2)), "applied again");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
 }
 
 #[test]
@@ -190,10 +190,10 @@ fn dropped_run_poisons_the_store() {
     let mut run = store.begin_run(position(2)).expect("begins");
     run.apply(DATA, SequenceNumber(2), &[Op::Put { key: b"a", value: b"2" }]).expect("applies");
     drop(run);
-    assert_eq!(get(&store, b"a"), Some((b"1".to_vec(), 1)), "reads go on, without the run");
+    assert_eq!(get(&store, b"a"), Some((b"1".to_vec(), 1)), "reads work and exclude the run");
     assert!(matches!(store.begin_run(position(3)), Err(Error::Poisoned { .. })), "writes do not");
     assert!(matches!(store.flush(), Err(Error::Poisoned { .. })), "nor do flushes");
-    assert!(store.metrics().poisoned.is_some_and(|r| r.contains("position 2")), "says why");
+    assert!(store.metrics().poisoned.is_some_and(|r| r.contains("position 2")), "gives the reason");
 }
 
 #[test]
@@ -317,7 +317,7 @@ fn verify_detects_a_removed_file() {
     let store = open(&vfs, options());
     put(&store, 1, 1, b"a", b"1");
     store.flush().expect("flushes");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     let table =
         vfs.files().into_iter().find(|p| p.extension().is_some_and(|e| e == "sst")).expect("one");
     vfs.unlink(&table).expect("unlinks");
@@ -358,13 +358,13 @@ fn writer_stalls_until_flushes_recover() {
     );
     let failures = store.metrics().job_failures;
     assert!((1..100).contains(&failures), "tried a few times, not in a loop: {failures}");
-    assert!(matches!(store.flush(), Err(Error::Stalled { .. })), "a flush says so, too");
-    assert_eq!(get(&store, b"k").map(|found| found.1), Some(n - 1), "reads go on");
+    assert!(matches!(store.flush(), Err(Error::Stalled { .. })), "flush stalls too");
+    assert_eq!(get(&store, b"k").map(|found| found.1), Some(n - 1), "reads still work");
     vfs.clear_faults();
     // The flush thread retries on its own, and `flush` waits for it.
     while store.flush().is_err() {}
     put(&store, n, n, b"k", b"v");
-    assert_eq!(store.flush().expect("flushes").index, n, "goes on");
+    assert_eq!(store.flush().expect("flushes").index, n, "continues");
     assert!(store.metrics().stalls >= 1, "counted");
     store.close().expect("closes");
 }
@@ -391,7 +391,7 @@ fn reopens_on_a_real_disk() {
             "key of {n}"
         );
     }
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     store.close().expect("closes");
 }
 
@@ -418,7 +418,7 @@ fn long_manifest_is_rolled() {
     let len = vfs.content(&last[0]).expect("there").len();
     assert!(len < 2 << 20, "{len} bytes for {FLOORS} edits");
     store.flush().expect("flushes");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     drop(store);
     let store = open(&vfs, options());
     assert_eq!(store.floor(DATA), SequenceNumber(FLOORS), "all edits are in it");
@@ -434,7 +434,7 @@ fn data_stays_readable_across_all_levels() {
         put(&store, n, n, &key(n), &n.to_le_bytes());
         if n % 500 == 0 {
             store.flush().expect("flushes");
-            store.verify().expect("sound");
+            store.verify().expect("verifies");
             let flushed = store.durable_position();
             drop(store);
             store = open(&vfs, tiny());
@@ -468,7 +468,7 @@ fn data_stays_readable_across_all_levels() {
     store.start_flush().expect("works");
     let entries: u64 = store.metrics().partitions[0].levels.iter().map(|l| l.entries).sum();
     assert!(entries < 700, "garbage goes once the floor is raised: {entries} entries of 200 keys");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
 }
 
 #[test]

@@ -55,7 +55,7 @@ fn sample() -> MemVfs {
     }
     let metrics = store.metrics();
     assert!(metrics.partitions[0].l0_runs == 1 && metrics.compactions >= 1, "{metrics:?}");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     store.close().expect("closes");
     vfs
 }
@@ -117,7 +117,7 @@ fn read_all(vfs: &MemVfs, context: &str) -> Result<()> {
     let verified = store.verify();
     match failure {
         Some(e) => {
-            assert!(verified.is_err(), "{context}: verification overlooks what a read met: {e}");
+            assert!(verified.is_err(), "{context}: verify missed a read error: {e}");
             Err(e)
         }
         None => verified.map(|_| ()),
@@ -141,7 +141,7 @@ fn files(vfs: &MemVfs, part: &str) -> Vec<PathBuf> {
 #[test]
 fn flipped_table_byte_is_reported() {
     let good = sample();
-    read_all(&good.fork(), "unharmed").expect("sound");
+    read_all(&good.fork(), "unharmed").expect("verifies");
     let tables = files(&good, ".sst");
     assert!(tables.len() >= 3, "{tables:?}");
     for table in &tables {
@@ -212,7 +212,7 @@ fn truncated_manifest_is_rejected_or_older() {
             Ok(store) => {
                 let at = store.last_sequence(DATA).0;
                 assert!(at.is_multiple_of(KEYS), "cut to {len}: after a flush: {at}");
-                store.verify().expect("sound");
+                store.verify().expect("verifies");
                 let whole = content.len() - 32;
                 assert!(
                     len < whole || at == 3 * KEYS,
@@ -297,7 +297,7 @@ fn open_removes_orphans_and_keeps_foreign_files() {
     let orphan = put("0000000000000001.sst");
     let foreign =
         [put("notes.txt"), put("1.sst"), put("00000000000000AB.sst"), put("ffffffffffffff00.sst")];
-    read_all(&good, "with strangers").expect("sound");
+    read_all(&good, "with strangers").expect("verifies");
     assert!(!good.files().contains(&orphan), "a number that was given out and is not in use");
     for path in &foreign {
         assert!(good.files().contains(path), "{} is not the store's to remove", path.display());

@@ -17,17 +17,17 @@ use parking_lot::Mutex;
 
 /// Records every event.
 #[derive(Debug, Default)]
-struct Record(Mutex<Vec<Event>>);
+struct Recorder(Mutex<Vec<Event>>);
 
-impl Listener for Record {
+impl Listener for Recorder {
     fn on_event(&self, event: &Event) {
         self.0.lock().push(event.clone());
     }
 }
 
-fn open(vfs: &Arc<MemVfs>, listener: &Arc<Record>) -> Store {
+fn open(vfs: &Arc<MemVfs>, listener: &Arc<Recorder>) -> Store {
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
-    let listener: Arc<dyn Listener> = Arc::<Record>::clone(listener);
+    let listener: Arc<dyn Listener> = Arc::<Recorder>::clone(listener);
     let options = Options { events: EventSink::new(listener), ..Options::new(7, partitions) };
     let vfs: Arc<dyn Vfs> = Arc::<MemVfs>::clone(vfs);
     Store::open(vfs, Path::new("/store"), options, Executor::Inline).expect("opens")
@@ -42,21 +42,21 @@ fn put(store: &Store, index: u64) {
 
 /// Drops the last store handle on a flush event.
 #[derive(Debug)]
-struct LetGo {
+struct DropOnFlush {
     store: Mutex<Option<Store>>,
     /// Disconnects once all other handles are gone.
     others: Mutex<Receiver<()>>,
     dropped: Sender<()>,
 }
 
-impl Listener for LetGo {
+impl Listener for DropOnFlush {
     fn on_event(&self, event: &Event) {
         if matches!(event, Event::Flushed { .. })
             && let Some(store) = self.store.lock().take()
         {
-            self.others.lock().recv().expect_err("nobody says anything");
+            self.others.lock().recv().expect_err("disconnects");
             drop(store);
-            self.dropped.send(()).expect("somebody waits");
+            self.dropped.send(()).expect("the test waits");
         }
     }
 }
@@ -65,13 +65,14 @@ impl Listener for LetGo {
 fn listener_may_drop_the_last_handle() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));
     let ((other, others), (dropped, end)) = (channel(), channel());
-    let let_go = Arc::new(LetGo { store: Mutex::default(), others: Mutex::new(others), dropped });
-    let listener: Arc<dyn Listener> = Arc::<LetGo>::clone(&let_go);
+    let dropper =
+        Arc::new(DropOnFlush { store: Mutex::default(), others: Mutex::new(others), dropped });
+    let listener: Arc<dyn Listener> = Arc::<DropOnFlush>::clone(&dropper);
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options = Options { events: EventSink::new(listener), ..Options::new(7, partitions) };
     let store = Store::open(vfs, Path::new("/store"), options, Executor::Threads).expect("opens");
     put(&store, 1);
-    *let_go.store.lock() = Some(store.clone());
+    *dropper.store.lock() = Some(store.clone());
     store.start_flush().expect("begun");
     drop((store, other));
     end.recv_timeout(Duration::from_secs(60))
@@ -80,19 +81,19 @@ fn listener_may_drop_the_last_handle() {
 
 /// Calls into the store on a `Poisoned` event.
 #[derive(Debug)]
-struct Asks {
+struct Reentrant {
     store: Mutex<Option<Store>>,
-    answered: Sender<()>,
+    returned: Sender<()>,
 }
 
-impl Listener for Asks {
+impl Listener for Reentrant {
     fn on_event(&self, event: &Event) {
         if matches!(event, Event::Poisoned { .. })
             && let Some(store) = &*self.store.lock()
         {
             // The result is irrelevant; the call takes the catalog lock.
             let _found = store.verify_quick().is_ok();
-            self.answered.send(()).expect("the test waits");
+            self.returned.send(()).expect("the test waits");
         }
     }
 }
@@ -102,15 +103,15 @@ impl Listener for Asks {
 #[test]
 fn listener_may_use_the_store_after_manifest_failure() {
     let vfs = Arc::new(MemVfs::new(1));
-    let (answered, has_answered) = channel();
-    let asks = Arc::new(Asks { store: Mutex::default(), answered });
-    let listener: Arc<dyn Listener> = Arc::<Asks>::clone(&asks);
+    let (returned, has_returned) = channel();
+    let reentrant = Arc::new(Reentrant { store: Mutex::default(), returned });
+    let listener: Arc<dyn Listener> = Arc::<Reentrant>::clone(&reentrant);
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options = Options { events: EventSink::new(listener), ..Options::new(7, partitions) };
     let store =
         Store::open(Arc::<MemVfs>::clone(&vfs), Path::new("/store"), options, Executor::Inline)
             .expect("opens");
-    *asks.store.lock() = Some(store.clone());
+    *reentrant.store.lock() = Some(store.clone());
     vfs.add_fault(Fault {
         ops: OpSet::WRITES,
         when: FaultWhen::Always,
@@ -121,15 +122,15 @@ fn listener_may_use_the_store_after_manifest_failure() {
     let checkpoints = std::thread::spawn(move || {
         (0..1000).find_map(|n| store.checkpoint(Path::new(&format!("/copy/{n}"))).err())
     });
-    has_answered.recv_timeout(Duration::from_secs(60)).expect("no lock is held");
+    has_returned.recv_timeout(Duration::from_secs(60)).expect("no lock is held");
     checkpoints.join().expect("no panic").expect("the manifest has failed");
-    drop(asks.store.lock().take());
+    drop(reentrant.store.lock().take());
 }
 
 #[test]
 fn job_failure_and_poisoning_emit_one_event_each() {
     let vfs = Arc::new(MemVfs::new(1));
-    let listener = Arc::new(Record::default());
+    let listener = Arc::new(Recorder::default());
     let store = open(&vfs, &listener);
     put(&store, 1);
     let created = std::mem::take(&mut *listener.0.lock());
@@ -142,36 +143,36 @@ fn job_failure_and_poisoning_emit_one_event_each() {
     });
     assert!(store.flush().is_err(), "no space for the table");
     vfs.clear_faults();
-    let told = std::mem::take(&mut *listener.0.lock());
+    let seen = std::mem::take(&mut *listener.0.lock());
     assert!(
-        matches!(&told[..], [Event::JobFailed { job: "flush", error }] if error.contains(".sst")),
-        "{told:?}"
+        matches!(&seen[..], [Event::JobFailed { job: "flush", error }] if error.contains(".sst")),
+        "{seen:?}"
     );
     store.flush().expect("space is back");
-    let told = std::mem::take(&mut *listener.0.lock());
+    let seen = std::mem::take(&mut *listener.0.lock());
     let flushed = |e: &Event| matches!(e, Event::Flushed { position: 1, entries: 1, tables: 1, bytes, took: None } if *bytes > 0);
-    assert!(told.iter().filter(|e| flushed(e)).count() == 1, "{told:?}");
+    assert!(seen.iter().filter(|e| flushed(e)).count() == 1, "{seen:?}");
     store.compact_all().expect("compacts");
-    let told = std::mem::take(&mut *listener.0.lock());
+    let seen = std::mem::take(&mut *listener.0.lock());
     let rewritten = |e: &Event| {
         matches!(e, Event::Compacted { from: 0, to: 6, tables_in: 1, tables_out: 1, .. })
     };
-    assert!(matches!(&told[..], [e] if rewritten(e)), "{told:?}");
+    assert!(matches!(&seen[..], [e] if rewritten(e)), "{seen:?}");
     drop(store.begin_run(Position { index: 2, ..Position::default() }).expect("begins"));
     assert!(store.flush().is_err(), "refused, and no second event");
-    let told = std::mem::take(&mut *listener.0.lock());
-    let poisoned: Vec<_> = told.iter().filter(|e| matches!(e, Event::Poisoned { .. })).collect();
+    let seen = std::mem::take(&mut *listener.0.lock());
+    let poisoned: Vec<_> = seen.iter().filter(|e| matches!(e, Event::Poisoned { .. })).collect();
     assert!(
         matches!(&poisoned[..], [Event::Poisoned { reason }] if reason.contains("position 2")),
-        "{told:?}"
+        "{seen:?}"
     );
-    assert!(!format!("{told:?}").contains("secret"), "no keys or values: {told:?}");
+    assert!(!format!("{seen:?}").contains("secret"), "no keys or values: {seen:?}");
 }
 
 #[test]
 fn perf_counters_describe_a_call() {
     let vfs = Arc::new(MemVfs::new(1));
-    let store = open(&vfs, &Arc::new(Record::default()));
+    let store = open(&vfs, &Arc::new(Recorder::default()));
     put(&store, 1);
     let get = || measure(|| store.get(PartitionId(0), b"secret").expect("reads").is_some());
     let (found, counts) = get();
@@ -203,13 +204,13 @@ fn perf_counters_describe_a_call() {
 #[test]
 fn manifest_and_copy_events_are_emitted() {
     let vfs = Arc::new(MemVfs::new(1));
-    let listener = Arc::new(Record::default());
+    let listener = Arc::new(Recorder::default());
     let taken = || std::mem::take(&mut *listener.0.lock());
-    let manifests = |told: &[Event]| -> Vec<u64> {
+    let manifests = |seen: &[Event]| -> Vec<u64> {
         let file = |event: &Event| {
             if let Event::ManifestRolled { file } = event { Some(*file) } else { None }
         };
-        told.iter().filter_map(file).collect()
+        seen.iter().filter_map(file).collect()
     };
     let store = open(&vfs, &listener);
     put(&store, 1);
@@ -241,8 +242,8 @@ fn manifest_and_copy_events_are_emitted() {
     assert_eq!(taken(), [Event::RangeReplaced { partition, replaced, took: None }]);
     let staged = receive(copy);
     let store = store.adopt(staged).expect("adopted");
-    let told = taken();
-    assert!(told.contains(&Event::Adopted { position: 1, tables: 1 }), "{told:?}");
+    let seen = taken();
+    assert!(seen.contains(&Event::Adopted { position: 1, tables: 1 }), "{seen:?}");
 
     put(&store, 2);
     let floor = || store.set_floor(PartitionId(0), SequenceNumber(2)).expect("raised");
@@ -258,7 +259,7 @@ fn manifest_and_copy_events_are_emitted() {
             break;
         }
     }
-    assert_eq!(rolled.len(), 1, "told at once, of one");
+    assert_eq!(rolled.len(), 1, "exactly one event");
     store.close().expect("closes");
     let manifest = format!("MANIFEST-{:016x}", rolled[0]);
     let there = vfs.files().iter().any(|path| path.ends_with(&manifest));
@@ -268,13 +269,13 @@ fn manifest_and_copy_events_are_emitted() {
 #[test]
 fn log_roll_events_are_emitted() {
     let vfs: Arc<dyn Vfs> = Arc::new(MemVfs::new(1));
-    let listener = Arc::new(Record::default());
-    let told: Arc<dyn Listener> = Arc::<Record>::clone(&listener);
+    let listener = Arc::new(Recorder::default());
+    let seen: Arc<dyn Listener> = Arc::<Recorder>::clone(&listener);
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options = Options {
         mode: Mode::Wal,
         wal_segment_bytes: 4096,
-        events: EventSink::new(told),
+        events: EventSink::new(seen),
         ..Options::new(7, partitions)
     };
     let store = Store::open(vfs, Path::new("/store"), options, Executor::Inline).expect("opens");
@@ -289,11 +290,11 @@ fn log_roll_events_are_emitted() {
     written.expect("syncs");
     assert!(counts.sync_nanos > 0 && counts.wait_nanos == 0, "{counts:?}");
     let begun = store.metrics().log.expect("has a log").segments - before;
-    let told = std::mem::take(&mut *listener.0.lock());
+    let seen = std::mem::take(&mut *listener.0.lock());
     let segment = |event: &Event| {
         if let Event::LogRolled { segment } = event { Some(*segment) } else { None }
     };
-    let segments: Vec<u64> = told.iter().filter_map(segment).collect();
-    assert!(begun > 3 && segments.len() as u64 == begun, "{begun} were begun: {told:?}");
+    let segments: Vec<u64> = seen.iter().filter_map(segment).collect();
+    assert!(begun > 3 && segments.len() as u64 == begun, "{begun} were begun: {seen:?}");
     assert!(segments.windows(2).all(|two| two[0] + 1 == two[1]), "{segments:?}");
 }

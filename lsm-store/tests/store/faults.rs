@@ -13,13 +13,13 @@ use crate::common::{
     Acked, BATCHES, DATA, META, check, compare, exhaustive, model, open, run, work, write,
 };
 use crate::seeds::{index, replay, seeds};
-use crate::survive::{WorkOn, no_orphans, survive};
+use crate::survive::{FollowUp, no_orphans, survive};
 use lsm_store::rng::SplitMix64;
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 use lsm_store::{Durability, Error, Mode, Position, Store};
 
 /// Returns whether a failing disk may cause this error.
-fn is_honest(error: &Error) -> bool {
+fn is_expected(error: &Error) -> bool {
     matches!(
         error,
         Error::Io { .. } | Error::NoSpace { .. } | Error::Poisoned { .. } | Error::Stalled { .. }
@@ -52,13 +52,13 @@ fn work_while_usable(
                 let vfs = vfs.fork();
                 vfs.crash(CrashPolicy::LOSE_UNSYNCED, suspect);
                 let context = format!("{context}, acknowledged {acked:?} and lost power");
-                survive(&vfs, mode, *acked, WorkOn::OneBatch, &context);
+                survive(&vfs, mode, *acked, FollowUp::OneBatch, &context);
             }
         };
         let Err(error) = work(vfs, slot, mode, BATCHES, &mut ack) else {
             return true;
         };
-        assert!(is_honest(&error), "{context}: {error}");
+        assert!(is_expected(&error), "{context}: {error}");
         failed(&error);
         let Some(store) = slot.as_ref() else { return false };
         if store.metrics().poisoned.is_some() {
@@ -100,7 +100,7 @@ fn fail_everywhere(mode: Mode) {
             let mut slot = match open(&vfs, mode) {
                 Ok(store) => Some(store),
                 Err(error) => {
-                    assert!(is_honest(&error), "{context}: {error}");
+                    assert!(is_expected(&error), "{context}: {error}");
                     None
                 }
             };
@@ -115,13 +115,13 @@ fn fail_everywhere(mode: Mode) {
             // Crash now: data dropped by a failed sync is not on disk.
             let crashed = vfs.fork();
             crashed.crash(CrashPolicy::LOSE_UNSYNCED, call);
-            survive(&crashed, mode, acked, WorkOn::OneBatch, &format!("{context}, crash"));
+            survive(&crashed, mode, acked, FollowUp::OneBatch, &format!("{context}, crash"));
             // Alternatively, finish the workload first and crash later.
             if exhaustive() || call % 3 == 0 {
-                survive(&vfs, mode, acked, WorkOn::ToTheEnd, &format!("{context}, reopened"));
+                survive(&vfs, mode, acked, FollowUp::ToTheEnd, &format!("{context}, reopened"));
                 vfs.crash(CrashPolicy::LOSE_UNSYNCED, call);
                 let whole = Acked { batches: BATCHES, ..acked };
-                survive(&vfs, mode, whole, WorkOn::OneBatch, &format!("{context}, late crash"));
+                survive(&vfs, mode, whole, FollowUp::OneBatch, &format!("{context}, late crash"));
             }
         }
     }
@@ -158,7 +158,7 @@ fn fail_at_random(mode: Mode, test: &str) {
             let mut slot = match opened {
                 Ok(store) => Some(store),
                 Err(error) => {
-                    assert!(is_honest(&error), "{context}: {error}");
+                    assert!(is_expected(&error), "{context}: {error}");
                     errors += 1;
                     None
                 }
@@ -181,9 +181,9 @@ fn fail_at_random(mode: Mode, test: &str) {
         vfs.clear_faults();
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, seed);
         let whole = Acked { batches: BATCHES, ..acked };
-        survive(&vfs, mode, whole, WorkOn::OneBatch, &context);
+        survive(&vfs, mode, whole, FollowUp::OneBatch, &context);
     }
-    assert!(errors > 0, "{mode:?}: {errors} errors were met");
+    assert!(errors > 0, "{mode:?}: {errors} errors occurred");
 }
 
 #[test]
@@ -198,7 +198,7 @@ fn survives_random_errors_without_wal() {
 
 /// Fills the disk at various capacities, then frees space again.
 fn fill_up(mode: Mode) {
-    let mut met = [0, 0];
+    let mut outcomes = [0, 0];
     for capacity in (0..40_000_u64).step_by(if exhaustive() { 97 } else { 997 }) {
         let context = format!("{mode:?}, a device of {capacity} bytes");
         let vfs = MemVfs::new(capacity);
@@ -206,13 +206,13 @@ fn fill_up(mode: Mode) {
         let mut acked = Acked::default();
         let Ok(store) = open(&vfs, mode) else {
             vfs.set_capacity(None);
-            survive(&vfs, mode, acked, WorkOn::ToTheEnd, &context);
+            survive(&vfs, mode, acked, FollowUp::ToTheEnd, &context);
             continue;
         };
         let mut slot = Some(store);
         let worked = work(&vfs, &mut slot, mode, BATCHES, &mut |newer| acked = acked.and(newer));
         if let Err(error) = worked {
-            assert!(is_honest(&error), "{context}: {error}");
+            assert!(is_expected(&error), "{context}: {error}");
             let no_room = matches!(&error, Error::NoSpace { .. })
                 || matches!(&error, Error::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull);
             let said = no_room || error.to_string().contains("full");
@@ -221,23 +221,23 @@ fn fill_up(mode: Mode) {
             // The disk may have filled up while the workload was reopening the store.
             if let Some(store) = slot.as_ref() {
                 let reason = store.metrics().poisoned;
-                met[usize::from(reason.is_none())] += 1;
+                outcomes[usize::from(reason.is_none())] += 1;
                 assert!(reason.is_none() || mode == Mode::Wal, "{context}: ends by {reason:?}");
             }
             if slot.as_ref().is_some_and(|store| store.metrics().poisoned.is_none()) {
                 let done =
                     work_while_usable(&vfs, &mut slot, mode, &mut acked, &context, &mut |_| {});
-                assert!(done, "{context}: goes on by itself when there is room again");
+                assert!(done, "{context}: resumes when space is available");
             }
         }
         drop(slot);
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, capacity);
         vfs.set_capacity(None);
-        survive(&vfs, mode, acked, WorkOn::ToTheEnd, &context);
+        survive(&vfs, mode, acked, FollowUp::ToTheEnd, &context);
     }
     // Only a failed WAL append poisons the store.
-    let [poisoned, went_on] = met;
-    assert!(went_on > 10, "{mode:?}: {poisoned} poisoned, {went_on} went on");
+    let [poisoned, continued] = outcomes;
+    assert!(continued > 10, "{mode:?}: {poisoned} poisoned, {continued} continued");
 }
 
 #[test]
@@ -273,14 +273,14 @@ fn failing_flushes_stall_writers() {
         "{stalled}"
     );
     assert!(store.flush().is_err(), "flushes fail");
-    compare(&store, number - 1, "while nothing can be written").expect("reads go on");
+    compare(&store, number - 1, "while nothing can be written").expect("reads still work");
     vfs.clear_faults();
     let mut slot = Some(store);
-    work(&vfs, &mut slot, Mode::External, BATCHES, &mut |_| {}).expect("goes on");
+    work(&vfs, &mut slot, Mode::External, BATCHES, &mut |_| {}).expect("continues");
     no_orphans(&vfs, slot.as_ref().expect("open"), "half-written tables are removed");
     drop(slot);
     let whole = Acked { batches: BATCHES, floor: 0 };
-    survive(&vfs, Mode::External, whole, WorkOn::OneBatch, "after the disk has room again");
+    survive(&vfs, Mode::External, whole, FollowUp::OneBatch, "after the disk has room again");
 }
 
 #[test]
@@ -292,7 +292,7 @@ fn read_error_is_never_a_missing_key() {
         let mut errors = 0;
         for turn in 0..60_u64 {
             // Reopen to start with an empty cache.
-            let store = open(&vfs, mode).expect("whole");
+            let store = open(&vfs, mode).expect("intact");
             vfs.add_fault(Fault {
                 ops: OpSet::READS,
                 when: FaultWhen::Chance(200_000),
@@ -329,7 +329,7 @@ fn read_error_is_never_a_missing_key() {
                         }
                         Err(_) => {
                             errors += 1;
-                            assert!(!iter.valid(), "stands nowhere");
+                            assert!(!iter.valid(), "invalid after an error");
                             assert!(iter.next().is_err(), "goes nowhere without a seek");
                             break;
                         }
@@ -338,6 +338,6 @@ fn read_error_is_never_a_missing_key() {
             }
             vfs.clear_faults();
         }
-        assert!(errors > 50, "{mode:?}: {errors} errors were met");
+        assert!(errors > 50, "{mode:?}: {errors} errors occurred");
     }
 }

@@ -150,7 +150,7 @@ fn v1_fixture_opens() {
         "position"
     );
     assert_eq!(store.floor(DATA), SequenceNumber(12), "floor");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
     let get =
         |key: &[u8]| store.get(DATA, key).expect("reads").map(|f| (f.value.to_vec(), f.sequence.0));
     assert_eq!(get(b""), Some((b"empty key".to_vec(), 8)), "empty key");
@@ -218,7 +218,7 @@ fn v1_wal_fixture_opens() {
     }
     let meta = store.get(META, b"n").expect("reads").expect("there");
     assert_eq!(meta.value, LOGGED.to_le_bytes().as_slice(), "the other partition");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
 }
 
 /// Covers a segment that was prepared before its predecessor ended. Both header copies flag this, and the first record,

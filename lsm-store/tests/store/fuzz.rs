@@ -143,7 +143,7 @@ fn change(bytes: &mut [u8], rng: &mut SplitMix64) {
 fn sample(mode: Mode) -> MemVfs {
     let vfs = MemVfs::new(1);
     run(&vfs, mode, BATCHES - 8, &mut |_| {}).expect("no fault");
-    let store = open(&vfs, mode).expect("whole");
+    let store = open(&vfs, mode).expect("intact");
     for number in BATCHES - 7..=BATCHES {
         write(&store, mode, number, Durability::Sync).expect("written");
     }
@@ -212,7 +212,7 @@ fn check_error(error: &Error, vfs: &MemVfs, context: &str) {
     assert!(file.starts_with("/db"), "{context}: {error}");
     assert!(
         !error.to_string().is_empty(),
-        "{context}: it says what it is, of {}",
+        "{context}: empty error message, {} files",
         vfs.files().len()
     );
 }
@@ -302,7 +302,7 @@ fn resealing_is_a_no_op() {
             }
             assert_eq!(sealed, content, "{mode:?}, {}", path.display());
         }
-        let store = open(&good, mode).expect("whole");
-        compare(&store, BATCHES, "sealed anew").expect("whole");
+        let store = open(&good, mode).expect("intact");
+        compare(&store, BATCHES, "resealed").expect("intact");
     }
 }

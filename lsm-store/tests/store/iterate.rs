@@ -52,7 +52,7 @@ fn refresh_switches_to_current_tables() {
     assert!(iter.next().expect("moves"), "there is a first");
     assert_eq!((iter.key(), iter.age(&old)), (&b"b"[..], 0), "nothing changed yet");
     write(&store, &[&[Op::Delete { key: b"b" }, put(b"c", b"2")]]);
-    assert_eq!(iter.age(&old), 0, "a write alone leaves nothing behind");
+    assert_eq!(iter.age(&old), 0, "a write does not age the iterator");
     store.flush().expect("flushes");
     assert!(iter.age(&old) > 0, "the memtable it reads was replaced by a table");
     assert!(iter.refresh(&old).expect("moves"), "still there");
@@ -66,7 +66,7 @@ fn refresh_switches_to_current_tables() {
     assert!(iter.seek_to_last().expect("moves"), "d");
     write(&store, &[&[Op::Delete { key: b"d" }]]);
     assert!(iter.refresh(&store.view()).expect("moves"), "there is one before it");
-    assert_eq!(iter.key(), b"c", "after a move backward it goes on backward");
+    assert_eq!(iter.key(), b"c", "keeps the backward direction");
 }
 
 /// Each key has two versions, so that a backward iterator has already moved past its current entry.
@@ -271,7 +271,7 @@ fn scan_skips_tombstones_outside_its_bounds() {
         while if backward { iter.prev() } else { iter.next() }.expect("moves") {
             rows += 1;
         }
-        assert_eq!(rows, 10, "what is left");
+        assert_eq!(rows, 10, "remaining rows");
         let took = vfs.calls() - before;
         assert!(took <= 12, "a range beside 9990 deletes took {took} reads");
     }

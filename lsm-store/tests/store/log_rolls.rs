@@ -17,7 +17,7 @@ use parking_lot::{Condvar, Mutex};
 const P: PartitionId = PartitionId(0);
 const LOG: &str = "/db/wal";
 /// Only a failing test waits this long.
-const AT_MOST: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A call that changes the log's files or makes them durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,7 +33,7 @@ enum Call {
 
 /// A recorded call with its thread and file. A sync is recorded again when it completes.
 #[derive(Debug, Clone, PartialEq, Eq)]
-struct Noted {
+struct Recorded {
     thread: String,
     call: Call,
     /// `wal`, `tmp`, or a segment's name.
@@ -43,7 +43,7 @@ struct Noted {
 
 /// A file system that records calls on the log and can block its syncs.
 #[derive(Debug, Clone)]
-struct Held {
+struct BlockingVfs {
     vfs: MemVfs,
     calls: Arc<Calls>,
 }
@@ -56,12 +56,12 @@ struct Calls {
 
 #[derive(Debug, Default)]
 struct State {
-    noted: Vec<Noted>,
-    held_back: bool,
+    recorded: Vec<Recorded>,
+    blocked: bool,
 }
 
 impl Calls {
-    fn note(
+    fn record(
         &self,
         call: Call,
         path: &Path,
@@ -72,49 +72,49 @@ impl Calls {
         }
         let thread = std::thread::current().name().unwrap_or("?").to_owned();
         let name = path.file_name().map_or("?".into(), |name| name.to_string_lossy()).into_owned();
-        let mut noted = Noted { thread, call, name, done: false };
+        let mut recorded = Recorded { thread, call, name, done: false };
         let mut state = self.state.lock();
-        state.noted.push(noted.clone());
+        state.recorded.push(recorded.clone());
         self.changed.notify_all();
         if !matches!(call, Call::Sync | Call::SyncDir) {
             drop(state);
             return what();
         }
-        while state.held_back {
+        while state.blocked {
             self.changed.wait(&mut state);
         }
         drop(state);
         what()?;
-        noted.done = true;
-        self.state.lock().noted.push(noted);
+        recorded.done = true;
+        self.state.lock().recorded.push(recorded);
         self.changed.notify_all();
         Ok(())
     }
 
-    fn hold_syncs_back(&self, held_back: bool) {
-        self.state.lock().held_back = held_back;
+    fn block_syncs(&self, blocked: bool) {
+        self.state.lock().blocked = blocked;
         self.changed.notify_all();
     }
 
     /// Waits until `count` matching calls have been recorded.
-    fn wait_for(&self, what: &str, count: usize, is_it: impl Fn(&Noted) -> bool) {
-        let deadline = Instant::now() + AT_MOST;
+    fn wait_for(&self, what: &str, count: usize, predicate: impl Fn(&Recorded) -> bool) {
+        let deadline = Instant::now() + TIMEOUT;
         let mut state = self.state.lock();
         loop {
-            if state.noted.iter().filter(|noted| is_it(noted)).count() >= count {
+            if state.recorded.iter().filter(|recorded| predicate(recorded)).count() >= count {
                 return;
             }
             let late = self.changed.wait_until(&mut state, deadline).timed_out();
-            assert!(!late, "waited in vain for {what}: {:#?}", state.noted);
+            assert!(!late, "timed out waiting for {what}: {:#?}", state.recorded);
         }
     }
 
-    fn since(&self, from: usize) -> Vec<Noted> {
-        self.state.lock().noted.get(from..).unwrap_or_default().to_vec()
+    fn since(&self, from: usize) -> Vec<Recorded> {
+        self.state.lock().recorded.get(from..).unwrap_or_default().to_vec()
     }
 
     fn len(&self) -> usize {
-        self.state.lock().noted.len()
+        self.state.lock().recorded.len()
     }
 }
 
@@ -125,7 +125,7 @@ struct File {
     calls: Arc<Calls>,
 }
 
-impl Held {
+impl BlockingVfs {
     fn new() -> Self {
         Self { vfs: MemVfs::new(1), calls: Arc::default() }
     }
@@ -135,7 +135,7 @@ impl Held {
     }
 }
 
-impl Vfs for Held {
+impl Vfs for BlockingVfs {
     fn open_read(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
         self.vfs.open_read(path)
     }
@@ -143,17 +143,17 @@ impl Vfs for Held {
         Ok(self.file(path, self.vfs.open_rw(path)?))
     }
     fn create_new(&self, path: &Path) -> io::Result<Arc<dyn VfsFile>> {
-        self.calls.note(Call::Create, path, || Ok(()))?;
+        self.calls.record(Call::Create, path, || Ok(()))?;
         Ok(self.file(path, self.vfs.create_new(path)?))
     }
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
-        self.calls.note(Call::Rename, to, || self.vfs.rename(from, to))
+        self.calls.record(Call::Rename, to, || self.vfs.rename(from, to))
     }
     fn link(&self, from: &Path, to: &Path) -> io::Result<()> {
         self.vfs.link(from, to)
     }
     fn unlink(&self, path: &Path) -> io::Result<()> {
-        self.calls.note(Call::Unlink, path, || self.vfs.unlink(path))
+        self.calls.record(Call::Unlink, path, || self.vfs.unlink(path))
     }
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {
         self.vfs.create_dir_all(path)
@@ -168,7 +168,7 @@ impl Vfs for Held {
         self.vfs.exists(path)
     }
     fn sync_dir(&self, dir: &Path) -> io::Result<()> {
-        self.calls.note(Call::SyncDir, dir, || self.vfs.sync_dir(dir))
+        self.calls.record(Call::SyncDir, dir, || self.vfs.sync_dir(dir))
     }
     fn lock(&self, path: &Path, content: &[u8]) -> io::Result<Box<dyn VfsLock>> {
         self.vfs.lock(path, content)
@@ -183,26 +183,26 @@ impl VfsFile for File {
         self.file.read_exact_at(buf, offset)
     }
     fn write_all_at(&self, buf: &[u8], offset: u64) -> io::Result<()> {
-        self.calls.note(Call::Write, &self.path, || self.file.write_all_at(buf, offset))
+        self.calls.record(Call::Write, &self.path, || self.file.write_all_at(buf, offset))
     }
     fn sync_data(&self) -> io::Result<()> {
-        self.calls.note(Call::Sync, &self.path, || self.file.sync_data())
+        self.calls.record(Call::Sync, &self.path, || self.file.sync_data())
     }
     fn sync_all(&self) -> io::Result<()> {
-        self.calls.note(Call::Sync, &self.path, || self.file.sync_all())
+        self.calls.record(Call::Sync, &self.path, || self.file.sync_all())
     }
     fn len(&self) -> io::Result<u64> {
         self.file.len()
     }
     fn set_len(&self, len: u64) -> io::Result<()> {
-        self.calls.note(Call::Resize, &self.path, || self.file.set_len(len))
+        self.calls.record(Call::Resize, &self.path, || self.file.set_len(len))
     }
     fn allocate(&self, len: u64) -> io::Result<()> {
-        self.calls.note(Call::Resize, &self.path, || self.file.allocate(len))
+        self.calls.record(Call::Resize, &self.path, || self.file.allocate(len))
     }
 }
 
-fn open(held: &Held) -> Store {
+fn open(blocking: &BlockingVfs) -> Store {
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::NewestOnly }];
     let options = Options {
         mode: Mode::Wal,
@@ -210,7 +210,7 @@ fn open(held: &Held) -> Store {
         cache_bytes: 1 << 20,
         ..Options::new(1, partitions)
     };
-    Store::open(Arc::new(held.clone()), Path::new("/db"), options, Executor::Threads)
+    Store::open(Arc::new(blocking.clone()), Path::new("/db"), options, Executor::Threads)
         .expect("opens")
 }
 
@@ -221,59 +221,63 @@ fn put(store: &Store, number: u32, durability: Durability) {
 }
 
 /// Runs `work` on a named thread and returns the receiver for its messages.
-fn on<T: Send + 'static>(
+fn spawn_named<T: Send + 'static>(
     name: &str,
     store: &Store,
     work: impl FnOnce(&Store, &mpsc::Sender<T>) + Send + 'static,
 ) -> (JoinHandle<()>, Receiver<T>) {
-    let (tell, told) = mpsc::channel();
+    let (sender, receiver) = mpsc::channel();
     let store = store.clone();
     let thread = std::thread::Builder::new().name(name.to_owned());
-    (thread.spawn(move || work(&store, &tell)).expect("starts"), told)
+    (thread.spawn(move || work(&store, &sender)).expect("starts"), receiver)
 }
 
 fn segment(number: u64) -> String {
     format!("{number:016x}.wal")
 }
 
-fn is(noted: &Noted, thread: &str, call: Call, name: &str) -> bool {
-    noted.thread == thread && noted.call == call && noted.name == name
+fn is(recorded: &Recorded, thread: &str, call: Call, name: &str) -> bool {
+    recorded.thread == thread && recorded.call == call && recorded.name == name
 }
 
 /// Rolls a store to its second segment while log syncs are blocked. Returns the store, the writer's calls and the next
 /// batch number.
-fn rolled(held: &Held) -> (Store, Vec<Noted>, u32) {
-    let store = open(held);
+fn rolled(blocking: &BlockingVfs) -> (Store, Vec<Recorded>, u32) {
+    let store = open(blocking);
     // Filling a third of the first segment triggers the preparation of the next.
     let first = 40;
     (0..first).for_each(|number| put(&store, number, Durability::Buffered));
-    held.calls.wait_for("the second segment to be prepared", 1, |noted| {
-        noted.done && is(noted, "lsm-log", Call::Sync, &segment(2))
+    blocking.calls.wait_for("the second segment to be prepared", 1, |recorded| {
+        recorded.done && is(recorded, "lsm-log", Call::Sync, &segment(2))
     });
-    held.calls.hold_syncs_back(true);
-    let from = held.calls.len();
-    let (writer, told) = on("writer", &store, {
-        let held = held.clone();
-        move |store, tell| {
+    blocking.calls.block_syncs(true);
+    let from = blocking.calls.len();
+    let (writer, receiver) = spawn_named("writer", &store, {
+        let blocking = blocking.clone();
+        move |store, sender| {
             let mut next = first;
-            while !held.calls.since(from).iter().any(|n| is(n, "writer", Call::Write, &segment(2)))
+            while !blocking
+                .calls
+                .since(from)
+                .iter()
+                .any(|n| is(n, "writer", Call::Write, &segment(2)))
             {
                 put(store, next, Durability::Buffered);
                 next += 1;
             }
-            tell.send(next).expect("told");
+            sender.send(next).expect("sent");
         }
     });
-    let next = told.recv_timeout(AT_MOST).unwrap_or(0);
-    let calls = held.calls.since(from);
+    let next = receiver.recv_timeout(TIMEOUT).unwrap_or(0);
+    let calls = blocking.calls.since(from);
     assert!(next > first, "the writer waits though the next segment is ready: {calls:#?}");
     writer.join().expect("no panic");
-    (store, calls.into_iter().filter(|noted| noted.thread == "writer").collect(), next)
+    (store, calls.into_iter().filter(|recorded| recorded.thread == "writer").collect(), next)
 }
 
-fn check_all_there(store: Store, held: &Held, count: u32) {
+fn check_all_present(store: Store, blocking: &BlockingVfs, count: u32) {
     store.close().expect("closed");
-    let store = open(held);
+    let store = open(blocking);
     for number in 0..count {
         let found = store.get(P, &number.to_be_bytes()).expect("readable");
         assert!(found.is_some(), "batch {number} of {count} is there");
@@ -282,58 +286,58 @@ fn check_all_there(store: Store, held: &Held, count: u32) {
 
 #[test]
 fn roll_needs_no_sync_or_file_creation() {
-    let held = Held::new();
-    let (store, own, next) = rolled(&held);
-    held.calls.wait_for("the helper to begin with the syncs", 1, |noted| {
-        is(noted, "lsm-log", Call::SyncDir, "wal") && !noted.done
+    let blocking = BlockingVfs::new();
+    let (store, own, next) = rolled(&blocking);
+    blocking.calls.wait_for("the helper to begin with the syncs", 1, |recorded| {
+        is(recorded, "lsm-log", Call::SyncDir, "wal") && !recorded.done
     });
     assert!(
-        own.iter().all(|noted| matches!(noted.call, Call::Write | Call::Rename)),
+        own.iter().all(|recorded| matches!(recorded.call, Call::Write | Call::Rename)),
         "only writes and the new name: {own:#?}"
     );
-    held.calls.hold_syncs_back(false);
-    check_all_there(store, &held, next);
+    blocking.calls.block_syncs(false);
+    check_all_present(store, &blocking, next);
 }
 
 #[test]
 fn second_roll_waits_only_for_earlier_syncs() {
-    let held = Held::new();
-    let (store, _, second_from) = rolled(&held);
+    let blocking = BlockingVfs::new();
+    let (store, _, second_from) = rolled(&blocking);
     // Every segment holds the same number of batches, apart from the space taken by its first records.
     let whole_segment = second_from - 3;
     let last = second_from + 2 * whole_segment;
-    let (writer, told) = on("writer", &store, move |store, tell| {
+    let (writer, receiver) = spawn_named("writer", &store, move |store, sender| {
         for number in second_from..last {
             put(store, number, Durability::Buffered);
-            tell.send(number).expect("told");
+            sender.send(number).expect("sent");
         }
     });
     for number in second_from..second_from + whole_segment - 3 {
-        let written = told.recv_timeout(AT_MOST);
+        let written = receiver.recv_timeout(TIMEOUT);
         assert_eq!(written, Ok(number), "the second segment is filled while nothing is synced");
     }
-    let renamed = |n: &Noted| n.call == Call::Rename && n.name == segment(3);
-    assert!(!held.calls.since(0).iter().any(renamed), "the third segment has not begun");
-    let from = held.calls.len();
-    held.calls.hold_syncs_back(false);
+    let renamed = |n: &Recorded| n.call == Call::Rename && n.name == segment(3);
+    assert!(!blocking.calls.since(0).iter().any(renamed), "the third segment has not begun");
+    let from = blocking.calls.len();
+    blocking.calls.block_syncs(false);
     writer.join().expect("no panic");
-    let calls = held.calls.since(from);
+    let calls = blocking.calls.since(from);
     let roll = calls.iter().position(renamed).expect("the third segment begins");
     let mut syncs: Vec<_> =
         calls[..roll].iter().filter(|n| n.done).map(|n| n.name.as_str()).collect();
     syncs.sort_unstable();
     let (one, three) = (segment(1), segment(3));
     assert_eq!(syncs, [&one, &three, "tmp", "wal"], "the names, the first segment, the new file");
-    check_all_there(store, &held, last);
+    check_all_present(store, &blocking, last);
 }
 
 #[test]
 fn batches_are_logged_during_roll_sync() {
-    let held = Held::new();
-    let (store, _, next) = rolled(&held);
+    let blocking = BlockingVfs::new();
+    let (store, _, next) = rolled(&blocking);
     let logged = |name: &'static str, writes| {
-        let is_it = |n: &Noted| is(n, name, Call::Write, &segment(2));
-        held.calls.wait_for("a batch to be logged", writes, is_it);
+        let predicate = |n: &Recorded| is(n, name, Call::Write, &segment(2));
+        blocking.calls.wait_for("a batch to be logged", writes, predicate);
     };
     let writers: Vec<_> = [
         // Its second write, which pre-zeroes the file, is part of its sync, so no other writer can join its group.
@@ -344,27 +348,27 @@ fn batches_are_logged_during_roll_sync() {
     .into_iter()
     .zip(next..)
     .map(|((name, durability, writes), number)| {
-        let writer = on(name, &store, move |store, tell| {
+        let writer = spawn_named(name, &store, move |store, sender| {
             put(store, number, durability);
-            tell.send(()).expect("told");
+            sender.send(()).expect("sent");
         });
         logged(name, writes);
         writer
     })
     .collect();
-    for (thread, told) in &writers {
+    for (thread, receiver) in &writers {
         let name = thread.thread().name();
-        assert!(told.try_recv().is_err(), "{name:?} is not told before the sync is done");
+        assert!(receiver.try_recv().is_err(), "{name:?} must not return before the sync is done");
     }
-    let from = held.calls.len();
-    held.calls.hold_syncs_back(false);
-    for (thread, told) in writers {
-        told.recv_timeout(AT_MOST).expect("told after it");
+    let from = blocking.calls.len();
+    blocking.calls.block_syncs(false);
+    for (thread, receiver) in writers {
+        receiver.recv_timeout(TIMEOUT).expect("returns after the sync");
         thread.join().expect("no panic");
     }
-    let calls = held.calls.since(from);
+    let calls = blocking.calls.since(from);
     let syncs =
         calls.iter().filter(|n| n.call == Call::Sync && n.name == segment(2) && n.done).count();
     assert!((1..=2).contains(&syncs), "the second and the third share one: {calls:#?}");
-    check_all_there(store, &held, next + 3);
+    check_all_present(store, &blocking, next + 3);
 }

@@ -71,13 +71,13 @@ fn read_memory_stays_within_the_cache_size() {
     check(&store, KEYS, 1);
     let cache = within("everything read once");
     // The filters for 20,000 keys alone take 25,000 bytes, and the indexes more.
-    assert!(cache.held_bytes > cache_bytes as u64 / 4, "tables hold what fits: {cache:?}");
+    assert!(cache.held_bytes > cache_bytes as u64 / 4, "tables pin up to their budget: {cache:?}");
     assert!(cache.index.misses + cache.filter.misses > 100, "the rest is cached: {cache:?}");
     check(&store, KEYS, 1);
     let again = within("and again");
     let missed =
         again.index.misses + again.filter.misses - cache.index.misses - cache.filter.misses;
-    assert!(missed > 100, "what was not granted is not held: {missed} misses");
+    assert!(missed > 100, "pinning is limited: {missed} misses");
     // Replacing all tables releases the memory that they held.
     for round in 2..=options().l0_trigger as u64 + 1 {
         fill(&store, KEYS, round);

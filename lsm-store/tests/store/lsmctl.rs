@@ -134,13 +134,13 @@ fn repair_requires_consent_and_reports_losses() {
     let said = text(&repair);
     assert!(said.contains("lost: partition 0 from \"key-000\""), "{said}");
     let verify = lsmctl(&["verify"], &to);
-    assert_eq!(verify.status.code(), Some(0), "the new store is sound: {verify:?}");
+    assert_eq!(verify.status.code(), Some(0), "the new store verifies: {verify:?}");
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options = Options { mode: Mode::Wal, ..Options::new(7, partitions) };
     let saved =
         Store::open(Arc::new(RealVfs::new()), &to, options, Executor::Inline).expect("opens");
     let get = |key: &[u8]| saved.get(PartitionId(0), key).expect("reads");
-    assert!(get(b"key-000").is_none() && get(b"key-012").is_some(), "the other table is whole");
+    assert!(get(b"key-000").is_none() && get(b"key-012").is_some(), "the other table is intact");
     assert!(get(b"key-029").is_some(), "and so is the log");
 }
 
@@ -160,14 +160,14 @@ fn repair_rebuilds_without_a_manifest() {
     let from = source.to_str().expect("text");
     let unknown = lsmctl(&["repair", "--accept-loss", from], &to);
     assert_eq!(unknown.status.code(), Some(3), "{unknown:?}");
-    let asks = String::from_utf8_lossy(&unknown.stderr).into_owned();
-    assert!(asks.contains("--store-id") && asks.contains("--partition"), "{asks}");
+    let message = String::from_utf8_lossy(&unknown.stderr).into_owned();
+    assert!(message.contains("--store-id") && message.contains("--partition"), "{message}");
     let said = ["repair", "--accept-loss", "--store-id", "7", "--partition", "data", from];
     let repair = lsmctl(&said, &to);
     assert_eq!(repair.status.code(), Some(1), "{repair:?}");
     assert!(text(&repair).contains("lost: the manifest: "), "{}", text(&repair));
     let verify = lsmctl(&["verify"], &to);
-    assert_eq!(verify.status.code(), Some(0), "the new store is sound: {verify:?}");
+    assert_eq!(verify.status.code(), Some(0), "the new store verifies: {verify:?}");
     let partitions = vec![PartitionOptions { name: "data".to_owned(), keep: Keep::All }];
     let options = Options { mode: Mode::Wal, ..Options::new(7, partitions) };
     let saved =

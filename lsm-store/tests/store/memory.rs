@@ -51,7 +51,7 @@ fn memtable_size_matches_resident_memory() {
         }
         let grown = resident() - before;
         let counted = store.metrics().active_memtable_bytes;
-        assert!(counted > 60 << 20, "enough to tell: {counted}");
+        assert!(counted > 60 << 20, "large enough to measure: {counted}");
         let (low, high) = (grown - grown / 25, grown + grown / 25);
         assert!((low..=high).contains(&counted), "counted {counted}, grown by {grown}");
     });

@@ -79,7 +79,11 @@ fn lookups_count_filter_outcomes() {
     assert!((2..=200).all(|n| get(2 * n)), "in the table");
     assert!(!get(2) && !get(2), "deleted");
     let reads = store.metrics().reads;
-    assert_eq!((reads.gets, reads.tables_answered), (202, 201), "a delete answers: {reads:?}");
+    assert_eq!(
+        (reads.gets, reads.tables_answered),
+        (202, 201),
+        "a delete counts as a hit: {reads:?}"
+    );
     assert_eq!((reads.filter_excluded, reads.filter_false_positives), (0, 0), "{reads:?}");
     assert!((1..200).all(|n| !get(2 * n + 1)), "absent");
     let reads = store.metrics().reads;
@@ -133,7 +137,11 @@ fn iterators_count_seeks_and_skips() {
     store.compact_all().expect("compacts");
     let after = store.metrics();
     assert_eq!(after.compactions, before.compactions + 1, "rewritten");
-    assert_eq!((after.reads, after.cache.data), (before.reads, before.cache.data), "by nobody");
+    assert_eq!(
+        (after.reads, after.cache.data),
+        (before.reads, before.cache.data),
+        "compactions are not counted"
+    );
 }
 
 #[test]
@@ -181,7 +189,7 @@ fn serialized_names_are_stable() {
     let known = include_str!("../fixtures/metrics.txt");
     let found: Vec<String> = found.into_iter().collect();
     let known: Vec<&str> = known.lines().collect();
-    assert_eq!(found, known, "a name that is gone breaks whoever reads it: {}", found.join("\n"));
+    assert_eq!(found, known, "removing a name breaks its consumers: {}", found.join("\n"));
 }
 
 #[test]

@@ -73,7 +73,7 @@ fn close_empties_a_flushed_log() {
     let mut batch = WriteBatch::new();
     batch.put(DATA, b"next", b"").expect("small");
     let numbers = store.write(batch, Durability::Sync).expect("written");
-    assert_eq!(numbers.get(DATA).map(|n| n.0), Some(2_001), "numbers go on");
+    assert_eq!(numbers.get(DATA).map(|n| n.0), Some(2_001), "sequence numbers continue");
     // Unflushed batches stay in the log.
     store.close().expect("closes");
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
@@ -127,7 +127,7 @@ fn survives_power_loss_after_kill_and_reopen() {
             let context = format!("{context}, then without power");
             let store = open(&killed, mode).unwrap_or_else(|e| panic!("{context}: {e}"));
             let again = check(&store, mode, acked, &context).expect("readable");
-            assert_eq!(again, found, "{context}: what was read once is there");
+            assert_eq!(again, found, "{context}: recovered data is durable");
         }
     }
 }

@@ -199,7 +199,7 @@ fn ingest_makes_both_copies_equal() {
         let view = bad.view();
         let before = rows_at(&bad, DATA, LAST).expect("reads");
         let staged = fetch(&good, &bad, &range, "/export").expect("fetched");
-        assert_eq!(staged.range(), Some((&range, SequenceNumber(LAST))), "what it is of");
+        assert_eq!(staged.range(), Some((&range, SequenceNumber(LAST))), "exported range");
         if range.partition == DATA {
             let replaced = bad.excise_and_ingest(&staged).expect("replaced");
             assert_eq!(replaced.tables_removed > 0, i != 6, "{range:?}: {replaced:?}");
@@ -272,7 +272,7 @@ fn missing_table_is_repaired_from_a_copy() {
     bad.excise_and_ingest(&staged).expect("replaced");
     assert_eq!(bad.damage().expect("known"), [], "repaired");
     check_same(&good, &bad, "repaired");
-    assert_eq!(bad.metrics().files_left, 0, "the missing file is nobody's failure");
+    assert_eq!(bad.metrics().files_left, 0, "the missing file is not a failed deletion");
 }
 
 #[test]
@@ -420,7 +420,7 @@ fn export_uses_the_requested_sequence_number() {
     let at = SequenceNumber(LAST);
     let digests = [&good, &bad].map(|store| store.digest(&range, at).expect("reads"));
     assert_eq!(digests[0], digests[1], "the same at that number");
-    bad.verify().expect("sound");
+    bad.verify().expect("verifies");
     // Later writes apply normally and are not duplicated.
     fill(&bad, LAST + 80);
     check_same(&good, &bad, "afterwards");
@@ -428,13 +428,13 @@ fn export_uses_the_requested_sequence_number() {
 
 /// Damages a table of the first flush before any other job can read it, and forwards all events.
 #[derive(Debug)]
-struct Saboteur {
+struct Corrupter {
     vfs: MemVfs,
     harmed: OnceLock<PathBuf>,
-    tell: Sender<Event>,
+    sender: Sender<Event>,
 }
 
-impl Saboteur {
+impl Corrupter {
     fn harm(&self) -> PathBuf {
         let tables: Vec<_> =
             self.vfs.files().into_iter().filter(|p| p.starts_with("/bad/sst")).collect();
@@ -444,31 +444,31 @@ impl Saboteur {
     }
 }
 
-impl Listener for Saboteur {
+impl Listener for Corrupter {
     fn on_event(&self, event: &Event) {
         if matches!(event, Event::Flushed { .. }) {
             self.harmed.get_or_init(|| self.harm());
         }
-        let _gone = self.tell.send(event.clone()).is_err();
+        let _gone = self.sender.send(event.clone()).is_err();
     }
 }
 
 /// Stops the writer on drop, so that a failing test does not hang.
-struct Enough<'a>(&'a AtomicBool);
+struct StopOnDrop<'a>(&'a AtomicBool);
 
-impl Drop for Enough<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
 /// Receives events until each predicate in `wanted` has matched one.
-fn await_each(told: &Receiver<Event>, wanted: &[&dyn Fn(&Event) -> bool]) {
+fn await_each(receiver: &Receiver<Event>, wanted: &[&dyn Fn(&Event) -> bool]) {
     let deadline = Instant::now() + Duration::from_secs(60);
     let mut missing: Vec<_> = wanted.iter().collect();
     while !missing.is_empty() {
         let left = deadline.saturating_duration_since(Instant::now());
-        let event = told.recv_timeout(left).expect("it happens in time");
+        let event = receiver.recv_timeout(left).expect("it happens in time");
         if let Some(at) = missing.iter().position(|wanted| wanted(&event)) {
             missing.swap_remove(at);
         }
@@ -478,44 +478,44 @@ fn await_each(told: &Receiver<Event>, wanted: &[&dyn Fn(&Event) -> bool]) {
 #[test]
 fn level_0_damage_under_load_is_repaired() {
     let vfs = MemVfs::new(1);
-    let (tell, told) = channel();
-    let saboteur = Arc::new(Saboteur { vfs: vfs.clone(), harmed: OnceLock::new(), tell });
-    let listener: Arc<dyn Listener> = Arc::<Saboteur>::clone(&saboteur);
+    let (sender, receiver) = channel();
+    let corrupter = Arc::new(Corrupter { vfs: vfs.clone(), harmed: OnceLock::new(), sender });
+    let listener: Arc<dyn Listener> = Arc::<Corrupter>::clone(&corrupter);
     let loaded =
         Options { memtable_bytes: 30_000, events: EventSink::new(listener), ..options(2, 1500) };
     let shared: Arc<dyn Vfs> = Arc::new(vfs.clone());
     let bad = Store::open(shared, Path::new("/bad"), loaded, Executor::Threads).expect("opens");
-    let enough = AtomicBool::new(false);
+    let stop = AtomicBool::new(false);
     let last = std::thread::scope(|scope| {
         let writer = scope.spawn(|| {
             let mut last = 0;
-            while !enough.load(Ordering::Relaxed) {
+            while !stop.load(Ordering::Relaxed) {
                 last += 1;
                 write(&bad, last);
             }
             last
         });
-        let ends = Enough(&enough);
+        let ends = StopOnDrop(&stop);
         // A compaction detects the damage, unless another read does first.
-        await_each(&told, &[&|event| matches!(event, Event::Damaged { .. })]);
+        await_each(&receiver, &[&|event| matches!(event, Event::Damaged { .. })]);
         let flushed = |event: &Event| matches!(event, Event::Flushed { .. });
         let merged = |event: &Event| {
             matches!(event, Event::Compacted { partition: DATA, tables_out: 1.., .. })
         };
-        await_each(&told, &[&flushed, &flushed, &flushed, &merged, &merged]);
+        await_each(&receiver, &[&flushed, &flushed, &flushed, &merged, &merged]);
         drop(ends);
         writer.join().expect("no write fails")
     });
-    let harmed = saboteur.harmed.get().expect("there was a flush");
+    let harmed = corrupter.harmed.get().expect("there was a flush");
     let damage = bad.damage().expect("known");
     assert_eq!(damage.len(), 1, "one block: {damage:?}");
     assert_eq!(&damage[0].file, harmed, "where it was harmed");
     assert!(vfs.files().contains(harmed), "left alone");
     let metrics = bad.metrics();
-    assert_eq!((metrics.poisoned, metrics.damaged_tables), (None, 1), "it goes on");
+    assert_eq!((metrics.poisoned, metrics.damaged_tables), (None, 1), "not poisoned");
     assert!(
         metrics.job_failures <= 1,
-        "at most the merge that met it: {}",
+        "only the merge that found the damage: {}",
         metrics.last_job_failure
     );
     let good = open(&vfs, "/good", 1).expect("opens");

@@ -237,7 +237,7 @@ fn operations_are_only_put_and_delete() {
 fn sequence_number_zero_is_reserved() {
     let store = open(&MemVfs::new(1));
     let before = store.view();
-    assert_eq!(before.sequence(DATA), SequenceNumber::ZERO, "a new store stands before everything");
+    assert_eq!(before.sequence(DATA), SequenceNumber::ZERO, "a new store is at zero");
     let mut run = store.begin_run(Position { index: 1, ..Position::default() }).expect("begins");
     let refused = run.apply(DATA, SequenceNumber::ZERO, &[Op::Put { key: b"k", value: b"v" }]);
     assert!(matches!(refused, Err(Error::AlreadyApplied { asked: 0, .. })), "{refused:?}");
@@ -338,14 +338,14 @@ fn many_views_are_counted_and_released() {
     }
     store.flush().expect("flushes");
     let old = views.pop().expect("many").get(META, b"n").expect("reads").expect("there");
-    assert_eq!(old.value, 200_u64.to_le_bytes().as_slice(), "a view sees what it saw");
+    assert_eq!(old.value, 200_u64.to_le_bytes().as_slice(), "the view is unchanged");
     drop(views);
     assert_eq!(store.metrics().views, 0, "and is let go");
     for n in 401..=500 {
         write(&store, n);
     }
     store.flush().expect("flushes");
-    store.verify().expect("sound");
+    store.verify().expect("verifies");
 }
 
 /// Returns a freshly opened store with 20,000 keys in one level.
@@ -397,7 +397,7 @@ fn scan_does_not_evict_hot_blocks() {
     assert_eq!(rows, 20_000, "all rows");
     let before = store.metrics().cache.misses();
     read();
-    assert_eq!(store.metrics().cache.misses(), before, "what a read used before is still there");
+    assert_eq!(store.metrics().cache.misses(), before, "hot blocks are still cached");
 }
 
 #[test]

@@ -164,7 +164,7 @@ fn damaged_manifest_loses_no_keys() {
             assert_eq!(salvaged.lost, [], "{context}: nothing of a table is lost");
             if salvaged.manifest.is_some() {
                 rebuilt += 1;
-                assert_eq!(salvaged.repeated, 0, "{context}: every table was in force");
+                assert_eq!(salvaged.repeated, 0, "{context}: every table was live");
             }
             assert_eq!(opened(&vfs, mode, &context), had, "{context}: every key as it was");
         }
@@ -196,7 +196,7 @@ fn rebuild_discards_history_and_position() {
     vfs.unlink(&named(&vfs, "MANIFEST-")).expect("unlinks");
     salvage(&vfs, Mode::External).expect("salvages");
     let store = open_in(&vfs, "/saved", Mode::External);
-    assert_eq!(store.visible_position().index, 0, "what the tables hold of the log is not known");
+    assert_eq!(store.visible_position().index, 0, "the position is unknown");
     assert_eq!(store.last_sequence(DATA).0, WRITES, "the tables' newest number");
     assert_eq!(store.floor(DATA).0, WRITES, "older states are not vouched for");
     let mut run = store.begin_run(Position { index: 1, term: 1, extra: vec![] }).expect("begins");
@@ -251,10 +251,10 @@ fn obsolete_tables_hide_no_newer_versions() {
         let salvaged = salvage(&vfs, Mode::External).expect("salvages");
         assert!(
             salvaged.manifest.is_some() && salvaged.repeated > 0,
-            "{which}: told: {salvaged:?}"
+            "{which}: reported: {salvaged:?}"
         );
         let store = open_in(&vfs, "/saved", Mode::External);
-        store.verify().expect("sound");
+        store.verify().expect("verifies");
         let get = |key: &[u8]| store.get(DATA, key).expect("reads").map(|f| f.value.to_vec());
         assert_eq!(get(b"a").as_deref(), Some(&b"new"[..]), "{which}: the newest version");
         assert_eq!(get(b"b").as_deref(), Some(&b"only"[..]), "{which}");
@@ -284,7 +284,7 @@ fn rebuild_reports_losses_in_damaged_tables() {
                     damage.partition == at.0 && damage.smallest <= at.1 && at.1 <= damage.largest
                 });
                 let same = saved.get(at) == Some(value);
-                assert!(same || covered, "{context}: {at:?} is lost and not said to be");
+                assert!(same || covered, "{context}: loss of {at:?} was not reported");
             }
         }
     }

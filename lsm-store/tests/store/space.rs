@@ -117,15 +117,15 @@ fn writes_are_rejected_early_and_resume() {
         store.close().expect("closes");
         let store = open(&vfs, mode, Executor::Inline);
         check(&store, last);
-        store.verify().expect("sound");
+        store.verify().expect("verifies");
     }
 }
 
 /// Records disk space events.
 #[derive(Debug, Default)]
-struct Told(parking_lot::Mutex<Vec<&'static str>>);
+struct SpaceEvents(parking_lot::Mutex<Vec<&'static str>>);
 
-impl Listener for Told {
+impl Listener for SpaceEvents {
     fn on_event(&self, event: &Event) {
         if let Event::SpaceLow { free, needed } = event {
             assert!(free < needed, "{free} of {needed}");
@@ -140,8 +140,8 @@ impl Listener for Told {
 #[test]
 fn space_events_are_emitted_once() {
     let vfs = MemVfs::new(1);
-    let told = Arc::new(Told::default());
-    let listener: Arc<dyn Listener> = Arc::<Told>::clone(&told);
+    let recorded = Arc::new(SpaceEvents::default());
+    let listener: Arc<dyn Listener> = Arc::<SpaceEvents>::clone(&recorded);
     let store = open_with(&vfs, Mode::External, Executor::Inline, EventSink::new(listener));
     for _round in 0..2 {
         vfs.set_capacity(Some(used(&vfs) + 2 * RESERVE));
@@ -150,7 +150,7 @@ fn space_events_are_emitted_once() {
         vfs.set_capacity(None);
         put(&store, Mode::External, refused).expect("there is room");
     }
-    assert_eq!(*told.0.lock(), ["low", "back", "low", "back"], "once each time");
+    assert_eq!(*recorded.0.lock(), ["low", "back", "low", "back"], "once each time");
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn merge_is_deferred_to_protect_the_reserve() {
     let last = store.last_sequence(DATA).0;
     put(&store, Mode::External, last + 1).expect("room");
     store.flush().expect("flushes and merges");
-    assert!(store.metrics().compactions > merged, "what was put off is done");
+    assert!(store.metrics().compactions > merged, "deferred merges ran");
     check(&store, last + 1);
 }
 
@@ -287,7 +287,7 @@ fn flush_is_retried_after_a_full_disk() {
         vfs.set_capacity(None);
         store.set_floor(DATA, SequenceNumber(6)).expect("raises");
         assert_eq!(store.flush().expect("flushes").index, 20, "room for {room}, then for all");
-        store.verify().expect("sound");
+        store.verify().expect("verifies");
         drop(store);
         vfs.kill();
         let store = open(&vfs, Mode::External, Executor::Inline);
@@ -330,7 +330,7 @@ fn failed_manifest_roll_keeps_the_old_manifest() {
         store.flush()
     };
     for n in 1..=24 {
-        assert_eq!(flush(n).expect("goes on").index, n, "in the manifest there is");
+        assert_eq!(flush(n).expect("continues").index, n, "in the manifest there is");
     }
     store.verify().expect("memory and manifest agree");
     assert_eq!((manifests(), store.metrics().poisoned), (first.clone(), None), "the same one");
@@ -348,7 +348,7 @@ fn failed_manifest_roll_keeps_the_old_manifest() {
 }
 
 /// The operations that end in a manifest edit.
-const ASKED: [fn(&Store) -> lsm_store::Result<()>; 3] = [
+const OPERATIONS: [fn(&Store) -> lsm_store::Result<()>; 3] = [
     |store| store.flush().map(drop),
     |store| store.set_floor(DATA, SequenceNumber(5)),
     |store| store.compact_all(),
@@ -366,8 +366,8 @@ fn full_disk_never_poisons_without_wal() {
     (1..=10).for_each(|n| put(&store, Mode::External, n).expect("room"));
     store.flush().expect("flushes");
     store.close().expect("closes");
-    let mut refused = [0; ASKED.len()];
-    for (nth, ask) in ASKED.iter().enumerate() {
+    let mut refused = [0; OPERATIONS.len()];
+    for (nth, operation) in OPERATIONS.iter().enumerate() {
         // The first edit after opening writes a new manifest; later edits are appended to it.
         for edited in [false, true] {
             for call in 0.. {
@@ -389,8 +389,8 @@ fn full_disk_never_poisons_without_wal() {
                     path_contains: String::new(),
                 };
                 vfs.add_fault(fault);
-                let answer = ask(&store);
-                if answer.is_err() {
+                let result = operation(&store);
+                if result.is_err() {
                     refused[nth] += 1;
                     assert_eq!(tables(&vfs), before, "{context}: as if never begun");
                     let others = vfs.files().len() - before.len();
@@ -401,7 +401,7 @@ fn full_disk_never_poisons_without_wal() {
                         vfs.files()
                     );
                 }
-                assert_eq!(store.metrics().poisoned, None, "{context}: {answer:?}");
+                assert_eq!(store.metrics().poisoned, None, "{context}: {result:?}");
                 let sound = store.verify();
                 assert!(sound.is_ok(), "{context}: memory and manifest agree: {sound:?}");
                 let fired = vfs.faults_fired() > 0;
@@ -414,8 +414,8 @@ fn full_disk_never_poisons_without_wal() {
                 assert_eq!(again.durable_position(), store.durable_position(), "{context}");
                 assert_eq!(again.floor(DATA), store.floor(DATA), "{context}: the floor");
                 drop(again);
-                put(&store, Mode::External, 21).expect("goes on");
-                ask(&store).expect("is done when there is room");
+                put(&store, Mode::External, 21).expect("continues");
+                operation(&store).expect("is done when there is room");
                 store.flush().expect("flushes");
                 drop(store);
                 vfs.crash(CrashPolicy::LOSE_UNSYNCED, call);

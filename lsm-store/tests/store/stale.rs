@@ -242,7 +242,7 @@ fn stale_files_never_yield_wrong_data() {
             if path.ends_with("LOCK") || Some(&path) == newest {
                 continue;
             }
-            let context = format!("{mode:?}: {} of before", path.display());
+            let context = format!("{mode:?}: stale {}", path.display());
             let world = vfs.fork();
             if now.contains(&path) {
                 if world.content(&path).expect("there") == content {

@@ -16,7 +16,7 @@ impl Acked {
 
 /// The amount of work to do after recovery.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum WorkOn {
+pub(crate) enum FollowUp {
     /// One batch and a flush.
     OneBatch,
     /// The rest of the workload, followed by a reopen.
@@ -25,12 +25,12 @@ pub(crate) enum WorkOn {
 
 /// Opens the store and checks that it is in a valid state that includes all acknowledged writes. Then continues the
 /// workload and checks again.
-pub(crate) fn survive(vfs: &MemVfs, mode: Mode, acked: Acked, work_on: WorkOn, context: &str) {
+pub(crate) fn survive(vfs: &MemVfs, mode: Mode, acked: Acked, follow_up: FollowUp, context: &str) {
     let finish = || -> Result<(), Error> {
         let mut store = open(vfs, mode)?;
         let number = check(&store, mode, acked, context)?;
         no_orphans(vfs, &store, context);
-        if work_on == WorkOn::ToTheEnd {
+        if follow_up == FollowUp::ToTheEnd {
             drop(store);
             run(vfs, mode, BATCHES, &mut |_| {})?;
             store = open(vfs, mode)?;

@@ -59,7 +59,7 @@ fn upgraded_store_reads_both_versions() {
 
         store.set_formats(Formats::PRETENDED).expect("raises");
         assert_eq!(versions(&vfs, "/MANIFEST"), [NEW], "{mode:?}: the manifest first");
-        assert_eq!(versions(&vfs, "/sst/"), [OLD], "{mode:?}: what is there stays");
+        assert_eq!(versions(&vfs, "/sst/"), [OLD], "{mode:?}: existing tables keep their version");
         let mut mixed = 0;
         for number in 41..=BATCHES {
             let context = format!("{mode:?}, batch {number}");
@@ -73,18 +73,18 @@ fn upgraded_store_reads_both_versions() {
         }
         assert!(mixed > 0, "{mode:?}: old and new tables side by side");
         if mode == Mode::Wal {
-            assert!(versions(&vfs, "/wal/").contains(&NEW), "the log goes on in the new version");
+            assert!(versions(&vfs, "/wal/").contains(&NEW), "the log uses the new version");
         }
         store.set_formats(Formats::OLDEST).expect("changes nothing");
         drop(store);
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
         let store = open(&vfs, mode).expect("opens");
         assert_eq!(store.formats(), Formats::PRETENDED, "{mode:?}: found again, never lower");
-        compare(&store, BATCHES, "after a restart").expect("whole");
+        compare(&store, BATCHES, "after a restart").expect("intact");
         store.compact_all().expect("compacts");
-        assert_eq!(versions(&vfs, "/sst/"), [NEW], "{mode:?}: written anew");
-        compare(&store, BATCHES, "compacted").expect("whole");
-        store.verify().expect("sound");
+        assert_eq!(versions(&vfs, "/sst/"), [NEW], "{mode:?}: rewritten");
+        compare(&store, BATCHES, "compacted").expect("intact");
+        store.verify().expect("verifies");
     }
 }
 
@@ -107,9 +107,9 @@ fn upgrade_is_atomic_across_crashes() {
                 let context = format!("{mode:?}, call {call}, {policy:?}");
                 check_order(&vfs, &context);
                 let store = open(&vfs, mode).unwrap_or_else(|e| unreachable!("{context}: {e}"));
-                compare(&store, 40, &context).expect("whole");
+                compare(&store, 40, &context).expect("intact");
                 let is_raised = store.formats() == Formats::PRETENDED;
-                assert!(is_raised || stopped, "{context}: it was said to be raised");
+                assert!(is_raised || stopped, "{context}: acknowledged upgrade was lost");
                 seen[usize::from(is_raised)] = true;
             }
             if !stopped {
@@ -146,7 +146,7 @@ fn unsettled(mode: Mode) -> MemVfs {
         others.push(("/db/wal/tmp/00000000000000ff.wal", vec![7; 100]));
     }
     for (path, content) in others {
-        if !vfs.exists(Path::new(path)).expect("answers") {
+        if !vfs.exists(Path::new(path)).expect("checks") {
             let file = vfs.create_new(Path::new(path)).expect("creates");
             file.write_all_at(&content, 0).expect("writes");
         }
@@ -215,7 +215,7 @@ fn expect_refusal(vfs: &MemVfs, mode: Mode, newer: &dyn Fn(&Path) -> bool, conte
 fn newer_store_is_rejected_unmodified() {
     for mode in MODES {
         let good = unsettled(mode);
-        open(&good.fork(), mode).expect("whole, as long as nothing is newer");
+        open(&good.fork(), mode).expect("opens without newer files");
         let own: Vec<_> = files(&good)
             .into_iter()
             .filter(|(path, _)| path.starts_with("/db") && !path.starts_with("/db/incoming"))
@@ -248,7 +248,7 @@ fn newer_store_is_rejected_unmodified() {
 fn single_newer_file_rejects_the_store() {
     for mode in MODES {
         let good = unsettled(mode);
-        let state = open(&good.fork(), mode).expect("whole");
+        let state = open(&good.fork(), mode).expect("intact");
         drop(state);
         let mut refused = 0;
         for (path, bytes) in files(&good) {
@@ -353,7 +353,7 @@ fn adopt_upgrades_but_ingest_does_not() {
     let new = old.adopt(staged).expect("adopts");
     assert_eq!(new.formats(), Formats::PRETENDED, "its tables may have it");
     check_order(&twin, "adopted");
-    compare(&new, 40, "adopted").expect("whole");
+    compare(&new, 40, "adopted").expect("intact");
 }
 
 #[test]
@@ -366,7 +366,7 @@ fn log_upgrade_starts_a_new_segment() {
             let vfs: Arc<dyn Vfs> = Arc::new(vfs.clone());
             let (journal, recovery) =
                 Journal::open(vfs, Path::new("/log"), options).expect("opens");
-            let records: Vec<u64> = recovery.map(|item| item.expect("whole").1.sequence).collect();
+            let records: Vec<u64> = recovery.map(|item| item.expect("intact").1.sequence).collect();
             (journal, records)
         };
         let append = |journal: &mut Journal, number| {

@@ -55,7 +55,7 @@ fn synced_write_is_visible_and_durable() {
     assert_eq!(
         (numbers.get(P), numbers.get(Q)),
         (None, Some(SequenceNumber(2))),
-        "only what was touched"
+        "only the written partition"
     );
     assert_eq!(value(&store, Q, b"b"), Some(b"3".to_vec()));
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
@@ -65,7 +65,7 @@ fn synced_write_is_visible_and_durable() {
     assert_eq!(value(&store, Q, b"b"), Some(b"3".to_vec()));
     assert_eq!(store.last_sequence(Q), SequenceNumber(2));
     let numbers = store.write(one(Q, b"c", b""), Durability::Sync).expect("written");
-    assert_eq!(numbers.get(Q), Some(SequenceNumber(3)), "numbers go on");
+    assert_eq!(numbers.get(Q), Some(SequenceNumber(3)), "sequence numbers continue");
 }
 
 #[test]
@@ -150,17 +150,13 @@ fn failed_sync_poisons_the_store() {
         Err(Error::Io { op: "sync", .. })
     ));
     vfs.clear_faults();
-    assert_eq!(
-        value(&store, P, b"a"),
-        Some(b"1".to_vec()),
-        "reads go on, of what was acknowledged"
-    );
+    assert_eq!(value(&store, P, b"a"), Some(b"1".to_vec()), "reads return the acknowledged value");
     let again = store.write(one(P, b"a", b"3"), Durability::Sync);
     assert!(
         matches!(&again, Err(Error::Poisoned { reason }) if reason.contains("sync")),
         "{again:?}"
     );
-    assert!(matches!(store.close(), Err(Error::Poisoned { .. })), "and the end says so");
+    assert!(matches!(store.close(), Err(Error::Poisoned { .. })), "close reports it");
 }
 
 #[test]
@@ -237,10 +233,10 @@ fn full_disk_rejects_writes_before_logging() {
             (10..17).contains(&written),
             "{written} batches of 1000 bytes in a segment of 16 KiB"
         );
-        assert_eq!(store.metrics().poisoned, None, "the store goes on");
+        assert_eq!(store.metrics().poisoned, None, "not poisoned");
         let again = store.write(one(P, b"k", &[7; 1000]), Durability::Sync);
         assert!(matches!(again, Err(Error::NoSpace { .. })), "{again:?}");
-        assert_eq!(value(&store, P, b"k"), Some(b"before".to_vec()), "reads go on, of what was");
+        assert_eq!(value(&store, P, b"k"), Some(b"before".to_vec()), "reads return the old value");
         vfs.clear_faults();
         let numbers = store.write(one(P, b"k", &[8; 1000]), Durability::Sync).expect("room");
         let expected = SequenceNumber(u64::from(written) + 2);
@@ -312,11 +308,11 @@ fn versions(store: &Store) -> Vec<(Vec<u8>, u64, Option<Vec<u8>>)> {
     let view = store.view();
     let mut versions = view.versions(P, Bound::Unbounded, Bound::Unbounded).expect("a partition");
     let mut all = Vec::new();
-    let mut there = versions.seek_to_first().expect("readable");
-    while there {
+    let mut valid = versions.seek_to_first().expect("readable");
+    while valid {
         let value = versions.value().map(<[u8]>::to_vec);
         all.push((versions.key().to_vec(), versions.sequence().0, value));
-        there = versions.next().expect("readable");
+        valid = versions.next().expect("readable");
     }
     all
 }
@@ -334,7 +330,7 @@ fn last_operation_on_a_key_wins() {
         batch.delete(P, if n < 39 { b"put" } else { b"deleted" }).expect("small");
         batch.put(Q, b"put", b"of another partition").expect("small");
     }
-    assert_eq!(batch.len(), 160, "all of them stand in the log");
+    assert_eq!(batch.len(), 160, "all operations are logged");
     let numbers = store.write(batch, Durability::Sync).expect("written");
     assert_eq!(numbers.get(P), Some(SequenceNumber(2)), "one number for all");
     let expected = vec![
@@ -367,8 +363,8 @@ fn largest_batch_is_written_and_replayed() {
                 Err(error) => {
                     let limit = MAX_BATCH_BYTES as u64;
                     assert!(
-                        matches!(error, Error::TooLarge { what: "batch", size, limit: told }
-                            if size > limit && told == limit),
+                        matches!(error, Error::TooLarge { what: "batch", size, limit: reported }
+                            if size > limit && reported == limit),
                         "{error:?}"
                     );
                     assert_eq!(batch.bytes(), before, "the batch is as it was");
@@ -385,5 +381,5 @@ fn largest_batch_is_written_and_replayed() {
     let store = open(&vfs, "/db", Mode::Wal).expect("recovered");
     assert_eq!(value(&store, P, &0_u64.to_be_bytes()), Some(vec![7; MAX_VALUE_BYTES]), "first");
     assert_eq!(value(&store, P, &(keys - 1).to_be_bytes()), Some(Vec::new()), "last");
-    assert_eq!(value(&store, P, b"after"), Some(b"1".to_vec()), "and what follows");
+    assert_eq!(value(&store, P, b"after"), Some(b"1".to_vec()), "the next batch");
 }

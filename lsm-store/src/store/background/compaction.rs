@@ -46,7 +46,7 @@ use crate::store::metrics::LevelWork;
 use crate::types::{FileNumber, PartitionId};
 
 /// The interval at which a thread waiting for a job rechecks its condition.
-const LOOK_AGAIN: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A table is tombstone-dense if at least one in this many of its blocks is.
 const DENSE_DIVISOR: u64 = 20;
@@ -86,7 +86,7 @@ impl Inner {
     /// the meantime.
     pub(crate) fn compact_once(&self) -> Result<bool> {
         let Some(job) = self.begin_compaction() else {
-            self.no_compaction_is_due();
+            self.on_compaction_idle();
             return Ok(false);
         };
         // There may be work for another thread too.
@@ -99,7 +99,7 @@ impl Inner {
         let options = self.pick_options();
         let mut claims = self.claims.lock();
         let version = self.enter().ok().flatten()?;
-        let begun = (0_u8..).zip(&version.partitions).find_map(|(id, levels)| {
+        let job = (0_u8..).zip(&version.partitions).find_map(|(id, levels)| {
             let bound = self.bound(usize::from(id));
             let idle = is_idle(levels, bound, &options);
             if idle && !cfg!(debug_assertions) {
@@ -111,16 +111,16 @@ impl Inner {
                 !idle,
                 "a compaction is due although the quick check said that none is: {pick:?}"
             );
-            if pick.method != Method::Move && !self.has_room_for(pick.bytes) {
+            if pick.method != Method::Move && !self.has_space_for(pick.bytes) {
                 return None;
             }
             let claim = claims.take(pick.claim(id));
             Some(self.compaction(claim, id, levels, pick, 1, None))
         });
-        if begun.is_none() {
+        if job.is_none() {
             self.leave();
         }
-        begun
+        job
     }
 
     /// Registers a running compaction and returns the version to pick it from, or `None` while jobs are stopped.
@@ -348,7 +348,7 @@ impl Inner {
         self.counters.trivial_moves.add(1);
         let moved = job.inputs.iter().map(|t| t.meta().len).sum();
         let work = LevelWork { moved, ..LevelWork::default() };
-        self.counters.worked(job.partition, job.pick.output_level, work);
+        self.counters.record_work(job.partition, job.pick.output_level, work);
         self.emit_compacted(job, 0, 0, job.since.map(|since| since.elapsed()));
         Ok(())
     }
@@ -384,7 +384,7 @@ impl Inner {
         self.counters.compaction_bytes_read.add(read);
         self.counters.compaction_bytes_written.add(written);
         let work = LevelWork { read, written, ..LevelWork::default() };
-        self.counters.worked(job.partition, level, work);
+        self.counters.record_work(job.partition, level, work);
         let charged: u64 = job.subcompactions.iter().map(|s| s.charged).sum();
         self.charge_compaction((read + written).saturating_sub(charged));
         let took = job.since.map(|since| since.elapsed());
@@ -428,7 +428,7 @@ impl Inner {
         let mut claims = self.claims.lock();
         loop {
             let Some(version) = self.enter()? else {
-                self.wait_for_a_job(&mut claims);
+                self.wait_for_job(&mut claims);
                 continue;
             };
             let next = version.partitions.get(usize::from(id)).map_or(Manual::Done, |levels| {
@@ -442,10 +442,17 @@ impl Inner {
             });
             let blocked = match (next, version.partitions.get(usize::from(id))) {
                 (Manual::Job(pick), Some(levels)) => {
-                    if pick.method == Method::Move || self.has_room_for(pick.bytes) {
+                    if pick.method == Method::Move || self.has_space_for(pick.bytes) {
                         let claim = claims.take(pick.claim(id));
-                        let most = self.subcompactions_max(&pick);
-                        return Ok(Some(self.compaction(claim, id, levels, pick, most, None)));
+                        let max_subcompactions = self.subcompactions_max(&pick);
+                        return Ok(Some(self.compaction(
+                            claim,
+                            id,
+                            levels,
+                            pick,
+                            max_subcompactions,
+                            None,
+                        )));
                     }
                     let free = self.space.free().unwrap_or_default();
                     Err(Error::NoSpace { free, needed: pick.bytes })
@@ -470,14 +477,14 @@ impl Inner {
                 self.work_inline()?;
                 claims = self.claims.lock();
             } else {
-                self.wait_for_a_job(&mut claims);
+                self.wait_for_job(&mut claims);
             }
         }
     }
 
     /// Waits for a job to end. Every job notifies; the timeout only guards against a lost wakeup.
-    pub(super) fn wait_for_a_job(&self, claims: &mut MutexGuard<'_, Claims>) {
-        let _woken = self.job_ended.wait_for(claims, LOOK_AGAIN).timed_out();
+    pub(super) fn wait_for_job(&self, claims: &mut MutexGuard<'_, Claims>) {
+        let _woken = self.job_ended.wait_for(claims, RECHECK_INTERVAL).timed_out();
     }
 }
 

@@ -145,7 +145,7 @@ mod tests {
         }
         let mut job = inner.begin_compaction().expect("due");
         let mut steps = Vec::new();
-        while !inner.step(&mut job, 8 << 10).expect("goes on") {
+        while !inner.step(&mut job, 8 << 10).expect("continues") {
             steps.push(job.charge());
             assert_eq!(job.charge(), 0, "once");
         }

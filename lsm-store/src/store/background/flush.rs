@@ -47,10 +47,10 @@ impl Inner {
         drop(state);
         let mut created = Vec::new();
         let since = self.stopwatch();
-        self.backlog.flush_begins(sets.iter().map(|set| set.bytes() as u64).sum());
+        self.backlog.record_flush_start(sets.iter().map(|set| set.bytes() as u64).sum());
         let result = self.flush_sets(&sets, &mut created, since);
         let took = since.filter(|_| result.is_ok()).map(|since| since.elapsed());
-        self.backlog.flush_ends(took);
+        self.backlog.record_flush_end(took);
         self.state.lock().flushing = false;
         self.changed.notify_all();
         match &result {
@@ -124,7 +124,7 @@ impl Inner {
         self.counters.flushes.add(1);
         self.counters.flush_bytes.add(bytes);
         for (partition, written) in sizes {
-            self.counters.worked(partition, 0, LevelWork { written, ..LevelWork::default() });
+            self.counters.record_work(partition, 0, LevelWork { written, ..LevelWork::default() });
         }
         let took = since.map(|since| since.elapsed());
         self.counters.flush_micros.record_time(took);
@@ -141,7 +141,7 @@ impl Inner {
     /// Returns the retention bound for a job that starts now.
     pub(crate) fn bound(&self, partition: usize) -> u64 {
         let mut retention = self.retention.lock();
-        retention.look(self.stopwatch());
+        retention.timestamp_pins(self.stopwatch());
         retention.bound_now(partition, &self.visible)
     }
 
@@ -175,7 +175,7 @@ impl Inner {
         let mut merge = Merge::new(input, spec);
         loop {
             let merged = merge.step(STEP_BYTES, &mut || self.create_output(created))?;
-            self.backlog.flush_goes_on(since);
+            self.backlog.record_flush_step(since);
             if let Some(merged) = merged {
                 self.counters.shadowed_dropped.add(merged.shadowed);
                 self.counters.deletes_dropped.add(merged.spent_deletes);

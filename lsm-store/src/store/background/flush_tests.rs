@@ -24,7 +24,7 @@ fn memtable_corruption_poisons_the_store() {
     active.table(0).expect("one partition").flip_a_bit();
     let refused = store.flush().expect_err("the flush finds it");
     assert!(matches!(refused, Error::Poisoned { .. }), "refused by {refused}");
-    assert!(refused.to_string().contains("memory was damaged"), "says why: {refused}");
+    assert!(refused.to_string().contains("memory was damaged"), "gives the reason: {refused}");
     let position = Position { index: 2, term: 1, extra: vec![] };
     assert!(store.begin_run(position).is_err(), "no more writes");
 }

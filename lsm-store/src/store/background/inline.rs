@@ -21,7 +21,7 @@ pub(crate) struct InlineCompaction {
     /// The job that is waiting for its next step.
     job: Option<Compaction>,
     /// Size of the active memtables at the last run.
-    active_then: u64,
+    last_active_bytes: u64,
     /// Bytes to compact for each byte written.
     effort: u64,
     /// The remaining number of runs that skip compaction after a failure.
@@ -61,8 +61,8 @@ impl Inner {
     pub(crate) fn compact_for_writes(&self) {
         let active = self.superversion.load().active.bytes() as u64;
         let mut paused = self.paused.lock();
-        let written = active.checked_sub(paused.active_then).unwrap_or(active);
-        paused.active_then = active;
+        let written = active.checked_sub(paused.last_active_bytes).unwrap_or(active);
+        paused.last_active_bytes = active;
         if paused.backoff > 0 {
             paused.backoff -= 1;
             return;

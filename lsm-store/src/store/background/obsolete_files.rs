@@ -27,12 +27,12 @@ pub(super) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let limiter = RateLimiter::default();
     let idle = inner.options.idle_flush;
     // With an external log, only the caller knows when it is safe to flush and truncate that log.
-    let watches = inner.options.mode == Mode::Wal && !idle.is_zero();
-    let mut look_at = watches.then(|| Instant::now() + idle);
+    let flushes_when_idle = inner.options.mode == Mode::Wal && !idle.is_zero();
+    let mut idle_check_at = flushes_when_idle.then(|| Instant::now() + idle);
     let mut delete_at: Option<Instant> = None;
-    let mut seen = 0;
+    let mut last_index = 0;
     loop {
-        let woken = match look_at.into_iter().chain(delete_at).min() {
+        let woken = match idle_check_at.into_iter().chain(delete_at).min() {
             Some(at) => wakeup.recv_deadline(at),
             None => wakeup.recv().map_err(|_closed| RecvTimeoutError::Disconnected),
         };
@@ -40,20 +40,20 @@ pub(super) fn run(inner: &Inner, wakeup: &Receiver<()>) {
             return;
         }
         let now = Instant::now();
-        if look_at.is_some_and(|at| at <= now) {
-            look_at = Some(now + idle);
+        if idle_check_at.is_some_and(|at| at <= now) {
+            idle_check_at = Some(now + idle);
             let index = inner.visible.index();
-            if index == seen {
+            if index == last_index {
                 inner.flush_idle();
             }
-            seen = index;
+            last_index = index;
         }
-        let hurry = inner.space.is_low() || inner.obsolete_files.lock().len() > PACED_FILES;
-        if hurry || delete_at.is_none_or(|at| at <= now) {
+        let unpaced = inner.space.is_low() || inner.obsolete_files.lock().len() > PACED_FILES;
+        if unpaced || delete_at.is_none_or(|at| at <= now) {
             delete_at =
                 inner.delete_obsolete_file().map(|bytes| match inner.options.deletion_rate {
                     0 => now,
-                    _ if hurry => now,
+                    _ if unpaced => now,
                     rate => limiter.charge(now, bytes, rate, WAIT_MAX),
                 });
         }

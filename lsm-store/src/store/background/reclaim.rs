@@ -18,8 +18,8 @@ use crate::types::FileNumber;
 /// The number of samples expected to hit garbage in a table that is exactly at the threshold.
 const SAMPLES_AT_THRESHOLD: u64 = 8;
 
-/// A pass is repeated if a compaction replaced one of its tables or space ran short. The limit guarantees termination under a
-/// steady write load.
+/// A pass is repeated if a compaction replaced one of its tables or space ran short. The limit guarantees termination
+/// under a steady write load.
 const PASSES_MAX: usize = 4;
 
 /// The size of a store's data, history included.
@@ -48,7 +48,7 @@ enum Visit {
     /// A compaction replaced it, so its garbage may now be in another table.
     Replaced,
     /// Its live entries, about this many bytes, do not fit on the disk.
-    NoRoom(u64),
+    NoSpace(u64),
 }
 
 impl Store {
@@ -63,17 +63,17 @@ impl Store {
         }
     }
 
-    /// Rewrites every table of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all reads at
-    /// or above the floor, and deletes the old files.
+    /// Rewrites every table of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all
+    /// reads at or above the floor, and deletes the old files.
     ///
-    /// Unlike [`compact`](Store::compact), this leaves other tables alone and works on a nearly full disk: it needs space for
-    /// the live part of one table, and may take that from the reserve. Only flushed writes count, so
-    /// [`flush`](Store::flush) first. Runs on the calling thread, concurrently with reads and writes, and returns early if
-    /// `is_cancelled`, which is polled between tables.
+    /// Unlike [`compact`](Store::compact), this leaves other tables alone and works on a nearly full disk: it needs
+    /// space for the live part of one table, and may take that from the reserve. Only flushed writes count, so
+    /// [`flush`](Store::flush) first. Runs on the calling thread, concurrently with reads and writes, and returns early
+    /// if `is_cancelled`, which is polled between tables.
     ///
     /// # Errors
-    /// `NoSpace` if a table had to be skipped for lack of space; `Io`, `Corruption`, `Poisoned`, `Closed`. Completed rewrites
-    /// are kept.
+    /// `NoSpace` if a table had to be skipped for lack of space; `Io`, `Corruption`, `Poisoned`, `Closed`. Completed
+    /// rewrites are kept.
     pub fn reclaim(&self, garbage_percent: u8, is_cancelled: impl Fn() -> bool) -> Result<()> {
         let _reclaiming = self.0.reclaiming.lock();
         let (inner, percent) = (self.inner(), u64::from(garbage_percent.clamp(1, 100)));
@@ -90,7 +90,7 @@ impl Store {
                     continue;
                 }
                 let visit = inner.reclaim_table(partition, number, percent)?;
-                if let Visit::NoRoom(bytes) = visit {
+                if let Visit::NoSpace(bytes) = visit {
                     lacking = Some(bytes);
                 }
                 is_complete &= visit == Visit::Done;
@@ -137,8 +137,8 @@ impl Inner {
         if garbage * 100 < bytes * percent {
             return Ok(Visit::Done);
         }
-        if !self.has_room_to_reclaim(bytes - garbage) {
-            return Ok(Visit::NoRoom(bytes - garbage));
+        if !self.has_space_to_reclaim(bytes - garbage) {
+            return Ok(Visit::NoSpace(bytes - garbage));
         }
         let Some(job) = self.begin_rewrite(partition, number)? else { return Ok(Visit::Replaced) };
         self.drive(job)?;
@@ -178,7 +178,7 @@ impl Inner {
                 drop(claims);
                 self.work_inline()?;
             } else {
-                self.wait_for_a_job(&mut claims);
+                self.wait_for_job(&mut claims);
             }
         }
     }

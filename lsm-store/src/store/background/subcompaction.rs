@@ -40,9 +40,9 @@ impl Subcompaction {
         let (bytes, entries) = self.inputs;
         let (entries_read, written) = self.merge.progress();
         let read = u128::from(bytes) * u128::from(entries_read) / u128::from(entries.max(1));
-        let sofar = u64::try_from(read).unwrap_or(u64::MAX).saturating_add(written);
+        let total = u64::try_from(read).unwrap_or(u64::MAX).saturating_add(written);
         // The output size is an estimate and may decrease.
-        let due = sofar.saturating_sub(self.charged);
+        let due = total.saturating_sub(self.charged);
         self.charged += due;
         due
     }
@@ -79,7 +79,7 @@ impl Inner {
         let failed = &failed;
         let merge = move |subcompaction: &mut Subcompaction| -> Result<Duration> {
             let mut throttled = Duration::ZERO;
-            let mut go_on = || {
+            let mut step = || {
                 self.state.lock().check_writable()?;
                 if failed.load(Ordering::Relaxed)
                     || self.step_subcompaction(subcompaction, STEP_BYTES)?
@@ -90,7 +90,7 @@ impl Inner {
                 Ok(true)
             };
             let merged = loop {
-                match go_on() {
+                match step() {
                     Ok(true) => {}
                     Ok(false) => break Ok(()),
                     Err(e) => break Err(e),
@@ -247,7 +247,7 @@ mod tests {
         inner.drive(job).expect("compacts");
         check(&store);
         store.compact_all().expect("has little left to do");
-        store.verify().expect("every table is whole");
+        store.verify().expect("verifies");
         check(&store);
     }
 

@@ -76,26 +76,26 @@ impl Inner {
 }
 
 /// The main function of a thread.
-type Work = fn(&Inner, &Receiver<()>);
+type ThreadMain = fn(&Inner, &Receiver<()>);
 
 /// Starts the threads.
 ///
 /// # Errors
 /// `Io` if a thread cannot be spawned; the threads already started are stopped.
 pub(crate) fn start(inner: &Arc<Inner>, receivers: WakeupReceivers) -> Result<Vec<JoinHandle<()>>> {
-    let flush: Work = |inner, wakeup| run_jobs(inner, wakeup, Inner::flush_once);
-    let compact: Work = |inner, wakeup| run_jobs(inner, wakeup, Inner::compact_once);
-    let mut works: Vec<(&str, Receiver<()>, Work)> = vec![
+    let flush: ThreadMain = |inner, wakeup| run_jobs(inner, wakeup, Inner::flush_once);
+    let compact: ThreadMain = |inner, wakeup| run_jobs(inner, wakeup, Inner::compact_once);
+    let mut mains: Vec<(&str, Receiver<()>, ThreadMain)> = vec![
         ("lsm-flush", receivers.flush, flush),
         ("lsm-delete", receivers.obsolete_files, obsolete_files::run),
         ("lsm-care", receivers.scrub, scrub::run),
     ];
-    works.extend(
+    mains.extend(
         (0..inner.options.compaction_threads)
             .map(|_| ("lsm-compact", receivers.compaction.clone(), compact)),
     );
     let mut threads = Vec::new();
-    for (name, wakeup, work) in works {
+    for (name, wakeup, work) in mains {
         match spawn(name, Arc::clone(inner), wakeup, work) {
             Ok(thread) => threads.push(thread),
             Err(e) => {
@@ -107,7 +107,8 @@ pub(crate) fn start(inner: &Arc<Inner>, receivers: WakeupReceivers) -> Result<Ve
     Ok(threads)
 }
 
-/// Stops the threads: a running flush finishes, and running compactions are aborted. Returns false if a thread panicked.
+/// Stops the threads: a running flush finishes, and running compactions are aborted. Returns false if a thread
+/// panicked.
 pub(crate) fn stop(inner: &Inner, threads: Vec<JoinHandle<()>>) -> bool {
     inner.begin_closing();
     inner.wake_waiters();
@@ -117,11 +118,11 @@ pub(crate) fn stop(inner: &Inner, threads: Vec<JoinHandle<()>>) -> bool {
         wake(&wakeups.scrub);
     }
     inner.delete_obsolete_files();
-    let mut sound = true;
+    let mut no_panic = true;
     for thread in threads {
-        sound &= is_current(&thread) || thread.join().is_ok();
+        no_panic &= is_current(&thread) || thread.join().is_ok();
     }
-    sound
+    no_panic
 }
 
 /// Returns whether `thread` is the current thread, which happens when an event listener drops the last store handle.
@@ -134,7 +135,7 @@ fn spawn(
     name: &str,
     inner: Arc<Inner>,
     wakeup: Receiver<()>,
-    work: Work,
+    work: ThreadMain,
 ) -> Result<JoinHandle<()>> {
     let thread = std::thread::Builder::new().name(name.to_owned()).spawn(move || {
         // A panic means a broken invariant: stop all writes and wake the threads that are waiting for this one.

@@ -13,7 +13,7 @@
 //!    leaves either the old store or the new one intact.
 //! 3. A table of the old store is reused only if its uid and digest match.
 //!
-//! "Sending a copy to another machine" in the crate documentation describes the sequence of calls on both machines,
+//! "Send a copy to another machine" in the crate documentation describes the sequence of calls on both machines,
 //! including crash recovery.
 
 use std::collections::BTreeMap;
@@ -37,7 +37,7 @@ use crate::store::Store;
 use crate::store::copy::checkpoint::{description_path, unknown_table};
 use crate::store::copy::description::Description;
 use crate::store::copy::files::{
-    check_digest, link_or_copy, read_through, read_whole, remove_dir, write_whole, wrong_digest,
+    check_digest, link_or_copy, read_and_digest, read_whole, remove_dir, write_file, wrong_digest,
 };
 use crate::store::recovery::lock;
 use crate::types::{FileNumber, KeyRange, Position, SequenceNumber};
@@ -72,18 +72,18 @@ pub struct IncomingSnapshot {
     dir: PathBuf,
     description: Description,
     /// The incomplete tables, by uid.
-    open: BTreeMap<u128, Receiving>,
+    open: BTreeMap<u128, PartialTable>,
 }
 
 /// A partially received table.
-struct Receiving {
+struct PartialTable {
     meta: TableMeta,
     offset: u64,
     digester: Digester,
     file: Option<Arc<dyn VfsFile>>,
 }
 
-impl Receiving {
+impl PartialTable {
     fn new(meta: TableMeta) -> Self {
         Self { meta, offset: 0, digester: Digester::new(), file: None }
     }
@@ -98,7 +98,7 @@ pub struct StagedSnapshot {
 }
 
 /// The path shown in errors for a description that is not on disk.
-const RECEIVED: &str = "SNAPSHOT as received";
+const RECEIVED_PATH: &str = "SNAPSHOT as received";
 
 /// Omits keys, which are user data.
 impl fmt::Debug for IncomingSnapshot {
@@ -125,14 +125,14 @@ impl IncomingSnapshot {
         Self::begin_with(vfs, store_dir, description, &mut |_| None)
     }
 
-    /// Like [`begin`](Self::begin), but `have` returns the path of a table that already exists locally.
+    /// Like [`begin`](Self::begin), but `find_local` returns the path of a table that already exists locally.
     pub(crate) fn begin_with(
         vfs: Arc<dyn Vfs>,
         store_dir: &Path,
         encoded: &[u8],
-        have: &mut dyn FnMut(&TableMeta) -> Option<PathBuf>,
+        find_local: &mut dyn FnMut(&TableMeta) -> Option<PathBuf>,
     ) -> Result<Self> {
-        let described = Path::new(RECEIVED);
+        let described = Path::new(RECEIVED_PATH);
         let description = Description::decode(encoded, described)?;
         let dir = snapshot_dir(store_dir, description.snapshot_id);
         let all = incoming_dir(store_dir);
@@ -150,7 +150,7 @@ impl IncomingSnapshot {
             vfs.unlink(&path).context("remove", &path)?;
         }
         if !vfs.exists(&path).context("look for", &path)? {
-            write_whole(&*vfs, &path, encoded)?;
+            write_file(&*vfs, &path, encoded)?;
         }
         let mut this = Self {
             vfs,
@@ -162,7 +162,7 @@ impl IncomingSnapshot {
         let metas: Vec<_> =
             this.description.state.tables.values().map(|t| t.meta.clone()).collect();
         for meta in metas {
-            if let Some(receiving) = this.look_for(meta, have)? {
+            if let Some(receiving) = this.transfer_state(meta, find_local)? {
                 this.open.insert(receiving.meta.uid, receiving);
             }
         }
@@ -174,7 +174,7 @@ impl IncomingSnapshot {
     /// # Errors
     /// `Corruption` or `UnknownVersion` for an unreadable description.
     pub fn described_position(description: &[u8]) -> Result<Position> {
-        let described = Path::new(RECEIVED);
+        let described = Path::new(RECEIVED_PATH);
         Ok(Description::decode(description, described)?.state.position)
     }
 
@@ -190,7 +190,7 @@ impl IncomingSnapshot {
         if !vfs.exists(&all).context("look for", &all)? {
             return Ok(None);
         }
-        let in_force = copy_in_force(&*vfs, store_dir)?;
+        let adopted_id = adopted_snapshot_id(&*vfs, store_dir)?;
         for dir in vfs.list(&all).context("list", &all)? {
             let path = description_path(&dir);
             if vfs.exists(&path).context("look for", &path)? {
@@ -199,7 +199,7 @@ impl IncomingSnapshot {
                     Err(newer) if newer.is_newer() => return Err(newer),
                     description => description.ok().map(|d| d.snapshot_id),
                 };
-                if id.is_some_and(|id| dir == snapshot_dir(store_dir, id)) && id != in_force {
+                if id.is_some_and(|id| dir == snapshot_dir(store_dir, id)) && id != adopted_id {
                     return Self::begin(vfs, store_dir, &encoded).map(Some);
                 }
             }
@@ -209,16 +209,16 @@ impl IncomingSnapshot {
     }
 
     /// Returns the transfer state of a table, or `None` if it is complete.
-    fn look_for(
+    fn transfer_state(
         &self,
         meta: TableMeta,
-        have: &mut dyn FnMut(&TableMeta) -> Option<PathBuf>,
-    ) -> Result<Option<Receiving>> {
+        find_local: &mut dyn FnMut(&TableMeta) -> Option<PathBuf>,
+    ) -> Result<Option<PartialTable>> {
         let (complete, part) = (self.complete_path(meta.uid), self.part_path(meta.uid));
         if self.vfs.exists(&complete).context("look for", &complete)? {
             return Ok(None);
         }
-        if let Some(local) = have(&meta)
+        if let Some(local) = find_local(&meta)
             && check_digest(&*self.vfs, &local, &meta).is_ok()
         {
             // Use the temporary name, so that a crash cannot leave a partial file under the final one.
@@ -229,7 +229,7 @@ impl IncomingSnapshot {
             self.vfs.rename(&part, &complete).context("rename", &part)?;
             return Ok(None);
         }
-        let mut receiving = Receiving::new(meta);
+        let mut receiving = PartialTable::new(meta);
         if !self.vfs.exists(&part).context("look for", &part)? {
             return Ok(Some(receiving));
         }
@@ -241,7 +241,7 @@ impl IncomingSnapshot {
         }
         // These bytes may be corrupt after a crash; the digest check at the end of the table detects that.
         let digester = &mut receiving.digester;
-        read_through(&*self.vfs, &part, len, &mut |_, chunk| {
+        read_and_digest(&*self.vfs, &part, len, &mut |_, chunk| {
             digester.update(chunk);
             Ok(())
         })?;
@@ -280,7 +280,8 @@ impl IncomingSnapshot {
     /// Returns the incomplete tables and the offset at which each continues.
     #[must_use]
     pub fn wanted(&self) -> Vec<Wanted> {
-        let wanted = |r: &Receiving| Wanted { uid: r.meta.uid, offset: r.offset, len: r.meta.len };
+        let wanted =
+            |r: &PartialTable| Wanted { uid: r.meta.uid, offset: r.offset, len: r.meta.len };
         self.open.values().map(wanted).collect()
     }
 
@@ -306,7 +307,7 @@ impl IncomingSnapshot {
             let part = self.part_path(uid);
             let _removed_later = self.vfs.unlink(&part).is_err();
             if let Some(receiving) = self.open.get_mut(&uid) {
-                *receiving = Receiving::new(receiving.meta.clone());
+                *receiving = PartialTable::new(receiving.meta.clone());
             }
         }
         taken
@@ -398,11 +399,13 @@ impl StagedSnapshot {
     }
 
     /// Replaces the store that the copy was received for, which must be closed. The old contents are discarded, even if
-    /// they are unreadable. A failure or crash leaves either the old or the new store intact; open it to find out which.
+    /// they are unreadable. A failure or crash leaves either the old or the new store intact; open it to find out
+    /// which.
     ///
     /// # Errors
     /// `InvalidArgument` for invalid options, partitions that differ from the copy's, a range export, or a store with
-    /// its own log; `WrongStore`; `UnknownVersion` or `UnknownFeature` if a newer build wrote the store; `Locked`; `Io`.
+    /// its own log; `WrongStore`; `UnknownVersion` or `UnknownFeature` if a newer build wrote the store; `Locked`;
+    /// `Io`.
     pub fn adopt(self, options: &Options, executor: Executor) -> Result<()> {
         if let Some(problem) = options.problem() {
             return Err(Error::InvalidArgument(problem));
@@ -533,7 +536,7 @@ fn renumbered(
 }
 
 /// Returns the ID of the copy that the store in `dir` was created from, unless its manifest is damaged.
-fn copy_in_force(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
+fn adopted_snapshot_id(vfs: &dyn Vfs, dir: &Path) -> Result<Option<u128>> {
     let current = Listing::read(vfs, dir).ok().and_then(|listing| listing.current());
     let Some((_, number)) = current else { return Ok(None) };
     match file::read_any(vfs, &manifest_path(dir, number), number) {

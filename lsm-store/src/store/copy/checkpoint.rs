@@ -22,7 +22,7 @@ use crate::manifest::file::{Header, ManifestFile};
 use crate::manifest::version::Version;
 use crate::sstable::TableMeta;
 use crate::store::copy::description::{Description, SnapshotTable};
-use crate::store::copy::files::{check_digest, link_or_copy, read_whole, remove_dir, write_whole};
+use crate::store::copy::files::{check_digest, link_or_copy, read_whole, remove_dir, write_file};
 use crate::store::inner::Inner;
 use crate::store::recovery::lock;
 use crate::types::{FileNumber, KeyRange, PartitionId, Position, SequenceNumber};
@@ -192,7 +192,7 @@ impl Checkpoint {
         }
         let _lock = lock(vfs, dir)?;
         let listing = Listing::read(vfs, dir)?;
-        refuse_others(vfs, dir, &listing)?;
+        check_discardable(vfs, dir, &listing)?;
         // Remove the marker first, so that the remains do not count as a copy.
         for (iteration, number) in &listing.markers {
             let marker = marker_path(dir, *iteration, *number);
@@ -216,7 +216,7 @@ impl Checkpoint {
 }
 
 /// Fails if `dir` holds a store or files that do not belong to a copy.
-fn refuse_others(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<()> {
+fn check_discardable(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<()> {
     let refuse = |what: &Path, why: &str| {
         let detail = format!("{} {why}: it is not removed", what.display());
         Err(Error::InvalidArgument(detail))
@@ -239,8 +239,8 @@ fn refuse_others(vfs: &dyn Vfs, dir: &Path, listing: &Listing) -> Result<()> {
     let mut others = vfs.list(dir).context("list", dir)?;
     others.retain(|path| !ours(path));
     if vfs.exists(&tables).context("look for", &tables)? {
-        let in_it = vfs.list(&tables).context("list", &tables)?;
-        others.extend(in_it.into_iter().filter(|path| parse_table(path).is_none()));
+        let table_files = vfs.list(&tables).context("list", &tables)?;
+        others.extend(table_files.into_iter().filter(|path| parse_table(path).is_none()));
     }
     others.first().map_or(Ok(()), |other| refuse(other, "is not part of a copy of a store"))
 }
@@ -261,8 +261,8 @@ impl Inner {
         // Holding the version keeps its files on disk while they are linked.
         let version = Arc::clone(&self.superversion.load().version);
         drop(catalog);
-        let (_number, snapshot_id) = allocated.inspect_err(|e| self.edit_failed(e))?;
-        self.refuse_damage(&version)?;
+        let (_number, snapshot_id) = allocated.inspect_err(|e| self.on_edit_failure(e))?;
+        self.check_undamaged(&version)?;
         let adopted = state.apply(&[Item::Adopted { id: snapshot_id, fresh: true }]);
         adopted.map_err(|detail| Error::InvalidArgument(format!("snapshot id: {detail}")))?;
         let store_id = self.options.store_id;
@@ -293,15 +293,15 @@ impl Inner {
     }
 
     /// Records that the copy now has a WAL.
-    pub(crate) fn settle_copy(&self) -> Result<()> {
+    pub(crate) fn mark_copy_opened(&self) -> Result<()> {
         let mut catalog = self.catalog.lock();
         let Some((id, true)) = catalog.state().adopted else { return Ok(()) };
         let committed = catalog.commit(&[Item::Adopted { id, fresh: false }]);
         drop(catalog);
-        committed.inspect_err(|e| self.edit_failed(e))
+        committed.inspect_err(|e| self.on_edit_failure(e))
     }
 
-    fn refuse_damage(&self, version: &Version) -> Result<()> {
+    fn check_undamaged(&self, version: &Version) -> Result<()> {
         match version.tables().find(|t| self.is_quarantined(t.meta().number)) {
             None => Ok(()),
             Some(table) => {
@@ -338,7 +338,7 @@ pub(crate) fn complete(
     let tables = table_dir(dir);
     vfs.sync_dir(&tables).context("sync", &tables)?;
     let encoded = description.encode();
-    write_whole(&**vfs, &description_path(dir), &encoded)?;
+    write_file(&**vfs, &description_path(dir), &encoded)?;
     // The description must be durable first: a manifest without one would look like a store.
     vfs.sync_dir(dir).context("sync", dir)?;
     let mut state = description.state.clone();

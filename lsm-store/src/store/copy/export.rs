@@ -65,7 +65,7 @@ impl Store {
         inner.state.lock().check_writable()?;
         let allocated = catalog.allocate();
         drop(catalog);
-        let (_number, snapshot_id) = allocated.inspect_err(|e| inner.edit_failed(e))?;
+        let (_number, snapshot_id) = allocated.inspect_err(|e| inner.on_edit_failure(e))?;
         new_dir(&*inner.vfs, dir)?;
         let mut output = Output { inner, dir, range, tables: Vec::new(), open: None };
         let mut merge = superversion.merge(range.partition.slot(), Reading::COMPACTION);

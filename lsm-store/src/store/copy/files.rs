@@ -29,7 +29,7 @@ pub(crate) fn link_or_copy(vfs: &dyn Vfs, from: &Path, to: &Path, meta: &TableMe
 
 fn copy(vfs: &dyn Vfs, from: &Path, to: &Path, meta: &TableMeta) -> Result<()> {
     let target = vfs.create_new(to).context("create", to)?;
-    let digest = read_through(vfs, from, meta.len, &mut |offset, chunk| {
+    let digest = read_and_digest(vfs, from, meta.len, &mut |offset, chunk| {
         target.write_all_at(chunk, offset).context("write", to)?;
         target.hint_write_back(offset, chunk.len() as u64);
         Ok(())
@@ -41,7 +41,7 @@ fn copy(vfs: &dyn Vfs, from: &Path, to: &Path, meta: &TableMeta) -> Result<()> {
 }
 
 pub(crate) fn check_digest(vfs: &dyn Vfs, path: &Path, meta: &TableMeta) -> Result<()> {
-    let digest = read_through(vfs, path, meta.len, &mut |_, _| Ok(()))?;
+    let digest = read_and_digest(vfs, path, meta.len, &mut |_, _| Ok(()))?;
     if digest == meta.digest { Ok(()) } else { Err(wrong_digest(path)) }
 }
 
@@ -50,7 +50,7 @@ pub(crate) fn wrong_digest(path: &Path) -> Error {
 }
 
 /// Reads the first `len` bytes of a file, passes each chunk to `each`, and returns their digest.
-pub(crate) fn read_through(
+pub(crate) fn read_and_digest(
     vfs: &dyn Vfs,
     path: &Path,
     len: u64,
@@ -72,7 +72,7 @@ pub(crate) fn read_through(
 }
 
 /// Writes a new file and syncs it.
-pub(crate) fn write_whole(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> Result<()> {
+pub(crate) fn write_file(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> Result<()> {
     let file = vfs.create_new(path).context("create", path)?;
     file.write_all_at(bytes, 0).context("write", path)?;
     file.sync_all().context("sync", path)

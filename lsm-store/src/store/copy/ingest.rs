@@ -41,9 +41,9 @@ pub struct Replaced {
 }
 
 /// A guard that lets writers and background jobs resume when it is dropped.
-struct Excluded<'a>(&'a Inner);
+struct ExclusionGuard<'a>(&'a Inner);
 
-impl Drop for Excluded<'_> {
+impl Drop for ExclusionGuard<'_> {
     fn drop(&mut self) {
         let mut state = self.0.state.lock();
         state.run_open = false;
@@ -103,7 +103,7 @@ impl Store {
             inner.schedule_compaction();
         }
         flushed?;
-        let excluded = Excluded(inner);
+        let excluded = ExclusionGuard(inner);
         inner.check_ingest(staged, exported)?;
         let replaced = inner.replace_range(staged, &exported.range)?;
         drop(excluded);
@@ -129,8 +129,8 @@ impl Store {
         inner.changed.notify_all();
         while !state.frozen.is_empty() || state.flushing || state.compactions > 0 {
             state.check_writable()?;
-            let in_vain = inner.executor == Executor::Inline;
-            if in_vain || inner.changed.wait_until(&mut state, deadline).timed_out() {
+            let cannot_wait = inner.executor == Executor::Inline;
+            if cannot_wait || inner.changed.wait_until(&mut state, deadline).timed_out() {
                 return Err(state.stalled(Some(since)));
             }
         }
@@ -184,8 +184,8 @@ impl Inner {
         let Some(levels) = version.partitions.get(range.partition.slot()) else {
             return Ok(Replaced::default());
         };
-        let mut made = Vec::new();
-        let done = self.prepare(staged, range, levels, &mut made).and_then(|(items, opened)| {
+        let mut created = Vec::new();
+        let done = self.prepare(staged, range, levels, &mut created).and_then(|(items, opened)| {
             let removed = items.iter().filter(|i| matches!(i, Item::DeleteTable { .. })).count();
             let added = staged.description.state.tables.len();
             let pieces = opened.len() - added;
@@ -193,7 +193,7 @@ impl Inner {
             Ok(Replaced { tables_removed: removed, pieces, tables_added: added })
         });
         if done.is_err() && self.state.lock().poison.is_none() {
-            self.remove_outputs(&made);
+            self.remove_outputs(&created);
         }
         self.delete_obsolete_files();
         done
@@ -205,7 +205,7 @@ impl Inner {
         staged: &StagedSnapshot,
         range: &KeyRange,
         levels: &Levels,
-        made: &mut Vec<PathBuf>,
+        created: &mut Vec<PathBuf>,
     ) -> Result<(Vec<Item>, Vec<Arc<Table>>)> {
         let partition = range.partition.0;
         let mut items = Vec::new();
@@ -221,7 +221,7 @@ impl Inner {
                 }
                 items.push(Item::DeleteTable { partition, level, number: meta.number });
                 if !range.covers(smallest, largest) {
-                    let kept = self.keep_outside(table, range, level, made)?;
+                    let kept = self.keep_outside(table, range, level, created)?;
                     added.extend(kept.into_iter().map(|meta| PlacedTable {
                         level,
                         l0_epoch,
@@ -231,7 +231,7 @@ impl Inner {
             }
         }
         for placed in staged.description.state.tables.values() {
-            let (number, _uid, path) = self.new_output(made)?;
+            let (number, _uid, path) = self.new_output(created)?;
             link_or_copy(&*self.vfs, &staged.received(placed.meta.uid), &path, &placed.meta)?;
             let meta = TableMeta { number, ..placed.meta.clone() };
             added.push(PlacedTable { level: LEVELS - 1, l0_epoch: 0, meta });
@@ -249,7 +249,7 @@ impl Inner {
         table: &Table,
         range: &KeyRange,
         level: usize,
-        made: &mut Vec<PathBuf>,
+        created: &mut Vec<PathBuf>,
     ) -> Result<Vec<TableMeta>> {
         let mut kept = Vec::new();
         let mut open: Option<(bool, TableBuilder)> = None;
@@ -261,7 +261,7 @@ impl Inner {
             let builder = match &mut open {
                 Some((_, builder)) => builder,
                 none => {
-                    let (number, uid, path) = self.new_output(made)?;
+                    let (number, uid, path) = self.new_output(created)?;
                     let file = self.vfs.create_new(&path).context("create", &path)?;
                     let (partition, layout) = (table.meta().partition, self.layout(level));
                     let builder = TableBuilder::new(file, path, number, uid, partition, layout);
@@ -276,10 +276,10 @@ impl Inner {
         Ok(kept)
     }
 
-    fn new_output(&self, made: &mut Vec<PathBuf>) -> Result<(FileNumber, u128, PathBuf)> {
+    fn new_output(&self, created: &mut Vec<PathBuf>) -> Result<(FileNumber, u128, PathBuf)> {
         let (number, uid) = self.allocate()?;
         let path = table_path(&self.dir, number);
-        made.push(path.clone());
+        created.push(path.clone());
         Ok((number, uid, path))
     }
 }

@@ -109,7 +109,7 @@ pub(crate) struct LevelWork {
 
 impl Counters {
     /// Records the work of an installed job.
-    pub(crate) fn worked(&self, partition: u8, level: usize, work: LevelWork) {
+    pub(crate) fn record_work(&self, partition: u8, level: usize, work: LevelWork) {
         let mut levels = self.levels.lock();
         let sum = levels.entry((partition, level)).or_default();
         sum.read += work.read;
@@ -270,7 +270,7 @@ pub struct Metrics {
 impl Metrics {
     /// Returns the bytes written to tables per byte flushed, excluding the log. `NaN` before the first flush.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "a ratio for eyes")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate ratio")]
     pub fn write_amplification(&self) -> f64 {
         (self.flush_bytes + self.compaction_bytes_written) as f64 / self.flush_bytes as f64
     }
@@ -278,7 +278,7 @@ impl Metrics {
     /// Returns the bytes written to tables per byte of user keys and values, excluding the log, which adds one more
     /// copy. `NaN` before the first write; below 1 while most data is still in memtables or was overwritten there.
     #[must_use]
-    #[expect(clippy::cast_precision_loss, reason = "a ratio for eyes")]
+    #[expect(clippy::cast_precision_loss, reason = "an approximate ratio")]
     pub fn user_write_amplification(&self) -> f64 {
         (self.flush_bytes + self.compaction_bytes_written) as f64 / self.user_bytes as f64
     }
@@ -299,7 +299,7 @@ impl Inner {
         let superversion = self.superversion.load_full();
         let visible = self.visible.load();
         let mut retention = self.retention.lock();
-        retention.look(self.stopwatch());
+        retention.timestamp_pins(self.stopwatch());
         let views = retention.pins();
         let work = self.counters.levels.lock().clone();
         let partition = |(i, levels): (usize, &Levels)| PartitionMetrics {

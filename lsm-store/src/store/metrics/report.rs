@@ -12,7 +12,7 @@ use crate::store::metrics::{LevelMetrics, Metrics, PartitionMetrics};
 struct Size(u64);
 
 impl fmt::Display for Size {
-    #[expect(clippy::cast_precision_loss, reason = "for eyes")]
+    #[expect(clippy::cast_precision_loss, reason = "display only")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let units = [(40, "TiB"), (30, "GiB"), (20, "MiB"), (10, "KiB")];
         match units.into_iter().find(|(bits, _)| self.0 >> bits > 0) {
@@ -28,7 +28,7 @@ impl fmt::Display for Size {
 struct Time(u64);
 
 impl fmt::Display for Time {
-    #[expect(clippy::cast_precision_loss, reason = "for eyes")]
+    #[expect(clippy::cast_precision_loss, reason = "display only")]
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             0..1_000 => write!(f, "{} µs", self.0),
@@ -39,9 +39,9 @@ impl fmt::Display for Time {
 }
 
 /// Formats a latency distribution.
-struct Times(Distribution);
+struct Latencies(Distribution);
 
-impl fmt::Display for Times {
+impl fmt::Display for Latencies {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Distribution { count, sum, p50, p99, p999, max } = self.0;
         if count == 0 {
@@ -105,7 +105,7 @@ impl Metrics {
                 [("memtables", waits.memtables), ("level 0", waits.level0), ("debt", waits.debt)]
             {
                 if of.count > 0 {
-                    row(f, name, format_args!("for {cause}: {}", Times(of)))?;
+                    row(f, name, format_args!("for {cause}: {}", Latencies(of)))?;
                 }
             }
         }
@@ -113,7 +113,7 @@ impl Metrics {
         let (size, begun) = (Size(log.bytes), log.segments);
         let late = log.segments_late + log.reserved_late;
         row(f, "log", format_args!("{size}, {begun} segments begun, {late} waits for room"))?;
-        row(f, "  syncs", format_args!("{}", Times(log.sync_micros)))?;
+        row(f, "  syncs", format_args!("{}", Latencies(log.sync_micros)))?;
         let batches = log.batches_synced;
         row(f, "  a sync", format_args!("{} batches, most {}", batches.mean(), batches.max))
     }
@@ -123,15 +123,15 @@ impl Metrics {
         let idle = self.idle_flushes;
         let (flushes, bytes) = (self.flushes, Size(self.flush_bytes));
         row(f, "flushes", format_args!("{flushes} of {bytes}, {idle} when idle"))?;
-        row(f, "", format_args!("{}", Times(self.flush_micros)))?;
+        row(f, "", format_args!("{}", Latencies(self.flush_micros)))?;
         let (merges, moves, now) = (self.compactions, self.trivial_moves, self.compactions_running);
         row(f, "compactions", format_args!("{merges} and {moves} moves, {now} under way"))?;
-        row(f, "", format_args!("{}", Times(self.compaction_micros)))?;
+        row(f, "", format_args!("{}", Latencies(self.compaction_micros)))?;
         let (read, written) =
             (Size(self.compaction_bytes_read), Size(self.compaction_bytes_written));
         row(f, "", format_args!("{read} read, {written} written"))?;
         if self.compaction_rate > 0 {
-            let (rate, waits) = (Size(self.compaction_rate), Times(self.throttle_micros));
+            let (rate, waits) = (Size(self.compaction_rate), Latencies(self.throttle_micros));
             row(f, "  limit", format_args!("{rate} a second, waits: {waits}"))?;
         }
         row(f, "debt", format_args!("{}", Size(self.compaction_debt)))?;

@@ -20,12 +20,13 @@ use crate::store::read::view::View;
 use crate::types::SequenceNumber;
 
 /// After skipping this many versions, a seek is cheaper than more steps.
-const STEPS_BEFORE_SEARCH: usize = 8;
+const STEPS_BEFORE_SEEK: usize = 8;
 
 /// An iterator over the keys and values within bounds, in key order, at a fixed sequence number.
 ///
 /// Positioning methods return whether the iterator is on an entry. After an error it is invalid until the next seek, so
-/// an error is never mistaken for the end. It keeps the memtables and tables it reads alive, so do not hold it for long.
+/// an error is never mistaken for the end. It keeps the memtables and tables it reads alive, so do not hold it for
+/// long.
 pub struct Iter {
     merge: MergeIter,
     partition: usize,
@@ -34,7 +35,7 @@ pub struct Iter {
     generation: u64,
     sequence: u64,
     bounds: SharedBounds,
-    place: Place,
+    state: State,
     /// The current key in the `BeforeKey` state; otherwise a scratch buffer.
     key: Vec<u8>,
     entry_sequence: u64,
@@ -61,7 +62,7 @@ impl IterOptions {
 
 /// The state of an iterator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum State {
     /// Not positioned since creation or the last change of bounds.
     Fresh,
     /// On the newest visible version of a key. The merge is on the same entry, moving forward.
@@ -107,7 +108,7 @@ impl Iter {
             generation: superversion.generation,
             sequence,
             bounds,
-            place: Place::Fresh,
+            state: State::Fresh,
             key: Vec::new(),
             entry_sequence: 0,
             value: Bytes::new(),
@@ -120,7 +121,7 @@ impl Iter {
     pub fn set_bounds(&mut self, lower: Bound<&[u8]>, upper: Bound<&[u8]>) {
         self.bounds = Bounds::shared(lower, upper);
         self.merge.set_bounds(self.bounds.clone());
-        self.place = Place::Fresh;
+        self.state = State::Fresh;
     }
 
     /// Returns how many times memtables were frozen or tables replaced since the iterator was created or refreshed. If
@@ -141,11 +142,11 @@ impl Iter {
     /// # Errors
     /// As [`Iter::seek_to_first`]. The iterator is then invalid until the next seek.
     pub fn refresh(&mut self, view: &View) -> Result<bool> {
-        let backward = matches!(self.place, Place::Backward | Place::BeforeKey);
-        if matches!(self.place, Place::Forward | Place::Backward) {
-            self.keep_key();
+        let backward = matches!(self.state, State::Backward | State::BeforeKey);
+        if matches!(self.state, State::Forward | State::Backward) {
+            self.save_key();
         }
-        let stood = self.valid();
+        let was_valid = self.valid();
         self.value = Bytes::new();
         let superversion = view.superversion();
         self.sequence = view.number(self.partition);
@@ -153,7 +154,7 @@ impl Iter {
         self.merge = superversion.merge(self.partition, reading);
         self.merge.set_bounds(self.bounds.clone());
         self.generation = superversion.generation;
-        if !stood {
+        if !was_valid {
             return Ok(false);
         }
         let key = std::mem::take(&mut self.key);
@@ -165,7 +166,7 @@ impl Iter {
     /// # Errors
     /// `Io` or `Corruption` of a table.
     pub fn seek_to_first(&mut self) -> Result<bool> {
-        self.searching(|this| {
+        self.run_seek(|this| {
             match this.bounds.as_ref().map(|b| &b.lower) {
                 None | Some(Bound::Unbounded) => this.merge.seek_to_first()?,
                 Some(Bound::Included(key)) => this.merge.seek(key, this.sequence)?,
@@ -180,7 +181,7 @@ impl Iter {
     /// # Errors
     /// As [`Iter::seek_to_first`].
     pub fn seek_to_last(&mut self) -> Result<bool> {
-        self.searching(|this| {
+        self.run_seek(|this| {
             match this.bounds.as_ref().map(|b| &b.upper) {
                 None | Some(Bound::Unbounded) => this.merge.seek_to_last()?,
                 Some(Bound::Included(key)) => this.merge.seek_for_prev(key, SEQUENCE_BELOW_ALL)?,
@@ -198,7 +199,7 @@ impl Iter {
         if self.bounds.as_ref().is_some_and(|b| !b.above_lower(key)) {
             return self.seek_to_first();
         }
-        self.searching(|this| {
+        self.run_seek(|this| {
             this.merge.seek(key, this.sequence)?;
             this.find_forward(false)
         })
@@ -212,7 +213,7 @@ impl Iter {
         if self.bounds.as_ref().is_some_and(|b| !b.below_upper(key)) {
             return self.seek_to_last();
         }
-        self.searching(|this| {
+        self.run_seek(|this| {
             this.merge.seek_for_prev(key, SEQUENCE_BELOW_ALL)?;
             this.find_backward()
         })
@@ -227,25 +228,25 @@ impl Iter {
         reason = "moves both ways, lends its entry, and can fail"
     )]
     pub fn next(&mut self) -> Result<bool> {
-        match self.place {
-            Place::Fresh => self.seek_to_first(),
-            Place::End => Ok(false),
-            Place::Failed => Err(failed_before()),
-            Place::Forward => self.moving(|this| {
+        match self.state {
+            State::Fresh => self.seek_to_first(),
+            State::End => Ok(false),
+            State::Failed => Err(invalid_after_error()),
+            State::Forward => self.run_move(|this| {
                 this.merge.next()?;
                 this.find_forward(true)
             }),
-            Place::Backward => {
-                self.keep_key();
+            State::Backward => {
+                self.save_key();
                 self.next_after_key()
             }
-            Place::BeforeKey => self.next_after_key(),
+            State::BeforeKey => self.next_after_key(),
         }
     }
 
     /// Seeks to the first key after `self.key`.
     fn next_after_key(&mut self) -> Result<bool> {
-        self.moving(|this| {
+        self.run_move(|this| {
             this.merge.seek(&this.key, SEQUENCE_BELOW_ALL)?;
             this.find_forward(false)
         })
@@ -256,17 +257,17 @@ impl Iter {
     /// # Errors
     /// As [`Iter::next`].
     pub fn prev(&mut self) -> Result<bool> {
-        match self.place {
-            Place::Fresh => self.seek_to_last(),
-            Place::End => Ok(false),
-            Place::Failed => Err(failed_before()),
-            Place::Backward => self.moving(|this| {
+        match self.state {
+            State::Fresh => self.seek_to_last(),
+            State::End => Ok(false),
+            State::Failed => Err(invalid_after_error()),
+            State::Backward => self.run_move(|this| {
                 this.merge.prev()?;
                 this.find_backward()
             }),
-            Place::BeforeKey => self.moving(Self::find_backward),
-            Place::Forward => self.moving(|this| {
-                this.keep_key();
+            State::BeforeKey => self.run_move(Self::find_backward),
+            State::Forward => self.run_move(|this| {
+                this.save_key();
                 this.merge.seek_for_prev(&this.key, SEQUENCE_ABOVE_ALL)?;
                 this.find_backward()
             }),
@@ -276,16 +277,16 @@ impl Iter {
     /// Returns whether the iterator is on an entry.
     #[must_use]
     pub const fn valid(&self) -> bool {
-        matches!(self.place, Place::Forward | Place::Backward | Place::BeforeKey)
+        matches!(self.state, State::Forward | State::Backward | State::BeforeKey)
     }
 
     /// Returns the current key; empty unless [`valid`](Iter::valid).
     #[must_use]
     pub fn key(&self) -> &[u8] {
-        match self.place {
-            Place::Forward | Place::Backward => self.merge.key(),
-            Place::BeforeKey => &self.key,
-            Place::Fresh | Place::End | Place::Failed => &[],
+        match self.state {
+            State::Forward | State::Backward => self.merge.key(),
+            State::BeforeKey => &self.key,
+            State::Fresh | State::End | State::Failed => &[],
         }
     }
 
@@ -293,50 +294,50 @@ impl Iter {
     /// does not touch them.
     #[must_use]
     pub fn value(&self) -> &[u8] {
-        match self.place {
-            Place::Forward | Place::Backward => self.merge.value(),
-            Place::BeforeKey => &self.value,
-            Place::Fresh | Place::End | Place::Failed => &[],
+        match self.state {
+            State::Forward | State::Backward => self.merge.value(),
+            State::BeforeKey => &self.value,
+            State::Fresh | State::End | State::Failed => &[],
         }
     }
 
     /// Returns the current value, sharing the engine's memory; empty unless [`valid`](Iter::valid).
     #[must_use]
     pub fn value_bytes(&self) -> Bytes {
-        match self.place {
-            Place::Forward | Place::Backward => self.merge.value_bytes(),
-            Place::BeforeKey => self.value.clone(),
-            Place::Fresh | Place::End | Place::Failed => Bytes::new(),
+        match self.state {
+            State::Forward | State::Backward => self.merge.value_bytes(),
+            State::BeforeKey => self.value.clone(),
+            State::Fresh | State::End | State::Failed => Bytes::new(),
         }
     }
 
     /// Returns the sequence number of the current entry; 0 unless [`valid`](Iter::valid).
     #[must_use]
     pub fn sequence(&self) -> SequenceNumber {
-        SequenceNumber(match self.place {
-            Place::Forward | Place::Backward => self.merge.sequence(),
-            Place::BeforeKey => self.entry_sequence,
-            Place::Fresh | Place::End | Place::Failed => 0,
+        SequenceNumber(match self.state {
+            State::Forward | State::Backward => self.merge.sequence(),
+            State::BeforeKey => self.entry_sequence,
+            State::Fresh | State::End | State::Failed => 0,
         })
     }
 
     /// Runs a move. On error the state is `Failed`, never `End`.
     #[inline]
-    fn moving(&mut self, step: impl FnOnce(&mut Self) -> Result<Place>) -> Result<bool> {
-        self.place = Place::Failed;
-        self.place = step(self)?;
+    fn run_move(&mut self, step: impl FnOnce(&mut Self) -> Result<State>) -> Result<bool> {
+        self.state = State::Failed;
+        self.state = step(self)?;
         Ok(self.valid())
     }
 
     /// Runs a move that starts with a seek, and counts the seek.
-    fn searching(&mut self, search: impl FnOnce(&mut Self) -> Result<Place>) -> Result<bool> {
+    fn run_seek(&mut self, search: impl FnOnce(&mut Self) -> Result<State>) -> Result<bool> {
         self.cache.counts().add(ReadCount::Seeks, 1);
-        self.moving(search)
+        self.run_move(search)
     }
 
     /// Counts skipped versions. `deciding` is the kind of the newest visible version among them, if any: a delete is
     /// counted separately, and a value is yielded rather than skipped.
-    fn skipped(&self, versions: u64, deciding: Option<Kind>) {
+    fn count_skipped(&self, versions: u64, deciding: Option<Kind>) {
         let others = versions - u64::from(deciding.is_some());
         if others > 0 {
             perf::count(Count::VersionsSkipped, others);
@@ -349,14 +350,14 @@ impl Iter {
     }
 
     /// Copies the current key before the merge moves on.
-    fn keep_key(&mut self) {
+    fn save_key(&mut self) {
         self.key.clear();
         self.key.extend_from_slice(self.merge.key());
     }
 
     /// Advances the merge to the next key with a visible value. If `decided`, the remaining versions of the previous
     /// user key are skipped.
-    fn find_forward(&mut self, decided: bool) -> Result<Place> {
+    fn find_forward(&mut self, decided: bool) -> Result<State> {
         let mut decided = decided;
         let mut steps = 0;
         while self.merge.valid() {
@@ -365,51 +366,52 @@ impl Iter {
             if !passed && !too_new {
                 // The newest visible version determines the key's state.
                 if self.merge.kind() == Kind::Value {
-                    return Ok(Place::Forward);
+                    return Ok(State::Forward);
                 }
-                self.skipped(1, Some(Kind::Delete));
+                self.count_skipped(1, Some(Kind::Delete));
                 decided = true;
                 steps = 0;
                 self.merge.next()?;
                 continue;
             }
-            self.skipped(1, None);
+            self.count_skipped(1, None);
             decided = passed;
             // Seek past a long run of versions of one key, but step over distinct keys.
             steps = if self.merge.repeats_key() { steps + 1 } else { 1 };
-            if steps < STEPS_BEFORE_SEARCH {
+            if steps < STEPS_BEFORE_SEEK {
                 self.merge.next()?;
                 continue;
             }
-            self.keep_key();
+            self.save_key();
             self.merge.seek(&self.key, if passed { SEQUENCE_BELOW_ALL } else { self.sequence })?;
             decided = false;
         }
-        Ok(Place::End)
+        Ok(State::End)
     }
 
-    /// Moves the merge back to the nearest key with a visible value, starting on the oldest version of an unvisited key.
-    fn find_backward(&mut self) -> Result<Place> {
+    /// Moves the merge back to the nearest key with a visible value, starting on the oldest version of an unvisited
+    /// key.
+    fn find_backward(&mut self) -> Result<State> {
         while self.merge.valid() {
             if self.merge.is_newest() {
                 // This is known to be the newest version, so the merge can stay on it without looking further back.
                 if self.merge.sequence() <= self.sequence && self.merge.kind() == Kind::Value {
-                    return Ok(Place::Backward);
+                    return Ok(State::Backward);
                 }
-                self.skipped(
+                self.count_skipped(
                     1,
                     (self.merge.sequence() <= self.sequence).then(|| self.merge.kind()),
                 );
                 self.merge.prev()?;
                 continue;
             }
-            self.keep_key();
+            self.save_key();
             if let Some((sequence, Kind::Value)) = self.newest_visible_backward()? {
                 self.entry_sequence = sequence;
-                return Ok(Place::BeforeKey);
+                return Ok(State::BeforeKey);
             }
         }
-        Ok(Place::End)
+        Ok(State::End)
     }
 
     /// Moves back over all versions of `self.key`, oldest first, and returns the newest visible one.
@@ -422,7 +424,7 @@ impl Iter {
                 self.value = self.merge.value_bytes();
             }
             steps += 1;
-            if steps < STEPS_BEFORE_SEARCH {
+            if steps < STEPS_BEFORE_SEEK {
                 self.merge.prev()?;
                 continue;
             }
@@ -434,12 +436,12 @@ impl Iter {
             self.merge.seek_for_prev(&self.key, SEQUENCE_ABOVE_ALL)?;
             break;
         }
-        self.skipped(steps as u64, newest.map(|(_, kind)| kind));
+        self.count_skipped(steps as u64, newest.map(|(_, kind)| kind));
         Ok(newest)
     }
 }
 
-fn failed_before() -> Error {
+fn invalid_after_error() -> Error {
     Error::InvalidArgument(
         "an earlier move of this iterator failed: seek before going on".to_owned(),
     )

@@ -118,7 +118,7 @@ impl Retention {
     }
 
     /// Timestamps the pins that have no time yet. Does nothing without a clock.
-    pub(crate) fn look(&mut self, now: Option<Instant>) {
+    pub(crate) fn timestamp_pins(&mut self, now: Option<Instant>) {
         for pin in self.partitions.iter_mut().flat_map(|p| p.pins.values_mut()) {
             pin.since = pin.since.or(now);
         }
@@ -208,23 +208,23 @@ mod tests {
         let mut retention = Retention::new(std::iter::once((Keep::All, 0)));
         let start = Instant::now();
         let at = |seconds| Some(start + Duration::from_secs(seconds));
-        retention.look(at(1));
+        retention.timestamp_pins(at(1));
         retention.pin(&[8]);
-        retention.look(None);
-        assert_eq!(retention.oldest_pin_since(0), None, "nobody has looked, with a clock");
-        retention.look(at(2));
+        retention.timestamp_pins(None);
+        assert_eq!(retention.oldest_pin_since(0), None, "not timestamped yet");
+        retention.timestamp_pins(at(2));
         retention.pin(&[7]);
-        retention.look(at(3));
+        retention.timestamp_pins(at(3));
         retention.pin(&[7]);
-        retention.look(at(4));
+        retention.timestamp_pins(at(4));
         assert_eq!(retention.oldest_pin_since(0), at(3), "the lowest number, at the first look");
         retention.unpin(&[7]);
         assert_eq!(retention.oldest_pin_since(0), at(3), "one of two is still there");
         retention.unpin(&[7]);
         assert_eq!(retention.oldest_pin_since(0), at(2), "the other number");
         retention.pin(&[7]);
-        retention.look(at(5));
-        assert_eq!(retention.oldest_pin_since(0), at(5), "anew");
+        retention.timestamp_pins(at(5));
+        assert_eq!(retention.oldest_pin_since(0), at(5), "a new pin");
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::sstable::filter::key_hash;
 use crate::types::{Found, SequenceNumber};
 
 /// The number of keys whose blocks are prefetched at once.
-const ANNOUNCED: usize = 64;
+const PREFETCH_KEYS: usize = 64;
 
 /// A set of memtables and tables. Immutable except for the active memtable, which only grows. It is replaced whenever a
 /// memtable is frozen or a flush or compaction is installed.
@@ -87,7 +87,7 @@ impl SuperVersion {
         order.sort_unstable_by(|a, b| (a.0, a.1).cmp(&(b.0, b.1)));
         let mut last = Vec::new();
         let mut left = order.as_mut_slice();
-        let mut announced = 0_usize;
+        let mut prefetched = 0_usize;
         while let Some(((_, key, result), next)) = left.split_first_mut() {
             let mut waited = false;
             **result = match self.get_in_memtables(partition, key, sequence) {
@@ -96,15 +96,15 @@ impl SuperVersion {
                     .get_next(key, key_hash(key), sequence, &mut last, &mut waited)?
                     .and_then(|v| found(v.kind, v.value, v.sequence)),
             };
-            if waited && announced == 0 {
-                for (_, key, _) in next.iter().take(ANNOUNCED) {
+            if waited && prefetched == 0 {
+                for (_, key, _) in next.iter().take(PREFETCH_KEYS) {
                     if self.get_in_memtables(partition, key, sequence).is_none() {
                         levels.read_soon(key, key_hash(key), sequence);
                     }
                 }
-                announced = ANNOUNCED;
+                prefetched = PREFETCH_KEYS;
             } else {
-                announced = announced.saturating_sub(1);
+                prefetched = prefetched.saturating_sub(1);
             }
             left = next;
         }

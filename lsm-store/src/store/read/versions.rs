@@ -16,7 +16,7 @@ use crate::store::read::superversion::SuperVersion;
 use crate::types::SequenceNumber;
 
 /// After skipping this many versions, a seek is cheaper than more steps.
-const STEPS_BEFORE_SEARCH: usize = 8;
+const STEPS_BEFORE_SEEK: usize = 8;
 
 /// A forward iterator over the versions of keys, including deletes, ordered by key and then newest first.
 ///
@@ -27,7 +27,7 @@ pub struct Versions {
     merge: MergeIter,
     wanted: RangeInclusive<u64>,
     bounds: SharedBounds,
-    place: Place,
+    state: State,
     /// A scratch copy of the current key, for seeks.
     key: Vec<u8>,
 }
@@ -44,11 +44,11 @@ impl fmt::Debug for Versions {
 
 /// The state of the iterator.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Place {
+enum State {
     /// Not positioned yet.
     Fresh,
     /// On the version that the merge is on.
-    Here,
+    Valid,
     End,
     /// A move failed.
     Failed,
@@ -66,7 +66,7 @@ impl Versions {
         let reading = Reading::versions_since(*wanted.start());
         let mut merge = superversion.merge(partition, reading);
         merge.set_bounds(bounds.clone());
-        Self { merge, wanted, bounds, place: Place::Fresh, key: Vec::new() }
+        Self { merge, wanted, bounds, state: State::Fresh, key: Vec::new() }
     }
 
     /// Like [`Versions::new`], but checks that all `wanted` versions are still retained.
@@ -95,7 +95,7 @@ impl Versions {
     /// # Errors
     /// `Io` or `Corruption` of a table.
     pub fn seek_to_first(&mut self) -> Result<bool> {
-        self.moving(|this| match this.bounds.as_ref().map(|b| &b.lower) {
+        self.run_move(|this| match this.bounds.as_ref().map(|b| &b.lower) {
             None | Some(Bound::Unbounded) => this.merge.seek_to_first(),
             Some(Bound::Included(key)) => this.merge.seek(key, SEQUENCE_ABOVE_ALL),
             Some(Bound::Excluded(key)) => this.merge.seek(key, SEQUENCE_BELOW_ALL),
@@ -110,7 +110,7 @@ impl Versions {
         if self.bounds.as_ref().is_some_and(|b| !b.above_lower(key)) {
             return self.seek_to_first();
         }
-        self.moving(|this| this.merge.seek(key, SEQUENCE_ABOVE_ALL))
+        self.run_move(|this| this.merge.seek(key, SEQUENCE_ABOVE_ALL))
     }
 
     /// Moves to the next version: an older one of the same key, or the newest of the next key. A new iterator moves to
@@ -120,11 +120,11 @@ impl Versions {
     /// As [`Versions::seek_to_first`]; `InvalidArgument` after a failed move.
     #[expect(clippy::should_implement_trait, reason = "lends its entry, and can fail")]
     pub fn next(&mut self) -> Result<bool> {
-        match self.place {
-            Place::Fresh => self.seek_to_first(),
-            Place::Here => self.moving(|this| this.merge.next()),
-            Place::End => Ok(false),
-            Place::Failed => Err(Error::InvalidArgument(
+        match self.state {
+            State::Fresh => self.seek_to_first(),
+            State::Valid => self.run_move(|this| this.merge.next()),
+            State::End => Ok(false),
+            State::Failed => Err(Error::InvalidArgument(
                 "an earlier move of this iterator failed: seek before going on".to_owned(),
             )),
         }
@@ -135,24 +135,24 @@ impl Versions {
     /// # Errors
     /// As [`Versions::next`].
     pub fn next_key(&mut self) -> Result<bool> {
-        if self.place != Place::Here {
+        if self.state != State::Valid {
             return self.next();
         }
-        self.moving(|this| {
-            for _ in 0..STEPS_BEFORE_SEARCH {
+        self.run_move(|this| {
+            for _ in 0..STEPS_BEFORE_SEEK {
                 this.merge.next()?;
                 if !this.merge.valid() || !this.merge.repeats_key() {
                     return Ok(());
                 }
             }
-            this.search(SEQUENCE_BELOW_ALL)
+            this.seek_in_key(SEQUENCE_BELOW_ALL)
         })
     }
 
     /// Returns whether the iterator is on a version.
     #[must_use]
     pub const fn valid(&self) -> bool {
-        matches!(self.place, Place::Here)
+        matches!(self.state, State::Valid)
     }
 
     /// Returns the current key; empty unless [`valid`](Versions::valid).
@@ -167,7 +167,8 @@ impl Versions {
         SequenceNumber(if self.valid() { self.merge.sequence() } else { 0 })
     }
 
-    /// Returns the current value, or `None` if the version is a delete or the iterator is not [`valid`](Versions::valid).
+    /// Returns the current value, or `None` if the version is a delete or the iterator is not
+    /// [`valid`](Versions::valid).
     #[must_use]
     pub fn value(&self) -> Option<&[u8]> {
         self.has_value().then(|| self.merge.value())
@@ -184,36 +185,37 @@ impl Versions {
     }
 
     /// Runs a move, then advances to the first wanted version.
-    fn moving(&mut self, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<bool> {
-        self.place = Place::Failed;
+    fn run_move(&mut self, step: impl FnOnce(&mut Self) -> Result<()>) -> Result<bool> {
+        self.state = State::Failed;
         step(self)?;
-        self.place = self.find()?;
+        self.state = self.find()?;
         Ok(self.valid())
     }
 
     /// Advances the merge to the first wanted version at or after its current entry.
-    fn find(&mut self) -> Result<Place> {
+    fn find(&mut self) -> Result<State> {
         let mut steps = 0;
         while self.merge.valid() {
             let sequence = self.merge.sequence();
             if self.wanted.contains(&sequence) {
-                return Ok(Place::Here);
+                return Ok(State::Valid);
             }
             // Seek past a long run of versions of one key, but step over distinct keys.
             steps = if self.merge.repeats_key() { steps + 1 } else { 1 };
-            if steps < STEPS_BEFORE_SEARCH {
+            if steps < STEPS_BEFORE_SEEK {
                 self.merge.next()?;
                 continue;
             }
-            // If this version is too new, an older one may be wanted. If it is too old, so are the key's remaining ones.
+            // If this version is too new, an older one may be wanted. If it is too old, so are the key's remaining
+            // ones.
             let too_new = sequence > *self.wanted.end();
-            self.search(if too_new { *self.wanted.end() } else { SEQUENCE_BELOW_ALL })?;
+            self.seek_in_key(if too_new { *self.wanted.end() } else { SEQUENCE_BELOW_ALL })?;
         }
-        Ok(Place::End)
+        Ok(State::End)
     }
 
     /// Seeks to the current key's newest version at or below `sequence`, or else to the next key.
-    fn search(&mut self, sequence: u64) -> Result<()> {
+    fn seek_in_key(&mut self, sequence: u64) -> Result<()> {
         self.key.clear();
         self.key.extend_from_slice(self.merge.key());
         self.merge.seek(&self.key, sequence)

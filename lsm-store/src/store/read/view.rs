@@ -164,8 +164,8 @@ impl View {
     /// Iterates over all retained versions of the keys within bounds, including deletes, up to the view's number.
     ///
     /// History is complete above the retention floor ([`Store::floor`](crate::Store::floor)). At or below the floor, it
-    /// includes at least the versions that a permitted read can see. With [`Keep::NewestOnly`](crate::Keep::NewestOnly),
-    /// only the newest version is guaranteed.
+    /// includes at least the versions that a permitted read can see. With
+    /// [`Keep::NewestOnly`](crate::Keep::NewestOnly), only the newest version is guaranteed.
     ///
     /// # Errors
     /// `InvalidArgument` for an unknown partition.

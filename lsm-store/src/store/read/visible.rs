@@ -106,7 +106,8 @@ impl VisibleCell {
         })
     }
 
-    /// Returns a superversion from `load` and the matching sequence number, for an unpinned read of the newest versions.
+    /// Returns a superversion from `load` and the matching sequence number, for an unpinned read of the newest
+    /// versions.
     ///
     /// The superversion is loaded before the number, because a later one may have dropped versions visible at that
     /// number. It is loaded again afterwards, because it is only certain to cover the number if it is still current.

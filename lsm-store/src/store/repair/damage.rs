@@ -120,7 +120,7 @@ impl Inner {
         let committed = catalog.commit(&items);
         drop(catalog);
         self.emit_manifest_rolled();
-        committed.inspect_err(|e| self.edit_failed(e))
+        committed.inspect_err(|e| self.on_edit_failure(e))
     }
 
     /// Returns whether a table is excluded from compactions.
@@ -231,7 +231,7 @@ pub(crate) fn open_tables(
     options: &Options,
     manifest: &Path,
     state: &ManifestState,
-    strangers: &[PathBuf],
+    unlisted: &[PathBuf],
 ) -> Result<Vec<Arc<Table>>> {
     let metas: Vec<&TableMeta> = state.tables.values().map(|placed| &placed.meta).collect();
     let mut tables = Vec::with_capacity(metas.len());
@@ -240,12 +240,12 @@ pub(crate) fn open_tables(
             Ok(table) => table,
             Err(reason) => {
                 let missing = is_missing(&reason);
-                if let (true, Some(stranger)) = (missing, strangers.first()) {
+                if let (true, Some(unlisted_table)) = (missing, unlisted.first()) {
                     let detail = format!(
                         "table {} is missing, but there is {}, which the manifest does not list: the manifest is \
                          cut off or an old copy",
                         meta.number,
-                        stranger.display()
+                        unlisted_table.display()
                     );
                     return Err(Error::corruption(manifest, 0, detail));
                 }

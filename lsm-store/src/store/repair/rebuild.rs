@@ -29,7 +29,7 @@ use crate::sstable::TableMeta;
 use crate::sstable::builder::TableBuilder;
 use crate::sstable::reader::{Table, read_meta};
 use crate::store::background::flush::layout;
-use crate::store::copy::files::read_through;
+use crate::store::copy::files::read_and_digest;
 use crate::store::repair::damage::Damage;
 use crate::store::repair::salvage::Salvaged;
 use crate::types::{FileNumber, MAX_KEY_BYTES, PartitionId, Position};
@@ -52,7 +52,7 @@ pub(super) fn rebuild(
     let mut next = FileNumber(1);
     let mut kept: Vec<Vec<TableMeta>> = vec![Vec::new(); options.partitions.len()];
     let mut uids = BTreeMap::new();
-    for (number, path) in listed(&**vfs, dir)? {
+    for (number, path) in list_tables(&**vfs, dir)? {
         next = FileNumber(number.0 + 1);
         let table = match open(vfs, &files, &path, number) {
             Ok(table) => table,
@@ -84,19 +84,19 @@ pub(super) fn rebuild(
                 .map(|placed| placed.meta),
         );
     }
-    let mut merging = Merging { vfs, files: &files, options, formats, to, next, repeated: 0 };
+    let mut merger = Merger { vfs, files: &files, options, formats, to, next, repeated: 0 };
     let mut items = Vec::new();
     for (slot, metas) in kept.into_iter().enumerate() {
         let below = log.sequences.get(&slot).copied().unwrap_or(u64::MAX);
-        for metas in together(metas) {
+        for metas in group_overlapping(metas) {
             let alone = metas.len() == 1 && metas.iter().all(|meta| meta.max_sequence < below);
-            let metas = if alone { metas } else { merging.merge(&metas, below)? };
+            let metas = if alone { metas } else { merger.merge(&metas, below)? };
             let place = |meta| PlacedTable { level: LAST_LEVEL, l0_epoch: 0, meta };
             items.extend(metas.into_iter().map(|meta| Item::AddTable(Box::new(place(meta)))));
         }
     }
-    salvaged.repeated = merging.repeated;
-    state.next_file = merging.next;
+    salvaged.repeated = merger.repeated;
+    state.next_file = merger.next;
     state.position = Position { index: log.position, ..Position::default() };
     let history = state.sequences.clone();
     for (slot, (last, floor)) in state.sequences.iter_mut().zip(&mut state.floors).enumerate() {
@@ -110,7 +110,7 @@ pub(super) fn rebuild(
 }
 
 /// Lists the files named like tables, in order of creation.
-fn listed(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeMap<FileNumber, PathBuf>> {
+fn list_tables(vfs: &dyn Vfs, dir: &Path) -> Result<BTreeMap<FileNumber, PathBuf>> {
     let tables = table_dir(dir);
     let paths = vfs.list(&tables).context("list", &tables)?;
     Ok(paths.into_iter().filter_map(|path| Some((parse_table(&path)?, path))).collect())
@@ -125,13 +125,13 @@ fn open(
 ) -> Result<Arc<Table>> {
     let file = files.open_read(path).context("open", path)?;
     let len = file.len().context("measure", path)?;
-    let digest = read_through(&**vfs, path, len, &mut |_, _| Ok(()))?;
+    let digest = read_and_digest(&**vfs, path, len, &mut |_, _| Ok(()))?;
     let meta = read_meta(&*file, path, number, digest)?;
     Ok(Arc::new(Table::open_alone(file, path, meta)?))
 }
 
 /// Groups tables so that the key ranges of different groups do not overlap.
-fn together(mut metas: Vec<TableMeta>) -> Vec<Vec<TableMeta>> {
+fn group_overlapping(mut metas: Vec<TableMeta>) -> Vec<Vec<TableMeta>> {
     metas.sort_by(|a, b| a.smallest.user_key.cmp(&b.smallest.user_key));
     let mut groups: Vec<Vec<TableMeta>> = Vec::new();
     let mut reach: Vec<u8> = Vec::new();
@@ -152,7 +152,7 @@ fn together(mut metas: Vec<TableMeta>) -> Vec<Vec<TableMeta>> {
 }
 
 /// Merges overlapping tables into tables that do not overlap.
-struct Merging<'a> {
+struct Merger<'a> {
     vfs: &'a Arc<dyn Vfs>,
     files: &'a Arc<FilePool>,
     options: &'a Options,
@@ -162,7 +162,7 @@ struct Merging<'a> {
     repeated: u64,
 }
 
-impl Merging<'_> {
+impl Merger<'_> {
     /// Replaces tables in `to` with merged ones that hold each entry with a sequence number below `below` exactly once.
     fn merge(&mut self, metas: &[TableMeta], below: u64) -> Result<Vec<TableMeta>> {
         let paths: Vec<_> = metas.iter().map(|meta| table_path(self.to, meta.number)).collect();

@@ -28,7 +28,7 @@ use crate::store::Store;
 use crate::store::background::flush::layout;
 use crate::store::copy::checkpoint::{complete, new_dir};
 use crate::store::copy::description::Description;
-use crate::store::copy::files::{link_or_copy, read_whole, write_whole};
+use crate::store::copy::files::{link_or_copy, read_whole, write_file};
 use crate::store::recovery::lock;
 use crate::store::repair::damage::{Damage, Opener, open_tables};
 use crate::store::repair::rebuild::rebuild;
@@ -79,7 +79,7 @@ impl Store {
         let _lock = lock(&*vfs, dir)?;
         let formats = newest_in(&*vfs, dir)?;
         let mut salvaged = Salvaged::default();
-        let listed = match in_manifest(&vfs, dir, options) {
+        let listed = match read_manifest(&vfs, dir, options) {
             Ok(listed) => Some(listed),
             Err(error) if is_lost(&error) => {
                 salvaged.manifest = Some(error.to_string());
@@ -117,12 +117,12 @@ fn is_lost(error: &Error) -> bool {
 
 /// Reads the manifest and opens its tables. If only the marker is lost, the newest manifest is used: it was either
 /// current, or equal to the current one plus an edit that was being committed.
-fn in_manifest(
+fn read_manifest(
     vfs: &Arc<dyn Vfs>,
     dir: &Path,
     options: &Options,
 ) -> Result<(ManifestState, Vec<Arc<Table>>)> {
-    let mut strangers = Vec::new();
+    let mut unlisted = Vec::new();
     let (state, manifest) = match Catalog::read(&**vfs, dir, options) {
         Ok((contents, listing)) => {
             let number = listing.current().map(|(_, number)| number);
@@ -142,8 +142,8 @@ fn in_manifest(
                 return Err(Error::InvalidArgument(detail));
             }
             let tables = table_dir(dir);
-            strangers = vfs.list(&tables).context("list", &tables)?;
-            strangers.retain(|p| parse_table(p).is_some_and(|n| !state.tables.contains_key(&n)));
+            unlisted = vfs.list(&tables).context("list", &tables)?;
+            unlisted.retain(|p| parse_table(p).is_some_and(|n| !state.tables.contains_key(&n)));
             (state, manifest)
         }
         Err(error) => return Err(error),
@@ -154,7 +154,7 @@ fn in_manifest(
     let files = &FilePool::new(Arc::clone(vfs), options.max_open_files);
     let (cache, obsolete_files, reports) = (&cache, &obsolete_files, &reports);
     let opener = Opener { files, cache, obsolete_files, reports, executor: Executor::Inline };
-    let tables = open_tables(opener, dir, &lenient, &manifest, &state, &strangers)?;
+    let tables = open_tables(opener, dir, &lenient, &manifest, &state, &unlisted)?;
     Ok((state, tables))
 }
 
@@ -247,7 +247,7 @@ fn copy_log(vfs: &dyn Vfs, dir: &Path, to: &Path) -> Result<()> {
     for path in vfs.list(&from).context("list", &from)? {
         let segment = path.extension().is_some_and(|e| e == "wal");
         if let (true, Some(name)) = (segment, path.file_name()) {
-            write_whole(vfs, &to.join(name), &read_whole(vfs, &path)?)?;
+            write_file(vfs, &to.join(name), &read_whole(vfs, &path)?)?;
         }
     }
     vfs.sync_dir(&to).context("sync", &to)

@@ -22,7 +22,7 @@ use crate::vfs::Advice;
 const CHUNK_BYTES: u64 = 256 * 1024;
 
 /// The pause between background passes, and the upper bound on any other wait.
-const REST: Duration = Duration::from_secs(24 * 3600);
+const PASS_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 
 /// The result of one call to [`Store::scrub_step`](crate::Store::scrub_step).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
@@ -39,12 +39,12 @@ pub struct ScrubProgress {
 pub(crate) struct Cursor {
     /// The last table that the pass has started to read.
     done: Option<FileNumber>,
-    table: Option<Reading>,
+    table: Option<TableScan>,
     chunk: Vec<u8>,
 }
 
 #[derive(Debug)]
-struct Reading {
+struct TableScan {
     table: Arc<Table>,
     offset: u64,
     digester: Digester,
@@ -74,16 +74,16 @@ impl Inner {
                 };
                 *done = Some(next.meta().number);
                 let (next, digester) = (Arc::clone(next), Digester::new());
-                *table = Some(Reading { table: next, offset: 0, digester });
+                *table = Some(TableScan { table: next, offset: 0, digester });
             }
-            let Some(reading) = table else { continue };
-            let number = reading.table.meta().number;
+            let Some(scan) = table else { continue };
+            let number = scan.table.meta().number;
             if !version.tables().any(|t| t.meta().number == number) {
                 // The table was compacted away in the meantime.
                 *table = None;
                 continue;
             }
-            match reading.step(chunk) {
+            match scan.step(chunk) {
                 Ok(read) => {
                     progress.bytes += read;
                     self.counters.scrub_bytes.add(read);
@@ -93,11 +93,11 @@ impl Inner {
                     return Err(e);
                 }
             }
-            let meta = reading.table.meta();
-            if reading.offset >= meta.len {
-                let intact = reading.digester.finish() == meta.digest;
+            let meta = scan.table.meta();
+            if scan.offset >= meta.len {
+                let intact = scan.digester.finish() == meta.digest;
                 let read = table.take();
-                if let (false, Some(Reading { table, .. })) = (intact, read) {
+                if let (false, Some(TableScan { table, .. })) = (intact, read) {
                     let differs = "digest of the file differs from what the manifest says";
                     self.report_table(&table, &Error::corruption(table.path(), 0, differs));
                 }
@@ -109,7 +109,7 @@ impl Inner {
     }
 }
 
-impl Reading {
+impl TableScan {
     fn step(&mut self, chunk: &mut Vec<u8>) -> Result<u64> {
         let len = CHUNK_BYTES.min(self.table.meta().len - self.offset);
         chunk.resize(usize::try_from(len).unwrap_or(0), 0);
@@ -130,7 +130,7 @@ impl Reading {
 pub(crate) fn run(inner: &Inner, wakeup: &Receiver<()>) {
     let rate = inner.options.scrub_bytes_per_second;
     let limiter = RateLimiter::default();
-    let after = |bytes: u64| limiter.charge(Instant::now(), bytes, rate, REST);
+    let after = |bytes: u64| limiter.charge(Instant::now(), bytes, rate, PASS_INTERVAL);
     let mut next = after(CHUNK_BYTES);
     loop {
         let woken = if rate == 0 {
@@ -147,7 +147,7 @@ pub(crate) fn run(inner: &Inner, wakeup: &Receiver<()>) {
             }
             Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => match inner.scrub_step(CHUNK_BYTES) {
-                Ok(progress) if progress.pass_ended => next = Instant::now() + REST,
+                Ok(progress) if progress.pass_ended => next = Instant::now() + PASS_INTERVAL,
                 Ok(progress) => next = after(progress.bytes),
                 Err(e) => {
                     let event = || Event::JobFailed { job: "scrub", error: e.to_string() };

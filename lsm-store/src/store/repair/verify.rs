@@ -38,7 +38,7 @@ impl Inner {
             report.bytes += table.meta().len;
         }
         for levels in &version.partitions {
-            if let Some(detail) = age_problem(levels) {
+            if let Some(detail) = check_run_order(levels) {
                 return Err(Error::corruption(&manifest, 0, detail));
             }
         }
@@ -90,7 +90,7 @@ impl Inner {
 }
 
 /// Checks that each level 0 run holds only newer writes than the runs before it, and describes any violation.
-fn age_problem(levels: &Levels) -> Option<String> {
+fn check_run_order(levels: &Levels) -> Option<String> {
     for (newer, older) in levels.runs.iter().zip(levels.runs.iter().skip(1)) {
         let oldest_of_newer = newer.tables.iter().map(|t| t.meta().min_sequence).min();
         let newest_of_older = older.tables.iter().map(|t| t.meta().max_sequence).max();

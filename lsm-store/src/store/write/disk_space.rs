@@ -31,7 +31,7 @@ pub(crate) struct Space {
     /// Free bytes at the last measurement.
     free: AtomicU64,
     /// Size of the active memtables when a run last measured free space.
-    active_then: AtomicU64,
+    last_active_bytes: AtomicU64,
     /// True if the last measurement caused writes to be rejected.
     refusing: AtomicBool,
 }
@@ -43,7 +43,7 @@ impl Space {
         Self {
             reserve,
             free: AtomicU64::new(u64::MAX),
-            active_then: AtomicU64::new(u64::MAX),
+            last_active_bytes: AtomicU64::new(u64::MAX),
             refusing: AtomicBool::new(false),
         }
     }
@@ -89,11 +89,11 @@ impl Inner {
             return Ok(());
         }
         let active = self.superversion.load().active.bytes() as u64;
-        let then = space.active_then.load(Ordering::Relaxed);
+        let then = space.last_active_bytes.load(Ordering::Relaxed);
         let refused = space.free.load(Ordering::Relaxed) < space.half();
         let sample = space.reserve / SAMPLES_PER_RESERVE;
         if refused || active.checked_sub(then).is_none_or(|written| written >= sample) {
-            space.active_then.store(active, Ordering::Relaxed);
+            space.last_active_bytes.store(active, Ordering::Relaxed);
             self.measure_space();
         }
         if space.free.load(Ordering::Relaxed) < space.half() {
@@ -104,7 +104,7 @@ impl Inner {
     }
 
     /// Returns whether a merge of `bytes` of input may run. It writes at most that much before it frees any space.
-    pub(crate) fn has_room_for(&self, bytes: u64) -> bool {
+    pub(crate) fn has_space_for(&self, bytes: u64) -> bool {
         self.measure_space();
         if self.space.reserve == 0 {
             return true;
@@ -115,9 +115,9 @@ impl Inner {
         room
     }
 
-    /// Returns whether a rewrite that frees space may write `bytes` first. It may use nearly all of the reserve: otherwise a
-    /// full disk would stay full.
-    pub(crate) fn has_room_to_reclaim(&self, bytes: u64) -> bool {
+    /// Returns whether a rewrite that frees space may write `bytes` first. It may use nearly all of the reserve:
+    /// otherwise a full disk would stay full.
+    pub(crate) fn has_space_to_reclaim(&self, bytes: u64) -> bool {
         self.measure_space();
         let spare = self.space.reserve / SPARED_BY_RECLAIM;
         bytes <= self.space.free.load(Ordering::Relaxed).saturating_sub(spare)

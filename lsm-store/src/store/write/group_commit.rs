@@ -229,7 +229,7 @@ impl Stages for Commit<'_> {
         });
         match done {
             Ok(()) => Ok(logged),
-            Err(error) => Err(failed(error, &items)),
+            Err(error) => Err(fail_group(error, &items)),
         }
     }
 
@@ -239,7 +239,7 @@ impl Stages for Commit<'_> {
         items: Batches<'_>,
     ) -> std::result::Result<(), Results> {
         let done = self.append(&items, logged, |logged, numbers| logged.others.push(numbers));
-        done.map_err(|error| failed(error, &items))
+        done.map_err(|error| fail_group(error, &items))
     }
 
     fn sync(&self, logged: &mut Logged) {
@@ -279,7 +279,7 @@ impl Stages for Commit<'_> {
                 own: Some(Ok(logged.own)),
                 others: logged.others.into_iter().map(Ok).collect(),
             },
-            Err(error) => failed(error, &items),
+            Err(error) => fail_group(error, &items),
         }
     }
 
@@ -401,12 +401,12 @@ impl Commit<'_> {
 }
 
 /// Fails every writer in the group. The first gets `error` itself and the others an equivalent, as it is not `Clone`.
-fn failed(error: Error, items: &Batches<'_>) -> Results {
-    let mut again = for_followers(&error);
+fn fail_group(error: Error, items: &Batches<'_>) -> Results {
+    let mut again = duplicate_error(&error);
     let mut first = Some(error);
     items.answer(|| {
         Err(first.take().unwrap_or_else(|| {
-            let next = for_followers(&again);
+            let next = duplicate_error(&again);
             std::mem::replace(&mut again, next)
         }))
     })
@@ -414,7 +414,7 @@ fn failed(error: Error, items: &Batches<'_>) -> Results {
 
 #[expect(clippy::wildcard_enum_match_arm, reason = "whatever else went wrong ended the store")]
 /// Duplicates an error for another writer in the group. Retryable errors stay retryable.
-fn for_followers(error: &Error) -> Error {
+fn duplicate_error(error: &Error) -> Error {
     match error {
         Error::Closed => Error::Closed,
         Error::NoSpace { free, needed } => Error::NoSpace { free: *free, needed: *needed },

@@ -290,14 +290,14 @@ impl Store {
         let inner = self.inner();
         inner.check_writable()?;
         if let Some(delay) = inner.delay_due() {
-            inner.wait_out(delay)?;
+            inner.wait_for_delay(delay)?;
         }
         if !inner.freeze_is_due(&inner.superversion.load().active) {
             return Ok(false);
         }
         let state = inner.state.lock();
         state.check_writable()?;
-        drop(inner.wait_for_room(state)?);
+        drop(inner.wait_until_freezable(state)?);
         Ok(true)
     }
 

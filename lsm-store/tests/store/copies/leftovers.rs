@@ -103,10 +103,10 @@ fn interrupted_transfer_resumes_or_aborts() {
     drop(resumed);
     // With the store open, the transfer resumes when the sender repeats the description.
     let old = open_at(&vfs, "/follower", 2, Mode::External).expect("opens");
-    let mut resumed = old.receive(copy.description()).expect("goes on");
+    let mut resumed = old.receive(copy.description()).expect("continues");
     assert_eq!(resumed.wanted(), wanted, "from there on");
     send(&copy, &mut resumed, 300).expect("the rest");
-    resumed.finish().expect("complete").remove().expect("nobody wants it");
+    resumed.finish().expect("complete").remove().expect("removes");
     assert!(left(&vfs).is_none() && received(&vfs) == 0, "nothing is left");
     // A partial transfer is removed when another one begins or when it is aborted.
     drop(old.receive(copy.description()).expect("begins"));
@@ -161,7 +161,7 @@ fn crash_during_local_copy_leaves_no_partial_table() {
             let world = world.fork();
             world.crash(policy, nth as u64);
             let follower = open(&world, "/follower", 2);
-            let mut incoming = follower.receive(next.description()).expect("goes on");
+            let mut incoming = follower.receive(next.description()).expect("continues");
             send(&next, &mut incoming, 500).unwrap_or_else(|e| panic!("{context}: {e}"));
             let staged = incoming.finish().unwrap_or_else(|e| panic!("{context}: {e}"));
             let adopted = follower.adopt(staged).unwrap_or_else(|e| panic!("{context}: {e}"));
@@ -219,10 +219,10 @@ fn discard_removes_only_copies() {
     open_at(&vfs, copy.dir().to_str().expect("text"), 1, Mode::External)
         .and_then(Store::close)
         .expect("the copy is a store now");
-    let stranger = Path::new("/strange/sst/notes");
+    let foreign_file = Path::new("/strange/sst/notes");
     let strange = open_at(&vfs, "/leader", 1, Mode::External).expect("opens");
     strange.checkpoint(Path::new("/strange")).expect("copies");
-    vfs.create_new(stranger).expect("created");
+    vfs.create_new(foreign_file).expect("created");
     strange.close().expect("closes");
     let files = || vfs.files().into_iter().filter(|f| !f.ends_with("LOCK")).collect::<Vec<_>>();
     let before = files();
@@ -231,9 +231,9 @@ fn discard_removes_only_copies() {
         assert!(matches!(error, Error::InvalidArgument(_)), "{dir}: {error}");
     }
     assert_eq!(files(), before, "nothing was removed");
-    vfs.unlink(stranger).expect("removed");
+    vfs.unlink(foreign_file).expect("removed");
     discard("/strange").expect("a copy");
     let store = open_at(&vfs, "/leader", 1, Mode::External).expect("opens");
     let rows = store.view().iter(DATA, Unbounded, Unbounded).and_then(|mut rows| rows.next());
-    assert!(rows.expect("reads"), "sound");
+    assert!(rows.expect("reads"), "verifies");
 }

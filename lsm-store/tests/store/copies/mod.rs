@@ -145,7 +145,7 @@ fn checkpoint_opens_as_an_independent_store() {
         }
         let then = content(&store);
         let copy = store.checkpoint(Path::new("/copies/one")).expect("copies");
-        copy.verify().expect("whole");
+        copy.verify().expect("intact");
         assert_eq!(copy.position().index, 70, "{mode:?}: where it was");
         assert_eq!(copy.last_sequence(DATA), store.last_sequence(DATA), "{mode:?}");
         assert!(vfs.files().iter().all(|f| !f.starts_with("/copies/one/wal")), "no log");
@@ -158,11 +158,11 @@ fn checkpoint_opens_as_an_independent_store() {
             assert_eq!(count, 1, "{mode:?}: listed once");
         }
         let copied = open_at(&vfs, "/copies/one", 1, mode).expect("opens");
-        assert_eq!(content(&copied), then, "{mode:?}: what was there then");
-        copied.verify().expect("sound");
+        assert_eq!(content(&copied), then, "{mode:?}: content at the checkpoint");
+        copied.verify().expect("verifies");
         fill(&copied, mode, 300, b'c');
         copied.flush().expect("flushes");
-        copied.verify().expect("sound");
+        copied.verify().expect("verifies");
         if mode == Mode::Wal {
             // Once the copy has a WAL, losing it must be detected as corruption.
             let world = vfs.fork();
@@ -174,8 +174,8 @@ fn checkpoint_opens_as_an_independent_store() {
             assert!(matches!(lost, Error::Corruption { .. }), "{lost}");
         }
         let original = open_at(&vfs, "/db", 1, mode).expect("opens");
-        assert_eq!(original.visible_position().index, 200, "{mode:?}: the original went on");
-        original.verify().expect("sound");
+        assert_eq!(original.visible_position().index, 200, "{mode:?}: the original advanced");
+        original.verify().expect("verifies");
         let used = Checkpoint::open(Arc::new(vfs.clone()), Path::new("/copies/one"));
         assert!(
             matches!(used, Err(Error::InvalidArgument(_))),
@@ -245,7 +245,7 @@ fn transfer_resumes_after_crashes() {
         let store = follower
             .take()
             .unwrap_or_else(|| open_at(&vfs, "/follower", 2, Mode::External).expect("opens"));
-        let mut incoming = store.receive(copy.description()).expect("begins or goes on");
+        let mut incoming = store.receive(copy.description()).expect("begins or resumes");
         let Some(wanted) = incoming.wanted().first().copied() else { break };
         let mut buf = vec![0; 300 + 50 * round];
         let len = copy.read(wanted.uid, wanted.offset, &mut buf).expect("reads");
@@ -264,15 +264,15 @@ fn transfer_resumes_after_crashes() {
     assert_eq!(sent, total, "nothing was sent twice");
     let _pinned = (old_view, old_rows);
     let store = open_at(&vfs, "/follower", 2, Mode::External).expect("opens");
-    let incoming = store.receive(copy.description()).expect("goes on");
+    let incoming = store.receive(copy.description()).expect("continues");
     let staged = incoming.finish().expect("complete");
     assert_eq!(staged.position().index, 90, "where the leader was");
     let view = store.view();
     let before = content(&store).1;
     let adopted = store.adopt(staged).expect("adopts");
-    assert_eq!(content(&adopted), then, "what the leader had");
+    assert_eq!(content(&adopted), then, "the leader's content");
     assert_eq!(adopted.floor(DATA), SequenceNumber(31), "its floor");
-    adopted.verify().expect("sound");
+    adopted.verify().expect("verifies");
     // A view of the old store remains readable and unchanged.
     let mut iter = view.iter(DATA, Unbounded, Unbounded).expect("opens");
     let mut rows = 0;
@@ -283,7 +283,7 @@ fn transfer_resumes_after_crashes() {
     assert!(vfs.files().iter().all(|f| !f.starts_with("/follower/incoming")), "nothing is left");
     fill(&adopted, Mode::External, 150, b'n');
     adopted.flush().expect("flushes");
-    adopted.verify().expect("sound");
+    adopted.verify().expect("verifies");
     let last = content(&adopted);
     adopted.close().expect("closes");
     let again = open_at(&vfs, "/follower", 2, Mode::External).expect("opens");

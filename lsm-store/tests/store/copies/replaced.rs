@@ -40,7 +40,7 @@ pub(crate) fn check_old_or_new(world: &MemVfs, staged: &StagedContent, context: 
     let store = store.unwrap_or_else(|e| panic!("{context}: {e}"));
     let found = content(&store);
     let is_new = found.0 == staged.new.0;
-    assert_eq!(found, *if is_new { &staged.new } else { &staged.old }, "{context}: whole");
+    assert_eq!(found, *if is_new { &staged.new } else { &staged.old }, "{context}: intact");
     store.verify().unwrap_or_else(|e| panic!("{context}: {e}"));
     let tables: usize =
         store.metrics().partitions.iter().flat_map(|p| &p.levels).map(|l| l.tables).sum();
@@ -49,7 +49,7 @@ pub(crate) fn check_old_or_new(world: &MemVfs, staged: &StagedContent, context: 
     assert_eq!(count, tables, "{context}: no table file without a table");
     if is_new {
         let left = files.iter().any(|f| f.starts_with("/follower/incoming"));
-        assert!(!left, "{context}: what was received is removed");
+        assert!(!left, "{context}: incoming files are removed");
     }
     store.close().unwrap_or_else(|e| panic!("{context}: {e}"));
     is_new

@@ -27,7 +27,7 @@ const SETUPS: u64 = 5;
 
 /// Runs a history and returns the first difference from the model, or the panic message. `tamper` may alter the
 /// store's outcomes.
-fn difference(history: &[Op], setup: &Setup, lie: &dyn Fn(&Op, &mut Outcome)) -> Option<String> {
+fn difference(history: &[Op], setup: &Setup, tamper: &dyn Fn(&Op, &mut Outcome)) -> Option<String> {
     let mut at = 0;
     let played = catch_unwind(AssertUnwindSafe(|| {
         let (mut model, mut player) = (Model::default(), Player::new(setup.clone()));
@@ -35,7 +35,7 @@ fn difference(history: &[Op], setup: &Setup, lie: &dyn Fn(&Op, &mut Outcome)) ->
             at = i;
             let expected = model.play(op);
             let mut found = player.play(op);
-            lie(op, &mut found);
+            tamper(op, &mut found);
             if found != expected {
                 return Some(format!("operation {i}\n   shows {found:?}\nand not {expected:?}"));
             }
@@ -51,14 +51,14 @@ fn difference(history: &[Op], setup: &Setup, lie: &dyn Fn(&Op, &mut Outcome)) ->
     })
 }
 
-fn honest(_: &Op, _: &mut Outcome) {}
+fn no_tampering(_: &Op, _: &mut Outcome) {}
 
 fn play_all(test: &str, preset: Preset, default_seeds: u64, length: usize) {
     for seed in seeds(default_seeds) {
         let ops = Generator::new(seed, preset).history(length);
         for nth in 0..SETUPS {
             let setup = setups::draw(seed, nth);
-            let fails = |ops: &[Op], setup: &Setup| difference(ops, setup, &honest);
+            let fails = |ops: &[Op], setup: &Setup| difference(ops, setup, &no_tampering);
             if let Some(what) = fails(&ops, &setup) {
                 // Silence the panics of the many shrinking attempts.
                 std::panic::set_hook(Box::new(|_| {}));
@@ -86,13 +86,13 @@ fn matches_model_with_many_versions() {
 /// Tests the harness: an injected wrong result is detected and the history is shrunk to a minimum.
 #[test]
 fn injected_bug_is_found_and_shrunk() {
-    let lie = |op: &Op, found: &mut Outcome| {
+    let tamper = |op: &Op, found: &mut Outcome| {
         if let (Op::Scan { backward: true, .. }, Outcome::Rows(rows)) = (op, found) {
             rows.retain(|(key, ..)| key.first() != Some(&0xFF));
         }
     };
     let setup = setups::draw(1, 2);
-    let fails = |ops: &[Op], setup: &Setup| difference(ops, setup, &lie);
+    let fails = |ops: &[Op], setup: &Setup| difference(ops, setup, &tamper);
     let found = (0..100).find_map(|seed| {
         let ops = Generator::new(seed, Preset::ManyKeys).history(300);
         fails(&ops, &setup).map(|what| (ops, what))

@@ -27,7 +27,7 @@ pub(crate) enum Outcome {
     Rows(Vec<Row>),
     Versions(Vec<Version>),
     /// The iterator's entry after each move.
-    Stops(Vec<Option<Row>>),
+    Entries(Vec<Option<Row>>),
     /// A view was created at this sequence number.
     Granted(u64),
     /// A number below this floor was refused.
@@ -39,7 +39,7 @@ pub(crate) enum Outcome {
     /// The rows of both partitions of a copy.
     Copied([Vec<Row>; 2]),
     /// Retention floor and newest numbers after an operation that may touch them.
-    Stands {
+    Status {
         floor: u64,
         last: [u64; 2],
     },
@@ -110,8 +110,8 @@ impl Model {
         both.map(|(partition, key)| self.get(partition, key, u64::MAX)).collect()
     }
 
-    fn stands(&self) -> Outcome {
-        Outcome::Stands { floor: self.floor, last: self.last }
+    fn status(&self) -> Outcome {
+        Outcome::Status { floor: self.floor, last: self.last }
     }
 
     /// Returns the sequence numbers of an existing view or of a new one, as selected by `number`.
@@ -208,7 +208,7 @@ impl Model {
             Op::Walk { iter, moves } => match pick(*iter, &self.iters) {
                 Some(i) => {
                     let iter = &mut self.iters[i];
-                    Outcome::Stops(moves.iter().map(|movement| iter.go(movement)).collect())
+                    Outcome::Entries(moves.iter().map(|movement| iter.go(movement)).collect())
                 }
                 None => Outcome::Nothing,
             },
@@ -238,7 +238,7 @@ impl Model {
             Op::Copy => Outcome::Copied([0, 1].map(|p| self.rows(p, u64::MAX))),
             Op::SetFloor(at) => {
                 self.floor = self.floor.max(at % (self.last[0] + 1));
-                self.stands()
+                self.status()
             }
             Op::Flush
             | Op::StartFlush
@@ -246,11 +246,11 @@ impl Model {
             | Op::Scrub(_)
             | Op::Compact { .. }
             | Op::Close
-            | Op::Repair { .. } => self.stands(),
+            | Op::Repair { .. } => self.status(),
             Op::Kill | Op::Crash { .. } => {
                 self.views.clear();
                 self.iters.clear();
-                self.stands()
+                self.status()
             }
         }
     }

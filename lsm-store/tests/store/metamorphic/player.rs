@@ -83,7 +83,7 @@ fn go(iter: &mut Iter, view: &View, movement: &Move) -> Option<Row> {
         Move::Refresh => iter.refresh(view),
     };
     let stop = stop(iter);
-    assert_eq!(moved.expect("moves"), stop.is_some(), "a move says where it leads");
+    assert_eq!(moved.expect("moves"), stop.is_some(), "a move returns whether it is valid");
     stop
 }
 
@@ -136,7 +136,7 @@ impl Player {
         assert!(found.index >= self.durable, "{} where {} were durable", found.index, self.durable);
         assert!(found.index <= self.written(), "{} of {}", found.index, self.written());
         if self.mode() == Mode::External {
-            assert_eq!(found, self.store().durable_position(), "what is not in tables is gone");
+            assert_eq!(found, self.store().durable_position(), "unflushed writes are gone");
             if found.index > 0 {
                 assert_eq!(found, position(found.index), "term and extra come back");
             }
@@ -155,8 +155,8 @@ impl Player {
         self.store = None;
     }
 
-    /// Simulates a process kill. File system changes are blocked first, because otherwise the store's threads would keep
-    /// running briefly and remove files of the next process.
+    /// Simulates a process kill. File system changes are blocked first, because otherwise the store's threads would
+    /// keep running briefly and remove files of the next process.
     fn die(&mut self) {
         self.vfs.crash_at(self.vfs.mutating_calls());
         self.end();
@@ -226,14 +226,14 @@ impl Player {
         self.store().write(write, durability).expect("writes");
     }
 
-    fn stands(&self) -> Outcome {
+    fn status(&self) -> Outcome {
         let last = [0, 1].map(|p| self.store().last_sequence(id(p)).0);
         assert_eq!(
             self.store().visible_position().index,
             self.written(),
             "all batches are visible"
         );
-        Outcome::Stands { floor: self.store().floor(id(0)).0, last }
+        Outcome::Status { floor: self.store().floor(id(0)).0, last }
     }
 
     fn view(&self, number: usize) -> View {
@@ -323,7 +323,7 @@ impl Player {
         self.durable = self.written();
         let dir = self.fresh_dir();
         let copy = self.store().checkpoint(&dir).expect("copies");
-        copy.verify().expect("sound");
+        copy.verify().expect("verifies");
         let vfs: Arc<dyn Vfs> = Arc::new(self.vfs.clone());
         let options = self.setup.options[self.openings % 2].clone();
         let copy = Store::open(vfs, &dir, options, Executor::Inline).expect("opens");
@@ -334,7 +334,7 @@ impl Player {
             let mut iter = iter.expect("opens");
             std::iter::from_fn(|| go(&mut iter, &view, &Move::Next)).collect()
         });
-        copy.verify().expect("sound");
+        copy.verify().expect("verifies");
         copy.close().expect("closes");
         Outcome::Copied(rows)
     }
@@ -350,7 +350,7 @@ impl Player {
             let len = export.read(wanted.uid, 0, &mut bytes).expect("reads");
             incoming.write(wanted.uid, 0, &bytes[..len]).expect("writes");
         }
-        let staged = incoming.finish().expect("whole");
+        let staged = incoming.finish().expect("intact");
         match store.excise_and_ingest(&staged) {
             Ok(_) => {}
             // A view below the floor is in use, and the export has no history for it.
@@ -410,7 +410,9 @@ impl Player {
             Op::Walk { iter, moves } => match pick(*iter, &self.iters) {
                 Some(i) => {
                     let (iter, view) = &mut self.iters[i];
-                    Outcome::Stops(moves.iter().map(|movement| go(iter, view, movement)).collect())
+                    Outcome::Entries(
+                        moves.iter().map(|movement| go(iter, view, movement)).collect(),
+                    )
                 }
                 None => Outcome::Nothing,
             },
@@ -431,22 +433,22 @@ impl Player {
             Op::Copy => self.copy(),
             Op::Repair { partition, start, end } => {
                 self.repair(&range(*partition, start, end.as_ref()));
-                self.stands()
+                self.status()
             }
             Op::SetFloor(at) => {
                 let floor = SequenceNumber(at % (self.last[0] + 1));
                 self.store().set_floor(id(0), floor).expect("raises");
-                self.stands()
+                self.status()
             }
             Op::Flush => {
                 let reached = self.store().flush().expect("flushes");
                 assert_eq!(reached.index, self.written(), "a flush reaches everything");
                 self.durable = self.written();
-                self.stands()
+                self.status()
             }
             Op::StartFlush => {
                 self.store().start_flush().expect("starts");
-                self.stands()
+                self.status()
             }
             Op::Compact { partition, start, end } => {
                 let upper = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
@@ -454,21 +456,21 @@ impl Player {
                 self.store().compact(id(*partition), lower, upper).expect("compacts");
                 // `compact` starts with a flush.
                 self.durable = self.written();
-                self.stands()
+                self.status()
             }
             Op::Scrub(budget) => {
                 self.store().scrub_step(*budget).expect("reads");
-                assert_eq!(self.store().damage().expect("tells"), [], "nothing is damaged");
-                self.stands()
+                assert_eq!(self.store().damage().expect("lists damage"), [], "nothing is damaged");
+                self.status()
             }
             Op::Verify => {
-                self.store().verify().expect("sound");
-                self.stands()
+                self.store().verify().expect("verifies");
+                self.status()
             }
             Op::Close => {
                 self.store.take().expect("open").close().expect("closes");
                 self.open();
-                self.stands()
+                self.status()
             }
             Op::Kill => {
                 self.die();
@@ -477,13 +479,13 @@ impl Player {
                     self.durable = self.written();
                 }
                 self.open();
-                self.stands()
+                self.status()
             }
             Op::Crash { policy, seed } => {
                 self.die();
                 self.vfs.crash(CrashPolicy::ALL[policy % CrashPolicy::ALL.len()], *seed);
                 self.open();
-                self.stands()
+                self.status()
             }
         }
     }
@@ -493,7 +495,7 @@ impl Player {
         self.views.clear();
         self.iters.clear();
         self.store().flush().expect("flushes");
-        self.store().verify().expect("sound");
+        self.store().verify().expect("verifies");
         assert_eq!(self.store().metrics().views, 0, "no pin is left behind");
         assert_eq!(self.store().metrics().job_failures, 0, "no job failed");
     }

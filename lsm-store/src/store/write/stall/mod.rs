@@ -47,7 +47,7 @@ const DELAY_MIN: Duration = Duration::from_millis(1);
 const FLUSH_END: u64 = 4;
 
 /// The debt up to which writers are not slowed, in units of the table or memtable size, whichever is larger.
-const DEBT_USUAL: u64 = 64;
+const DEBT_NORMAL: u64 = 64;
 /// The debt, in the same units, at which writers are slowed most.
 const DEBT_MAX: u64 = 256;
 /// Debt never stops writers: at worst they are this many times slower than background work.
@@ -150,7 +150,7 @@ pub(crate) struct Backlog {
     /// The rate of the running flush, which is the only estimate during the first flush.
     flush_rate_now: AtomicU64,
     /// Size of the active memtables at the last charge.
-    active_then: AtomicU64,
+    last_active_bytes: AtomicU64,
     limiter: RateLimiter,
     /// True if `delays` is `Some`.
     delaying: AtomicBool,
@@ -191,20 +191,20 @@ impl Backlog {
         self.debt.get()
     }
 
-    pub(crate) fn flush_begins(&self, bytes: u64) {
+    pub(crate) fn record_flush_start(&self, bytes: u64) {
         self.flushed.store(0, Ordering::Relaxed);
         self.flushing.store(bytes, Ordering::Relaxed);
     }
 
     /// Records one step of the running flush.
-    pub(crate) fn flush_goes_on(&self, since: Option<Instant>) {
+    pub(crate) fn record_flush_step(&self, since: Option<Instant>) {
         let done = self.flushed.fetch_add(STEP_BYTES, Ordering::Relaxed) + STEP_BYTES;
         if let Some(since) = since {
             self.flush_rate_now.store(rate(done, since.elapsed()), Ordering::Relaxed);
         }
     }
 
-    pub(crate) fn flush_ends(&self, took: Option<Duration>) {
+    pub(crate) fn record_flush_end(&self, took: Option<Duration>) {
         let bytes = self.flushing.swap(0, Ordering::Relaxed);
         if let Some(took) = took {
             self.flush_rate.update(rate(bytes, took));
@@ -216,7 +216,8 @@ impl Backlog {
         self.level0_rate.update(rate(bytes, took));
     }
 
-    /// Returns the memtable lag. `frozen` is the count and size of the frozen sets, `active` the size of the active one.
+    /// Returns the memtable lag. `frozen` is the count and size of the frozen sets, `active` the size of the active
+    /// one.
     fn memtables(&self, options: &Options, frozen: (usize, u64), active: u64) -> Lag {
         let (sets, bytes) = frozen;
         let memtable = options.memtable_bytes as u64;
@@ -238,16 +239,16 @@ impl Backlog {
         Lag::at(depth, options.l0_trigger as u64, options.l0_stop as u64)
     }
 
-    fn owed(&self, options: &Options) -> Lag {
+    fn debt_lag(&self, options: &Options) -> Lag {
         let unit = options.table_bytes.max(options.memtable_bytes as u64);
-        let (usual, most) = (unit.saturating_mul(DEBT_USUAL), unit.saturating_mul(DEBT_MAX));
+        let (usual, most) = (unit.saturating_mul(DEBT_NORMAL), unit.saturating_mul(DEBT_MAX));
         Lag::at(self.debt(), usual, most)
     }
 
     /// Returns the compaction rate limit, scaled up from the base `rate` by the backlog, or `None` if it is lifted.
     pub(crate) fn relaxed(&self, options: &Options, rate: u64) -> Option<u64> {
         let (level0, debt) =
-            (self.level0(options).relaxed(rate)?, self.owed(options).relaxed(rate)?);
+            (self.level0(options).relaxed(rate)?, self.debt_lag(options).relaxed(rate)?);
         Some(level0.max(debt))
     }
 
@@ -268,7 +269,7 @@ impl Backlog {
         let flush = known(self.flush_rate.get())
             .or_else(|| known(self.flush_rate_now.load(Ordering::Relaxed)))?;
         let level0 = known(self.level0_rate.get()).unwrap_or(flush);
-        let debt = self.owed(options).speed(level0);
+        let debt = self.debt_lag(options).speed(level0);
         [
             (self.memtables(options, frozen, active).speed(flush), StallCause::Memtables),
             (self.level0(options).speed(level0), StallCause::Level0),
@@ -282,7 +283,7 @@ impl Backlog {
 
 impl Inner {
     /// Returns the cause that currently prevents freezing more memtables, if any.
-    fn is_full(&self, state: &State) -> Option<StallCause> {
+    fn stall_cause(&self, state: &State) -> Option<StallCause> {
         if state.frozen.len() >= self.options.frozen_max {
             return Some(StallCause::Memtables);
         }
@@ -296,7 +297,7 @@ impl Inner {
         Pressure {
             memtables: backlog.memtables(options, frozen, active).pressure(),
             level0: backlog.level0(options).pressure(),
-            debt: backlog.owed(options).pressure(),
+            debt: backlog.debt_lag(options).pressure(),
             space: self.space.pressure(),
         }
     }
@@ -309,7 +310,7 @@ impl Inner {
         }
         let superversion = self.superversion.load();
         let active = superversion.active.bytes() as u64;
-        let then = self.backlog.active_then.swap(active, Ordering::Relaxed);
+        let then = self.backlog.last_active_bytes.swap(active, Ordering::Relaxed);
         let written = active.checked_sub(then).unwrap_or(active);
         let Some((speed, cause)) = self.backlog.limit(&self.options, &superversion) else {
             self.emit_delays_ended();
@@ -324,7 +325,7 @@ impl Inner {
     ///
     /// # Errors
     /// `Poisoned` or `Closed` if the store is poisoned or closed during the wait.
-    pub(crate) fn wait_out(&self, delay: Delay) -> Result<()> {
+    pub(crate) fn wait_for_delay(&self, delay: Delay) -> Result<()> {
         let Delay { now, until, cause } = delay;
         let mut delays = self.backlog.delays.lock();
         let first = delays.is_none();
@@ -363,11 +364,11 @@ impl Inner {
     }
 
     /// Waits until another set of memtables may be frozen.
-    pub(crate) fn wait_for_room<'s>(
+    pub(crate) fn wait_until_freezable<'s>(
         &'s self,
         state: MutexGuard<'s, State>,
     ) -> Result<MutexGuard<'s, State>> {
-        let Some(cause) = self.is_full(&state) else { return Ok(state) };
+        let Some(cause) = self.stall_cause(&state) else { return Ok(state) };
         let since = self.stopwatch();
         let mut room = perf::time(Count::WaitNanos, || self.wait_while_full(state));
         let emit = || {
@@ -386,7 +387,7 @@ impl Inner {
         &'s self,
         mut state: MutexGuard<'s, State>,
     ) -> Result<MutexGuard<'s, State>> {
-        let full = |state: &State| self.is_full(state).is_some();
+        let full = |state: &State| self.stall_cause(state).is_some();
         self.counters.stalls.add(1);
         if self.executor == Executor::Inline {
             drop(state);
@@ -414,7 +415,7 @@ impl Inner {
     }
 
     /// Resets the debt and ends write delays if no compaction is running. Called when none is due.
-    pub(crate) fn no_compaction_is_due(&self) {
+    pub(crate) fn on_compaction_idle(&self) {
         if self.state.lock().compactions == 0 {
             self.backlog.settle();
             self.emit_delays_ended();

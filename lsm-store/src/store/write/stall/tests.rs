@@ -20,7 +20,7 @@ fn options() -> Options {
 #[test]
 fn write_rate_matches_work_rate_halfway_to_the_limit() {
     let at = |depth| Lag::at(depth, 4, 36);
-    assert_eq!((at(4).speed(100), at(3).speed(100)), (None, None), "nothing is behind");
+    assert_eq!((at(4).speed(100), at(3).speed(100)), (None, None), "no backlog");
     assert_eq!((at(5).speed(100), at(20).speed(100)), (Some(3100), Some(100)), "halfway");
     assert_eq!((at(36).speed(100), at(99).speed(100)), (Some(0), Some(0)), "at the limit");
     for depth in 4..36 {
@@ -35,7 +35,7 @@ fn write_rate_matches_work_rate_halfway_to_the_limit() {
 #[test]
 fn compaction_limit_yields_to_backlog() {
     let at = |depth| Lag::at(depth, 4, 36).relaxed(100);
-    assert_eq!((at(0), at(4)), (Some(100), Some(100)), "nothing is behind");
+    assert_eq!((at(0), at(4)), (Some(100), Some(100)), "no backlog");
     assert_eq!((at(8), at(12)), (Some(133), Some(200)), "a quarter of the way");
     assert_eq!((at(19), at(20), at(40)), (Some(1600), None, None), "half of it");
     let (backlog, options) = (Backlog::default(), options());
@@ -46,7 +46,7 @@ fn compaction_limit_yields_to_backlog() {
     indebted.set_tables(0, 112 * MEMTABLE);
     assert_eq!(indebted.relaxed(&options, 100), Some(200), "by debt");
     indebted.set_tables(8, 112 * MEMTABLE);
-    assert_eq!(indebted.relaxed(&options, 100), Some(200), "by what is further behind");
+    assert_eq!(indebted.relaxed(&options, 100), Some(200), "by the larger backlog");
     let late = Backlog::default();
     late.set_tables(0, 160 * MEMTABLE);
     assert_eq!(late.relaxed(&options, 100), None, "too much debt for any limit");
@@ -54,7 +54,7 @@ fn compaction_limit_yields_to_backlog() {
 
 /// Simulates a writer running at the allowed rate, and flushes that take `end` ticks longer than their progress shows.
 /// Returns the bytes written in 20,000 ticks, or `Err` with the bytes written until the first stall.
-fn flushes_follow(options: &Options, work: u64, end: u64) -> std::result::Result<u64, u64> {
+fn simulate_flushes(options: &Options, work: u64, end: u64) -> std::result::Result<u64, u64> {
     let backlog = Backlog::default();
     backlog.flush_rate.update(WORK);
     let (mut active, mut frozen, mut total) = (0, Vec::new(), 0_u64);
@@ -75,7 +75,7 @@ fn flushes_follow(options: &Options, work: u64, end: u64) -> std::result::Result
         flush = match flush {
             None if frozen.is_empty() => None,
             None => {
-                backlog.flush_begins(frozen.iter().sum());
+                backlog.record_flush_start(frozen.iter().sum());
                 Some((frozen.len() as u64, end))
             }
             Some((sets, end)) => {
@@ -100,7 +100,7 @@ fn slow_flush_does_not_stall_writers() {
     for frozen_max in [1, 2, 5] {
         let options = Options { frozen_max, ..options() };
         for (work, end) in [(WORK, 0), (WORK, 250), (WORK / 2, 0), (WORK / 2, 500)] {
-            let written = flushes_follow(&options, work, end);
+            let written = simulate_flushes(&options, work, end);
             let least = 20_000 * work / 3;
             assert!(
                 written.is_ok_and(|total| total > least),
@@ -135,12 +135,12 @@ fn debt_slows_but_never_stops_writers() {
     let backlog = Backlog::default();
     let options = options();
     backlog.set_tables(0, 64 * MEMTABLE);
-    assert_eq!(backlog.owed(&options).speed(100), None, "that much is usual");
+    assert_eq!(backlog.debt_lag(&options).speed(100), None, "that much is usual");
     let more = Backlog::default();
     more.set_tables(0, u64::MAX);
-    assert!((more.owed(&options).pressure() - 1.0).abs() < 1e-9, "too much");
+    assert!((more.debt_lag(&options).pressure() - 1.0).abs() < 1e-9, "too much");
     backlog.set_tables(0, 256 * MEMTABLE);
-    let once = backlog.owed(&options).pressure();
+    let once = backlog.debt_lag(&options).pressure();
     assert!(once > 0.2 && once < 0.3, "one jump counts for a quarter: {once}");
 }
 
@@ -151,13 +151,13 @@ fn slowest_cause_sets_the_write_rate() {
     backlog.set_tables(20, 0);
     assert_eq!(at(1, 0), None, "nothing was measured");
     backlog.flush_rate_now.store(1000, Ordering::Relaxed);
-    assert_eq!(at(0, 0), Some((1000, StallCause::Level0)), "what the first flush does");
+    assert_eq!(at(0, 0), Some((1000, StallCause::Level0)), "rate of the first flush");
     backlog.flush_rate.update(2000);
-    assert_eq!(at(0, 0), Some((2000, StallCause::Level0)), "what flushes do");
+    assert_eq!(at(0, 0), Some((2000, StallCause::Level0)), "flush rate");
     backlog.level0_drained(500, Duration::from_secs(1));
-    assert_eq!(at(0, 0), Some((500, StallCause::Level0)), "what compactions of level 0 do");
+    assert_eq!(at(0, 0), Some((500, StallCause::Level0)), "level 0 compaction rate");
     backlog.set_tables(4, 0);
-    assert_eq!(at(0, 0), None, "nothing is behind");
+    assert_eq!(at(0, 0), None, "no backlog");
     // Half a memtable of headroom, and a backlog of two.
     let (two, half) = (2 * MEMTABLE, MEMTABLE / 2);
     let full = backlog.limit_at(&options, (2, two), half);
@@ -180,23 +180,23 @@ fn flush_backlog_is_at_least_a_quarter() {
     let behind = || backlog.memtables(&options, (1, 100), 0).behind;
     assert_eq!(backlog.memtables(&options, (0, 0), 0).behind, 0, "nothing is frozen");
     assert_eq!(behind(), 100, "frozen, not begun");
-    backlog.flush_begins(8 * STEP_BYTES);
+    backlog.record_flush_start(8 * STEP_BYTES);
     let steps: Vec<u64> = (0..10)
         .map(|_| {
-            backlog.flush_goes_on(None);
+            backlog.record_flush_step(None);
             behind() / STEP_BYTES
         })
         .collect();
     assert_eq!(steps, [7, 6, 5, 4, 3, 2, 2, 2, 2, 2], "of eight steps");
-    backlog.flush_ends(None);
-    assert_eq!(behind(), 100, "what was frozen meanwhile");
+    backlog.record_flush_end(None);
+    assert_eq!(behind(), 100, "memtables frozen during the flush");
 }
 
 /// Counts `DelaysBegan` and `DelaysEnded` events.
 #[derive(Debug, Default)]
-struct Delaying(AtomicU64, AtomicU64);
+struct DelayEvents(AtomicU64, AtomicU64);
 
-impl Listener for Delaying {
+impl Listener for DelayEvents {
     fn on_event(&self, event: &Event) {
         let (began, ended) = (&self.0, &self.1);
         began.fetch_add(u64::from(matches!(event, Event::DelaysBegan { .. })), Ordering::Relaxed);
@@ -206,8 +206,8 @@ impl Listener for Delaying {
 
 #[test]
 fn debt_delays_end_when_idle() {
-    let listener = Arc::new(Delaying::default());
-    let events = EventSink::new(Arc::<Delaying>::clone(&listener));
+    let listener = Arc::new(DelayEvents::default());
+    let events = EventSink::new(Arc::<DelayEvents>::clone(&listener));
     let data = PartitionOptions { name: "data".to_owned(), keep: Keep::All };
     let options = Options { events, ..Options::new(1, vec![data]) };
     let vfs = Arc::new(MemVfs::new(1));
@@ -229,11 +229,11 @@ fn debt_delays_end_when_idle() {
     assert_eq!(listener.1.load(Ordering::Relaxed), 0, "not over yet");
     backlog.set_tables(0, 0);
     assert!(!inner.compact_once().expect("finds nothing"), "nothing is due");
-    assert_eq!(backlog.owed(&inner.options).behind, 0, "nothing is owed");
+    assert_eq!(backlog.debt_lag(&inner.options).behind, 0, "nothing is owed");
     let deadline = Instant::now() + Duration::from_secs(60);
     // Another idle thread may be about to emit the event.
     while listener.1.load(Ordering::Relaxed) == 0 {
-        assert!(Instant::now() < deadline, "nobody is told");
+        assert!(Instant::now() < deadline, "no DelaysEnded event");
         std::thread::yield_now();
     }
 }
