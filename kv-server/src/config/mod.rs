@@ -23,22 +23,20 @@ pub mod cluster;
 pub mod file;
 mod given;
 mod log;
-mod operations;
 #[cfg(test)]
 mod release_0_1;
 mod resolve;
-mod server;
 pub mod setting;
 pub mod units;
 pub mod variables;
 
+pub(crate) use crate::node::config::operations::LiveOperations;
+pub use crate::node::config::operations::{OperationsConfig, TlsConfig};
+pub use crate::node::config::server::{RaftSettings, ServerConfig};
 pub use given::{ConfigError, Given, Origin};
 pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
-pub(crate) use operations::LiveOperations;
-pub use operations::{OperationsConfig, TlsConfig};
 pub(crate) use resolve::needing_restart;
 pub use resolve::{Missing, Resolved, from_variables, resolve, resolve_all};
-pub use server::{RaftSettings, ServerConfig};
 
 pub use kv_state::limits::Limits;

@@ -18,9 +18,9 @@ use raft_core::{NodeId, NodeInfo};
 use super::{
     HistoryConfig, LogConfig, LogFormat, OperationsConfig, RaftSettings, StorageSettings,
     TlsConfig, cluster,
-    server::NETWORK_THREADS,
     units::{parse_duration, parse_size, show_duration, show_size},
 };
+use crate::node::config::server::NETWORK_THREADS;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;

@@ -20,69 +20,17 @@
 //! Nothing here is global to the process: no signal handler, no logger, no panic hook; several nodes can
 //! run in one process.
 
-mod accept;
-mod accept_http;
-mod access;
-mod addresses;
-mod advice;
-mod alarms;
-mod call;
-mod capacity;
-mod consensus_driver;
-mod consensus_queue;
-#[cfg(test)]
-mod consensus_queue_tests;
-mod control;
-mod description;
-mod duplicates;
+pub(crate) mod http;
+pub(crate) mod listen;
+pub(crate) mod native;
+pub(crate) mod net;
+pub(crate) mod start;
+
 #[cfg(feature = "etcd")]
-mod etcd;
+pub(crate) mod etcd;
 #[cfg(not(feature = "etcd"))]
 #[path = "no_etcd.rs"]
-mod etcd;
-mod failure;
-mod forward;
-mod founding;
-mod health;
-mod held_writes;
-mod http;
-mod http_connection;
-mod idle_clients;
-mod inbox;
-#[cfg(test)]
-mod inbox_tests;
-mod inspection;
-mod kv_service;
-mod link_owner;
-mod listeners;
-mod metrics;
-mod opening;
-mod page;
-mod peer_service;
-mod peers;
-mod plain_text;
-mod preflight;
-mod probe_port;
-mod reads;
-mod replayed;
-mod replica_config;
-mod roles;
-mod router;
-mod shared;
-mod slow_requests;
-mod snapshots;
-mod start;
-mod state_checks;
-mod status;
-mod storage_events;
-mod storage_ids;
-mod storage_threads;
-mod strangers;
-mod sync;
-mod tls;
-mod vitals;
-mod waiter;
-mod watchers;
+pub(crate) mod etcd;
 
 use std::{
     fmt,
@@ -100,18 +48,20 @@ use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
 use crate::{
     config::{OperationsConfig, ServerConfig},
-    server::{
-        failure::Lifecycle,
-        shared::{Shared, Work},
-        snapshots::Pace,
-        waiter::Batch,
+    node::{
+        base::lifecycle::Lifecycle,
+        driver::snapshots::Pace,
+        handle::{
+            pending::Batch,
+            shared::{Shared, Work},
+        },
     },
 };
 
-pub use access::UserPass;
-pub(crate) use control::Control;
-pub use failure::ServerFailure;
-pub use listeners::Listeners;
+pub use crate::node::auth::UserPass;
+pub use crate::node::base::lifecycle::ServerFailure;
+pub(crate) use crate::node::monitor::control::Control;
+pub use crate::server::listen::sockets::Listeners;
 pub use start::StartError;
 pub(crate) use start::keep_private;
 

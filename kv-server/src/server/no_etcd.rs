@@ -7,23 +7,26 @@ use http_body_util::Full;
 use hyper::{Request, Response, body::Incoming};
 use kv_state::StateReader;
 
-use super::{access::Visitor, http::Trust, shared::Shared, status::StatusSource};
+use crate::{
+    node::{handle::shared::Shared, monitor::status::StatusSource},
+    server::http::{Trust, credentials::Visitor},
+};
 
-pub(super) type Body = Full<Bytes>;
+pub(crate) type Body = Full<Bytes>;
 
 /// There is none.
 #[derive(Debug)]
 pub(crate) enum Gateway {}
 
-pub(super) const fn is_for(_request: &Request<Incoming>) -> bool {
+pub(crate) const fn is_for(_request: &Request<Incoming>) -> bool {
     false
 }
 
-pub(super) const fn body(body: Full<Bytes>) -> Body {
+pub(crate) const fn body(body: Full<Bytes>) -> Body {
     body
 }
 
-pub(super) fn gateway(
+pub(crate) fn gateway(
     _parts: (Arc<Shared>, Arc<StatusSource>),
     _state: StateReader,
     _election: Duration,
@@ -32,7 +35,7 @@ pub(super) fn gateway(
 }
 
 impl Gateway {
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         self: Arc<Self>,
         _request: Request<Incoming>,
         _trust: Trust,

@@ -48,47 +48,63 @@ use crate::{
         LiveOperations, OperationsConfig, ServerConfig,
         units::{show_duration, show_size},
     },
-    server::{
-        Server,
-        accept::Acceptor,
-        accept_http::HTTP_IDLE_MIN,
-        access::{Audit, Logins, maintain_token_key},
-        addresses::{AddressMonitor, Addresses},
-        capacity::{Capacity, Reclaimer, report_disk},
-        consensus_driver::{ConsensusDriver, Downstream},
-        consensus_queue::ConsensusQueue,
-        duplicates::PeerProcesses,
-        etcd,
-        failure::Lifecycle,
-        founding::Founding,
-        health::Health,
-        http::HttpService,
-        idle_clients::Places,
-        inbox::{Inbox, Load},
-        link_owner::Owner,
-        listeners::{Listeners, bind, prepare},
-        metrics::{MeteredConnector, exposition::Exposition},
-        opening::Opening,
-        page::Page,
-        peers::{Cluster, PeerKeeper},
-        preflight::Preflight,
-        reads::{PATIENT_QUEUE, ReadGate, Reader},
-        replica_config::replica_config,
-        router::Router,
-        shared::{Clock, Contact, NO_LEADER, RefusedLog, Shared},
-        slow_requests::SlowRequests,
-        snapshots::{
-            Pace, QUESTIONS_MAX, SnapshotDoor, SnapshotFetcher, SnapshotThread, SnapshotWork,
+    node::{
+        auth::Logins,
+        base::{
+            consensus_queue::ConsensusQueue,
+            inbox::{Inbox, Load},
+            lifecycle::Lifecycle,
         },
-        state_checks::{StateChecker, StateChecks},
-        status::StatusSource,
-        storage_events,
-        storage_ids::StorageNotes,
-        storage_threads::{run_apply, run_fetch, run_log},
-        tls::{NodeTls, PeerConnector},
-        vitals::Vitals,
-        waiter::{ReadJob, Waiter},
-        watchers::Watchers,
+        cluster::{
+            link_owner::Owner,
+            peers::{Cluster, PeerKeeper},
+            tls::{NodeTls, PeerConnector},
+        },
+        dispatch::{bootstrap::Founding, dispatcher::Router, preflight::Preflight},
+        driver::{
+            capacity::{Capacity, Reclaimer, report_disk},
+            consensus::{ConsensusDriver, Downstream},
+            replica_config::replica_config,
+            snapshots::{
+                Pace, QUESTIONS_MAX, SnapshotDoor, SnapshotFetcher, SnapshotThread, SnapshotWork,
+            },
+            storage_events,
+            storage_ids::StorageNotes,
+            storage_threads::{run_apply, run_fetch, run_log},
+        },
+        handle::{
+            pending::{ReadJob, Waiter},
+            shared::{Clock, Contact, NO_LEADER, RefusedLog, Shared},
+        },
+        monitor::{
+            addresses::{AddressMonitor, Addresses},
+            divergence::StateChecker,
+            exposition::Exposition,
+            health::Health,
+            sampler::Vitals,
+            status::StatusSource,
+        },
+        peer::incarnations::PeerProcesses,
+        read::{
+            gate::{PATIENT_QUEUE, ReadGate, Reader},
+            watchers::Watchers,
+        },
+        service::token_key::maintain_token_key,
+        telemetry::{
+            audit::Audit, divergence::StateChecks, metrics::MeteredConnector,
+            slow_requests::SlowRequests,
+        },
+    },
+    server::{
+        Server, etcd,
+        http::{HttpService, console::Page},
+        listen::{
+            accept::Acceptor,
+            accept_http::HTTP_IDLE_MIN,
+            sockets::{Listeners, bind, prepare},
+            starting::Opening,
+        },
+        net::connection_limit::Places,
     },
 };
 
@@ -137,7 +153,7 @@ pub enum StartError {
 }
 
 /// Starts a node on sockets that listen already.
-pub(super) fn start(
+pub(crate) fn start(
     config: &ServerConfig,
     listeners: Listeners,
     connector: Arc<dyn Connector>,
@@ -605,6 +621,6 @@ pub(crate) fn keep_private(dir: &Path) -> io::Result<()> {
 }
 
 /// An unpredictable number: the standard library seeds its hash maps from the operating system.
-pub(super) fn entropy() -> u64 {
+pub(crate) fn entropy() -> u64 {
     std::hash::RandomState::new().build_hasher().finish()
 }

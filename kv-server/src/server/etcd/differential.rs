@@ -22,10 +22,10 @@ use raft_rpc::{
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-use super::find::Keys;
+use super::kv::range::Keys;
 use crate::{require, testing::TestCluster};
 
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
 /// How long fewer requests with a difference are looked for.
 const SHRINK_TIME: Duration = Duration::from_secs(60);
 /// Long enough that none ends while a test runs.
@@ -41,7 +41,7 @@ const NESTING: u8 = 2;
 const NO_LEASE: i64 = 99_999_999;
 
 /// Numbers that look random, and are the same for the same seed.
-pub(super) struct Dice {
+pub(crate) struct Dice {
     state: u64,
     /// What may be wrong with the present request: if there was more, each side could name something else.
     fault: Fault,
@@ -55,7 +55,7 @@ enum Fault {
 }
 
 impl Dice {
-    pub(super) const fn new(seed: u64) -> Self {
+    pub(crate) const fn new(seed: u64) -> Self {
         Self { state: seed, fault: Fault::NoKey }
     }
 
@@ -66,16 +66,16 @@ impl Dice {
         mixed ^ (mixed >> 31)
     }
 
-    pub(super) fn below(&mut self, limit: u8) -> u8 {
+    pub(crate) fn below(&mut self, limit: u8) -> u8 {
         (self.next() % u64::from(limit)).to_le_bytes()[0]
     }
 
     /// Once in `times`.
-    pub(super) fn once_in(&mut self, times: u8) -> bool {
+    pub(crate) fn once_in(&mut self, times: u8) -> bool {
         self.below(times) == 0
     }
 
-    pub(super) fn pick<T: Clone>(&mut self, from: &[T]) -> T {
+    pub(crate) fn pick<T: Clone>(&mut self, from: &[T]) -> T {
         from[usize::from(self.below(u8::try_from(from.len()).unwrap()))].clone()
     }
 
@@ -235,7 +235,7 @@ impl Dice {
 }
 
 #[derive(Clone, Debug)]
-pub(super) enum Asked {
+pub(crate) enum Asked {
     Range(RangeRequest),
     Put(PutRequest),
     Txn(TxnRequest),
@@ -249,8 +249,8 @@ pub(super) enum Asked {
 }
 
 /// One of the two stores.
-pub(super) struct Side {
-    pub(super) channels: Vec<Channel>,
+pub(crate) struct Side {
+    pub(crate) channels: Vec<Channel>,
     turn: usize,
     leases: BTreeMap<i64, i64>,
     /// All there ever were.
@@ -258,11 +258,11 @@ pub(super) struct Side {
     /// Whether a request has failed with [`UNAVAILABLE`].
     was_unavailable: bool,
     /// Revisions of transactions that have put and deleted the same key: etcd tells both, this store what came last.
-    pub(super) rewritten: BTreeSet<i64>,
+    pub(crate) rewritten: BTreeSet<i64>,
 }
 
 impl Side {
-    pub(super) async fn of(cluster: &TestCluster) -> Self {
+    pub(crate) async fn of(cluster: &TestCluster) -> Self {
         let mut nodes = Vec::new();
         for address in cluster.endpoints() {
             nodes.push(Channel::connect(&address).await.unwrap());
@@ -270,7 +270,7 @@ impl Side {
         Self::new(nodes)
     }
 
-    pub(super) const fn new(channels: Vec<Channel>) -> Self {
+    pub(crate) const fn new(channels: Vec<Channel>) -> Self {
         Self {
             channels,
             turn: 0,
@@ -319,7 +319,7 @@ impl Side {
     }
 
     /// The answer as text, without what differs between any two clusters.
-    pub(super) async fn ask(&mut self, asked: &Asked) -> String {
+    pub(crate) async fn ask(&mut self, asked: &Asked) -> String {
         let text = match asked.clone() {
             Asked::Range(it) => format!("{:?}", self.call::<RangeResponse>("KV/Range", &it).await),
             Asked::Put(mut it) => {
@@ -465,9 +465,9 @@ fn mask(text: &str, field: &str) -> String {
 }
 
 /// A real one, on sockets in its own directory.
-pub(super) struct Etcd {
+pub(crate) struct Etcd {
     process: Child,
-    pub(super) directory: TempDir,
+    pub(crate) directory: TempDir,
 }
 
 impl Drop for Etcd {
@@ -483,7 +483,7 @@ impl Etcd {
     }
 
     /// `None` if it is not installed.
-    pub(super) fn start() -> Option<Self> {
+    pub(crate) fn start() -> Option<Self> {
         const CLIENTS: &str = "unix://localhost:1";
         const PEERS: &str = "unix://localhost:2";
         let program = Self::program()?;
@@ -500,7 +500,7 @@ impl Etcd {
         Some(Self { process, directory })
     }
 
-    pub(super) async fn connect(&self) -> Channel {
+    pub(crate) async fn connect(&self) -> Channel {
         let socket = format!("unix:{}/localhost:1", self.directory.path().display());
         let connected = async {
             loop {
@@ -517,7 +517,7 @@ impl Etcd {
 /// Clusters at a time: with more of them than processors, elections find no end.
 const AT_ONCE: usize = 3;
 
-pub(super) fn setting(name: &str, default: u64) -> u64 {
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
@@ -536,18 +536,18 @@ async fn answers_are_those_of_etcd() {
 }
 
 /// The requests of a seed, which follow from the answers of etcd.
-pub(super) struct Play {
+pub(crate) struct Play {
     dice: Dice,
     revision: i64,
     compacted: i64,
 }
 
 impl Play {
-    pub(super) const fn new(seed: u64) -> Self {
+    pub(crate) const fn new(seed: u64) -> Self {
         Self { dice: Dice::new(seed), revision: 1, compacted: 0 }
     }
 
-    pub(super) fn request(&mut self) -> Asked {
+    pub(crate) fn request(&mut self) -> Asked {
         let mut asked = self.dice.request(self.revision);
         if let Asked::Watch(create) = &mut asked
             && create.start_revision == self.compacted
@@ -559,7 +559,7 @@ impl Play {
     }
 
     /// Goes on from what etcd has answered; returns a revision of which watches are told something else.
-    pub(super) fn note(&mut self, asked: &Asked, answer: &str) -> Option<i64> {
+    pub(crate) fn note(&mut self, asked: &Asked, answer: &str) -> Option<i64> {
         if let Asked::Compact(revision) = asked
             && answer.starts_with("Ok")
         {
@@ -647,7 +647,7 @@ async fn run(seed: u64, mut next: impl FnMut(&mut Play) -> Option<Asked>) -> Out
 }
 
 /// The store's revision, if an answer says it.
-pub(super) fn revision_in(text: &str) -> Option<i64> {
+pub(crate) fn revision_in(text: &str) -> Option<i64> {
     let (_, rest) = text.split_once(" revision: ")?;
     rest.split(',').next()?.parse().ok().filter(|revision| *revision > 0)
 }

@@ -7,72 +7,72 @@ use raft_rpc::WireError;
 use tonic::{Code, Status};
 
 /// An error of etcd's.
-pub(super) fn error(code: Code, text: &str) -> Status {
+pub(crate) fn error(code: Code, text: &str) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }
 
-pub(super) fn bad_input(text: &str) -> Status {
+pub(crate) fn bad_input(text: &str) -> Status {
     error(Code::InvalidArgument, text)
 }
 
 /// What goes wrong between messages and bytes.
-pub(super) fn internal(error: impl Display) -> Status {
+pub(crate) fn internal(error: impl Display) -> Status {
     Status::internal(error.to_string())
 }
 
-pub(super) fn too_large() -> Status {
+pub(crate) fn too_large() -> Status {
     bad_input("request is too large")
 }
 
-pub(super) fn no_key() -> Status {
+pub(crate) fn no_key() -> Status {
     bad_input("key is not provided")
 }
 
-pub(super) fn key_not_found() -> Status {
+pub(crate) fn key_not_found() -> Status {
     bad_input("key not found")
 }
 
-pub(super) fn compacted() -> Status {
+pub(crate) fn compacted() -> Status {
     error(Code::OutOfRange, "mvcc: required revision has been compacted")
 }
 
-pub(super) fn future() -> Status {
+pub(crate) fn future() -> Status {
     error(Code::OutOfRange, "mvcc: required revision is a future revision")
 }
 
 /// Nobody has logged in.
-pub(super) fn no_user() -> Status {
+pub(crate) fn no_user() -> Status {
     bad_input("user name is empty")
 }
 
-pub(super) fn busy() -> Status {
+pub(crate) fn busy() -> Status {
     error(Code::Unavailable, "request timed out")
 }
 
 /// Reports a write that took effect without a response. Unlike a timeout, this code does not invite a retry.
-pub(super) fn response_lost(reason: &str) -> Status {
+pub(crate) fn response_lost(reason: &str) -> Status {
     error(Code::Internal, &format!("the write was {reason}"))
 }
 
-pub(super) fn no_leader() -> Status {
+pub(crate) fn no_leader() -> Status {
     error(Code::Unavailable, "no leader")
 }
 
-pub(super) fn stopped() -> Status {
+pub(crate) fn stopped() -> Status {
     error(Code::Unavailable, "server stopped")
 }
 
-pub(super) fn written_twice() -> Status {
+pub(crate) fn written_twice() -> Status {
     bad_input("duplicate key given in txn request")
 }
 
 /// Why a watch ends, as clients of etcd compare it.
-pub(super) fn reason(status: &Status) -> String {
+pub(crate) fn reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 /// What a client of etcd is told instead.
-pub(super) fn status_of(found: &WireError) -> Status {
+pub(crate) fn status_of(found: &WireError) -> Status {
     match found {
         WireError::NotLeader { .. } | WireError::NoLeader { .. } => no_leader(),
         WireError::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),

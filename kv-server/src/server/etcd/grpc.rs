@@ -26,13 +26,13 @@ use tonic::{
 };
 use tonic_prost::ProstCodec;
 
-use super::{Outcome, errors::internal};
+use crate::server::etcd::{Outcome, errors::internal};
 
 /// The largest message in a stream. None of them has a value.
 const MESSAGE_BYTES_MAX: usize = 2 << 20;
 
 /// Answers one message with another: most calls, so nothing is done here that a stream would need.
-pub(super) async fn unary<Q, A, F>(
+pub(crate) async fn unary<Q, A, F>(
     request: Request<Incoming>,
     bytes_max: usize,
     method: impl FnOnce(Q) -> F,
@@ -124,7 +124,7 @@ impl hyper::body::Body for Reply {
 }
 
 /// Answers one message with a stream.
-pub(super) async fn answers<Q, A, S>(
+pub(crate) async fn answers<Q, A, S>(
     request: Request<Incoming>,
     method: impl Fn(Q) -> S + Send + Sync,
 ) -> hyper::Response<Body>
@@ -173,7 +173,7 @@ where
 }
 
 /// Answers a stream of messages with another.
-pub(super) async fn streaming<Q, A, S>(
+pub(crate) async fn streaming<Q, A, S>(
     request: Request<Incoming>,
     method: impl Fn(Streaming<Q>) -> S + Send + Sync,
 ) -> hyper::Response<Body>
@@ -188,7 +188,7 @@ where
 }
 
 /// How long a caller waits, as the header `grpc-timeout` says: a number and a unit.
-pub(super) fn timeout(headers: &HeaderMap) -> Option<Duration> {
+pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let number: u32 = number.parse().ok()?;

@@ -17,32 +17,21 @@
     reason = "all answers that do not fit their question are the same error"
 )]
 
-mod auth;
-mod counts;
+pub(crate) mod errors;
+pub(crate) mod grpc;
+pub(crate) mod json;
+pub(crate) mod kv;
+pub(crate) mod routes;
+pub(crate) mod services;
+
 #[cfg(test)]
 mod differential;
 #[cfg(test)]
 mod differential_json;
 #[cfg(test)]
 mod differential_watches;
-mod errors;
-mod find;
-mod groups;
-mod grpc;
-mod kv;
-mod lease;
-mod lock;
-mod maintenance;
-mod members;
-mod methods;
-mod post;
-mod sessions;
-mod snapshot;
-mod sorted_reads;
 #[cfg(test)]
 mod transcript;
-mod txn;
-mod watch;
 
 use std::{
     sync::{
@@ -68,19 +57,24 @@ use raft_rpc::{
 use tokio::sync::Semaphore;
 use tonic::Status;
 
-use self::{counts::Counts, errors::status_of, groups::Groups, sessions::Sessions};
-use crate::server::{
-    access::{self, Pass, Visitor},
-    http::Trust,
-    router::Router,
-    shared::Shared,
-    status::StatusSource,
+use crate::{
+    node::{
+        auth::{self, Pass},
+        dispatch::dispatcher::Router,
+        handle::shared::Shared,
+        monitor::status::StatusSource,
+        service::{batcher::Groups, sessions::Sessions},
+    },
+    server::{
+        etcd::{errors::status_of, kv::count_cache::Counts},
+        http::{Trust, credentials::Visitor},
+    },
 };
 
-pub(super) use tonic::body::Body;
+pub(crate) use tonic::body::Body;
 
 /// What a method ends with.
-type Outcome<T> = Result<T, Status>;
+pub(crate) type Outcome<T> = Result<T, Status>;
 
 /// By how much a message may exceed the largest write and still be told so in etcd's words.
 const MESSAGE_MARGIN_BYTES: usize = 512 << 10;
@@ -96,16 +90,16 @@ const PATIENCE_MAX: Duration = Duration::from_secs(7);
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Gateway {
-    shared: Arc<Shared>,
-    router: Arc<Router>,
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) router: Arc<Router>,
     /// For transactions that may read what is stale.
     stale_router: Arc<Router>,
     status: Arc<StatusSource>,
     state: StateReader,
     /// Places for watches.
     watches: Arc<Semaphore>,
-    groups: Groups,
-    sessions: Sessions,
+    pub(crate) groups: Groups,
+    pub(crate) sessions: Sessions,
     counts: Counts,
     /// Elections take no longer.
     leaderless_max: Duration,
@@ -114,7 +108,7 @@ pub(crate) struct Gateway {
     told: AtomicU64,
 }
 
-pub(super) fn gateway(
+pub(crate) fn gateway(
     (shared, status): (Arc<Shared>, Arc<StatusSource>),
     state: StateReader,
     election: Duration,
@@ -139,26 +133,26 @@ pub(super) fn gateway(
     }))
 }
 
-pub(super) fn body(body: Full<Bytes>) -> Body {
+pub(crate) fn body(body: Full<Bytes>) -> Body {
     Body::new(body)
 }
 
 /// One call, or a stream of them.
 #[derive(Clone, Debug)]
-struct Caller {
-    gateway: Arc<Gateway>,
-    pass: Arc<Pass>,
-    from: Arc<str>,
+pub(crate) struct Caller {
+    pub(crate) gateway: Arc<Gateway>,
+    pub(crate) pass: Arc<Pass>,
+    pub(crate) from: Arc<str>,
     /// Whether nobody can read along.
     is_private: bool,
-    patience: Duration,
+    pub(crate) patience: Duration,
     /// Whether it wants no answer of a node that knows no leader.
     needs_leader: bool,
 }
 
 /// Whether a request is for the gateway.
-pub(super) fn is_for(request: &Request<Incoming>) -> bool {
-    is_grpc(request) || post::method(request.uri().path()).is_some()
+pub(crate) fn is_for(request: &Request<Incoming>) -> bool {
+    is_grpc(request) || json::method(request.uri().path()).is_some()
 }
 
 fn is_grpc(request: &Request<Incoming>) -> bool {
@@ -167,7 +161,7 @@ fn is_grpc(request: &Request<Incoming>) -> bool {
 }
 
 impl Gateway {
-    pub(super) async fn answer(
+    pub(crate) async fn answer(
         self: Arc<Self>,
         request: Request<Incoming>,
         trust: Trust,
@@ -176,7 +170,7 @@ impl Gateway {
         let is_grpc = is_grpc(&request);
         let refuse = match is_grpc {
             true => |status: Status| status.into_http(),
-            false => |status: Status| post::refuse(&status),
+            false => |status: Status| json::refuse(&status),
         };
         if let Some(reason) = trust.missing() {
             return refuse(Status::unauthenticated(reason));
@@ -200,7 +194,7 @@ impl Gateway {
         match is_grpc {
             true => caller.over_grpc(request).await,
             // The other way has to stay small: it is taken thousands of times a second.
-            false => Box::pin(post::answer(caller, request)).await,
+            false => Box::pin(json::answer(caller, request)).await,
         }
     }
 
@@ -221,7 +215,7 @@ impl Caller {
     /// What it is told if the node refuses what it asks.
     fn refusal(&self, error: &WireError) -> Status {
         match error {
-            WireError::Denied { .. } if *self.pass.caller() == access::Caller::Nobody => {
+            WireError::Denied { .. } if *self.pass.caller() == auth::Caller::Nobody => {
                 errors::no_user()
             }
             error => status_of(error),

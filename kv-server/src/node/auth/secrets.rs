@@ -1,0 +1,105 @@
+//! Hashes of passwords and keys.
+//!
+//! ```text
+//! $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH     a password: takes 19 MiB and two passes, so that guessing is slow
+//! $sha256$HASH                                 a random key, which nobody can guess
+//! $2a$COST$…                                   bcrypt, from etcd or its clients: verified here, never generated
+//! ```
+//!
+//! SALT and HASH are in base64 without padding, as in the PHC string format.
+
+use argon2::{Algorithm, Argon2, Params, Version};
+use base64::{Engine as _, prelude::BASE64_STANDARD_NO_PAD as BASE64};
+use raft_rpc::{BCRYPT_COST_MAX, Redacted, bcrypt_cost};
+use ring::{digest, hmac, rand::SecureRandom as _};
+
+const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
+const KEY: &str = "$sha256$";
+
+/// What is random: of the operating system.
+fn random<const BYTES: usize>() -> [u8; BYTES] {
+    let mut bytes = [0; BYTES];
+    ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random bytes");
+    bytes
+}
+
+pub(crate) fn new_token_key() -> Redacted<Vec<u8>> {
+    Redacted::new(random::<32>().to_vec())
+}
+
+/// Takes about 20 ms of a core.
+pub(crate) fn hash_password(password: &str) -> String {
+    let salt: [u8; 16] = random();
+    let hash = argon2id(password, &salt);
+    format!("{PASSWORD}{}${}", BASE64.encode(salt), BASE64.encode(hash))
+}
+
+pub(crate) fn hash_key(key: &str) -> String {
+    format!("{KEY}{}", BASE64.encode(digest::digest(&digest::SHA256, key.as_bytes())))
+}
+
+fn argon2id(password: &str, salt: &[u8]) -> [u8; 32] {
+    let params = Params::new(19_456, 2, 1, Some(32)).expect("these are within its limits");
+    let mut hash = [0; 32];
+    Argon2::new(Algorithm::Argon2id, Version::V0x13, params)
+        .hash_password_into(password.as_bytes(), salt, &mut hash)
+        .expect("the salt is long enough, and so is the output");
+    hash
+}
+
+/// Whether `stored` is the hash of `given`. Where there is none, it takes as long as with a password.
+pub(crate) fn verify(stored: &str, given: &str) -> bool {
+    // Release 0.3.0 stored the hash of the empty password when a client sent `hashedPassword`.
+    if given.is_empty() {
+        return false;
+    }
+    if bcrypt_cost(stored).is_some_and(|cost| cost <= BCRYPT_COST_MAX) {
+        return bcrypt::verify(given, stored).unwrap_or(false);
+    }
+    // How long it takes says nothing about the hash.
+    let is_same = |hash: &str, found: &[u8]| {
+        let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
+        let hash = BASE64.decode(hash).unwrap_or_default();
+        hmac::verify(&key, found, hmac::sign(&key, &hash).as_ref()).is_ok()
+    };
+    if let Some(hash) = stored.strip_prefix(KEY) {
+        return is_same(hash, digest::digest(&digest::SHA256, given.as_bytes()).as_ref());
+    }
+    let parts = stored.strip_prefix(PASSWORD).and_then(|rest| rest.split_once('$'));
+    let salt = parts.and_then(|(salt, _hash)| BASE64.decode(salt).ok());
+    let salt = salt.filter(|salt| salt.len() >= argon2::MIN_SALT_LEN);
+    let found = argon2id(given, salt.as_deref().unwrap_or(&[0; 16]));
+    salt.is_some() && parts.is_some_and(|(_salt, hash)| is_same(hash, &found))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_secret_is_known_by_its_hash_and_no_other_is() {
+        for stored in [hash_password("hunter2"), hash_key("hunter2")] {
+            assert!(!stored.contains("hunter2"), "{stored}");
+            assert!(verify(&stored, "hunter2"), "{stored}");
+            for other in ["", "hunter", "hunter22"] {
+                assert!(!verify(&stored, other), "{stored}: {other}");
+            }
+        }
+        assert_ne!(hash_password("a"), hash_password("a"), "each has its own salt");
+        for nothing in ["", PASSWORD, "$argon2id$v=19$m=19456,t=2,p=1$$", "$sha256$", "hunter2"] {
+            assert!(!verify(nothing, "hunter2") && !verify(nothing, ""), "{nothing:?}");
+        }
+    }
+
+    #[test]
+    fn the_empty_password_never_matches() {
+        assert!(!verify(&hash_password(""), ""));
+    }
+
+    /// Computed with the reference implementation: `echo -n password | argon2 somesaltsomesalt -id -k 19456 -t 2 -p 1`.
+    #[test]
+    fn other_programs_compute_the_same_hash() {
+        let stored = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21lc2FsdA$K13EBUiG7JV+9ZxztmHFTdb7J0WQsnj2V8bZaqyPptE";
+        assert!(verify(stored, "password"));
+    }
+}

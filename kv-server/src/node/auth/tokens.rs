@@ -1,0 +1,94 @@
+//! Tokens: what a login is answered with, and shows any node who somebody is.
+//!
+//! ```text
+//! "kvt_" | base64url( user u32 | generation u32 | expiry in seconds since 1970 u64 | HMAC-SHA256 of these )
+//! ```
+//!
+//! The key of the HMAC is a part of the replicated state, so no node has to remember whom another one has let in. A token
+//! ends with its time, and when all logins of its user end.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
+use kv_state::access::UserId;
+use ring::hmac;
+
+/// How long a token is valid.
+pub(crate) const LIFETIME: Duration = Duration::from_secs(60 * 60);
+/// By how much the clocks of two nodes may differ.
+const SKEW: Duration = Duration::from_secs(60);
+
+const PREFIX: &str = "kvt_";
+const CONTENT_BYTES: usize = 4 + 4 + 8;
+
+/// What a token says.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Token {
+    pub(crate) user: UserId,
+    pub(crate) generation: u32,
+    /// Since 1970.
+    pub(crate) expires: Duration,
+}
+
+pub(crate) fn now() -> Duration {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
+}
+
+impl Token {
+    pub(crate) fn write(&self, key: &[u8]) -> String {
+        let mut bytes = Vec::with_capacity(CONTENT_BYTES + 32);
+        bytes.extend_from_slice(&self.user.to_le_bytes());
+        bytes.extend_from_slice(&self.generation.to_le_bytes());
+        bytes.extend_from_slice(&self.expires.as_secs().to_le_bytes());
+        let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, key), &bytes);
+        bytes.extend_from_slice(tag.as_ref());
+        format!("{PREFIX}{}", BASE64.encode(bytes))
+    }
+
+    /// Reads a token that is valid at `now`, or says why it is not.
+    pub(crate) fn read(text: &str, key: &[u8], now: Duration) -> Result<Self, &'static str> {
+        const FORGED: &str =
+            "the token is invalid: it is from another cluster, or the signing key was rotated";
+        let bytes = text.strip_prefix(PREFIX).and_then(|text| BASE64.decode(text).ok());
+        let bytes = bytes.filter(|_| !key.is_empty()).ok_or(FORGED)?;
+        let (content, tag) = bytes.split_first_chunk::<CONTENT_BYTES>().ok_or(FORGED)?;
+        hmac::verify(&hmac::Key::new(hmac::HMAC_SHA256, key), content, tag)
+            .map_err(|_forged| FORGED)?;
+        let (user, rest) = content.split_first_chunk().ok_or(FORGED)?;
+        let (generation, expires) = rest.split_first_chunk().ok_or(FORGED)?;
+        let expires =
+            Duration::from_secs(u64::from_le_bytes(expires.try_into().map_err(|_short| FORGED)?));
+        if expires + SKEW < now {
+            return Err("the login has expired");
+        }
+        let (user, generation) = (u32::from_le_bytes(*user), u32::from_le_bytes(*generation));
+        Ok(Self { user, generation, expires })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_valid_for_its_time_and_with_its_key_alone() {
+        let (key, hour) = ([7; 32], Duration::from_secs(3_600));
+        let token = Token { user: 3, generation: 5, expires: hour };
+        let text = token.write(&key);
+        assert_eq!(Token::read(&text, &key, hour), Ok(token));
+        assert_eq!(Token::read(&text, &key, hour + SKEW), Ok(token), "clocks differ a little");
+        let late = Token::read(&text, &key, hour + 2 * SKEW);
+        assert_eq!(late, Err("the login has expired"));
+        for forged in [
+            Token::read(&text, &[8; 32], hour),
+            Token::read(&text, &[], hour),
+            Token::read(&text[..text.len() - 2], &key, hour),
+            Token::read(&text.replacen("kvt_Aw", "kvt_BA", 1), &key, hour),
+            Token::read("", &key, hour),
+            Token::read("kvt_", &key, hour),
+        ] {
+            assert!(forged.is_err(), "{forged:?}");
+        }
+        assert!(text.starts_with("kvt_Aw"), "the test changes the user: {text}");
+    }
+}

@@ -1,0 +1,11 @@
+//! The threads that drive the replica.
+
+pub(crate) mod capacity;
+pub(crate) mod consensus;
+pub(crate) mod held_writes;
+pub(crate) mod replica_config;
+pub(crate) mod roles;
+pub(crate) mod snapshots;
+pub(crate) mod storage_events;
+pub(crate) mod storage_ids;
+pub(crate) mod storage_threads;

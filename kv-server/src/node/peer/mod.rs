@@ -1,0 +1,4 @@
+//! The services of the peer port.
+
+pub(crate) mod incarnations;
+pub(crate) mod services;

@@ -1,0 +1,4 @@
+//! Reads and waiting watches.
+
+pub(crate) mod gate;
+pub(crate) mod watchers;

@@ -1,0 +1,7 @@
+//! etcd's KV service.
+
+pub(crate) mod count_cache;
+pub(crate) mod range;
+pub(crate) mod sorted_reads;
+pub(crate) mod txn;
+pub(crate) mod write;

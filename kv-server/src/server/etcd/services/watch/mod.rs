@@ -1,0 +1,304 @@
+//! Watches: many over one stream.
+//!
+//! Those of the same keys that are equally far are a [`Group`], which asks as one native watcher does. All send over one
+//! channel, so what a watch has sent is there before anything that depends on it.
+
+pub(crate) mod group;
+pub(crate) mod progress;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
+use kv_state::access::{self, Need};
+use raft_rpc::{
+    KeyRange,
+    etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching},
+};
+use tokio::{
+    sync::{OwnedSemaphorePermit, mpsc},
+    task::{AbortHandle, JoinSet},
+};
+
+use crate::server::etcd::{
+    Caller, Outcome, errors,
+    kv::range::Keys,
+    services::watch::{
+        group::{Group, Member, News},
+        progress::Progress,
+    },
+    signed,
+};
+
+/// Answers that wait for a client: each has up to a page of changes, for any number of watches.
+const ANSWERS_MAX: usize = 4;
+
+/// The id of answers that are about no watch.
+const NO_WATCH: i64 = -1;
+
+/// What is sent to the client.
+enum Answer {
+    One(WatchResponse),
+    Error(tonic::Status),
+    News(News),
+}
+
+type Answers = mpsc::Sender<Answer>;
+
+/// The client has left.
+struct Gone;
+
+async fn send(answers: &Answers, answer: Answer) -> Result<(), Gone> {
+    answers.send(answer).await.map_err(|_closed| Gone)
+}
+
+pub(crate) fn watch(
+    caller: Caller,
+    requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin + Send + 'static,
+) -> impl Stream<Item = Outcome<WatchResponse>> + Send + 'static {
+    let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+    let watches = Watches {
+        caller,
+        answers,
+        tasks: JoinSet::new(),
+        running: BTreeMap::new(),
+        live: HashMap::new(),
+        next_id: 0,
+        progress: Progress::new(),
+    };
+    // It ends when the receiver is dropped.
+    drop(tokio::spawn(watches.run(requests)));
+    let answers = stream::unfold(receiver, |mut receiver| async move {
+        receiver.recv().await.map(|answer| (answer, receiver))
+    });
+    answers.flat_map(|answer| match answer {
+        Answer::One(answer) => stream::iter(vec![Ok(answer)]).left_stream(),
+        Answer::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
+        // Each is made when the client takes it: all at once could be more than memory has room for.
+        Answer::News(news) => stream::iter(news.answers().map(Ok)).right_stream(),
+    })
+}
+
+/// Those of one stream.
+struct Watches {
+    caller: Caller,
+    answers: Answers,
+    /// Each says which watches have ended with it.
+    tasks: JoinSet<Vec<i64>>,
+    running: BTreeMap<i64, Running>,
+    /// Groups that new watches can join.
+    live: HashMap<group::Keys, Served>,
+    next_id: i64,
+    progress: Progress,
+}
+
+struct Running {
+    served: Served,
+    /// It is told what comes after this revision.
+    after: u64,
+    _place: OwnedSemaphorePermit,
+}
+
+/// A group and its task.
+#[derive(Clone)]
+struct Served {
+    group: Arc<Group>,
+    task: AbortHandle,
+}
+
+impl Watches {
+    async fn run(mut self, mut requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin) {
+        let lifecycle = Arc::clone(&self.caller.gateway.shared.lifecycle);
+        let leaderless = self.caller.clone().leaderless();
+        tokio::pin!(leaderless);
+        let mut is_open = true;
+        loop {
+            let request = tokio::select! {
+                biased;
+                () = self.answers.closed() => return,
+                () = lifecycle.winding_down() => {
+                    // Whoever does not read learns it from the end of the connection.
+                    drop(self.answers.try_send(Answer::Error(errors::stopped())));
+                    return;
+                }
+                status = &mut leaderless => {
+                    drop(send(&self.answers, Answer::Error(status)).await);
+                    return;
+                }
+                Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => {
+                    for id in ended.unwrap_or_default() {
+                        self.forget_if_ended(id);
+                    }
+                    continue;
+                }
+                _revision = &mut self.progress.caught_up => match self.tell_progress().await {
+                    Ok(()) => continue,
+                    Err(Gone) => return,
+                },
+                request = requests.next(), if is_open => request,
+            };
+            let answer = match request {
+                Some(Ok(WatchRequest { request: Some(Watching::Create(create)) })) => {
+                    self.create(create).await
+                }
+                Some(Ok(WatchRequest { request: Some(Watching::Cancel(cancel)) })) => {
+                    self.cancel(cancel.watch_id).await
+                }
+                Some(Ok(WatchRequest { request: Some(Watching::Progress(_)) })) => {
+                    self.note_progress_request();
+                    Ok(())
+                }
+                Some(Ok(WatchRequest { request: None })) => Ok(()),
+                // The watches go on.
+                None => {
+                    is_open = false;
+                    Ok(())
+                }
+                Some(Err(_broken)) => return,
+            };
+            if answer.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Gone> {
+        let (id, range) = match self.accept(&request) {
+            Ok(accepted) => accepted,
+            Err(reason) => return self.refuse(reason).await,
+        };
+        if let Err(status) = self.caller.check(Need::Read(access::Keys::Range(&range))) {
+            return self.refuse(&errors::reason(&status)).await;
+        }
+        let Ok(place) = Arc::clone(&self.caller.gateway.watches).try_acquire_owned() else {
+            return self.refuse("etcdserver: too many watches").await;
+        };
+        let oldest = self.caller.gateway.router.oldest_revision();
+        let (member, now) = (Member::new(id, &request, oldest), self.caller.revision());
+        let after = match request.start_revision {
+            0 => None,
+            start => Some(start.cast_unsigned() - 1),
+        };
+        let created = |revision| {
+            let header = self.caller.header(revision);
+            let created =
+                WatchResponse { header, watch_id: id, created: true, ..Default::default() };
+            Answer::One(created)
+        };
+        let keys = group::Keys { range, previous: request.prev_kv };
+        let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
+        let joins = |served: &&Served| {
+            served.group.admit(member, (after, now), |revision| room.send(created(revision)))
+        };
+        let is_compacted = after.is_some_and(|after| after + 1 < oldest);
+        let served = match self.live.get(&keys).filter(|_| !is_compacted).filter(joins) {
+            Some(served) => served.clone(),
+            None => {
+                send(&self.answers, created(now)).await?;
+                if is_compacted {
+                    return send(&self.answers, Answer::One(compacted(id, oldest))).await;
+                }
+                let after = after.unwrap_or(now);
+                let parts = (self.caller.clone(), self.answers.clone());
+                let group = Group::new(parts, keys.clone(), member, (after, now));
+                let target = self.progress.target.subscribe();
+                let task = self.tasks.spawn(Arc::clone(&group).run(target));
+                let served = Served { group, task };
+                if after >= now {
+                    self.live.insert(keys, served.clone());
+                }
+                served
+            }
+        };
+        self.running.insert(id, Running { served, after: after.unwrap_or(now), _place: place });
+        Ok(())
+    }
+
+    async fn refuse(&mut self, reason: &str) -> Result<(), Gone> {
+        let refused = WatchResponse {
+            header: self.caller.header(self.caller.revision()),
+            watch_id: NO_WATCH,
+            created: true,
+            canceled: true,
+            cancel_reason: reason.to_owned(),
+            ..WatchResponse::default()
+        };
+        send(&self.answers, Answer::One(refused)).await
+    }
+
+    /// The id and the keys of a new watch, or why it is refused.
+    fn accept(&mut self, request: &WatchCreateRequest) -> Result<(i64, KeyRange), &'static str> {
+        if request.start_revision < 0 {
+            return Err("etcdserver: mvcc: required revision has been compacted");
+        }
+        // Without a key it is everything from the first one on.
+        let key = if request.key.is_empty() { Bytes::from("\0") } else { request.key.clone() };
+        let range = match Keys::new(&key, &request.range_end) {
+            Ok(keys @ (Keys::One(_) | Keys::Range(_))) => keys.range(),
+            Ok(Keys::None) | Err(_) => return Err("mvcc: watcher range is empty"),
+        };
+        self.forget_if_ended(request.watch_id);
+        let id = match request.watch_id {
+            0 => {
+                while self.running.contains_key(&self.next_id) {
+                    self.next_id += 1;
+                }
+                self.next_id += 1;
+                self.next_id - 1
+            }
+            taken if self.running.contains_key(&taken) => {
+                return Err("mvcc: duplicate watch ID provided on the WatchStream");
+            }
+            id => id,
+        };
+        Ok((id, range))
+    }
+
+    async fn cancel(&mut self, id: i64) -> Result<(), Gone> {
+        if !self.forget(id) {
+            return Ok(());
+        }
+        let header = self.caller.header(self.caller.revision());
+        let canceled = WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
+        send(&self.answers, Answer::One(canceled)).await
+    }
+
+    /// Whether there was such a watch.
+    fn forget(&mut self, id: i64) -> bool {
+        let Some(Running { served: Served { group, task }, .. }) = self.running.remove(&id) else {
+            return false;
+        };
+        group.leave(id);
+        let is_deserted = group.is_deserted();
+        if is_deserted {
+            task.abort();
+        }
+        if (is_deserted || group.has_ended())
+            && self.live.get(&group.keys).is_some_and(|live| Arc::ptr_eq(&live.group, &group))
+        {
+            self.live.remove(&group.keys);
+        }
+        true
+    }
+
+    /// A client may use an id again as soon as it has been told that its watch has ended.
+    fn forget_if_ended(&mut self, id: i64) {
+        if self.running.get(&id).is_some_and(|running| !running.served.group.has(id)) {
+            self.forget(id);
+        }
+    }
+}
+
+/// The end of a watch that asks for what was discarded.
+fn compacted(id: i64, oldest: u64) -> WatchResponse {
+    WatchResponse {
+        header: Some(ResponseHeader::default()),
+        watch_id: id,
+        canceled: true,
+        compact_revision: signed(oldest),
+        ..WatchResponse::default()
+    }
+}

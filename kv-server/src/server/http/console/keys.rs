@@ -1,0 +1,136 @@
+//! Keys and their history, for the page: a few at a time, read as any client reads them.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use raft_rpc::{
+    Consistency, KeyRange, KeyValue, Projection, RangeRequest, Request, Response, WatchRequest,
+    WireError,
+};
+use serde_json::{Value, json};
+
+use crate::node::{auth::Pass, dispatch::dispatcher::Router};
+
+/// Reads in the name of whoever looks.
+type Client = (Arc<Router>, Arc<Pass>);
+
+const KEYS_MAX: u64 = 50;
+const PATIENCE: Duration = Duration::from_secs(5);
+/// Who asks, in the log of slow requests.
+const WHO: &str = "the page";
+/// The longest part of a value that is shown, in bytes.
+const VALUE_BYTES_SHOWN: usize = 512;
+
+/// Keys that begin with `prefix`, from `from` on.
+pub(crate) async fn list(
+    (router, pass): Client,
+    prefix: &[u8],
+    from: &[u8],
+) -> Result<Value, WireError> {
+    let start = Bytes::copy_from_slice(prefix.max(from));
+    let request = Request::Range(RangeRequest {
+        range: KeyRange { start, end: after_prefix(prefix) },
+        limit: Some(KEYS_MAX),
+        reverse: false,
+        revision: None,
+        projection: Projection::KeyValues,
+        consistency: Consistency::Linearizable,
+    });
+    let Response::Page { items, more, .. } =
+        router.ask(&WHO.into(), pass, request, PATIENCE).await?
+    else {
+        return Err(WireError::BadInput { reason: "not an answer to a range".to_owned() });
+    };
+    let next = items.last().filter(|_| more).map(|last| hex(&[&last.key, &b"\0"[..]].concat()));
+    Ok(json!({ "keys": items.iter().map(describe).collect::<Vec<_>>(), "next": next }))
+}
+
+/// What a key has held, as far as it can still be read.
+pub(crate) async fn history((router, pass): Client, key: &[u8]) -> Result<Value, WireError> {
+    let key = Bytes::copy_from_slice(key);
+    let end = Bytes::from([&key, &b"\0"[..]].concat());
+    let oldest = router.oldest_revision();
+    let request = Request::Watch(WatchRequest {
+        ranges: vec![KeyRange { start: key, end: Some(end) }],
+        after: oldest,
+        previous: false,
+        wait_ms: 0,
+    });
+    let Response::Changes { changes, .. } =
+        router.ask(&WHO.into(), pass, request, PATIENCE).await?
+    else {
+        return Err(WireError::BadInput { reason: "not an answer to a watch".to_owned() });
+    };
+    let changes = changes.iter().rev().map(
+        |change| json!({ "revision": change.revision, "now": change.now.as_ref().map(describe) }),
+    );
+    Ok(json!({ "since": oldest, "changes": changes.collect::<Vec<_>>() }))
+}
+
+fn describe(item: &KeyValue) -> Value {
+    json!({
+        "key": text(&item.key),
+        "id": hex(&item.key),
+        "revision": item.mod_revision,
+        "version": item.version,
+        "lease": item.lease,
+        "size": item.value.len(),
+        "value": text(&item.value[..item.value.len().min(VALUE_BYTES_SHOWN)]),
+    })
+}
+
+/// Bytes that are no text are escaped.
+fn text(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) => text.to_owned(),
+        // The cut may be within a character.
+        Err(error) if error.error_len().is_none() && bytes.len() == VALUE_BYTES_SHOWN => {
+            String::from_utf8_lossy(&bytes[..error.valid_up_to()]).into_owned()
+        }
+        Err(_) => bytes.escape_ascii().to_string(),
+    }
+}
+
+/// The first key after all with this prefix; `None` if there is none.
+fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
+    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
+    let mut end = prefix[..=last].to_vec();
+    end[last] += 1;
+    Some(end.into())
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// Reads what [`hex`] writes.
+pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
+    let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
+    let is_hex = text.len().is_multiple_of(2) && text.bytes().all(|it| it.is_ascii_hexdigit());
+    if is_hex { text.as_bytes().chunks(2).map(pair).collect() } else { None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_is_no_text_is_escaped_and_a_cut_character_left_out() {
+        assert_eq!(text("grün".as_bytes()), "grün");
+        assert_eq!(text(b"\xff\0a"), "\\xff\\x00a");
+        let long = "é".repeat(300);
+        assert_eq!(text(&long.as_bytes()[..VALUE_BYTES_SHOWN]), "é".repeat(256));
+        let odd = format!("x{long}");
+        assert_eq!(text(&odd.as_bytes()[..VALUE_BYTES_SHOWN]), format!("x{}", "é".repeat(255)));
+    }
+
+    #[test]
+    fn keys_travel_as_hexadecimal_digits() {
+        assert_eq!(unhex(&hex(b"a\0\xff")).as_deref(), Some(&b"a\0\xff"[..]));
+        for bad in ["a", "zz", "+1", "é1"] {
+            assert_eq!(unhex(bad), None, "{bad}");
+        }
+        assert_eq!(after_prefix(b"a\xff").as_deref(), Some(&b"b"[..]));
+        assert_eq!(after_prefix(b""), None);
+    }
+}

@@ -1,0 +1,309 @@
+//! [`Overview`]: all nodes at a glance, and which of them may be restarted.
+//!
+//! Each member is queried over its peer port, at most once a second however many browsers are open.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use futures::future::join_all;
+use http_body_util::{BodyExt as _, Empty, Limited};
+use hyper::{
+    Request,
+    body::Bytes,
+    client::conn::http1,
+    header::{AUTHORIZATION, HOST},
+};
+use hyper_util::rt::TokioIo;
+use raft_core::NodeId;
+use raft_rpc::{Connector, Inspection};
+use serde::Serialize;
+use tokio::{sync::Mutex, time::timeout};
+
+use crate::node::{
+    handle::shared::Shared,
+    monitor::{inspection::inspect, status::StatusSource, summary::NodeView},
+};
+
+/// How long the members may take to answer.
+const PATIENCE: Duration = Duration::from_millis(800);
+/// How long an overview is given to all who ask.
+const COUNTS_FOR: Duration = Duration::from_secs(1);
+const ANSWER_BYTES_MAX: usize = 64 << 10;
+
+/// As JSON, from `/cluster.json`.
+#[derive(Clone, PartialEq, Debug, Serialize)]
+pub(crate) struct ClusterView {
+    id: String,
+    /// Who tells this.
+    told_by: u64,
+    leader: Option<u64>,
+    revision: u64,
+    /// How many more voters may fail; `None` if there is no quorum.
+    to_spare: Option<usize>,
+    /// The worst problem of the cluster as a whole.
+    problem: Option<&'static str>,
+    nodes: Vec<Member>,
+}
+
+#[derive(Clone, PartialEq, Debug, Serialize)]
+struct Member {
+    id: u64,
+    address: String,
+    is_voter: bool,
+    /// A node of an older release can be up without providing a view.
+    is_up: bool,
+    /// `None` if it does not answer.
+    view: Option<NodeView>,
+    /// Why not.
+    error: String,
+    restart: Restart,
+}
+
+/// Whether the cluster can do without a node for as long as that restarts.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize)]
+pub(crate) struct Restart {
+    is_safe: bool,
+    reason: String,
+}
+
+/// See the module.
+#[derive(Debug)]
+pub(crate) struct Overview {
+    pub(crate) shared: Arc<Shared>,
+    pub(crate) status: Arc<StatusSource>,
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) last: Mutex<Option<(Instant, Arc<ClusterView>)>>,
+}
+
+impl Overview {
+    /// Now, or at most a second ago.
+    pub(crate) async fn now(&self) -> Arc<ClusterView> {
+        let mut last = self.last.lock().await;
+        if let Some((at, view)) = &*last
+            && at.elapsed() < COUNTS_FOR
+        {
+            return Arc::clone(view);
+        }
+        let view = Arc::new(self.ask_all().await);
+        *last = Some((Instant::now(), Arc::clone(&view)));
+        view
+    }
+
+    async fn ask_all(&self) -> ClusterView {
+        let cluster = Arc::clone(&self.shared.cluster.borrow());
+        let members = cluster.membership();
+        let nodes = members.nodes().iter().map(|(id, info)| async move {
+            let inspection = inspect(&self.shared, &self.status, id.get()).await;
+            let is_up = matches!(inspection, Inspection::Report(_) | Inspection::Connected { .. });
+            let view = match inspection {
+                Inspection::Report(report) => {
+                    serde_json::from_str(&report.node_json).map_err(io::Error::other)
+                }
+                Inspection::Connected { .. } => self.ask(*id, &info.client_addr).await,
+                Inspection::Misaddressed(reason) | Inspection::Unreachable(reason) => {
+                    Err(io::Error::other(reason))
+                }
+            };
+            let (view, error) = match view {
+                Ok(view) => (Some(view), String::new()),
+                Err(error) => (None, error.to_string()),
+            };
+            let restart = Restart { is_safe: false, reason: String::new() };
+            let (address, is_voter) = (info.client_addr.clone(), members.is_voter(*id));
+            Member { id: id.get(), address, is_voter, is_up, view, error, restart }
+        });
+        let mut nodes = join_all(nodes).await;
+        let restarts: Vec<Restart> = nodes.iter().map(|node| judge(&nodes, node.id)).collect();
+        nodes.iter_mut().zip(restarts).for_each(|(node, restart)| node.restart = restart);
+        let views = || nodes.iter().filter_map(|node| node.view.as_ref());
+        let cluster_id = self.shared.hello.cluster.map(|id| id.to_string());
+        ClusterView {
+            id: cluster_id.unwrap_or_default(),
+            told_by: self.shared.node(),
+            leader: leader(&nodes),
+            revision: views().map(|view| view.revision).max().unwrap_or_default(),
+            to_spare: to_spare(&nodes),
+            problem: problem(&nodes),
+            nodes,
+        }
+    }
+
+    /// Fetches the view of a node before release 0.4.0 from its client port.
+    async fn ask(&self, id: NodeId, address: &str) -> io::Result<NodeView> {
+        let asked = async {
+            let io = self.connector.connect_to(address, Some(id)).await?;
+            let (mut sender, connection) =
+                http1::handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
+            let mut request = Request::get("/node.json").header(HOST, "localhost");
+            // Where others could read along, the certificate says who asks.
+            let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
+            if let Some(token) = self.shared.logins.token_of_node().filter(|_| is_local) {
+                request = request.header(AUTHORIZATION, format!("Bearer {token}"));
+            }
+            let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
+            let answer = async {
+                let answer = sender.send_request(request).await.map_err(io::Error::other)?;
+                let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
+                body.await.map(http_body_util::Collected::to_bytes).map_err(io::Error::other)
+            };
+            // The connection has to be driven until the answer is there.
+            let body = tokio::select! {
+                biased;
+                body = answer => body?,
+                ended = connection => {
+                    return Err(ended.err().map_or(io::ErrorKind::UnexpectedEof.into(), io::Error::other));
+                }
+            };
+            serde_json::from_slice::<NodeView>(&body).map_err(io::Error::other)
+        };
+        let late = |_late| io::Error::new(io::ErrorKind::TimedOut, "it does not answer in time");
+        let view = timeout(PATIENCE, asked).await.map_err(late)??;
+        if view.id != id.get() {
+            return Err(io::Error::other(format!("node {} answers there", view.id)));
+        }
+        Ok(view)
+    }
+}
+
+/// Returns the leader of the highest term, provided that it is up.
+fn leader(nodes: &[Member]) -> Option<u64> {
+    let views = nodes.iter().filter_map(|node| node.view.as_ref());
+    let (_term, id) = views.filter_map(|view| Some((view.term, view.leader?))).max()?;
+    let node = nodes.iter().find(|node| node.id == id && node.is_up)?;
+    node.view.as_ref().is_none_or(|view| view.leader == Some(id)).then_some(id)
+}
+
+fn quorum_size(nodes: &[Member]) -> usize {
+    nodes.iter().filter(|node| node.is_voter).count() / 2 + 1
+}
+
+/// Returns whether a quorum is up apart from the nodes that are `excluded`.
+fn has_quorum_without(nodes: &[Member], excluded: impl Fn(&NodeView) -> bool) -> bool {
+    let up = nodes.iter().filter(|node| node.is_voter && node.is_up);
+    up.filter(|node| !node.view.as_ref().is_some_and(&excluded)).count() >= quorum_size(nodes)
+}
+
+fn to_spare(nodes: &[Member]) -> Option<usize> {
+    let without_view = nodes.iter().filter(|it| it.is_voter && it.is_up && it.view.is_none());
+    let sound = sound(nodes, None).count() + without_view.count();
+    let works = leader(nodes).is_some() && has_quorum_without(nodes, |view| view.is_stalled);
+    works.then(|| sound.saturating_sub(quorum_size(nodes)))
+}
+
+fn is_diverged(nodes: &[Member]) -> bool {
+    let views = || nodes.iter().flat_map(|node| &node.view).filter(|it| !it.state_hash.is_empty());
+    views().any(|a| {
+        a.is_diverged
+            || views().any(|b| a.applied_index == b.applied_index && a.state_hash != b.state_hash)
+    })
+}
+
+/// Judges the cluster by the same rules as `kvctl status`.
+fn problem(nodes: &[Member]) -> Option<&'static str> {
+    if !has_quorum_without(nodes, |_view| false) {
+        return Some("no quorum: nothing can be written");
+    }
+    let Some(leader) = leader(nodes) else { return Some("no leader: nothing can be written") };
+    let leader = nodes.iter().flat_map(|node| &node.view).find(|view| view.id == leader);
+    if leader.is_some_and(|it| it.is_stalled) || !has_quorum_without(nodes, |it| it.is_stalled) {
+        Some("stalled: writes do not complete")
+    } else if is_diverged(nodes) {
+        Some("diverged: reads may be wrong")
+    } else if leader.is_some_and(|it| it.is_restoring) {
+        Some("incomplete restore: keys may be missing")
+    } else if leader.is_some_and(|it| it.is_full)
+        || !has_quorum_without(nodes, |it| it.is_full && !it.is_sound)
+    {
+        Some("full: only reads, deletes and compaction succeed")
+    } else {
+        None
+    }
+}
+
+/// Voters besides `without` that vote and have everything.
+fn sound(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member> {
+    let ends = nodes.iter().filter_map(|node| node.view.as_ref());
+    // A second's worth of entries is no lag.
+    let leader = ends.max_by_key(|view| view.last_index);
+    let wanted = leader.map_or(0, |it| it.last_index.saturating_sub(it.figures.writes.max(1_000)));
+    nodes.iter().filter(move |node| {
+        let is_sound = |view: &NodeView| view.is_sound && view.last_index >= wanted;
+        node.is_voter && Some(node.id) != without && node.view.as_ref().is_some_and(is_sound)
+    })
+}
+
+fn judge(nodes: &[Member], id: u64) -> Restart {
+    let needed = quorum_size(nodes);
+    let others: Vec<String> = sound(nodes, Some(id)).map(|node| node.id.to_string()).collect();
+    let leader = leader(nodes);
+    let (is_safe, reason) = match leader {
+        None => (false, "the cluster has no leader".to_owned()),
+        Some(_) if is_diverged(nodes) => (false, "the nodes have diverged".to_owned()),
+        Some(_) if others.len() < needed => {
+            (false, format!("the others are {} of {needed} voters that are needed", others.len()))
+        }
+        Some(leader) if leader == id => {
+            (true, format!("{} keep the quorum; it hands over first", others.join(", ")))
+        }
+        Some(_) => (true, format!("{} keep the quorum", others.join(", "))),
+    };
+    Restart { is_safe, reason }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Voters, of which the first leads, whose logs end at these indexes; `None`: it does not answer.
+    fn cluster(ends: &[Option<u64>]) -> Vec<Member> {
+        let member = |(id, end): (u64, &Option<u64>)| Member {
+            id,
+            address: String::new(),
+            is_voter: true,
+            is_up: end.is_some(),
+            view: end.map(|last_index| NodeView {
+                id,
+                last_index,
+                is_sound: true,
+                leader: Some(1),
+                role: if id == 1 { "leader" } else { "follower" }.to_owned(),
+                ..NodeView::default()
+            }),
+            error: String::new(),
+            restart: Restart { is_safe: false, reason: String::new() },
+        };
+        (1..).zip(ends).map(member).collect()
+    }
+
+    fn verdict(nodes: &[Member], id: u64) -> (bool, String) {
+        let Restart { is_safe, reason } = judge(nodes, id);
+        (is_safe, reason)
+    }
+
+    #[test]
+    fn a_stalled_leader_is_a_problem_and_an_old_one_without_a_view_is_not() {
+        let mut nodes = cluster(&[Some(9); 3]);
+        nodes[0].view.as_mut().unwrap().is_stalled = true;
+        assert_eq!(problem(&nodes), Some("stalled: writes do not complete"));
+        nodes[0].view = None;
+        assert_eq!((leader(&nodes), problem(&nodes), to_spare(&nodes)), (Some(1), None, Some(1)));
+    }
+
+    #[test]
+    fn a_node_may_restart_if_the_others_are_a_quorum_that_keeps_up() {
+        let all = cluster(&[Some(9_000), Some(9_000), Some(8_500)]);
+        assert_eq!(verdict(&all, 2), (true, "1, 3 keep the quorum".to_owned()));
+        let hands_over = "2, 3 keep the quorum; it hands over first".to_owned();
+        assert_eq!(verdict(&all, 1), (true, hands_over));
+        let behind = cluster(&[Some(9_000), Some(9_000), Some(100)]);
+        let reason = "the others are 1 of 2 voters that are needed".to_owned();
+        assert_eq!(verdict(&behind, 2), (false, reason));
+        assert!(verdict(&behind, 3).0, "it is not needed itself");
+        let away = cluster(&[None, Some(9_000), Some(9_000)]);
+        assert_eq!(verdict(&away, 2), (false, "the cluster has no leader".to_owned()));
+    }
+}

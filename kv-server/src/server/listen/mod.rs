@@ -1,0 +1,7 @@
+//! Listening sockets and accept loops.
+
+pub(crate) mod accept;
+pub(crate) mod accept_http;
+pub(crate) mod probe_port;
+pub(crate) mod sockets;
+pub(crate) mod starting;

@@ -1,0 +1,248 @@
+//! [`Places`] for connections: if all are taken, the one that has been idle for longest is closed.
+//!
+//! A client loses nothing when a connection is closed that was idle for a while: it dials again with its next request.
+//! Connections of watchers carry an answer once a minute at least.
+
+use std::{
+    collections::BTreeMap,
+    future::Future,
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use raft_rpc::Io;
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    sync::{Notify, OwnedSemaphorePermit, Semaphore},
+    time::{Instant, timeout},
+};
+
+/// How long a new connection waits for an idle one to be closed, which has nothing to finish.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+/// The places for the connections of a port.
+#[derive(Clone, Debug)]
+pub(crate) struct Places {
+    free: Arc<Semaphore>,
+    pub(crate) limit: usize,
+    pub(crate) clients: Arc<IdleClients>,
+}
+
+impl Places {
+    /// So many at most. Connections that have carried anything within `idle_min` stay open.
+    pub(crate) fn new(limit: usize, idle_min: Duration) -> Self {
+        let clients = Arc::new(IdleClients { idle_min, connections: Mutex::default() });
+        Self { free: Arc::new(Semaphore::new(limit)), limit, clients }
+    }
+
+    /// One of them, that of an idle connection if need be.
+    pub(crate) async fn take(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(place) = Arc::clone(&self.free).try_acquire_owned() {
+            return Some(place);
+        }
+        if !self.clients.evict() {
+            return None;
+        }
+        let left = timeout(PATIENCE, Arc::clone(&self.free).acquire_owned()).await;
+        left.ok()?.ok()
+    }
+}
+
+/// All connections that have a place and may be closed.
+#[derive(Debug)]
+pub(crate) struct IdleClients {
+    idle_min: Duration,
+    connections: Mutex<Connections>,
+}
+
+#[derive(Debug, Default)]
+struct Connections {
+    last: u64,
+    all: BTreeMap<u64, Arc<Connection>>,
+}
+
+#[derive(Debug)]
+struct Connection {
+    active_at: Mutex<Instant>,
+    evicted: Notify,
+}
+
+impl IdleClients {
+    /// Notes when `io` carries anything, until the [`ClientConnection`] is dropped.
+    pub(crate) fn track(self: &Arc<Self>, io: Io) -> (Io, ClientConnection) {
+        let connection =
+            Arc::new(Connection { active_at: Mutex::new(Instant::now()), evicted: Notify::new() });
+        let tracked = self.admit(Arc::clone(&connection));
+        (Box::new(TrackedIo { io, connection }), tracked)
+    }
+
+    fn admit(self: &Arc<Self>, connection: Arc<Connection>) -> ClientConnection {
+        let mut connections = self.connections.lock();
+        connections.last += 1;
+        let id = connections.last;
+        connections.all.insert(id, Arc::clone(&connection));
+        ClientConnection { clients: Arc::clone(self), id, connection }
+    }
+
+    /// Closes the connection that has been idle for longest. Returns whether there was one to close.
+    pub(crate) fn evict(&self) -> bool {
+        let mut connections = self.connections.lock();
+        let active_at = |connection: &Connection| *connection.active_at.lock();
+        let oldest = connections.all.iter().min_by_key(|(_id, connection)| active_at(connection));
+        let Some((&id, _)) = oldest.filter(|(_, it)| active_at(it).elapsed() >= self.idle_min)
+        else {
+            return false;
+        };
+        // The next new connection needs the place of another one.
+        if let Some(connection) = connections.all.remove(&id) {
+            connection.evicted.notify_one();
+        }
+        true
+    }
+}
+
+/// A tracked connection.
+#[derive(Debug)]
+pub(crate) struct ClientConnection {
+    clients: Arc<IdleClients>,
+    id: u64,
+    connection: Arc<Connection>,
+}
+
+impl ClientConnection {
+    /// Completes when the connection is to be closed to make room for another.
+    pub(crate) fn evicted(&self) -> impl Future<Output = ()> {
+        self.connection.evicted.notified()
+    }
+
+    /// From here on, it makes room among `clients` instead, until the result is dropped.
+    pub(crate) fn move_to(&self, clients: &Arc<IdleClients>) -> Self {
+        self.clients.connections.lock().all.remove(&self.id);
+        clients.admit(Arc::clone(&self.connection))
+    }
+}
+
+impl Drop for ClientConnection {
+    fn drop(&mut self) {
+        self.clients.connections.lock().all.remove(&self.id);
+    }
+}
+
+/// Notes when something was read or written.
+struct TrackedIo {
+    io: Io,
+    connection: Arc<Connection>,
+}
+
+impl TrackedIo {
+    fn io(&mut self) -> Pin<&mut Io> {
+        Pin::new(&mut self.io)
+    }
+
+    fn note<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Ok(_)) = &done {
+            *self.connection.active_at.lock() = Instant::now();
+        }
+        done
+    }
+}
+
+impl AsyncRead for TrackedIo {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let done = self.io().poll_read(cx, buf);
+        self.note(done)
+    }
+}
+
+impl AsyncWrite for TrackedIo {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        let done = self.io().poll_write(cx, buf);
+        self.note(done)
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io().poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.io().poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, DuplexStream};
+
+    use super::*;
+
+    const IDLE_MIN: Duration = Duration::from_secs(60);
+
+    fn connect(clients: &Arc<IdleClients>) -> (DuplexStream, Io, ClientConnection) {
+        let (client, node) = tokio::io::duplex(64);
+        let (io, tracked) = clients.track(Box::new(node));
+        (client, io, tracked)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_connection_that_was_idle_for_longest_is_closed_if_that_was_a_minute() {
+        let clients = Places::new(3, IDLE_MIN).clients;
+        let (mut client, mut io, first) = connect(&clients);
+        let (_client, mut told, second) = connect(&clients);
+        tokio::time::advance(IDLE_MIN / 2).await;
+        let (_client, _io, third) = connect(&clients);
+        tokio::time::advance(IDLE_MIN / 2 - Duration::from_millis(1)).await;
+        assert!(!clients.evict(), "none was idle for a minute");
+        client.write_all(b"?").await.unwrap();
+        assert_eq!(io.read_u8().await.unwrap(), b'?', "it is active");
+        tokio::time::advance(Duration::from_millis(1)).await;
+        assert!(clients.evict(), "the second one was");
+        assert!(second.evicted().now_or_never().is_some(), "it is told");
+        assert!(!clients.evict(), "it counts no more, and the others have time");
+        told.write_all(b"!").await.unwrap();
+        tokio::time::advance(IDLE_MIN / 2).await;
+        assert!(clients.evict(), "the third one");
+        assert!(first.evicted().now_or_never().is_none(), "the first was active later");
+        drop(first);
+        assert!(third.evicted().now_or_never().is_some(), "told");
+        tokio::time::advance(IDLE_MIN).await;
+        assert!(!clients.evict(), "nobody is left");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_connection_that_moves_makes_room_only_where_it_is_now() {
+        let [visitors, clients] = [(); 2].map(|()| Places::new(1, IDLE_MIN).clients);
+        let (_client, _io, visitor) = connect(&visitors);
+        let moved = visitor.move_to(&clients);
+        tokio::time::advance(IDLE_MIN).await;
+        assert!(!visitors.evict());
+        assert!(clients.evict());
+        assert!(moved.evicted().now_or_never().is_some());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_new_connection_takes_the_place_of_an_idle_one() {
+        let places = Places::new(1, IDLE_MIN);
+        let first = places.take().await.unwrap();
+        let (_client, _io, tracked) = connect(&places.clients);
+        assert!(places.take().await.is_none(), "it is not idle yet");
+        tokio::time::advance(IDLE_MIN).await;
+        drop(tokio::spawn(async move {
+            tracked.evicted().await;
+            drop(first);
+        }));
+        assert!(places.take().await.is_some());
+    }
+}

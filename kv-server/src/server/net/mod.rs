@@ -1,0 +1,6 @@
+//! Connection limits and HTTP transport.
+
+pub(crate) mod connection_limit;
+pub(crate) mod handshake_limit;
+pub(crate) mod http_connection;
+pub(crate) mod prefixed_io;

@@ -1,0 +1,89 @@
+//! [`replay`]: a connection whose first bytes were read to see what it speaks, as if they were not.
+
+use std::{
+    io::{self, IoSlice},
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use raft_rpc::Io;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// `io` with `first` before it.
+pub(crate) fn replay(first: [u8; 4], io: Io) -> Io {
+    Box::new(Replayed { first, given: 0, io })
+}
+
+struct Replayed {
+    first: [u8; 4],
+    /// How many of them were read again.
+    given: usize,
+    io: Io,
+}
+
+impl AsyncRead for Replayed {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let rest = &self.first[self.given..];
+        if rest.is_empty() {
+            return Pin::new(&mut self.io).poll_read(cx, buf);
+        }
+        let fits = rest.len().min(buf.remaining());
+        buf.put_slice(&rest[..fits]);
+        self.given += fits;
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Replayed {
+    fn poll_write(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &[u8],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write(cx, buf)
+    }
+
+    fn poll_write_vectored(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        bufs: &[IoSlice<'_>],
+    ) -> Poll<io::Result<usize>> {
+        Pin::new(&mut self.io).poll_write_vectored(cx, bufs)
+    }
+
+    fn is_write_vectored(&self) -> bool {
+        self.io.is_write_vectored()
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_flush(cx)
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.io).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_first_bytes_are_read_again_in_pieces_of_any_size() {
+        let (mut far, near) = tokio::io::duplex(64);
+        far.write_all(b"56789").await.unwrap();
+        drop(far);
+        let mut io = replay(*b"1234", Box::new(near));
+        let mut three = [0; 3];
+        io.read_exact(&mut three).await.unwrap();
+        let mut rest = String::new();
+        io.read_to_string(&mut rest).await.unwrap();
+        assert_eq!((&three, &*rest), (b"123", "456789"));
+    }
+}
