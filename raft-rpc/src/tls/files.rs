@@ -1,4 +1,4 @@
-//! [`Identity`]: what the files say.
+//! Loads certificates, keys and CAs from PEM files.
 
 use std::{
     fs, io,
@@ -16,63 +16,63 @@ use rustls::{
 
 use super::{Holder, provider};
 
-/// Why files cannot be used. Each is one line that says what to do.
+/// An error in a certificate or key file. Each message is a single line that names the file.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    /// It cannot be read.
+    /// The file cannot be read or written.
     #[error("{}: {source}", file.display())]
     File {
-        /// Which.
+        /// The path of the file.
         file: PathBuf,
-        /// What the system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
-    /// It is not what it should be.
+    /// The file lacks the expected PEM section.
     #[error("{} holds no {what} in PEM format", file.display())]
     Missing {
-        /// Which.
+        /// The path of the file.
         file: PathBuf,
-        /// `certificate` or `private key`.
+        /// The missing item: `certificate` or `private key`.
         what: &'static str,
     },
-    /// Others could take the identity of its owner.
+    /// The key is accessible to all users, who could impersonate its owner.
     #[error("{} can be read by every user of this machine: chmod 600 it", file.display())]
     Exposed {
-        /// Which.
+        /// The path of the key.
         file: PathBuf,
     },
-    /// The two do not belong together.
+    /// The key does not match the certificate.
     #[error("{} does not belong to the certificate in {}", key.display(), cert.display())]
     Mismatch {
-        /// The key.
+        /// The path of the key.
         key: PathBuf,
-        /// The certificate.
+        /// The path of the certificate.
         cert: PathBuf,
     },
-    /// TLS cannot be set up with them.
+    /// The file's contents cannot be used for TLS.
     #[error("{}: {reason}", file.display())]
     Unusable {
-        /// Which.
+        /// The path of the file.
         file: PathBuf,
-        /// Why.
+        /// A description of the problem.
         reason: String,
     },
 }
 
-/// A certificate with its key.
+/// A certificate chain and its private key.
 #[derive(Clone, Debug)]
 pub struct Identity {
     pub(super) chain: Vec<CertificateDer<'static>>,
     pub(super) key: Arc<PrivateKeyDer<'static>>,
-    /// Whom the certificate names.
+    /// The node or user that the certificate identifies.
     pub holder: Option<Holder>,
 }
 
 impl Identity {
-    /// Reads both, and checks that they belong together.
+    /// Reads a certificate and its key, and checks that they match.
     ///
     /// # Errors
-    /// [`TlsError`]: which file it is, and what is wrong with it.
+    /// Returns a [`TlsError`] if either file is unreadable or unusable, or if the key is world-readable.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, TlsError> {
         let chain = certificates(cert)?;
         let mode = fs::metadata(key).map_err(failed(key))?.permissions().mode();
@@ -92,9 +92,9 @@ impl Identity {
 }
 
 impl Identity {
-    /// When the certificate expires, in seconds since 1970; `None` if the authority did not sign it.
+    /// Returns the certificate's expiry in Unix seconds, or `None` if no CA in `roots` signed it.
     pub(super) fn expires_at(&self, roots: &RootCertStore) -> Option<u64> {
-        // No certificate lives so long, and the error says until when this one does.
+        // webpki has no accessor for the expiry, but reports it when verification at a distant time fails.
         const FAR: Duration = Duration::from_secs(20_000_000_000);
         let (own, between) = self.chain.split_first()?;
         let own = webpki::EndEntityCert::try_from(own).ok()?;
@@ -112,7 +112,7 @@ impl Identity {
     }
 }
 
-/// The authorities in a file.
+/// Reads the CA certificates in a file.
 pub(super) fn authorities(ca: &Path) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca)? {
