@@ -1,19 +1,19 @@
-//! A second copy of the last ballot: the file `BALLOT`, beside the log.
+//! The file `BALLOT`: a second copy of the last ballot, stored next to the log.
 //!
-//! A node whose log is damaged can get its entries again from its peers, but not its own promises: the term it has
-//! entered, and its vote in that term. So these are kept apart from the log.
+//! A node with a damaged log can recover its entries from its peers, but not its own term and vote. Those are
+//! therefore also stored outside the log.
 //!
 //! ```text
-//! 0     a small text file with its checksum, then zeros
-//! 4096  the same once more
+//! 0     a small checksummed text file, padded with zeros
+//! 4096  a second copy
 //! ```
 //!
-//! 1. A new ballot overwrites one copy in place, and that is synced before anything that depends on the ballot is
-//!    said to be durable. It costs one sync and needs no room on the disk.
-//! 2. The other copy follows without a sync of its own, and is the first to be overwritten by the next ballot. So
-//!    at any time one copy is on the disk whole, whatever a loss of power does to the other; the later one counts.
-//! 3. Damage to one copy at rest leaves the other.
-//! 4. A file that a newer program wrote is refused and never overwritten: this program cannot read the promises in it.
+//! 1. A new ballot overwrites one copy in place, which is synced before anything that depends on the ballot is
+//!    reported durable. This costs one sync and needs no free space.
+//! 2. The other copy is then written without a sync, and is the first to be overwritten by the next ballot. One copy
+//!    is thus always intact on disk, whatever a power loss does to the other. The later ballot wins.
+//! 3. If one copy is damaged at rest, the other remains.
+//! 4. A file written by a newer release is rejected and never overwritten, since its vote cannot be read.
 
 use std::{
     path::{Path, PathBuf},
@@ -31,34 +31,34 @@ const FILE: &str = "BALLOT";
 const NAME: &str = "kv-server ballot";
 const VERSION: u32 = 1;
 
-/// From one copy to the next: in no file system do they share a block.
+/// The offset of the second copy, chosen so that the copies never share a file system block.
 const COPY_BYTES: usize = 4096;
 
-/// The file of one log, open for writing.
+/// The ballot file of one log, open for writing.
 #[derive(Debug)]
 pub(crate) struct BallotFile {
     file: Arc<dyn VfsFile>,
     path: PathBuf,
     log_id: u128,
-    /// Which copy is on the disk for certain.
+    /// The index of the copy that is known to be durable.
     synced: usize,
 }
 
-/// What the file says.
+/// The contents of the ballot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Found {
     /// The last ballot.
     pub(crate) ballot: Ballot,
-    /// Both copies say so.
+    /// Whether both copies hold this ballot.
     is_twice: bool,
 }
 
 impl BallotFile {
-    /// Opens the file beside the log in `log_dir`, whose own last ballot is `ballot`; rewrites it if it is
-    /// missing, damaged, or behind. Returns the later of both ballots, which is durable.
+    /// Opens the file next to the log in `log_dir`, whose last ballot is `ballot`, and rewrites it if it is missing,
+    /// damaged or stale. Returns the later of the two ballots, which is durable.
     ///
     /// # Errors
-    /// `UnknownVersion`, `UnknownFeature`; `Io`.
+    /// Returns `UnknownVersion` or `UnknownFeature` if a newer release wrote the file, or `Io`.
     pub(crate) fn open(
         vfs: &dyn Vfs,
         log_dir: &Path,
@@ -68,7 +68,7 @@ impl BallotFile {
         let path = log_dir.with_file_name(FILE);
         let found = match read(vfs, log_dir, log_id) {
             Err(newer) if newer.is_newer() => return Err(newer),
-            // The log is whole, so whatever else is wrong with the file costs nothing.
+            // The log is intact, so any other problem with the file is harmless.
             found => found.ok().flatten(),
         };
         let last = found.map_or(ballot, |found| later(found.ballot, ballot));
@@ -82,7 +82,7 @@ impl BallotFile {
     /// Makes `ballot` durable.
     ///
     /// # Errors
-    /// `Io`; final, as of the log.
+    /// Returns `Io`, which is fatal as for the log itself.
     pub(crate) fn write(&mut self, ballot: Ballot) -> Result<(), Error> {
         let copy = encode(self.log_id, ballot);
         let path = &self.path;
@@ -97,17 +97,17 @@ impl BallotFile {
     }
 }
 
-/// What the file beside the log in `log_dir` says; `None` if there is none.
+/// Reads the file next to the log in `log_dir`. Returns `None` if it does not exist.
 ///
 /// # Errors
-/// `UnknownVersion` or `UnknownFeature` if a newer program wrote either copy; `Corruption` if neither can be read, or
-/// they belong to another log; `Io`.
+/// Returns `UnknownVersion` or `UnknownFeature` if a newer release wrote either copy, `Corruption` if neither is
+/// readable or they belong to another log, or `Io`.
 pub(crate) fn read(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<Option<Found>, Error> {
     let path = log_dir.with_file_name(FILE);
     let Some(bytes) = small_file::read_bytes(vfs, &path).map_err(of_log)? else { return Ok(None) };
     let (first, second) = bytes.split_at(COPY_BYTES.min(bytes.len()));
     match (decode(&path, first, log_id), decode(&path, second, log_id)) {
-        // The other copy may be from before, or what a crash left of a write.
+        // The other copy may be stale, or torn by a crash.
         (Err(newer), _) | (_, Err(newer)) if newer.is_newer() => Err(newer),
         (Ok(first), Ok(second)) => {
             Ok(Some(Found { ballot: later(first, second), is_twice: first == second }))
@@ -117,7 +117,7 @@ pub(crate) fn read(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<Option
     }
 }
 
-/// Refuses the file beside the log in `log_dir` if a newer program wrote it.
+/// Fails if a newer release wrote the file next to the log in `log_dir`.
 pub(super) fn refuse_newer(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<(), Error> {
     match read(vfs, log_dir, log_id) {
         Err(newer) if newer.is_newer() => Err(newer),
@@ -125,7 +125,6 @@ pub(super) fn refuse_newer(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Resul
     }
 }
 
-/// As an error of the log.
 fn of_log(error: SmallFileError) -> Error {
     match error {
         SmallFileError::Io { operation, path, source } => {
@@ -141,7 +140,7 @@ fn of_log(error: SmallFileError) -> Error {
 fn decode(path: &Path, copy: &[u8], log_id: u128) -> Result<Ballot, Error> {
     let text = copy.split(|byte| *byte == 0).next().unwrap_or_default();
     let fields = match small_file::decode(path, text, NAME, VERSION) {
-        // The number itself may be what is damaged.
+        // The version number itself may be corrupt.
         Err(SmallFileError::UnknownVersion { .. }) if !small_file::is_whole(text) => {
             return Err(Error::corruption(path, 0, "the checksum does not match"));
         }
@@ -151,12 +150,12 @@ fn decode(path: &Path, copy: &[u8], log_id: u128) -> Result<Ballot, Error> {
     if found != log_id {
         return Err(of_log(fields.damaged("it belongs to another log")));
     }
-    // Under a checksum that is right.
+    // The checksum is valid, so an extra field comes from a newer release.
     fields.finish().map_err(|_more| Error::unknown_feature(path, 0, "another field"))?;
     Ok(ballot)
 }
 
-/// The log that a copy belongs to, its ballot, and what else there is.
+/// Returns the log id, the ballot and the remaining fields of a copy.
 fn take_ballot(mut fields: Fields) -> Result<(u128, Ballot, Fields), SmallFileError> {
     let log = fields.take("log", |text| u128::from_str_radix(text, 16).ok())?;
     let term = fields.take("term", |text| text.parse().ok().map(Term))?;
@@ -167,7 +166,7 @@ fn take_ballot(mut fields: Fields) -> Result<(u128, Ballot, Fields), SmallFileEr
     Ok((log, Ballot { term, voted_for }, fields))
 }
 
-/// One copy.
+/// Encodes one copy.
 fn encode(log_id: u128, ballot: Ballot) -> Vec<u8> {
     let voted_for = ballot.voted_for.map_or_else(|| "nobody".to_owned(), |id| id.to_string());
     let fields = [
@@ -180,7 +179,7 @@ fn encode(log_id: u128, ballot: Ballot) -> Vec<u8> {
     copy
 }
 
-/// The later of two ballots of one node: a vote is given once in a term, and after entering it.
+/// Returns the later of a node's two ballots. A node votes at most once per term, and only after entering it.
 fn later(one: Ballot, other: Ballot) -> Ballot {
     let age = |ballot: Ballot| (ballot.term, ballot.voted_for.is_some());
     if age(one) >= age(other) { one } else { other }

@@ -1,12 +1,12 @@
-//! Where entries are on disk: a sparse map from index to record, shared by the writer and the readers.
+//! A sparse map from log index to record address, shared by the writer and the readers.
 //!
-//! An extent is a stretch of consecutive records in one segment that holds consecutive entries; to find
-//! an entry, its extent is read from the beginning. A truncation clips extents and closes the last one,
-//! so that entries it removed are behind the end of what is read.
+//! An extent is a run of consecutive records in one segment that holds consecutive entries. To find an entry, its
+//! extent is scanned from the start. A truncation clips extents and closes the last one, so truncated entries lie past
+//! the end of any scan.
 //!
-//! Memory: 40 bytes for each 16 KiB of log, 2.6 MB for 1 GiB, whatever the size of the entries.
+//! The map takes 40 bytes per 16 KiB of log (2.6 MB per GiB), regardless of entry size.
 //!
-//! One lock, held for a binary search or a push; never across I/O.
+//! The single lock is held for a binary search or a push, never across I/O.
 
 use std::sync::Arc;
 
@@ -22,24 +22,24 @@ const EXTENT_BYTES: u32 = 16 << 10;
 pub(super) struct Extent {
     /// The first entry of the record at `address`.
     pub(super) first: LogIndex,
-    /// The last entry that counts.
+    /// The last entry that has not been truncated.
     pub(super) last: LogIndex,
     /// The first record.
     pub(super) address: RecordAddress,
-    /// Bytes of its records.
+    /// The total size of the records.
     bytes: u32,
-    /// Nothing may be added.
+    /// Whether a truncation has closed the extent to further records.
     closed: bool,
 }
 
-/// The map.
+/// The shared list of extents, in log order.
 #[derive(Clone, Debug, Default)]
 pub(super) struct EntryIndex {
     extents: Arc<RwLock<Vec<Extent>>>,
 }
 
 impl EntryIndex {
-    /// A record at `address` truncates and then holds these entries, if any.
+    /// Indexes the record at `address`: first its truncation, then its entries, if any.
     pub(super) fn note(
         &self,
         address: RecordAddress,
@@ -79,19 +79,19 @@ impl EntryIndex {
         }
     }
 
-    /// The segments below number `segment` are going away.
+    /// Drops the extents of the segments below `segment`.
     pub(super) fn forget_below(&self, segment: u64) {
         let mut extents = self.extents.write();
         let gone = extents.partition_point(|extent| extent.address.segment < segment);
         extents.drain(..gone);
     }
 
-    /// About how many bytes the entries take on disk.
+    /// Returns the approximate size of the entries on disk.
     pub(super) fn bytes(&self) -> u64 {
         self.extents.read().iter().map(|extent| u64::from(extent.bytes)).sum()
     }
 
-    /// The extent that holds the entry at `index`.
+    /// Returns the extent that holds the entry at `index`.
     pub(super) fn find(&self, index: LogIndex) -> Option<Extent> {
         let extents = self.extents.read();
         let after = extents.partition_point(|extent| extent.first <= index);
@@ -104,7 +104,7 @@ impl EntryIndex {
 mod tests {
     use super::*;
 
-    /// Half of what an extent holds.
+    /// Half the capacity of an extent.
     const HALF: u64 = EXTENT_BYTES as u64 / 2;
 
     fn at(offset: u64) -> RecordAddress {

@@ -1,9 +1,8 @@
-//! The state that the records of the log add up to: ballot, term runs, last position, memberships, commit hint.
+//! The cumulative state of the log's records: ballot, term runs, last position, memberships and commit hint.
 //!
-//! The writer keeps it up to date with what it appends, so that a new segment's head record can say it;
-//! recovery builds it from the records and compares it with every head it meets. The two may begin at
-//! different places: the writer had removed segments, or recovery does not find those that are said to be
-//! there, since they were removed later.
+//! The writer updates it on every append and stores it in the head record of each new segment. Recovery rebuilds it
+//! from the records and compares it with every head record. The two may have different bases, because segments can be
+//! removed before or after a head record is written.
 
 use std::sync::Arc;
 
@@ -18,21 +17,21 @@ pub(crate) struct LogState {
     pub(crate) ballot: Ballot,
     /// The position before the first entry.
     pub(crate) base: LogPos,
-    /// The first position of each term in the log, rising.
+    /// The first position of each term in the log, in ascending order.
     pub(crate) terms: Vec<LogPos>,
     /// The last position; `base` if the log is empty.
     pub(crate) last: LogPos,
     /// The highest commit hint.
     pub(crate) commit_hint: LogIndex,
-    /// The memberships with the index of the entry that brought each; the first is the one at `base`, or, of
-    /// a node that joined, the first it received.
+    /// The memberships, each with the index of its entry. The first is the one in effect at `base` or, on a node that
+    /// joined, the first one it received.
     pub(crate) memberships: Vec<(LogIndex, Arc<Membership>)>,
-    /// The node has lost a part of its log and not recovered it.
+    /// Set while the node has lost part of its log and not yet recovered it.
     pub(crate) quarantine: Option<Quarantine>,
 }
 
 impl LogState {
-    /// An empty log: of a new cluster, or, if `membership` is unknown, of a node that joins one.
+    /// Returns the empty log of a new cluster or, if `membership` is unknown, of a joining node.
     pub(crate) fn bootstrap(membership: Membership) -> Self {
         let is_known = !membership.nodes().is_empty();
         Self {
@@ -46,7 +45,7 @@ impl LogState {
         }
     }
 
-    /// Where the log has an entry, or begins.
+    /// Returns the position of the entry or the base at `index`.
     pub(crate) fn position(&self, index: LogIndex) -> Option<LogPos> {
         if index == self.base.index {
             return Some(self.base);
@@ -56,7 +55,7 @@ impl LogState {
         self.terms.get(run).filter(|_| within).map(|run| LogPos { term: run.term, index })
     }
 
-    /// Lets the log begin after `upto`. `false`, and nothing is changed, if it has no such entry.
+    /// Advances the base to `upto`. Returns `false` and changes nothing if the log has no such entry.
     pub(super) fn cut(&mut self, upto: LogIndex) -> bool {
         let Some(base) = self.position(upto) else { return false };
         self.base = base;
@@ -74,8 +73,8 @@ impl LogState {
         true
     }
 
-    /// An empty log that begins after `upto`, which is committed. `None` if this one has no such entry, or knows no
-    /// membership there.
+    /// Returns an empty log based at the committed index `upto`, or `None` if this log has no entry or no membership
+    /// there.
     pub(super) fn emptied_after(mut self, upto: LogIndex) -> Option<Self> {
         self.base = self.position(upto)?;
         self.last = self.base;
@@ -86,7 +85,7 @@ impl LogState {
         Some(self)
     }
 
-    /// Whether both agree on everything after the later one of their beginnings.
+    /// Returns whether the two states agree on everything after the later of their bases.
     pub(super) fn agrees(&self, other: &Self) -> bool {
         let base = self.base.index.max(other.base.index);
         let after = |state: &Self| {
@@ -96,10 +95,10 @@ impl LogState {
         after(self).is_some_and(|this| after(other) == Some(this))
     }
 
-    /// Takes over one durable unit that replaces the log by a snapshot.
+    /// Applies a unit that replaces the log with a snapshot.
     ///
     /// # Errors
-    /// In words, what does not fit; the state is then of no use.
+    /// Returns a description of the inconsistency. The state must then be discarded.
     pub(super) fn install(
         &mut self,
         ballot: Option<Ballot>,
@@ -119,10 +118,10 @@ impl LogState {
         Ok(())
     }
 
-    /// Takes over one durable unit.
+    /// Applies a write unit.
     ///
     /// # Errors
-    /// In words, what does not fit; the state is then of no use.
+    /// Returns a description of the inconsistency. The state must then be discarded.
     pub(super) fn apply(
         &mut self,
         ballot: Option<Ballot>,
@@ -164,7 +163,7 @@ impl LogState {
         while self.terms.last().is_some_and(|run| run.index >= from) {
             self.terms.pop();
         }
-        // The one in force at the base stays: it does not stand above it.
+        // The membership in effect at the base survives, since its index is not above the base.
         while self.memberships.last().is_some_and(|(index, _)| *index >= from) {
             self.memberships.pop();
         }
@@ -184,7 +183,7 @@ impl LogState {
                 self.last.index, self.last.term, self.ballot.term
             ));
         }
-        // An entry of term 0 cannot be: the first election makes term 1.
+        // The first election starts term 1, so no entry has term 0.
         if term == Term(0) {
             return Err(format!("entry {index} has term 0"));
         }

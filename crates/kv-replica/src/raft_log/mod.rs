@@ -1,27 +1,26 @@
-//! The replicated log on the journal: the one durable stream of a replica, and its write-ahead log.
+//! The replicated log, stored in a journal. It is a replica's only durable stream and also its write-ahead log.
 //!
-//! * `record`: the bytes of records · `log_state`: the state that they add up to · `entry_index`: where entries are ·
-//!   `segment_heads`: which segments may be removed · `ballot_file`: a second copy of the ballot · `salvage`: what can
-//!   be read of a damaged log
-//! * [`LogWriter`]: append and sync · [`LogReader`]: old entries · `recovery`: from the records to a start
+//! * [`LogWriter`] appends and syncs, [`LogReader`] loads old entries, and `recovery` opens the log.
+//! * `record` encodes records, `log_state` accumulates their state, and `entry_index` locates entries.
+//! * `segment_heads` finds removable segments, `ballot_file` keeps a second copy of the ballot, and `salvage` reads
+//!   the intact parts of a damaged log.
 //!
 //! Invariants:
-//! 1. Units are appended in the order the core gave them, and reported durable as a prefix, after a sync.
-//!    Many units share one sync. The first failure is final: a second sync may succeed although the kernel has
-//!    dropped what the first one could not write.
-//! 2. A unit is one record, so ballot, truncation and entries take effect together or not at all: after a crash
-//!    there is no entry of a term that the ballot lacks, and no truncation without the entries that follow it. Its
-//!    commit hint never runs ahead of the entries in the same or an earlier record.
-//! 3. Every segment begins with a head record that sums up all earlier records. So old segments are removed whole,
-//!    the oldest first, once nothing in them is needed or could still be truncated.
-//! 4. Entries are never changed in place; a truncation is a record like any other, and so is the replacement of
-//!    the log by a snapshot.
-//! 5. A torn tail is cut by the journal; damage below what was synced, and records that do not continue
-//!    one another, are an error that names file and offset. Cut there, the log would lose committed entries, and the
-//!    node could help to elect a leader without them.
-//! 6. A new ballot is in its own file before it is in the log, so that it survives damage to the log: a node that
-//!    forgets its vote could vote twice in a term. After a crash the ballot may be there without the rest of its unit,
-//!    which only means that the node has promised more than it has done.
+//! 1. Units are appended in the order the core issued them, and a prefix of them is reported durable after each sync.
+//!    Many units share one sync. The first failure is fatal: a second sync may succeed even though the kernel has
+//!    dropped the pages that the first one could not write.
+//! 2. A unit is one record, so its ballot, truncation and entries are atomic: after a crash there is no entry from a
+//!    term beyond the ballot, and no truncation without the entries that follow it. A commit hint never exceeds the
+//!    entries in the same or an earlier record.
+//! 3. Every segment starts with a head record that summarizes all earlier records. Old segments can therefore be
+//!    removed whole, oldest first, once nothing in them is needed or could still be truncated.
+//! 4. Entries are never modified in place. Truncations and snapshot installations are records like any other.
+//! 5. The journal truncates a torn tail. Damage to synced data, or a record that does not continue the log, is an
+//!    error that names the file and offset. Truncating there would lose committed entries, and the node could help
+//!    to elect a leader that lacks them.
+//! 6. A new ballot is written to its own file before the log, so that it survives damage to the log: a node that
+//!    forgets its vote could vote twice in a term. After a crash the ballot may exist without the rest of its unit,
+//!    which is safe.
 
 pub(crate) mod ballot_file;
 mod entry_index;

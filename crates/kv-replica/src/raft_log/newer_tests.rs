@@ -1,4 +1,4 @@
-//! Logs of which a newer program wrote a part, and of several versions.
+//! Tests for logs that mix format versions or were partly written by a newer release.
 
 use std::{path::Path, sync::Arc};
 

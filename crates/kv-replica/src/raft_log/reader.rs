@@ -1,4 +1,4 @@
-//! [`LogReader`]: loads old entries, for peers that lag and for applying, away from the log thread.
+//! [`LogReader`]: loads old entries for lagging peers and for the applier, off the log thread.
 
 use kv_state::{
     damage::is_damage,
@@ -16,8 +16,7 @@ use crate::raft_log::{
     record::{Unit, decode_unit},
 };
 
-/// Loads old entries. Shares nothing with the writer but the list of where entries are; clone it for as
-/// many threads as wanted.
+/// A reader of old entries. It shares only the entry index with the writer, and can be cloned for each thread.
 #[derive(Clone, Debug)]
 pub struct LogReader {
     journal: JournalReader,
@@ -29,18 +28,18 @@ impl LogReader {
         Self { journal, index }
     }
 
-    /// Loads entries. Blocks on the disk.
+    /// Loads the entries that `job` requests. Blocks on disk I/O.
     #[must_use]
     pub fn handle(&self, job: FetchJob) -> FetchDone {
         let result = self.fetch(job.lo, job.hi, job.max_bytes).map(Into::into);
         FetchDone { id: job.id, purpose: job.purpose, result }
     }
 
-    /// The entries from `lo` on, up to `hi` or until their bodies exceed `max_bytes`; at least one.
+    /// Returns the entries from `lo` to `hi`, stopping before their bodies exceed `max_bytes`. Returns at least one.
     ///
     /// # Errors
-    /// [`FetchError::Unavailable`] if `lo` is not in the log; [`FetchError::Storage`] naming file and
-    /// offset if the log cannot be read.
+    /// Returns [`FetchError::Unavailable`] if `lo` is not in the log. [`FetchError::Damaged`] and
+    /// [`FetchError::Storage`] name the file and offset that cannot be read.
     pub(crate) fn fetch(
         &self,
         lo: LogIndex,
@@ -80,10 +79,10 @@ impl LogReader {
         if entries.is_empty() { Err(FetchError::Unavailable) } else { Ok(entries) }
     }
 
-    /// The entries of the record at `address`, and the address behind it.
+    /// Returns the entries of the record at `address`, and the address of the next record.
     fn read(&self, address: RecordAddress) -> Result<(Vec<Entry>, RecordAddress), FetchError> {
         let record = self.journal.read(address).map_err(|error| {
-            // A reader that was overtaken: the records it wanted are gone or not there yet.
+            // The reader raced with the writer: the records were removed, or are not written yet.
             if matches!(error, Error::InvalidArgument(_)) {
                 FetchError::Unavailable
             } else if is_damage(&error) {

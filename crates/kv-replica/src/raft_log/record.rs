@@ -9,23 +9,23 @@
 //! head        format u8 = 1 | ballot | base position | last position | commit hint u64 |
 //!             count u32 | (position of the first entry of a term)… |
 //!             count u32 | (index u64 | length u32 | membership (raft_core::codec))…
-//!             in a node in quarantine: format u8 = 2 | the same | quarantine
-//! ballot      term u64 | voted for u64 (0: nobody)
+//!             in quarantine: format u8 = 2 | the same fields | quarantine
+//! ballot      term u64 | voted for u64 (0: no vote)
 //! position    term u64 | index u64
-//! quarantine  0 u8: none · 1 u8 | index u64: until the log is back up to there ·
+//! quarantine  0 u8: none · 1 u8 | index u64: until the log reaches that index again ·
 //!             2 u8 | term u64: until an entry of a later term is committed
 //! ```
 //!
-//! Little-endian. A writes, install or quarantine record is one durable unit of the core: it takes effect
-//! whole, in the order of its fields. A writes unit above [`RECORD_BYTES_MAX`] is split into several records,
-//! each of them a legal shorter unit. An install record empties the log, which begins after its position from
-//! then on. A head record begins every segment and says what all earlier records amount to.
+//! Integers are little-endian. A writes, install or quarantine record is one durable unit of the core, and takes effect
+//! atomically, in field order. A writes unit above [`RECORD_BYTES_MAX`] is split into several records, each a valid
+//! shorter unit. An install record empties the log and moves its base to the snapshot's position. A head record starts
+//! every segment and summarizes all earlier records.
 //!
-//! Format 2 is written only for what format 1 cannot say: as long as a log has none of it, the program before
-//! this one reads it.
+//! Format 2 is used only for records that format 1 cannot express, so a log without them stays readable by programs
+//! that only know format 1.
 //!
-//! The journal's checksum says that a record is what was written. So a format, kind, flag or field that is not known
-//! here is a newer program's, and never damage.
+//! The journal's checksum proves that a record is intact. An unknown format, kind, flag or field therefore indicates a
+//! newer release, never corruption.
 
 use std::{path::Path, sync::Arc};
 
@@ -35,10 +35,10 @@ use raft_core::{Ballot, Entry, LogIndex, LogPos, NodeId, Quarantine, SnapshotMet
 
 use crate::raft_log::LogState;
 
-/// The newest format this program knows, of all records.
+/// The newest record format that this release supports.
 pub const RECORD_FORMAT: u8 = 2;
 
-/// The oldest: the format of what was there from the beginning.
+/// The original record format.
 const FIRST_FORMAT: u8 = 1;
 
 /// Units are split so that a record's entries stay below this, except for a single larger entry.
@@ -50,23 +50,23 @@ const HAS_TRUNCATION: u8 = 2;
 const INSTALL: u8 = 1;
 const QUARANTINE: u8 = 2;
 
-/// One durable unit, as it is read back.
+/// A decoded durable unit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Unit {
-    /// Ballot, truncation, entries.
+    /// A ballot, a truncation and entries.
     Write(Write),
-    /// The log is empty and begins after a snapshot.
+    /// A snapshot replaces the log.
     Install {
-        /// The new ballot, if it changed; before the rest.
+        /// The new ballot, if it changed. It takes effect first.
         ballot: Option<Ballot>,
-        /// What the log begins with.
+        /// The snapshot that becomes the log's base.
         meta: SnapshotMeta,
     },
-    /// The node is in quarantine, or no longer is.
+    /// The node enters or leaves quarantine.
     Quarantine(Option<Quarantine>),
 }
 
-/// See [`Unit::Write`].
+/// The payload of [`Unit::Write`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Write {
     pub(super) ballot: Option<Ballot>,
@@ -75,41 +75,41 @@ pub(super) struct Write {
     pub(super) commit_hint: LogIndex,
 }
 
-/// Why a payload cannot be read.
+/// An error in decoding a record.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum RecordError {
-    /// A newer program wrote it.
+    /// The record has a newer format.
     #[error(
         "a log record of format {found}, this program reads up to {RECORD_FORMAT}: start the newer program"
     )]
     UnknownVersion {
-        /// Its format.
+        /// The record's format.
         found: u8,
     },
-    /// A newer program wrote it, in a format that this one thought to know.
+    /// A newer release extended a known format.
     #[error("a log record with another {field}")]
     Unknown {
-        /// What is not known.
+        /// The unknown element.
         field: &'static str,
     },
-    /// The bytes make no sense.
+    /// A field is malformed.
     #[error("a malformed {field} in a log record")]
     Malformed {
-        /// Where.
+        /// The name of the field.
         field: &'static str,
     },
-    /// The entries make no sense.
+    /// The entries are malformed.
     #[error("malformed entries in a log record: {0}")]
     Entries(codec::DecodeError),
 }
 
 impl RecordError {
-    /// Whether a newer program wrote the record: it is not damaged.
+    /// Returns whether the record was written by a newer release rather than damaged.
     pub(super) const fn is_newer(&self) -> bool {
         matches!(self, Self::UnknownVersion { .. } | Self::Unknown { .. })
     }
 
-    /// As the error of a record at `offset` of a file.
+    /// Converts this into an engine error for the record at `offset` in `file`.
     pub(super) fn at(&self, file: &Path, offset: u64) -> Error {
         match self {
             Self::UnknownVersion { found } => Error::UnknownVersion {
@@ -134,7 +134,7 @@ impl From<codec::DecodeError> for RecordError {
     }
 }
 
-/// Replaces the content of `out` by a writes record.
+/// Replaces the contents of `out` with a writes record.
 pub(super) fn encode_write_into(
     ballot: Option<Ballot>,
     truncate_from: Option<LogIndex>,
@@ -158,7 +158,7 @@ pub(super) fn encode_write_into(
     codec::encode_entries_into(entries, out);
 }
 
-/// Replaces the content of `out` by an install record.
+/// Replaces the contents of `out` with an install record.
 pub(super) fn encode_install_into(ballot: Option<Ballot>, meta: &SnapshotMeta, out: &mut Vec<u8>) {
     out.clear();
     out.put_slice(&[RECORD_FORMAT, INSTALL, if ballot.is_some() { HAS_BALLOT } else { 0 }]);
@@ -170,14 +170,14 @@ pub(super) fn encode_install_into(ballot: Option<Ballot>, meta: &SnapshotMeta, o
     codec::encode_membership_into(&meta.membership, out);
 }
 
-/// Replaces the content of `out` by a quarantine record.
+/// Replaces the contents of `out` with a quarantine record.
 pub(super) fn encode_quarantine_into(quarantine: Option<Quarantine>, out: &mut Vec<u8>) {
     out.clear();
     out.put_slice(&[RECORD_FORMAT, QUARANTINE]);
     put_quarantine(quarantine, out);
 }
 
-/// Reads a record that is one durable unit; the entries' bodies share its memory.
+/// Decodes a durable unit. The entry bodies share the memory of `input`.
 pub(super) fn decode_unit(mut input: Bytes) -> Result<Unit, RecordError> {
     let input = &mut input;
     if get_format(input)? == FIRST_FORMAT {

@@ -1,15 +1,13 @@
-//! Opening the log: from the surviving records to what the core starts with.
+//! Opens the log and rebuilds the core's initial state from the surviving records.
 //!
-//! 1. If a newer program wrote segments or the ballot, nothing is changed. The journal settles its last segment:
-//!    torn tail or damage.
-//! 2. Every record is read once, in order: heads are compared with the state after the records before them,
-//!    and units are applied. A record that does not fit is an error with file and offset.
-//! 3. A new journal gets its first segment, whose head holds what it begins with: in a new node the initial
-//!    membership.
-//! 4. The later one of the ballots in the log and in the file beside it counts, and is written to the other place.
+//! 1. If a newer release wrote a segment or the ballot, nothing is modified. Otherwise the journal checks its last
+//!    segment for a torn tail or damage.
+//! 2. Every record is read once, in order. Head records are compared with the state accumulated so far, and units are
+//!    applied. An inconsistent record is an error that names the file and offset.
+//! 3. A new journal gets its first segment, whose head record holds the initial state, such as the initial membership.
+//! 4. The later of the ballots in the log and in the ballot file wins, and is copied to the other.
 //!
-//! The log begins after the position that its first head record ends at: what came before was removed with
-//! its segments.
+//! The log's base is the last position in its first head record. Earlier entries were removed with their segments.
 
 use std::{
     path::{Path, PathBuf},
@@ -35,18 +33,18 @@ use crate::raft_log::{
     spare,
 };
 
-/// How the log is opened.
+/// Options for opening the log.
 #[derive(Debug)]
 pub(crate) struct LogOptions {
     /// The id that the log is bound to.
     pub(crate) store_id: u128,
-    /// Size of a segment.
+    /// The size of a segment.
     pub(crate) segment_bytes: u64,
-    /// Where segment epochs come from.
+    /// The seed for segment epochs.
     pub(crate) epoch_seed: u64,
-    /// What a new log begins with. `None`: the log has to be there.
+    /// The initial state of a new log, or `None` if the log must already exist.
     pub(crate) bootstrap: Option<LogState>,
-    /// Whether a thread prepares new segments and removes old ones, so that no write waits for it.
+    /// Whether a background thread prepares new segments and removes old ones, so that writes do not wait for that.
     pub(crate) helper: bool,
 }
 
@@ -57,17 +55,17 @@ pub(crate) struct OpenedLog {
     pub(crate) reader: LogReader,
     /// The state after all records.
     pub(crate) state: LogState,
-    /// About how many bytes its entries take.
+    /// The approximate size of the entries.
     pub(crate) bytes: u64,
-    /// Where a torn end was cut off, as a sentence.
+    /// A description of the torn tail that was truncated, if any.
     pub(crate) torn_tail: Option<String>,
 }
 
-/// Opens the log in `dir`. `Ok(None)`: it does not exist and must not be created.
+/// Opens the log in `dir`. Returns `None` if it does not exist and must not be created.
 ///
 /// # Errors
-/// What the journal says; `Corruption` naming file and offset for records that do not fit;
-/// `UnknownVersion` or `UnknownFeature` for what a newer program wrote.
+/// Returns the journal's errors, `Corruption` with the file and offset of an inconsistent record, or `UnknownVersion`
+/// or `UnknownFeature` for data from a newer release.
 pub(crate) fn open(
     vfs: Arc<dyn Vfs>,
     dir: &Path,
@@ -128,7 +126,7 @@ pub(crate) fn open(
                         continue;
                     }
                 };
-                // Only before a snapshot replaced the log: what was removed was committed otherwise.
+                // This lowers `missing` only before a snapshot installation; otherwise removed entries were committed.
                 missing = write.truncate_from.map_or(missing, |from| missing.min(from.prev()));
                 let ends = write.entries.first().zip(write.entries.last());
                 let ends = ends.map(|(first, last)| (first.pos.index, last.pos.index));
@@ -176,7 +174,7 @@ pub(crate) fn open(
     Ok(Some(OpenedLog { writer, reader, state, bytes, torn_tail }))
 }
 
-/// A record, for errors.
+/// The location of a record, for error messages.
 struct At<'a> {
     dir: &'a Path,
     address: RecordAddress,

@@ -1,4 +1,4 @@
-//! What can be read of a damaged log: how far it went, and its state at a position.
+//! Reads the intact parts of a damaged log to find its last index and its state at a given position.
 
 use std::{path::Path, sync::Arc};
 
@@ -14,24 +14,24 @@ use crate::raft_log::{
     record::{RecordError, Unit, Write, decode_head, decode_unit},
 };
 
-/// What can be read of a damaged log.
+/// The information recovered from a damaged log.
 #[derive(Debug)]
 pub(crate) struct SalvagedLog {
-    /// The last index that the log had, or a later one; `None` if that is not certain.
+    /// An upper bound on the log's last index, or `None` if it is unknown.
     pub(crate) last: Option<LogIndex>,
-    /// An empty log that begins after the position asked for, if the damaged one had it.
+    /// An empty log based at the requested position, if the damaged log contained it.
     pub(crate) after: Option<LogState>,
     /// The newest membership that can be read.
     pub(crate) membership: Option<Arc<Membership>>,
-    /// The node had lost something before and not got it back, as far as can be read.
+    /// The last readable quarantine, if the node was still recovering from an earlier loss.
     pub(crate) quarantine: Option<Quarantine>,
 }
 
 impl SalvagedLog {
-    /// Reads the damaged log in `dir`, of which the state machine holds everything up to `at`.
+    /// Reads the damaged log in `dir`. The state machine holds its entries up to `at`.
     ///
     /// # Errors
-    /// `UnknownVersion` or `UnknownFeature` if a newer program wrote some of what can be read. Damage is none.
+    /// Returns `UnknownVersion` or `UnknownFeature` if a newer release wrote a readable record. Damage is no error.
     pub(crate) fn read(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -46,7 +46,7 @@ impl SalvagedLog {
             found.membership =
                 state.memberships.last().map(|(_at, membership)| Arc::clone(membership));
             found.quarantine = state.quarantine;
-            // What the state machine holds is committed: nothing later has changed it.
+            // The state machine holds only committed entries, which no later record can have changed.
             if at.index > LogIndex(0) && state.position(at.index) == Some(at) {
                 found.after = state.emptied_after(at.index);
             }
@@ -55,10 +55,11 @@ impl SalvagedLog {
     }
 }
 
-/// The state after a segment, up to the first record that does not continue the log; `None` if the segment has no head.
+/// Returns the state after a segment's records, up to the first that does not continue the log, or `None` if the
+/// segment has no head record.
 ///
 /// # Errors
-/// That a newer program wrote one of its records, wherever.
+/// Fails if a newer release wrote any record in the segment.
 fn sum_up(stretch: Stretch) -> Result<Option<LogState>, RecordError> {
     let mut stretch = stretch.peekable();
     let mut state = match stretch.next_if(|record| record.kind == kind::HEAD) {
@@ -77,7 +78,7 @@ fn sum_up(stretch: Stretch) -> Result<Option<LogState>, RecordError> {
     Ok(state)
 }
 
-/// What was read, if it makes sense; only a newer program's is an error.
+/// Maps a malformed record to `None`. Only a record from a newer release remains an error.
 fn known<T>(read: Result<T, RecordError>) -> Result<Option<T>, RecordError> {
     match read {
         Err(newer) if newer.is_newer() => Err(newer),
@@ -92,7 +93,7 @@ fn read_unit(record: Record) -> Result<Unit, RecordError> {
     }
 }
 
-/// Says whether the unit continues the log.
+/// Applies `unit`, and returns whether it continues the log.
 fn apply(state: &mut LogState, unit: Unit) -> bool {
     match unit {
         Unit::Write(write) => {

@@ -1,33 +1,33 @@
-//! Which segments of the log may be removed.
+//! Tracks which log segments can be removed.
 //!
-//! The head record of a segment sums up all segments before it. So these may be removed once everything may be removed
-//! up to where the log ended when the segment began: none of it will be truncated.
+//! A segment's head record summarizes all earlier segments. They can be removed once the log may be compacted up to
+//! the last position in that head record, because nothing in them can be truncated any more.
 //!
-//! A log that begins with a later segment has to name the membership in force there. A node that has joined does not know
-//! the membership at its first entries, and keeps them until it does.
+//! A log that starts at a later segment must know the membership in effect there. A node that joined does not know the
+//! membership at its first entries, so it keeps them until a segment starts with a known membership.
 
 use std::collections::VecDeque;
 
 use raft_core::{LogIndex, LogPos};
 
-/// Where the log ended when each segment was begun, by rising number.
+/// The log's last position at the start of each segment, in segment order.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct SegmentHeads(VecDeque<(u64, LogPos)>);
 
 impl SegmentHeads {
-    /// The segment begins when the log ends at `last`.
+    /// Records that `segment` starts when the log ends at `last`.
     pub(super) fn begun(&mut self, segment: u64, last: LogPos) {
         self.0.push_back((segment, last));
     }
 
-    /// A record in this segment has emptied the log, which begins after `base` now: no older one is needed.
+    /// Records that a snapshot in `segment` reset the log to `base`, which makes all older segments obsolete.
     pub(super) fn emptied(&mut self, segment: u64, base: LogPos) {
         self.0.clear();
         self.begun(segment, base);
     }
 
-    /// Entries up to `upto` may go, and the memberships are known from `known` on. Returns the first segment that has
-    /// to stay, and the position that the log begins after there, if that is news.
+    /// Drops the segments that only hold entries up to `upto`, given that memberships are known from index `known`.
+    /// Returns the first segment to keep and the new base, if any segment was dropped.
     pub(super) fn cut(&mut self, upto: LogIndex, known: LogIndex) -> Option<(u64, LogPos)> {
         let first = self.0.iter().rposition(|(_segment, last)| last.index <= upto)?;
         if self.0.get(first).is_some_and(|(_segment, last)| last.index < known) {
@@ -58,7 +58,7 @@ mod tests {
             (9, None),
             (10, Some((2, pos(10)))),
             (24, None),
-            // The log was cut back to 25 in segment 3: that is committed, and what it replaced is not needed.
+            // Segment 3 truncated the log to 25. That index is committed, so the truncated entries are not needed.
             (25, Some((5, pos(25)))),
             (39, None),
             (100, Some((6, pos(40)))),

@@ -1,4 +1,4 @@
-//! Disks that refuse to be written to where space was reserved, as file systems do that never write in place.
+//! Tests for disks that reject writes to preallocated space, as copy-on-write file systems can.
 
 use std::sync::Arc;
 
@@ -11,7 +11,7 @@ use super::{
     tests::{entry, reopen},
 };
 
-/// A unit of one entry, in a term of its own.
+/// Returns a unit with one entry in a new term.
 fn unit(seq: u64) -> LogJob {
     LogJob::Write(WriteOp {
         seq: PersistSeq(seq),

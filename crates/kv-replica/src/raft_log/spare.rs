@@ -8,10 +8,10 @@ use std::{io, path::Path};
 use lsm_store::{journal::TMP_DIR, vfs::Vfs};
 
 const NAME: &str = "spare";
-/// What a crash leaves above the last promise is copied: a few units, seldom more than this.
+/// The reserved size. Recovery copies the data past the last durability mark, which is rarely more than this.
 const BYTES: u64 = 4 << 20;
 
-/// Reserves the space, if there is any: without it the next start only needs a disk that is not full.
+/// Reserves the space on a best-effort basis. Without it, the next start merely needs some free disk space.
 pub(super) fn keep(vfs: &dyn Vfs, dir: &Path) {
     let path = dir.join(TMP_DIR).join(NAME);
     let kept = vfs.create_new(&path).and_then(|file| file.allocate(BYTES));

@@ -1,4 +1,4 @@
-//! The log on a simulated disk: what is reported durable comes back, what does not fit is refused.
+//! Tests of the log on a simulated disk: durable units survive, and inconsistent records are rejected.
 
 use std::{
     collections::BTreeMap,
@@ -60,16 +60,16 @@ pub(super) fn entry(term: u64, index: u64, len: usize) -> Entry {
     Entry { pos, body: Body::Command(Bytes::from(body)) }
 }
 
-/// A log kept in the simplest way, and the jobs that make it.
+/// A reference model of the log, which also generates jobs.
 #[derive(Clone, PartialEq, Debug)]
 struct Model {
     ballot: Ballot,
-    /// After a snapshot: where it stood.
+    /// The position of the last installed snapshot.
     base: LogPos,
-    /// After `base`.
+    /// The entries after `base`.
     entries: Vec<Entry>,
     hint: u64,
-    /// Entries up to here may be gone.
+    /// Entries up to this index may have been compacted.
     needless: u64,
     quarantine: Option<Quarantine>,
 }
@@ -90,12 +90,12 @@ impl Model {
         self.entries.last().map_or(self.base, |entry| entry.pos)
     }
 
-    /// Where an entry is in `entries`.
+    /// Returns the offset of a log index in `entries`.
     fn place(&self, index: u64) -> usize {
         usize::try_from(index - self.base.index.0 - 1).unwrap()
     }
 
-    /// A random job that could come from the core, applied to the model.
+    /// Generates a random valid job and applies it to the model.
     fn job(&mut self, next: PersistSeq, rng: &mut SplitMix64) -> LogJob {
         match rng.below(24) {
             0..3 if self.hint > self.base.index.0 => {
@@ -162,7 +162,7 @@ impl Model {
         WriteOp { seq, ballot, truncate_from, append: append.into(), commit_hint }
     }
 
-    /// What tells one step from another.
+    /// Returns the fields that distinguish one step from another.
     fn ends(&self) -> (Ballot, u64, LogPos, LogPos, Option<Quarantine>) {
         (self.ballot, self.hint, self.base, self.last(), self.quarantine)
     }
@@ -244,7 +244,7 @@ fn body_len(entry: &Entry) -> usize {
     }
 }
 
-/// Does a few random jobs at once.
+/// Submits a few random jobs in one batch.
 fn write_some(
     writer: &mut LogWriter,
     model: &mut Model,
@@ -304,7 +304,7 @@ fn a_crash_inside_a_write_leaves_a_prefix_of_its_units() {
             LogDone::Persisted { .. } => &steps[steps.len() - 1..],
             LogDone::Failed { .. } => &steps[..],
         };
-        // The ballot of a unit is durable before the rest of it, and may be alone.
+        // A unit's ballot becomes durable first, and may survive alone.
         let found = possible.iter().enumerate().rfind(|(at, step)| {
             let (_ballot, hint, _base, last, quarantine) = step.ends();
             (hint, last, quarantine) == (state.commit_hint.0, state.last, state.quarantine)
@@ -342,7 +342,7 @@ fn a_failed_sync_is_final_and_a_restart_finds_only_what_was_reported() {
     let LogDone::Failed { .. } = writer.handle(Vec::new()) else {
         panic!("the log went on after a failed sync")
     };
-    // Units that were already on their way fail as well, by an answer and not by a panic.
+    // Units that were already in flight must also fail, with an error rather than a panic.
     let (done, _) = write_some(&mut writer, &mut model, &mut seq, &mut rng);
     assert!(matches!(done, LogDone::Failed { .. }), "written after a failed sync: {done:?}");
     drop(writer);
@@ -385,7 +385,7 @@ fn damage_in_the_middle_is_refused_by_file_and_offset_and_a_torn_tail_is_cut() {
     assert_eq!(file, segment, "names the file");
     assert!(offset < first_entry && first_entry - offset < 200, "names the place: {offset}");
 
-    // The last record was synced, but nothing after it says so: it cannot be told from a torn one.
+    // The last record was synced, but no later record proves it, so it is indistinguishable from a torn one.
     let torn = vfs.fork();
     torn.flip(segment, last_entry, 1).unwrap();
     let opened = reopen(&torn);
@@ -465,7 +465,7 @@ fn records_that_do_not_continue_the_log_are_refused_and_so_is_a_newer_format() {
     );
 }
 
-/// All files but the lock.
+/// Returns the contents of all files except the lock.
 fn files(vfs: &MemVfs) -> BTreeMap<PathBuf, Vec<u8>> {
     let files = vfs.files().into_iter().filter(|path| !path.ends_with("LOCK"));
     files.map(|path| (path.clone(), vfs.content(&path).unwrap())).collect()
@@ -523,7 +523,7 @@ fn a_unit_too_large_for_one_record_is_split_and_reads_back_whole() {
     assert_eq!((state.last.index.0, state.commit_hint.0), (5, 4), "recovered");
 }
 
-/// Entries of 400 bytes, each a unit of its own, committed; in term 1.
+/// Writes and commits one 400-byte entry per unit, in term 1.
 pub(super) fn write_committed(
     writer: &mut LogWriter,
     indexes: std::ops::RangeInclusive<u64>,
@@ -581,8 +581,8 @@ fn whole_segments_go_when_nothing_in_them_is_needed_and_the_next_start_begins_af
     assert!(segments(&vfs) <= 2, "segments of the boot before go as well");
 }
 
-/// Found by the simulation: the core asks only for what is before a membership, but whole segments go, and the one that
-/// was left began before it. After a crash the log began there, and did not know who its members are.
+/// Regression test: segments are removed whole, so the first remaining one could start before the first known
+/// membership. After a crash, the node then had no membership at its log's base.
 #[test]
 fn who_joined_keeps_its_first_segments_until_one_begins_with_a_membership() {
     let vfs = MemVfs::new(1);

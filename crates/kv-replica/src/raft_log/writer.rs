@@ -1,7 +1,7 @@
-//! [`LogWriter`]: makes the core's units durable, many with one sync, and removes what is not needed.
+//! [`LogWriter`]: persists the core's units with group commit, and removes obsolete segments.
 //!
-//! If the disk has no space for a unit, nothing of it is written, and it waits with everything after it. Any other
-//! failure is final.
+//! If the disk has no space for a unit, none of it is written, and it stays queued with all later units. Any other
+//! failure is fatal.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -27,7 +27,7 @@ use crate::raft_log::{
     segment_heads::SegmentHeads,
 };
 
-/// Appends to the log and syncs it. Owned by one thread.
+/// The writer that appends to the log and syncs it. Owned by one thread.
 #[derive(Debug)]
 pub struct LogWriter {
     journal: Journal,
@@ -39,21 +39,21 @@ pub struct LogWriter {
     persisted: PersistSeq,
     /// The last unit that was appended.
     appended: PersistSeq,
-    /// The last unit that came.
+    /// The last unit that was received.
     received: PersistSeq,
-    /// Not appended yet, in order.
+    /// Jobs that are not appended yet, in order.
     waiting: VecDeque<LogJob>,
-    /// What the index learns once the records are durable.
+    /// Records to add to the index once they are durable.
     unsynced: Vec<Noted>,
-    /// Segments below this number are to be removed as soon as what was appended is durable.
+    /// Segments below this number are removed after the next sync.
     needless_below: Option<u64>,
     /// The payload being encoded; kept for its capacity.
     payload: Vec<u8>,
-    /// Its level says in which version the journal writes its files.
+    /// The identity, whose feature level selects the journal's file format.
     identity: Option<IdentityFile>,
-    /// Why a write failed. Units may be under way to this writer when it does: they fail with it.
+    /// The first write failure. Units that were already in flight fail with the same reason.
     failed: Option<String>,
-    /// The directory is this process's as long as its log may be written.
+    /// Keeps the directory locked for as long as the log can be written.
     _lock: Arc<dyn VfsLock>,
 }
 
@@ -66,7 +66,7 @@ struct Noted {
     bytes: u64,
 }
 
-/// An append that failed, and what was not appended.
+/// A failed append, with the part that was not written.
 #[derive(Debug)]
 struct Stopped<T> {
     rest: T,
@@ -107,16 +107,16 @@ impl LogWriter {
         }
     }
 
-    /// Makes `jobs` durable, in order: one append run, one sync. Blocks on the disk. Segments that may go are
-    /// removed after it, by a thread of the journal if there is one.
+    /// Appends `jobs` in order and syncs once. Blocks on disk I/O. Obsolete segments are removed afterwards, by the
+    /// journal's background thread if it has one.
     ///
-    /// Units for which the disk has no space wait for a later call, which may come without jobs: see
+    /// Units that do not fit on the disk stay queued for a later call, which may pass no jobs; see
     /// [`LogWriter::lacks_room`].
     ///
-    /// After the first [`LogDone::Failed`] every later call fails too.
+    /// After the first [`LogDone::Failed`], every call fails.
     ///
     /// # Panics
-    /// If a unit does not continue the log: writing it would destroy the log.
+    /// Panics if a unit does not continue the log, since writing it would corrupt the log.
     pub fn handle(&mut self, jobs: Vec<LogJob>) -> LogDone {
         if let Some(reason) = &self.failed {
             return LogDone::Failed { reason: reason.clone() };
@@ -145,30 +145,30 @@ impl LogWriter {
         }
     }
 
-    /// From the next unit on, the log is written as the level in `identity` permits.
+    /// Makes later units use the file format of the feature level in `identity`.
     pub(crate) fn follow(&mut self, identity: IdentityFile) {
         self.identity = Some(identity);
     }
 
-    /// Whether jobs wait for disk space.
+    /// Returns whether jobs are waiting for disk space.
     #[must_use]
     pub fn lacks_room(&self) -> bool {
         !self.waiting.is_empty() || self.appended > self.persisted
     }
 
-    /// Records on disk how far the log is durable, so that later damage to its last records can be told
-    /// from a torn tail. For idle moments and an orderly stop; does not sync.
+    /// Records on disk how far the log is durable, so that later damage to its last records is not mistaken for a torn
+    /// tail. Does not sync. Call it when idle and on shutdown.
     ///
     /// # Errors
-    /// What the journal says; final, as in [`LogWriter::handle`].
+    /// Returns the journal's error, which is fatal as in [`LogWriter::handle`].
     pub fn note_durable(&mut self) -> Result<(), Error> {
         self.journal.note_durable()
     }
 
-    /// Records, durably, that the whole log is durable: for an orderly stop.
+    /// Durably records that the whole log is durable. Call it on a graceful shutdown.
     ///
     /// # Errors
-    /// As [`LogWriter::note_durable`].
+    /// See [`LogWriter::note_durable`].
     pub fn close(self) -> Result<(), Error> {
         self.journal.close()
     }
@@ -178,7 +178,7 @@ impl LogWriter {
         self.adopt_ballot(None)
     }
 
-    /// Writes a record without entries, and the ballot if it is a later one than the log's.
+    /// Writes and syncs a record with no entries and, optionally, a ballot later than the log's.
     pub(super) fn adopt_ballot(&mut self, ballot: Option<Ballot>) -> Result<(), Error> {
         let write = WriteOp {
             seq: PersistSeq(0),
@@ -192,7 +192,7 @@ impl LogWriter {
     }
 
     fn write(&mut self) -> Result<(), Error> {
-        // What was appended has to find room before anything is appended to it.
+        // Earlier appends must reach the disk before more are made.
         if self.appended > self.persisted && !self.sync_appended()? {
             return Ok(());
         }
@@ -221,7 +221,7 @@ impl LogWriter {
         self.sync_appended().map(drop)
     }
 
-    /// Makes durable what was appended; `false` if the disk has no room for it.
+    /// Syncs the appended units. Returns `false` if the disk has no space for them.
     fn sync_appended(&mut self) -> Result<bool, Error> {
         match self.sync() {
             Err(Error::NoSpace { .. }) => Ok(false),
@@ -233,7 +233,7 @@ impl LogWriter {
         }
     }
 
-    /// Appends what is to be written.
+    /// Executes one job without syncing.
     fn perform(&mut self, job: LogJob) -> Result<(), Box<Stopped<LogJob>>> {
         match job {
             LogJob::Write(write) => self.append(&write).map_err(|stopped| {
@@ -257,7 +257,7 @@ impl LogWriter {
         }
     }
 
-    /// The entries up to `upto` are no longer needed: removes the segments that hold nothing else.
+    /// Schedules the removal of the segments that only hold entries up to `upto`.
     fn cut(&mut self, upto: LogIndex) {
         let Some((known, _membership)) = self.state.memberships.first() else { return };
         let Some((segment, base)) = self.heads.cut(upto, *known) else { return };
@@ -269,7 +269,7 @@ impl LogWriter {
         self.needless_below = Some(segment);
     }
 
-    /// Empties the log: it begins after a snapshot from now on.
+    /// Empties the log and moves its base to a snapshot.
     fn install(
         &mut self,
         seq: PersistSeq,
@@ -287,7 +287,7 @@ impl LogWriter {
         Ok(())
     }
 
-    /// Appends the record in `payload`, behind a head record if it begins a segment.
+    /// Appends the record in `payload`, preceded by a head record if it starts a segment.
     fn append_payload(&mut self, last: LogIndex) -> Result<RecordAddress, Error> {
         let state = &self.state;
         let mut begins_segment = false;
@@ -301,8 +301,8 @@ impl LogWriter {
         Ok(address)
     }
 
-    /// Appends one unit; a very large one as several records, each a legal unit of its own: the ballot
-    /// and the truncation with the first, the commit hint never beyond the entries so far.
+    /// Appends one unit. A very large unit is split into records that are each a valid unit: the first carries the
+    /// ballot and the truncation, and no commit hint exceeds the entries written so far.
     fn append(&mut self, write: &WriteOp) -> Result<(), Box<Stopped<WriteOp>>> {
         let mut ballot = write.ballot;
         let mut truncate_from = write.truncate_from;
@@ -354,7 +354,7 @@ impl LogWriter {
     }
 }
 
-/// How many of `entries` go into one record: at least one, if there is any.
+/// Returns how many of `entries` fit in one record: at least one, unless there are none.
 fn part_len(entries: &[Entry]) -> usize {
     let mut bytes = 0;
     let more = entries.iter().position(|entry| {

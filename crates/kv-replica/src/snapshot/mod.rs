@@ -1,4 +1,4 @@
-//! Snapshots between nodes: for a follower that lacks more than the leader's log still has.
+//! Snapshot transfer, for a follower that needs entries that the leader has compacted.
 //!
 //! ```text
 //!  follower                                                 leader, or any node that was one
@@ -9,17 +9,17 @@
 //!      └─ Adopt ───► Applier: the engine becomes the snapshot
 //! ```
 //!
-//! * [`SnapshotSource`]: makes one checkpoint, shared by all receivers, and answers requests for its bytes.
-//! * [`SnapshotReceiver`]: sends one request after the other, and keeps what it receives beside the live engine.
+//! * [`SnapshotSource`] creates one checkpoint, shared by all receivers, and serves requests for its bytes.
+//! * [`SnapshotReceiver`] sends one request at a time, and stages the data next to the live engine.
 //!
-//! Invariants
-//! 1. Both are synchronous machines: requests and answers are plain values. If no answer comes, the caller passes in an
-//!    error, and the core starts a new request, which continues where this one ended.
-//! 2. Nothing that was received is in force before the log on disk begins after it, and nothing of the log is
-//!    lost before the snapshot is complete, checked and synced. A crash at any moment leaves the old state or the
-//!    new one: a start whose log begins after a snapshot takes that over before anything else.
-//! 3. Every chunk is checked when it comes, every table when it is complete, the list of tables before anything.
-//!    Damaged data is not sent; the sender names it instead.
+//! Invariants:
+//! 1. Both are synchronous state machines whose requests and responses are plain values. If no response arrives, the
+//!    caller passes in an error, and the core starts a new fetch that resumes where this one ended.
+//! 2. Received data takes effect only once the log on disk is based on it, and no part of the log is discarded before
+//!    the snapshot is complete, verified and synced. A crash leaves either the old state or the new one: if the log is
+//!    based on a staged snapshot at startup, the engine adopts it first.
+//! 3. The table list is verified first, every chunk on arrival, and every table on completion. The sender reports
+//!    damaged data instead of sending it.
 
 mod receiver;
 mod source;
@@ -30,7 +30,7 @@ pub use receiver::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver}
 pub use source::{MadeSnapshot, SnapshotSource};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
-/// The digest that travels with the bytes of a table: see [`SnapshotChunk`](kv_types::SnapshotChunk).
+/// Computes the digest of a [`SnapshotChunk`](kv_types::SnapshotChunk).
 fn chunk_digest(table: u128, offset: u64, bytes: &[u8]) -> u64 {
     let [low, _high] = halves(table);
     xxh3_64_with_seed(bytes, low.wrapping_add(offset))

@@ -1,11 +1,11 @@
-//! [`SnapshotReceiver`]: fetches a snapshot piece by piece and keeps it beside the live engine.
+//! [`SnapshotReceiver`]: fetches a snapshot in chunks and stages it next to the live engine.
 //!
 //! ```text
-//! Describing ──► Listing: the engine's list of tables ──► Tables: one after the other ──► Staged
+//! Describing ──► Listing: the engine's list of tables ──► Tables: one at a time ──► Staged
 //! ```
 //!
-//! One question is under way at a time. An error ends the request but keeps what was received: the next request begins
-//! with the same question, learns which snapshot there is, and continues if it is the same one.
+//! One request is in flight at a time. An error ends the fetch but keeps the received data. The next fetch starts with
+//! `Describe` again, and resumes if the source still has the same snapshot.
 
 use kv_state::{
     LiveStore,
@@ -21,48 +21,48 @@ use raft_core::{FetchId, LogIndex, NodeId, SnapshotMeta, codec};
 
 use crate::snapshot::chunk_digest;
 
-/// Asked for at once.
+/// The number of bytes requested at a time.
 const CHUNK_BYTES: u32 = 1 << 20;
 
-/// The longest list of tables that is believed: some million tables.
+/// The largest table list that is accepted, enough for millions of tables.
 const LISTING_BYTES_MAX: u64 = 1 << 30;
 
-/// A question to another node. It is answered by [`SnapshotReceiver::answer`], exactly once.
+/// A request to another node. Pass its outcome to [`SnapshotReceiver::answer`] exactly once.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotQuestion {
-    /// The request it belongs to.
+    /// The fetch that this request belongs to.
     pub id: FetchId,
-    /// The node to ask.
+    /// The node to send it to.
     pub to: NodeId,
-    /// The question.
+    /// The request.
     pub ask: SnapshotAsk,
 }
 
-/// The answer to a [`SnapshotQuestion`].
+/// The response to a [`SnapshotQuestion`].
 #[derive(Clone, Debug)]
 pub struct SnapshotAnswer {
-    /// From the question.
+    /// The id of the request's fetch.
     pub id: FetchId,
-    /// The answer, or why there is none: a refusal, a broken connection, a timeout.
+    /// The response, or a description of the failure: a refusal, a broken connection or a timeout.
     pub result: Result<SnapshotPart, String>,
 }
 
-/// What follows from an input.
+/// The output of a [`SnapshotReceiver`] for one input.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Received {
-    /// The next question.
+    /// The next request to send.
     pub question: Option<SnapshotQuestion>,
-    /// For consensus.
+    /// An event for consensus.
     pub news: Option<SnapshotNews>,
 }
 
-/// Receives snapshots. Owned by one thread, which may block on the disk.
+/// The receiving side of snapshot transfer. Owned by one thread, which may block on disk I/O.
 #[derive(Debug)]
 pub struct SnapshotReceiver {
     store: LiveStore,
-    /// It names the level of a snapshot before anything of that is on disk.
+    /// Records a snapshot's feature level before any of its data reaches the disk.
     identity: IdentityFile,
-    /// Of this snapshot there is a part on disk.
+    /// The id of the snapshot that is partly on disk.
     begun: Option<u128>,
     current: Option<Reception>,
 }
@@ -71,7 +71,7 @@ pub struct SnapshotReceiver {
 struct Reception {
     id: FetchId,
     from: NodeId,
-    /// Bytes that came.
+    /// The number of bytes received.
     bytes: u64,
     stage: Stage,
 }
@@ -84,7 +84,7 @@ enum Stage {
     Staged,
 }
 
-/// Why a request ends.
+/// An error that ends a fetch.
 #[derive(Debug, thiserror::Error)]
 enum Trouble {
     #[error("{0}")]
@@ -103,7 +103,7 @@ enum Trouble {
     Engine(#[from] Error),
 }
 
-/// What a piece leads to.
+/// The next action after a response.
 enum Step {
     Ask(SnapshotAsk),
     AskAndTell(SnapshotAsk, LogIndex),
@@ -111,12 +111,12 @@ enum Step {
 }
 
 impl SnapshotReceiver {
-    /// `begun` is the snapshot of which an earlier process has received something.
+    /// Creates a receiver. `begun` is the id of a snapshot that an earlier process partially received.
     pub(crate) const fn new(store: LiveStore, begun: Option<u128>, identity: IdentityFile) -> Self {
         Self { store, identity, begun, current: None }
     }
 
-    /// Takes a job of consensus.
+    /// Handles a job from consensus.
     pub fn handle(&mut self, job: SnapshotJob) -> Received {
         match job {
             SnapshotJob::Fetch { id, from, at_least } => {
@@ -139,8 +139,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// Takes the answer to the last question of a request; that of an earlier request means nothing. Blocks on the
-    /// disk.
+    /// Handles the response to the last request. Responses for an earlier fetch are ignored. Blocks on disk I/O.
     pub fn answer(&mut self, answer: SnapshotAnswer) -> Received {
         let SnapshotAnswer { id, result } = answer;
         let Some(current) = self.current.as_mut().filter(|current| current.id == id) else {
@@ -167,7 +166,7 @@ impl SnapshotReceiver {
         }
     }
 
-    /// What cannot be removed now is at the next start.
+    /// Removes the received data. On failure, the next start removes it.
     fn remove(&mut self) {
         self.begun = None;
         let home = self.store.home();
@@ -235,7 +234,7 @@ impl Reception {
         }
     }
 
-    /// Asks for the next piece, or ends when there is none.
+    /// Requests the next chunk, or finishes if there is none.
     fn next(
         &mut self,
         snapshot: u128,
@@ -247,7 +246,7 @@ impl Reception {
             self.stage = Stage::Tables { snapshot, meta, incoming };
             return Ok(Step::Ask(ask));
         }
-        // The applier finds it on the disk, as the next start would.
+        // The applier reopens the snapshot from disk, as the next start would.
         drop(incoming.finish()?);
         Ok(Step::Staged(meta))
     }

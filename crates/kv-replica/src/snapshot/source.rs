@@ -17,22 +17,22 @@ use raft_core::{LogIndex, Micros, SnapshotMeta, codec};
 
 use crate::snapshot::chunk_digest;
 
-/// Most bytes in one answer: well below the frame limit of a peer port.
+/// The maximum size of a chunk, well below the frame limit of a peer port.
 const CHUNK_BYTES_MAX: u32 = 2 << 20;
 
-/// A receiver that has been silent for this long is gone, or starts again: it gets a fresh snapshot, so that it needs
-/// little log afterwards.
+/// A checkpoint that has been idle for this long is not shared with new receivers. They get a fresh one, so that they
+/// need less log afterwards.
 const IN_USE: Duration = Duration::from_secs(10);
 
-/// An unused checkpoint is removed after this time: it keeps tables on disk that the engine has replaced.
+/// An idle checkpoint is removed after this time, because it pins tables that the engine has replaced.
 const KEPT_IDLE: Duration = Duration::from_secs(300);
 
-/// Makes, keeps and reads a checkpoint. Owned by one thread, which may block on the disk.
+/// The sending side of snapshot transfer. Owned by one thread, which may block on disk I/O.
 #[derive(Debug)]
 pub struct SnapshotSource {
     node: u64,
     store: LiveStore,
-    /// Each checkpoint has a directory in it.
+    /// The parent of the checkpoint directories.
     dir: PathBuf,
     made: u64,
     kept: Option<Kept>,
@@ -42,24 +42,24 @@ pub struct SnapshotSource {
 struct Kept {
     checkpoint: Checkpoint,
     meta: SnapshotMeta,
-    /// Tables that were compared with their digests.
+    /// The tables whose digests have been verified.
     checked: BTreeSet<u128>,
     asked_at: Micros,
 }
 
-/// A snapshot that was made, in numbers.
+/// Statistics of a newly created snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct MadeSnapshot {
     /// The last index it covers.
     pub index: LogIndex,
-    /// Its tables.
+    /// The number of tables.
     pub tables: usize,
-    /// Their bytes.
+    /// The total size of the tables.
     pub bytes: u64,
 }
 
 impl SnapshotSource {
-    /// Removes what an earlier process has left in `dir`.
+    /// Creates a source, removing any checkpoints that an earlier process left in `dir`.
     pub(crate) fn open(node: u64, store: LiveStore, dir: PathBuf) -> Result<Self, Error> {
         let vfs = &*store.home().vfs;
         let io = |source| Error::Io { op: "list", path: dir.clone(), source };
@@ -71,23 +71,23 @@ impl SnapshotSource {
         Ok(Self { node, store, dir, made: 0, kept: None })
     }
 
-    /// Everything up to here is applied: what a snapshot can hold after a flush.
+    /// Returns the applied index, which a snapshot can cover after a flush.
     #[must_use]
     pub fn applied(&self) -> LogIndex {
         LogIndex(self.store.now().visible_position().index)
     }
 
-    /// Waits until everything up to `index` is in tables. The caller has to flush the engine.
+    /// Waits until everything up to `index` is flushed. The caller must trigger the flush.
     ///
     /// # Errors
-    /// [`SnapshotRefusal::NotNow`] if that takes too long or fails.
+    /// Returns [`SnapshotRefusal::NotNow`] if the flush fails or times out.
     pub fn wait_for_tables(&self, index: LogIndex) -> Result<(), SnapshotRefusal> {
         let waited = self.store.now().wait_durable(index.0);
         waited.map(drop).map_err(|error| self.refusal(&error))
     }
 
-    /// Whether a new snapshot has to be [made](Self::make) before `ask` can be answered. Flush the engine
-    /// first, by [`ApplyJob::Flush`](crate::ApplyJob::Flush): a snapshot holds what is in tables.
+    /// Returns whether serving `ask` requires [a new snapshot](Self::make). A snapshot only holds flushed data, so
+    /// submit [`ApplyJob::Flush`](kv_state::jobs::ApplyJob::Flush) first.
     #[must_use]
     pub fn has_to_make(&self, now: Micros, ask: &SnapshotAsk) -> bool {
         match *ask {
@@ -100,11 +100,11 @@ impl SnapshotSource {
         }
     }
 
-    /// Makes a snapshot of what is in tables, in place of the one before. `meta_of` is
-    /// [`Consensus::snapshot_meta`](crate::Consensus::snapshot_meta). Blocks for links and a few syncs.
+    /// Creates a snapshot of the flushed state, replacing the previous one. `meta_of` should call
+    /// [`Consensus::snapshot_meta`](crate::Consensus::snapshot_meta). Blocks for hard links and a few syncs.
     ///
     /// # Errors
-    /// [`SnapshotRefusal::Damaged`] if the engine knows of damage, else [`SnapshotRefusal::NotNow`].
+    /// Returns [`SnapshotRefusal::Damaged`] if the engine has detected damage, or else [`SnapshotRefusal::NotNow`].
     pub fn make(
         &mut self,
         now: Micros,
@@ -132,10 +132,10 @@ impl SnapshotSource {
         Ok(made)
     }
 
-    /// Answers a question. Blocks on the disk.
+    /// Serves a request. Blocks on disk I/O.
     ///
     /// # Errors
-    /// [`SnapshotRefusal`].
+    /// Returns a [`SnapshotRefusal`] if the requested snapshot is unknown or cannot be read.
     pub fn answer(
         &mut self,
         now: Micros,
@@ -163,7 +163,7 @@ impl SnapshotSource {
                 Ok(SnapshotPart::Chunk(SnapshotChunk { bytes, digest }))
             }
             Err(error) => {
-                // The next one is made of what the engine has then.
+                // Discard the checkpoint, so that the next request gets a fresh one.
                 let refusal = self.refusal(&error);
                 self.remove();
                 Err(refusal)
@@ -171,13 +171,13 @@ impl SnapshotSource {
         }
     }
 
-    /// When [`SnapshotSource::expire`] is due.
+    /// Returns when to call [`SnapshotSource::expire`].
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
         self.kept.as_ref().map(|kept| kept.asked_at.after(KEPT_IDLE))
     }
 
-    /// Removes the snapshot if it was not used for long.
+    /// Removes the snapshot if it has been idle for too long.
     pub fn expire(&mut self, now: Micros) {
         if self.deadline().is_some_and(|due| due <= now) {
             self.remove();
@@ -213,7 +213,7 @@ impl Kept {
         }
     }
 
-    /// Some bytes; none behind the end.
+    /// Reads up to `max_bytes` of a table. Returns no bytes past its end.
     fn read(&mut self, table: u128, offset: u64, max_bytes: u32) -> Result<Bytes, Error> {
         if table == DESCRIPTION_TABLE {
             let description = self.checkpoint.description();
@@ -221,7 +221,7 @@ impl Kept {
             let to = from.saturating_add(max_bytes as usize).min(description.len());
             return Ok(Bytes::copy_from_slice(description.get(from..to).unwrap_or_default()));
         }
-        // Its bytes are in memory afterwards, and read from the medium once.
+        // Verification leaves the table in the page cache, so the disk is read only once.
         if !self.checked.contains(&table) {
             self.checkpoint.verify_table(table)?;
             self.checked.insert(table);
@@ -233,7 +233,7 @@ impl Kept {
     }
 }
 
-/// What cannot be removed now is at the next start.
+/// Removes a checkpoint. On failure, the next start removes it.
 fn discard(home: &StoreHome, dir: &Path) {
     let _removed_later = Checkpoint::discard(&*home.vfs, dir).is_err();
 }

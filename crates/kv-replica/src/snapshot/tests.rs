@@ -1,4 +1,4 @@
-//! Two engines on one simulated disk: what is sent, what is refused, and how a reception goes on.
+//! Tests of snapshot transfer between two engines on one simulated disk.
 
 use std::{path::Path, sync::Arc};
 
@@ -33,7 +33,7 @@ fn write_table(store: &LiveStore, index: u64) {
     let store = store.now();
     let mut run = store.begin_run(Position { index, term: 1, extra: Vec::new() }).unwrap();
     for key in 0..100_u64 {
-        // Nothing that would be smaller compressed.
+        // Incompressible data.
         let value: Vec<u8> = (0..128_u64)
             .flat_map(|at| {
                 (key * index * 7919 + at).wrapping_mul(0x9E37_79B9_7F4A_7C15).to_le_bytes()
@@ -74,7 +74,7 @@ fn ask(source: &mut SnapshotSource, ask: SnapshotAsk) -> Result<SnapshotPart, Sn
     source.answer(NOW, ask)
 }
 
-/// Carries questions and answers until something ends the request or `limit` questions were answered.
+/// Relays requests and responses until the fetch ends or `limit` requests have been served.
 fn carry(
     source: &mut SnapshotSource,
     receiver: &mut SnapshotReceiver,
@@ -115,7 +115,7 @@ fn a_reception_that_broke_off_goes_on_where_it_was_and_so_does_one_of_a_new_proc
     assert_eq!(resumed.wanted().len(), 2, "the others are left");
     let mut receiver = receiver_for(&live, Some(resumed.id()));
     drop(resumed);
-    // The sender has more by now, and nobody else has asked for long: it still has the one that was begun.
+    // The sender has newer data by now, but still holds the snapshot that was partly received.
     write_table(&sender, 4);
     let begun = receiver.handle(job(2));
     let (news, _) = carry(&mut source, &mut receiver, begun, u32::MAX);
