@@ -1,10 +1,10 @@
-//! Changes of the membership and of the leader: the callers that wait for them, and why one is refused.
+//! Membership changes and leadership transfers: planning them, tracking their callers, and explaining rejections.
 //!
-//! The rules are those of consensus. This adds the numbers that tell an operator what to do: how many voters would be
-//! left, and how many of them answer.
+//! raft-core decides whether a change is allowed. This module adds the details that an operator needs, such as how
+//! many voters would remain and how many of those are healthy.
 //!
-//! Invariant: a caller is kept from its request to the one outcome. Consensus has at most one change and
-//! one transfer under way and refuses others at once, so no more than what came since the last flush waits.
+//! Invariant: a caller is tracked from its request until its single outcome. The core runs at most one change and one
+//! transfer at a time and rejects others immediately, so no backlog builds up across flushes.
 
 use std::sync::Arc;
 
@@ -16,21 +16,21 @@ use raft_core::{
 
 use crate::address::{MEMBERS_MAX, check_address};
 
-/// When to try again if something passes by itself: about the time an entry takes to be committed.
+/// The retry delay for transient rejections: roughly the time to commit an entry.
 const RETRY_AFTER_MS: u32 = 50;
 
-/// The membership in force.
+/// The effective membership.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct InForce {
-    /// Who belongs to the cluster.
+    /// The members of the cluster.
     pub membership: Arc<Membership>,
-    /// The log index of the entry that brought it; 0 if it is the first of all.
+    /// The index of the entry that introduced it, or 0 for the initial membership.
     pub at: LogIndex,
-    /// Whether that is committed. Until then another leader may take it back.
+    /// Whether that entry is committed. Until then, another leader may revert it.
     pub is_committed: bool,
 }
 
-/// The callers that wait for a change of the membership, or for another leader.
+/// The callers waiting for a membership change or a leadership transfer.
 #[derive(Debug)]
 pub(crate) struct Changes<W> {
     waiting: Vec<Waiting<W>>,
@@ -39,7 +39,7 @@ pub(crate) struct Changes<W> {
 #[derive(Debug)]
 pub(crate) struct Waiting<W> {
     ticket: Ticket,
-    /// `None`: leadership is to be handed over.
+    /// `None` for a leadership transfer.
     pub(crate) change: Option<MembershipChange>,
     pub(crate) waiter: W,
 }
@@ -63,8 +63,7 @@ impl<W> Changes<W> {
     }
 }
 
-/// What the caller of a refused change or transfer is told; `None` if the reason has nothing to do with
-/// the change itself.
+/// Returns the error for a rejected change or transfer, or `None` if the rejection is unrelated to the change.
 pub(crate) fn refusal(
     change: Option<&MembershipChange>,
     reject: Reject,
@@ -92,7 +91,7 @@ pub(crate) fn refusal(
     Some(WireError::ChangeRefused { node: status.id.get(), reason, retry_after_ms })
 }
 
-/// Says how many voters would answer after `change`, if they are no majority.
+/// Returns an explanation if the healthy voters would not be a majority after `change`.
 fn too_few_healthy(change: &MembershipChange, status: &Status<'_>) -> Option<String> {
     let next = status.membership.changed_by(change).ok()?;
     let (Voters::Uniform(voters) | Voters::Joint { new: voters, .. }) = next.voters();
@@ -118,7 +117,7 @@ fn too_few_healthy(change: &MembershipChange, status: &Status<'_>) -> Option<Str
     ))
 }
 
-/// The members by id, as clients see them.
+/// Returns the members in the form reported to clients, ordered by id.
 pub fn members(membership: &Membership) -> Vec<MemberStatus> {
     let nodes = membership.nodes().iter();
     nodes
@@ -131,11 +130,11 @@ pub fn members(membership: &Membership) -> Vec<MemberStatus> {
         .collect()
 }
 
-/// What consensus has to do so that `changes` are in force. Leaves out what is in force already, since a caller that got no
-/// answer asks again.
+/// Translates `changes` into a Raft membership change. Changes that are already in effect are omitted, which makes
+/// retries idempotent.
 ///
 /// # Errors
-/// Why a change is impossible, if consensus itself would not refuse it.
+/// Returns the reason if a change is invalid in a way that the core does not check.
 pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<MembershipChange, String> {
     let mut planned = Vec::new();
     let mut highest_id = membership.highest_id().get();
@@ -148,7 +147,7 @@ pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<Members
                         && info.storage_id.is_none()
                         && !membership.is_voter(**id)
                 };
-                // It was added before, and has never been started.
+                // An earlier attempt added this node, and it has not started yet.
                 if membership.nodes().iter().any(|node| is_it(&node)) {
                     continue;
                 }
@@ -202,7 +201,7 @@ fn node_id(id: u64) -> Result<NodeId, String> {
     NodeId::new(id).ok_or_else(|| "0 is not a node id".to_owned())
 }
 
-/// The addresses of `id`, which no other node may have.
+/// Validates the addresses of node `id`, which no other node may use.
 fn addresses(
     membership: &Membership,
     id: NodeId,
@@ -237,7 +236,7 @@ mod tests {
         NodeId::new(id).unwrap()
     }
 
-    /// Voters 1 and 2, learners 4 (which runs) and 5 (never started); 3 is gone.
+    /// Returns voters 1 and 2 and learners 4 (running) and 5 (never started). Node 3 was removed.
     fn membership() -> Membership {
         let info = |number: u64| NodeInfo {
             peer_addr: format!("h:433{number}"),

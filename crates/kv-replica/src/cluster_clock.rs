@@ -17,7 +17,7 @@ const CHECKPOINT_MIN: Duration = Duration::from_millis(200);
 /// A leader that crashes loses at most one part in this many of the time for which it has led.
 const CHECKPOINT_PARTS: u32 = 8;
 
-/// When this node began to lead, and the cluster time then, in milliseconds.
+/// The local time and the cluster time at which this node became leader.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reign {
     pub(crate) began_at: Micros,
@@ -31,20 +31,20 @@ impl Reign {
         self.began_ms.saturating_add(passed_ms)
     }
 
-    /// When this node's clock shows that cluster time.
+    /// Converts a cluster time to local time.
     pub(crate) fn when(self, cluster_ms: u64) -> Micros {
         self.began_at.after(Duration::from_millis(cluster_ms.saturating_sub(self.began_ms)))
     }
 }
 
-/// The cluster's time as this node knows it.
+/// This node's view of cluster time.
 #[derive(Debug)]
 pub(crate) struct ClusterClock {
-    /// While this node leads.
+    /// Set while this node is the leader.
     leading: Option<Reign>,
-    /// While this node leads: when the next tick is due.
+    /// The time of the leader's next tick.
     tick_at: Micros,
-    /// While this node leads: when it last stamped a command.
+    /// The time at which the leader last stamped a command.
     stamped_at: Micros,
 }
 
@@ -81,7 +81,7 @@ impl ClusterClock {
         self.leading.map(|reign| reign.time_ms(now))
     }
 
-    /// When a tick is due, if this node leads.
+    /// Returns when the next tick is due, if this node leads.
     pub(crate) fn tick_at(&self) -> Option<Micros> {
         self.leading.map(|_| self.tick_at)
     }
@@ -94,7 +94,7 @@ impl ClusterClock {
         Some(self.stamped_at.after((age / CHECKPOINT_PARTS).clamp(CHECKPOINT_MIN, TICK_INTERVAL)))
     }
 
-    /// A tick is being proposed.
+    /// Records that a tick is being proposed.
     pub(crate) fn ticked(&mut self, now: Micros) {
         self.tick_at = now.after(TICK_INTERVAL);
     }

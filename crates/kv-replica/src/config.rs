@@ -8,50 +8,50 @@ use raft_core::{Membership, NodeId};
 
 use crate::Progress;
 
-/// Everything [`open`](crate::open()) needs to know.
+/// The configuration passed to [`open`](crate::open()).
 #[derive(Clone, Debug)]
 pub struct ReplicaConfig {
-    /// This node.
+    /// The id of this node.
     pub node_id: NodeId,
-    /// The cluster; see [`cluster_id`](kv_state::identity::cluster_id). A directory of another cluster is refused.
+    /// The [cluster id](kv_state::identity::cluster_id). A directory that belongs to another cluster is rejected.
     pub cluster_id: u128,
-    /// The members a new cluster begins with. Written at the first start; later the log has the last word.
-    /// [`Membership::unknown`] for a node that joins a cluster: it follows until it has received one.
+    /// The membership to bootstrap with. It is written at the first start; after that, the log takes precedence.
+    /// A joining node uses [`Membership::unknown`] and stays a follower until it receives a membership.
     pub initial_membership: Membership,
-    /// Timing and limits of consensus.
+    /// The Raft timeouts and limits.
     pub raft: raft_core::Config,
-    /// How much history is kept while this node leads.
+    /// The history retention that applies while this node leads.
     pub history: HistoryConfig,
-    /// Limits on requests, and on the writes that wait.
+    /// The limits on requests and on queued writes.
     pub limits: Limits,
-    /// The storage below.
+    /// The settings of the log and the engine.
     pub storage: StorageConfig,
-    /// The newest level that the node applies: [`Level::NEWEST`], but for tests that pretend another release.
+    /// The highest supported feature level: [`Level::NEWEST`], except in tests that emulate another release.
     pub newest_level: Level,
-    /// Says while it opens how far it is.
+    /// The replay progress, updated while the replica opens.
     pub progress: Arc<Progress>,
 }
 
-/// Sizes of the log and of the engine, and when to flush.
+/// Sizes and flush thresholds for the log and the engine.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StorageConfig {
-    /// Size of a segment of the log, in bytes; also the most that is lost to preallocation.
+    /// The size of a log segment in bytes, which also bounds the space lost to preallocation.
     pub log_segment_bytes: u64,
-    /// The engine's memtable is frozen and flushed above this, in bytes.
+    /// The size in bytes above which a memtable is frozen and flushed.
     pub memtable_bytes: usize,
-    /// The engine's block cache, in bytes.
+    /// The size of the engine's block cache in bytes.
     pub block_cache_bytes: usize,
-    /// Entries and bodies replayed at a start before they are published, in bytes.
+    /// The number of bytes replayed per batch at startup.
     pub replay_chunk_bytes: usize,
-    /// The engine is flushed when the log above its durable position exceeds this, in bytes.
+    /// The size in bytes of the log past the engine's durable position that triggers a flush.
     pub flush_log_bytes: u64,
-    /// The engine is flushed when nothing was applied for this long and something is not in tables.
+    /// The idle time after which unflushed writes are flushed.
     pub flush_idle: Duration,
-    /// New entries are taken only while so much of the disk is free, in bytes; 0: no reserve.
+    /// The free disk space in bytes required to accept new entries; 0 disables the reserve.
     pub space_reserve_bytes: u64,
-    /// Bytes of tables read per second in search of damage; 0: none.
+    /// The rate at which tables are scrubbed for corruption; 0 disables scrubbing.
     pub scrub_bytes_per_second: u64,
-    /// Receives the events of the engine.
+    /// The sink for the engine's events.
     pub events: EventSink,
 }
 
@@ -77,7 +77,7 @@ impl From<&StorageSettings> for StorageConfig {
     }
 }
 
-/// How much history is kept: whichever of the two is more. The current leader's settings count for all nodes.
+/// The history retention. A revision is kept while either limit covers it. The leader's settings apply to all nodes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HistoryConfig {
     /// The number of past revisions that can be read.
@@ -97,25 +97,25 @@ impl Default for HistoryConfig {
 pub struct StorageSettings {
     /// Size at which a memtable is frozen and written to a table.
     pub memtable_bytes: usize,
-    /// Memory for blocks of tables read lately.
+    /// Memory for caching table blocks.
     pub block_cache_bytes: usize,
     /// Size of a segment of the replicated log.
     pub log_segment_bytes: u64,
-    /// Bytes of log above what the tables hold at which a flush is asked for; bounds the replay at start.
+    /// Size of the log past the flushed state that triggers a flush. Bounds the replay at startup.
     pub flush_log_bytes: u64,
-    /// Entries at the end of the log that are always kept.
+    /// Number of entries at the end of the log that are always kept.
     pub log_trailing_entries: usize,
     /// Upper limit in bytes for `log_trailing_entries`.
     pub log_trailing_bytes: u64,
-    /// Most bytes of log that a leader keeps for a peer that is behind; beyond it, the peer gets a snapshot.
+    /// Maximum bytes of log that a leader retains for a lagging peer. Beyond this, the peer gets a snapshot.
     pub log_lag_bytes: u64,
-    /// Most bytes a second that are sent of snapshots, to all nodes together.
+    /// Rate limit for outgoing snapshots, shared by all peers.
     pub snapshot_bytes_a_second: u64,
-    /// Idle time after which what is in memory is flushed.
+    /// Idle time after which the memtable is flushed.
     pub flush_idle: Duration,
-    /// Writes are refused while less disk space is free, in bytes; 0: never.
+    /// Free disk space in bytes below which writes are rejected; 0 disables the reserve.
     pub reserve_bytes: u64,
-    /// Threads that serve reads, which may have to wait for the disk.
+    /// Number of threads that serve reads, which may block on disk I/O.
     pub reader_threads: usize,
 }
 

@@ -10,7 +10,12 @@ use super::OpenError;
 const HOW_TO_IMPORT: &str = "start the cluster on empty directories, then run `kvctl import --from-etcd-snapshot FILE` with a \
     file from `etcdctl snapshot save`, or `kvctl import --from-etcd ADDRESS` against a running etcd";
 
-/// Refuses etcd's data directory and its `member/`. Only warns if a node already uses the directory, as earlier releases allowed.
+/// Checks that `dir` is neither an etcd data directory nor its `member/` subdirectory.
+///
+/// Only logs a warning if a node already uses the directory, which earlier releases allowed.
+///
+/// # Errors
+/// Returns [`OpenError::Directory`], with import instructions, if `dir` holds etcd's data.
 pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
     // Opening the directory reports I/O errors.
     let holds = |name: &str| vfs.exists(&dir.join(name)).unwrap_or(false);

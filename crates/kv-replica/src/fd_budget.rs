@@ -1,39 +1,43 @@
-//! How the files and sockets that the process may open are shared out.
+//! Divides the process's file descriptor limit among its uses.
 //!
-//! A node that runs out of them cannot write a table or a log segment. So each use has a share of its own, and clients get
-//! what is left.
+//! A node that runs out of descriptors cannot write a table or a log segment. Each use therefore has a fixed share,
+//! and clients get the remainder.
 
 use rustix::process::Rlimit;
 use rustix::process::{Resource, getrlimit};
 
 /// More open tables would not make reads faster.
 const TABLES_MAX: u64 = 512;
-/// Connections of peers: a few for each, and a reserve for strangers that are being refused.
+/// The limit on peer connections: a few per peer, plus headroom for non-members that are being rejected.
 const PEERS_MAX: u64 = 1_024;
-/// Connections that have not said yet who they are.
+/// The limit on connections in handshake.
 const STRANGERS_MAX: u64 = 256;
-/// Connections that speak HTTP.
+/// The limit on HTTP connections.
 pub const HTTP_MAX: usize = 64;
-/// These, the log, tables being written, and snapshots.
+/// Descriptors for HTTP connections, the log, tables being written, and snapshots.
 const OTHERS: u64 = 64 + HTTP_MAX as u64;
-/// Under a low limit, tables, peers and strangers get these parts of it.
+/// Under a low limit, tables, peers and handshakes each get the limit divided by these numbers.
 const SMALL_PART: [u64; 3] = [8, 16, 16];
 /// The smallest share.
 const LEAST: u64 = 16;
 
-/// How many each may open.
+/// The number of file descriptors allotted to each use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Shares {
+    /// Open table files.
     pub tables: usize,
+    /// Peer connections.
     pub peers: usize,
+    /// Connections in handshake.
     pub strangers: usize,
+    /// Client connections.
     pub clients: usize,
 }
 
 impl Shares {
-    /// By the current limit of the process.
+    /// Computes the shares from the current limit of the process.
     pub fn now() -> Self {
-        // None is no limit.
+        // `None` means unlimited.
         Self::of(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
     }
 
@@ -48,7 +52,10 @@ impl Shares {
     }
 }
 
-/// Raises the limit on open files from the shell's default to what the administrator allows.
+/// Raises the soft limit on open files to the hard limit.
+///
+/// # Errors
+/// Returns the error from `setrlimit`.
 pub fn raise_limit() -> Result<(), rustix::io::Errno> {
     let limit = getrlimit(Resource::Nofile);
     if limit.current == limit.maximum {

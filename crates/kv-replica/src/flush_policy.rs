@@ -1,27 +1,27 @@
-//! When the engine is asked to flush: too much log above what is in tables, or nothing to do.
+//! Decides when to flush the engine: when too much of the log is unflushed, or when the node is idle.
 //!
-//! A flush is not needed for safety; it shortens the replay at the next start. The engine also flushes by
-//! itself whenever a memtable is full.
+//! A flush is not needed for safety; it shortens the replay at the next start. The engine also flushes on its own
+//! whenever a memtable is full.
 
 use std::{collections::VecDeque, time::Duration};
 
 use raft_core::{LogIndex, Micros};
 
-/// Applied chunks are remembered together until they have this many bytes.
+/// Applied batches are coalesced into one record until it reaches this size.
 const STEP_BYTES: u64 = 1 << 20;
 
-/// Decides when to flush. Pure: time and progress come in.
+/// The flush schedule. Performs no I/O: the caller supplies time and progress.
 #[derive(Debug)]
 pub(crate) struct FlushPolicy {
     log_bytes_max: u64,
     idle: Duration,
-    /// Applied and perhaps not in tables: up to this index, this many bytes; rising.
+    /// The last index and the size of each applied batch that may be unflushed, in log order.
     above_durable: VecDeque<(LogIndex, u64)>,
     bytes_above_durable: u64,
     durable: LogIndex,
-    /// The last write was applied then, if one was since the last flush.
+    /// The time of the last applied write since the last idle flush.
     last_write_at: Option<Micros>,
-    /// A flush was asked for because of the size of the log, at this durable index.
+    /// The durable index at which the log's size last triggered a flush.
     asked_at: Option<LogIndex>,
 }
 
@@ -38,7 +38,7 @@ impl FlushPolicy {
         }
     }
 
-    /// Entries up to `upto` are being applied; `has_writes` says whether any is more than a tick.
+    /// Records that the entries up to `upto` are being applied. `has_writes` is false if none is more than a tick.
     pub(crate) fn on_apply(&mut self, now: Micros, upto: LogIndex, bytes: u64, has_writes: bool) {
         if has_writes {
             self.last_write_at = Some(now);
@@ -53,7 +53,7 @@ impl FlushPolicy {
         }
     }
 
-    /// Everything up to `durable` is in tables.
+    /// Records that the entries up to `durable` are flushed.
     pub(crate) fn on_durable(&mut self, durable: LogIndex) {
         self.durable = self.durable.max(durable);
         while let Some((upto, bytes)) = self.above_durable.front().copied()
@@ -64,12 +64,12 @@ impl FlushPolicy {
         }
     }
 
-    /// When the idle flush is due.
+    /// Returns when the idle flush is due.
     pub(crate) fn deadline(&self) -> Option<Micros> {
         self.last_write_at.map(|at| at.after(self.idle))
     }
 
-    /// Whether to flush now; true once for each occasion.
+    /// Returns whether to flush now. Each trigger fires only once.
     pub(crate) fn is_due(&mut self, now: Micros) -> bool {
         let too_much =
             self.bytes_above_durable > self.log_bytes_max && self.asked_at != Some(self.durable);

@@ -1,31 +1,31 @@
-//! [`HistoryPolicy`]: when old history is discarded.
+//! [`HistoryPolicy`]: decides when old history is compacted.
 //!
-//! The leader decides by its settings and logs a compaction, like one that a client requests, so all nodes refuse the same
-//! reads whatever their settings are. Every node remembers the revisions at past cluster times, so that a new leader
-//! knows how old a revision is. A node does not know the times before its own start, and discards that history once the
-//! start is long enough ago.
+//! The leader applies its own settings and logs a compaction, as a client would, so all nodes reject the same reads
+//! regardless of their settings. Every node samples the revision over cluster time, so that a new leader knows the
+//! age of a revision. A node has no samples from before it started, and compacts that history once its start is old
+//! enough.
 
 use std::collections::VecDeque;
 
 use crate::{Applied, config::HistoryConfig};
 
-/// How many times are remembered within the time that history is kept; it may be kept longer by one of these parts.
+/// The number of samples per retention period. History may be kept for one sampling interval longer.
 const NOTES: u32 = 60;
 
-/// History is discarded in steps of this part of the revisions that are always kept: each step costs a log entry and a
-/// durable edit in the engine.
+/// History is compacted in steps of the retained revisions divided by this number, because each step costs a log
+/// entry and a durable edit in the engine.
 const STEPS: u64 = 10;
 
-/// Decides how far history reaches. Pure: progress comes in.
+/// The compaction schedule. Performs no I/O: the caller supplies progress.
 #[derive(Debug)]
 pub(crate) struct HistoryPolicy {
     revisions: u64,
     time_ms: u64,
     now_ms: u64,
     revision: u64,
-    /// Which revision there was at which cluster time, rising.
+    /// Pairs of cluster time and revision, oldest first.
     notes: VecDeque<(u64, u64)>,
-    /// Older history is discarded, or is about to be.
+    /// The compaction revision, including a compaction that is only proposed.
     oldest: u64,
 }
 
@@ -38,7 +38,7 @@ impl HistoryPolicy {
         policy
     }
 
-    /// This much is applied.
+    /// Records the progress of the state machine.
     pub(crate) fn observe(&mut self, applied: &Applied) {
         self.now_ms = applied.cluster_time_ms;
         self.revision = applied.revision;
@@ -49,7 +49,7 @@ impl HistoryPolicy {
         if self.notes.back().is_none_or(is_due) {
             self.notes.push_back((self.now_ms, self.revision));
         }
-        // Of those that are old enough only the last one counts.
+        // Only the newest of the expired samples matters.
         while self.notes.get(1).is_some_and(|(at_ms, _revision)| self.is_old(*at_ms)) {
             self.notes.pop_front();
         }
@@ -59,18 +59,18 @@ impl HistoryPolicy {
         self.now_ms.saturating_sub(at_ms) >= self.time_ms
     }
 
-    /// The oldest revision that has to be readable for its number alone, if that lets enough go.
+    /// Returns the compaction revision that the revision limit allows, if that advances by at least one step.
     fn by_number(&self) -> Option<u64> {
         let oldest = self.revision.saturating_sub(self.revisions);
         (oldest >= self.oldest + (self.revisions / STEPS).max(1)).then_some(oldest)
     }
 
-    /// Whether something is to go as soon as enough time has passed.
+    /// Returns whether a compaction is only waiting for time to pass.
     pub(crate) fn waits(&self) -> bool {
         self.by_number().is_some()
     }
 
-    /// The revision to compact to now, once. `is_short`: the disk has little room, so that time does not count.
+    /// Returns the revision to compact to, at most once. If disk space is low (`is_short`), the time limit is ignored.
     pub(crate) fn take_due(&mut self, is_short: bool) -> Option<u64> {
         let by_number = self.by_number()?;
         let by_time = self.notes.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
@@ -133,7 +133,7 @@ mod tests {
         }
         assert!(policy.oldest >= 58_000, "{} at the end", policy.oldest);
         assert!(policy.notes.len() <= NOTES as usize + 2, "{} notes", policy.notes.len());
-        // Then hardly anybody writes: age alone lets nothing go.
+        // Writes almost stop. Age alone does not allow a compaction.
         policy.observe(&at(4 * HOUR_MS, 120_100));
         assert_eq!(
             policy.take_due(false),

@@ -1,13 +1,13 @@
-//! What consensus takes, and what it wants done: owned values, plain data.
+//! The inputs and outputs of consensus, as plain owned values.
 //!
 //! ```text
 //!            inputs                              outputs
-//!  peers, clients, timer ──► ┌───────────┐ ──► envelopes, answers, reads that may be served
-//!    reports of the jobs ──► │ Consensus │ ──► jobs for log, state machine and snapshots
+//!  peers, clients, timer ──► ┌───────────┐ ──► envelopes, responses, reads that may be served
+//!            job results ──► │ Consensus │ ──► jobs for log, state machine and snapshots
 //!                            └───────────┘
 //! ```
 //!
-//! Messages may be sent in any order, late, or not at all. [`crate`] has the jobs and their order.
+//! Messages may be reordered, delayed or dropped. [`kv_state::jobs`] defines the jobs.
 
 use std::collections::BTreeMap;
 
@@ -23,113 +23,112 @@ use raft_core::{Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleCh
 
 use crate::{InForce, PeerProgram, Space};
 
-/// A write on its way into the log.
+/// A write to be appended to the log.
 #[derive(Debug)]
 pub struct Proposal<W> {
-    /// The command as [`command::encode`](kv_state::command::encode) made it, on this
-    /// node or on the one that handed it on.
+    /// The output of [`command::encode`](kv_state::command::encode), on this node or on the one that forwarded it.
     pub command: Bytes,
-    /// Answer with what was there before. Not part of the command: it changes nothing.
+    /// Whether to return the previous value. This does not affect the state, so it is not part of the command.
     pub return_previous: bool,
-    /// Who waits for the answer.
+    /// The caller waiting for the response.
     pub waiter: W,
 }
 
-/// Everything [`Consensus`](crate::Consensus) learns.
+/// An input to [`Consensus`](crate::Consensus).
 #[derive(Debug)]
 pub enum ConsensusInput<W> {
-    /// A message from a peer, already checked to come from who it says.
+    /// A message from a peer whose identity has been verified.
     Message(Envelope),
     /// Writes, in order.
     Propose(Vec<Proposal<W>>),
-    /// Linearizable reads: from which index on may they be served?
+    /// Linearizable reads that need a read index.
     Read(Vec<W>),
-    /// What became of leases, from [`Applier::take_lease_news`](kv_state::Applier::take_lease_news).
+    /// Lease events from [`Applier::take_lease_news`](kv_state::Applier::take_lease_news).
     Leases(Vec<LeaseNews>),
-    /// Renew leases or, with `None`, list them. Only the leader can answer.
+    /// A request to renew or list leases, which only the leader can serve.
     KeepAlive {
-        /// Which.
+        /// The leases to renew, or `None` to list all leases.
         leases: Option<Vec<u64>>,
-        /// Who waits for the answer.
+        /// The caller waiting for the response.
         waiter: W,
     },
-    /// Time has moved. Drain the other inputs first: after a pause, a heartbeat of the leader may be among them.
+    /// The deadline has passed. Drain the other inputs first: after a pause, a heartbeat may be among them.
     Timer,
-    /// From [`LogWriter`](crate::raft_log::LogWriter).
+    /// A result from [`LogWriter`](crate::raft_log::LogWriter).
     LogDone(LogDone),
-    /// From [`Applier`](kv_state::Applier).
+    /// A result from [`Applier`](kv_state::Applier).
     ApplyDone(ApplyDone),
-    /// From [`LogReader`](crate::raft_log::LogReader).
+    /// A result from [`LogReader`](crate::raft_log::LogReader).
     Fetched(FetchDone),
-    /// From [`SnapshotReceiver`](crate::snapshot::SnapshotReceiver).
+    /// An event from [`SnapshotReceiver`](crate::snapshot::SnapshotReceiver).
     Snapshot(SnapshotNews),
-    /// From [`SpaceWatch`](crate::SpaceWatch).
+    /// A measurement from [`SpaceWatch`](crate::SpaceWatch).
     Space(Space),
     /// Rejects writes that add data until it is `None`, for drivers that enforce a limit of their own. For `quota.size`, see
     /// [`Consensus::set_usage`](crate::Consensus::set_usage).
     Quota(Option<Space>),
-    /// A file of the engine is damaged: which, and where. Nothing has failed by it yet.
+    /// The location of damage found in an engine file. No operation has failed because of it yet.
     Damaged(String),
     /// The connection to a peer broke, or its queue was full and messages to it were dropped.
     PeerUnreachable(NodeId),
-    /// The connection that a peer's messages come over broke; to be given after all that came over it.
+    /// A peer's inbound connection broke. Must follow all messages received on that connection.
     PeerDisconnected(NodeId),
-    /// Change the membership, all at once. The caller is told the members when the change is complete:
-    /// committed, in force, and no longer joint.
+    /// An atomic membership change. The caller receives the members once the change is committed, in effect, and no
+    /// longer joint.
     ChangeMembership {
-        /// What shall become of which nodes.
+        /// The changes to individual nodes.
         change: MembershipChange,
-        /// Who waits for the answer.
+        /// The caller waiting for the response.
         waiter: W,
     },
-    /// Raise the level. The caller is told the level in force when that is applied.
+    /// A request to raise the feature level. The caller receives the new level once it is applied.
     RaiseLevel {
-        /// To this one, and to all below it before.
+        /// The target level. Intermediate levels are logged first.
         to: u16,
-        /// The programs of the members that are connected to this node.
+        /// The release and supported levels of each member that is connected to this node.
         programs: BTreeMap<NodeId, PeerProgram>,
-        /// Who waits for the answer.
+        /// The caller waiting for the response.
         waiter: W,
     },
-    /// Hand leadership to another voter.
+    /// A request to transfer leadership to another voter.
     TransferLeader {
-        /// To whom; `None`: to whoever has most of the log.
+        /// The target, or `None` for the most up-to-date voter.
         to: Option<NodeId>,
-        /// Who waits for the answer.
+        /// The caller waiting for the response.
         waiter: W,
     },
 }
 
-/// Everything [`Consensus`](crate::Consensus) wants done. Reused between calls: the shell drains it.
+/// The work requested by [`Consensus`](crate::Consensus). The driver drains and reuses it between calls.
 #[derive(Debug)]
 pub struct Outputs<W> {
-    /// Send these; legal at once, in any order; may be dropped.
+    /// Messages for peers. They may be sent immediately, reordered or dropped.
     pub send: Vec<Envelope>,
-    /// For the log writer, in order. Hand over all of them at once: they share one sync.
+    /// Jobs for the log writer, in order. Submit them together so that they share one sync.
     pub log: Vec<LogJob>,
-    /// For the applier, in order.
+    /// Jobs for the applier, in order.
     pub apply: Vec<ApplyJob<W>>,
-    /// For the log reader.
+    /// Jobs for the log reader.
     pub fetch: Vec<FetchJob>,
-    /// For the receiver of snapshots, in order.
+    /// Jobs for the snapshot receiver, in order.
     pub snapshot: Vec<SnapshotJob>,
     /// Reads whose index is known.
     pub reads_ready: Vec<ReadsReady<W>>,
-    /// Answers for callers, mostly errors: overload, no leader, lost leadership.
+    /// Responses for callers, mostly errors: overload, no leader, lost leadership.
     pub answers: Vec<(W, Answer)>,
     /// Changes of role, term or known leader, in order.
     pub events: Vec<RoleChange>,
-    /// The membership in force: at the start, when another one is, and when it is known to be committed.
+    /// The effective membership. Set at startup, when it changes, and when it is known to be committed.
     pub membership: Option<InForce>,
-    /// The node lacks something that it once had, or has everything again: at the start if it does, and at every
-    /// change. Until it is whole, its state may be much older than what it has told before.
+    /// Set to `false` when the node has lost data, and to `true` once it has recovered. In between, its state may be
+    /// much older than state that it has already served.
     pub is_whole: Option<bool>,
-    /// The node has to stop. Nothing comes out after this.
+    /// A failure that requires the node to stop. No output follows it.
     pub fatal: Option<ReplicaFailure>,
 }
 
 impl<W> Outputs<W> {
-    /// Nothing to do.
+    /// Creates an empty set of outputs.
     #[must_use]
     pub const fn new() -> Self {
         Self {
@@ -147,7 +146,7 @@ impl<W> Outputs<W> {
         }
     }
 
-    /// Whether there is nothing to do.
+    /// Returns `true` if there is no work.
     #[must_use]
     pub const fn is_empty(&self) -> bool {
         self.send.is_empty()
@@ -175,47 +174,47 @@ impl<W> Default for Outputs<W> {
 pub struct ReadsReady<W> {
     /// The read index; compare with [`Applied::index`](crate::Applied::index).
     pub index: LogIndex,
-    /// Who waits.
+    /// The waiting callers.
     pub waiters: Vec<W>,
 }
 
-/// Why the node has to stop.
+/// A failure that stops the node.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplicaFailure {
-    /// The log could not be written or synced. It is not tried again: a second sync may succeed without the lost data.
+    /// The log could not be written or synced. There is no retry: a second sync may succeed without the lost data.
     #[error("the log could not be written: {reason}")]
     Log {
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
     /// The log could not be read.
     #[error("the log could not be read: {reason}")]
     Fetch {
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
-    /// A file is not what was written there. The next start sets it aside and gets what it held from the other
-    /// nodes, so the node is to be started again at once.
+    /// A file is corrupt. The next start sets it aside and recovers its contents from the other nodes, so the node
+    /// should be restarted immediately.
     #[error("{reason}")]
     Damaged {
-        /// Which, and where.
+        /// The file and the location of the damage.
         reason: String,
     },
-    /// The state machine could not go on.
+    /// The state machine failed.
     #[error("the state machine cannot continue: {reason}")]
     Apply {
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
-    /// The node was removed from the cluster, for good.
+    /// The node was permanently removed from the cluster.
     #[error(
         "this node was removed from the cluster by the entry at log index {at}: start a new node with a new id and an empty directory instead"
     )]
     Removed {
-        /// Where the membership without it stands in the log.
+        /// The index of the entry that removed it.
         at: LogIndex,
     },
-    /// Consensus saw what cannot be.
+    /// The Raft core detected a violated invariant.
     #[error("consensus cannot continue: {0}")]
     Consensus(#[from] FatalError),
 }

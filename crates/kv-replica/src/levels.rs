@@ -1,4 +1,4 @@
-//! Raising the level of the cluster: the conditions for the leader to log it.
+//! The preconditions for raising the cluster's feature level.
 
 use std::collections::BTreeMap;
 
@@ -6,20 +6,21 @@ use kv_state::level::Level;
 use kv_types::Levels;
 use raft_core::{Membership, NodeId};
 
-/// The program that a member runs, as its handshake says.
+/// The software that a member runs, according to its handshake.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PeerProgram {
-    /// Its release.
+    /// The release version.
     pub release: String,
-    /// The levels it can apply.
+    /// The feature levels that it supports.
     pub levels: Levels,
 }
 
-/// The levels to log, in order, to raise the cluster to `to`: those below it, and `to` itself. Every member has to be
-/// connected and to know them: one that is away may come back with an older program.
+/// Returns the intermediate levels and the target level to log in order to reach `to`.
+///
+/// Every member must be connected and support them, because an absent member may come back with an older release.
 ///
 /// # Errors
-/// What prevents it, and what to do.
+/// Returns the obstacle and its remedy.
 pub(crate) fn steps(
     membership: &Membership,
     own: (NodeId, Level),
@@ -29,7 +30,7 @@ pub(crate) fn steps(
 ) -> Result<(Vec<Level>, Level), String> {
     let (this, newest) = own;
     let Some(target) = Level::new(to) else { return Err("there is no level 0".to_owned()) };
-    // Older programs do not know the command itself.
+    // Do not log a redundant command: older releases cannot decode it.
     if target <= in_force {
         return Err(format!("the cluster is at level {in_force} already"));
     }
@@ -74,7 +75,7 @@ mod tests {
         NodeId::new(id).unwrap()
     }
 
-    /// Voters 1 and 2, learner 3.
+    /// Returns voters 1 and 2 and learner 3.
     fn membership() -> Membership {
         let info = |at: u64| NodeInfo {
             peer_addr: format!("h:433{at}"),

@@ -1,23 +1,23 @@
-//! A node without threads, sockets and clocks: consensus, log and state machine as synchronous machines.
+//! A replica without threads, sockets or clocks: consensus, log and state machine as synchronous components.
 //!
-//! [`open()`] gives the [`Parts`]: [`Consensus`] (raft-core and the waiting callers), [`LogWriter`] (append
-//! and sync), [`Applier`] (the state machine), [`LogReader`] (old entries), [`StateReader`] (reads), and for
-//! snapshots [`SnapshotSource`] and [`SnapshotReceiver`].
-//! They share nothing that changes but the published state, and exchange owned values ([`io`]). The server
-//! runs each on a thread of its own; the simulation runs those of many nodes in one thread.
+//! [`open()`] returns the [`Parts`]: [`Consensus`] (raft-core and the waiting callers), [`LogWriter`] (append and
+//! sync), [`Applier`] (the state machine), [`LogReader`] (old entries), [`StateReader`] (reads), and
+//! [`SnapshotSource`] and [`SnapshotReceiver`] (snapshots). They exchange owned values ([`io`]) and share no mutable
+//! data except the published state. The server runs each on its own thread; the simulation runs those of many nodes
+//! on a single thread.
 //!
 //! ```text
 //! loop {
 //!     for input in drained { consensus.handle(now, input) }      // messages and jobs first, then Timer
 //!     consensus.flush(now, &mut outputs);
-//!     hand over outputs; sleep until consensus.deadline() or the next input
+//!     dispatch outputs; sleep until consensus.deadline() or the next input
 //! }
 //! ```
 //!
 //! Invariants:
-//! 1. A job list is done in order by one owner; nothing here waits, sleeps or spawns.
-//! 2. Every result depends on the inputs, the seed and the bytes on disk alone.
-//! 3. After [`Outputs::fatal`] nothing more comes out; the process has to stop.
+//! 1. Each job list is executed in order by a single owner. Nothing here waits, sleeps or spawns.
+//! 2. Every result depends only on the inputs, the seed and the bytes on disk.
+//! 3. No output follows [`Outputs::fatal`]; the process must stop.
 
 mod address;
 mod backlog;

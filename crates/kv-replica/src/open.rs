@@ -1,26 +1,25 @@
-//! [`open`]: from a directory to running machines.
+//! [`open`]: builds the components of a replica from a data directory.
 //!
 //! ```text
-//! DIR/LOCK        held while the process lives
-//! DIR/IDENTITY    whose directory it is; fsynced before anything else is written
+//! DIR/LOCK        held for the lifetime of the process
+//! DIR/IDENTITY    the directory's owner; fsynced before anything else is written
 //! DIR/PEERS       the peers' pinned storage ids
-//! DIR/BALLOT      the last ballot, which the log has too
-//! DIR/raft-log/   the replicated log; `log` is free for what a process writes about itself
-//! DIR/store/      the engine; `incoming` in it holds a snapshot that is being received
-//! DIR/snapshot/   a snapshot that others fetch; removed at every start
-//! DIR/damaged/    what was damaged, until the node has everything again
+//! DIR/BALLOT      a copy of the log's last ballot
+//! DIR/raft-log/   the replicated log; the name `log` is left free for diagnostic logs
+//! DIR/store/      the engine; its `incoming` holds a snapshot that is being received
+//! DIR/snapshot/   a snapshot for peers to fetch; removed at every start
+//! DIR/damaged/    damaged files, kept until the node has recovered
 //! ```
 //!
-//! 1. Lock, then claim the identity.
-//! 2. Open log and engine, each bound to the storage id, and compare: log base ≤ engine position ≤ last
-//!    log index, commit hint ≤ last log index. Each mismatch refuses by name. If the log begins
-//!    after a snapshot that the engine had no time to take over, it does so before anything else.
+//! 1. Lock the directory, then claim the identity.
+//! 2. Open the log and the engine, each bound to the storage id. Check that log base ≤ engine position ≤ last log
+//!    index and commit hint ≤ last log index; each mismatch has its own error. If the log starts after a snapshot
+//!    that the engine has not adopted yet, the engine adopts it first.
 //! 3. Replay (engine position, commit hint] into the state machine.
 //! 4. Start consensus with commit = applied = max(commit hint, engine position).
-//! 5. If anything before was damaged, set it aside and begin again at 2 (`rebuild.rs`).
+//! 5. If any step found damage, set the damaged files aside and restart at step 2 (`rebuild.rs`).
 //!
-//! A crash anywhere in here, and a second start, finds the same state: recovery writes only what is not
-//! there yet.
+//! Startup is idempotent: it writes only missing data, so a crash at any point leads to the same state.
 
 use std::{
     io,
@@ -51,70 +50,71 @@ use crate::{
 };
 
 const LOCK_FILE: &str = "LOCK";
+/// The name of the replicated log's directory within the data directory.
 pub const LOG_DIR: &str = "raft-log";
 pub(crate) const STORE_DIR: &str = "store";
 const SNAPSHOT_DIR: &str = "snapshot";
 
-/// After the second repair, both log and engine are new.
+/// The limit on repairs per start. After the second repair, both the log and the engine are new.
 const MENDED_MAX: usize = 3;
 
-/// The machines of one replica, and what the server needs beside them.
+/// The components of one replica.
 #[derive(Debug)]
 pub struct Parts<W> {
     /// Consensus and the waiting callers.
     pub consensus: Consensus<W>,
-    /// Appends to the log and syncs it.
+    /// The writer that appends to the log and syncs it.
     pub log_writer: LogWriter,
-    /// Applies committed entries.
+    /// The state machine, which applies committed entries.
     pub applier: Applier,
-    /// Loads old entries; clone it for more than one reader.
+    /// A cloneable reader of old log entries.
     pub log_reader: LogReader,
-    /// Reads the state; clone it freely.
+    /// A cloneable reader of the state.
     pub state_reader: StateReader,
-    /// Makes snapshots and reads them for other nodes.
+    /// The source of snapshots for other nodes.
     pub snapshot_source: SnapshotSource,
-    /// Receives snapshots of other nodes.
+    /// The receiver of snapshots from other nodes.
     pub snapshot_receiver: SnapshotReceiver,
     /// The peers' pinned storage ids.
     pub peer_pins: PeerPins,
-    /// Watches the free disk space.
+    /// The monitor of free disk space.
     pub space: SpaceWatch,
-    /// The damaged files: to be removed when consensus reports that the node has recovered everything.
+    /// The damaged files, to be removed once consensus reports that the node has recovered.
     pub set_aside: SetAside,
     /// The node that this directory belongs to.
     pub identity: Identity,
-    /// What the start found.
+    /// A summary of the startup.
     pub report: StartReport,
 }
 
-/// What a start found on disk; one line in the log.
+/// A summary of the state found on disk at startup, for logging.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct StartReport {
     /// Whether the directory was formatted by this start.
     pub formatted: bool,
     /// The last position in the log.
     pub last: LogPos,
-    /// What the engine held in tables.
+    /// The last index that the engine had flushed.
     pub durable: LogIndex,
-    /// Entries applied from the log before the start was complete.
+    /// The number of entries replayed from the log.
     pub replayed: u64,
-    /// Where the last record of the log was incomplete and cut off, if it was: file, offset and bytes.
+    /// The file, offset and size of an incomplete last record that was truncated, if any.
     pub torn_tail: Option<String>,
-    /// What was damaged, where, and what was done about it.
+    /// A description of each instance of damage and its repair.
     pub mended: Vec<String>,
 }
 
-/// Why a replica does not start.
+/// An error that prevents a replica from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The directory cannot be made or locked.
+    /// An operation on the data directory failed.
     #[error("cannot {operation} data directory {dir}: {source}")]
     Directory {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
         /// The directory.
         dir: PathBuf,
-        /// What the file system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// Another process uses the directory.
@@ -123,19 +123,19 @@ pub enum OpenError {
         /// The directory.
         dir: PathBuf,
     },
-    /// The directory is not this node's.
+    /// The directory does not belong to this node.
     #[error(transparent)]
     Identity(#[from] IdentityError),
     /// The pinned peers cannot be read.
     #[error(transparent)]
     Peers(#[from] SmallFileError),
-    /// The engine or the log does not open: damage names file and offset.
+    /// The engine or the log cannot be opened. For corruption, the error names the file and offset.
     #[error(transparent)]
     Storage(#[from] lsm_store::Error),
     /// The log cannot be read back.
     #[error("the log cannot be replayed: {0}")]
     Replay(#[from] FetchError),
-    /// The state machine cannot start with what the engine and the log hold.
+    /// The state machine cannot start from the contents of the engine and the log.
     #[error(transparent)]
     Apply(#[from] ApplyError),
     /// The log begins after a snapshot that the engine does not have.
@@ -147,44 +147,44 @@ pub enum OpenError {
         dir: PathBuf,
         /// The position before the first entry of the log.
         base: LogPos,
-        /// What the engine holds.
+        /// The last index that the engine holds.
         applied: LogIndex,
     },
-    /// Log, engine and settings do not fit together.
+    /// The log, the engine and the configuration are inconsistent.
     #[error(transparent)]
     Consensus(#[from] StartError),
-    /// Something is damaged that no other node has.
+    /// Data is damaged, and no other node has a copy.
     #[error(
         "{damage}; no other voter has the data, so this node does not set it aside: restore a backup, or save what is readable with `lsmctl repair {store} NEW_DIR --accept-loss`"
     )]
     OnlyCopy {
-        /// What.
+        /// The error that revealed the damage.
         damage: Box<Self>,
         /// The engine's directory.
         store: PathBuf,
     },
-    /// The log is damaged, and the file that holds the ballot too.
+    /// Both the log and the ballot file are damaged.
     #[error(
         "{damage}; its promises to the other nodes are lost too, since BALLOT is missing or damaged, so it must not come back under its id: remove it with `kvctl members remove {node}`, then add a new one with `kvctl members add {addresses}`, which prints the command that starts it in an empty directory"
     )]
     BallotLost {
-        /// What.
+        /// The error that revealed the damage.
         damage: Box<Self>,
-        /// Which node.
+        /// The id of this node.
         node: NodeId,
-        /// Where peers and clients reach it.
+        /// The node's peer and client addresses.
         addresses: String,
     },
 }
 
 /// Opens the replica in `data_dir`, formatting an empty directory.
 ///
-/// Blocks on the disk: it reads the whole log once and applies what is committed but not in tables.
-/// `seed` decides election timeouts and new storage ids: draw it from the operating system, anew at each
-/// start. `now` is the clock of all later calls.
+/// Blocks on disk I/O: it reads the whole log once and applies the entries that are committed but not flushed.
+/// `seed` determines election timeouts and new storage ids, so draw a fresh one from the operating system at each
+/// start. `now` must come from the same clock as in all later calls.
 ///
 /// # Errors
-/// [`OpenError`]: every reason not to start, by name.
+/// Returns an [`OpenError`] if the directory is unusable, or damaged beyond automatic repair.
 pub fn open<W>(
     vfs: Arc<dyn Vfs>,
     data_dir: &Path,
@@ -214,7 +214,7 @@ pub fn open<W>(
             }
             Err(error) => error,
         };
-        // Without quarantine the core would not get back what is set aside.
+        // Without quarantine, the core would not recover the data that is set aside.
         if !config.raft.quarantine || mended.len() >= MENDED_MAX {
             return Err(damage);
         }
@@ -226,7 +226,7 @@ pub fn open<W>(
     }
 }
 
-/// Where a replica is opened, and how.
+/// The arguments of [`open`], shared by all attempts.
 struct Place<'a> {
     vfs: &'a Arc<dyn Vfs>,
     data_dir: &'a Path,
@@ -238,7 +238,7 @@ struct Place<'a> {
 }
 
 impl Place<'_> {
-    /// Steps 2 to 4.
+    /// Performs steps 2 to 4 of the module documentation.
     fn open_machines<W>(
         &self,
         identity_file: &IdentityFile,
@@ -350,7 +350,7 @@ impl Place<'_> {
     }
 }
 
-/// How the log is opened; `first` is what a new one begins with.
+/// Returns the options for the log. `first` is the initial state of a new log.
 pub(crate) fn log_options(
     config: &ReplicaConfig,
     identity: &Identity,
@@ -367,7 +367,7 @@ pub(crate) fn log_options(
     }
 }
 
-/// How the engine is opened.
+/// Returns the options for the engine.
 pub(crate) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u64) -> Options {
     let defaults = Options::new(identity.store_id(STORE_DIR), kv_state::partitions());
     Options {
@@ -389,8 +389,8 @@ pub(crate) fn store_options(config: &ReplicaConfig, identity: &Identity, seed: u
     }
 }
 
-/// All nodes apply the same. If their memtables were full at the same moment, all would flush at once, and every write would
-/// wait for a busy disk; so each has its own size, up to a quarter smaller.
+/// Returns a per-node memtable size, up to a quarter smaller than configured. All nodes apply the same writes, so with
+/// equal sizes they would all flush at once, and every write would wait for a busy disk.
 fn staggered(memtable_bytes: usize, node: NodeId) -> usize {
     let sixteenths = usize::try_from(node.get() % 5).unwrap_or(0);
     memtable_bytes - memtable_bytes / 16 * sixteenths
@@ -413,7 +413,7 @@ fn lock_directory(vfs: &dyn Vfs, dir: &Path) -> Result<Arc<dyn VfsLock>, OpenErr
     }
 }
 
-/// A directory with data but without `IDENTITY` has lost it: the file is older than the data.
+/// Rejects a directory with data but no `IDENTITY`. That file is written first, so it must have been lost.
 fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
     let exists = |name: &str| {
         vfs.exists(&dir.join(name)).map_err(|source| OpenError::Directory {
@@ -433,7 +433,7 @@ fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
     Ok(())
 }
 
-/// Log and engine have to belong together before anything is replayed.
+/// Checks that the log and the engine are consistent before anything is replayed.
 fn check_fit(log: &LogState, durable: LogIndex) -> Result<(), StartError> {
     if durable > log.last.index {
         return Err(StartError::AppliedBeyondLog { applied: durable, last: log.last });
@@ -444,7 +444,7 @@ fn check_fit(log: &LogState, durable: LogIndex) -> Result<(), StartError> {
     Ok(())
 }
 
-/// The snapshot that an earlier process has begun to receive, and its index. One that is no longer needed is removed.
+/// Returns the id and index of a snapshot that an earlier process partially received. Removes an obsolete one.
 fn begun_snapshot(
     home: &StoreHome,
     applied: LogIndex,
@@ -460,7 +460,7 @@ fn begun_snapshot(
     Ok(Some((begun.id(), index)))
 }
 
-/// Applies what is committed but not in the engine. Returns its bytes.
+/// Applies the committed entries that the engine lacks, and returns their encoded size.
 fn replay(
     log: &OpenedLog,
     applier: &mut Applier,

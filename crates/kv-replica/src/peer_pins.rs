@@ -1,9 +1,9 @@
-//! Which storage each peer has: the first one seen is pinned in the fsynced file `PEERS`.
+//! Pins the first storage id seen for each peer in the fsynced file `PEERS`.
 //!
-//! A peer whose disk was wiped has forgotten its votes and acknowledgements, and could vote twice in a term if it came back
-//! under its old id. This file is how that is noticed until the peer's storage id is in the membership.
+//! A peer whose disk was wiped has forgotten its votes and acknowledgements, and could vote twice in a term if it came
+//! back under its old id. The pin detects this until the peer's storage id is recorded in the membership.
 //!
-//! The lock is held across the write of the file: it happens once per peer in a node's life.
+//! The lock is held while the file is written, which happens once per peer in a node's lifetime.
 
 use std::{
     collections::BTreeMap,
@@ -23,7 +23,7 @@ const VERSION: u32 = 1;
 /// Beyond this many pins, nodes that are not members are not pinned.
 const STRANGERS_MAX: usize = 64;
 
-/// The pinned storage ids; shared by whoever accepts and dials peers.
+/// The pinned storage ids, shared by inbound and outbound peer connections.
 #[derive(Clone, Debug)]
 pub struct PeerPins {
     shared: Arc<Shared>,
@@ -36,19 +36,19 @@ struct Shared {
     pins: Mutex<BTreeMap<NodeId, u128>>,
 }
 
-/// Why a peer is refused.
+/// The reason for rejecting a peer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum PeerRefused {
-    /// It has another disk than before.
+    /// The peer's storage id differs from the pinned one.
     #[error(
         "node {node} has storage {shown:032x}, but is known with {pinned:032x}: its disk was replaced; remove the node and add a new one"
     )]
     OtherStorage {
-        /// Who.
+        /// The id of the peer.
         node: NodeId,
-        /// What it shows.
+        /// The storage id that it presented.
         shown: u128,
-        /// What is pinned.
+        /// The pinned storage id.
         pinned: u128,
     },
     /// The pin could not be stored.
@@ -73,17 +73,16 @@ impl PeerPins {
         Ok(Self { shared: Arc::new(Shared { vfs, path, pins: Mutex::new(pins) }) })
     }
 
-    /// The storage of `node`, if it was ever seen.
+    /// Returns the pinned storage id of `node`, if any.
     #[must_use]
     pub fn known(&self, node: NodeId) -> Option<u128> {
         self.shared.pins.lock().get(&node).copied()
     }
 
-    /// Checks the storage of a node that may not belong to the cluster: as [`PeerPins::check_peer`], but only a few of
-    /// those are pinned.
+    /// Like [`PeerPins::check_peer`], for a node that may not be a member. Only a limited number of those are pinned.
     ///
     /// # Errors
-    /// As [`PeerPins::check_peer`].
+    /// See [`PeerPins::check_peer`].
     pub fn check_stranger(&self, node: NodeId, storage_id: u128) -> Result<(), PeerRefused> {
         let known = self.shared.pins.lock().len();
         if known >= STRANGERS_MAX && self.known(node).is_none() {
@@ -92,12 +91,12 @@ impl PeerPins {
         self.check_peer(node, storage_id)
     }
 
-    /// Checks the storage a peer shows; the first one ever seen is pinned, durably, before this returns.
+    /// Checks the storage id that a peer presents.
     ///
-    /// Blocks on the disk the first time a peer is seen.
+    /// The first time a peer is seen, this blocks until its storage id is durably pinned.
     ///
     /// # Errors
-    /// [`PeerRefused::OtherStorage`] if the peer had another one; [`PeerRefused::File`] if the pin cannot be stored.
+    /// Returns [`PeerRefused::OtherStorage`] on a mismatch, or [`PeerRefused::File`] if the pin cannot be stored.
     pub fn check_peer(&self, node: NodeId, storage_id: u128) -> Result<(), PeerRefused> {
         let mut pins = self.shared.pins.lock();
         match pins.get(&node) {

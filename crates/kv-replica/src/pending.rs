@@ -1,9 +1,8 @@
-//! The callers that wait for log entries: only the caller of the very entry that was committed gets its answer.
+//! Matches waiting callers to log entries, so that a caller only gets the result of its own entry.
 //!
-//! A caller waits under (index, term). When the entry at that index comes out for applying, either its
-//! term is the same (the caller's own entry: the applier answers) or another (the caller's entry is gone
-//! for good: proof that nothing happened). When leadership is lost before the entry is known to
-//! be committed, the outcome is unknown.
+//! A caller waits for an (index, term) pair. If the entry applied at that index has the same term, it is the
+//! caller's, and the applier responds. A different term proves that the caller's entry was overwritten and had no
+//! effect. If leadership is lost before the entry is known to be committed, the outcome is unknown.
 
 use std::collections::VecDeque;
 
@@ -11,7 +10,7 @@ use raft_core::{Entry, LogIndex, LogPos, Term};
 
 use crate::ApplyWaiter;
 
-/// Callers by the position of their entry, rising.
+/// The waiting callers in log order.
 #[derive(Debug)]
 pub(crate) struct Pending<W> {
     waiting: VecDeque<Waiting<W>>,
@@ -33,7 +32,7 @@ impl<W> Pending<W> {
         self.waiting.len()
     }
 
-    /// A caller waits for the entry at `pos`, which was just appended.
+    /// Adds a caller for the entry that was just appended at `pos`.
     pub(crate) fn push(&mut self, pos: LogPos, return_previous: bool, waiter: W) {
         if let Some(last) = self.waiting.back() {
             assert!(
@@ -46,8 +45,8 @@ impl<W> Pending<W> {
         self.waiting.push_back(Waiting { pos, return_previous, waiter });
     }
 
-    /// Takes out who waits for these entries: first those whose entry is among them, then those whose
-    /// entry was replaced by another.
+    /// Removes the callers waiting at the indexes of `entries`. Returns those whose entry is among them, and those
+    /// whose entry was overwritten.
     pub(crate) fn take(&mut self, entries: &[Entry]) -> (Vec<ApplyWaiter<W>>, Vec<W>) {
         let (mut own, mut superseded) = (Vec::new(), Vec::new());
         let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
@@ -73,7 +72,7 @@ impl<W> Pending<W> {
         (own, superseded)
     }
 
-    /// Takes out who waits for an entry of a term before `term` that is not known to be committed.
+    /// Removes the callers whose entries predate `term` and are not known to be committed.
     pub(crate) fn take_lost(&mut self, term: Term, commit: LogIndex) -> Vec<W> {
         let mut lost = Vec::new();
         let mut kept = VecDeque::new();
@@ -88,13 +87,12 @@ impl<W> Pending<W> {
         lost
     }
 
-    /// Takes out who waits for the entry at `index` or a later one.
+    /// Removes the callers waiting at `index` or later.
     pub(crate) fn take_from(&mut self, index: LogIndex) -> Vec<W> {
         let keep = self.waiting.partition_point(|waiting| waiting.pos.index < index);
         self.waiting.drain(keep..).map(|waiting| waiting.waiter).collect()
     }
 
-    /// Takes out everybody.
     pub(crate) fn take_all(&mut self) -> Vec<W> {
         self.waiting.drain(..).map(|waiting| waiting.waiter).collect()
     }

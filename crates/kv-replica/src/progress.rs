@@ -1,4 +1,4 @@
-//! [`Progress`]: how much of the log a start has applied, for those who wait for it.
+//! [`Progress`]: the progress of log replay at startup.
 
 use std::{
     fmt,
@@ -7,16 +7,16 @@ use std::{
 
 use raft_core::LogIndex;
 
-/// Written by [`open`](crate::open()), read by anybody.
+/// The replay progress, updated by [`open`](crate::open()) and readable from any thread.
 #[derive(Debug, Default)]
 pub struct Progress {
     done: AtomicU64,
-    /// 0 until it is known.
+    /// The total number of entries, or 0 until it is known.
     all: AtomicU64,
 }
 
 impl Progress {
-    /// `done` of `all` entries are applied.
+    /// Records that `done` of `all` entries are applied.
     pub(crate) fn set(&self, done: LogIndex, all: LogIndex) {
         self.done.store(done.0, Ordering::Relaxed);
         self.all.store(all.0, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! The quota: whether the data may grow. Pure: the driver measures the size.
+//! Quota accounting, which decides whether the data may grow. The driver measures the size.
 
 use std::collections::VecDeque;
 

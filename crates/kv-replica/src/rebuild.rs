@@ -1,21 +1,21 @@
-//! What a start does about damage: it sets the damaged part aside, and the node gets the data again from its peers.
+//! Repairs damage at startup: the damaged part is set aside, and the node recovers the data from its peers.
 //!
 //! ```text
-//! damaged       the others                         what is done
-//! engine        the log begins at index 1          a new engine; the log is applied from its beginning
-//! engine        the log was cut                    a new engine and a new log
-//! log           the engine is intact, and the log  a new log that begins after what the engine holds
-//!               still tells its state there
-//! log           anything else                      a new engine and a new log
-//! log, ballot                                      the start is refused: the node's votes are lost
+//! damaged       condition                          repair
+//! engine        the log starts at index 1          new engine; the whole log is replayed
+//! engine        the log was compacted              new engine and new log
+//! log           the engine is intact, and the log  new log, based at the engine's position
+//!               is readable at its position
+//! log           otherwise                          new engine and new log
+//! log, ballot                                      none: the node's votes are lost, so it refuses to start
 //! ```
 //!
-//! 1. A new log begins in quarantine ([`raft_core::Quarantine`]), until it holds everything that the old one had or, if
-//!    that is not certain, until an entry of a later term is committed.
-//! 2. Nothing is set aside in a cluster without another voter, which would have the data.
-//! 3. Nothing is set aside if a newer program wrote any of it: that program can read it.
-//! 4. What is set aside goes to `damaged/` under a name of its own, and stays until the node has recovered everything.
-//! 5. After a crash at any point, the next start continues: the new log is complete before the old one is moved away, and
+//! 1. A new log stays in quarantine ([`raft_core::Quarantine`]) until it holds everything that the old one had or, if
+//!    that is unknown, until an entry of a later term is committed.
+//! 2. Nothing is set aside unless the cluster has another voter to recover the data from.
+//! 3. Nothing is set aside if a newer release wrote any of it, because that release can read it.
+//! 4. Damaged files move to a unique name in `damaged/`, and stay there until the node has recovered.
+//! 5. The next start resumes after a crash at any point: the new log is complete before the old one is moved away, and
 //!    is then renamed. Any other intermediate state is repaired like the damage itself.
 
 use std::{
@@ -43,13 +43,13 @@ use crate::{
     raft_log::{self, LogState, ballot_file, salvage::SalvagedLog},
 };
 
-/// The new log, until it has its name.
+/// The temporary name of a replacement log.
 const NEW_LOG_DIR: &str = "raft-log.new";
 const DAMAGED_DIR: &str = "damaged";
-/// While this file is there, the engine counts as damaged.
+/// A marker file whose presence makes the engine count as damaged.
 const CONDEMNED_FILE: &str = "CONDEMNED";
 
-/// What was set aside in a data directory.
+/// The damaged files that were set aside in a data directory.
 #[derive(Clone, Debug)]
 pub struct SetAside {
     vfs: Arc<dyn Vfs>,
@@ -61,16 +61,16 @@ impl SetAside {
         Self { vfs, dir: data_dir.join(DAMAGED_DIR) }
     }
 
-    /// Whether there is any.
+    /// Returns whether any files are set aside.
     pub(crate) fn is_there(&self) -> Result<bool, OpenError> {
         self.vfs.exists(&self.dir).map_err(failed("look for", &self.dir))
     }
 
-    /// Removes it, once the node has recovered everything. May block on the disk for long. What cannot be removed is
-    /// removed after the next start.
+    /// Removes the files. Call it once the node has recovered. May block for a long time; leftovers are removed after
+    /// the next start.
     ///
     /// # Errors
-    /// What the file system says.
+    /// Returns the underlying I/O error.
     pub fn remove(&self) -> io::Result<()> {
         if !self.vfs.exists(&self.dir)? {
             return Ok(());
@@ -89,12 +89,15 @@ pub(crate) fn remove_tree(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
     vfs.remove_dir(dir)
 }
 
-/// Notes that the engine holds wrong data though its files are intact: the next start treats it as damaged.
+/// Marks the engine as diverged: its files are intact but hold wrong data. The next start treats it as damaged.
+///
+/// # Errors
+/// Fails if the marker file cannot be written.
 pub fn condemn_store(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), SmallFileError> {
     small_file::replace(vfs, &data_dir.join(CONDEMNED_FILE), b"")
 }
 
-/// What [`condemn_store`] has noted, as damage.
+/// Returns a corruption error if [`condemn_store`] has marked the engine as diverged.
 pub(crate) fn check_condemned(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
     let note = data_dir.join(CONDEMNED_FILE);
     if !vfs.exists(&note).map_err(failed("look for", &note))? {
@@ -104,7 +107,7 @@ pub(crate) fn check_condemned(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), Open
     Err(Error::corruption(&data_dir.join(STORE_DIR), 0, detail).into())
 }
 
-/// The engine was set aside.
+/// Clears the mark after the engine has been set aside.
 pub(crate) fn acquit(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
     let note = data_dir.join(CONDEMNED_FILE);
     match vfs.exists(&note).map_err(failed("look for", &note))? {
@@ -113,7 +116,7 @@ pub(crate) fn acquit(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
     }
 }
 
-/// A data directory whose replica is not open, because something in it is damaged.
+/// A data directory that failed to open because of damage.
 pub(crate) struct Damaged<'a> {
     pub(crate) vfs: &'a Arc<dyn Vfs>,
     pub(crate) dir: &'a Path,
@@ -123,7 +126,7 @@ pub(crate) struct Damaged<'a> {
     pub(crate) seed: u64,
 }
 
-/// Finishes the exchange of logs that a crash interrupted.
+/// Completes or rolls back a log replacement that a crash interrupted.
 pub(crate) fn finish_exchange(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
     let (log, new) = (dir.join(LOG_DIR), dir.join(NEW_LOG_DIR));
     if !vfs.exists(&new).map_err(failed("look for", &new))? {
@@ -138,12 +141,11 @@ pub(crate) fn finish_exchange(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError
 }
 
 impl Damaged<'_> {
-    /// Sets the damaged part aside, so that the replica opens at the next attempt. Returns a sentence that says what was
-    /// done.
+    /// Sets the damaged part aside so that the next attempt to open succeeds. Returns a description of the repair.
     ///
     /// # Errors
-    /// The error itself if it is not damage; [`OpenError::OnlyCopy`], [`OpenError::BallotLost`]; that a newer program
-    /// wrote any of it.
+    /// Returns `damage` itself if it does not indicate damage, [`OpenError::OnlyCopy`] or [`OpenError::BallotLost`] if
+    /// a repair is unsafe, or a version error if a newer release wrote any of the data.
     pub(crate) fn mend(&self, damage: OpenError) -> Result<String, OpenError> {
         let Some(part) = self.part_of(&damage) else { return Err(damage) };
         for part in [LOG_DIR, STORE_DIR] {
@@ -159,7 +161,7 @@ impl Damaged<'_> {
         self.replace_log(damage)
     }
 
-    /// Which directory is damaged, if that is what the error means.
+    /// Returns the damaged directory, if `error` indicates damage.
     fn part_of(&self, error: &OpenError) -> Option<&'static str> {
         match error {
             OpenError::Storage(error) | OpenError::Apply(ApplyError::Engine(error)) => {
@@ -167,11 +169,11 @@ impl Damaged<'_> {
                 let is_in = |part: &&str| file.starts_with(self.dir.join(part));
                 [LOG_DIR, STORE_DIR].into_iter().find(is_in)
             }
-            // It has lost its end, or is an old copy.
+            // The log has lost its tail, or is a stale copy.
             OpenError::Replay(FetchError::Damaged { .. })
             | OpenError::Identity(IdentityError::LogLost { .. })
             | OpenError::Consensus(StartError::AppliedBeyondLog { .. }) => Some(LOG_DIR),
-            // The same of the engine.
+            // The engine has lost recent data, or is a stale copy.
             OpenError::SnapshotMissing { .. } => Some(STORE_DIR),
             OpenError::Directory { .. }
             | OpenError::InUse { .. }
@@ -192,7 +194,7 @@ impl Damaged<'_> {
         Ok(opened.map(|log| log.state))
     }
 
-    /// The log is intact.
+    /// Replaces the engine, given that the log is intact.
     fn replace_engine(&self, damage: OpenError, log: LogState) -> Result<String, OpenError> {
         if log.base.index == LogIndex(0) {
             self.set_aside(STORE_DIR)?;
@@ -234,7 +236,7 @@ impl Damaged<'_> {
         Ok(self.tell(&damage, "the data is recovered from the other nodes"))
     }
 
-    /// What the engine holds; `None` if it is damaged too.
+    /// Returns the engine's durable position, or `None` if the engine is damaged too.
     fn engine_position(&self) -> Result<Option<LogPos>, OpenError> {
         let options = store_options(self.config, self.identity, self.seed);
         let dir = self.dir.join(STORE_DIR);
@@ -248,12 +250,12 @@ impl Damaged<'_> {
         }
     }
 
-    /// An empty log, as that of a new node.
+    /// Returns the empty log of a new node.
     fn first_state(&self) -> LogState {
         LogState::bootstrap(self.config.initial_membership.clone())
     }
 
-    /// Returns the damage if there is another voter, which has the data.
+    /// Passes `damage` through if another voter has the data, and fails with [`OpenError::OnlyCopy`] otherwise.
     fn check_for_others(
         &self,
         known: Option<&Membership>,
@@ -277,7 +279,7 @@ impl Damaged<'_> {
         OpenError::BallotLost { damage: Box::new(damage), node, addresses }
     }
 
-    /// Puts a new log in the place of the damaged one.
+    /// Replaces the damaged log with a new one.
     fn exchange_log(&self, first: LogState) -> Result<(), OpenError> {
         let new = self.dir.join(NEW_LOG_DIR);
         let options = log_options(self.config, self.identity, self.seed, Some(first), false);
@@ -312,7 +314,7 @@ impl Damaged<'_> {
     }
 }
 
-/// Whether no other node is certain to have everything that is committed.
+/// Returns whether `node` may be the only one that holds all committed entries.
 pub(crate) fn is_only_voter(membership: &Membership, node: NodeId) -> bool {
     let is_only = |voters: &BTreeSet<NodeId>| voters.len() == 1 && voters.contains(&node);
     match membership.voters() {
@@ -321,7 +323,7 @@ pub(crate) fn is_only_voter(membership: &Membership, node: NodeId) -> bool {
     }
 }
 
-/// How long a node must not vote that had everything up to `had`, if that is known, and was in quarantine `before`.
+/// Returns the quarantine for a node whose log reached `had`, if known, and whose previous quarantine was `before`.
 fn quarantine(before: Option<Quarantine>, had: Option<LogIndex>, term: Term) -> Quarantine {
     match (before, had) {
         (None, Some(had)) => Quarantine::Until(had),

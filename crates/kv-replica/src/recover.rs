@@ -1,16 +1,15 @@
-//! [`recover`]: makes a new cluster of one node from the data of one node of an old cluster whose majority is lost for
-//! good.
+//! [`recover`]: creates a single-node cluster from one node's data after a permanent loss of quorum.
 //!
 //! ```text
-//! old directory                                    new directory, under another name until it is complete
-//! engine: what is in tables        ── copied ───►  engine
-//! log: everything after that       ── copied ───►  log: begins after the tables; this node is the only member
+//! old directory                                    new directory, under a temporary name until it is complete
+//! engine: the flushed state        ── copied ───►  engine
+//! log: all later entries           ── copied ───►  log: based at the flushed state; this node is the only member
 //! ```
 //!
-//! 1. The old node is only opened, as at any start: it could still return to its cluster.
-//! 2. The rest of its log is copied whether or not it is known to be committed, since it holds every acknowledged write that
-//!    reached this node. Writes that did not reach it are lost.
-//! 3. The new cluster has an id of its own, so that it refuses nodes of the old one, and never reuses a node id.
+//! 1. The old node is only opened, as at any start, so it could still rejoin its cluster.
+//! 2. The rest of its log is copied whether or not it is known to be committed, since it holds every acknowledged write
+//!    that reached this node. Writes that did not reach it are lost.
+//! 3. The new cluster has a new id, so that it rejects nodes of the old one. It never reuses a node id.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -38,53 +37,53 @@ use crate::{
     snapshot::{Received, SnapshotAnswer},
 };
 
-/// The name of the new directory until it is complete, or the end of its name.
+/// The name, or name suffix, of the new directory until it is complete.
 const DRAFT: &str = ".incomplete";
 
-/// Entries copied at once, in bytes.
+/// The number of bytes of entries copied per batch.
 const CHUNK_BYTES: usize = 4 << 20;
 
-/// A cluster that was made of one node's data.
+/// The result of a successful [`recover`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Recovery {
-    /// Its only node; the id is as before.
+    /// The id of the only node, which is unchanged.
     pub node_id: NodeId,
-    /// Where it is reached, as before.
+    /// The node's addresses, which are unchanged.
     pub info: NodeInfo,
     /// The id of the new cluster.
     pub cluster_id: u128,
-    /// The last entry of the log that was found. The node where this is the latest, by term first, has the most.
+    /// The last position in the old log. The node with the highest one, comparing terms first, has the most data.
     pub last: LogPos,
-    /// How many entries at its end were not known to be committed.
+    /// The number of trailing entries that were not known to be committed.
     pub uncertain: u64,
     /// The store's revision.
     pub revision: u64,
-    /// Whether the node had never lost data without recovering it; otherwise another node may have more.
+    /// `false` if the node was still recovering from data loss, in which case another node may have more data.
     pub was_whole: bool,
 }
 
-/// Why nothing was recovered. The old directory is as it was.
+/// An error from [`recover`]. The old directory is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoverError {
-    /// There is no node's data.
+    /// The source is not a node's data directory.
     #[error("{dir} is not the data directory of a node: it has no IDENTITY file")]
     Nothing {
         /// The directory.
         dir: PathBuf,
     },
-    /// There is something in the new directory.
+    /// The destination is not empty.
     #[error("{dir} is not empty: name an empty directory, or one that does not exist")]
     Exists {
         /// The directory.
         dir: PathBuf,
     },
-    /// The node does not know who belongs to its cluster.
+    /// The node never received a membership.
     #[error("the node of {dir} never received the list of members: use another node's data")]
     Stranger {
         /// The directory.
         dir: PathBuf,
     },
-    /// A replica cannot be opened: damage is named.
+    /// A replica cannot be opened, for example because it is damaged.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The old identity cannot be read.
@@ -93,30 +92,30 @@ pub enum RecoverError {
     /// The old log cannot be read.
     #[error("the log cannot be copied: {0}")]
     Log(#[from] FetchError),
-    /// The tables cannot be copied, or the new log not be written.
+    /// The tables cannot be copied, or the new log cannot be written.
     #[error("the data cannot be copied: {reason}")]
     Copy {
-        /// What failed.
+        /// A description of the failure.
         reason: String,
     },
-    /// The new directory cannot get its name.
+    /// An operation on the new directory failed.
     #[error("cannot {operation} {path}: {source}")]
     Directory {
-        /// What was tried.
+        /// The operation that failed.
         operation: &'static str,
-        /// With what.
+        /// The path that it failed on.
         path: PathBuf,
-        /// What the file system said.
+        /// The underlying I/O error.
         source: io::Error,
     },
 }
 
-/// Makes a cluster of one node in `to`, which must be empty or not exist, from the data of a stopped node in `from`.
+/// Creates a single-node cluster in `to`, which must be empty or absent, from the data of the stopped node in `from`.
 ///
-/// Blocks for as long as it takes to copy everything. `seed` is as for [`open`].
+/// Blocks until everything is copied. `seed` has the same meaning as for [`open()`].
 ///
 /// # Errors
-/// [`RecoverError`]. After a crash there is no node in `to`, or it is complete.
+/// Returns a [`RecoverError`] on failure. After a crash, `to` holds either a complete node or none.
 pub fn recover(
     vfs: &Arc<dyn Vfs>,
     from: &Path,
@@ -137,7 +136,7 @@ pub fn recover(
     };
     let node_id = identity.node_id;
     let draft = match is_there {
-        // It may be a file system of its own: what is made beside it could not be moved there.
+        // `to` may be a mount point, so a sibling directory could not be renamed into it.
         true => to.join(DRAFT),
         false => {
             let mut draft = to.as_os_str().to_owned();
@@ -163,7 +162,7 @@ pub fn recover(
     let after = copy_tables(&mut old, &mut new, node_id, ballot, &alone)?;
     copy_log(&old, &mut new, ballot, after, status.last_index)?;
     drop((old, new));
-    // It is complete if it can be opened.
+    // Verify the copy by opening it.
     let new = open_replica(vfs, &draft, node_id, cluster_id, Membership::unknown(), seed)?;
     let revision = new.consensus.status().applied.revision;
     drop(new);
@@ -186,12 +185,12 @@ pub fn recover(
     })
 }
 
-/// Whether a directory with nothing but this is empty: a new file system, or what an earlier attempt left.
+/// Returns whether `path` is a leftover of `mkfs` or of an earlier attempt, so that its directory counts as empty.
 fn is_nothing(path: &Path) -> bool {
     path.file_name().is_some_and(|name| name == "lost+found" || name == DRAFT)
 }
 
-/// Moves everything in `from` to `to`. The identity comes last: without it no node starts there.
+/// Moves the contents of `from` to `to`. The identity moves last, because no node starts without it.
 fn move_content(vfs: &dyn Vfs, from: &Path, to: &Path) -> Result<(), RecoverError> {
     let failed = |operation, path: &Path| {
         let path = path.to_owned();
@@ -215,7 +214,7 @@ fn copy_failed(error: impl ToString) -> RecoverError {
     RecoverError::Copy { reason: error.to_string() }
 }
 
-/// The membership of one voter in which no id is given again that the old cluster gave.
+/// Returns a single-voter membership that never reuses a node id of the old cluster.
 fn alone(
     node_id: NodeId,
     info: &NodeInfo,
@@ -258,8 +257,7 @@ fn open_replica(
     open(Arc::clone(vfs), dir, &config, Executor::Inline, seed, Micros(0))
 }
 
-/// Copies what is in tables, all that the old node knows to be committed, and begins the new log after it. Returns
-/// its end.
+/// Flushes and copies the old node's committed state, and bases the new log on it. Returns its last index.
 fn copy_tables(
     old: &mut Parts<()>,
     new: &mut Parts<()>,
@@ -297,14 +295,14 @@ fn copy_tables(
             }
         }
     };
-    // There is no one else to ask.
+    // Remove the checkpoint, which has no other receiver.
     old.snapshot_source.expire(Micros(u64::MAX));
     let after = meta.pos.index;
     write(new, LogJob::Install { seq: PersistSeq(1), ballot, meta })?;
     Ok(after)
 }
 
-/// Copies the entries after `after`, as committed. Who belonged to the old cluster is left out.
+/// Copies the entries after `after` and marks them committed. Membership entries become no-ops.
 fn copy_log(
     old: &Parts<()>,
     new: &mut Parts<()>,

@@ -1,6 +1,6 @@
 //! Free disk space: new entries are accepted only while a reserve is free.
 //!
-//! The reserve is for what must not fail: entries that were already accepted, ballots, flushes, and freeing space.
+//! The reserve is for operations that must not fail: writing accepted entries, ballots, flushes, and freeing space.
 //!
 //! | free | a leader accepts | a follower accepts |
 //! |---|---|---|
@@ -20,19 +20,19 @@ use kv_state::command::KIND_DISK_REPORT;
 use lsm_store::vfs::Vfs;
 use raft_core::NodeId;
 
-/// Writes are accepted again when the reserve and this part of it are free: otherwise every deleted file would let in
-/// a few writes.
+/// Writes resume once the reserve plus the reserve divided by this number is free. Without this hysteresis, every
+/// deleted file would admit a few writes.
 const MORE: u64 = 8;
 
-/// Space is low while less than this many reserves are free: enough is left to free some more.
+/// Space is low below this multiple of the reserve, which leaves enough headroom to free more.
 const SHORT: u64 = 4;
 
 /// Free disk space, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Space {
-    /// Free for this node.
+    /// The space available to this node.
     pub free: u64,
-    /// What has to be free before new entries are accepted.
+    /// The free space required to accept new entries.
     pub needed: u64,
     /// Whether new entries are refused.
     pub is_full: bool,
@@ -41,12 +41,12 @@ pub struct Space {
 }
 
 impl Space {
-    /// Whether there is enough for entries that others have accepted.
+    /// Returns whether there is enough for entries that the leader has accepted.
     pub(crate) const fn has_half(&self) -> bool {
         self.free >= self.needed / 2
     }
 
-    /// Whether there is enough for small entries.
+    /// Returns whether there is enough for small entries.
     pub(crate) const fn has_quarter(&self) -> bool {
         self.free >= self.needed / 4
     }
@@ -104,7 +104,7 @@ impl DiskReport {
     }
 }
 
-/// Measures the free space. Owned by the thread that writes the log.
+/// A monitor of free disk space. Owned by the thread that writes the log.
 #[derive(Debug)]
 pub struct SpaceWatch {
     vfs: Arc<dyn Vfs>,
@@ -120,14 +120,14 @@ impl SpaceWatch {
         Self { vfs, dir: dir.to_owned(), reserve, told }
     }
 
-    /// Whether the disk was full at the last measurement: then it has to be measured again even if nothing is written.
+    /// Returns whether the disk was full at the last measurement. If so, keep measuring even while nothing is written.
     #[must_use]
     pub const fn is_full(&self) -> bool {
         self.told.is_full
     }
 
-    /// Measures. Returns the result if consensus has to know it: if more or less is accepted than before, or space has
-    /// become low or is no longer. A measurement that fails changes nothing.
+    /// Measures the free space, and returns it if it has crossed a threshold that matters to consensus. A failed
+    /// measurement is ignored.
     pub fn measure(&mut self) -> Option<Space> {
         if self.reserve == 0 {
             return None;

@@ -6,46 +6,46 @@ use raft_core::{LogIndex, Membership, Micros, NodeId, Quarantine, RoleKind, Term
 
 use crate::{Applied, Space};
 
-/// The replica's part of [`NodeStatus`](kv_types::NodeStatus); the shell adds connections and counters of its own.
+/// The replica's part of [`NodeStatus`](kv_types::NodeStatus). The server adds connections and its own counters.
 #[derive(Clone, Debug)]
 pub struct ReplicaStatus {
-    /// This node.
+    /// The id of this node.
     pub node_id: NodeId,
-    /// The cluster.
+    /// The id of the cluster.
     pub cluster_id: u128,
-    /// Its role.
+    /// The current role.
     pub role: RoleKind,
-    /// Its term.
+    /// The current term.
     pub term: Term,
-    /// The leader it knows of; itself while it leads.
+    /// The known leader, which may be this node.
     pub leader: Option<NodeId>,
-    /// The last index of its log.
+    /// The last index in the log.
     pub last_index: LogIndex,
-    /// The last index that is on its disk.
+    /// The last index that is durable in the log.
     pub durable_index: LogIndex,
-    /// Its commit index.
+    /// The commit index.
     pub commit_index: LogIndex,
-    /// Its state machine, as last reported.
+    /// The last reported progress of the state machine.
     pub applied: Applied,
-    /// The membership in force.
+    /// The effective membership.
     pub membership: Arc<Membership>,
-    /// Elections begun since the start; pre-votes do not count.
+    /// The number of elections started since startup, excluding pre-votes.
     pub elections: u64,
-    /// Changes of role since the start.
+    /// The number of role changes since startup.
     pub role_changes: u64,
-    /// Writes that wait for their answer.
+    /// The number of writes waiting for a response.
     pub waiting_proposals: usize,
-    /// Reads that wait for a read index.
+    /// The number of reads waiting for a read index.
     pub waiting_reads: usize,
-    /// Why the replica has stopped, if it has.
+    /// The reason that the replica has stopped, if it has.
     pub failure: Option<String>,
-    /// How long it must not vote, because it has lost data.
+    /// The period during which the node must not vote because it has lost data.
     pub quarantine: Option<Quarantine>,
-    /// Whether it has recovered everything that it had lost.
+    /// Whether the node has recovered all data that it lost.
     pub is_whole: bool,
-    /// Until when it may serve reads without asking the others, by its own clock.
+    /// The local time until which the node may serve reads without contacting a quorum.
     pub lease_until: Option<Micros>,
-    /// The free disk space, while that is too little for new entries.
+    /// The free disk space, while it is too low for new entries.
     pub space: Option<Space>,
     /// Whether the data takes more than its quota.
     pub is_over_quota: bool,

@@ -1,4 +1,4 @@
-//! What the state of the disk means to consensus: a full node accepts no new data, and a damaged engine is replaced.
+//! The handling of disk conditions: a full node accepts no new data, and a damaged engine is replaced.
 
 use bytes::Bytes;
 use kv_state::{adds_data, command::STAMP_BYTES};
@@ -8,21 +8,22 @@ use raft_core::{Body, Entry, Envelope, Input, LogIndex, Message, Micros, RoleKin
 use super::Consensus;
 use crate::{DiskReport, Outputs, ReplicaFailure, Space, Usage, rebuild::is_only_voter};
 
-/// Entries that are taken together as long as there is any room to speak of.
+/// The size up to which an append is still accepted on a nearly full disk.
 const SMALL_BYTES: usize = 4 << 10;
 
-/// A leader's verdict on writes that add data.
+/// A leader's admission decision for writes that add data.
 #[derive(Debug)]
 pub enum Admission {
+    /// Writes are admitted.
     Open,
-    /// Writes in flight may use up the quota. That is known once they are applied.
+    /// Writes in flight may exhaust the quota, which is known only once they are applied.
     BookedUp,
-    /// They are rejected with this error.
+    /// Writes are rejected with this error.
     Full(WireError),
 }
 
 impl<W> Consensus<W> {
-    /// If the disk of a leader is full, another node may have space. Tried once: if all are full, this one keeps leading.
+    /// Records a measurement. A leader whose disk fills up tries once to transfer leadership to a node with space.
     pub(super) fn on_space(&mut self, now: Micros, space: Space) {
         self.is_short = space.is_short;
         let was_full = self.space.is_some();
@@ -56,7 +57,7 @@ impl<W> Consensus<W> {
         WireError::NoSpace { node: node.get(), free, needed }
     }
 
-    /// Returns a voter with a full disk, if the reachable voters that have space are no quorum.
+    /// Returns a voter with a full disk, if the reachable voters with space do not form a quorum.
     fn full_peer_in_quorum(&self) -> Option<DiskReport> {
         let report = |id| {
             let (expires_at, report) = self.full_peers.get(&id)?;
@@ -70,7 +71,7 @@ impl<W> Consensus<W> {
         (!has_quorum).then_some(full)
     }
 
-    /// Decides on writes that add data. A node that does not lead is open: the core redirects them.
+    /// Returns whether writes that add data are admitted. A non-leader admits them, since the core redirects them.
     pub fn admission(&self) -> Admission {
         if self.role.role != RoleKind::Leader {
             return Admission::Open;
@@ -108,8 +109,8 @@ impl<W> Consensus<W> {
         (is_exhausted || adds_data(command)).then_some(error)
     }
 
-    /// Whether a message may be taken: while the disk is nearly full, none that brings or asks for much new data.
-    /// It is as if it was lost; the leader asks again with its heartbeats.
+    /// Returns whether to accept a message. A nearly full node drops messages that would bring in much new data, as if
+    /// the network had lost them; the leader retries with its heartbeats.
     pub(super) fn has_room_for(&self, envelope: &Envelope) -> bool {
         let Some(space) = self.space.filter(|space| !space.has_half()) else { return true };
         match &envelope.msg {
@@ -134,7 +135,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// The next start replaces a damaged engine. Only if no other node has its data, the node keeps serving what is left.
+    /// Stops the node so that the next start replaces the engine. A node with the only copy keeps serving instead.
     pub(super) fn on_damage(&mut self, reason: String) {
         let status = self.raft.status();
         let is_only_copy =
@@ -146,7 +147,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Tells whether the node has everything that it once had.
+    /// Reports changes in whether the node has recovered all data that it lost.
     pub(super) fn tell_whole(&mut self, out: &mut Outputs<W>) {
         self.is_whole = match self.quarantine {
             Some(_) => false,

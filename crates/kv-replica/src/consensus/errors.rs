@@ -1,4 +1,4 @@
-//! The errors that callers get.
+//! Error responses for waiting callers.
 
 use kv_types::WireError;
 use raft_core::{NodeId, Reject, RoleKind, Term};
@@ -38,13 +38,13 @@ impl<W> Consensus<W> {
             Reject::Halted => {
                 WireError::Storage { node, reason: "the node has stopped".to_owned() }
             }
-            // Of changes and transfers alone; see `changes::refusal`.
+            // Only changes and transfers are rejected this way; see `changes::refusal`.
             Reject::Change(error) => WireError::BadInput { reason: error.to_string() },
             Reject::Transfer(error) => WireError::BadInput { reason: error.to_string() },
         }
     }
 
-    /// After leadership is lost, callers whose entry is not known to be committed are told so at once.
+    /// After a loss of leadership, fails the callers whose entries are not known to be committed.
     pub(super) fn answer_lost(&mut self, out: &mut Outputs<W>) {
         if self.pending.len() == 0 || self.role.role == RoleKind::Leader && out.events.is_empty() {
             return;
@@ -63,7 +63,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// The node stops: all waiting callers are told why, and nothing else comes out.
+    /// Fails all waiting callers with the fatal error, and discards every other output.
     pub(super) fn stop(&mut self, out: &mut Outputs<W>) {
         let Some(failure) = self.failure.clone() else { return };
         out.send.clear();

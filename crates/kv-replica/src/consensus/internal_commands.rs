@@ -1,4 +1,4 @@
-//! The commands that the leader proposes by itself.
+//! Commands that the leader proposes on its own initiative.
 
 use bytes::Bytes;
 use kv_state::command;
@@ -15,7 +15,7 @@ impl<W> Consensus<W> {
         regular.into_iter().chain(checkpoint).min()
     }
 
-    /// The commands that are due, each with its waiting caller.
+    /// Returns the commands that are due, each with its waiter, if any.
     pub(super) fn take_internal_commands(&mut self, now: Micros) -> Vec<(Bytes, Option<W>)> {
         let ticks = self.leases.wants_time() || self.tick_at().is_some_and(|at| at <= now);
         if ticks {

@@ -14,7 +14,7 @@ use crate::{
 /// A request to renew leases, or to list them.
 #[derive(Debug)]
 pub(super) struct LeaseRequest<W> {
-    /// `None`: list them all.
+    /// The leases to renew, or `None` to list all leases.
     pub(super) leases: Option<Vec<u64>>,
     pub(super) arrived_at: Micros,
     pub(super) waiter: W,

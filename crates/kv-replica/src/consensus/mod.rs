@@ -1,15 +1,12 @@
 //! [`Consensus`]: raft-core and the callers that wait for it.
 //!
-//! What it adds to the core: it names proposals and reads by tickets, stamps commands with cluster time,
-//! keeps who waits for which entry, logs ticks, decides when the engine is flushed, and turns refusals
-//! into what callers are told.
+//! On top of the core, it assigns tickets to proposals and reads, stamps commands with cluster time, tracks the
+//! waiter of each entry, logs ticks, schedules engine flushes, and converts rejections into client errors.
 //!
 //! Invariants:
-//! 1. Every waiter that comes in goes out exactly once: in `answers`, in `reads_ready`, or with its entry
-//!    in an [`ApplyJob`].
-//! 2. What waits is bounded: callers by number, their bytes by the core, and nothing is kept
-//!    of a message.
-//! 3. Proposals and reads that came in since the last flush become one batch each: a thousand puts cost
+//! 1. Every waiter is returned exactly once: in `answers`, in `reads_ready`, or with its entry in an [`ApplyJob`].
+//! 2. Queues are bounded: waiters by count, and their bytes by the core. Messages are never retained.
+//! 3. The proposals and the reads that arrived since the last flush form one batch each, so a thousand puts cost
 //!    one allocation for their entries, one log write and one message per follower.
 
 mod disk;
@@ -53,20 +50,20 @@ use crate::{
 
 pub use disk::Admission;
 
-/// Commands are given to the core in batches of about this many bytes: a batch is taken or refused whole.
+/// The approximate size of a proposal batch. The core accepts or rejects a batch as a whole.
 const BATCH_BYTES: usize = 256 << 10;
 
-/// When an overloaded caller should try again.
+/// The retry delay suggested to callers when the node is overloaded.
 const RETRY_AFTER_MS: u32 = 50;
 
-/// The consensus core of one node with all waiting callers. Owned by one thread.
+/// The Raft core of one node and its waiting callers. Owned by one thread.
 #[derive(Debug)]
 pub struct Consensus<W> {
     node_id: NodeId,
     cluster_id: u128,
     raft: Raft,
     effects: Effects,
-    /// Callers beyond this are refused.
+    /// Proposals beyond this limit are rejected.
     waiting_proposals_max: usize,
     waiting_reads_max: usize,
     clock: ClusterClock,
@@ -74,59 +71,59 @@ pub struct Consensus<W> {
     flush_policy: FlushPolicy,
     history: HistoryPolicy,
     membership: Arc<Membership>,
-    /// Whether the membership in force was reported, and if so, whether as committed.
+    /// `None` until the effective membership is reported; then whether it was reported as committed.
     membership_told: Option<bool>,
     role: RoleChange,
     role_changes: u64,
     applied: Applied,
     next_ticket: u64,
-    /// Came in since the last flush.
+    /// Proposals received since the last flush.
     queued: Vec<Proposal<W>>,
     queued_reads: Vec<W>,
-    /// Given to the core; its answer comes with the next flush.
+    /// Batches passed to the core, whose outcome arrives with the next flush.
     proposed: VecDeque<(Ticket, Vec<(bool, W)>)>,
-    /// In the log, not yet applied.
+    /// Proposals that are in the log but not yet applied.
     pending: Pending<W>,
     reads: BTreeMap<Ticket, Vec<W>>,
     waiting_reads: usize,
     changes: Changes<W>,
     leases: LeaseKeeper,
-    /// Lease requests that came in since the last flush.
+    /// Lease requests received since the last flush.
     queued_lease_requests: Vec<LeaseRequest<W>>,
-    /// They wait until leadership is confirmed, and then until the response is known.
+    /// Lease requests waiting for a quorum to confirm leadership.
     lease_requests: BTreeMap<Ticket, Vec<LeaseRequest<W>>>,
     confirmed_lease_requests: Vec<(LogIndex, LeaseRequest<W>)>,
-    /// The newest level that this node applies.
+    /// The highest feature level that this node supports.
     newest_level: Level,
-    /// Levels to log, in order, and the caller that waits for the last of them.
+    /// Feature levels to log, in order. The last level of a request carries its waiter.
     raises: Vec<(Level, Option<W>)>,
-    /// The last time that was given.
+    /// The latest time passed in.
     now: Micros,
-    /// A write of the log that takes longer is a stall.
+    /// The duration after which a log write counts as stalled.
     persist_stall: Duration,
-    /// While the disk has too little room for new entries.
+    /// Set while the disk is too full for new entries.
     space: Option<Space>,
     /// The last [`ConsensusInput::Quota`].
     imposed_limit: Option<Space>,
     quota: Quota,
     /// Followers with full disks, and when their reports expire.
     full_peers: BTreeMap<NodeId, (Micros, DiskReport)>,
-    /// The disk has little room left: old history is not worth it.
+    /// Whether disk space is low, in which case history is compacted early.
     is_short: bool,
     /// Damage to the engine that no other node could repair.
     damage: Option<String>,
     quarantine: Option<Quarantine>,
     is_whole: bool,
     whole_told: bool,
-    /// Callers that get an error at the next flush.
+    /// Callers to fail at the next flush.
     refused: Vec<(W, WireError)>,
-    /// The index of a snapshot of which there are files, and which is not installed.
+    /// The index of a snapshot that has files on disk but is not installed.
     received: Option<LogIndex>,
     failure: Option<ReplicaFailure>,
     failure_told: bool,
 }
 
-/// What [`Consensus`] is made of.
+/// The arguments of [`Consensus::new`].
 pub(crate) struct ConsensusParts {
     pub(crate) node_id: NodeId,
     pub(crate) cluster_id: u128,
@@ -141,11 +138,11 @@ pub(crate) struct ConsensusParts {
     pub(crate) backlog: Backlog,
     /// Bytes of the log between the engine's durable position and the applied index.
     pub(crate) replayed_bytes: u64,
-    /// The index of the snapshot that an earlier process has begun to receive.
+    /// The index of a snapshot that an earlier process partially received.
     pub(crate) received: Option<LogIndex>,
     pub(crate) persist_stall: Duration,
     pub(crate) newest_level: Level,
-    /// Nothing was set aside that is not here again.
+    /// Whether all data that was set aside has been recovered.
     pub(crate) is_whole: bool,
 }
 
@@ -209,10 +206,10 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Takes one input and marks the work that follows. Emits nothing and never blocks.
+    /// Processes one input. Never blocks, and produces no output until the next flush.
     ///
-    /// `now` never goes back. Feed everything that is queued, since a heartbeat may be among it; then
-    /// [`ConsensusInput::Timer`] if [`Consensus::deadline`] has passed; then call [`Consensus::flush`].
+    /// `now` must be monotonic. Pass in all queued inputs first, since a heartbeat may be among them, then
+    /// [`ConsensusInput::Timer`] if [`Consensus::deadline`] has passed. Then call [`Consensus::flush`].
     pub fn handle(&mut self, now: Micros, input: ConsensusInput<W>) {
         self.now = self.now.max(now);
         match input {
@@ -257,7 +254,7 @@ impl<W> Consensus<W> {
                 self.applied = applied;
                 self.flush_policy.on_durable(applied.durable);
                 self.history.observe(&applied);
-                // A snapshot has stamps of entries that this log never had.
+                // A snapshot carries stamps from entries that were never in this log.
                 self.clock.observe(now, applied.cluster_time_ms);
                 self.backlog.on_applied(applied.index);
                 self.step(now, Input::Applied { upto: applied.index });
@@ -296,7 +293,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Turns the marked work into the fewest outputs, appended to `out`.
+    /// Batches the pending work and appends the resulting outputs to `out`.
     pub fn flush(&mut self, now: Micros, out: &mut Outputs<W>) {
         self.now = self.now.max(now);
         if self.failure.is_none() {
@@ -326,7 +323,7 @@ impl<W> Consensus<W> {
         out.answers.extend(self.refused.drain(..).map(|(waiter, error)| (waiter, Err(error))));
     }
 
-    /// When [`ConsensusInput::Timer`] is due.
+    /// Returns when [`ConsensusInput::Timer`] is due.
     #[must_use]
     pub fn deadline(&self) -> Micros {
         if self.failure.is_some() {
@@ -338,22 +335,22 @@ impl<W> Consensus<W> {
             .fold(self.raft.deadline(), Ord::min)
     }
 
-    /// How many leases there are.
+    /// Returns the number of leases.
     #[must_use]
     pub fn leases(&self) -> usize {
         self.leases.count()
     }
 
-    /// What a snapshot of the state as of `index` has to say to consensus; `None` if this node cannot tell.
+    /// Returns the Raft metadata for a snapshot at `index`, or `None` if this node does not have it.
     #[must_use]
     pub fn snapshot_meta(&self, index: LogIndex) -> Option<SnapshotMeta> {
         self.raft.snapshot_meta(index)
     }
 
-    /// Checks what must hold between any two calls. For tests.
+    /// Checks the invariants that hold between any two calls. Intended for tests.
     ///
     /// # Panics
-    /// If something does not hold.
+    /// Panics if an invariant is violated.
     pub fn check_invariants(&self) {
         self.raft.check_invariants();
         let reads: usize = self.reads.values().map(Vec::len).sum();
@@ -370,9 +367,9 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// Takes one write of a [`ConsensusInput::Propose`].
+    /// Queues a single write, as [`ConsensusInput::Propose`] does for a batch.
     pub fn queue(&mut self, proposal: Proposal<W>) {
-        // A command that no node could apply must not enter the log: every node would stop at it.
+        // An invalid command must not enter the log: every node would halt on applying it.
         let refusal = if self.failure.is_some() {
             None
         } else if let Some(report) = DiskReport::decode(&proposal.command) {
@@ -424,7 +421,7 @@ impl<W> Consensus<W> {
         self.step(now, Input::Fetched { id: done.id, result });
     }
 
-    /// Gives the core what came in since the last flush, stamped, in a few batches.
+    /// Stamps the queued proposals and passes them to the core in batches.
     fn propose_queued(&mut self, now: Micros) {
         let own = self.take_internal_commands(now);
         if self.queued.is_empty() && own.is_empty() {
@@ -461,7 +458,7 @@ impl<W> Consensus<W> {
         self.queued = queued;
     }
 
-    /// One ticket, and one round, for all reads that came in since the last flush.
+    /// Requests a single read index for all queued reads.
     fn read_queued(&mut self, now: Micros) {
         if self.queued_reads.is_empty() && self.queued_lease_requests.is_empty() {
             return;
@@ -513,7 +510,7 @@ impl<W> Consensus<W> {
                 out.log.push(LogJob::Quarantine { seq, quarantine });
             }
             Effect::InstallSnapshot { seq, ballot, meta, .. } => {
-                // The entries they wait for are in the snapshot, or lost: they will not be applied one by one here.
+                // The pending entries are either in the snapshot or lost, and will not be applied individually.
                 let unknown = self.outcome_unknown();
                 let passed_over = self.pending.take_all();
                 self.refused.extend(passed_over.into_iter().map(|w| (w, unknown.clone())));
@@ -550,7 +547,7 @@ impl<W> Consensus<W> {
         out.apply.push(ApplyJob::Entries { entries, waiters });
     }
 
-    /// Tells every membership once it is in force, and again when it is committed.
+    /// Reports a membership when it takes effect, and again when it is committed.
     fn tell_membership(&mut self, out: &mut Outputs<W>) {
         if self.membership_told == Some(true) {
             return;
@@ -569,13 +566,13 @@ impl<W> Consensus<W> {
             Outcome::Appended { first, count } => {
                 let Some(waiters) = self.take_proposed(ticket) else { return };
                 self.leases.logged(first.index);
-                // Nobody waits for what this node proposes by itself.
+                // Internal commands have no waiters.
                 assert!(
                     waiters.is_empty() || waiters.len() == count as usize,
                     "{count} entries were appended for {} callers",
                     waiters.len()
                 );
-                // Entries this node appended in an earlier term and lost, all within one flush.
+                // This node may have appended entries in an earlier term and lost them, all within one flush.
                 let error = self.outcome_unknown();
                 for waiter in self.pending.take_from(first.index) {
                     self.refused.push((waiter, error.clone()));
@@ -604,7 +601,7 @@ impl<W> Consensus<W> {
                     self.refused.push((request.waiter, error.clone()));
                 }
             }
-            // Who waits in the log is told by `answer_lost`, entry by entry.
+            // `fail_lost_proposals` handles the callers whose entries are in the log.
             Outcome::Unknown => {
                 let error = self.outcome_unknown();
                 if let Some(asked) = self.changes.take(ticket) {
@@ -647,7 +644,7 @@ impl<W> Consensus<W> {
         out.events.push(change);
     }
 
-    /// The first failure is the one that counts.
+    /// Records a fatal failure. Only the first one is kept.
     fn fail(&mut self, failure: ReplicaFailure) {
         self.failure.get_or_insert(failure);
     }

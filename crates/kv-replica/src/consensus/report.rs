@@ -1,4 +1,4 @@
-//! What consensus says of itself.
+//! Status reporting for [`Consensus`].
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use super::Consensus;
 use crate::ReplicaStatus;
 
 impl<W> Consensus<W> {
-    /// What can be seen from outside. Costs a few allocations; not for every request.
+    /// Returns the replica's status. Allocates, so avoid calling it per request.
     #[must_use]
     pub fn status(&self) -> ReplicaStatus {
         let raft = self.raft.status();
@@ -39,7 +39,7 @@ impl<W> Consensus<W> {
         }
     }
 
-    /// While this node leads: how far the others are.
+    /// Returns the replication progress of each peer while this node leads.
     #[must_use]
     pub fn peers(&self) -> Vec<raft_core::PeerStatus> {
         self.raft.status().peers

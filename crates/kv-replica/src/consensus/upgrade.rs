@@ -1,4 +1,4 @@
-//! Raising the level of the cluster.
+//! Raising the cluster's feature level.
 
 use std::collections::BTreeMap;
 
@@ -9,7 +9,7 @@ use super::Consensus;
 use crate::{PeerProgram, levels::steps};
 
 impl<W> Consensus<W> {
-    /// Has the levels up to `to` logged at the next flush, if every member knows them.
+    /// Queues the levels up to `to` for the next flush, provided that every member supports them.
     pub(super) fn raise_level(
         &mut self,
         to: u16,
