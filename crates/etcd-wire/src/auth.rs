@@ -19,7 +19,7 @@ use super::{bolt::Database, messages};
 pub const READ: i32 = 0;
 /// The permission type for writing.
 pub const WRITE: i32 = 1;
-/// The permission type for both.
+/// The permission type for reading and writing.
 pub const READ_AND_WRITE: i32 = 2;
 
 const STATE_BUCKET: &str = "auth";
@@ -84,7 +84,7 @@ pub fn permissions(role: &RoleReport) -> Vec<messages::Permission> {
         let (kind, keys) = match permission {
             Permission::Read(keys) => (READ, keys),
             Permission::Write(keys) => (WRITE, keys),
-            // etcd has no such thing.
+            // etcd has no equivalent.
             Permission::Operate | Permission::Admin => continue,
         };
         match all.iter_mut().find(|(_kind, it)| *it == keys) {
@@ -116,13 +116,13 @@ pub fn root_can_log_in(backup: &AccessBackup) -> bool {
 /// Returns etcd's auth buckets by name. Authentication is enabled in them only if [`root_can_log_in`].
 ///
 /// # Errors
-/// The backup cannot be serialized.
+/// Fails if the backup cannot be serialized.
 pub fn buckets(backup: &AccessBackup) -> io::Result<BTreeMap<&'static str, Rows>> {
     let mut users = Rows::new();
     for user in backup.users.iter().filter(|user| user.name != ANONYMOUS) {
         let (name, hash) = (user.name.clone(), user.hash.expose().clone().into_bytes());
         let options = Some(messages::UserAddOptions { no_password: hash.is_empty() });
-        // etcd uses binary search on them.
+        // etcd looks up a user's roles by binary search.
         let mut roles = user.roles.clone();
         roles.sort_unstable();
         users.insert(name.clone().into(), User { name, hash, roles, options }.encode_to_vec());
@@ -158,7 +158,7 @@ impl Converted {
     /// Reads the auth buckets of a database.
     ///
     /// # Errors
-    /// The database is damaged or cannot be read.
+    /// Fails if the database is damaged or cannot be read.
     pub fn read(database: &Database) -> io::Result<Self> {
         let state = rows(database, STATE_BUCKET)?;
         let mut converted = Self::default();

@@ -1,5 +1,4 @@
-//! How the fields of messages look in JSON, as etcd has them: bytes in base64, 64-bit numbers as text, enumerations by name.
-//! What is empty is left out.
+//! etcd's JSON mapping: bytes as base64, 64-bit integers as strings, and enums by name. Default values are omitted.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "of all kinds of JSON, one is meant")]
 
@@ -16,7 +15,7 @@ use serde::{
 };
 use serde_json::{Map, Value};
 
-/// Clients may leave the padding out.
+/// Clients may omit the padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
     GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
@@ -26,7 +25,7 @@ pub(crate) fn is_default<T: Default + PartialEq>(field: &T) -> bool {
     *field == T::default()
 }
 
-/// The one field of several that is there, if one is. An error within it is not swallowed, as serde would.
+/// Deserializes an optional `oneof`. Unlike serde's `flatten`, this propagates errors within the field.
 pub(crate) fn one_of<'de, T, D>(fields: D) -> Result<Option<T>, D::Error>
 where
     T: DeserializeOwned,
@@ -42,7 +41,7 @@ where
 }
 
 fn decode<E: Error>(text: &str) -> Result<Bytes, E> {
-    // Both alphabets are common.
+    // Accept both the standard and the URL-safe alphabet.
     let text = text.replace('-', "+").replace('_', "/");
     BASE64.decode(text).map(Bytes::from).map_err(|error| E::custom(format!("no base64: {error}")))
 }
@@ -72,7 +71,7 @@ pub(crate) mod keys {
     }
 }
 
-/// A number with 64 bits, which JavaScript cannot hold.
+/// A 64-bit integer, encoded as a string because JavaScript cannot represent it.
 pub(crate) mod number {
     use super::*;
 
@@ -116,7 +115,7 @@ fn read_name<E: Error>(names: &[&str], value: &Value) -> Result<i32, E> {
     number.ok_or_else(|| E::custom(format!("{value} is none of {}", names.join(", "))))
 }
 
-/// A module for each enumeration, with the names of 0, 1 and so on.
+/// Defines a serde module for each enum, given the names of its values from 0 upwards.
 macro_rules! names {
     ($($enumeration:ident: $($name:literal)+;)+) => {$(
         pub(crate) mod $enumeration {
@@ -152,7 +151,7 @@ names! {
     health: "UNKNOWN" "SERVING" "NOT_SERVING" "SERVICE_UNKNOWN";
 }
 
-/// What a watch leaves out.
+/// A list of watch filters.
 pub(crate) mod filters {
     use super::*;
 

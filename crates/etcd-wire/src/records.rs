@@ -1,4 +1,4 @@
-//! What etcd keeps in the buckets of its database.
+//! The records in the buckets of etcd's database.
 
 use std::io;
 
@@ -7,16 +7,16 @@ use prost::Message;
 
 use super::messages::KeyValue;
 
-/// Behind the place of a removal.
+/// The key suffix that marks a tombstone.
 const REMOVED: u8 = b't';
 
-/// A lease.
+/// A record of the bucket `lease`.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct Lease {
-    /// Its id.
+    /// The lease id.
     #[prost(int64, tag = "1")]
     pub id: i64,
-    /// How long it lives without being kept alive, in seconds.
+    /// The time to live in seconds.
     #[prost(int64, tag = "2")]
     pub ttl: i64,
 }
@@ -25,25 +25,25 @@ fn damaged(what: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, format!("{what} cannot be read"))
 }
 
-/// The key of a change: its revision, and its place among those of that revision.
+/// Encodes the key of a change from its revision and its index within that revision.
 #[must_use]
 pub fn place(revision: u64, ordinal: u64) -> Vec<u8> {
     [&revision.to_be_bytes()[..], b"_", &ordinal.to_be_bytes()].concat()
 }
 
-/// The revision in the key of a change, or in a number of the bucket `meta`.
+/// Decodes the revision from the key of a change, or from a value in the bucket `meta`.
 ///
 /// # Errors
-/// It is none.
+/// Fails if the input is too short.
 pub fn revision(place: &[u8]) -> io::Result<u64> {
     let revision = place.first_chunk().map(|it| u64::from_be_bytes(*it));
     revision.ok_or_else(|| damaged("a revision"))
 }
 
-/// A change of the bucket `key`.
+/// Decodes a record of the bucket `key`.
 ///
 /// # Errors
-/// It is none.
+/// Fails if the key or the value is malformed.
 pub fn change(place: &[u8], value: &[u8]) -> io::Result<kv_types::Change> {
     let revision = revision(place)?;
     let item = KeyValue::decode(value).map_err(|_malformed| damaged("a change"))?;
@@ -52,7 +52,7 @@ pub fn change(place: &[u8], value: &[u8]) -> io::Result<kv_types::Change> {
     Ok(kv_types::Change { revision, key, now, previous: None })
 }
 
-/// A lease of the bucket `lease`, under its id.
+/// Encodes the key and value of a record in the bucket `lease`.
 #[must_use]
 pub fn lease(id: u64, ttl: i64) -> (Vec<u8>, Vec<u8>) {
     let lease = Lease { id: id.cast_signed(), ttl };
@@ -60,10 +60,10 @@ pub fn lease(id: u64, ttl: i64) -> (Vec<u8>, Vec<u8>) {
 }
 
 impl Lease {
-    /// Reads one.
+    /// Decodes a lease.
     ///
     /// # Errors
-    /// It is none.
+    /// Fails if `value` is malformed.
     pub fn read(value: &[u8]) -> io::Result<Self> {
         Self::decode(Bytes::copy_from_slice(value)).map_err(|_malformed| damaged("a lease"))
     }

@@ -1,19 +1,19 @@
-//! Database files of etcd, as `etcdctl snapshot save` writes them: those of `bbolt`, with the SHA-256 of everything behind it.
+//! The files that `etcdctl snapshot save` writes: a `bbolt` database followed by its SHA-256 digest.
 //!
 //! ```text
-//! file      pages of one size: meta, meta, free pages, then a tree for each bucket
-//! page      id u64 | kind u16 | count u16 | further pages it goes on over u32 | element … | keys and values
-//! element   branch: key's distance from here u32 | key's length u32 | page u64
-//!           leaf: kind u32 | key's distance from here u32 | key's length u32 | value's length u32
-//! meta      magic u32 | version u32 | page size u32 | 0 u32 | root bucket | free pages' page u64 | pages u64 |
-//!           number of the write u64 | FNV-1a of what is before u64
-//! bucket    root page u64 | sequence u64, in the value of an element; with root page 0, its only page follows
+//! file      fixed-size pages: meta, meta, freelist, then a tree for each bucket
+//! page      id u64 | kind u16 | count u16 | overflow pages u32 | element … | keys and values
+//! element   branch: key offset from this element u32 | key length u32 | page u64
+//!           leaf: kind u32 | key offset from this element u32 | key length u32 | value length u32
+//! meta      magic u32 | version u32 | page size u32 | 0 u32 | root bucket | freelist page u64 | pages u64 |
+//!           transaction id u64 | FNV-1a of the preceding fields u64
+//! bucket    root page u64 | sequence u64, as an element's value; if the root page is 0, an inline page follows
 //! ```
 //!
-//! Little-endian. Of the two metas, the valid one with the higher number of a write counts.
+//! Integers are little-endian. Of the two meta pages, the valid one with the higher transaction id is current.
 //!
-//! In the bucket `key`, etcd keeps every change: under revision u64 | `_` | place in the revision u64, big-endian, and `t`
-//! behind them for a removal, the key as a [`KeyValue`](super::messages::KeyValue).
+//! etcd stores every change in the bucket `key`. The key is revision u64 | `_` | sub-revision u64, big-endian, with
+//! `t` appended for a tombstone. The value is a [`KeyValue`](super::messages::KeyValue).
 
 mod reader;
 mod writer;
@@ -21,7 +21,7 @@ mod writer;
 pub use reader::{Bucket, Database};
 pub use writer::{Elements, Layout, Written};
 
-/// Bytes before the elements of a page.
+/// The size of a page header.
 const HEADER_BYTES: usize = 16;
 const ELEMENT_BYTES: usize = 16;
 const BUCKET_BYTES: usize = 16;
@@ -33,12 +33,12 @@ const FREE_PAGES: u16 = 16;
 const BUCKET: u32 = 1;
 const MAGIC: u32 = 0xED0C_DAED;
 const VERSION: u32 = 2;
-/// What of a meta its checksum is about.
+/// The number of bytes of a meta page that its checksum covers.
 const CHECKED_BYTES: usize = 56;
-/// Behind the pages of a snapshot.
+/// The size of the digest that follows the pages of a snapshot.
 pub const DIGEST_BYTES: usize = 32;
 
-/// FNV-1a with 64 bits.
+/// Computes the 64-bit FNV-1a hash.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
         (hash ^ u64::from(*byte)).wrapping_mul(0x0100_0000_01b3)
@@ -51,7 +51,7 @@ mod tests {
 
     use super::*;
 
-    /// What is written is read back, from one element to many pages of branches.
+    /// Covers sizes from an empty bucket to several branch pages.
     #[test]
     fn buckets_of_any_size_come_back() {
         for count in [0_u64, 1, 100, 40_000] {

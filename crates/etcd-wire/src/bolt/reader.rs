@@ -1,4 +1,4 @@
-//! Reads a database, bucket by bucket, in the order of keys.
+//! Reads the buckets of a bbolt database in key order.
 
 use std::{fs::File, io, os::unix::fs::FileExt as _};
 
@@ -9,14 +9,14 @@ use super::{
     MAGIC, VERSION, checksum,
 };
 
-/// Where a second meta may stand: behind a page of any usual size.
+/// The supported page sizes, which are also the possible offsets of the second meta page.
 const PAGE_SIZES: [u64; 8] =
     [1 << 10, 1 << 11, 1 << 12, 1 << 13, 1 << 14, 1 << 15, 1 << 16, 1 << 17];
-/// A page with the pages it goes on over: more than any value that etcd takes.
+/// The size limit for a page with its overflow pages, larger than any value that etcd accepts.
 const PAGE_BYTES_MAX: u64 = 64 << 20;
-/// Trees are not deeper, unless they are damaged.
+/// A deeper tree is considered damaged.
 const DEPTH_MAX: u32 = 32;
-/// What is read at once for the digest.
+/// The read size for computing the digest.
 const CHUNK_BYTES: usize = 1 << 20;
 
 /// A database in a file.
@@ -32,7 +32,7 @@ pub struct Database {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Bucket {
     root: u64,
-    /// Its only page, if that stands with its name.
+    /// The bucket's only page, if it is stored inline.
     inline: Vec<u8>,
 }
 
@@ -65,7 +65,7 @@ impl Database {
     /// Opens a database.
     ///
     /// # Errors
-    /// It cannot be read; it is none.
+    /// Fails if the file cannot be read or is not a bbolt database.
     pub fn open(file: File) -> io::Result<Self> {
         let bytes = file.metadata()?.len();
         let mut newest: Option<(u64, u64, u64)> = None;
@@ -91,10 +91,10 @@ impl Database {
         Ok(Self { file, bytes, page_bytes, root })
     }
 
-    /// Whether the digest behind the pages is that of the pages. A copy of a running database has none.
+    /// Returns whether the file ends with a valid digest. A plain copy of a live database has none.
     ///
     /// # Errors
-    /// The file cannot be read.
+    /// Fails if the file cannot be read.
     pub fn is_whole(&self) -> io::Result<bool> {
         if self.bytes % self.page_bytes != DIGEST_BYTES as u64 {
             return Ok(false);
@@ -131,10 +131,10 @@ impl Database {
         Ok(page)
     }
 
-    /// The bucket of this name.
+    /// Returns the bucket named `name`, if it exists.
     ///
     /// # Errors
-    /// The file is damaged, or cannot be read.
+    /// Fails if the file is damaged or cannot be read.
     pub fn bucket(&self, name: &str) -> io::Result<Option<Bucket>> {
         let root = Bucket { root: self.root, inline: Vec::new() };
         let mut found = None;
@@ -148,10 +148,10 @@ impl Database {
         Ok(found)
     }
 
-    /// Goes through the keys and values of a bucket.
+    /// Calls `each` for every key and value of a bucket, in key order.
     ///
     /// # Errors
-    /// Those of `each`; the file is damaged, or cannot be read.
+    /// Fails if `each` fails, or if the file is damaged or cannot be read.
     pub fn each(
         &self,
         bucket: &Bucket,
@@ -168,7 +168,7 @@ impl Database {
         if bucket.root == 0 {
             return leaf(&bucket.inline, &mut each);
         }
-        // Each page is read once, unless some lead in a circle.
+        // Reading more pages than the file has proves a cycle.
         let mut left = self.bytes / self.page_bytes;
         let mut pages = vec![(bucket.root, 0)];
         while let Some((id, depth)) = pages.pop() {

@@ -1,4 +1,4 @@
-//! Makes a database from its beginning to its end, without going back: where everything will stand is known from the lengths.
+//! Writes a bbolt database sequentially, without seeking. The layout is computed up front from the value lengths.
 
 use std::io;
 
@@ -11,16 +11,16 @@ use super::{
 
 const PAGE_BYTES: usize = 4096;
 const PAGE_LENGTH: u32 = 4096;
-/// The page of the root bucket, behind those of the metas and the free pages.
+/// The page of the root bucket, after the two meta pages and the freelist.
 const ROOT: u64 = 3;
 
-/// The keys of a bucket, in their order, with the lengths of their values.
+/// The sorted keys of a bucket, each with the length of its value.
 pub type Elements = Vec<(Vec<u8>, usize)>;
 
-/// A small bucket, with keys and values.
+/// The name, keys and values of an inline bucket.
 type Small = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
 
-/// A leaf and the elements it has: from the first up to, not including, the second.
+/// A leaf page and the half-open range of its elements.
 #[derive(Debug)]
 struct Leaf {
     page: u64,
@@ -31,29 +31,29 @@ struct Leaf {
 struct Tree {
     elements: Elements,
     leaves: Vec<Leaf>,
-    /// The pages behind the leaves.
+    /// The encoded branch pages, which follow the leaves.
     branches: Vec<u8>,
     root: u64,
 }
 
-/// Where everything stands in a database that is not written yet.
+/// The page layout of a database that is about to be written.
 #[derive(Debug)]
 pub struct Layout {
-    /// Everything before the trees.
+    /// The encoded pages that precede the trees.
     head: Vec<u8>,
     trees: Vec<Tree>,
     pages: u64,
 }
 
-/// A part of the file.
+/// A chunk of the output file.
 pub type Written = Vec<u8>;
 
-/// Pages that so many bytes take.
+/// Returns the number of pages needed for `bytes`.
 const fn pages_of(bytes: usize) -> u64 {
     bytes.div_ceil(PAGE_BYTES) as u64
 }
 
-/// A page, or several, with elements of a kind, a key and a value each.
+/// Encodes a page, which may overflow. Each element is a kind (or, in a branch, a child page), a key and a value.
 fn page(id: u64, kind: u16, elements: &[(u64, &[u8], &[u8])]) -> Vec<u8> {
     let data: usize = elements.iter().map(|(_, key, value)| key.len() + value.len()).sum();
     let bytes = HEADER_BYTES + ELEMENT_BYTES * elements.len() + data;
@@ -90,13 +90,13 @@ fn padded(mut page: Vec<u8>) -> Vec<u8> {
     page
 }
 
-/// A length within a page.
+/// Converts a length within a page, saturating.
 fn narrow(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
 impl Tree {
-    /// Its pages begin at `first`.
+    /// Lays out a tree whose pages start at `first`.
     fn new(elements: Elements, first: u64) -> Self {
         let (mut leaves, mut next) = (Vec::new(), first);
         let (mut begin, mut bytes) = (0, HEADER_BYTES);
@@ -123,7 +123,7 @@ impl Tree {
                     bytes += ELEMENT_BYTES + key.len();
                     bytes <= PAGE_BYTES
                 });
-                // Two at least, or there would be no end.
+                // Take at least two children, so that each level is smaller than the one below.
                 let count = fits.count().max(2).min(rest.len());
                 let (children, others) = rest.split_at(count);
                 let children: Vec<(u64, &[u8], &[u8])> =
@@ -152,7 +152,7 @@ impl Tree {
 }
 
 impl Layout {
-    /// A database with small buckets, which are given whole, and large ones.
+    /// Lays out a database. The `small` buckets are stored inline; the values of the `large` ones are supplied later.
     #[must_use]
     pub fn new(small: Vec<Small>, large: Vec<(&'static str, Elements)>) -> Self {
         let inline = |elements: &[(Vec<u8>, Vec<u8>)]| {
@@ -190,17 +190,17 @@ impl Layout {
         Self { head, trees, pages }
     }
 
-    /// The length of the file.
+    /// Returns the size of the file.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.pages * PAGE_BYTES as u64 + DIGEST_BYTES as u64
     }
 
-    /// Makes the file part by part. `value` is asked for each value of the large buckets, in their order: by the place of the
-    /// bucket, and that of its element.
+    /// Passes the file to `write` in chunks. Calls `value` with the bucket index and element index of each value in the
+    /// large buckets, in order.
     ///
     /// # Errors
-    /// Those of `value` and `write`; a value has another length than it was said to have.
+    /// Fails if `value` or `write` fails, or if a value's length differs from the declared one.
     pub fn write(
         &self,
         mut value: impl FnMut(usize, usize) -> io::Result<Vec<u8>>,
@@ -235,7 +235,7 @@ impl Layout {
     }
 }
 
-/// The page of the meta of a write.
+/// Encodes the meta page of a transaction.
 fn meta(write: u64, pages: u64) -> Vec<u8> {
     let mut meta = Vec::new();
     for field in [MAGIC, VERSION, PAGE_LENGTH, 0] {

@@ -1,4 +1,4 @@
-//! Users and roles.
+//! Authentication, user and role messages.
 
 use std::fmt;
 

@@ -1,4 +1,4 @@
-//! Members, and the state of a node.
+//! Cluster membership, maintenance and health messages.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};

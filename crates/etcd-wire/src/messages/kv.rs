@@ -1,4 +1,4 @@
-//! Keys: reads, writes and transactions.
+//! Key-value messages: reads, writes and transactions.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -333,7 +333,7 @@ pub struct HeaderResponse {
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 pub struct Nothing {}
 
-/// Numbers of the store stay below 2^53, but for leases, whose ids are any 64 bits.
+/// Revisions and versions stay below 2^53. Lease ids use all 64 bits and are reinterpreted as signed.
 impl From<kv_types::KeyValue> for KeyValue {
     fn from(found: kv_types::KeyValue) -> Self {
         Self {

@@ -1,5 +1,5 @@
-//! The messages of etcd's protocol, version 3: names, numbers and types are etcd's, whose documentation says what they
-//! mean. Requests and answers of several methods that have the same fields are one struct.
+//! The messages of etcd's v3 API. Names, field numbers and types follow etcd, whose documentation defines them.
+//! Requests or responses of different methods share a struct if they have the same fields.
 
 #![expect(missing_docs, reason = "they are etcd's")]
 

@@ -1,4 +1,4 @@
-//! Watches, and what they tell.
+//! Watch requests, responses and events.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
