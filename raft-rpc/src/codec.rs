@@ -1,27 +1,25 @@
-//! Frames: how requests and answers become bytes. The only place that does.
+//! The framing and serialization of requests and responses.
 //!
 //! ```text
 //! frame     length u32 | kind u8 | request id u64 | rest        little-endian; length counts what follows it
 //! request   kind 1     | time left u32, milliseconds | message  postcard
 //! cancel    kind 2     |                                        the caller no longer waits
 //! response  kind 3     | message                                postcard
-//! failure   kind 4     | UTF-8 text                             the request could not be answered
+//! failure   kind 4     | UTF-8 text                             the request failed without a response
 //! ```
 //!
-//! The header is written by hand instead of deriving it from tarpc's own types for three reasons: the
-//! wire does not change with a version of tarpc; a hostile deadline cannot overflow `Instant` arithmetic
-//! (tarpc's derived one adds it to the clock unchecked); and a request is some 40 bytes shorter.
-//! tarpc's `serde_transport` is not used, because it demands `LengthDelimitedCodec`, which reserves
-//! memory for a frame as soon as its length is known, and because it copies every message twice.
+//! The header is written by hand instead of being derived from tarpc's types, for three reasons: the wire format does
+//! not depend on tarpc's version; a malicious deadline cannot overflow `Instant` arithmetic (tarpc adds it to the clock
+//! unchecked); and a request is about 40 bytes shorter. tarpc's `serde_transport` is not used because it copies every
+//! message twice and requires `LengthDelimitedCodec`, which reserves memory as soon as it sees a frame's length.
 //!
-//! Invariants
-//! 1. Nothing is allocated from a length before its bytes arrive: the read buffer grows with what is read.
-//! 2. An incoming length above the limit ends the connection with [`FrameError::TooLong`].
-//! 3. A message that does not fit the limit leaves no bytes behind: it fails alone, the connection goes on.
-//! 4. So does a message that the other end cannot read, because it came with a later protocol version than the one
-//!    that the connection speaks.
+//! Invariants:
+//! 1. No memory is allocated based on a length prefix: the read buffer grows only as bytes arrive.
+//! 2. An incoming length above the limit closes the connection with [`FrameError::TooLong`].
+//! 3. An outgoing message above the limit writes nothing. It fails, and the connection stays usable.
+//! 4. The same applies to a message that is newer than the connection's protocol version.
 //!
-//! Not here: what a message means, timeouts, reconnecting.
+//! Message semantics, timeouts and reconnection are handled elsewhere.
 
 use std::{
     fmt, io,
@@ -42,38 +40,38 @@ use crate::{
 
 /// The largest frame on a peer port unless a single entry needs more, in bytes.
 pub const PEER_FRAME_BYTES: usize = 4 * 1024 * 1024;
-/// Room beside one entry in a frame of a peer port, in bytes.
+/// The allowance for overhead around a single entry in a peer frame, in bytes.
 pub const PEER_FRAME_SLACK_BYTES: usize = 64 * 1024;
 
-/// Bytes of the length in front of a frame.
+/// The size of a frame's length prefix.
 const LENGTH_BYTES: usize = 4;
-/// Kind and request id: the least a frame holds.
+/// The size of the kind and request id, which is the minimum frame length.
 const HEADER_BYTES: usize = 1 + 8;
 const KIND_REQUEST: u8 = 1;
 const KIND_CANCEL: u8 = 2;
 const KIND_RESPONSE: u8 = 3;
 const KIND_FAILURE: u8 = 4;
 
-/// Read and write buffers begin with this capacity: a batch of some hundred small requests.
+/// The initial capacity of the read and write buffers, enough for a few hundred small requests.
 const BUFFER_BYTES: usize = 64 * 1024;
 /// A write buffer above this is flushed before the next message is encoded. tokio's default of 8 KiB
 /// would cut a batch into many small writes.
 const BACKPRESSURE_BYTES: usize = 256 * 1024;
-/// An empty buffer above this is given back, so that one large message does not cost its memory for
-/// as long as the connection lives.
+/// An empty buffer above this capacity is released, so that one large message does not pin its memory for the
+/// lifetime of the connection.
 const KEPT_BUFFER_BYTES: usize = 4 * 1024 * 1024;
-/// Most requests in one batch of a client. Each takes some hundred bytes of memory, whatever it takes on the wire.
+/// The limit on requests in a client batch. Each takes a few hundred bytes of memory, however small its encoding.
 const BATCH_REQUESTS_MAX: u64 = 16_384;
-/// Deadlines beyond a day mean none; tarpc's timer wheel takes no more than about two years.
+/// Timeouts are capped at a day, because tarpc's timer wheel only supports about two years.
 const LONGEST_TIMEOUT: Duration = Duration::from_secs(24 * 60 * 60);
 
-/// The frame limit of a client port: the larger of [`CLIENT_FRAME_BYTES`] and twice the largest request.
+/// Returns the frame limit of a client port: the larger of [`CLIENT_FRAME_BYTES`] and twice the largest request.
 #[must_use]
 pub fn client_frame_limit(largest_request_bytes: usize) -> usize {
     CLIENT_FRAME_BYTES.max(largest_request_bytes.saturating_mul(2)).min(u32::MAX as usize)
 }
 
-/// The frame limit of a peer port: the larger of [`PEER_FRAME_BYTES`] and one entry with some room.
+/// Returns the frame limit of a peer port: the larger of [`PEER_FRAME_BYTES`] and one entry plus overhead.
 #[must_use]
 pub fn peer_frame_limit(largest_entry_bytes: usize) -> usize {
     PEER_FRAME_BYTES
@@ -81,7 +79,7 @@ pub fn peer_frame_limit(largest_entry_bytes: usize) -> usize {
         .min(u32::MAX as usize)
 }
 
-/// A tarpc context whose caller waits for `timeout`.
+/// Returns a tarpc context whose deadline is `timeout` from now.
 #[must_use]
 pub fn context_for(timeout: Duration) -> tarpc::context::Context {
     let mut context = tarpc::context::current();
@@ -89,14 +87,14 @@ pub fn context_for(timeout: Duration) -> tarpc::context::Context {
     context
 }
 
-/// Why a connection cannot go on, or, for [`FrameError::DoesNotFit`] and [`FrameError::TooNew`], why one message was not
-/// sent.
+/// A framing error. [`FrameError::DoesNotFit`] and [`FrameError::TooNew`] affect a single message; the others close the
+/// connection.
 #[derive(Debug, thiserror::Error)]
 pub enum FrameError {
     /// The socket failed.
     #[error(transparent)]
     Io(#[from] io::Error),
-    /// The other side announced a frame above the limit; what follows cannot be read as frames.
+    /// The remote end announced a frame above the limit, so the rest of the stream cannot be parsed.
     #[error(
         "a frame of {length} bytes is announced, limit is {limit}; not this protocol, or a message beyond the configured sizes"
     )]
@@ -106,36 +104,36 @@ pub enum FrameError {
         /// The limit in bytes.
         limit: usize,
     },
-    /// Our own message is above the limit. It was not sent; the connection is as it was.
+    /// An outgoing message exceeds the limit. It was not sent, and the connection remains usable.
     #[error("a message does not fit a frame of {limit} bytes")]
     DoesNotFit {
         /// The limit in bytes.
         limit: usize,
     },
-    /// The other side does not know our own message. It was not sent; the connection is as it was.
+    /// The remote end does not support an outgoing message. It was not sent, and the connection remains usable.
     #[error("this needs protocol version {since}, the connection speaks {spoken}")]
     TooNew {
-        /// The version that brought the message.
+        /// The version that introduced the message.
         since: u16,
-        /// The version that the connection speaks.
+        /// The connection's negotiated version.
         spoken: u16,
     },
-    /// The frame's bytes mean nothing.
+    /// The frame cannot be decoded.
     #[error("a frame of {length} bytes cannot be read: {reason}")]
     Malformed {
         /// The frame's length in bytes.
         length: usize,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
 }
 
-/// The dialling side of a connection: requests out, answers in.
+/// The client side of a connection, which sends requests and receives responses.
 pub type ClientTransport<Req, Resp> = Framed<Io, ClientCodec<Req, Resp>>;
-/// The answering side of a connection: requests in, answers out.
+/// The server side of a connection, which receives requests and sends responses.
 pub type ServerTransport<Req, Resp> = Framed<Io, ServerCodec<Req, Resp>>;
 
-/// Frames `io`, which speaks `version`, for the dialling side. `max_frame_bytes` holds in both directions.
+/// Wraps `io` in a client transport for protocol `version`. `max_frame_bytes` applies in both directions.
 #[must_use]
 pub fn client_transport<Req, Resp>(
     io: Io,
@@ -149,7 +147,7 @@ where
     framed(io, ClientCodec::new(version, max_frame_bytes))
 }
 
-/// Frames `io`, which speaks `version`, for the answering side. `max_frame_bytes` holds in both directions.
+/// Wraps `io` in a server transport for protocol `version`. `max_frame_bytes` applies in both directions.
 #[must_use]
 pub fn server_transport<Req, Resp>(
     io: Io,
@@ -163,7 +161,7 @@ where
     framed(io, ServerCodec::new(version, max_frame_bytes))
 }
 
-/// As [`server_transport`], for the client port: a frame with more than 16,384 requests ends the connection.
+/// Like [`server_transport`], for the client port: a batch of more than 16,384 requests closes the connection.
 #[must_use]
 pub fn kv_server_transport(
     io: Io,
@@ -174,7 +172,7 @@ pub fn kv_server_transport(
     framed(io, codec)
 }
 
-/// As [`kv_server_transport`]; large requests share `memory` with those of other connections.
+/// Like [`kv_server_transport`], but large requests draw on `memory`, which is shared with other connections.
 #[must_use]
 pub fn kv_transport_within(
     io: Io,
@@ -196,28 +194,28 @@ where
     framed
 }
 
-/// Encodes requests, decodes answers.
+/// A codec that encodes requests and decodes responses.
 pub struct ClientCodec<Req, Resp> {
-    /// The protocol version that the connection speaks.
+    /// The negotiated protocol version.
     version: u16,
     max_frame_bytes: usize,
     types: PhantomData<fn(Req) -> Resp>,
 }
 
-/// Decodes requests, encodes answers.
+/// A codec that decodes requests and encodes responses.
 pub struct ServerCodec<Req, Resp> {
-    /// The protocol version that the connection speaks.
+    /// The negotiated protocol version.
     version: u16,
     max_frame_bytes: usize,
-    /// Requests are [`KvRequest`].
+    /// Whether the requests are [`KvRequest`]s, whose batch size is limited.
     is_kv: bool,
-    /// What a large request has to wait for.
+    /// The memory budget that a large request must acquire.
     room: Option<Room>,
     types: PhantomData<fn(Req) -> Resp>,
 }
 
 impl<Req, Resp> ClientCodec<Req, Resp> {
-    /// A codec for a connection that speaks `version`, with frames of at most `max_frame_bytes`.
+    /// Creates a codec for protocol `version`, with frames of at most `max_frame_bytes`.
     #[must_use]
     pub const fn new(version: u16, max_frame_bytes: usize) -> Self {
         Self { version, max_frame_bytes, types: PhantomData }
@@ -225,7 +223,7 @@ impl<Req, Resp> ClientCodec<Req, Resp> {
 }
 
 impl<Req, Resp> ServerCodec<Req, Resp> {
-    /// A codec for a connection that speaks `version`, with frames of at most `max_frame_bytes`.
+    /// Creates a codec for protocol `version`, with frames of at most `max_frame_bytes`.
     #[must_use]
     pub const fn new(version: u16, max_frame_bytes: usize) -> Self {
         Self { version, max_frame_bytes, is_kv: false, room: None, types: PhantomData }
@@ -233,12 +231,12 @@ impl<Req, Resp> ServerCodec<Req, Resp> {
 }
 
 impl<Req, Resp> ServerCodec<Req, Resp> {
-    /// Whether a request is not read on because there is no room for it.
+    /// Returns whether reading is paused until memory is available for the current request.
     pub(crate) fn waits_for_room(&self) -> bool {
         self.room.as_ref().is_some_and(Room::is_wanted)
     }
 
-    /// The room that the last request holds, until it is answered.
+    /// Takes the memory permit of the last request, to be held until its response is sent.
     pub(crate) fn take_room(&self) -> Option<OwnedSemaphorePermit> {
         self.room.as_ref()?.take()
     }
@@ -386,9 +384,9 @@ impl<Req: DeserializeOwned, Resp> Decoder for ServerCodec<Req, Resp> {
     }
 }
 
-/// Whether a request of a client may be decoded: a batch says how many requests it has before the first of them.
+/// Rejects an oversized batch before decoding it, based on the count that precedes its requests.
 fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
-    // The first kind of `KvRequest` is the batch. What is no message at all is said when it is decoded.
+    // Variant 0 of `KvRequest` is the batch. Malformed input is reported later, by the decoder.
     let count = match postcard::take_from_bytes::<(u32, u64)>(message) {
         Ok(((0, count), _requests)) => count,
         Ok(_) | Err(_) => 0,
@@ -400,8 +398,7 @@ fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
     Err(FrameError::Malformed { length, reason })
 }
 
-/// Whether a speaker of `version` knows `message`. Nothing has to be looked at if that is the newest: everything is
-/// known there.
+/// Checks that protocol `version` supports `message`. The newest version supports everything, so it skips the scan.
 fn check_known(message: &impl Since, version: u16) -> Result<(), FrameError> {
     if version >= NEWEST_VERSION {
         return Ok(());
@@ -410,7 +407,7 @@ fn check_known(message: &impl Since, version: u16) -> Result<(), FrameError> {
     if since > version { Err(FrameError::TooNew { since, spoken: version }) } else { Ok(()) }
 }
 
-/// Appends a frame: what `header` writes, then the message it returns. On an error nothing is left of it.
+/// Appends a frame with the bytes that `header` writes and the message that it returns. Appends nothing on error.
 fn write_frame<'a, M: Serialize + 'a>(
     buffer: &mut BytesMut,
     max_frame_bytes: usize,
@@ -452,7 +449,7 @@ fn write_frame<'a, M: Serialize + 'a>(
     result
 }
 
-/// Takes a whole frame, without its length, off the front of `buffer`; `None` until it is there.
+/// Removes the first frame from `buffer` and returns it without its length prefix, or `None` if it is incomplete.
 fn take_frame(
     buffer: &mut BytesMut,
     max_frame_bytes: usize,
@@ -494,7 +491,7 @@ fn unknown_kind(kind: u8, length: usize) -> FrameError {
     FrameError::Malformed { length, reason: format!("{kind} is no kind of frame here") }
 }
 
-/// Lets postcard write straight behind what the buffer holds, slices at once, up to a limit.
+/// A postcard flavor that appends whole slices directly to the buffer, up to a limit.
 struct BufferFlavor<'a> {
     buffer: &'a mut BytesMut,
     end_max: usize,

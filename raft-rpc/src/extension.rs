@@ -1,19 +1,19 @@
-//! The extension of a `Hello`: what came after release 0.1.0, whose programs ignore everything behind the address.
+//! The `Hello` extension: fields added after release 0.1.0, which ignores everything after the address.
 //!
 //! ```text
 //! extension    items up to the end of the Hello
-//! item         tag u16 | length u16 | content       rising tags
-//! 1 versions   lowest u16 | highest u16             protocol versions the speaker takes; without it 6 to 6
-//! 2 release    UTF-8, at most 64 bytes              without it 0.1.0
-//! 3 levels     lowest u16 | highest u16 | in force u16       nodes only; without it 1, 1, 1
-//! 4 advice     UTF-8, at most 512 bytes             beside a refusal: what to do
-//! 5 start      u64                                  nodes only: drawn at random when the process started
+//! item         tag u16 | length u16 | content       in ascending order of tags
+//! 1 versions   lowest u16 | highest u16             supported protocol versions; default 6 to 6
+//! 2 release    UTF-8, at most 64 bytes              default 0.1.0
+//! 3 levels     lowest u16 | highest u16 | in force u16       nodes only; default 1, 1, 1
+//! 4 advice     UTF-8, at most 512 bytes             the remedy for a refusal
+//! 5 start      u64                                  nodes only: chosen at random at process start
 //! 16 …         capabilities, an item each
 //! ```
 //!
-//! Little-endian. An item whose tag is unknown is skipped, so that items can be added. One that is malformed ends the
-//! handshake. An item that says what is understood without it is left out: a `Hello` that says only what release
-//! 0.1.0 could say has its bytes.
+//! Integers are little-endian. Items with unknown tags are skipped, so that new ones can be added. A malformed item
+//! fails the handshake. Items with default values are omitted, so a `Hello` that release 0.1.0 could have sent is
+//! encoded exactly as in that release.
 
 use bytes::{Buf as _, BufMut as _};
 
@@ -28,13 +28,13 @@ const START: u16 = 5;
 const RELEASE_BYTES_MAX: usize = 64;
 const ADVICE_BYTES_MAX: usize = 512;
 
-/// Tag and length.
+/// The size of an item's tag and length.
 const ITEM_HEADER_BYTES: usize = 2 + 2;
-/// The longest extension that is written, in bytes.
+/// The maximum size of an encoded extension, in bytes.
 pub(crate) const EXTENSION_BYTES_MAX: usize =
     5 * ITEM_HEADER_BYTES + 2 * 2 + RELEASE_BYTES_MAX + 3 * 2 + ADVICE_BYTES_MAX + 8;
 
-/// What the items say.
+/// The decoded items of an extension.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Extension {
     pub(crate) versions: Versions,
@@ -45,7 +45,7 @@ pub(crate) struct Extension {
 }
 
 impl Default for Extension {
-    /// What is understood where no item says otherwise.
+    /// Returns the values implied by absent items.
     fn default() -> Self {
         let release = UNNAMED_RELEASE.to_owned();
         Self { versions: Versions::UNNAMED, release, levels: None, advice: None, start: None }
@@ -77,7 +77,7 @@ impl Extension {
     /// Reads all items of `bytes`.
     ///
     /// # Errors
-    /// [`HandshakeError::Item`].
+    /// Returns [`HandshakeError::Item`] if an item is malformed.
     pub(crate) fn read(mut bytes: &[u8]) -> Result<Self, HandshakeError> {
         let mut read = Self::default();
         let mut last = 0;
@@ -131,7 +131,7 @@ fn write_numbers(out: &mut Vec<u8>, tag: u16, numbers: &[u16]) {
     }
 }
 
-/// Writes as much of `text` as the item may hold.
+/// Writes `text`, truncated to `bytes_max` at a character boundary.
 fn write_text(out: &mut Vec<u8>, tag: u16, text: &str, bytes_max: usize) {
     let (text, _beyond) = text.split_at(text.floor_char_boundary(bytes_max));
     out.put_u16_le(tag);
@@ -147,7 +147,7 @@ fn read_numbers<const COUNT: usize>(mut content: &[u8]) -> Result<[u16; COUNT], 
     Ok([(); COUNT].map(|()| content.get_u16_le()))
 }
 
-/// The text goes into logs and to terminals, so control characters are left out.
+/// Decodes text and strips control characters, since it ends up in logs and terminals.
 fn read_text(content: &[u8], bytes_max: usize) -> Result<String, &'static str> {
     if content.len() > bytes_max {
         return Err("it is too long");
@@ -184,7 +184,7 @@ mod tests {
     fn items_are_read_back_and_unknown_ones_are_skipped() {
         let mut bytes = bytes_of(&full());
         assert_eq!(Extension::read(&bytes).unwrap(), full());
-        // A capability, and the first item that a later release may add before them.
+        // The next unassigned item, and a capability.
         bytes.extend([6, 0, 1, 0, 0xff, 16, 0, 3, 0, 1, 2, 3]);
         assert_eq!(Extension::read(&bytes).unwrap(), full());
         assert!(bytes_of(&Extension::default()).is_empty(), "0.1.0 has no extension");

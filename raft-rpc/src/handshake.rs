@@ -1,20 +1,20 @@
-//! The handshake: one `Hello` each way before anything else, so that strangers are refused by name.
+//! The handshake: each side sends one `Hello` first, so that a mismatched peer is refused with a clear reason.
 //!
 //! ```text
 //! hello     length u32 (at most 4,096) | magic 8 bytes | 6 u32 | purpose u8 | generation u64 |
 //!           node id u64 | cluster id u128 | storage id u128 | refusal code u8 | found u128 | expected u128 |
-//!           length u16 | the speaker's address | extension
+//!           length u16 | the sender's address | extension
 //! ```
 //!
-//! Little-endian; 0 stands for "none" in ids. The dialler speaks first; the answer is the other side's own
-//! `Hello`, with a refusal in it if there is one, so that the dialler can say why. Bytes that do not begin with
-//! the magic are not answered.
+//! Integers are little-endian, and an id of 0 means none. The dialler sends first. The listener responds with its own
+//! `Hello`, which includes the refusal, if any, so that the dialler can report it. Input that does not start with the
+//! magic gets no response.
 //!
-//! The 6 was the protocol version of release 0.1.0, whose programs break off where they read another number, and
-//! ignore what follows the address. So it stays, in refusals too, and the versions that both ends take stand in
-//! the extension: they speak the highest that both have.
+//! The 6 is the protocol version of release 0.1.0, which aborts on any other number and ignores everything after the
+//! address. It therefore never changes, even in refusals. The supported versions are in the extension instead, and both
+//! ends use the highest one that they have in common.
 //!
-//! Not here: whom a node admits (the server decides), what follows the handshake.
+//! The server, not this module, decides which peers to admit.
 
 use std::{fmt, io, time::Duration};
 
@@ -30,28 +30,28 @@ use crate::{
     extension::{EXTENSION_BYTES_MAX, Extension},
 };
 
-/// The longest `Hello`, in bytes without its length.
+/// The maximum size of a `Hello` in bytes, excluding its length prefix.
 pub const HELLO_BYTES_MAX: usize = 4096;
-/// How long each side waits for the other's `Hello`.
+/// The time that each side waits for the other's `Hello`.
 pub const HELLO_TIMEOUT: Duration = Duration::from_secs(1);
 
 const MAGIC: [u8; 8] = *b"raft-kv\n";
-/// What follows the magic, whatever versions the speaker takes.
+/// The constant that follows the magic, regardless of the supported versions.
 const HEADER_VERSION: u32 = 6;
-/// A `Hello` without address and extension.
+/// The size of a `Hello` without address and extension.
 const HELLO_BYTES: usize = 8 + 4 + 1 + 8 + 8 + 16 + 16 + 1 + 16 + 16 + 2;
-/// The longest address in a `Hello`, in bytes: a host's name has at most 253.
+/// The maximum size of the address in bytes. A host name has at most 253.
 const ADDRESS_BYTES_MAX: usize = 1024;
 const _: () = assert!(
     HELLO_BYTES + ADDRESS_BYTES_MAX + EXTENSION_BYTES_MAX < HELLO_BYTES_MAX,
     "release 0.1.0 reads no longer ones"
 );
 
-/// Names a cluster: a hash of its initial members.
+/// The id of a cluster: a hash of its initial members.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClusterId(pub u128);
 
-/// Names a data directory: drawn at random when it was formatted.
+/// The id of a data directory, chosen at random when it is formatted.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StorageId(pub u128);
 
@@ -67,17 +67,17 @@ impl fmt::Display for StorageId {
     }
 }
 
-/// What a connection is for. The numbers never change.
+/// The purpose of a connection. The discriminants are part of the wire format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum Purpose {
     /// Consensus messages, on a peer port.
     Raft = 1,
-    /// Client writes on their way to the leader, on a peer port.
+    /// Client writes forwarded to the leader, on a peer port.
     Forward = 2,
-    /// Reserved: state transfer, on a peer port.
+    /// Snapshot transfer, on a peer port.
     Snapshot = 3,
-    /// Requests of clients, on a client port.
+    /// Client requests, on a client port.
     Client = 4,
 }
 
@@ -92,7 +92,7 @@ impl Purpose {
         }
     }
 
-    /// The port that takes connections of this purpose.
+    /// Returns the port that accepts connections with this purpose.
     #[must_use]
     pub const fn port(self) -> Port {
         match self {
@@ -131,38 +131,38 @@ impl fmt::Display for Port {
     }
 }
 
-/// Who speaks, and why.
+/// The handshake message, which identifies the sender and the purpose of the connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Hello {
-    /// What the connection is for; the answer repeats it.
+    /// The purpose of the connection. The response echoes it.
     pub purpose: Purpose,
-    /// The cluster's generation, 0 until it was ever rebuilt from a backup.
+    /// The cluster's generation, which is 0 unless it was rebuilt from a backup.
     pub generation: u64,
-    /// The speaker; `None` for a client.
+    /// The sender's node id; `None` for a client.
     pub node: Option<NodeId>,
-    /// The speaker's cluster; a client need not name one.
+    /// The sender's cluster id, which a client may omit.
     pub cluster: Option<ClusterId>,
-    /// The speaker's storage; `None` for a client.
+    /// The sender's storage id; `None` for a client.
     pub storage: Option<StorageId>,
-    /// Where its peers reach the speaker, as far as it knows: a node that has just joined answers there
-    /// before it has any list of members. `None` for a client.
+    /// The sender's peer address, if it knows it; `None` for a client. A node that has just joined replies to this
+    /// address before it has received a membership.
     pub address: Option<String>,
-    /// In an answer: why there will be no connection.
+    /// In a response, the reason for refusing the connection.
     pub refusal: Option<Refusal>,
-    /// The protocol versions that the speaker takes.
+    /// The protocol versions that the sender supports.
     pub versions: Versions,
-    /// The speaker's release, as `0.2.0`.
+    /// The sender's release, such as `0.2.0`.
     pub release: String,
-    /// The levels that the speaker applies; `None` for a client, and for release 0.1.0.
+    /// The feature levels that the sender supports; `None` for a client and for release 0.1.0.
     pub levels: Option<Levels>,
-    /// Beside a refusal: what to do.
+    /// The remedy for a refusal.
     pub advice: Option<String>,
-    /// Drawn when the speaker's process started; `None` for a client, and for release 0.1.0.
+    /// A random id of the sender's process; `None` for a client and for release 0.1.0.
     pub start: Option<u64>,
 }
 
 impl Hello {
-    /// What a client says.
+    /// Creates a client's `Hello`.
     #[must_use]
     pub fn of_client(cluster: Option<ClusterId>) -> Self {
         Self {
@@ -181,7 +181,7 @@ impl Hello {
         }
     }
 
-    /// What a node says.
+    /// Creates a node's `Hello`.
     #[must_use]
     pub fn of_node(
         node: NodeId,
@@ -206,17 +206,17 @@ impl Hello {
         }
     }
 
-    /// The same with a refusal in it.
+    /// Adds a refusal to this `Hello`.
     #[must_use]
     pub fn refusing(self, refused: Refused) -> Self {
         Self { refusal: Some(refused.refusal), advice: refused.advice, ..self }
     }
 
-    /// Whether this `Hello`, received on `port` by a node that would say `ours`, may go on: purpose and
-    /// port fit, cluster and generation agree, and the speaker does not carry the listener's own id.
+    /// Validates a `Hello` received on `port` against the listener's own, `ours`. The purpose must match the port, the
+    /// cluster and generation must agree, and the sender must not have the listener's id.
     ///
     /// # Errors
-    /// The refusal to answer with.
+    /// Returns the refusal to respond with.
     pub fn check_received(&self, ours: &Self, port: Port) -> Result<(), Refusal> {
         if self.purpose.port() != port {
             return Err(Refusal::Purpose { port, purpose: self.purpose as u8 });
@@ -232,11 +232,10 @@ impl Hello {
         }
     }
 
-    /// Whether this answer comes from the node meant: its cluster and generation agree with `ours`, and
-    /// it is `expected`.
+    /// Checks that this response comes from node `expected`, with the same cluster and generation as `ours`.
     ///
     /// # Errors
-    /// What does not agree.
+    /// Returns the mismatch as a refusal.
     pub fn check_answer(&self, ours: &Self, expected: Option<NodeId>) -> Result<(), Refusal> {
         self.check_cluster(ours, ours.purpose == Purpose::Client)?;
         match expected {
@@ -249,7 +248,7 @@ impl Hello {
     }
 
     fn check_cluster(&self, ours: &Self, client: bool) -> Result<(), Refusal> {
-        // A client may leave the cluster open; a node may not.
+        // Only a client may omit the cluster id.
         let found = self.cluster.map_or(0, |cluster| cluster.0);
         let expected = ours.cluster.map_or(0, |cluster| cluster.0);
         if found != expected && !(client && (found == 0 || expected == 0)) {
@@ -261,7 +260,7 @@ impl Hello {
         Ok(())
     }
 
-    /// The protocol version that the one who says this and the one who says `theirs` speak with each other.
+    /// Negotiates the protocol version with the sender of `theirs`.
     fn version_with(&self, theirs: &Self) -> Result<u16, NoCommonVersion> {
         let program =
             |hello: &Self| Program { release: hello.release.clone(), versions: hello.versions };
@@ -270,10 +269,10 @@ impl Hello {
             .ok_or_else(|| NoCommonVersion { theirs: program(theirs), ours: program(self) })
     }
 
-    /// Its bytes, with the length in front.
+    /// Encodes this `Hello` with its length prefix.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
-        // An address that is too long is left out: it could not be dialled either.
+        // Omit an overlong address, which could not be dialled anyway.
         let address = self.address.as_deref().filter(|address| address.len() <= ADDRESS_BYTES_MAX);
         let address = address.unwrap_or_default();
         let mut extension = Vec::new();
@@ -307,10 +306,10 @@ impl Hello {
         out
     }
 
-    /// Reads what follows the length.
+    /// Decodes a `Hello` without its length prefix.
     ///
     /// # Errors
-    /// Why the bytes are not a `Hello`.
+    /// Fails if `body` is not a valid `Hello`.
     pub fn decode(mut body: &[u8]) -> Result<Self, HandshakeError> {
         let length = body.len();
         if body.first_chunk() != Some(&MAGIC) {
@@ -356,19 +355,19 @@ impl Hello {
     }
 }
 
-/// Why a handshake failed.
+/// An error during the handshake.
 #[derive(Debug, thiserror::Error)]
 pub enum HandshakeError {
     /// The socket failed.
     #[error("handshake: {0}")]
     Io(#[from] io::Error),
-    /// No `Hello` came in time.
+    /// No `Hello` arrived in time.
     #[error("no handshake within {} ms", HELLO_TIMEOUT.as_millis())]
     Timeout,
-    /// The other side closed the connection instead of answering.
+    /// The remote end closed the connection without responding.
     #[error("the connection was closed before the handshake was answered")]
     Closed,
-    /// The bytes are not a `Hello`: the announced length is beyond any.
+    /// The announced length is too large for a `Hello`.
     #[error(
         "not this protocol: the first bytes announce a handshake of {length} bytes, limit is {HELLO_BYTES_MAX}"
     )]
@@ -376,42 +375,42 @@ pub enum HandshakeError {
         /// The announced length.
         length: usize,
     },
-    /// The bytes are not a `Hello`.
+    /// The input does not start with the magic.
     #[error("not this protocol: a handshake begins with {first:02x?}")]
     NotThisProtocol {
-        /// Its first bytes, at most 8.
+        /// The first bytes, at most 8.
         first: Vec<u8>,
     },
-    /// The `Hello` ends too early.
+    /// The `Hello` is truncated.
     #[error("a handshake of {length} bytes is too short")]
     Short {
-        /// Its length.
+        /// The length that was received.
         length: usize,
     },
-    /// The other side is older than release 0.1.0, or this is damage.
+    /// The remote end predates release 0.1.0, or the data is corrupt.
     #[error("speaks protocol version {found}, supported is {}", Versions::OURS)]
     Header {
-        /// What stands behind the magic.
+        /// The number that follows the magic.
         found: u32,
     },
-    /// An item of the extension is not what its tag says.
+    /// An item of the extension is malformed.
     #[error("item {tag} of the handshake: {reason}")]
     Item {
-        /// Its tag.
+        /// The item's tag.
         tag: u16,
-        /// What is wrong.
+        /// A description of the problem.
         reason: &'static str,
     },
     /// The two ends have no protocol version in common.
     #[error(transparent)]
     NoCommonVersion(#[from] NoCommonVersion),
-    /// The purpose is none.
+    /// The purpose is unknown.
     #[error("connection purpose {found} is unknown")]
     Purpose {
-        /// Its number.
+        /// The number that was received.
         found: u8,
     },
-    /// Refused, by us or by the other side.
+    /// One of the two ends refused the connection.
     #[error(transparent)]
     Refused(#[from] Refused),
 }
@@ -422,10 +421,10 @@ impl From<Refusal> for HandshakeError {
     }
 }
 
-/// Says `ours` and waits for the answer, which it returns with the protocol version that is spoken from then on.
+/// Sends `ours`, and returns the listener's `Hello` and the negotiated protocol version.
 ///
 /// # Errors
-/// Why there is no connection; a refusal is one of the reasons.
+/// Fails if the handshake fails or the listener refuses the connection.
 pub async fn dial(io: &mut Io, ours: &Hello) -> Result<(Hello, u16), HandshakeError> {
     let exchange = async {
         io.write_all(&ours.encode()).await?;
@@ -434,7 +433,7 @@ pub async fn dial(io: &mut Io, ours: &Hello) -> Result<(Hello, u16), HandshakeEr
     };
     let answer =
         timeout(HELLO_TIMEOUT, exchange).await.map_err(|_late| HandshakeError::Timeout)??;
-    // First, since it explains a refusal better than its code.
+    // Check the versions first: a mismatch explains a refusal better than its code does.
     let version = ours.version_with(&answer)?;
     match answer.refusal {
         Some(refusal) => Err(Refused { refusal, advice: answer.advice }.into()),
@@ -442,11 +441,11 @@ pub async fn dial(io: &mut Io, ours: &Hello) -> Result<(Hello, u16), HandshakeEr
     }
 }
 
-/// Waits for the dialler's `Hello`, and returns it with the protocol version that is spoken from then on. If there is
-/// none, or no port takes such connections, that is answered before this returns.
+/// Waits for the dialler's `Hello`, and returns it with the negotiated protocol version. If there is no common version
+/// or the purpose is unknown, sends a refusal before returning.
 ///
 /// # Errors
-/// Why there is no connection; the caller closes it.
+/// Fails if the handshake fails. The caller should then close the connection.
 pub async fn receive(
     io: &mut Io,
     ours: &Hello,
@@ -456,10 +455,10 @@ pub async fn receive(
     receive_after(first, io, ours, port).await
 }
 
-/// Waits for the first bytes of a connection: those of a `Hello` are its length.
+/// Reads the first four bytes of a connection, which for a `Hello` are its length.
 ///
 /// # Errors
-/// There are none.
+/// Fails on a timeout or an I/O error, or if the connection closes first.
 pub async fn first_bytes(io: &mut Io) -> Result<[u8; 4], HandshakeError> {
     let mut first = [0; 4];
     let read = timeout(HELLO_TIMEOUT, io.read_exact(&mut first));
@@ -467,10 +466,10 @@ pub async fn first_bytes(io: &mut Io) -> Result<[u8; 4], HandshakeError> {
     Ok(first)
 }
 
-/// As [`receive`], once the first bytes were read.
+/// Like [`receive`], after [`first_bytes`] has been called.
 ///
 /// # Errors
-/// As [`receive`].
+/// See [`receive`].
 pub async fn receive_after(
     first: [u8; 4],
     io: &mut Io,
@@ -508,10 +507,10 @@ pub async fn receive_after(
     agreed
 }
 
-/// Answers the dialler with `ours`, which may hold a refusal.
+/// Responds to the dialler with `ours`, which may hold a refusal.
 ///
 /// # Errors
-/// The socket's.
+/// Fails on a timeout or an I/O error.
 pub async fn answer(io: &mut Io, ours: &Hello) -> Result<(), HandshakeError> {
     let write = async {
         io.write_all(&ours.encode()).await?;
@@ -540,7 +539,7 @@ async fn read_after(length: [u8; 4], io: &mut Io) -> Result<Hello, HandshakeErro
     if length > HELLO_BYTES_MAX {
         return Err(HandshakeError::TooLong { length });
     }
-    // At most 4 KiB: the one length that memory is taken for before its bytes arrive.
+    // This is the only allocation based on a length prefix, and it is at most 4 KiB.
     let mut body = vec![0; length];
     io.read_exact(&mut body).await.map_err(closed)?;
     Hello::decode(&body)

@@ -1,16 +1,15 @@
-//! What the nodes and the clients of the store say to each other, and how the bytes travel.
+//! The wire protocol between nodes, and between clients and nodes.
 //!
-//! * [`kv`](Kv), [`peer`](Peer) and [`snapshot`](Snapshots): the services and their wire types; `admin`: those about
-//!   the cluster itself; `access`: users and roles.
-//! * `codec`: frames; the only place that turns messages into bytes.
-//! * `handshake`: the one `Hello` each way that begins every connection, and settles which protocol version it speaks.
-//! * [`Since`]: which protocol version brought each message; what the other end does not know is not sent.
-//! * `transport`: [`Connector`] and the dialling side of a connection.
-//! * [`serve`]: the request loop of the answering side.
-//! * [`Link`]: one reconnecting connection per peer.
-//! * [`gather`]: what an HTTP/2 connection writes in one turn leaves in one piece.
+//! * [`Kv`], [`Peer`], [`Forward`] and [`Snapshots`]: the services. Their wire types are re-exported from `kv-types`.
+//! * [`ClientCodec`] and [`ServerCodec`]: framing and serialization.
+//! * [`handshake`]: the exchange of `Hello` messages that opens every connection and negotiates its protocol version.
+//! * [`Since`]: the protocol version that introduced each message. Unsupported messages are never sent.
+//! * [`Connector`]: the client side of a connection.
+//! * [`serve()`]: the request loop of the server side.
+//! * [`Link`]: a reconnecting connection to one peer.
+//! * [`gather`]: write coalescing for HTTP/2 connections.
 //!
-//! `PROTOCOL.md` beside this crate describes the bytes. Nothing here knows what a request means.
+//! This crate's `PROTOCOL.md` specifies the wire format. The crate does not interpret requests.
 //!
 //! ```
 //! use raft_rpc::*;

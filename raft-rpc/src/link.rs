@@ -1,24 +1,23 @@
-//! The link to one peer: a connection that is either connected, or broken and being redialled.
+//! [`Link`]: a connection to one peer that is redialled whenever it breaks.
 //!
-//! Consensus hands over batches with [`Link::send`], which never waits: while the link is broken, or its
-//! queue is full, the batch is dropped and the caller is told, so that consensus can treat the peer as
-//! unreachable. That is safe, because the protocol repeats what matters.
+//! Consensus submits batches with [`Link::send`], which never blocks. While the link is broken or its queue is full,
+//! the batch is dropped and an error is returned, so that consensus can treat the peer as unreachable. This is safe
+//! because Raft retransmits.
 //!
 //! ```text
 //! broken ── dialled, handshake done, admitted ──► connected
 //!   ▲                                                │
-//!   └── socket ended · no answer in time · error ────┘      redialled with backoff and jitter
+//!   └── socket closed · response timeout · error ────┘      redialled with backoff and jitter
 //! ```
 //!
-//! Invariants
-//! 1. Batches reach the peer's queue in the order they were sent; within one connection none is missing.
-//! 2. Nothing that was queued while an earlier connection stood is sent on a later one.
-//! 3. A message that the peer does not know, because it came with a later protocol version, is left out, as a network
-//!    may lose it. What the protocol cannot do without waits for a level instead, which every member knows.
-//! 4. Each change is counted, and logged once with its reason; a refusal is logged once as long as it
-//!    stays the same.
+//! Invariants:
+//! 1. Batches reach the peer's queue in the order they were sent, with no gaps within one connection.
+//! 2. A batch queued for one connection is never sent on a later one.
+//! 3. A message that is too new for the peer's protocol version is dropped, as if the network had lost it. Essential
+//!    messages are gated by a feature level instead, which every member supports.
+//! 4. Each state change is counted and logged once with its reason. A repeated refusal is logged only once.
 //!
-//! Everything of one link runs in one task: dispatch, calls and queue, so that a batch costs one wake-up.
+//! A link's dispatch, calls and queue all run in one task, so a batch costs a single wakeup.
 
 use std::{
     collections::VecDeque,
@@ -39,27 +38,27 @@ use crate::{
     Refusal, Refused, Since, UNNAMED_RELEASE, connect_raft, context_for,
 };
 
-/// How a link behaves. Times and sizes have defaults for a local network.
+/// Options for a [`Link`]. The defaults suit a local network.
 #[derive(Clone, Debug)]
 pub struct LinkOptions {
-    /// Batches that wait in front of the connection.
+    /// The capacity of the send queue, in batches.
     pub queue_batches: usize,
-    /// `deliver` calls without an answer; more batches stay in the queue.
+    /// The limit on `deliver` calls in flight. Further batches stay in the queue.
     pub in_flight_max: usize,
     /// A call carries at most this many bytes of messages, but at least one message.
     pub batch_bytes_max: usize,
-    /// A call without an answer for this long breaks the connection: the peer only has to queue.
+    /// The response timeout, after which the connection counts as broken. The peer only has to enqueue a batch.
     pub answer_timeout: Duration,
-    /// The first wait between dials.
+    /// The initial delay between dials.
     pub backoff_min: Duration,
-    /// The longest wait between dials.
+    /// The maximum delay between dials.
     pub backoff_max: Duration,
     /// Limits of the connection itself.
     pub connect: ConnectOptions,
 }
 
 impl LinkOptions {
-    /// Defaults for peers whose frames hold `max_frame_bytes`.
+    /// Returns the default options for a frame limit of `max_frame_bytes`.
     #[must_use]
     pub fn new(max_frame_bytes: usize) -> Self {
         Self {
@@ -74,54 +73,54 @@ impl LinkOptions {
     }
 }
 
-/// What the owner of a link decides and learns.
+/// Callbacks through which a link consults and notifies its owner.
 pub trait LinkOwner: Send + Sync + 'static {
-    /// What this node says when it dials; the purpose is that of the link.
+    /// Returns the `Hello` to send when dialling. The link sets the purpose.
     fn hello(&self) -> Hello;
 
-    /// Done once that would be something else than `said`, so that the peer has to hear it: where this node is, above all. A
-    /// peer whose log does not name this node yet has no other way to answer it.
+    /// Completes once this node's `Hello` differs from `said`, above all in its address, which makes the link reconnect.
+    /// A peer whose log does not list this node yet has no other way to reach it.
     fn outdated<'a>(&'a self, said: &'a Hello) -> BoxFuture<'a, ()> {
         let _stays = said;
         Box::pin(std::future::pending())
     }
 
-    /// Whether the node that answered is the one it should be, by its storage. Asked after cluster and
-    /// node id were found right, before the link counts as connected.
+    /// Verifies the storage id of the node that responded. Called after the cluster and node ids have been checked,
+    /// before the link counts as connected.
     fn admit<'a>(&'a self, answer: &'a Hello) -> BoxFuture<'a, Result<(), Refused>>;
 
-    /// The connection broke; what was under way may be lost.
+    /// Called when the connection breaks. Messages in flight may be lost.
     fn broken(&self, peer: NodeId);
 
-    /// The peer refuses this node. The link goes on dialling.
+    /// Called when the peer refuses this node. The link keeps dialling.
     fn refused(&self, peer: NodeId, refusal: Refusal);
 }
 
-/// What is known of a link.
+/// The status of a [`Link`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LinkStatus {
     /// The peer.
     pub peer: NodeId,
     /// The address dialled last.
     pub address: String,
-    /// Whether the connection stands.
+    /// Whether the link is connected.
     pub connected: bool,
-    /// How often that changed.
+    /// The number of times that `connected` has changed.
     pub changes: u64,
-    /// Why the link is, or last was, broken.
+    /// The most recent connection error.
     pub last_error: Option<String>,
-    /// The release of the peer's program, as it said when it was connected last.
+    /// The peer's release, as of the last connection.
     pub release: String,
-    /// The levels that the peer applies, likewise.
+    /// The peer's feature levels, as of the last connection.
     pub levels: Levels,
 }
 
-/// A batch was not taken: the link is broken or its queue is full.
+/// The error for a batch that was dropped because the link is broken or its queue is full.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("the batch was dropped: the link is broken or its queue is full")]
 pub struct Dropped;
 
-/// The sending end of a link. Clones share it; once all are gone, the link's task ends.
+/// The sending end of a link. Clones share it, and the link's task ends when the last one is dropped.
 #[derive(Clone, Debug)]
 pub struct Link {
     queue: mpsc::Sender<Vec<Envelope>>,
@@ -130,7 +129,7 @@ pub struct Link {
 
 #[derive(Debug)]
 struct Shared {
-    /// Where the peer may be, the best first.
+    /// The peer's candidate addresses, most likely first.
     addresses: watch::Sender<Vec<String>>,
     connected: AtomicBool,
     status: watch::Sender<LinkStatus>,
@@ -138,7 +137,7 @@ struct Shared {
 }
 
 impl Link {
-    /// A link to `peer` at `address`, and its task, which the caller spawns. `seed` draws the jitter.
+    /// Creates a link to `peer` at `address`, and the task that the caller must spawn. `seed` seeds the jitter.
     pub fn new(
         peer: NodeId,
         address: String,
@@ -176,10 +175,10 @@ impl Link {
         (Self { queue: sender, shared }, task)
     }
 
-    /// Hands a batch over; never waits.
+    /// Queues a batch without blocking.
     ///
     /// # Errors
-    /// [`Dropped`] if the link is broken or its queue is full.
+    /// Returns [`Dropped`] if the link is broken or its queue is full.
     pub fn send(&self, batch: Vec<Envelope>) -> Result<(), Dropped> {
         if !self.shared.connected.load(Ordering::Acquire) {
             return Err(Dropped);
@@ -187,13 +186,13 @@ impl Link {
         self.queue.try_send(batch).map_err(|_full_or_closed| Dropped)
     }
 
-    /// The peer was heard of: if the link waits to redial, it does so now.
+    /// Skips the current backoff, if any. Call it when the peer shows signs of life.
     pub fn nudge(&self) {
         self.shared.nudge.notify_waiters();
     }
 
-    /// The peer may be at any of `addresses`, which are dialled in turns. A connection that stands is kept:
-    /// whoever answers there has shown that it is the peer.
+    /// Sets the peer's candidate addresses, which are dialled in rotation. An established connection is kept, since its
+    /// remote end has already proven to be the peer.
     pub fn redirect(&self, addresses: Vec<String>) {
         let known = self.shared.addresses.send_replace(addresses);
         if self.shared.addresses.borrow().iter().any(|address| !known.contains(address)) {
@@ -201,13 +200,13 @@ impl Link {
         }
     }
 
-    /// What is known of the link.
+    /// Returns the current status.
     #[must_use]
     pub fn status(&self) -> LinkStatus {
         self.shared.status.borrow().clone()
     }
 
-    /// Tells of every later change.
+    /// Subscribes to status changes.
     #[must_use]
     pub fn watch(&self) -> watch::Receiver<LinkStatus> {
         self.shared.status.subscribe()
@@ -217,7 +216,7 @@ impl Link {
 /// The task behind a [`Link`].
 pub struct LinkTask {
     peer: NodeId,
-    /// The one dialled last.
+    /// The address dialled last.
     address: String,
     connector: Arc<dyn Connector>,
     owner: Arc<dyn LinkOwner>,
@@ -237,7 +236,7 @@ impl fmt::Debug for LinkTask {
 }
 
 impl LinkTask {
-    /// Runs the link until every [`Link`] to it is gone.
+    /// Runs the link until every [`Link`] handle is dropped.
     pub async fn run(mut self) {
         let mut failures: u32 = 0;
         let mut turn = 0;
@@ -317,7 +316,7 @@ impl LinkTask {
         Ok(connection)
     }
 
-    /// Serves one connection, at whose beginning `said` was said.
+    /// Serves one connection, which was opened with the `Hello` in `said`.
     async fn session(&mut self, connection: Connection<PeerClient>, said: &Hello) -> End {
         let owner = Arc::clone(&self.owner);
         let mut outdated = owner.outdated(said);
@@ -355,8 +354,8 @@ impl LinkTask {
                 count = self.queue.recv_many(&mut batches, self.options.queue_batches),
                     if !released && calls.len() < self.options.in_flight_max =>
                 {
-                    // Nobody holds the link any more. What was said last still has to arrive: that the
-                    // peer was removed, perhaps.
+                    // All handles are gone, but the last messages must still arrive: they may notify the peer of its
+                    // removal.
                     released = count == 0;
                     let known = |message: &Envelope| is_known(message, version);
                     messages.extend(batches.drain(..).flatten().filter(known));
@@ -382,21 +381,21 @@ impl LinkTask {
     }
 }
 
-/// Why a connection ended.
+/// The reason that a connection ended.
 enum End {
-    /// Nobody holds the link any more.
+    /// All handles were dropped.
     Released,
-    /// This node has something else to say of itself.
+    /// This node's `Hello` has changed.
     Outdated,
     Broken(String),
 }
 
-/// Whether a peer that speaks `version` knows the message.
+/// Returns whether protocol `version` supports the message.
 fn is_known(message: &Envelope, version: u16) -> bool {
     version >= NEWEST_VERSION || message.msg.since() <= version
 }
 
-/// Takes as many messages off the front as fit `bytes_max`, at least one.
+/// Removes as many leading messages as fit in `bytes_max`, but at least one.
 fn next_batch(messages: &mut VecDeque<Envelope>, bytes_max: usize) -> Option<Vec<Envelope>> {
     let mut bytes = 0_usize;
     let mut count = 0_usize;
@@ -410,10 +409,10 @@ fn next_batch(messages: &mut VecDeque<Envelope>, bytes_max: usize) -> Option<Vec
     (count > 0).then(|| messages.drain(..count).collect())
 }
 
-/// An upper bound of a message's bytes in a frame, but for memberships, which are small.
+/// Returns an upper bound on a message's encoded size, ignoring memberships, which are small.
 #[must_use]
 pub fn wire_bytes(envelope: &Envelope) -> usize {
-    /// Every number of an append as the longest varint.
+    /// The size of an append's fields if each takes the longest varint.
     const FIXED_BYTES: usize = 128;
     match &envelope.msg {
         Message::Append { entries, .. } => {
@@ -441,7 +440,7 @@ fn reason_of(error: &tarpc::client::RpcError, waited: Duration) -> String {
     }
 }
 
-/// An error with its causes: tarpc's own texts name only the step.
+/// Formats an error with its sources, because tarpc's own messages only name the failed step.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
@@ -453,11 +452,11 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// A small generator for waits; their quality does not matter, only that nodes differ.
+/// A small random number generator for backoff. It only has to differ between nodes.
 struct Jitter(u64);
 
 impl Jitter {
-    /// Half of the exponential wait after `failures` failures, plus a random part of the other half.
+    /// Returns a random delay between half and all of the exponential backoff after `failures` failures.
     fn backoff(&mut self, options: &LinkOptions, failures: u32) -> Duration {
         // xorshift64 (Marsaglia 2003)
         self.0 ^= self.0 << 13;

@@ -1,4 +1,4 @@
-//! The services between nodes: consensus messages one way, and client writes on their way to the leader.
+//! The services between nodes: consensus messages, forwarded writes, and snapshots.
 
 use bytes::Bytes;
 use raft_core::Envelope;
@@ -9,36 +9,35 @@ use crate::{AdminRequest, Response, SnapshotAsk, SnapshotPart, SnapshotRefusal, 
 /// Consensus messages (handshake purpose `Raft`).
 #[tarpc::service]
 pub trait Peer {
-    /// Takes a batch over. The answer means "queued", nothing more; answers to the messages are
-    /// envelopes on the other node's own connection. A batch that does not fit the queue is dropped:
-    /// the protocol repeats what matters.
+    /// Enqueues a batch. The response only acknowledges receipt; replies to the messages travel on the receiver's own
+    /// connection. A batch that does not fit in the queue is dropped, since Raft retransmits.
     async fn deliver(batch: Vec<Envelope>);
 }
 
-/// Client writes handed from a follower to the leader (handshake purpose `Forward`).
+/// Client writes forwarded from a follower to the leader (handshake purpose `Forward`).
 #[tarpc::service]
 pub trait Forward {
-    /// Proposes encoded commands and answers when each is applied. Never forwarded again: a node that
-    /// does not lead answers [`WireError::NotLeader`].
+    /// Proposes encoded commands and responds once all are applied. They are never forwarded again: a node that is not
+    /// the leader returns [`WireError::NotLeader`].
     async fn forward(batch: Vec<ForwardedCommand>) -> Vec<Result<Response, WireError>>;
-    /// Changes the cluster itself, and answers when that is complete. Never forwarded again.
+    /// Executes an administrative request and responds on completion. It is never forwarded again.
     async fn administer(timeout_ms: u32, request: AdminRequest) -> Result<Response, WireError>;
 }
 
-/// A client's write, encoded by the node that got it, and how long its caller will still wait.
+/// A client's write, encoded by the node that received it, with its remaining timeout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct ForwardedCommand {
     /// Remaining time in milliseconds.
     pub timeout_ms: u32,
     /// The command, in the state machine's encoding.
     pub command: Bytes,
-    /// Answer with what was there before. Not part of the command: it changes nothing.
+    /// Whether to return the previous value. This does not affect the state, so it is not part of the command.
     pub return_previous: bool,
 }
 
 /// Snapshots of the state (handshake purpose `Snapshot`).
 #[tarpc::service]
 pub trait Snapshots {
-    /// Answers one question of a receiver; it asks the next when it has the answer.
+    /// Serves one snapshot request. A receiver has one request in flight at a time.
     async fn fetch(ask: SnapshotAsk) -> Result<SnapshotPart, SnapshotRefusal>;
 }

@@ -1,51 +1,51 @@
-//! Why there is no connection although somebody answered: refusals by code, and two programs too far apart.
+//! Reasons for refusing a connection during the handshake, including version mismatches.
 
 use std::fmt;
 
 use crate::{ClusterId, Port, Purpose, StorageId, Versions};
 
-/// Why a connection is refused. The codes on the wire never change.
+/// The reason for refusing a connection. The codes on the wire never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum Refusal {
-    /// Another protocol version.
+    /// The protocol versions are incompatible.
     #[error("speaks protocol version {found}, supported is {supported}")]
     Version {
-        /// The dialler's.
+        /// The dialler's version.
         found: u32,
-        /// The listener's.
+        /// The listener's version.
         supported: u32,
     },
-    /// The port does not take connections of this purpose.
+    /// The port does not accept connections with this purpose.
     #[error(
         "the {port} takes no {} connections",
         Purpose::from_number(*purpose).map_or_else(|| format!("purpose {purpose}"), |known| known.to_string())
     )]
     Purpose {
-        /// Which port answered.
+        /// The port that was dialled.
         port: Port,
-        /// What was asked for.
+        /// The requested purpose.
         purpose: u8,
     },
-    /// Another cluster.
+    /// The cluster ids differ.
     #[error("belongs to cluster {}, expected {}", ClusterId(*found), ClusterId(*expected))]
     Cluster {
-        /// The other side's; 0 if it named none.
+        /// The remote cluster id, or 0 if none was sent.
         found: u128,
-        /// Ours.
+        /// The local cluster id.
         expected: u128,
     },
-    /// Another generation of the cluster: one of the two was rebuilt from a backup.
+    /// The generations differ, because one side was rebuilt from a backup.
     #[error("belongs to generation {found} of the cluster, expected {expected}")]
     Generation {
-        /// The other side's.
+        /// The remote generation.
         found: u64,
-        /// Ours.
+        /// The local generation.
         expected: u64,
     },
-    /// The dialler is no member.
+    /// The dialler is not a member.
     #[error("node {node} is no member of this cluster")]
     UnknownNode {
-        /// Who it says it is; 0 if it did not.
+        /// The id that it claimed, or 0 if it sent none.
         node: u64,
     },
     /// The dialler has the listener's own id.
@@ -56,23 +56,23 @@ pub enum Refusal {
         /// The id.
         node: u64,
     },
-    /// The node was known with another data directory.
+    /// The node's storage id has changed.
     #[error(
         "storage id is {}, known is {}; a node whose data was lost needs a new id",
         StorageId(*found), StorageId(*expected)
     )]
     Storage {
-        /// The one it came with.
+        /// The storage id that it presented.
         found: u128,
-        /// The one it is known by.
+        /// The storage id on record.
         expected: u128,
     },
-    /// Another node answers at this address.
+    /// A different node is listening at this address.
     #[error("node {found} answers, expected node {expected}")]
     WrongNode {
-        /// Who answers.
+        /// The node that responded.
         found: u64,
-        /// Who was meant.
+        /// The node that was dialled.
         expected: u64,
     },
     /// Too many connections.
@@ -84,16 +84,16 @@ pub enum Refusal {
     /// The node is stopping.
     #[error("is shutting down")]
     Stopping,
-    /// The dialler was a member and is none any more.
+    /// The dialler was removed from the cluster.
     #[error("node {node} was removed from the cluster by the entry at log index {at}")]
     Removed {
         /// The dialler.
         node: u64,
-        /// Where the membership without it stands in the log.
+        /// The index of the entry that removed it.
         at: u64,
     },
-    /// A reason that came after release 0.1.0, whose programs match all others: [`Refusal::COPY`], or one that this
-    /// version does not know.
+    /// A reason added after release 0.1.0, such as [`Refusal::COPY`], or one that this release does not know. These
+    /// share a variant because programs written against 0.1.0 match the enum exhaustively.
     #[error("{}", later(*code))]
     Unknown {
         /// The code.
@@ -101,7 +101,7 @@ pub enum Refusal {
     },
 }
 
-/// What a code says that came after release 0.1.0.
+/// Describes a code that was added after release 0.1.0.
 fn later(code: u8) -> String {
     if (Refusal::Unknown { code }) == Refusal::COPY {
         return "another process runs with a copy of its data directory".to_owned();
@@ -113,13 +113,13 @@ fn later(code: u8) -> String {
 }
 
 impl Refusal {
-    /// Another process speaks for the dialler's node, with a copy of its data directory.
+    /// Another process is running as the dialler's node, with a copy of its data directory.
     pub const COPY: Self = Self::Unknown { code: 12 };
 
-    /// The node takes only connections with TLS.
+    /// The node only accepts TLS connections.
     pub const TLS_REQUIRED: Self = Self::Unknown { code: 13 };
 
-    /// Code, found, expected.
+    /// Returns the wire fields: code, found and expected.
     pub(crate) fn numbers(self) -> (u8, u128, u128) {
         match self {
             Self::Version { found, supported } => (1, found.into(), supported.into()),
@@ -162,12 +162,12 @@ impl Refusal {
     }
 }
 
-/// A refusal, and what its speaker advises.
+/// A refusal with optional advice from its sender.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct Refused {
     /// The refusal.
     pub refusal: Refusal,
-    /// What to do, in a sentence for a person.
+    /// A human-readable remedy.
     pub advice: Option<String>,
 }
 
@@ -180,7 +180,7 @@ impl From<Refusal> for Refused {
 impl fmt::Display for Refused {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (&self.refusal, &self.advice) {
-            // These are for programs that cannot read the advice, which says more.
+            // These codes exist for releases that cannot read the advice, which is more specific.
             (Refusal::Version { .. } | Refusal::Stopping, Some(advice)) => f.write_str(advice),
             (refusal, Some(advice)) if *refusal == Refusal::TLS_REQUIRED => f.write_str(advice),
             (refusal, Some(advice)) => write!(f, "{refusal}: {advice}"),
@@ -189,17 +189,17 @@ impl fmt::Display for Refused {
     }
 }
 
-/// One end of a connection, as far as versions go.
+/// The version information of one end of a connection.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Program {
-    /// Its release.
+    /// The release version.
     pub release: String,
-    /// The protocol versions it speaks.
+    /// The supported protocol versions.
     pub versions: Versions,
 }
 
 impl Program {
-    /// The oldest release that is sure to speak with this one: until the first number changes, all do.
+    /// Returns the oldest release that is guaranteed to interoperate. From 2.0 on, a major version's releases all do.
     fn oldest_like_it(&self) -> String {
         match self.release.split('.').next().map(str::parse::<u32>) {
             Some(Ok(major @ 2..)) => format!("{major}.0"),
@@ -208,30 +208,30 @@ impl Program {
     }
 }
 
-/// Two programs that have no protocol version in common.
+/// The error for two programs that have no protocol version in common.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub struct NoCommonVersion {
     /// The program at the other end.
     pub theirs: Program,
-    /// This one.
+    /// The local program.
     pub ours: Program,
 }
 
 impl NoCommonVersion {
-    /// The refusal for it.
+    /// Returns the corresponding refusal.
     #[must_use]
     pub fn refusal(&self) -> Refusal {
         let (found, supported) = self.theirs.versions.nearest(self.ours.versions);
         Refusal::Version { found: found.into(), supported: supported.into() }
     }
 
-    /// The same as the other end sees it.
+    /// Returns the error as the remote end sees it.
     #[must_use]
     pub fn mirrored(self) -> Self {
         Self { theirs: self.ours, ours: self.theirs }
     }
 
-    /// What to install, and where, if this program is called `name`: the older one has to go.
+    /// Returns advice to upgrade the older end. `name` is the name of the local program.
     #[must_use]
     pub fn remedy(&self, name: &str) -> String {
         if self.ours.versions.highest < self.theirs.versions.lowest {

@@ -33,7 +33,7 @@ impl Since for KvResponse {
     fn translate_errors(&mut self, version: u16) {
         match self {
             Self::Execute(answers) => translate(answers, version),
-            // The other two came when all errors of today were known.
+            // `Login` and `Metrics` are at least as new as every error, so they need no translation.
             Self::Status(_)
             | Self::Ping(())
             | Self::Describe(_)
@@ -46,7 +46,7 @@ impl Since for KvResponse {
 impl Since for ForwardRequest {
     fn since(&self) -> u16 {
         match self {
-            // Which commands may be handed over, the level of the cluster says.
+            // Forwarded commands are gated by the cluster's feature level instead.
             Self::Forward { batch: _ } => 6,
             Self::Administer { timeout_ms: _, request } => request.since(),
         }
@@ -106,7 +106,7 @@ impl Since for SnapshotsResponse {
     }
 }
 
-/// Which entries an append may hold, the level of the cluster says.
+/// Replaces the errors that `version` does not support with older equivalents.
 fn translate(answers: &mut [Result<Response, WireError>], version: u16) {
     for error in answers.iter_mut().filter_map(|answer| answer.as_mut().err()) {
         if error.since() > version {

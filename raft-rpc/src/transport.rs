@@ -1,11 +1,11 @@
-//! The dialling side: a [`Connector`] yields a byte stream for an address; on it the handshake is done
-//! and a tarpc client placed.
+//! The client side of a connection: a [`Connector`] opens a byte stream, which then carries the handshake and a tarpc
+//! client.
 //!
-//! The connector is the seam for everything that is not plain TCP: in-process streams for tests and
-//! for those who embed a node, a relay that cuts links, encryption.
+//! The connector is the extension point for anything other than plain TCP: in-process streams for tests and embedded
+//! nodes, fault-injecting relays, and TLS.
 //!
-//! Limits set here: time to connect, time for the handshake, requests in flight, requests waiting in
-//! front of the dispatch, bytes of a frame. tarpc sets neither nodelay nor useful limits by itself.
+//! This module sets the connect and handshake timeouts and the limits on requests in flight, queued requests and frame
+//! size. tarpc sets neither useful limits nor `TCP_NODELAY` by default.
 
 use std::{
     collections::BTreeMap, fmt, future::Future, io, net::SocketAddr, sync::Arc, time::Duration,
@@ -27,20 +27,20 @@ use crate::{
     client_transport, handshake,
 };
 
-/// A byte stream in both directions.
+/// A bidirectional byte stream.
 pub trait ByteStream: AsyncRead + AsyncWrite + Send + Unpin + 'static {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> ByteStream for T {}
 
-/// Any byte stream.
+/// A boxed byte stream.
 pub type Io = Box<dyn ByteStream>;
 
-/// Yields a byte stream for an address.
+/// A way to open byte streams to addresses.
 pub trait Connector: fmt::Debug + Send + Sync + 'static {
-    /// Connects to `address`. The caller sets the time limit by dropping the future.
+    /// Connects to `address`. The caller enforces a timeout by dropping the future.
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>>;
 
-    /// The same if it is known which node answers there: a connector that can tell checks it.
+    /// Connects to node `expected` at `address`. A connector that authenticates the remote end verifies the id.
     fn connect_to(
         &self,
         address: &str,
@@ -64,11 +64,11 @@ pub trait Connector: fmt::Debug + Send + Sync + 'static {
     }
 }
 
-/// What an address of a Unix socket begins with, before its path.
+/// The prefix of a Unix socket address.
 pub const UNIX_ADDRESS: &str = "unix:";
 
-/// Connects over TCP, without Nagle's delay, or to a Unix socket: `unix:PATH`. Others are `host:port`; names are resolved at every call, and where one
-/// has several addresses, the first that answers is taken.
+/// A connector for TCP (`host:port`, with `TCP_NODELAY`) and Unix sockets (`unix:PATH`). Host names are resolved on
+/// every call; if a name has several addresses, the first to connect wins.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct TcpConnector;
 
@@ -111,14 +111,14 @@ impl Connector for Resolved {
     }
 }
 
-/// How long an address has to itself before the next one of the same name is tried beside it (RFC 8305, section 5).
+/// The delay before the next address of a host name is tried in parallel (RFC 8305, section 5).
 const HEAD_START: Duration = Duration::from_millis(250);
 
 /// Returns the result of the first attempt that succeeds, and cancels the others. The next attempt starts when one fails, or
 /// after 250 ms without a result.
 ///
 /// # Errors
-/// Those of all attempts, in the order in which they failed.
+/// Returns the errors of all attempts, in the order in which they failed.
 pub async fn first_success<T, E, F: Future<Output = Result<T, E>>>(
     attempts: Vec<F>,
 ) -> Result<T, Vec<E>> {
@@ -138,15 +138,15 @@ pub async fn first_success<T, E, F: Future<Output = Result<T, E>>>(
     }
 }
 
-/// The other end of a silent connection is asked for a sign of life after this time, and again after each pause.
+/// The idle time before the first TCP keepalive probe.
 const SILENCE: Duration = Duration::from_secs(30);
 const SILENCE_AFTER_QUESTION: Duration = Duration::from_secs(10);
 const QUESTIONS: u32 = 3;
 
-/// A TCP stream, dialled or accepted, made ready: no delay of small writes, and an end if the other side has vanished.
+/// Enables `TCP_NODELAY` and keepalive on a dialled or accepted stream, and boxes it.
 ///
 /// # Errors
-/// The socket's.
+/// Fails if a socket option cannot be set.
 pub fn tcp_io(stream: TcpStream) -> io::Result<Io> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
@@ -157,37 +157,37 @@ pub fn tcp_io(stream: TcpStream) -> io::Result<Io> {
     Ok(Box::new(stream))
 }
 
-/// Connections that may wait until they are accepted, if the system allows as many (`net.core.somaxconn`).
+/// The listen backlog, which the kernel caps at `net.core.somaxconn`.
 const BACKLOG: i32 = 4_096;
 
-/// Lets more connections wait to be accepted than the standard library does: all clients of a node may dial at once.
+/// Raises the listen backlog above the standard library's default, since all clients of a node may dial at once.
 ///
 /// # Errors
-/// The socket's.
+/// Returns the error from `listen`.
 pub fn widen_backlog(listener: &std::net::TcpListener) -> io::Result<()> {
-    // Linux changes the length of the queue of a socket that listens already.
+    // On Linux, calling `listen` again resizes the backlog.
     SockRef::from(listener).listen(BACKLOG)
 }
 
-/// Connects within the process: listeners register an address, diallers find it. Clones share the addresses.
+/// An in-process connector. Listeners register an address for diallers to find. Clones share the registry.
 #[derive(Clone, Debug, Default)]
 pub struct InProcessConnector {
     listeners: Arc<Mutex<BTreeMap<String, mpsc::Sender<DuplexStream>>>>,
 }
 
-/// Receives the streams that were dialled to one in-process address.
+/// A listener on one in-process address.
 #[derive(Debug)]
 pub struct InProcessListener {
     streams: mpsc::Receiver<DuplexStream>,
 }
 
-/// Bytes under way in each direction of an in-process stream, like a socket's buffer.
+/// The buffer size in each direction of an in-process stream.
 const IN_PROCESS_BUFFER_BYTES: usize = 256 * 1024;
-/// Streams that wait to be accepted, like a listener's backlog.
+/// The number of streams that can wait to be accepted.
 const IN_PROCESS_BACKLOG: usize = 128;
 
 impl InProcessConnector {
-    /// Listens on `address`, which is any text. A later listener of the same address takes its place.
+    /// Listens on `address`, which can be any string, replacing an earlier listener on it.
     pub async fn listen(&self, address: &str) -> InProcessListener {
         let (sender, streams) = mpsc::channel(IN_PROCESS_BACKLOG);
         self.listeners.lock().await.insert(address.to_owned(), sender);
@@ -211,7 +211,7 @@ impl Connector for InProcessConnector {
 }
 
 impl InProcessListener {
-    /// The next dialled stream; `None` once another listener took the address and all connectors are gone.
+    /// Accepts the next stream. Returns `None` once no connector can reach this listener any more.
     pub async fn accept(&mut self) -> Option<Io> {
         self.streams.recv().await.map(|stream| Box::new(stream) as Io)
     }
@@ -220,11 +220,11 @@ impl InProcessListener {
 /// Limits of a dialled connection.
 #[derive(Clone, Debug)]
 pub struct ConnectOptions {
-    /// Time for the transport to connect; the handshake has its own second.
+    /// The timeout for the transport to connect. The handshake has its own timeout of one second.
     pub connect_timeout: Duration,
-    /// Requests without an answer; more wait.
+    /// The limit on requests in flight. Further requests are queued.
     pub in_flight_max: usize,
-    /// Requests that wait in front of those; more make the caller wait.
+    /// The limit on queued requests. Further callers wait.
     pub waiting_max: usize,
     /// The largest frame, in both directions, in bytes.
     pub max_frame_bytes: usize,
@@ -241,31 +241,31 @@ impl Default for ConnectOptions {
     }
 }
 
-/// Why there is no connection. Nothing was sent but the handshake.
+/// An error in establishing a connection. At most the handshake was sent.
 #[derive(Debug, thiserror::Error)]
 pub enum ConnectError {
     /// The transport did not connect.
     #[error("cannot connect to {address}: {source}")]
     Io {
-        /// Where to.
+        /// The address that was dialled.
         address: String,
-        /// Why not.
+        /// The underlying I/O error.
         source: io::Error,
     },
     /// The transport did not connect in time.
     #[error("cannot connect to {address}: no answer within {} ms", waited.as_millis())]
     Timeout {
-        /// Where to.
+        /// The address that was dialled.
         address: String,
-        /// The time limit.
+        /// The timeout.
         waited: Duration,
     },
     /// The handshake failed, or one of the two sides refused.
     #[error("{address}: {source}")]
     Handshake {
-        /// Where to.
+        /// The address that was dialled.
         address: String,
-        /// Why.
+        /// The underlying handshake error.
         source: HandshakeError,
     },
 }
@@ -281,7 +281,7 @@ impl ConnectError {
         }
     }
 
-    /// The refusal, if it is one.
+    /// Returns the refusal, if this error is one.
     #[must_use]
     pub fn refusal(&self) -> Option<Refusal> {
         match self {
@@ -304,7 +304,7 @@ impl ConnectError {
         }
     }
 
-    /// The two programs, if they have no protocol version in common.
+    /// Returns the version mismatch, if this error is one.
     #[must_use]
     pub const fn no_common_version(&self) -> Option<&NoCommonVersion> {
         match self {
@@ -314,20 +314,20 @@ impl ConnectError {
     }
 }
 
-/// How a connection ended: `Ok` if one side closed it.
+/// The outcome of a connection: `Ok` if either side closed it cleanly.
 pub type Ended = Result<(), tarpc::ChannelError<FrameError>>;
 
 /// A connection after its handshake.
 pub struct Connection<C> {
-    /// Makes calls, as long as `dispatch` is polled.
+    /// The RPC client, which works as long as `dispatch` is polled.
     pub client: C,
-    /// Who answers.
+    /// The server's `Hello`.
     pub server: Hello,
-    /// The protocol version that both ends speak. A call that needs a later one fails alone, with
-    /// [`FrameError::TooNew`].
+    /// The negotiated protocol version. A call that needs a later one fails with [`FrameError::TooNew`] without
+    /// affecting the connection.
     pub version: u16,
-    /// Moves the bytes; ends with the connection, or once all clones of `client` are gone and
-    /// answered. Spawn it, or poll it beside the calls.
+    /// The future that drives the connection. It ends when the connection does, or once all clones of `client` are
+    /// dropped and their calls have completed. Spawn it, or poll it alongside the calls.
     pub dispatch: BoxFuture<'static, Ended>,
 }
 
@@ -340,10 +340,10 @@ impl<C: fmt::Debug> fmt::Debug for Connection<C> {
     }
 }
 
-/// Connects to the client port at `address`. A `cluster` is checked by both sides, `None` by none.
+/// Connects to the client port at `address`. If `cluster` is given, both sides verify it.
 ///
 /// # Errors
-/// Why there is no connection.
+/// Fails if the connection or the handshake fails.
 pub async fn connect_client(
     connector: &dyn Connector,
     address: &str,
@@ -360,7 +360,7 @@ pub async fn connect_client(
 /// Connects to the peer port of node `expected` at `address` for consensus messages.
 ///
 /// # Errors
-/// Why there is no connection.
+/// Fails if the connection or the handshake fails.
 pub async fn connect_raft(
     connector: &dyn Connector,
     address: &str,
@@ -375,10 +375,10 @@ pub async fn connect_raft(
     Ok(Connection { client: new.client, server, version, dispatch: Box::pin(new.dispatch) })
 }
 
-/// Connects to the peer port of node `expected` at `address` to hand client writes over.
+/// Connects to the peer port of node `expected` at `address` to forward client writes.
 ///
 /// # Errors
-/// Why there is no connection.
+/// Fails if the connection or the handshake fails.
 pub async fn connect_forward(
     connector: &dyn Connector,
     address: &str,
@@ -396,7 +396,7 @@ pub async fn connect_forward(
 /// Connects to the peer port of node `expected` at `address` to fetch a snapshot.
 ///
 /// # Errors
-/// Why there is no connection.
+/// Fails if the connection or the handshake fails.
 pub async fn connect_snapshots(
     connector: &dyn Connector,
     address: &str,
@@ -471,7 +471,7 @@ mod tests {
 
     use super::*;
 
-    /// Dials addresses of which each port says how it answers: 1 never, 2 with an error, 3 at once.
+    /// Simulates dialling: port 1 hangs, port 2 fails, and port 3 connects immediately.
     async fn dial(ports: &[u16]) -> Result<u16, Vec<&'static str>> {
         let attempt = async |port| match port {
             1 => std::future::pending().await,

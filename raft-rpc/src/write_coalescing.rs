@@ -1,7 +1,7 @@
-//! [`gather`]: what a connection writes in one turn leaves in one piece.
+//! [`gather`]: coalesces everything that a connection writes during one poll into a single write.
 //!
-//! Libraries for HTTP/2 write each message of some hundred bytes on its own. That costs a system call, a segment and a wake-up
-//! at the other end, which together take as long as the rest of a small call.
+//! HTTP/2 libraries write each message of a few hundred bytes separately. Every write costs a system call, a TCP
+//! segment and a wakeup at the receiver, which together take as long as the rest of a small call.
 
 use std::{
     io,
@@ -14,21 +14,21 @@ use bytes::{Buf as _, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// More is written at once: whoever reads shall begin, and a connection keeps the memory.
+/// The buffer is written early at this size, so that the reader can start and the buffer stays small.
 const GATHERED_MAX: usize = 32 << 10;
 
-/// `io` for a connection, and what sends that which the connection has written.
+/// Wraps `io` in a buffering stream for a connection, and returns it with the driver that flushes it.
 pub fn gather<T>(io: T) -> (Gathered<T>, Turns<T>) {
     let outbox = Outbox { io, written: BytesMut::new(), is_sent: true, failed: None };
     let outbox = Arc::new(Mutex::new(outbox));
     (Gathered(Arc::clone(&outbox)), Turns { outbox, has_waited: false })
 }
 
-/// Keeps what is written until the end of the turn.
+/// A stream that buffers writes until the end of [`Turns::poll`].
 #[derive(Debug)]
 pub struct Gathered<T>(Arc<Mutex<Outbox<T>>>);
 
-/// The turns of a connection over a [`Gathered`].
+/// The driver that polls a connection over a [`Gathered`] stream and then flushes it.
 #[derive(Debug)]
 pub struct Turns<T> {
     outbox: Arc<Mutex<Outbox<T>>>,
@@ -39,9 +39,9 @@ pub struct Turns<T> {
 struct Outbox<T> {
     io: T,
     written: BytesMut,
-    /// Whether `io` holds nothing back either, as encryption does when the other end reads slowly.
+    /// Whether `io` has been flushed too. TLS holds data back when the remote end reads slowly.
     is_sent: bool,
-    /// For the connection, which learns of it when it writes again.
+    /// A write error, returned to the connection on its next write or flush.
     failed: Option<io::Error>,
 }
 
@@ -61,8 +61,8 @@ impl<T: AsyncWrite + Unpin> Outbox<T> {
 }
 
 impl<T: AsyncWrite + Unpin> Turns<T> {
-    /// Polls the connection, and sends what it has written. If `are_many` who use it, those that are ready go first, so that
-    /// more leaves together.
+    /// Polls the connection and sends its output. If it has several users (`are_many`), yields first so that more of
+    /// their writes are coalesced.
     pub fn poll<C: Future>(
         &mut self,
         connection: Pin<&mut C>,
@@ -117,7 +117,7 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         Poll::Ready(Ok(bytes.len()))
     }
 
-    /// The end of the turn does it.
+    /// Only reports an earlier error: [`Turns::poll`] does the flushing.
     fn poll_flush(self: Pin<&mut Self>, _context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Poll::Ready(self.0.lock().failed.take().map_or(Ok(()), Err))
     }
@@ -137,12 +137,12 @@ mod tests {
 
     use super::*;
 
-    /// All writes, until one fails.
+    /// A writer that records every write.
     #[derive(Default)]
     struct Writes {
         done: Vec<Vec<u8>>,
         is_broken: bool,
-        /// Whether it holds back what was written.
+        /// Whether flushing blocks.
         is_full: bool,
     }
 
@@ -168,7 +168,7 @@ mod tests {
         }
     }
 
-    /// Writes these parts, each flushed, and waits for what comes next.
+    /// Writes and flushes each part, then stays pending.
     async fn write(mut io: Gathered<Writes>, parts: Vec<Vec<u8>>) -> io::Result<()> {
         for part in parts {
             io.write_all(&part).await?;

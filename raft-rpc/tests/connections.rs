@@ -1,5 +1,5 @@
-//! Whole connections over in-process streams: handshake, refusals, limits, the request loop, the link.
-//! Time is tokio's paused clock, so that waits take none.
+//! End-to-end tests over in-process streams: handshake, refusals, limits, the request loop and the link.
+//! They run on tokio's paused clock, so waiting takes no real time.
 
 use std::{
     sync::{
@@ -36,7 +36,7 @@ fn pair() -> (Io, Io) {
     (Box::new(a), Box::new(b))
 }
 
-/// Node 1 answers on `port`, checking what it receives.
+/// Performs the listener's side of the handshake as node 1 on `port`.
 async fn answer_on(port: Port, mut io: Io) -> Result<Hello, HandshakeError> {
     let ours = hello(1, Purpose::Raft);
     let (received, _version) = handshake::receive(&mut io, &ours, port).await?;
@@ -154,7 +154,7 @@ fn a_length_takes_no_memory_before_its_bytes_arrive() {
     assert_eq!(buffer.capacity(), before, "memory was taken for bytes that are not there");
 }
 
-/// Answers `execute` with its number of requests once `gate` lets it through; counts what it began.
+/// A service that counts `execute` calls and responds once `gate` grants a permit.
 #[derive(Clone)]
 struct Gated {
     gate: Arc<Semaphore>,
@@ -412,7 +412,7 @@ struct Owner {
 }
 
 impl Owner {
-    /// Of a link to node 2, with this storage; and what tells that the link broke.
+    /// Creates the owner of a link to node 2 with storage id `known`, and a receiver of disconnect events.
     fn new(known: u128) -> (Arc<Self>, mpsc::Receiver<NodeId>) {
         let (broken, told) = mpsc::channel(8);
         let address = watch::Sender::new(None);
@@ -612,7 +612,7 @@ async fn a_silent_peer_breaks_the_link_and_a_full_queue_drops() {
     let (link, task) =
         Link::new(node(2), "peer-2".to_owned(), Arc::new(connector), owner, options, 7);
     let _running = tokio::spawn(task.run());
-    // The handshake is answered, then nothing is read any more.
+    // Complete the handshake, then stop reading.
     let mut io = listener.accept().await.expect("dialled");
     let ours = hello(2, Purpose::Raft);
     handshake::receive(&mut io, &ours, Port::Peer).await.expect("a hello");

@@ -1,12 +1,12 @@
-//! The bytes of every message, frozen: `golden/v6.txt` has those of protocol version 6, and each later file what its
-//! version brought. A difference means that running programs would not understand each other.
+//! Golden tests of the wire format. `golden/v6.txt` holds the messages of protocol version 6, and each later file those
+//! that its version introduced. Any difference breaks compatibility with released programs.
 //!
-//! What is new is a variant at the end of its enum, a method at the end of its service, or a field at the end of a
-//! struct that travels as `Growing`: see `PROTOCOL.md`. `BLESS=1 cargo test -p raft-rpc --test protocol` writes the file of
-//! the newest version, as long as that is not released; no earlier one is ever written again.
+//! The protocol grows by appending an enum variant, a service method, or a field to a struct wrapped in `Growing`; see
+//! `PROTOCOL.md`. `BLESS=1 cargo test -p raft-rpc --test protocol` rewrites the file of the newest version while that is
+//! unreleased. Earlier files are never rewritten.
 //!
-//! Of a `Hello`, release 0.1.0 reads what is in `v6.txt`, and ignores the rest. So the file has what that release said,
-//! and a test of its own shows that a `Hello` of today begins with the same bytes. With its extension it is in `v7.txt`.
+//! `v6.txt` holds each `Hello` as release 0.1.0 sent it, and a separate test checks that the current encoding starts
+//! with the same bytes. `v7.txt` holds it with its extension.
 
 use std::{fmt::Write as _, path::Path};
 
@@ -16,8 +16,8 @@ use raft_rpc::{
 };
 use tokio::io::AsyncWriteExt as _;
 
-/// Has got fields since the version that brought it: the file of that version has what its release said, the newest one what
-/// is said today, and a test of its own shows that both begin with the same bytes.
+/// The sample that has gained fields since it was introduced. The original file keeps the released encoding, the newest
+/// file has the current one, and a separate test checks that they share a prefix.
 const GROWN: &str = "kv answer, description";
 
 #[test]
@@ -60,7 +60,7 @@ fn a_description_begins_with_the_bytes_that_release_0_2_0_reads() {
     let of_0_2_0 = of_0_2_0.lines().next().expect("its bytes").trim();
     let today = samples().into_iter().find(|sample| sample.name == GROWN).expect("a sample");
     let today = hex(&today.bytes);
-    // Before the fields stand the length of the frame, kind and id, which message it is, and the length of the struct.
+    // The fields follow the frame length, kind, id, message variant and struct length.
     const BEFORE: usize = 2 * (4 + 1 + 8 + 1 + 1);
     assert!(today.len() > of_0_2_0.len());
     assert_eq!(today[BEFORE..of_0_2_0.len()], of_0_2_0[BEFORE..]);
@@ -96,7 +96,7 @@ fn every_message_survives_a_round_trip() {
     }
 }
 
-/// The bytes of a sample after it was read and written again.
+/// Decodes and re-encodes a sample, and returns the result in hex.
 fn rewritten(sample: &Sample, version: u16) -> Result<String, String> {
     let mut again = rewrite(sample.side, &sample.bytes, version)?.ok_or("incomplete")?;
     if again.get(4) == Some(&1) {
@@ -111,7 +111,7 @@ fn a_hello_begins_with_the_bytes_that_release_0_1_0_reads() {
     for (name, hello) in hellos() {
         let of_0_1_0 = samples.iter().find(|sample| sample.name == name).expect("the same names");
         let said = hello.encode();
-        // The length in front counts the extension.
+        // Skip the length prefix, which includes the extension.
         assert!(said[4..].starts_with(&of_0_1_0.bytes[4..]), "{name}: {}", hex(&said));
         assert!(said.len() > of_0_1_0.bytes.len(), "{name}: there is an extension");
     }

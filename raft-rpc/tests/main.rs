@@ -1,4 +1,4 @@
-//! The protocol from outside: its bytes, whole connections, and those of different releases.
+//! Black-box tests of the protocol: wire format, connections, and interoperability between releases.
 
 mod connections;
 mod golden;

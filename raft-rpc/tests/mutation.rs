@@ -1,4 +1,4 @@
-//! Decoders against damaged frames and handshakes: whatever bytes come, they answer with a message, an error or "more".
+//! Mutation tests for the decoders: any input must yield a message, an error, or a request for more bytes.
 //!
 //! A seeded mutator flips, cuts, inserts and overwrites bytes of real frames. `SEED=n` runs one seed.
 
@@ -81,7 +81,7 @@ impl Random {
                 }
             }
         }
-        // Half of the mutants keep a true length, so that the damage reaches the message.
+        // Fix up the length of half the mutants, so that the decoder reaches the damaged message.
         if bytes.len() > 4 && self.next(2) == 0 {
             let length = u32::try_from(bytes.len() - 4).expect("small");
             bytes[..4].copy_from_slice(&length.to_le_bytes());

@@ -1,5 +1,5 @@
-//! Programs of different releases meet: which protocol version they speak, what they are told if there is none, and
-//! what is not sent to who does not know it. Each pretends to be a release by what its `Hello` says.
+//! Interoperability between releases: version negotiation, mismatch errors, and withholding unsupported messages.
+//! Each end emulates a release through its `Hello`.
 
 use std::{sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ fn node(id: u64) -> NodeId {
     NodeId::new(id).expect("not zero")
 }
 
-/// Node `id` with a program that speaks `lowest` to `highest`.
+/// Returns the `Hello` of node `id`, supporting versions `lowest` to `highest`.
 fn hello(id: u64, release: &str, (lowest, highest): (u16, u16)) -> Hello {
     let hello = Hello::of_node(node(id), ClusterId(7), 0, StorageId(id.into()), Purpose::Raft);
     Hello { release: release.to_owned(), versions: Versions { lowest, highest }, ..hello }
@@ -26,7 +26,7 @@ fn hello(id: u64, release: &str, (lowest, highest): (u16, u16)) -> Hello {
 
 type Met = Result<(Hello, u16), HandshakeError>;
 
-/// What the dialler and the listener make of each other.
+/// Runs a handshake, and returns the dialler's and the listener's results.
 async fn meet(dialler: &Hello, listener: &Hello) -> (Met, Met) {
     let (a, b) = tokio::io::duplex(LIMIT);
     let (mut a, mut b): (Io, Io) = (Box::new(a), Box::new(b));
@@ -66,7 +66,7 @@ async fn without_a_common_version_both_ends_say_so_and_what_to_install() {
     assert_eq!(texts(meet(&new, &old).await), [seen_by_new, seen_by_old]);
 }
 
-/// Writes `bytes` to a node of this release, and returns what it makes of them and what it answers.
+/// Sends `bytes` to a listener of release 0.2.0, and returns its error and its response.
 async fn say(bytes: &[u8]) -> (HandshakeError, Option<Hello>) {
     let (mut a, b) = tokio::io::duplex(LIMIT);
     let mut b: Io = Box::new(b);
@@ -86,7 +86,7 @@ async fn the_refusal_names_the_nearest_versions_and_what_to_do_in_a_hello_of_ver
     assert_eq!(answer.advice.as_deref(), Some("install release 2.0 or newer there"));
     assert_eq!((answer.versions, &*answer.release), (Versions { lowest: 6, highest: 7 }, "0.2.0"));
 
-    // What programs before release 0.1.0 said.
+    // A `Hello` from before release 0.1.0.
     let mut ancient = hello(1, "0.1.0", (6, 6)).encode();
     ancient[12] = 5;
     let (error, answer) = say(&ancient).await;
@@ -111,7 +111,7 @@ async fn a_malformed_item_ends_the_handshake_and_an_unknown_one_does_not() {
     assert!(answer.is_some(), "and was answered");
 }
 
-/// A node that knows more than the connection speaks.
+/// A service that is newer than the connection's protocol version.
 #[derive(Clone)]
 struct Newer;
 
@@ -187,7 +187,7 @@ async fn what_the_connection_does_not_speak_fails_alone() {
     client.ping(soon()).await.expect("the connection goes on");
 }
 
-/// Node 1, which speaks `versions`.
+/// The link owner for node 1, which supports `versions`.
 struct Owner {
     versions: (u16, u16),
 }
@@ -206,7 +206,7 @@ impl LinkOwner for Owner {
     fn refused(&self, _peer: NodeId, _refusal: Refusal) {}
 }
 
-/// Gives on what is delivered.
+/// A peer that passes delivered batches to a channel.
 #[derive(Clone)]
 struct Recorder(mpsc::Sender<Vec<Envelope>>);
 
@@ -216,7 +216,7 @@ impl Peer for Recorder {
     }
 }
 
-/// A link of node 1 to node 2, each speaking what is given, and what arrives there.
+/// Links node 1 to node 2 with the given version ranges. Also returns the batches that node 2 receives.
 async fn link(ours: (u16, u16), theirs: (u16, u16)) -> (Link, mpsc::Receiver<Vec<Envelope>>) {
     let connector = InProcessConnector::default();
     let mut listener = connector.listen("peer-2").await;
@@ -249,7 +249,7 @@ async fn a_link_leaves_out_messages_that_the_peer_does_not_know() {
         term: Term(1),
         msg: Message::ReadIndexReply { id: Ticket(number), index: LogIndex(number) },
     };
-    // All messages of today came with version 6, so whoever speaks 5 knows none of them.
+    // Every current message dates from version 6, so a version 5 peer supports none of them.
     for (theirs, expected) in [((6, 7), Some(vec![message(1)])), ((5, 5), None)] {
         let (link, mut delivered) = link((5, 7), theirs).await;
         let mut watch = link.watch();

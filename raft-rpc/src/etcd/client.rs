@@ -1,4 +1,4 @@
-//! A client of etcd: single messages over gRPC, so that nothing stands between a caller and the fields.
+//! A minimal gRPC client for etcd that exposes the raw messages.
 
 use std::{
     fmt,
@@ -28,29 +28,29 @@ use tokio::{
 use super::{PREFIX_BYTES, framed};
 use crate::{Connector as _, TcpConnector, gather};
 
-/// The largest message that is taken: what a revision may have changed, and more.
+/// The size limit for incoming messages, large enough for all changes of one revision.
 const MESSAGE_BYTES_MAX: usize = 512 << 20;
 
-/// Bytes that may be under way: snapshots and watches are large.
+/// The HTTP/2 stream window, sized for snapshots and watches.
 const STREAM_WINDOW: u32 = 4 << 20;
 
-/// A connection to an etcd. Clones share it.
+/// A connection to an etcd server. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Channel {
     sender: SendRequest<Bytes>,
-    /// What is said with each call.
+    /// The headers sent with every call.
     metadata: HeaderMap,
-    /// Held by each call until its end.
+    /// Upgraded by each call for its duration, which counts the calls in flight.
     under_way: Weak<()>,
 }
 
-/// What a call failed with.
+/// The error of a failed call.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{message}")]
 pub struct CallError {
-    /// gRPC's number of it; `None`: the connection is broken.
+    /// The gRPC status code, or `None` for a transport error.
     pub code: Option<i32>,
-    /// What etcd says about it.
+    /// The error message.
     pub message: String,
 }
 
@@ -59,7 +59,7 @@ impl CallError {
         Self { code: None, message: error.to_string() }
     }
 
-    /// The error that the end of an answer tells, if it does.
+    /// Converts the gRPC status in `trailers` to a result.
     fn told(trailers: &HeaderMap) -> Result<(), Self> {
         let field = |name| trailers.get(name).and_then(|it: &HeaderValue| it.to_str().ok());
         match field("grpc-status").map(str::parse::<i32>) {
@@ -73,7 +73,7 @@ impl CallError {
     }
 }
 
-/// Text in which some bytes are `%` and two digits.
+/// Decodes percent-encoded text.
 fn unescaped(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
@@ -95,18 +95,18 @@ fn unescaped(text: &str) -> String {
 }
 
 impl Channel {
-    /// Connects to an address in plain text: `host:port`, or `unix:path`.
+    /// Connects without TLS to `host:port` or `unix:path`.
     ///
     /// # Errors
-    /// Nobody answers there, or not in HTTP/2.
+    /// Fails if the connection or the HTTP/2 handshake fails.
     pub async fn connect(address: &str) -> io::Result<Self> {
         Self::over(TcpConnector.connect(address).await?).await
     }
 
-    /// Speaks over a connection.
+    /// Creates a channel over an established connection.
     ///
     /// # Errors
-    /// The other end does not speak HTTP/2.
+    /// Fails if the HTTP/2 handshake fails.
     pub async fn over(
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<Self> {
@@ -124,7 +124,7 @@ impl Channel {
                 let are_many = Arc::strong_count(&calls) > 2;
                 turns.poll(Pin::new(&mut connection), are_many, context)
             });
-            // Whoever sends is told that it is over, but not why.
+            // Callers only see that the connection has closed, so log the cause here.
             if let Err(error) = ended.await {
                 tracing::debug!(%error, "a connection to an etcd has ended");
             }
@@ -136,10 +136,10 @@ impl Channel {
         Ok(Self { sender, metadata, under_way })
     }
 
-    /// Shows this token with each call, as `Authenticate` has answered it.
+    /// Sends `token`, as returned by `Authenticate`, with every call.
     ///
     /// # Errors
-    /// It is no token.
+    /// Fails if `token` is not a valid header value.
     pub fn with_token(mut self, token: &str) -> Result<Self, CallError> {
         let mut token = HeaderValue::from_str(token).map_err(CallError::broken)?;
         // Hides it from `Debug`.
@@ -148,7 +148,7 @@ impl Channel {
         Ok(self)
     }
 
-    /// Wants answers only as long as the node knows a leader: without one, a watch would be silent and seem whole.
+    /// Makes calls fail while the server has no leader. Otherwise a watch would go silent but appear healthy.
     #[must_use]
     pub fn needing_leader(mut self) -> Self {
         self.metadata.insert("hasleader", HeaderValue::from_static("true"));
@@ -165,10 +165,10 @@ impl Channel {
         sender.send_request(request, false).map_err(CallError::broken)
     }
 
-    /// Calls a method, such as `etcdserverpb.KV/Range`, that answers one message with another.
+    /// Calls a unary method, such as `etcdserverpb.KV/Range`.
     ///
     /// # Errors
-    /// What etcd says; the connection is broken.
+    /// Returns the server's error status, or a transport error.
     pub async fn ask<A: Message + Default>(
         &self,
         method: &str,
@@ -177,17 +177,17 @@ impl Channel {
         let mut answers = self.begin(method, message).await?;
         let answer = answers.next().await?;
         let answer = answer.ok_or_else(|| CallError::broken("the answer is empty"))?;
-        // Whoever left before the end would cancel the call, which costs both sides more.
+        // Read to the end: dropping the stream early would cancel the call, which is more expensive for both sides.
         match answers.next().await? {
             None => Ok(answer),
             Some(_) => Err(CallError::broken("more than one answer")),
         }
     }
 
-    /// Calls a method that answers one message with many.
+    /// Calls a server-streaming method.
     ///
     /// # Errors
-    /// The connection is broken.
+    /// Fails if the connection is broken.
     pub async fn begin<A: Message + Default>(
         &self,
         method: &str,
@@ -198,10 +198,10 @@ impl Channel {
         Ok(Answers::of(answer, None, self.under_way.upgrade()))
     }
 
-    /// Calls a method that answers many messages with many.
+    /// Calls a bidirectional streaming method.
     ///
     /// # Errors
-    /// The connection is broken.
+    /// Fails if the connection is broken.
     pub async fn stream<A: Message + Default>(
         &self,
         method: &str,
@@ -214,7 +214,7 @@ impl Channel {
     }
 }
 
-/// Sends messages as they come, and no faster than the other side takes them. What goes wrong is told with the answers.
+/// Sends `messages`, respecting flow control. Errors surface on the response stream.
 async fn send_all(messages: impl Stream<Item: Message>, mut questions: SendStream<Bytes>) {
     let mut messages = pin!(messages);
     while let Some(message) = messages.next().await {
@@ -229,14 +229,14 @@ async fn send_all(messages: impl Stream<Item: Message>, mut questions: SendStrea
             return;
         }
     }
-    // As above.
+    // An error here also surfaces on the response stream.
     drop(questions.send_data(Bytes::new(), true));
 }
 
-/// The answers of a call, one after the other.
+/// The response stream of a call.
 #[derive(Debug)]
 pub struct Answers<A> {
-    /// Sends what is still to be sent, as long as there is anybody for the answers.
+    /// The task that sends the request stream, which is aborted when this is dropped.
     _asking: Option<JoinSet<()>>,
     _under_way: Option<Arc<()>>,
     answer: Answer,
@@ -246,7 +246,7 @@ pub struct Answers<A> {
 
 #[derive(Debug)]
 enum Answer {
-    /// An etcd may begin only when it has something to say.
+    /// The headers are outstanding. etcd may withhold them until it has a message to send.
     Awaited(ResponseFuture),
     Begun(HeaderMap, RecvStream),
 }
@@ -257,10 +257,10 @@ impl<A: Message + Default> Answers<A> {
         Self { _asking: asking, _under_way: under_way, answer, read, kind: PhantomData }
     }
 
-    /// The next one; `None`: it was the last.
+    /// Returns the next response, or `None` at the end of the stream.
     ///
     /// # Errors
-    /// What etcd says; the connection is broken.
+    /// Returns the server's error status, or a transport error.
     pub async fn next(&mut self) -> Result<Option<A>, CallError> {
         loop {
             if let Some(message) = self.take()? {
@@ -276,7 +276,7 @@ impl<A: Message + Default> Answers<A> {
             };
             let Some(data) = body.data().await else {
                 let trailers = body.trailers().await.map_err(CallError::broken)?;
-                // An answer without a message has its status at the beginning.
+                // A trailers-only response carries its status in the headers.
                 return CallError::told(trailers.as_ref().unwrap_or(head)).map(|()| None);
             };
             let data = data.map_err(CallError::broken)?;
@@ -286,7 +286,7 @@ impl<A: Message + Default> Answers<A> {
         }
     }
 
-    /// Takes a whole message out of what was read.
+    /// Removes a complete message from the read buffer, if there is one.
     fn take(&mut self) -> Result<Option<Bytes>, CallError> {
         let Some([compressed, length @ ..]) = self.read.first_chunk::<PREFIX_BYTES>() else {
             return Ok(None);
@@ -311,7 +311,7 @@ mod tests {
     use super::*;
     use crate::etcd::messages::LeaseRequest;
 
-    /// As an etcd keeps leases alive.
+    /// etcd behaves this way for lease keep-alive streams.
     #[tokio::test]
     async fn a_server_may_begin_its_answers_once_it_was_asked() {
         let (ours, theirs) = duplex(1 << 16);

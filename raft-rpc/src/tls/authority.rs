@@ -1,8 +1,8 @@
-//! [`Authority`]: makes the certificates of a cluster, in a directory.
+//! [`Authority`]: a CA that issues a cluster's certificates into a directory.
 //!
 //! ```text
-//! ca.pem      the authority: every node and client gets it
-//! ca.key      its key: whoever has it can be any node
+//! ca.pem      the CA certificate, distributed to every node and client
+//! ca.key      the CA key, whose holder can impersonate any node
 //! node-1.pem  node-1.key  user-alice.pem  user-alice.key  …
 //! ```
 
@@ -30,7 +30,7 @@ const AUTHORITY_DAYS: u32 = 3650;
 const CERTIFICATE_DAYS: u32 = 365;
 const CA_KEY: &str = "ca.key";
 
-/// Signs the certificates of all nodes and clients.
+/// A CA that signs the certificates of all nodes and clients.
 #[derive(Debug)]
 pub struct Authority {
     directory: PathBuf,
@@ -38,13 +38,13 @@ pub struct Authority {
 }
 
 impl Authority {
-    /// The file with its certificate.
+    /// The file name of the CA certificate.
     pub const CERTIFICATE: &str = "ca.pem";
 
-    /// A new one in `directory`, which is made if it is missing.
+    /// Creates a CA in `directory`, creating the directory if necessary.
     ///
     /// # Errors
-    /// There is one already; or what the system says.
+    /// Fails if the directory already holds a CA, or on an I/O error.
     pub fn create(directory: &Path) -> Result<Self, TlsError> {
         fs::create_dir_all(directory).map_err(failed(directory))?;
         let key_file = directory.join(CA_KEY);
@@ -59,10 +59,10 @@ impl Authority {
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(params, key) })
     }
 
-    /// The one in `directory`.
+    /// Opens the CA in `directory`.
     ///
     /// # Errors
-    /// Which file cannot be used, and why.
+    /// Fails if the CA key cannot be read or parsed.
     pub fn open(directory: &Path) -> Result<Self, TlsError> {
         let key_file = directory.join(CA_KEY);
         let pem = fs::read_to_string(&key_file).map_err(failed(&key_file))?;
@@ -70,11 +70,11 @@ impl Authority {
         Ok(Self { directory: directory.to_owned(), issuer: Issuer::new(authority(), key) })
     }
 
-    /// Writes a new certificate for `holder`, and its key, over those that are there. `hosts` are for programs that look for
-    /// the address that they dial: names, or IP addresses. Says where both files are.
+    /// Issues a certificate and key for `holder`, replacing any existing files, and returns their paths. `hosts` are
+    /// DNS names or IP addresses, for clients that verify the address they dial.
     ///
     /// # Errors
-    /// A host is none, or what the system says.
+    /// Fails if a host is invalid, or on an I/O error.
     pub fn sign(&self, holder: &Holder, hosts: &[String]) -> Result<[PathBuf; 2], TlsError> {
         let name = match holder {
             Holder::Node(id) => format!("node-{id}"),
@@ -108,7 +108,7 @@ impl Authority {
     }
 }
 
-/// The same each time, so that its key alone is enough to sign.
+/// Returns the CA's parameters. Its name is fixed, so that the key alone is enough to sign.
 fn authority() -> CertificateParams {
     let mut params = validity(AUTHORITY_DAYS);
     params.distinguished_name = called("kv-server authority");
@@ -123,7 +123,7 @@ fn called(name: &str) -> DistinguishedName {
     called
 }
 
-/// From now on; from yesterday on for clocks that are behind.
+/// Returns parameters that are valid for `days`, backdated by one day to tolerate clock skew.
 fn validity(days: u32) -> CertificateParams {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     let now = date_time_ymd(1970, 1, 1) + now;
@@ -132,7 +132,7 @@ fn validity(days: u32) -> CertificateParams {
     params
 }
 
-/// Replaces a file at once.
+/// Replaces a file atomically.
 fn write(file: &Path, text: &str, mode: u32) -> Result<(), TlsError> {
     let written = || -> io::Result<()> {
         let directory = file.parent().unwrap_or(Path::new("."));

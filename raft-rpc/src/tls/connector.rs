@@ -1,4 +1,4 @@
-//! [`TlsConnector`]: the dialling side.
+//! [`TlsConnector`]: the client side of TLS.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{Connector, Io, TcpConnector};
 
-/// Connects over TLS to nodes of one authority.
+/// A connector that uses TLS and trusts one CA.
 ///
 /// ```no_run
 /// # fn run() -> Result<(), raft_rpc::tls::TlsError> {
@@ -32,26 +32,26 @@ pub struct TlsConnector {
 }
 
 impl TlsConnector {
-    /// Trusts the authority in the file `ca`, and shows `identity` to nodes that ask for one.
+    /// Creates a connector that trusts the CA in the file `ca`, and presents `identity` when a node requests it.
     ///
     /// # Errors
-    /// Which file it is, and what is wrong with it.
+    /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
         Self::with_grace(ca, identity, Duration::ZERO)
     }
 
-    /// From one node to others, whose certificates are accepted for `grace` after they have expired.
+    /// Creates a connector for peer connections, which accepts certificates for `grace` after their expiry.
     ///
     /// # Errors
-    /// As [`TlsConnector::new`].
+    /// See [`TlsConnector::new`].
     pub fn of_node(ca: &Path, identity: &Identity, grace: Duration) -> Result<Self, TlsError> {
         Self::with_grace(ca, Some(identity), grace)
     }
 
-    /// To servers that are no nodes, but of etcd: their certificates have to be for the names of their hosts.
+    /// Creates a connector for etcd servers, whose certificates must match their host names.
     ///
     /// # Errors
-    /// As [`TlsConnector::new`].
+    /// See [`TlsConnector::new`].
     pub fn to_etcd(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13, &TLS12])
@@ -88,16 +88,16 @@ impl TlsConnector {
         Ok(Self { config: Arc::new(config), connector: Arc::new(TcpConnector) })
     }
 
-    /// Over connections of another kind than TCP.
+    /// Uses `connector` instead of TCP for the underlying connections.
     #[must_use]
     pub fn over(self, connector: Arc<dyn Connector>) -> Self {
         Self { connector, ..self }
     }
 
-    /// Speaks TLS on a connection to `address`, and says whose certificate was shown.
+    /// Performs the TLS handshake on a connection to `address`. Also returns the holder of the server's certificate.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// Returns a readable description of a failed handshake.
     pub async fn secure(&self, address: &str, io: Io) -> io::Result<(Io, Option<Holder>)> {
         let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
         let host = host.trim_matches(['[', ']']).to_owned();
@@ -139,10 +139,10 @@ impl Connector for TlsConnector {
     }
 }
 
-/// Whether the certificate is that of the node meant.
+/// Checks that the certificate belongs to the expected node.
 ///
 /// # Errors
-/// Whose it is.
+/// Returns an error that names the actual holder.
 pub(crate) fn check_node(expected: Option<NodeId>, holder: Option<&Holder>) -> io::Result<()> {
     match (expected, holder) {
         (None, _) => Ok(()),

@@ -1,15 +1,14 @@
-//! TLS: nobody reads along, and both ends know who the other one is.
+//! TLS encryption and mutual authentication.
 //!
-//! One authority signs the certificates of a cluster. A certificate names its holder by URI, `kv://node/3` or
-//! `kv://user/alice`, so a node may move, and a client needs no list of names: any node of the authority that it was given
-//! will do.
+//! One CA signs all certificates of a cluster. A certificate identifies its holder by URI, such as `kv://node/3` or
+//! `kv://user/alice`. Nodes can therefore change addresses, and a client accepts any node that its CA has signed.
 //!
-//! * [`Identity`]: a certificate with its key, and the authority, from files.
-//! * [`TlsServer`]: accepts. On a client port a certificate is optional; on a peer port, a node's is needed.
-//! * [`TlsConnector`]: dials, and is a [`Connector`](crate::Connector) for clients.
+//! * [`Identity`] loads a certificate and its key.
+//! * [`TlsServer`] accepts connections. A certificate is optional on the client port and required on the peer port.
+//! * [`TlsConnector`] dials, and implements [`Connector`](crate::Connector).
 //!
-//! The crypto provider is passed everywhere, so that nothing is global to the process. Between nodes there is only TLS 1.3;
-//! clients may speak 1.2.
+//! The crypto provider is passed explicitly, so there is no process-wide state. Nodes use only TLS 1.3 with each other;
+//! clients may also use 1.2.
 
 #[cfg(feature = "authority")]
 mod authority;
@@ -31,10 +30,10 @@ pub use self::{
     server::TlsServer,
 };
 
-/// For how long nodes accept each other's certificates after these have expired.
+/// The grace period during which nodes accept each other's expired certificates.
 pub const GRACE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// Whom a certificate names.
+/// The node or user that a certificate identifies.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Holder {
     /// `kv://node/3`
@@ -66,7 +65,7 @@ impl FromStr for Holder {
 }
 
 impl Holder {
-    /// Whom this certificate names first; `None` if it names nobody of a cluster.
+    /// Returns the first holder among the certificate's URIs, if any.
     fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
         certificate.valid_uri_names().find_map(|uri| uri.parse().ok())
@@ -78,7 +77,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(rustls::crypto::ring::default_provider())
 }
 
-/// Says in words why there is no connection, if TLS knows it.
+/// Replaces a TLS handshake error with a readable explanation, if there is one.
 fn explain(error: io::Error) -> io::Error {
     let Some(found) = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>()) else {
         let kind = error.kind();
@@ -98,7 +97,7 @@ fn explain(error: io::Error) -> io::Error {
             CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
                 "its certificate is not valid yet: do the clocks agree?".to_owned()
             }
-            // Authorities may have the same name.
+            // A different CA with the same name shows up as a bad signature.
             CertificateError::UnknownIssuer | CertificateError::BadSignature => {
                 "its certificate is signed by another authority".to_owned()
             }
@@ -135,7 +134,7 @@ mod tests {
         }
     }
 
-    /// An authority, and a certificate of a node that has expired so long ago, in files.
+    /// Writes a CA and a node certificate that expired `days` ago.
     fn expired(days: u64) -> (tempfile::TempDir, Identity) {
         const DAY: Duration = Duration::from_secs(24 * 60 * 60);
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap();
@@ -163,7 +162,7 @@ mod tests {
         (directory, Identity::read(&cert, &key).unwrap())
     }
 
-    /// What becomes of a connection on which both ends show the same certificate.
+    /// Connects two ends that present the same certificate.
     async fn connect(days: u64, port: Port) -> io::Result<Option<Holder>> {
         let (directory, identity) = expired(days);
         let ca = directory.path().join("ca.pem");

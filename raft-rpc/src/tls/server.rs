@@ -1,4 +1,4 @@
-//! [`TlsServer`]: the accepting side.
+//! [`TlsServer`]: the server side of TLS.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
@@ -16,28 +16,28 @@ use super::{
 };
 use crate::{Io, Port};
 
-/// Accepts TLS on both ports of a node.
+/// A TLS acceptor for both ports of a node.
 #[derive(Clone, Debug)]
 pub struct TlsServer {
     clients: Arc<ServerConfig>,
     peers: Arc<ServerConfig>,
-    /// When the node's certificate expires, in seconds since 1970.
+    /// The expiry of the node's certificate, in Unix seconds.
     pub expires_at: Option<u64>,
 }
 
 impl TlsServer {
-    /// Shows `identity`, and takes the certificates of the authority in the file `ca`; those of nodes also for `grace` after
-    /// they have expired.
+    /// Creates an acceptor that presents `identity` and trusts the CA in the file `ca`. On the peer port, it accepts
+    /// certificates for `grace` after their expiry.
     ///
     /// # Errors
-    /// Which file it is, and what is wrong with it.
+    /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: &Identity, grace: Duration) -> Result<Self, TlsError> {
         let roots = authorities(ca)?;
         let server = |port| -> Result<Arc<ServerConfig>, TlsError> {
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
             let (verifier, versions) = match port {
-                // Whether one is needed is decided by what is asked for.
+                // Whether a client needs a certificate is decided per request.
                 Port::Client => (verifier.allow_unauthenticated(), &[&TLS13, &TLS12][..]),
                 Port::Peer => (verifier, &[&TLS13][..]),
             };
@@ -51,7 +51,7 @@ impl TlsServer {
                 .with_single_cert(identity.chain.clone(), identity.key.clone_key());
             let mut config = config.map_err(|error| unusable(ca, &error))?;
             if port == Port::Client {
-                // Native clients name none of them.
+                // Native clients do not use ALPN.
                 config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
             }
             Ok(Arc::new(config))
@@ -60,10 +60,10 @@ impl TlsServer {
         Ok(Self { clients: server(Port::Client)?, peers: server(Port::Peer)?, expires_at })
     }
 
-    /// Speaks TLS on a connection, and says whose certificate was shown, if any.
+    /// Performs the TLS handshake. Also returns the holder of the client's certificate, if any.
     ///
     /// # Errors
-    /// Why not, in words.
+    /// Returns a readable description of a failed handshake.
     pub async fn accept(&self, io: Io, port: Port) -> io::Result<(Io, Option<Holder>)> {
         let config = match port {
             Port::Client => &self.clients,

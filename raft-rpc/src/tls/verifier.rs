@@ -1,5 +1,5 @@
-//! Whom a dialler takes for the right one: a node of the authority, or whoever the certificate's names fit. And between
-//! nodes, that one forgotten date does not stop a cluster: for some days an expired certificate is still good.
+//! Certificate verifiers. Between nodes they accept an expired certificate for a grace period, so that one missed
+//! renewal does not stop the cluster.
 
 use std::{sync::Arc, time::Duration};
 
@@ -20,16 +20,16 @@ use rustls::{
 
 use super::Holder;
 
-/// See the module.
+/// A server verifier that accepts any node signed by the CA, and other certificates only if they match the host name.
 #[derive(Debug)]
 pub(super) struct NodeVerifier {
     pub(super) roots: Arc<RootCertStore>,
     pub(super) provider: Arc<CryptoProvider>,
-    /// For how long an expired certificate is accepted.
+    /// The time for which an expired certificate is still accepted.
     pub(super) grace: Duration,
 }
 
-/// Checks a certificate as of `now`; one that has expired, as of the time before the grace.
+/// Runs `check` at `now` and, if the certificate has expired, again at `now - grace`.
 fn forgiving<T>(
     now: UnixTime,
     grace: Duration,
@@ -104,7 +104,7 @@ impl ServerCertVerifier for NodeVerifier {
     }
 }
 
-/// Accepts nodes as `verifier` does, and for some days after their certificates have expired.
+/// A client verifier that adds a grace period for expired certificates to `verifier`.
 #[derive(Debug)]
 pub(super) struct ForgivingVerifier {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,

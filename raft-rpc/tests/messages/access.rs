@@ -1,4 +1,4 @@
-//! Users and roles.
+//! Samples of user and role messages.
 
 use raft_rpc::*;
 
@@ -20,7 +20,7 @@ pub(super) fn backup() -> AccessBackup {
     AccessBackup { enabled: true, requires_tls: false, users, roles: report().roles }
 }
 
-/// One of each change of users and roles.
+/// Returns one sample of each access change.
 pub(super) fn changes() -> Vec<AccessChange> {
     let (user, role) = ("ci".to_owned(), "builds".to_owned());
     let secret = |text: &str| text.to_owned();

@@ -1,5 +1,5 @@
-//! One of every message, with fields that would show a swap, each with the protocol version that brought it. Shared by
-//! the golden and the mutation tests.
+//! A sample of every message, with the protocol version that introduced it. Field values are distinct, so that swapped
+//! fields are detected. Shared by the golden and mutation tests.
 
 mod access;
 mod inspection;
@@ -18,7 +18,7 @@ use self::transactions::{ordered, transaction};
 /// The frame limit of these tests, in bytes.
 pub(crate) const LIMIT: usize = 1024 * 1024;
 
-/// Which decoder reads a frame.
+/// The decoder that reads a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Side {
     Hello,
@@ -36,13 +36,12 @@ pub(crate) enum Side {
 pub(crate) struct Sample {
     pub(crate) name: String,
     pub(crate) side: Side,
-    /// The protocol version that brought it.
+    /// The protocol version that introduced it.
     pub(crate) since: u16,
     pub(crate) bytes: Vec<u8>,
 }
 
-/// Reads one frame and writes it again on a connection of `version`. `Err` holds the codec's reason, `Ok(None)` means that
-/// it waits for more.
+/// Decodes one frame and re-encodes it for protocol `version`. Returns `Ok(None)` if the frame is incomplete.
 pub(crate) fn rewrite(side: Side, bytes: &[u8], version: u16) -> Result<Option<Vec<u8>>, String> {
     match side {
         Side::Hello => rewrite_hello(bytes),
@@ -98,7 +97,7 @@ where
     Ok(Some(out.to_vec()))
 }
 
-/// Every message there is.
+/// Returns all samples.
 pub(crate) fn samples() -> Vec<Sample> {
     let mut samples = Samples(Vec::new());
     for (name, hello) in hellos() {
@@ -249,7 +248,7 @@ struct Samples(Vec<Sample>);
 
 impl Samples {
     fn push(&mut self, side: Side, name: &str, since: u16, mut bytes: Vec<u8>) {
-        // The time left depends on the clock; its four bytes stand behind length, kind and id.
+        // The time left, which follows length, kind and id, depends on the clock. Replace it with a constant.
         if bytes.get(4) == Some(&1) {
             bytes[13..17].copy_from_slice(&5_000_u32.to_le_bytes());
         }
@@ -324,7 +323,7 @@ pub(crate) fn refusals() -> Vec<Refusal> {
     ]
 }
 
-/// Who says what in a handshake, in version 6.
+/// Returns the handshake messages of version 6.
 pub(crate) fn hellos() -> Vec<(String, Hello)> {
     let client = Hello { release: "0.2.0".to_owned(), ..Hello::of_client(None) };
     let mut all = vec![("hello of a client".to_owned(), client)];

@@ -1,4 +1,4 @@
-//! What consensus says.
+//! Samples of consensus messages.
 
 use raft_core::{
     Body, Entry, LogIndex, LogPos, Membership, Message, Micros, NodeInfo, ProbeId, ReadSeq, Term,
