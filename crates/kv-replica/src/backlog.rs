@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_takes_back_changes_and_time() {
+    fn truncation_reverts_changes_and_time() {
         let mut backlog = Backlog::default();
         backlog.append(&[expiry(1, 100, 7), expiry(2, 200, 8), expiry(3, 300, 9)]);
         backlog.on_committed(LogIndex(2));
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn a_snapshot_may_replace_any_lease_until_it_is_applied() {
+    fn snapshot_may_replace_leases_until_applied() {
         let mut backlog = Backlog::default();
         backlog.on_snapshot(LogIndex(9));
         backlog.on_applied(LogIndex(8));

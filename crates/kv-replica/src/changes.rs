@@ -74,7 +74,7 @@ pub(crate) fn refusal(
             (error.to_string(), RETRY_AFTER_MS)
         }
         Reject::Change(ChangeError::NoQuorum) => {
-            let short = change.and_then(|change| too_few_healthy(change, status));
+            let short = change.and_then(|change| explain_lost_quorum(change, status));
             (short.unwrap_or_else(|| ChangeError::NoQuorum.to_string()), 0)
         }
         Reject::Change(error) => (error.to_string(), 0),
@@ -92,7 +92,7 @@ pub(crate) fn refusal(
 }
 
 /// Returns an explanation if the healthy voters would not be a majority after `change`.
-fn too_few_healthy(change: &MembershipChange, status: &Status<'_>) -> Option<String> {
+fn explain_lost_quorum(change: &MembershipChange, status: &Status<'_>) -> Option<String> {
     let next = status.membership.changed_by(change).ok()?;
     let (Voters::Uniform(voters) | Voters::Joint { new: voters, .. }) = next.voters();
     let is_healthy =
@@ -141,14 +141,14 @@ pub fn plan(membership: &Membership, changes: &[MemberChange]) -> Result<Members
     for change in changes {
         match change {
             MemberChange::Add { peer_addr, client_addr } => {
-                let is_it = |(id, info): &(&NodeId, &NodeInfo)| {
+                let is_same_node = |(id, info): &(&NodeId, &NodeInfo)| {
                     info.peer_addr == *peer_addr
                         && info.client_addr == *client_addr
                         && info.storage_id.is_none()
                         && !membership.is_voter(**id)
                 };
                 // An earlier attempt added this node, and it has not started yet.
-                if membership.nodes().iter().any(|node| is_it(&node)) {
+                if membership.nodes().iter().any(|node| is_same_node(&node)) {
                     continue;
                 }
                 if membership.nodes().len() + planned.len() >= MEMBERS_MAX {
@@ -255,9 +255,9 @@ mod tests {
     }
 
     #[test]
-    fn changes_that_are_in_force_are_left_out() {
+    fn plan_omits_changes_already_in_effect() {
         let (peer_addr, client_addr) = ("h:4331".to_owned(), "h:3331".to_owned());
-        let so = [
+        let redundant = [
             MemberChange::Remove { id: 3 },
             MemberChange::Promote { id: 2 },
             MemberChange::Demote { id: 4 },
@@ -265,26 +265,26 @@ mod tests {
             MemberChange::Move { id: 1, peer_addr, client_addr },
             add("h:4335", "h:3335"),
         ];
-        assert_eq!(plan(&membership(), &so).unwrap().0, []);
+        assert_eq!(plan(&membership(), &redundant).unwrap().0, []);
         let again = plan(&membership(), &[MemberChange::Replace { remove: 2, promote: 4 }]);
         assert_eq!(again.unwrap().0, [NodeChange::Replace { remove: id(2), promote: id(4) }]);
     }
 
     #[test]
-    fn new_nodes_get_ids_and_addresses_that_nobody_has() {
+    fn new_nodes_get_unique_ids_and_addresses() {
         let planned = plan(&membership(), &[add("h:1", "h:2"), add("h:3", "h:4")]).unwrap();
         let ids = planned.0.iter().map(|change| {
             let NodeChange::AddLearner { id, .. } = change else { panic!("{change:?}") };
             id.get()
         });
         assert_eq!(ids.collect::<Vec<_>>(), [6, 7]);
-        for (peer, client, why) in [
+        for (peer, client, expected) in [
             ("h:4334", "h:3334", "h:4334 is an address of node 4"),
             ("h:3331", "h:1", "h:3331 is an address of node 1"),
             ("h:1", "h:1", "clients and peers need different addresses, but both are h:1"),
             ("h", "h:1", "invalid address `h`: expected HOST:PORT"),
         ] {
-            assert_eq!(plan(&membership(), &[add(peer, client)]).unwrap_err(), why);
+            assert_eq!(plan(&membership(), &[add(peer, client)]).unwrap_err(), expected);
         }
     }
 }

@@ -19,12 +19,12 @@ const CHECKPOINT_PARTS: u32 = 8;
 
 /// The local time and the cluster time at which this node became leader.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Reign {
+pub(crate) struct Leadership {
     pub(crate) began_at: Micros,
     pub(crate) began_ms: u64,
 }
 
-impl Reign {
+impl Leadership {
     /// Returns the cluster time at `now`.
     fn time_ms(self, now: Micros) -> u64 {
         let passed_ms = u64::try_from(now.since(self.began_at).as_millis()).unwrap_or(u64::MAX);
@@ -41,7 +41,7 @@ impl Reign {
 #[derive(Debug)]
 pub(crate) struct ClusterClock {
     /// Set while this node is the leader.
-    leading: Option<Reign>,
+    leading: Option<Leadership>,
     /// The time of the leader's next tick.
     tick_at: Micros,
     /// The time at which the leader last stamped a command.
@@ -53,22 +53,22 @@ impl ClusterClock {
         Self { leading: None, tick_at: Micros(0), stamped_at: Micros(0) }
     }
 
-    pub(crate) const fn reign(&self) -> Option<Reign> {
+    pub(crate) const fn leadership(&self) -> Option<Leadership> {
         self.leading
     }
 
     /// Moves a leader's time forward to an applied stamp, if it is behind.
     pub(crate) fn observe(&mut self, now: Micros, stamp_ms: u64) {
-        if let Some(reign) = &mut self.leading {
-            reign.began_ms += stamp_ms.saturating_sub(reign.time_ms(now));
+        if let Some(leadership) = &mut self.leading {
+            leadership.began_ms += stamp_ms.saturating_sub(leadership.time_ms(now));
         }
     }
 
     /// Starts the clock at `logged_ms`, the highest stamp in the log.
-    pub(crate) fn start_leading(&mut self, now: Micros, logged_ms: u64) -> Reign {
+    pub(crate) fn start_leading(&mut self, now: Micros, logged_ms: u64) -> Leadership {
         self.stamped_at = now;
         self.tick_at = now.after(TICK_INTERVAL);
-        *self.leading.insert(Reign { began_at: now, began_ms: logged_ms })
+        *self.leading.insert(Leadership { began_at: now, began_ms: logged_ms })
     }
 
     pub(crate) const fn stop_leading(&mut self) {
@@ -78,7 +78,7 @@ impl ClusterClock {
     /// Returns the stamp of a command proposed now, if this node leads.
     pub(crate) fn stamp(&mut self, now: Micros) -> Option<u64> {
         self.stamped_at = now;
-        self.leading.map(|reign| reign.time_ms(now))
+        self.leading.map(|leadership| leadership.time_ms(now))
     }
 
     /// Returns when the next tick is due, if this node leads.
@@ -107,7 +107,7 @@ mod tests {
     const SECOND: u64 = 1_000_000;
 
     #[test]
-    fn cluster_time_resumes_from_the_log_and_never_lags_behind_the_state() {
+    fn cluster_time_resumes_from_the_log() {
         let mut clock = ClusterClock::new();
         assert_eq!(clock.stamp(Micros(900 * SECOND)), None);
         clock.start_leading(Micros(1_000 * SECOND), 5_000);

@@ -11,15 +11,15 @@ const TABLES_MAX: u64 = 512;
 /// The limit on peer connections: a few per peer, plus headroom for non-members that are being rejected.
 const PEERS_MAX: u64 = 1_024;
 /// The limit on connections in handshake.
-const STRANGERS_MAX: u64 = 256;
+const HANDSHAKES_MAX: u64 = 256;
 /// The limit on HTTP connections.
 pub const HTTP_MAX: usize = 64;
 /// Descriptors for HTTP connections, the log, tables being written, and snapshots.
-const OTHERS: u64 = 64 + HTTP_MAX as u64;
+const RESERVED: u64 = 64 + HTTP_MAX as u64;
 /// Under a low limit, tables, peers and handshakes each get the limit divided by these numbers.
-const SMALL_PART: [u64; 3] = [8, 16, 16];
+const DIVISORS: [u64; 3] = [8, 16, 16];
 /// The smallest share.
-const LEAST: u64 = 16;
+const SHARE_MIN: u64 = 16;
 
 /// The number of file descriptors allotted to each use.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,10 +42,10 @@ impl Shares {
     }
 
     fn of(limit: u64) -> Self {
-        let [tables, peers, strangers] = SMALL_PART.map(|part| (limit / part).max(LEAST));
+        let [tables, peers, strangers] = DIVISORS.map(|divisor| (limit / divisor).max(SHARE_MIN));
         let (tables, peers) = (tables.min(TABLES_MAX), peers.min(PEERS_MAX));
-        let strangers = strangers.min(STRANGERS_MAX);
-        let clients = limit.saturating_sub(tables + peers + strangers + OTHERS).max(LEAST);
+        let strangers = strangers.min(HANDSHAKES_MAX);
+        let clients = limit.saturating_sub(tables + peers + strangers + RESERVED).max(SHARE_MIN);
         let [tables, peers, strangers, clients] = [tables, peers, strangers, clients]
             .map(|share| usize::try_from(share).unwrap_or(usize::MAX));
         Self { tables, peers, strangers, clients }
@@ -69,7 +69,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_get_what_the_others_leave() {
+    fn clients_get_the_remaining_descriptors() {
         let shares =
             |tables, peers, strangers, clients| Shares { tables, peers, strangers, clients };
         assert_eq!(Shares::of(1_024), shares(128, 64, 64, 640));

@@ -22,7 +22,7 @@ pub(crate) struct FlushPolicy {
     /// The time of the last applied write since the last idle flush.
     last_write_at: Option<Micros>,
     /// The durable index at which the log's size last triggered a flush.
-    asked_at: Option<LogIndex>,
+    requested_at: Option<LogIndex>,
 }
 
 impl FlushPolicy {
@@ -34,7 +34,7 @@ impl FlushPolicy {
             bytes_above_durable: 0,
             durable,
             last_write_at: None,
-            asked_at: None,
+            requested_at: None,
         }
     }
 
@@ -71,11 +71,11 @@ impl FlushPolicy {
 
     /// Returns whether to flush now. Each trigger fires only once.
     pub(crate) fn is_due(&mut self, now: Micros) -> bool {
-        let too_much =
-            self.bytes_above_durable > self.log_bytes_max && self.asked_at != Some(self.durable);
+        let too_much = self.bytes_above_durable > self.log_bytes_max
+            && self.requested_at != Some(self.durable);
         let idle = self.deadline().is_some_and(|at| at <= now);
         if too_much {
-            self.asked_at = Some(self.durable);
+            self.requested_at = Some(self.durable);
         }
         if idle {
             self.last_write_at = None;
@@ -95,15 +95,15 @@ mod tests {
     }
 
     #[test]
-    fn a_long_log_asks_for_one_flush_until_the_durable_index_moves() {
+    fn long_log_triggers_one_flush() {
         let mut policy = policy();
         for index in 1..=10 {
             policy.on_apply(Micros(0), LogIndex(index), MIB, true);
-            assert!(!policy.is_due(Micros(0)), "{index} MiB are not too much");
+            assert!(!policy.is_due(Micros(0)), "{index} MiB are within the limit");
         }
         policy.on_apply(Micros(0), LogIndex(11), MIB, true);
-        assert!(policy.is_due(Micros(0)), "11 MiB are");
-        assert!(!policy.is_due(Micros(0)), "asked once");
+        assert!(policy.is_due(Micros(0)), "11 MiB exceed the limit");
+        assert!(!policy.is_due(Micros(0)), "fires only once");
         policy.on_durable(LogIndex(5));
         assert!(!policy.is_due(Micros(0)), "6 MiB are left");
         policy.on_apply(Micros(0), LogIndex(12), 5 * MIB, true);
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn thirty_idle_seconds_after_a_write_ask_for_one_flush_and_ticks_do_not_count() {
+    fn idle_flush_fires_once_and_ignores_ticks() {
         let mut policy = policy();
         assert_eq!(policy.deadline(), None, "nothing was written");
         policy.on_apply(Micros(1_000_000), LogIndex(1), 100, true);

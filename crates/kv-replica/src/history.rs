@@ -10,7 +10,7 @@ use std::collections::VecDeque;
 use crate::{Applied, config::HistoryConfig};
 
 /// The number of samples per retention period. History may be kept for one sampling interval longer.
-const NOTES: u32 = 60;
+const SAMPLES: u32 = 60;
 
 /// History is compacted in steps of the retained revisions divided by this number, because each step costs a log
 /// entry and a durable edit in the engine.
@@ -24,7 +24,7 @@ pub(crate) struct HistoryPolicy {
     now_ms: u64,
     revision: u64,
     /// Pairs of cluster time and revision, oldest first.
-    notes: VecDeque<(u64, u64)>,
+    samples: VecDeque<(u64, u64)>,
     /// The compaction revision, including a compaction that is only proposed.
     oldest: u64,
 }
@@ -32,8 +32,8 @@ pub(crate) struct HistoryPolicy {
 impl HistoryPolicy {
     pub(crate) fn new(config: HistoryConfig, applied: &Applied) -> Self {
         let time_ms = u64::try_from(config.time.as_millis()).unwrap_or(u64::MAX);
-        let (revisions, notes) = (config.revisions as u64, VecDeque::new());
-        let mut policy = Self { revisions, time_ms, now_ms: 0, revision: 0, notes, oldest: 0 };
+        let (revisions, samples) = (config.revisions as u64, VecDeque::new());
+        let mut policy = Self { revisions, time_ms, now_ms: 0, revision: 0, samples, oldest: 0 };
         policy.observe(applied);
         policy
     }
@@ -44,14 +44,14 @@ impl HistoryPolicy {
         self.revision = applied.revision;
         self.oldest = self.oldest.max(applied.oldest_revision);
         let is_due = |(at_ms, _revision): &(u64, u64)| {
-            self.now_ms.saturating_sub(*at_ms) >= self.time_ms / u64::from(NOTES)
+            self.now_ms.saturating_sub(*at_ms) >= self.time_ms / u64::from(SAMPLES)
         };
-        if self.notes.back().is_none_or(is_due) {
-            self.notes.push_back((self.now_ms, self.revision));
+        if self.samples.back().is_none_or(is_due) {
+            self.samples.push_back((self.now_ms, self.revision));
         }
         // Only the newest of the expired samples matters.
-        while self.notes.get(1).is_some_and(|(at_ms, _revision)| self.is_old(*at_ms)) {
-            self.notes.pop_front();
+        while self.samples.get(1).is_some_and(|(at_ms, _revision)| self.is_old(*at_ms)) {
+            self.samples.pop_front();
         }
     }
 
@@ -60,23 +60,23 @@ impl HistoryPolicy {
     }
 
     /// Returns the compaction revision that the revision limit allows, if that advances by at least one step.
-    fn by_number(&self) -> Option<u64> {
+    fn by_count(&self) -> Option<u64> {
         let oldest = self.revision.saturating_sub(self.revisions);
         (oldest >= self.oldest + (self.revisions / STEPS).max(1)).then_some(oldest)
     }
 
     /// Returns whether a compaction is only waiting for time to pass.
-    pub(crate) fn waits(&self) -> bool {
-        self.by_number().is_some()
+    pub(crate) fn is_pending(&self) -> bool {
+        self.by_count().is_some()
     }
 
     /// Returns the revision to compact to, at most once. If disk space is low (`is_short`), the time limit is ignored.
     pub(crate) fn take_due(&mut self, is_short: bool) -> Option<u64> {
-        let by_number = self.by_number()?;
-        let by_time = self.notes.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
+        let by_count = self.by_count()?;
+        let by_time = self.samples.front().filter(|(at_ms, _revision)| self.is_old(*at_ms));
         let oldest = match by_time {
-            _ if is_short => by_number,
-            Some((_at_ms, revision)) => by_number.min(*revision),
+            _ if is_short => by_count,
+            Some((_at_ms, revision)) => by_count.min(*revision),
             None => return None,
         };
         if oldest < self.oldest + (self.revisions / STEPS).max(1) {
@@ -104,61 +104,61 @@ mod tests {
     }
 
     #[test]
-    fn without_a_time_only_the_number_counts_and_goes_in_steps() {
+    fn revision_limit_compacts_in_steps() {
         let mut policy = policy(1_000, Duration::ZERO);
         policy.observe(&at(1, 1_099));
-        assert_eq!((policy.waits(), policy.take_due(false)), (false, None));
+        assert_eq!((policy.is_pending(), policy.take_due(false)), (false, None));
         policy.observe(&at(1, 1_100));
-        assert_eq!((policy.waits(), policy.take_due(false)), (true, Some(100)));
-        assert_eq!((policy.waits(), policy.take_due(false)), (false, None), "asked for once");
+        assert_eq!((policy.is_pending(), policy.take_due(false)), (true, Some(100)));
+        assert_eq!(
+            (policy.is_pending(), policy.take_due(false)),
+            (false, None),
+            "proposed only once"
+        );
         policy.observe(&Applied { oldest_revision: 1_500, ..at(1, 2_550) });
-        assert_eq!(policy.take_due(false), None, "somebody else has let go of more");
+        assert_eq!(policy.take_due(false), None, "a client has compacted further");
         policy.observe(&at(1, 2_600));
         assert_eq!(policy.take_due(false), Some(1_600));
     }
 
     #[test]
-    fn a_revision_goes_when_it_is_old_enough_and_there_are_enough_newer_ones() {
+    fn compaction_respects_both_limits() {
         let mut policy = policy(1_000, Duration::from_secs(3_600));
         // A thousand revisions a minute, for two hours.
         for minute in 0..=120 {
             policy.observe(&at(minute * 60_000, minute * 1_000));
             let Some(oldest) = policy.take_due(false) else { continue };
             let age_ms = minute * 60_000 - oldest * 60;
-            assert!(age_ms >= HOUR_MS, "{oldest} went after {age_ms} ms");
+            assert!(age_ms >= HOUR_MS, "{oldest} was compacted after {age_ms} ms");
             assert!(
-                age_ms <= HOUR_MS + 2 * HOUR_MS / u64::from(NOTES),
+                age_ms <= HOUR_MS + 2 * HOUR_MS / u64::from(SAMPLES),
                 "{oldest} stayed {age_ms} ms"
             );
         }
         assert!(policy.oldest >= 58_000, "{} at the end", policy.oldest);
-        assert!(policy.notes.len() <= NOTES as usize + 2, "{} notes", policy.notes.len());
+        assert!(policy.samples.len() <= SAMPLES as usize + 2, "{} samples", policy.samples.len());
         // Writes almost stop. Age alone does not allow a compaction.
         policy.observe(&at(4 * HOUR_MS, 120_100));
-        assert_eq!(
-            policy.take_due(false),
-            Some(119_100),
-            "what was there three hours ago, but for a thousand"
-        );
+        assert_eq!(policy.take_due(false), Some(119_100), "the last 1,000 revisions are kept");
         policy.observe(&at(9 * HOUR_MS, 120_150));
-        assert_eq!((policy.waits(), policy.take_due(false)), (false, None));
+        assert_eq!((policy.is_pending(), policy.take_due(false)), (false, None));
     }
 
     #[test]
-    fn who_was_just_started_knows_no_age_and_a_disk_without_room_does_not_wait() {
-        let begun = at(5 * HOUR_MS, 50_000);
+    fn restart_delays_compaction_unless_space_is_low() {
+        let started = at(5 * HOUR_MS, 50_000);
         let config = HistoryConfig { revisions: 1_000, time: Duration::from_secs(3_600) };
-        let mut policy = HistoryPolicy::new(config, &begun);
+        let mut policy = HistoryPolicy::new(config, &started);
         policy.observe(&at(6 * HOUR_MS - 1, 90_000));
         assert_eq!(
-            (policy.waits(), policy.take_due(false)),
+            (policy.is_pending(), policy.take_due(false)),
             (true, None),
             "it may be a minute old"
         );
-        let mut short = HistoryPolicy::new(config, &begun);
+        let mut short = HistoryPolicy::new(config, &started);
         short.observe(&at(5 * HOUR_MS, 90_000));
         assert_eq!(short.take_due(true), Some(89_000));
         policy.observe(&at(6 * HOUR_MS, 90_000));
-        assert_eq!(policy.take_due(false), Some(50_000), "what was there when it began");
+        assert_eq!(policy.take_due(false), Some(50_000), "the revision at startup");
     }
 }

@@ -29,7 +29,7 @@ use raft_core::{LogIndex, Micros, Term};
 
 use crate::{
     backlog::{Backlog, LeaseChange},
-    cluster_clock::Reign,
+    cluster_clock::Leadership,
 };
 
 /// The most leases that one entry expires or extends.
@@ -48,7 +48,7 @@ const REVOCATION_WAIT: Duration = Duration::from_millis(100);
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LeaderView<'a> {
     pub(crate) now: Micros,
-    pub(crate) reign: Reign,
+    pub(crate) leadership: Leadership,
     pub(crate) term: Term,
     pub(crate) commit: LogIndex,
     pub(crate) level: Level,
@@ -65,11 +65,13 @@ struct Lease {
 }
 
 impl Lease {
-    fn expires_at(&self, reign: Reign) -> Micros {
+    fn expires_at(&self, leadership: Leadership) -> Micros {
         match (self.renewed_at, self.bound_ms) {
             (Some(renewed_at), _) => renewed_at.after(self.ttl),
-            (None, Some(bound_ms)) => reign.began_at.after(self.ttl).min(reign.when(bound_ms)),
-            (None, None) => reign.began_at.after(self.ttl),
+            (None, Some(bound_ms)) => {
+                leadership.began_at.after(self.ttl).min(leadership.when(bound_ms))
+            }
+            (None, None) => leadership.began_at.after(self.ttl),
         }
     }
 
@@ -155,14 +157,14 @@ impl LeaseKeeper {
     }
 
     /// Restarts the TTL of every lease, within its bound.
-    pub(crate) fn lead(&mut self, reign: Reign, level: Level) {
+    pub(crate) fn lead(&mut self, leadership: Leadership, level: Level) {
         self.stop_leading();
         self.is_leader = true;
         for (id, lease) in &mut self.leases {
             lease.renewed_at = None;
-            self.due.insert((lease.expires_at(reign), *id));
+            self.due.insert((lease.expires_at(leadership), *id));
         }
-        self.on_level(reign.began_at, level);
+        self.on_level(leadership.began_at, level);
     }
 
     /// Schedules a first bound for the leases from before level 2.
@@ -204,9 +206,9 @@ impl LeaseKeeper {
         for id in ids {
             let Some(lease) = self.leases.get_mut(id) else { continue };
             lease.renewed_at = Some(view.now);
-            let is_near = lease
-                .logged_bound_ms(*id, view.backlog)
-                .is_none_or(|bound_ms| view.reign.when(bound_ms) < view.now.after(2 * lease.ttl));
+            let is_near = lease.logged_bound_ms(*id, view.backlog).is_none_or(|bound_ms| {
+                view.leadership.when(bound_ms) < view.now.after(2 * lease.ttl)
+            });
             if is_near && view.level >= Level::TWO {
                 self.to_extend.insert(*id);
                 self.extend_at.get_or_insert(view.now.after(EXTEND_AFTER));
@@ -240,7 +242,7 @@ impl LeaseKeeper {
         );
         let is_safe = lease
             .safe_bound_ms(id, view)
-            .is_none_or(|bound_ms| arrived_at.after(lease.ttl) <= view.reign.when(bound_ms));
+            .is_none_or(|bound_ms| arrived_at.after(lease.ttl) <= view.leadership.when(bound_ms));
         (is_safe && !awaits_revocation).then(|| millis(lease.ttl))
     }
 
@@ -250,7 +252,7 @@ impl LeaseKeeper {
             ttl_ms: millis(lease.ttl),
             left_ms: match view.backlog.contains(*id, LeaseChange::Expire) {
                 true => 0,
-                false => millis(lease.expires_at(view.reign).since(view.now)),
+                false => millis(lease.expires_at(view.leadership).since(view.now)),
             },
         };
         self.leases.iter().map(status).collect()
@@ -272,7 +274,7 @@ impl LeaseKeeper {
         {
             self.due.pop_first();
             let Some(lease) = self.leases.get(&id) else { continue };
-            let expires_at = lease.expires_at(view.reign);
+            let expires_at = lease.expires_at(view.leadership);
             if expires_at > view.now {
                 self.due.insert((expires_at, id));
                 continue;
@@ -309,7 +311,7 @@ mod tests {
     use kv_state::command;
 
     const APPLIED: LogIndex = LogIndex(5);
-    const REIGN: Reign = Reign { began_at: second(10), began_ms: 10_000 };
+    const LEADERSHIP: Leadership = Leadership { began_at: second(10), began_ms: 10_000 };
 
     const fn second(seconds: u64) -> Micros {
         Micros(seconds * 1_000_000)
@@ -317,7 +319,14 @@ mod tests {
 
     fn at(seconds: u64, backlog: &Backlog) -> LeaderView<'_> {
         let (now, term) = (second(seconds), Term(1));
-        LeaderView { now, reign: REIGN, term, commit: APPLIED, level: Level::FOUR, backlog }
+        LeaderView {
+            now,
+            leadership: LEADERSHIP,
+            term,
+            commit: APPLIED,
+            level: Level::FOUR,
+            backlog,
+        }
     }
 
     /// Returns a leader with lease 1, whose TTL is two seconds.
@@ -325,7 +334,7 @@ mod tests {
         let mut keeper = LeaseKeeper::default();
         keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
         keeper.learn(second(0), LeaseNews::Bounds(vec![(1, bound_ms)]));
-        keeper.lead(REIGN, Level::FOUR);
+        keeper.lead(LEADERSHIP, Level::FOUR);
         keeper.logged(APPLIED);
         keeper
     }
@@ -366,7 +375,7 @@ mod tests {
     fn a_leader_that_learns_of_bounds_late_logs_its_time_first() {
         let (mut keeper, empty) = (LeaseKeeper::default(), Backlog::default());
         keeper.learn(second(0), LeaseNews::All(vec![(1, 2_000)]));
-        keeper.lead(REIGN, Level::ONE);
+        keeper.lead(LEADERSHIP, Level::ONE);
         assert!(!keeper.wants_time());
         keeper.learn(second(10), LeaseNews::Bounds(vec![(1, 20_000)]));
         assert!(keeper.wants_time());

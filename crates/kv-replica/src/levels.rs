@@ -95,13 +95,13 @@ mod tests {
     }
 
     #[test]
-    fn every_member_has_to_be_connected_and_to_know_the_level() {
+    fn every_member_must_support_the_level() {
         let mut programs = BTreeMap::from([(id(2), program("0.2.0", 2))]);
         let plan = |programs: &_, in_force, to| {
             steps(&membership(), (id(1), Level::TWO), programs, in_force, to)
         };
-        let away = plan(&programs, Level::ONE, 2).unwrap_err();
-        assert!(away.starts_with("node 3 is not connected"), "a learner counts too: {away}");
+        let absent = plan(&programs, Level::ONE, 2).unwrap_err();
+        assert!(absent.starts_with("node 3 is not connected"), "a learner counts too: {absent}");
         programs.insert(id(3), program("0.1.0", 1));
         assert_eq!(
             plan(&programs, Level::ONE, 2).unwrap_err(),
@@ -109,12 +109,12 @@ mod tests {
         );
         programs.insert(id(3), program("0.3.0", 3));
         assert_eq!(plan(&programs, Level::ONE, 2), Ok((Vec::new(), Level::TWO)));
-        assert!(plan(&programs, Level::TWO, 2).is_err(), "it is so already");
-        assert!(plan(&programs, Level::ONE, 3).is_err(), "the leader does not know it itself");
+        assert!(plan(&programs, Level::TWO, 2).is_err(), "already at that level");
+        assert!(plan(&programs, Level::ONE, 3).is_err(), "the leader does not support it");
     }
 
     #[test]
-    fn no_level_is_left_out() {
+    fn intermediate_levels_are_included() {
         let (three, alone) = (Level::new(3).unwrap(), Membership::unknown());
         let steps = steps(&alone, (id(1), three), &BTreeMap::new(), Level::ONE, 3);
         assert_eq!(steps, Ok((vec![Level::TWO], three)));

@@ -45,7 +45,7 @@ use crate::{
     consensus::ConsensusParts,
     fd_budget::Shares,
     raft_log::{self, LogOptions, LogState, OpenedLog},
-    rebuild::{Damaged, acquit, check_condemned, finish_exchange},
+    rebuild::{Damaged, check_diverged, clear_diverged, finish_log_swap},
     snapshot::{SnapshotReceiver, SnapshotSource},
 };
 
@@ -56,7 +56,7 @@ pub(crate) const STORE_DIR: &str = "store";
 const SNAPSHOT_DIR: &str = "snapshot";
 
 /// The limit on repairs per start. After the second repair, both the log and the engine are new.
-const MENDED_MAX: usize = 3;
+const REPAIRS_MAX: usize = 3;
 
 /// The components of one replica.
 #[derive(Debug)]
@@ -201,12 +201,12 @@ pub fn open<W>(
     let identity = Identity::claim(&*vfs, data_dir, cluster_id, node_id, seed, newest)?;
     let identity = IdentityFile::new(Arc::clone(&vfs), data_dir, identity, newest);
     let peer_pins = PeerPins::open(Arc::clone(&vfs), data_dir)?;
-    finish_exchange(&*vfs, data_dir)?;
+    finish_log_swap(&*vfs, data_dir)?;
     let mut mended = Vec::new();
     loop {
-        let place = Place { vfs: &vfs, data_dir, config, executor, lock: &lock, seed, now };
-        let opened = check_condemned(&*vfs, data_dir)
-            .and_then(|()| place.open_machines(&identity, peer_pins.clone()));
+        let context = OpenContext { vfs: &vfs, data_dir, config, executor, lock: &lock, seed, now };
+        let opened = check_diverged(&*vfs, data_dir)
+            .and_then(|()| context.open_parts(&identity, peer_pins.clone()));
         let damage = match opened {
             Ok(mut parts) => {
                 parts.report.mended = mended;
@@ -215,19 +215,19 @@ pub fn open<W>(
             Err(error) => error,
         };
         // Without quarantine, the core would not recover the data that is set aside.
-        if !config.raft.quarantine || mended.len() >= MENDED_MAX {
+        if !config.raft.quarantine || mended.len() >= REPAIRS_MAX {
             return Err(damage);
         }
         let (vfs, lock) = (&vfs, &lock);
         let identity = &identity.get();
         let damaged = Damaged { vfs, dir: data_dir, config, identity, lock, seed };
-        mended.push(damaged.mend(damage)?);
-        acquit(&**vfs, data_dir)?;
+        mended.push(damaged.repair(damage)?);
+        clear_diverged(&**vfs, data_dir)?;
     }
 }
 
 /// The arguments of [`open`], shared by all attempts.
-struct Place<'a> {
+struct OpenContext<'a> {
     vfs: &'a Arc<dyn Vfs>,
     data_dir: &'a Path,
     config: &'a ReplicaConfig,
@@ -237,9 +237,9 @@ struct Place<'a> {
     now: Micros,
 }
 
-impl Place<'_> {
+impl OpenContext<'_> {
     /// Performs steps 2 to 4 of the module documentation.
-    fn open_machines<W>(
+    fn open_parts<W>(
         &self,
         identity_file: &IdentityFile,
         peer_pins: PeerPins,
@@ -263,7 +263,7 @@ impl Place<'_> {
             let (dir, base) = (data_dir.to_owned(), log.state.base);
             return Err(OpenError::SnapshotMissing { dir, base, applied: durable });
         }
-        check_fit(&log.state, durable)?;
+        check_consistent(&log.state, durable)?;
         let source_dir = data_dir.join(SNAPSHOT_DIR);
         let snapshot_source = SnapshotSource::open(node_id.get(), store.clone(), source_dir)?;
 
@@ -277,7 +277,7 @@ impl Place<'_> {
         let OpenedLog { mut writer, reader, state, bytes, torn_tail } = log;
         writer.follow(identity_file.clone());
         let applied = applier.applied();
-        let begun = begun_snapshot(&home, applied.index)?;
+        let partial = partial_snapshot(&home, applied.index)?;
         let (backlog, unapplied_bytes) =
             read_backlog(&reader, applied.index, state.last.index, config)?;
         let recovered = Recovered {
@@ -321,10 +321,10 @@ impl Place<'_> {
                 applied,
                 backlog,
                 replayed_bytes,
-                received: begun.map(|(_id, index)| index),
+                received: partial.map(|(_id, index)| index),
                 persist_stall: config.raft.persist_stall,
                 newest_level: config.newest_level,
-                is_whole: state.quarantine.is_none() && !set_aside.is_there()?,
+                is_whole: state.quarantine.is_none() && !set_aside.exists()?,
             },
             now,
         );
@@ -338,7 +338,7 @@ impl Place<'_> {
             snapshot_source,
             snapshot_receiver: SnapshotReceiver::new(
                 store,
-                begun.map(|(id, _index)| id),
+                partial.map(|(id, _index)| id),
                 identity_file.clone(),
             ),
             peer_pins,
@@ -434,7 +434,7 @@ fn refuse_unclaimed_data(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
 }
 
 /// Checks that the log and the engine are consistent before anything is replayed.
-fn check_fit(log: &LogState, durable: LogIndex) -> Result<(), StartError> {
+fn check_consistent(log: &LogState, durable: LogIndex) -> Result<(), StartError> {
     if durable > log.last.index {
         return Err(StartError::AppliedBeyondLog { applied: durable, last: log.last });
     }
@@ -445,19 +445,19 @@ fn check_fit(log: &LogState, durable: LogIndex) -> Result<(), StartError> {
 }
 
 /// Returns the id and index of a snapshot that an earlier process partially received. Removes an obsolete one.
-fn begun_snapshot(
+fn partial_snapshot(
     home: &StoreHome,
     applied: LogIndex,
 ) -> Result<Option<(u128, LogIndex)>, OpenError> {
-    let Some(begun) = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir)? else {
+    let Some(partial) = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir)? else {
         return Ok(None);
     };
-    let index = LogIndex(begun.position().index);
+    let index = LogIndex(partial.position().index);
     if index <= applied {
-        begun.abort()?;
+        partial.abort()?;
         return Ok(None);
     }
-    Ok(Some((begun.id(), index)))
+    Ok(Some((partial.id(), index)))
 }
 
 /// Applies the committed entries that the engine lacks, and returns their encoded size.
@@ -507,7 +507,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_in_place_of_the_data_directory_is_named_as_one() {
+    fn file_as_data_directory_is_reported() {
         let file = tempfile::NamedTempFile::new().unwrap();
         let error = lock_directory(&RealVfs, file.path()).err().unwrap().to_string();
         assert!(error.ends_with(": it is a file, not a directory"), "{error}");

@@ -21,7 +21,7 @@ const NAME: &str = "kv-server peers";
 const VERSION: u32 = 1;
 
 /// Beyond this many pins, nodes that are not members are not pinned.
-const STRANGERS_MAX: usize = 64;
+const NON_MEMBER_PINS_MAX: usize = 64;
 
 /// The pinned storage ids, shared by inbound and outbound peer connections.
 #[derive(Clone, Debug)]
@@ -85,7 +85,7 @@ impl PeerPins {
     /// See [`PeerPins::check_peer`].
     pub fn check_stranger(&self, node: NodeId, storage_id: u128) -> Result<(), PeerRefused> {
         let known = self.shared.pins.lock().len();
-        if known >= STRANGERS_MAX && self.known(node).is_none() {
+        if known >= NON_MEMBER_PINS_MAX && self.known(node).is_none() {
             return Ok(());
         }
         self.check_peer(node, storage_id)
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_storage_of_a_peer_is_pinned_durably_and_another_is_refused() {
+    fn first_storage_id_is_pinned_durably() {
         let vfs = MemVfs::new(1);
         lsm_store::vfs::create_dir_durable(&vfs, Path::new("/node")).unwrap();
         let (two, three) = (NodeId::new(2).unwrap(), NodeId::new(3).unwrap());
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pin_that_cannot_be_stored_lets_nobody_in() {
+    fn peer_is_rejected_if_pinning_fails() {
         let vfs = MemVfs::new(1);
         lsm_store::vfs::create_dir_durable(&vfs, Path::new("/node")).unwrap();
         let two = NodeId::new(2).unwrap();
@@ -159,14 +159,14 @@ mod tests {
             kind: FaultKind::Io,
             path_contains: String::new(),
         });
-        assert!(pins.check_peer(two, 0xa).is_err(), "let in without a pin");
+        assert!(pins.check_peer(two, 0xa).is_err(), "admitted without a pin");
         vfs.clear_faults();
         pins.check_peer(two, 0xb).unwrap();
         assert!(pins.check_peer(two, 0xa).is_err(), "only the stored pin counts");
     }
 
     #[test]
-    fn strangers_are_remembered_as_long_as_they_are_few() {
+    fn non_member_pins_are_bounded() {
         let node = |id| NodeId::new(id).unwrap();
         let vfs = MemVfs::new(1);
         vfs.create_dir_all(Path::new("/node")).unwrap();

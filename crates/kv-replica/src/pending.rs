@@ -55,7 +55,7 @@ impl<W> Pending<W> {
         while let Some(waiting) = self.waiting.pop_front_if(|w| w.pos.index <= last.pos.index) {
             assert!(
                 waiting.pos.index >= first.pos.index,
-                "a caller waits for entry {}, which was passed over: applying goes on at {}",
+                "a caller waits for entry {}, which was skipped: apply continues at {}",
                 waiting.pos.index,
                 first.pos.index
             );
@@ -116,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_gets_the_answer_of_its_own_entry_or_the_proof_that_it_is_gone() {
+    fn callers_match_only_their_own_entry() {
         let mut pending = Pending::new();
         for index in [4, 5, 6] {
             pending.push(pos(2, index), false, index);
@@ -128,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn lost_leadership_leaves_only_what_is_committed_waiting() {
+    fn lost_leadership_fails_uncommitted_callers() {
         let mut pending = Pending::new();
         for index in [4, 5, 6] {
             pending.push(pos(2, index), false, index);
@@ -136,6 +136,6 @@ mod tests {
         assert_eq!(pending.take_lost(Term(2), LogIndex(4)), [0; 0], "still the same term");
         assert_eq!(pending.take_lost(Term(3), LogIndex(4)), [5, 6], "not known to be committed");
         let (own, _) = pending.take(&entries(&[(2, 4)]));
-        assert_eq!(own.len(), 1, "the committed one is answered by the applier");
+        assert_eq!(own.len(), 1, "the applier responds to the committed entry");
     }
 }

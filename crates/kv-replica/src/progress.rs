@@ -12,21 +12,21 @@ use raft_core::LogIndex;
 pub struct Progress {
     done: AtomicU64,
     /// The total number of entries, or 0 until it is known.
-    all: AtomicU64,
+    total: AtomicU64,
 }
 
 impl Progress {
-    /// Records that `done` of `all` entries are applied.
-    pub(crate) fn set(&self, done: LogIndex, all: LogIndex) {
+    /// Records that `done` of `total` entries are applied.
+    pub(crate) fn set(&self, done: LogIndex, total: LogIndex) {
         self.done.store(done.0, Ordering::Relaxed);
-        self.all.store(all.0, Ordering::Relaxed);
+        self.total.store(total.0, Ordering::Relaxed);
     }
 }
 
 impl fmt::Display for Progress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let (done, all) = (self.done.load(Ordering::Relaxed), self.all.load(Ordering::Relaxed));
-        match done.saturating_mul(100).checked_div(all) {
+        let (done, total) = (self.done.load(Ordering::Relaxed), self.total.load(Ordering::Relaxed));
+        match done.saturating_mul(100).checked_div(total) {
             Some(percent) => write!(f, "starting: {percent} % of the log is applied"),
             None => f.write_str("starting"),
         }

@@ -58,7 +58,7 @@ impl Quota {
     }
 
     /// Returns whether the writes in flight may use up the rest of the quota.
-    pub(crate) const fn is_booked_up(&self) -> bool {
+    pub(crate) const fn may_be_exhausted(&self) -> bool {
         Usage::new(self.usage.used.saturating_add(self.in_flight), self.usage.quota).exceeds(100)
     }
 
@@ -123,9 +123,9 @@ mod tests {
             quota.measured(Usage::new(50, 100));
             quota.admit(60);
             quota.advance(LogIndex(5), LogIndex(7));
-            assert!(quota.is_booked_up());
+            assert!(quota.may_be_exhausted());
             quota.advance(LogIndex(applied), LogIndex(last));
-            assert!(!quota.is_booked_up() && !quota.has_in_flight());
+            assert!(!quota.may_be_exhausted() && !quota.has_in_flight());
         }
     }
 }

@@ -47,7 +47,7 @@ use crate::{
 const NEW_LOG_DIR: &str = "raft-log.new";
 const DAMAGED_DIR: &str = "damaged";
 /// A marker file whose presence makes the engine count as damaged.
-const CONDEMNED_FILE: &str = "CONDEMNED";
+const DIVERGED_MARKER: &str = "CONDEMNED";
 
 /// The damaged files that were set aside in a data directory.
 #[derive(Clone, Debug)]
@@ -62,7 +62,7 @@ impl SetAside {
     }
 
     /// Returns whether any files are set aside.
-    pub(crate) fn is_there(&self) -> Result<bool, OpenError> {
+    pub(crate) fn exists(&self) -> Result<bool, OpenError> {
         self.vfs.exists(&self.dir).map_err(failed("look for", &self.dir))
     }
 
@@ -94,13 +94,13 @@ pub(crate) fn remove_tree(vfs: &dyn Vfs, dir: &Path) -> io::Result<()> {
 /// # Errors
 /// Fails if the marker file cannot be written.
 pub fn condemn_store(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), SmallFileError> {
-    small_file::replace(vfs, &data_dir.join(CONDEMNED_FILE), b"")
+    small_file::replace(vfs, &data_dir.join(DIVERGED_MARKER), b"")
 }
 
 /// Returns a corruption error if [`condemn_store`] has marked the engine as diverged.
-pub(crate) fn check_condemned(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
-    let note = data_dir.join(CONDEMNED_FILE);
-    if !vfs.exists(&note).map_err(failed("look for", &note))? {
+pub(crate) fn check_diverged(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
+    let marker = data_dir.join(DIVERGED_MARKER);
+    if !vfs.exists(&marker).map_err(failed("look for", &marker))? {
         return Ok(());
     }
     let detail = "the data differ from those of the other nodes";
@@ -108,10 +108,10 @@ pub(crate) fn check_condemned(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), Open
 }
 
 /// Clears the mark after the engine has been set aside.
-pub(crate) fn acquit(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
-    let note = data_dir.join(CONDEMNED_FILE);
-    match vfs.exists(&note).map_err(failed("look for", &note))? {
-        true => vfs.unlink(&note).map_err(failed("remove", &note)),
+pub(crate) fn clear_diverged(vfs: &dyn Vfs, data_dir: &Path) -> Result<(), OpenError> {
+    let marker = data_dir.join(DIVERGED_MARKER);
+    match vfs.exists(&marker).map_err(failed("look for", &marker))? {
+        true => vfs.unlink(&marker).map_err(failed("remove", &marker)),
         false => Ok(()),
     }
 }
@@ -127,7 +127,7 @@ pub(crate) struct Damaged<'a> {
 }
 
 /// Completes or rolls back a log replacement that a crash interrupted.
-pub(crate) fn finish_exchange(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+pub(crate) fn finish_log_swap(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
     let (log, new) = (dir.join(LOG_DIR), dir.join(NEW_LOG_DIR));
     if !vfs.exists(&new).map_err(failed("look for", &new))? {
         return Ok(());
@@ -146,8 +146,8 @@ impl Damaged<'_> {
     /// # Errors
     /// Returns `damage` itself if it does not indicate damage, [`OpenError::OnlyCopy`] or [`OpenError::BallotLost`] if
     /// a repair is unsafe, or a version error if a newer release wrote any of the data.
-    pub(crate) fn mend(&self, damage: OpenError) -> Result<String, OpenError> {
-        let Some(part) = self.part_of(&damage) else { return Err(damage) };
+    pub(crate) fn repair(&self, damage: OpenError) -> Result<String, OpenError> {
+        let Some(part) = self.damaged_part(&damage) else { return Err(damage) };
         for part in [LOG_DIR, STORE_DIR] {
             formats::newest_in(&**self.vfs, &self.dir.join(part))?;
         }
@@ -162,7 +162,7 @@ impl Damaged<'_> {
     }
 
     /// Returns the damaged directory, if `error` indicates damage.
-    fn part_of(&self, error: &OpenError) -> Option<&'static str> {
+    fn damaged_part(&self, error: &OpenError) -> Option<&'static str> {
         match error {
             OpenError::Storage(error) | OpenError::Apply(ApplyError::Engine(error)) => {
                 let file = damaged_file(error)?;
@@ -198,18 +198,18 @@ impl Damaged<'_> {
     fn replace_engine(&self, damage: OpenError, log: LogState) -> Result<String, OpenError> {
         if log.base.index == LogIndex(0) {
             self.set_aside(STORE_DIR)?;
-            return Ok(self.tell(&damage, "the state is rebuilt from the log"));
+            return Ok(self.describe_repair(&damage, "the state is rebuilt from the log"));
         }
         let membership = log.memberships.last().map(|(_at, membership)| membership);
-        let damage = self.check_for_others(membership.map(|it| &**it), damage)?;
+        let damage = self.require_other_voter(membership.map(|it| &**it), damage)?;
         let quarantine = quarantine(log.quarantine, Some(log.last.index), log.ballot.term);
         self.set_aside(STORE_DIR)?;
-        self.exchange_log(LogState {
+        self.swap_log(LogState {
             ballot: log.ballot,
             quarantine: Some(quarantine),
-            ..self.first_state()
+            ..self.initial_state()
         })?;
-        Ok(self.tell(&damage, "the data is recovered from the other nodes"))
+        Ok(self.describe_repair(&damage, "the data is recovered from the other nodes"))
     }
 
     fn replace_log(&self, damage: OpenError) -> Result<String, OpenError> {
@@ -222,18 +222,18 @@ impl Damaged<'_> {
         };
         let held = self.engine_position()?;
         let salvaged = SalvagedLog::read(&**self.vfs, &dir, log_id, held.unwrap_or_default())?;
-        let damage = self.check_for_others(salvaged.membership.as_deref(), damage)?;
+        let damage = self.require_other_voter(salvaged.membership.as_deref(), damage)?;
         let had = salvaged.last.map(|last| last.max(held.unwrap_or_default().index));
         let quarantine = Some(quarantine(salvaged.quarantine, had, ballot.term));
         if let Some(after) = salvaged.after {
             let base = after.base.index;
-            self.exchange_log(LogState { ballot, quarantine, ..after })?;
+            self.swap_log(LogState { ballot, quarantine, ..after })?;
             let what = format!("everything after index {base} is recovered from the other nodes");
-            return Ok(self.tell(&damage, &what));
+            return Ok(self.describe_repair(&damage, &what));
         }
         self.set_aside(STORE_DIR)?;
-        self.exchange_log(LogState { ballot, quarantine, ..self.first_state() })?;
-        Ok(self.tell(&damage, "the data is recovered from the other nodes"))
+        self.swap_log(LogState { ballot, quarantine, ..self.initial_state() })?;
+        Ok(self.describe_repair(&damage, "the data is recovered from the other nodes"))
     }
 
     /// Returns the engine's durable position, or `None` if the engine is damaged too.
@@ -251,12 +251,12 @@ impl Damaged<'_> {
     }
 
     /// Returns the empty log of a new node.
-    fn first_state(&self) -> LogState {
+    fn initial_state(&self) -> LogState {
         LogState::bootstrap(self.config.initial_membership.clone())
     }
 
     /// Passes `damage` through if another voter has the data, and fails with [`OpenError::OnlyCopy`] otherwise.
-    fn check_for_others(
+    fn require_other_voter(
         &self,
         known: Option<&Membership>,
         damage: OpenError,
@@ -280,12 +280,12 @@ impl Damaged<'_> {
     }
 
     /// Replaces the damaged log with a new one.
-    fn exchange_log(&self, first: LogState) -> Result<(), OpenError> {
+    fn swap_log(&self, first: LogState) -> Result<(), OpenError> {
         let new = self.dir.join(NEW_LOG_DIR);
         let options = log_options(self.config, self.identity, self.seed, Some(first), false);
         drop(raft_log::open(Arc::clone(self.vfs), &new, options, Arc::clone(self.lock))?);
         self.set_aside(LOG_DIR)?;
-        finish_exchange(&**self.vfs, self.dir)
+        finish_log_swap(&**self.vfs, self.dir)
     }
 
     fn set_aside(&self, part: &str) -> Result<(), OpenError> {
@@ -306,7 +306,7 @@ impl Damaged<'_> {
         self.vfs.sync_dir(self.dir).map_err(failed("sync", self.dir))
     }
 
-    fn tell(&self, damage: &OpenError, what: &str) -> String {
+    fn describe_repair(&self, damage: &OpenError, what: &str) -> String {
         format!(
             "{damage}; it was set aside in {}, and {what}",
             self.dir.join(DAMAGED_DIR).display()

@@ -38,7 +38,7 @@ use crate::{
 };
 
 /// The name, or name suffix, of the new directory until it is complete.
-const DRAFT: &str = ".incomplete";
+const STAGING: &str = ".incomplete";
 
 /// The number of bytes of entries copied per batch.
 const CHUNK_BYTES: usize = 4 << 20;
@@ -126,8 +126,8 @@ pub fn recover(
         let path = path.to_owned();
         move |source| RecoverError::Directory { operation, path, source }
     };
-    let is_there = vfs.exists(to).map_err(failed("look for", to))?;
-    if is_there && !vfs.list(to).map_err(failed("list", to))?.iter().all(|path| is_nothing(path)) {
+    let exists = vfs.exists(to).map_err(failed("look for", to))?;
+    if exists && !vfs.list(to).map_err(failed("list", to))?.iter().all(|path| is_ignorable(path)) {
         return Err(RecoverError::Exists { dir: to.to_owned() });
     }
     let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
@@ -135,17 +135,17 @@ pub fn recover(
         return Err(RecoverError::Nothing { dir: from.to_owned() });
     };
     let node_id = identity.node_id;
-    let draft = match is_there {
+    let staging = match exists {
         // `to` may be a mount point, so a sibling directory could not be renamed into it.
-        true => to.join(DRAFT),
+        true => to.join(STAGING),
         false => {
-            let mut draft = to.as_os_str().to_owned();
-            draft.push(DRAFT);
-            PathBuf::from(draft)
+            let mut staging = to.as_os_str().to_owned();
+            staging.push(STAGING);
+            PathBuf::from(staging)
         }
     };
-    if vfs.exists(&draft).map_err(failed("look for", &draft))? {
-        remove_tree(&**vfs, &draft).map_err(failed("remove", &draft))?;
+    if vfs.exists(&staging).map_err(failed("look for", &staging))? {
+        remove_tree(&**vfs, &staging).map_err(failed("remove", &staging))?;
     }
 
     let mut old =
@@ -154,22 +154,23 @@ pub fn recover(
     let Some(info) = status.membership.nodes().get(&node_id).cloned() else {
         return Err(RecoverError::Stranger { dir: from.to_owned() });
     };
-    let alone = alone(node_id, &info, status.membership.highest_id()).map_err(copy_failed)?;
+    let sole_voter =
+        sole_voter(node_id, &info, status.membership.highest_id()).map_err(copy_failed)?;
     let cluster_id = next_cluster_id(identity.cluster_id, status.last_index, seed);
-    let mut new = open_replica(vfs, &draft, node_id, cluster_id, alone.clone(), seed)?;
+    let mut new = open_replica(vfs, &staging, node_id, cluster_id, sole_voter.clone(), seed)?;
 
     let ballot = Some(Ballot { term: status.term, voted_for: None });
-    let after = copy_tables(&mut old, &mut new, node_id, ballot, &alone)?;
+    let after = copy_tables(&mut old, &mut new, node_id, ballot, &sole_voter)?;
     copy_log(&old, &mut new, ballot, after, status.last_index)?;
     drop((old, new));
     // Verify the copy by opening it.
-    let new = open_replica(vfs, &draft, node_id, cluster_id, Membership::unknown(), seed)?;
+    let new = open_replica(vfs, &staging, node_id, cluster_id, Membership::unknown(), seed)?;
     let revision = new.consensus.status().applied.revision;
     drop(new);
-    if is_there {
-        move_content(&**vfs, &draft, to)?;
+    if exists {
+        move_content(&**vfs, &staging, to)?;
     } else {
-        vfs.rename(&draft, to).map_err(failed("rename", &draft))?;
+        vfs.rename(&staging, to).map_err(failed("rename", &staging))?;
         let parent = to.parent().filter(|parent| !parent.as_os_str().is_empty());
         let parent = parent.unwrap_or_else(|| Path::new("."));
         vfs.sync_dir(parent).map_err(failed("sync", parent))?;
@@ -186,8 +187,8 @@ pub fn recover(
 }
 
 /// Returns whether `path` is a leftover of `mkfs` or of an earlier attempt, so that its directory counts as empty.
-fn is_nothing(path: &Path) -> bool {
-    path.file_name().is_some_and(|name| name == "lost+found" || name == DRAFT)
+fn is_ignorable(path: &Path) -> bool {
+    path.file_name().is_some_and(|name| name == "lost+found" || name == STAGING)
 }
 
 /// Moves the contents of `from` to `to`. The identity moves last, because no node starts without it.
@@ -215,7 +216,7 @@ fn copy_failed(error: impl ToString) -> RecoverError {
 }
 
 /// Returns a single-voter membership that never reuses a node id of the old cluster.
-fn alone(
+fn sole_voter(
     node_id: NodeId,
     info: &NodeInfo,
     highest_id: NodeId,
@@ -263,12 +264,12 @@ fn copy_tables(
     new: &mut Parts<()>,
     node_id: NodeId,
     ballot: Option<Ballot>,
-    alone: &Membership,
+    sole_voter: &Membership,
 ) -> Result<LogIndex, RecoverError> {
     if old.applier.applied().index == LogIndex(0) {
         return Ok(LogIndex(0));
     }
-    let (done, _nobody) = old.applier.handle::<()>(ApplyJob::Flush);
+    let (done, _responses) = old.applier.handle::<()>(ApplyJob::Flush);
     if !matches!(done, ApplyDone::Applied(_)) {
         return Err(copy_failed(done.reason()));
     }
@@ -286,7 +287,7 @@ fn copy_tables(
                 if source.has_to_make(now, &question.ask) {
                     let meta_of = |index| {
                         let meta = old.consensus.snapshot_meta(index)?;
-                        Some(SnapshotMeta { membership: Arc::new(alone.clone()), ..meta })
+                        Some(SnapshotMeta { membership: Arc::new(sole_voter.clone()), ..meta })
                     };
                     source.make(now, meta_of).map_err(copy_failed)?;
                 }

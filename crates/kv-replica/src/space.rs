@@ -22,10 +22,10 @@ use raft_core::NodeId;
 
 /// Writes resume once the reserve plus the reserve divided by this number is free. Without this hysteresis, every
 /// deleted file would admit a few writes.
-const MORE: u64 = 8;
+const HYSTERESIS_DIVISOR: u64 = 8;
 
 /// Space is low below this multiple of the reserve, which leaves enough headroom to free more.
-const SHORT: u64 = 4;
+const LOW_SPACE_FACTOR: u64 = 4;
 
 /// Free disk space, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,7 +56,7 @@ impl Space {
         self.free >= self.needed / 64
     }
 
-    const fn part(&self) -> [bool; 5] {
+    const fn thresholds(&self) -> [bool; 5] {
         [self.is_short, self.is_full, self.has_half(), self.has_quarter(), self.has_minimum()]
     }
 }
@@ -111,19 +111,19 @@ pub struct SpaceWatch {
     dir: PathBuf,
     reserve: u64,
     /// The last measurement.
-    told: Space,
+    last: Space,
 }
 
 impl SpaceWatch {
     pub(crate) fn new(vfs: Arc<dyn Vfs>, dir: &Path, reserve: u64) -> Self {
-        let told = Space { free: reserve, needed: reserve, is_full: false, is_short: false };
-        Self { vfs, dir: dir.to_owned(), reserve, told }
+        let last = Space { free: reserve, needed: reserve, is_full: false, is_short: false };
+        Self { vfs, dir: dir.to_owned(), reserve, last }
     }
 
     /// Returns whether the disk was full at the last measurement. If so, keep measuring even while nothing is written.
     #[must_use]
     pub const fn is_full(&self) -> bool {
-        self.told.is_full
+        self.last.is_full
     }
 
     /// Measures the free space, and returns it if it has crossed a threshold that matters to consensus. A failed
@@ -133,16 +133,17 @@ impl SpaceWatch {
             return None;
         }
         let free = self.vfs.free_space(&self.dir).ok()?;
-        let needed = if self.told.is_full {
-            self.reserve.saturating_add(self.reserve / MORE)
+        let needed = if self.last.is_full {
+            self.reserve.saturating_add(self.reserve / HYSTERESIS_DIVISOR)
         } else {
             self.reserve
         };
-        let (is_full, is_short) = (free < needed, free < self.reserve.saturating_mul(SHORT));
+        let (is_full, is_short) =
+            (free < needed, free < self.reserve.saturating_mul(LOW_SPACE_FACTOR));
         let space = Space { free, needed, is_full, is_short };
-        let is_news = space.part() != self.told.part();
-        self.told = space;
-        is_news.then_some(space)
+        let has_changed = space.thresholds() != self.last.thresholds();
+        self.last = space;
+        has_changed.then_some(space)
     }
 }
 
@@ -153,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_change_is_told_once_and_goes_back_only_with_some_room_to_spare() {
+    fn threshold_crossings_are_reported_with_hysteresis() {
         let vfs = MemVfs::new(1);
         let mut watch = SpaceWatch::new(Arc::new(vfs.clone()), Path::new("/"), 800);
         for (free, expected) in [

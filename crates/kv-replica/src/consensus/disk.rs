@@ -87,7 +87,7 @@ impl<W> Consensus<W> {
                 free: 0,
                 needed: used - quota / 20 * 19,
             },
-            (None, None) if self.quota.is_booked_up() => return Admission::BookedUp,
+            (None, None) if self.quota.may_be_exhausted() => return Admission::BookedUp,
             (None, None) => return Admission::Open,
         };
         // The next leader may have space.
@@ -99,7 +99,7 @@ impl<W> Consensus<W> {
     }
 
     /// Returns the error for `command` if there is no space for it.
-    pub(super) fn lacks_room_for(&self, command: &Bytes) -> Option<WireError> {
+    pub(super) fn space_error_for(&self, command: &Bytes) -> Option<WireError> {
         let error = match self.admission() {
             Admission::Open => return None,
             Admission::BookedUp => self.overloaded(),
@@ -111,7 +111,7 @@ impl<W> Consensus<W> {
 
     /// Returns whether to accept a message. A nearly full node drops messages that would bring in much new data, as if
     /// the network had lost them; the leader retries with its heartbeats.
-    pub(super) fn has_room_for(&self, envelope: &Envelope) -> bool {
+    pub(super) fn has_space_for(&self, envelope: &Envelope) -> bool {
         let Some(space) = self.space.filter(|space| !space.has_half()) else { return true };
         match &envelope.msg {
             Message::Append { prev, entries, .. } => {
@@ -148,13 +148,13 @@ impl<W> Consensus<W> {
     }
 
     /// Reports changes in whether the node has recovered all data that it lost.
-    pub(super) fn tell_whole(&mut self, out: &mut Outputs<W>) {
+    pub(super) fn report_whole(&mut self, out: &mut Outputs<W>) {
         self.is_whole = match self.quarantine {
             Some(_) => false,
             None => self.is_whole || self.applied.index >= self.raft.status().commit,
         };
-        if self.whole_told != self.is_whole {
-            self.whole_told = self.is_whole;
+        if self.whole_reported != self.is_whole {
+            self.whole_reported = self.is_whole;
             out.is_whole = Some(self.is_whole);
         }
     }

@@ -45,7 +45,7 @@ impl<W> Consensus<W> {
     }
 
     /// After a loss of leadership, fails the callers whose entries are not known to be committed.
-    pub(super) fn answer_lost(&mut self, out: &mut Outputs<W>) {
+    pub(super) fn fail_lost_proposals(&mut self, out: &mut Outputs<W>) {
         if self.pending.len() == 0 || self.role.role == RoleKind::Leader && out.events.is_empty() {
             return;
         }
@@ -59,7 +59,7 @@ impl<W> Consensus<W> {
         };
         let error = self.outcome_unknown();
         for waiter in self.pending.take_lost(current, status.commit) {
-            self.refused.push((waiter, error.clone()));
+            self.rejected.push((waiter, error.clone()));
         }
     }
 
@@ -74,29 +74,29 @@ impl<W> Consensus<W> {
         for job in out.apply.drain(..) {
             if let ApplyJob::Entries { waiters, .. } = job {
                 let unknown = self.outcome_unknown();
-                self.refused.extend(waiters.into_iter().map(|w| (w.waiter, unknown.clone())));
+                self.rejected.extend(waiters.into_iter().map(|w| (w.waiter, unknown.clone())));
             }
         }
         let unknown = WireError::Storage { node: self.node_id.get(), reason: failure.to_string() };
         let mut waiting = self.pending.take_all();
         waiting.extend(self.queued.drain(..).map(|proposal| proposal.waiter));
-        waiting.extend(self.raises.drain(..).filter_map(|(_level, waiter)| waiter));
+        waiting.extend(self.level_raises.drain(..).filter_map(|(_level, waiter)| waiter));
         for (_ticket, waiters) in self.proposed.drain(..) {
             waiting.extend(waiters.into_iter().map(|(_previous, waiter)| waiter));
         }
         waiting.append(&mut self.queued_reads);
         waiting.extend(self.changes.take_all());
         let confirmed = self.confirmed_lease_requests.drain(..).map(|(_index, request)| request);
-        let asked = std::mem::take(&mut self.lease_requests).into_values().flatten();
-        let requests = self.queued_lease_requests.drain(..).chain(asked).chain(confirmed);
+        let requested = std::mem::take(&mut self.lease_requests).into_values().flatten();
+        let requests = self.queued_lease_requests.drain(..).chain(requested).chain(confirmed);
         waiting.extend(requests.map(|request| request.waiter));
         for (_ticket, waiters) in std::mem::take(&mut self.reads) {
             waiting.extend(waiters);
         }
         self.waiting_reads = 0;
-        self.refused.extend(waiting.into_iter().map(|waiter| (waiter, unknown.clone())));
-        if !self.failure_told {
-            self.failure_told = true;
+        self.rejected.extend(waiting.into_iter().map(|waiter| (waiter, unknown.clone())));
+        if !self.failure_reported {
+            self.failure_reported = true;
             out.fatal = Some(failure);
         }
     }

@@ -9,7 +9,7 @@ use super::Consensus;
 impl<W> Consensus<W> {
     /// Returns when to log a tick. Sessions, history and leases expire by cluster time, even without writes.
     pub(super) fn tick_at(&self) -> Option<Micros> {
-        let is_needed = self.applied.sessions > 0 || self.history.waits();
+        let is_needed = self.applied.sessions > 0 || self.history.is_pending();
         let regular = self.clock.tick_at().filter(|_at| is_needed);
         let checkpoint = self.clock.checkpoint_at().filter(|_at| self.leases.has_bounds());
         regular.into_iter().chain(checkpoint).min()
@@ -25,8 +25,9 @@ impl<W> Consensus<W> {
         let leads = self.role.role == RoleKind::Leader;
         let oldest = if leads { self.history.take_due(self.is_short) } else { None };
         let commands = [ticks.then(command::tick), expiry, extension, oldest.map(command::compact)];
-        let raises = std::mem::take(&mut self.raises).into_iter();
-        let raises = raises.map(|(level, waiter)| (command::raise_level(level), waiter));
-        commands.into_iter().flatten().map(|command| (command, None)).chain(raises).collect()
+        let level_raises = std::mem::take(&mut self.level_raises).into_iter();
+        let level_raises =
+            level_raises.map(|(level, waiter)| (command::raise_level(level), waiter));
+        commands.into_iter().flatten().map(|command| (command, None)).chain(level_raises).collect()
     }
 }

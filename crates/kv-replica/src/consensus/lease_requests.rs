@@ -25,7 +25,7 @@ impl<W> Consensus<W> {
     fn leader_leases(&mut self) -> Option<(&mut LeaseKeeper, LeaderView<'_>)> {
         let view = LeaderView {
             now: self.now,
-            reign: self.clock.reign()?,
+            leadership: self.clock.leadership()?,
             term: self.role.term,
             commit: self.raft.status().commit,
             level: self.applied.level,
@@ -49,7 +49,7 @@ impl<W> Consensus<W> {
         if self.confirmed_lease_requests.len() < limit {
             self.queued_lease_requests.push(request);
         } else {
-            self.refused.push((request.waiter, self.overloaded()));
+            self.rejected.push((request.waiter, self.overloaded()));
         }
     }
 
@@ -78,7 +78,7 @@ impl<W> Consensus<W> {
     }
 
     /// Responds to the requests for which leadership is confirmed. Only a listing waits for its read index to be applied.
-    pub(super) fn answer_lease_requests(&mut self, out: &mut Outputs<W>) {
+    pub(super) fn respond_to_lease_requests(&mut self, out: &mut Outputs<W>) {
         if self.confirmed_lease_requests.is_empty() {
             return;
         }
@@ -86,7 +86,7 @@ impl<W> Consensus<W> {
         let confirmed = std::mem::take(&mut self.confirmed_lease_requests);
         let Some((leases, view)) = self.leader_leases() else {
             let error = self.not_leader(self.role.leader);
-            self.refused.extend(confirmed.into_iter().map(|(_, it)| (it.waiter, error.clone())));
+            self.rejected.extend(confirmed.into_iter().map(|(_, it)| (it.waiter, error.clone())));
             return;
         };
         let mut waiting = Vec::new();

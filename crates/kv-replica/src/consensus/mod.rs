@@ -72,7 +72,7 @@ pub struct Consensus<W> {
     history: HistoryPolicy,
     membership: Arc<Membership>,
     /// `None` until the effective membership is reported; then whether it was reported as committed.
-    membership_told: Option<bool>,
+    membership_reported: Option<bool>,
     role: RoleChange,
     role_changes: u64,
     applied: Applied,
@@ -96,7 +96,7 @@ pub struct Consensus<W> {
     /// The highest feature level that this node supports.
     newest_level: Level,
     /// Feature levels to log, in order. The last level of a request carries its waiter.
-    raises: Vec<(Level, Option<W>)>,
+    level_raises: Vec<(Level, Option<W>)>,
     /// The latest time passed in.
     now: Micros,
     /// The duration after which a log write counts as stalled.
@@ -114,13 +114,13 @@ pub struct Consensus<W> {
     damage: Option<String>,
     quarantine: Option<Quarantine>,
     is_whole: bool,
-    whole_told: bool,
+    whole_reported: bool,
     /// Callers to fail at the next flush.
-    refused: Vec<(W, WireError)>,
+    rejected: Vec<(W, WireError)>,
     /// The index of a snapshot that has files on disk but is not installed.
     received: Option<LogIndex>,
     failure: Option<ReplicaFailure>,
-    failure_told: bool,
+    failure_reported: bool,
 }
 
 /// The arguments of [`Consensus::new`].
@@ -170,7 +170,7 @@ impl<W> Consensus<W> {
             flush_policy,
             history: HistoryPolicy::new(parts.history, &applied),
             membership,
-            membership_told: None,
+            membership_reported: None,
             role,
             role_changes: 0,
             applied,
@@ -187,7 +187,7 @@ impl<W> Consensus<W> {
             lease_requests: BTreeMap::new(),
             confirmed_lease_requests: Vec::new(),
             newest_level: parts.newest_level,
-            raises: Vec::new(),
+            level_raises: Vec::new(),
             now,
             persist_stall: parts.persist_stall,
             space: None,
@@ -198,11 +198,11 @@ impl<W> Consensus<W> {
             damage: None,
             quarantine,
             is_whole: parts.is_whole,
-            whole_told: parts.is_whole,
-            refused: Vec::new(),
+            whole_reported: parts.is_whole,
+            rejected: Vec::new(),
             received: parts.received,
             failure: None,
-            failure_told: false,
+            failure_reported: false,
         }
     }
 
@@ -214,7 +214,7 @@ impl<W> Consensus<W> {
         self.now = self.now.max(now);
         match input {
             ConsensusInput::Message(envelope) => {
-                if self.has_room_for(&envelope) {
+                if self.has_space_for(&envelope) {
                     self.step(now, Input::Message(envelope));
                 }
             }
@@ -227,7 +227,7 @@ impl<W> Consensus<W> {
                 for waiter in waiters {
                     if self.waiting_reads() >= self.waiting_reads_max {
                         let overloaded = self.overloaded();
-                        self.refused.push((waiter, overloaded));
+                        self.rejected.push((waiter, overloaded));
                     } else {
                         self.queued_reads.push(waiter);
                     }
@@ -306,10 +306,10 @@ impl<W> Consensus<W> {
             }
             self.effects = effects;
             self.settle_quota();
-            self.answer_lease_requests(out);
-            self.tell_membership(out);
-            self.tell_whole(out);
-            self.answer_lost(out);
+            self.respond_to_lease_requests(out);
+            self.report_membership(out);
+            self.report_whole(out);
+            self.fail_lost_proposals(out);
             if self.received.take_if(|at| *at <= self.applied.index).is_some() {
                 out.snapshot.push(SnapshotJob::Clear);
             }
@@ -320,7 +320,7 @@ impl<W> Consensus<W> {
         if self.failure.is_some() {
             self.stop(out);
         }
-        out.answers.extend(self.refused.drain(..).map(|(waiter, error)| (waiter, Err(error))));
+        out.answers.extend(self.rejected.drain(..).map(|(waiter, error)| (waiter, Err(error))));
     }
 
     /// Returns when [`ConsensusInput::Timer`] is due.
@@ -356,7 +356,7 @@ impl<W> Consensus<W> {
         let reads: usize = self.reads.values().map(Vec::len).sum();
         assert!(
             reads == self.waiting_reads,
-            "{reads} reads wait, {} are counted",
+            "{reads} reads are waiting, but {} are counted",
             self.waiting_reads
         );
     }
@@ -374,7 +374,7 @@ impl<W> Consensus<W> {
             None
         } else if let Some(report) = DiskReport::decode(&proposal.command) {
             Some(self.on_disk_report(report))
-        } else if let Some(full) = self.lacks_room_for(&proposal.command) {
+        } else if let Some(full) = self.space_error_for(&proposal.command) {
             Some(full)
         } else if self.waiting_proposals() >= self.waiting_proposals_max {
             Some(self.overloaded())
@@ -385,7 +385,7 @@ impl<W> Consensus<W> {
             }
         };
         match refusal {
-            Some(error) => self.refused.push((proposal.waiter, error)),
+            Some(error) => self.rejected.push((proposal.waiter, error)),
             None => {
                 self.quota.admit(proposal.command.len());
                 self.queued.push(proposal);
@@ -423,12 +423,12 @@ impl<W> Consensus<W> {
 
     /// Stamps the queued proposals and passes them to the core in batches.
     fn propose_queued(&mut self, now: Micros) {
-        let own = self.take_internal_commands(now);
-        if self.queued.is_empty() && own.is_empty() {
+        let internal = self.take_internal_commands(now);
+        if self.queued.is_empty() && internal.is_empty() {
             return;
         }
         let stamp_ms = self.clock.stamp(now).unwrap_or_else(|| self.logged_time_ms());
-        for (command, waiter) in own {
+        for (command, waiter) in internal {
             let mut body = BytesMut::new();
             command::stamp_into(stamp_ms, &command, &mut body);
             let ticket = self.ticket();
@@ -500,7 +500,7 @@ impl<W> Consensus<W> {
             Effect::Role(change) => self.on_role(now, change, out),
             Effect::MembershipEffective(membership) => {
                 self.membership = membership;
-                self.membership_told = None;
+                self.membership_reported = None;
             }
             Effect::Removed { at } => self.fail(ReplicaFailure::Removed { at }),
             Effect::Fatal(error) => self.fail(ReplicaFailure::Consensus(error)),
@@ -513,7 +513,7 @@ impl<W> Consensus<W> {
                 // The pending entries are either in the snapshot or lost, and will not be applied individually.
                 let unknown = self.outcome_unknown();
                 let passed_over = self.pending.take_all();
-                self.refused.extend(passed_over.into_iter().map(|w| (w, unknown.clone())));
+                self.rejected.extend(passed_over.into_iter().map(|w| (w, unknown.clone())));
                 self.received = None;
                 self.backlog.on_snapshot(meta.pos.index);
                 out.log.push(LogJob::Install { seq, ballot, meta });
@@ -542,20 +542,20 @@ impl<W> Consensus<W> {
         let (waiters, superseded) = self.pending.take(&entries);
         for waiter in superseded {
             let error = self.not_leader(self.role.leader);
-            self.refused.push((waiter, error));
+            self.rejected.push((waiter, error));
         }
         out.apply.push(ApplyJob::Entries { entries, waiters });
     }
 
     /// Reports a membership when it takes effect, and again when it is committed.
-    fn tell_membership(&mut self, out: &mut Outputs<W>) {
-        if self.membership_told == Some(true) {
+    fn report_membership(&mut self, out: &mut Outputs<W>) {
+        if self.membership_reported == Some(true) {
             return;
         }
         let status = self.raft.status();
         let (at, is_committed) = (status.membership_at, status.membership_at <= status.commit);
-        if self.membership_told != Some(is_committed) {
-            self.membership_told = Some(is_committed);
+        if self.membership_reported != Some(is_committed) {
+            self.membership_reported = Some(is_committed);
             let membership = Arc::clone(&self.membership);
             out.membership = Some(InForce { membership, at, is_committed });
         }
@@ -575,7 +575,7 @@ impl<W> Consensus<W> {
                 // This node may have appended entries in an earlier term and lost them, all within one flush.
                 let error = self.outcome_unknown();
                 for waiter in self.pending.take_from(first.index) {
-                    self.refused.push((waiter, error.clone()));
+                    self.rejected.push((waiter, error.clone()));
                 }
                 for (at, (return_previous, waiter)) in (0_u64..).zip(waiters) {
                     let index = LogIndex(first.index.0 + at);
@@ -584,37 +584,38 @@ impl<W> Consensus<W> {
                 }
             }
             Outcome::Rejected(reject) => {
-                if let Some(asked) = self.changes.take(ticket) {
-                    let why = changes::refusal(asked.change.as_ref(), reject, &self.raft.status());
-                    let error = why.unwrap_or_else(|| self.rejection(reject));
-                    self.refused.push((asked.waiter, error));
+                if let Some(requested) = self.changes.take(ticket) {
+                    let specific =
+                        changes::refusal(requested.change.as_ref(), reject, &self.raft.status());
+                    let error = specific.unwrap_or_else(|| self.rejection(reject));
+                    self.rejected.push((requested.waiter, error));
                     return;
                 }
                 let error = self.rejection(reject);
                 for (_previous, waiter) in self.take_proposed(ticket).into_iter().flatten() {
-                    self.refused.push((waiter, error.clone()));
+                    self.rejected.push((waiter, error.clone()));
                 }
                 for waiter in self.take_read(ticket) {
-                    self.refused.push((waiter, error.clone()));
+                    self.rejected.push((waiter, error.clone()));
                 }
                 for request in self.lease_requests.remove(&ticket).unwrap_or_default() {
-                    self.refused.push((request.waiter, error.clone()));
+                    self.rejected.push((request.waiter, error.clone()));
                 }
             }
             // `fail_lost_proposals` handles the callers whose entries are in the log.
             Outcome::Unknown => {
                 let error = self.outcome_unknown();
-                if let Some(asked) = self.changes.take(ticket) {
-                    self.refused.push((asked.waiter, error.clone()));
+                if let Some(requested) = self.changes.take(ticket) {
+                    self.rejected.push((requested.waiter, error.clone()));
                 }
                 for (_previous, waiter) in self.take_proposed(ticket).into_iter().flatten() {
-                    self.refused.push((waiter, error.clone()));
+                    self.rejected.push((waiter, error.clone()));
                 }
             }
             Outcome::Done => {
-                let Some(asked) = self.changes.take(ticket) else { return };
+                let Some(requested) = self.changes.take(ticket) else { return };
                 let status = self.raft.status();
-                let answer = match asked.change {
+                let response = match requested.change {
                     Some(_complete) => AdminResponse::Members {
                         revision: self.applied.revision,
                         members: changes::members(status.membership),
@@ -624,7 +625,7 @@ impl<W> Consensus<W> {
                         term: status.ballot.term.0,
                     },
                 };
-                out.answers.push((asked.waiter, Ok(Response::Admin(answer))));
+                out.answers.push((requested.waiter, Ok(Response::Admin(response))));
             }
         }
     }
@@ -633,8 +634,8 @@ impl<W> Consensus<W> {
         let newly_leads = change.role == RoleKind::Leader
             && (self.role.role != RoleKind::Leader || self.role.term != change.term);
         if newly_leads {
-            let reign = self.clock.start_leading(now, self.logged_time_ms());
-            self.leases.lead(reign, self.applied.level);
+            let leadership = self.clock.start_leading(now, self.logged_time_ms());
+            self.leases.lead(leadership, self.applied.level);
         } else if change.role != RoleKind::Leader {
             self.clock.stop_leading();
             self.leases.stop_leading();

@@ -19,17 +19,17 @@ impl<W> Consensus<W> {
         let node = self.node_id.get();
         if self.role.role != RoleKind::Leader {
             let error = self.not_leader(self.role.leader);
-            return self.refused.push((waiter, error));
+            return self.rejected.push((waiter, error));
         }
         let (own, in_force) = ((self.node_id, self.newest_level), self.applied.level);
         match steps(&self.membership, own, programs, in_force, to) {
             Ok((below, last)) => {
-                self.raises.extend(below.into_iter().map(|level| (level, None)));
-                self.raises.push((last, Some(waiter)));
+                self.level_raises.extend(below.into_iter().map(|level| (level, None)));
+                self.level_raises.push((last, Some(waiter)));
             }
             Err(reason) => {
                 let error = WireError::ChangeRefused { node, reason, retry_after_ms: 0 };
-                self.refused.push((waiter, error));
+                self.rejected.push((waiter, error));
             }
         }
     }

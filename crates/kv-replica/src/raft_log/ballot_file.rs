@@ -46,11 +46,11 @@ pub(crate) struct BallotFile {
 
 /// The contents of the ballot file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Found {
+pub(crate) struct StoredBallot {
     /// The last ballot.
     pub(crate) ballot: Ballot,
     /// Whether both copies hold this ballot.
-    is_twice: bool,
+    is_in_both_copies: bool,
 }
 
 impl BallotFile {
@@ -72,8 +72,9 @@ impl BallotFile {
             found => found.ok().flatten(),
         };
         let last = found.map_or(ballot, |found| later(found.ballot, ballot));
-        if found != Some(Found { ballot: last, is_twice: true }) {
-            small_file::replace(vfs, &path, &encode(log_id, last).repeat(2)).map_err(of_log)?;
+        if found != Some(StoredBallot { ballot: last, is_in_both_copies: true }) {
+            small_file::replace(vfs, &path, &encode(log_id, last).repeat(2))
+                .map_err(to_log_error)?;
         }
         let file = vfs.open_rw(&path).map_err(|source| Error::io("open", &path, source))?;
         Ok((Self { file, path, log_id, synced: 0 }, last))
@@ -102,17 +103,26 @@ impl BallotFile {
 /// # Errors
 /// Returns `UnknownVersion` or `UnknownFeature` if a newer release wrote either copy, `Corruption` if neither is
 /// readable or they belong to another log, or `Io`.
-pub(crate) fn read(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Result<Option<Found>, Error> {
+pub(crate) fn read(
+    vfs: &dyn Vfs,
+    log_dir: &Path,
+    log_id: u128,
+) -> Result<Option<StoredBallot>, Error> {
     let path = log_dir.with_file_name(FILE);
-    let Some(bytes) = small_file::read_bytes(vfs, &path).map_err(of_log)? else { return Ok(None) };
+    let Some(bytes) = small_file::read_bytes(vfs, &path).map_err(to_log_error)? else {
+        return Ok(None);
+    };
     let (first, second) = bytes.split_at(COPY_BYTES.min(bytes.len()));
     match (decode(&path, first, log_id), decode(&path, second, log_id)) {
         // The other copy may be stale, or torn by a crash.
         (Err(newer), _) | (_, Err(newer)) if newer.is_newer() => Err(newer),
-        (Ok(first), Ok(second)) => {
-            Ok(Some(Found { ballot: later(first, second), is_twice: first == second }))
+        (Ok(first), Ok(second)) => Ok(Some(StoredBallot {
+            ballot: later(first, second),
+            is_in_both_copies: first == second,
+        })),
+        (Ok(ballot), Err(_)) | (Err(_), Ok(ballot)) => {
+            Ok(Some(StoredBallot { ballot, is_in_both_copies: false }))
         }
-        (Ok(ballot), Err(_)) | (Err(_), Ok(ballot)) => Ok(Some(Found { ballot, is_twice: false })),
         (Err(error), Err(_)) => Err(error),
     }
 }
@@ -125,7 +135,7 @@ pub(super) fn refuse_newer(vfs: &dyn Vfs, log_dir: &Path, log_id: u128) -> Resul
     }
 }
 
-fn of_log(error: SmallFileError) -> Error {
+fn to_log_error(error: SmallFileError) -> Error {
     match error {
         SmallFileError::Io { operation, path, source } => {
             Error::io(operation, &path, std::io::Error::new(source.kind(), source))
@@ -144,11 +154,11 @@ fn decode(path: &Path, copy: &[u8], log_id: u128) -> Result<Ballot, Error> {
         Err(SmallFileError::UnknownVersion { .. }) if !small_file::is_whole(text) => {
             return Err(Error::corruption(path, 0, "the checksum does not match"));
         }
-        fields => fields.map_err(of_log)?,
+        fields => fields.map_err(to_log_error)?,
     };
-    let (found, ballot, fields) = take_ballot(fields).map_err(of_log)?;
+    let (found, ballot, fields) = take_ballot(fields).map_err(to_log_error)?;
     if found != log_id {
-        return Err(of_log(fields.damaged("it belongs to another log")));
+        return Err(to_log_error(fields.damaged("it belongs to another log")));
     }
     // The checksum is valid, so an extra field comes from a newer release.
     fields.finish().map_err(|_more| Error::unknown_feature(path, 0, "another field"))?;
@@ -204,8 +214,8 @@ mod tests {
         vfs
     }
 
-    fn open(vfs: &MemVfs, of_log: Ballot) -> (BallotFile, Ballot) {
-        BallotFile::open(vfs, Path::new(LOG), 7, of_log).unwrap()
+    fn open(vfs: &MemVfs, log_ballot: Ballot) -> (BallotFile, Ballot) {
+        BallotFile::open(vfs, Path::new(LOG), 7, log_ballot).unwrap()
     }
 
     fn found(vfs: &MemVfs) -> Option<Ballot> {
@@ -213,23 +223,23 @@ mod tests {
     }
 
     #[test]
-    fn the_later_of_the_log_s_ballot_and_the_file_s_counts_and_is_kept() {
+    fn later_ballot_wins_and_is_stored() {
         let vfs = disk();
         assert_eq!(found(&vfs), None, "no file");
-        for (of_log, expected) in [
+        for (log_ballot, expected) in [
             (ballot(3, 0), ballot(3, 0)),
             (ballot(3, 2), ballot(3, 2)),
             (ballot(3, 0), ballot(3, 2)),
             (ballot(2, 1), ballot(3, 2)),
             (ballot(4, 0), ballot(4, 0)),
         ] {
-            assert_eq!(open(&vfs, of_log).1, expected, "the log says {of_log:?}");
-            assert_eq!(found(&vfs), Some(expected), "the log says {of_log:?}");
+            assert_eq!(open(&vfs, log_ballot).1, expected, "the log says {log_ballot:?}");
+            assert_eq!(found(&vfs), Some(expected), "the log says {log_ballot:?}");
         }
     }
 
     #[test]
-    fn a_ballot_that_was_written_survives_every_crash_and_the_one_before_a_crash_in_the_write() {
+    fn ballot_survives_crashes() {
         for policy in CrashPolicy::ALL {
             for call in 0..4 {
                 for seed in 0..8 {
@@ -248,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_flipped_bit_costs_nothing_and_both_copies_are_made_good() {
+    fn flipped_bit_is_repaired() {
         let vfs = disk();
         let (file, _) = open(&vfs, ballot(5, 2));
         drop(file);
@@ -258,18 +268,22 @@ mod tests {
             vfs.flip(Path::new(PATH), at as u64, 1 << (at % 8)).unwrap();
             assert_eq!(found(&vfs), Some(ballot(5, 2)), "byte {at}");
             open(&vfs, ballot(1, 0));
-            assert_eq!(vfs.content(Path::new(PATH)).unwrap(), text, "byte {at}: both are whole");
+            assert_eq!(
+                vfs.content(Path::new(PATH)).unwrap(),
+                text,
+                "byte {at}: both copies are repaired"
+            );
         }
         for at in [5, COPY_BYTES + 5] {
             vfs.flip(Path::new(PATH), at as u64, 1).unwrap();
         }
         let error = read(&vfs, Path::new(LOG), 7).unwrap_err();
-        assert!(matches!(error, Error::Corruption { .. }), "neither is whole: {error}");
+        assert!(matches!(error, Error::Corruption { .. }), "both copies are damaged: {error}");
         assert!(read(&vfs, Path::new(LOG), 8).is_err(), "another log's");
     }
 
     #[test]
-    fn a_newer_program_s_ballot_is_refused_and_never_written_over() {
+    fn newer_ballot_is_never_overwritten() {
         let copy = |version, more: &[(&str, String)]| {
             let fields = [("log", "7"), ("term", "9"), ("voted_for", "2")];
             let fields = fields.map(|(field, value)| (field, value.to_owned()));

@@ -40,7 +40,7 @@ pub(super) struct EntryIndex {
 
 impl EntryIndex {
     /// Indexes the record at `address`: first its truncation, then its entries, if any.
-    pub(super) fn note(
+    pub(super) fn insert(
         &self,
         address: RecordAddress,
         truncate_from: Option<LogIndex>,
@@ -67,7 +67,7 @@ impl EntryIndex {
             {
                 assert!(
                     first == extent.last.next(),
-                    "entries from {first} on are noted after {}",
+                    "entries from {first} on are indexed after {}",
                     extent.last
                 );
                 extent.last = last;
@@ -116,13 +116,13 @@ mod tests {
     }
 
     #[test]
-    fn records_share_an_extent_until_it_is_full_or_the_segment_ends() {
+    fn records_share_an_extent_until_full() {
         let index = EntryIndex::default();
-        index.note(at(0), None, Some((LogIndex(1), LogIndex(3))), HALF);
-        index.note(at(10), None, Some((LogIndex(4), LogIndex(5))), HALF);
-        index.note(at(20), None, Some((LogIndex(6), LogIndex(6))), 100);
+        index.insert(at(0), None, Some((LogIndex(1), LogIndex(3))), HALF);
+        index.insert(at(10), None, Some((LogIndex(4), LogIndex(5))), HALF);
+        index.insert(at(20), None, Some((LogIndex(6), LogIndex(6))), 100);
         let other = RecordAddress { segment: 2, offset: 5 };
-        index.note(other, None, Some((LogIndex(7), LogIndex(7))), 100);
+        index.insert(other, None, Some((LogIndex(7), LogIndex(7))), 100);
         for (entry, expected) in
             [(0, None), (1, Some((0, 5))), (5, Some((0, 5))), (6, Some((20, 6))), (8, None)]
         {
@@ -136,17 +136,17 @@ mod tests {
     }
 
     #[test]
-    fn a_truncation_clips_and_closes_what_is_before_it() {
+    fn truncation_clips_and_closes_extents() {
         let index = EntryIndex::default();
-        index.note(at(0), None, Some((LogIndex(1), LogIndex(9))), 100);
-        index.note(at(10), Some(LogIndex(6)), Some((LogIndex(6), LogIndex(7))), 100);
+        index.insert(at(0), None, Some((LogIndex(1), LogIndex(9))), 100);
+        index.insert(at(10), Some(LogIndex(6)), Some((LogIndex(6), LogIndex(7))), 100);
         assert_eq!(found(&index, 5), Some((0, 5)), "clipped");
         assert_eq!(found(&index, 6), Some((10, 7)), "replaced");
         assert_eq!(found(&index, 8), None, "removed");
-        index.note(at(20), Some(LogIndex(3)), None, 100);
+        index.insert(at(20), Some(LogIndex(3)), None, 100);
         assert_eq!(found(&index, 2), Some((0, 2)), "clipped again");
         assert_eq!(found(&index, 3), None, "removed");
-        index.note(at(30), None, Some((LogIndex(3), LogIndex(3))), 100);
-        assert_eq!(found(&index, 3), Some((30, 3)), "a closed extent takes nothing more");
+        index.insert(at(30), None, Some((LogIndex(3), LogIndex(3))), 100);
+        assert_eq!(found(&index, 3), Some((30, 3)), "a closed extent does not grow");
     }
 }

@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn truncation_takes_back_terms_and_any_number_of_memberships() {
+    fn truncation_reverts_terms_and_memberships() {
         let all = [entry(1, 1), entry(1, 2), config(3, 3, "a"), config(3, 4, "b"), entry(5, 5)];
         for from in 1..=6 {
             let mut truncated = state(&all);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_log_that_was_cut_goes_on_like_one_that_was_not() {
+    fn compaction_commutes_with_appends() {
         let all = [entry(1, 1), entry(1, 2), config(3, 3, "a"), config(3, 4, "b"), entry(5, 5)];
         for upto in 0..=5 {
             for already in 0..=upto {
@@ -260,11 +260,11 @@ mod tests {
         }
         let (mut one, other) = (state(&all), state(&all[..4]));
         assert!(!one.agrees(&other), "another end");
-        assert!(!one.cut(LogIndex(6)), "cut behind the end");
+        assert!(!one.cut(LogIndex(6)), "cut past the end");
     }
 
     #[test]
-    fn a_snapshot_replaces_the_whole_log_and_never_what_is_committed() {
+    fn snapshot_replaces_log_unless_committed() {
         let mut state = state(&[entry(1, 1), entry(1, 2), entry(1, 3)]);
         state.apply(None, None, &[], LogIndex(2)).unwrap();
         let meta = |term, index| SnapshotMeta {
@@ -278,23 +278,23 @@ mod tests {
         state.install(Some(ballot), &meta(10, 3)).unwrap();
         assert_eq!((state.base, state.last), (meta(10, 3).pos, meta(10, 3).pos), "empty");
         state.append(&entry(10, 4)).unwrap();
-        assert_eq!(state.terms, [entry(10, 4).pos], "it goes on after the snapshot");
+        assert_eq!(state.terms, [entry(10, 4).pos], "the log continues after the snapshot");
         assert_eq!(state.memberships, [(LogIndex(1), Arc::new(membership("new")))]);
     }
 
     #[test]
-    fn who_joins_knows_no_membership_until_one_is_received_and_none_if_that_is_taken_back() {
+    fn joining_node_starts_without_membership() {
         let ballot = Some(Ballot { term: Term(9), voted_for: None });
         let mut state = LogState::bootstrap(Membership::unknown());
         assert_eq!(state.memberships, [], "none at first");
         state.apply(ballot, None, &[entry(1, 1), config(1, 2, "a")], LogIndex(0)).unwrap();
         assert_eq!(state.memberships.len(), 1, "received");
         state.apply(None, Some(LogIndex(2)), &[], LogIndex(0)).unwrap();
-        assert_eq!(state.memberships, [], "taken back");
+        assert_eq!(state.memberships, [], "truncated");
     }
 
     #[test]
-    fn what_does_not_continue_the_log_is_named() {
+    fn inconsistent_units_are_rejected() {
         for (wrong, entries) in [
             ("a gap", vec![entry(1, 2)]),
             ("a falling term", vec![entry(2, 1), entry(1, 2)]),
@@ -302,7 +302,10 @@ mod tests {
             ("term 0", vec![entry(0, 1)]),
         ] {
             let mut state = state(&[]);
-            assert!(state.apply(None, None, &entries, LogIndex(0)).is_err(), "{wrong} was taken");
+            assert!(
+                state.apply(None, None, &entries, LogIndex(0)).is_err(),
+                "{wrong} was accepted"
+            );
         }
         let mut committed = state(&[entry(1, 1), entry(1, 2)]);
         committed.apply(None, None, &[], LogIndex(2)).unwrap();

@@ -18,7 +18,7 @@ use super::{
 };
 
 #[test]
-fn what_is_left_of_a_damaged_log_is_not_given_up_if_a_newer_program_wrote_some_of_it() {
+fn salvage_rejects_newer_records() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     write_committed(&mut writer, 1..=30, &mut 0);
@@ -27,7 +27,7 @@ fn what_is_left_of_a_damaged_log_is_not_given_up_if_a_newer_program_wrote_some_o
     let salvage = |vfs: &MemVfs| {
         SalvagedLog::read(vfs, Path::new(DIR), STORE, LogPos::default()).map(|log| log.last)
     };
-    assert!(salvage(&vfs).is_ok(), "all of it is of this program");
+    assert!(salvage(&vfs).is_ok(), "no record is from a newer release");
     let state = reopen(&vfs.fork()).state;
     let mut unit = Vec::new();
     record::encode_write_into(None, None, LogIndex(0), &[], &mut unit);
@@ -54,7 +54,7 @@ fn what_is_left_of_a_damaged_log_is_not_given_up_if_a_newer_program_wrote_some_o
 }
 
 #[test]
-fn a_raised_log_goes_on_in_the_new_version_and_reads_both() {
+fn log_switches_format_after_level_raise() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     let mut seq = 0;

@@ -53,7 +53,7 @@ impl LogReader {
             let Some(extent) = self.index.find(next) else { break };
             let mut address = extent.address;
             loop {
-                let (read, behind) = self.read(address)?;
+                let (read, next_address) = self.read(address)?;
                 let reaches_end = read.last().is_some_and(|last| last.pos.index >= extent.last);
                 for entry in read {
                     let index = entry.pos.index;
@@ -61,7 +61,7 @@ impl LogReader {
                         continue;
                     }
                     if index != next {
-                        return Err(Self::broken(address, &format!("entry {next} is missing")));
+                        return Err(Self::damaged(address, &format!("entry {next} is missing")));
                     }
                     bytes += body_len(&entry);
                     if index > hi || (bytes > max_bytes && !entries.is_empty()) {
@@ -73,7 +73,7 @@ impl LogReader {
                 if reaches_end {
                     break;
                 }
-                address = behind;
+                address = next_address;
             }
         }
         if entries.is_empty() { Err(FetchError::Unavailable) } else { Ok(entries) }
@@ -92,25 +92,25 @@ impl LogReader {
             }
         })?;
         let offset = address.offset + record_bytes(record.payload.len() as u64);
-        let behind = RecordAddress { offset, ..address };
+        let next_address = RecordAddress { offset, ..address };
         if record.kind != KIND_WRITES {
-            return Ok((Vec::new(), behind));
+            return Ok((Vec::new(), next_address));
         }
         let unit = decode_unit(record.payload).map_err(|error| match error.is_newer() {
-            true => FetchError::Storage { reason: Self::place(address, &error.to_string()) },
-            false => Self::broken(address, &error.to_string()),
+            true => FetchError::Storage { reason: Self::describe(address, &error.to_string()) },
+            false => Self::damaged(address, &error.to_string()),
         })?;
         match unit {
-            Unit::Write(write) => Ok((write.entries, behind)),
-            Unit::Install { .. } | Unit::Quarantine(_) => Ok((Vec::new(), behind)),
+            Unit::Write(write) => Ok((write.entries, next_address)),
+            Unit::Install { .. } | Unit::Quarantine(_) => Ok((Vec::new(), next_address)),
         }
     }
 
-    fn broken(address: RecordAddress, detail: &str) -> FetchError {
-        FetchError::Damaged { reason: Self::place(address, detail) }
+    fn damaged(address: RecordAddress, detail: &str) -> FetchError {
+        FetchError::Damaged { reason: Self::describe(address, detail) }
     }
 
-    fn place(address: RecordAddress, detail: &str) -> String {
+    fn describe(address: RecordAddress, detail: &str) -> String {
         let RecordAddress { segment, offset } = address;
         format!("log segment {segment} at byte {offset}: {detail}")
     }

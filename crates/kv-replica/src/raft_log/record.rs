@@ -375,7 +375,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_a_writes_record_are_these() {
+    fn writes_record_matches_golden_bytes() {
         let mut bytes = Vec::new();
         let ballot = Ballot { term: Term(3), voted_for: NodeId::new(2) };
         let entries = [entry(3, 9, b"ab")];
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn the_bytes_of_install_and_quarantine_records_are_these() {
+    fn install_and_quarantine_records_match_golden_bytes() {
         let mut bytes = Vec::new();
         let membership = Arc::clone(&head().memberships[0].1);
         let mut encoded = Vec::new();
@@ -429,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn a_head_record_reads_back_and_every_cut_of_it_is_refused() {
+    fn head_record_round_trips_and_rejects_truncation() {
         let quarantined = LogState { quarantine: Some(Quarantine::Until(LogIndex(9))), ..head() };
         for (head, format) in [(head(), 1), (quarantined, 2)] {
             let mut bytes = Vec::new();
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn the_next_format_is_refused_by_name() {
+    fn newer_format_is_rejected() {
         let next = Bytes::from_static(&[RECORD_FORMAT + 1, 0, 0]);
         for error in [decode_unit(next.clone()).unwrap_err(), decode_head(next).unwrap_err()] {
             assert_eq!(error, RecordError::UnknownVersion { found: 3 }, "named");
@@ -452,7 +452,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_unknown_in_a_whole_record_is_a_newer_program_s_and_what_is_cut_off_is_not() {
+    fn unknown_fields_are_distinguished_from_damage() {
         let (mut write, mut head_record) = (Vec::new(), Vec::new());
         encode_write_into(None, None, LogIndex(8), &[entry(3, 9, b"ab")], &mut write);
         encode_head_into(&head(), &mut head_record);

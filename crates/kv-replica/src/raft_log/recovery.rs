@@ -90,11 +90,11 @@ pub(crate) fn open(
     let mut state: Option<LogState> = None;
     for item in recovery {
         let (address, record) = item?;
-        let at = At { dir, address };
+        let at = RecordLocation { dir, address };
         match (record.kind, &mut state) {
             (kind::HEAD, state) => {
                 let head = decode_head(record.payload).map_err(|error| at.unreadable(&error))?;
-                heads.begun(address.segment, head.last);
+                heads.on_segment_start(address.segment, head.last);
                 match state {
                     None => {
                         missing = head.last.index;
@@ -116,8 +116,8 @@ pub(crate) fn open(
                     Unit::Write(write) => write,
                     Unit::Install { ballot, meta } => {
                         state.install(ballot, &meta).map_err(|detail| at.damaged(detail))?;
-                        heads.emptied(address.segment, meta.pos);
-                        index.note(address, Some(LogIndex(1)), None, 0);
+                        heads.on_snapshot(address.segment, meta.pos);
+                        index.insert(address, Some(LogIndex(1)), None, 0);
                         missing = meta.pos.index;
                         continue;
                     }
@@ -133,7 +133,7 @@ pub(crate) fn open(
                 state
                     .apply(write.ballot, write.truncate_from, &write.entries, write.commit_hint)
                     .map_err(|detail| at.damaged(detail))?;
-                index.note(address, write.truncate_from, ends, bytes);
+                index.insert(address, write.truncate_from, ends, bytes);
             }
             (KIND_WRITES, None) => {
                 return Err(at.damaged("the log begins without a head record".to_owned()));
@@ -175,12 +175,12 @@ pub(crate) fn open(
 }
 
 /// The location of a record, for error messages.
-struct At<'a> {
+struct RecordLocation<'a> {
     dir: &'a Path,
     address: RecordAddress,
 }
 
-impl At<'_> {
+impl RecordLocation<'_> {
     fn file(&self) -> PathBuf {
         segment_path(self.dir, self.address.segment)
     }

@@ -42,7 +42,9 @@ impl SalvagedLog {
         let last = remains.last_sequence().map(LogIndex);
         let mut found = Self { last, after: None, membership: None, quarantine: None };
         for stretch in remains.stretches() {
-            let Some(state) = sum_up(stretch).map_err(|newer| newer.at(dir, 0))? else { continue };
+            let Some(state) = replay_segment(stretch).map_err(|newer| newer.at(dir, 0))? else {
+                continue;
+            };
             found.membership =
                 state.memberships.last().map(|(_at, membership)| Arc::clone(membership));
             found.quarantine = state.quarantine;
@@ -60,18 +62,18 @@ impl SalvagedLog {
 ///
 /// # Errors
 /// Fails if a newer release wrote any record in the segment.
-fn sum_up(stretch: Stretch) -> Result<Option<LogState>, RecordError> {
+fn replay_segment(stretch: Stretch) -> Result<Option<LogState>, RecordError> {
     let mut stretch = stretch.peekable();
     let mut state = match stretch.next_if(|record| record.kind == kind::HEAD) {
-        Some(head) => known(decode_head(head.payload))?,
+        Some(head) => skip_malformed(decode_head(head.payload))?,
         None => None,
     };
-    let mut makes_sense = true;
+    let mut is_consistent = true;
     for record in stretch {
-        let unit = known(read_unit(record))?;
+        let unit = skip_malformed(read_unit(record))?;
         let Some(mut next) = state.clone() else { continue };
-        makes_sense = makes_sense && unit.is_some_and(|unit| apply(&mut next, unit));
-        if makes_sense {
+        is_consistent = is_consistent && unit.is_some_and(|unit| apply(&mut next, unit));
+        if is_consistent {
             state = Some(next);
         }
     }
@@ -79,7 +81,7 @@ fn sum_up(stretch: Stretch) -> Result<Option<LogState>, RecordError> {
 }
 
 /// Maps a malformed record to `None`. Only a record from a newer release remains an error.
-fn known<T>(read: Result<T, RecordError>) -> Result<Option<T>, RecordError> {
+fn skip_malformed<T>(read: Result<T, RecordError>) -> Result<Option<T>, RecordError> {
     match read {
         Err(newer) if newer.is_newer() => Err(newer),
         read => Ok(read.ok()),

@@ -16,14 +16,14 @@ pub(super) struct SegmentHeads(VecDeque<(u64, LogPos)>);
 
 impl SegmentHeads {
     /// Records that `segment` starts when the log ends at `last`.
-    pub(super) fn begun(&mut self, segment: u64, last: LogPos) {
+    pub(super) fn on_segment_start(&mut self, segment: u64, last: LogPos) {
         self.0.push_back((segment, last));
     }
 
     /// Records that a snapshot in `segment` reset the log to `base`, which makes all older segments obsolete.
-    pub(super) fn emptied(&mut self, segment: u64, base: LogPos) {
+    pub(super) fn on_snapshot(&mut self, segment: u64, base: LogPos) {
         self.0.clear();
-        self.begun(segment, base);
+        self.on_segment_start(segment, base);
     }
 
     /// Drops the segments that only hold entries up to `upto`, given that memberships are known from index `known`.
@@ -49,10 +49,10 @@ mod tests {
     }
 
     #[test]
-    fn a_segment_goes_only_when_all_entries_before_the_next_may() {
+    fn segment_is_removed_only_when_fully_compacted() {
         let mut heads = SegmentHeads::default();
         for (segment, last) in [(1, 0), (2, 10), (3, 30), (5, 25), (6, 40)] {
-            heads.begun(segment, pos(last));
+            heads.on_segment_start(segment, pos(last));
         }
         for (upto, expected) in [
             (9, None),
@@ -66,7 +66,7 @@ mod tests {
         ] {
             assert_eq!(heads.cut(LogIndex(upto), LogIndex(0)), expected, "up to {upto}");
         }
-        heads.emptied(7, pos(500));
+        heads.on_snapshot(7, pos(500));
         assert_eq!(heads.cut(LogIndex(600), LogIndex(0)), None, "the oldest stays");
     }
 }

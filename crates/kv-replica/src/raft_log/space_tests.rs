@@ -23,7 +23,7 @@ fn unit(seq: u64) -> LogJob {
 }
 
 #[test]
-fn what_the_disk_has_no_room_for_waits_and_is_written_later() {
+fn writes_resume_after_full_disk() {
     for file in ["", ".wal", "BALLOT"] {
         let vfs = MemVfs::new(1);
         let OpenedLog { mut writer, .. } = reopen(&vfs);
@@ -37,7 +37,7 @@ fn what_the_disk_has_no_room_for_waits_and_is_written_later() {
         vfs.add_fault(full);
         for jobs in [vec![unit(2), unit(3)], vec![unit(4)], Vec::new()] {
             assert_eq!(writer.handle(jobs), LogDone::Persisted { upto: PersistSeq(1) }, "{file}");
-            assert!(writer.lacks_room(), "{file}: it says that it waits");
+            assert!(writer.lacks_room(), "{file}: jobs are waiting for space");
             writer.note_durable().unwrap();
         }
         vfs.clear_faults();

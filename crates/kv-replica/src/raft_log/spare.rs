@@ -32,7 +32,7 @@ mod tests {
     use kv_state::jobs::LogJob;
 
     #[test]
-    fn a_log_opens_after_a_crash_on_a_disk_that_others_have_filled() {
+    fn spare_file_allows_recovery_on_full_disk() {
         for has_spare in [false, true] {
             let vfs = MemVfs::new(1);
             let mut log = reopen(&vfs);

@@ -70,7 +70,7 @@ struct Model {
     entries: Vec<Entry>,
     hint: u64,
     /// Entries up to this index may have been compacted.
-    needless: u64,
+    compacted: u64,
     quarantine: Option<Quarantine>,
 }
 
@@ -81,7 +81,7 @@ impl Model {
             base: LogPos::default(),
             entries: Vec::new(),
             hint: 0,
-            needless: 0,
+            compacted: 0,
             quarantine: None,
         }
     }
@@ -91,7 +91,7 @@ impl Model {
     }
 
     /// Returns the offset of a log index in `entries`.
-    fn place(&self, index: u64) -> usize {
+    fn offset_of(&self, index: u64) -> usize {
         usize::try_from(index - self.base.index.0 - 1).unwrap()
     }
 
@@ -100,8 +100,8 @@ impl Model {
         match rng.below(24) {
             0..3 if self.hint > self.base.index.0 => {
                 let upto = self.base.index.0 + 1 + rng.below(self.hint - self.base.index.0);
-                self.needless = self.needless.max(upto);
-                LogJob::Compact { upto: self.entries[self.place(upto)].pos }
+                self.compacted = self.compacted.max(upto);
+                LogJob::Compact { upto: self.entries[self.offset_of(upto)].pos }
             }
             3 if self.ballot.term > Term(0) => {
                 let index = LogIndex(self.hint + 1 + rng.below(40));
@@ -139,7 +139,7 @@ impl Model {
             if rng.chance(1, 2) && last > self.hint {
                 let from = self.hint + 1 + rng.below(last - self.hint);
                 truncate_from = Some(LogIndex(from));
-                self.entries.truncate(self.place(from));
+                self.entries.truncate(self.offset_of(from));
             }
         }
         let mut append = Vec::new();
@@ -175,10 +175,10 @@ impl Model {
         let base = state.base.index.0;
         let expected = match base == self.base.index.0 {
             true => self.base,
-            false => self.entries[self.place(base)].pos,
+            false => self.entries[self.offset_of(base)].pos,
         };
         assert_eq!(state.base, expected, "base, {context}");
-        assert!(base <= self.needless.max(self.base.index.0), "{base} is too far, {context}");
+        assert!(base <= self.compacted.max(self.base.index.0), "{base} is too far, {context}");
         let mut runs: Vec<LogPos> = Vec::new();
         for entry in self.entries.iter().filter(|entry| entry.pos.index.0 > base) {
             if runs.last().is_none_or(|run| run.term < entry.pos.term) {
@@ -198,7 +198,7 @@ impl Model {
     }
 
     fn check_all(&self, reader: &LogReader, context: &str) {
-        let first = self.needless.max(self.base.index.0) + 1;
+        let first = self.compacted.max(self.base.index.0) + 1;
         self.check_fetch(reader, first, u64::MAX, usize::MAX, context);
     }
 
@@ -206,13 +206,13 @@ impl Model {
         let context = format!("entries {lo}..={hi} of {}, {context}", self.last().index);
         match fetch(reader, lo, hi, max_bytes) {
             Err(FetchError::Unavailable) => {
-                let gone = self.needless.max(self.base.index.0);
+                let gone = self.compacted.max(self.base.index.0);
                 assert!(lo <= gone || lo > self.last().index.0, "unavailable: {context}");
             }
             Err(error) => panic!("{error}: {context}"),
             Ok(found) => {
                 assert!(lo > self.base.index.0, "from before the snapshot: {context}");
-                let from = self.place(lo);
+                let from = self.offset_of(lo);
                 let expected = &self.entries[from..];
                 assert!(!found.is_empty() && found.len() <= expected.len(), "count: {context}");
                 assert_eq!(found[..], expected[..found.len()], "content: {context}");
@@ -263,7 +263,7 @@ fn write_some(
 }
 
 #[test]
-fn what_is_reported_durable_comes_back_after_any_crash() {
+fn durable_units_survive_crashes() {
     for seed in 0..40 {
         let mut rng = SplitMix64::new(seed);
         let vfs = MemVfs::new(seed);
@@ -285,7 +285,7 @@ fn what_is_reported_durable_comes_back_after_any_crash() {
 }
 
 #[test]
-fn a_crash_inside_a_write_leaves_a_prefix_of_its_units() {
+fn crash_during_write_leaves_a_prefix() {
     for seed in 0..60 {
         let mut rng = SplitMix64::new(seed);
         let vfs = MemVfs::new(seed);
@@ -318,7 +318,7 @@ fn a_crash_inside_a_write_leaves_a_prefix_of_its_units() {
 }
 
 #[test]
-fn a_failed_sync_is_final_and_a_restart_finds_only_what_was_reported() {
+fn failed_sync_is_fatal() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     let mut model = Model::new();
@@ -337,10 +337,10 @@ fn a_failed_sync_is_final_and_a_restart_finds_only_what_was_reported() {
     vfs.add_fault(fault);
     let (done, _) = write_some(&mut writer, &mut model, &mut seq, &mut rng);
     let LogDone::Failed { reason } = done else { panic!("the failed sync was not reported") };
-    assert!(reason.contains("cannot sync /node/log"), "says what and where: {reason}");
+    assert!(reason.contains("cannot sync /node/log"), "names the operation and the file: {reason}");
     vfs.clear_faults();
     let LogDone::Failed { .. } = writer.handle(Vec::new()) else {
-        panic!("the log went on after a failed sync")
+        panic!("the log continued after a failed sync")
     };
     // Units that were already in flight must also fail, with an error rather than a panic.
     let (done, _) = write_some(&mut writer, &mut model, &mut seq, &mut rng);
@@ -349,13 +349,13 @@ fn a_failed_sync_is_final_and_a_restart_finds_only_what_was_reported() {
     vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
     let OpenedLog { mut state, reader, .. } = reopen(&vfs);
     // The ballot of the failed unit was durable before the rest of it.
-    assert!(state.ballot.term >= before.ballot.term, "a promise was lost");
+    assert!(state.ballot.term >= before.ballot.term, "the ballot regressed");
     state.ballot = before.ballot;
     before.check(&state, &reader, &mut rng, "after the restart");
 }
 
 #[test]
-fn damage_in_the_middle_is_refused_by_file_and_offset_and_a_torn_tail_is_cut() {
+fn damage_is_reported_and_torn_tail_truncated() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     for seq in 1..=3 {
@@ -383,7 +383,7 @@ fn damage_in_the_middle_is_refused_by_file_and_offset_and_a_torn_tail_is_cut() {
     let error = try_open(&damaged, Some(membership())).unwrap_err();
     let Error::Corruption { file, offset, .. } = error else { panic!("{error}") };
     assert_eq!(file, segment, "names the file");
-    assert!(offset < first_entry && first_entry - offset < 200, "names the place: {offset}");
+    assert!(offset < first_entry && first_entry - offset < 200, "names the offset: {offset}");
 
     // The last record was synced, but no later record proves it, so it is indistinguishable from a torn one.
     let torn = vfs.fork();
@@ -395,7 +395,7 @@ fn damage_in_the_middle_is_refused_by_file_and_offset_and_a_torn_tail_is_cut() {
 }
 
 #[test]
-fn a_note_of_durability_makes_damage_to_the_last_record_a_refusal() {
+fn durability_mark_exposes_damaged_tail() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     let unit = WriteOp {
@@ -416,12 +416,12 @@ fn a_note_of_durability_makes_damage_to_the_last_record_a_refusal() {
     vfs.flip(segment, at, 1).unwrap();
     assert!(
         matches!(try_open(&vfs, Some(membership())), Err(Error::Corruption { .. })),
-        "damage below the note was taken for a torn tail"
+        "damage below the durability mark was mistaken for a torn tail"
     );
 }
 
 #[test]
-fn records_that_do_not_continue_the_log_are_refused_and_so_is_a_newer_format() {
+fn inconsistent_and_newer_records_are_rejected() {
     let write = |payload: Vec<u8>, head: Option<Vec<u8>>| {
         let vfs = MemVfs::new(1);
         drop(reopen(&vfs));
@@ -453,7 +453,7 @@ fn records_that_do_not_continue_the_log_are_refused_and_so_is_a_newer_format() {
     state.ballot.term = Term(9);
     record::encode_head_into(&state, &mut other_head);
 
-    assert!(write(good.clone(), None).is_ok(), "the good record is taken");
+    assert!(write(good.clone(), None).is_ok(), "the valid record is accepted");
     let error = write(gap, None).unwrap_err();
     assert!(error.to_string().contains("entry 5 of term 1 follows 0"), "{error}");
     let error = write(good, Some(other_head)).unwrap_err();
@@ -472,7 +472,7 @@ fn files(vfs: &MemVfs) -> BTreeMap<PathBuf, Vec<u8>> {
 }
 
 #[test]
-fn a_newer_program_s_ballot_keeps_the_log_as_it_is() {
+fn newer_ballot_leaves_log_untouched() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     write_committed(&mut writer, 1..=5, &mut 0);
@@ -480,7 +480,7 @@ fn a_newer_program_s_ballot_keeps_the_log_as_it_is() {
     vfs.kill();
     let settled = vfs.fork();
     drop(reopen(&settled));
-    assert!(files(&settled) != files(&vfs), "an opening has something to settle");
+    assert!(files(&settled) != files(&vfs), "opening normally modifies the files");
     let ballot = Path::new("/node/BALLOT");
     let newer = small_file::encode("kv-server ballot", 2, &[]);
     vfs.replace(ballot, newer.as_bytes()).unwrap();
@@ -492,17 +492,17 @@ fn a_newer_program_s_ballot_keeps_the_log_as_it_is() {
 }
 
 #[test]
-fn a_log_that_should_be_there_is_not_made_anew() {
+fn missing_log_is_not_recreated() {
     let vfs = MemVfs::new(1);
     assert!(try_open(&vfs, None).unwrap().is_none(), "no log, and none was made");
     vfs.kill();
-    assert!(try_open(&vfs, Some(membership())).unwrap().is_some(), "made when asked for");
+    assert!(try_open(&vfs, Some(membership())).unwrap().is_some(), "created on request");
     vfs.kill();
     assert!(try_open(&vfs, None).unwrap().is_some(), "found");
 }
 
 #[test]
-fn a_unit_too_large_for_one_record_is_split_and_reads_back_whole() {
+fn large_unit_is_split_across_records() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, reader, .. } = reopen(&vfs);
     let entries: Vec<Entry> = (1..=5).map(|index| entry(1, index, 3 << 20)).collect();
@@ -549,7 +549,7 @@ fn segments(vfs: &MemVfs) -> usize {
 }
 
 #[test]
-fn whole_segments_go_when_nothing_in_them_is_needed_and_the_next_start_begins_after_them() {
+fn compaction_removes_whole_segments() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, reader, .. } = reopen(&vfs);
     let mut seq = 0;
@@ -578,13 +578,13 @@ fn whole_segments_go_when_nothing_in_them_is_needed_and_the_next_start_begins_af
     let mut seq = 0;
     write_committed(&mut writer, 61..=90, &mut seq);
     assert_eq!(writer.handle(compact(90)), LogDone::Persisted { upto: PersistSeq(seq) });
-    assert!(segments(&vfs) <= 2, "segments of the boot before go as well");
+    assert!(segments(&vfs) <= 2, "segments from the previous run are removed too");
 }
 
 /// Regression test: segments are removed whole, so the first remaining one could start before the first known
 /// membership. After a crash, the node then had no membership at its log's base.
 #[test]
-fn who_joined_keeps_its_first_segments_until_one_begins_with_a_membership() {
+fn joined_node_keeps_segments_until_membership_is_known() {
     let vfs = MemVfs::new(1);
     let first = || Some(Membership::unknown());
     let OpenedLog { mut writer, .. } = try_open(&vfs, first()).unwrap().unwrap();
@@ -622,7 +622,7 @@ fn who_joined_keeps_its_first_segments_until_one_begins_with_a_membership() {
 }
 
 #[test]
-fn a_log_of_the_format_before_opens_and_stays_readable_for_its_program() {
+fn plain_writes_use_the_original_format() {
     let vfs = MemVfs::new(1);
     let OpenedLog { mut writer, .. } = reopen(&vfs);
     let mut seq = 0;

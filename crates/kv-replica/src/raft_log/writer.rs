@@ -44,9 +44,9 @@ pub struct LogWriter {
     /// Jobs that are not appended yet, in order.
     waiting: VecDeque<LogJob>,
     /// Records to add to the index once they are durable.
-    unsynced: Vec<Noted>,
+    unsynced: Vec<AppendedRecord>,
     /// Segments below this number are removed after the next sync.
-    needless_below: Option<u64>,
+    obsolete_below: Option<u64>,
     /// The payload being encoded; kept for its capacity.
     payload: Vec<u8>,
     /// The identity, whose feature level selects the journal's file format.
@@ -59,7 +59,7 @@ pub struct LogWriter {
 
 /// A record that was appended.
 #[derive(Debug)]
-struct Noted {
+struct AppendedRecord {
     address: RecordAddress,
     truncate_from: Option<LogIndex>,
     entries: Option<(LogIndex, LogIndex)>,
@@ -68,12 +68,12 @@ struct Noted {
 
 /// A failed append, with the part that was not written.
 #[derive(Debug)]
-struct Stopped<T> {
+struct AppendError<T> {
     rest: T,
     error: Error,
 }
 
-impl<T> Stopped<T> {
+impl<T> AppendError<T> {
     fn new(rest: T, error: Error) -> Box<Self> {
         Box::new(Self { rest, error })
     }
@@ -99,7 +99,7 @@ impl LogWriter {
             received: PersistSeq(0),
             waiting: VecDeque::new(),
             unsynced: Vec::new(),
-            needless_below: None,
+            obsolete_below: None,
             payload: Vec::new(),
             identity: None,
             failed: None,
@@ -210,11 +210,11 @@ impl LogWriter {
             match self.perform(job) {
                 Ok(()) => self.appended = seq.unwrap_or(self.appended),
                 Err(stopped) => match *stopped {
-                    Stopped { rest, error: Error::NoSpace { .. } } => {
+                    AppendError { rest, error: Error::NoSpace { .. } } => {
                         self.waiting.push_front(rest);
                         break;
                     }
-                    Stopped { error, .. } => return Err(error),
+                    AppendError { error, .. } => return Err(error),
                 },
             }
         }
@@ -234,23 +234,23 @@ impl LogWriter {
     }
 
     /// Executes one job without syncing.
-    fn perform(&mut self, job: LogJob) -> Result<(), Box<Stopped<LogJob>>> {
+    fn perform(&mut self, job: LogJob) -> Result<(), Box<AppendError<LogJob>>> {
         match job {
             LogJob::Write(write) => self.append(&write).map_err(|stopped| {
-                let Stopped { rest, error } = *stopped;
-                Box::new(Stopped { rest: LogJob::Write(rest), error })
+                let AppendError { rest, error } = *stopped;
+                Box::new(AppendError { rest: LogJob::Write(rest), error })
             }),
             LogJob::Compact { upto } => {
                 self.cut(upto.index);
                 Ok(())
             }
             LogJob::Install { seq, ballot, ref meta } => {
-                self.install(seq, ballot, meta).map_err(|error| Stopped::new(job, error))
+                self.install(seq, ballot, meta).map_err(|error| AppendError::new(job, error))
             }
             LogJob::Quarantine { quarantine, .. } => {
                 encode_quarantine_into(quarantine, &mut self.payload);
                 let appended = self.append_payload(self.state.last.index);
-                appended.map_err(|error| Stopped::new(job, error))?;
+                appended.map_err(|error| AppendError::new(job, error))?;
                 self.state.quarantine = quarantine;
                 Ok(())
             }
@@ -263,10 +263,10 @@ impl LogWriter {
         let Some((segment, base)) = self.heads.cut(upto, *known) else { return };
         assert!(
             self.state.cut(base.index),
-            "entries up to {upto} may go, but the log has none at {}, where segment {segment} begins",
+            "compacting to {upto}, but the log has no entry at {}, where segment {segment} begins",
             base.index
         );
-        self.needless_below = Some(segment);
+        self.obsolete_below = Some(segment);
     }
 
     /// Empties the log and moves its base to a snapshot.
@@ -280,10 +280,15 @@ impl LogWriter {
         let address = self.append_payload(meta.pos.index)?;
         let fits = self.state.install(ballot, meta);
         assert!(fits.is_ok(), "unit {seq} does not fit the log: {fits:?}");
-        self.heads.emptied(address.segment, meta.pos);
-        self.needless_below = Some(address.segment);
+        self.heads.on_snapshot(address.segment, meta.pos);
+        self.obsolete_below = Some(address.segment);
         let everything = Some(LogIndex(1));
-        self.unsynced.push(Noted { address, truncate_from: everything, entries: None, bytes: 0 });
+        self.unsynced.push(AppendedRecord {
+            address,
+            truncate_from: everything,
+            entries: None,
+            bytes: 0,
+        });
         Ok(())
     }
 
@@ -296,14 +301,14 @@ impl LogWriter {
             encode_head_into(state, head);
         })?;
         if begins_segment {
-            self.heads.begun(address.segment, state.last);
+            self.heads.on_segment_start(address.segment, state.last);
         }
         Ok(address)
     }
 
     /// Appends one unit. A very large unit is split into records that are each a valid unit: the first carries the
     /// ballot and the truncation, and no commit hint exceeds the entries written so far.
-    fn append(&mut self, write: &WriteOp) -> Result<(), Box<Stopped<WriteOp>>> {
+    fn append(&mut self, write: &WriteOp) -> Result<(), Box<AppendError<WriteOp>>> {
         let mut ballot = write.ballot;
         let mut truncate_from = write.truncate_from;
         let mut rest = &write.append[..];
@@ -317,7 +322,7 @@ impl LogWriter {
             let last = part.last().map_or(self.state.last.index, |entry| entry.pos.index);
             let address = self.append_payload(last).map_err(|error| {
                 let append = Arc::from(rest);
-                Stopped::new(WriteOp { ballot, truncate_from, append, ..write.clone() }, error)
+                AppendError::new(WriteOp { ballot, truncate_from, append, ..write.clone() }, error)
             })?;
             rest = later;
             let fits = self.state.apply(ballot, truncate_from, part, hint);
@@ -328,7 +333,7 @@ impl LogWriter {
                 write.seq,
                 self.state.last.index
             );
-            self.unsynced.push(Noted {
+            self.unsynced.push(AppendedRecord {
                 address,
                 truncate_from,
                 entries: part.first().zip(part.last()).map(|(a, b)| (a.pos.index, b.pos.index)),
@@ -343,10 +348,10 @@ impl LogWriter {
 
     fn sync(&mut self) -> Result<(), Error> {
         self.journal.sync_if_room()?;
-        for Noted { address, truncate_from, entries, bytes } in self.unsynced.drain(..) {
-            self.index.note(address, truncate_from, entries, bytes);
+        for AppendedRecord { address, truncate_from, entries, bytes } in self.unsynced.drain(..) {
+            self.index.insert(address, truncate_from, entries, bytes);
         }
-        if let Some(segment) = self.needless_below.take() {
+        if let Some(segment) = self.obsolete_below.take() {
             self.index.forget_below(segment);
             self.journal.remove_segments_below(segment)?;
         }

@@ -64,11 +64,11 @@ pub struct SnapshotReceiver {
     identity: IdentityFile,
     /// The id of the snapshot that is partly on disk.
     begun: Option<u128>,
-    current: Option<Reception>,
+    current: Option<Transfer>,
 }
 
 #[derive(Debug)]
-struct Reception {
+struct Transfer {
     id: FetchId,
     from: NodeId,
     /// The number of bytes received.
@@ -79,18 +79,18 @@ struct Reception {
 #[derive(Debug)]
 enum Stage {
     Describing,
-    Listing { about: SnapshotDescription, meta: SnapshotMeta, listing: Vec<u8> },
+    Listing { description: SnapshotDescription, meta: SnapshotMeta, listing: Vec<u8> },
     Tables { snapshot: u128, meta: SnapshotMeta, incoming: Box<IncomingSnapshot> },
     Staged,
 }
 
 /// An error that ends a fetch.
 #[derive(Debug, thiserror::Error)]
-enum Trouble {
+enum ReceiveError {
     #[error("{0}")]
-    NoAnswer(String),
+    NoResponse(String),
     #[error("what came is not what was asked for: {0}")]
-    Nonsense(&'static str),
+    UnexpectedResponse(&'static str),
     #[error(transparent)]
     Membership(#[from] codec::DecodeError),
     #[error(transparent)]
@@ -105,8 +105,8 @@ enum Trouble {
 
 /// The next action after a response.
 enum Step {
-    Ask(SnapshotAsk),
-    AskAndTell(SnapshotAsk, LogIndex),
+    Request(SnapshotAsk),
+    RequestWithProgress(SnapshotAsk, LogIndex),
     Staged(SnapshotMeta),
 }
 
@@ -120,7 +120,7 @@ impl SnapshotReceiver {
     pub fn handle(&mut self, job: SnapshotJob) -> Received {
         match job {
             SnapshotJob::Fetch { id, from, at_least } => {
-                self.current = Some(Reception { id, from, bytes: 0, stage: Stage::Describing });
+                self.current = Some(Transfer { id, from, bytes: 0, stage: Stage::Describing });
                 let ask = SnapshotAsk::Describe { at_least, begun: self.begun };
                 Received { question: Some(SnapshotQuestion { id, to: from, ask }), news: None }
             }
@@ -147,20 +147,20 @@ impl SnapshotReceiver {
         };
         let to = current.from;
         let ask = |ask| Some(SnapshotQuestion { id, to, ask });
-        let step = result.map_err(Trouble::NoAnswer);
+        let step = result.map_err(ReceiveError::NoResponse);
         match step.and_then(|part| current.take(part, &self.store, &self.identity, &mut self.begun))
         {
-            Ok(Step::Ask(next)) => Received { question: ask(next), news: None },
-            Ok(Step::AskAndTell(next, at)) => {
+            Ok(Step::Request(next)) => Received { question: ask(next), news: None },
+            Ok(Step::RequestWithProgress(next, at)) => {
                 Received { question: ask(next), news: Some(SnapshotNews::Progress { id, at }) }
             }
             Ok(Step::Staged(meta)) => {
                 let news = SnapshotNews::Staged { id, meta, bytes: current.bytes };
                 Received { question: None, news: Some(news) }
             }
-            Err(trouble) => {
+            Err(error) => {
                 self.current = None;
-                let news = SnapshotNews::Failed { id, reason: trouble.to_string() };
+                let news = SnapshotNews::Failed { id, reason: error.to_string() };
                 Received { question: None, news: Some(news) }
             }
         }
@@ -177,41 +177,43 @@ impl SnapshotReceiver {
     }
 }
 
-impl Reception {
+impl Transfer {
     fn take(
         &mut self,
         part: SnapshotPart,
         store: &LiveStore,
         identity: &IdentityFile,
         begun: &mut Option<u128>,
-    ) -> Result<Step, Trouble> {
+    ) -> Result<Step, ReceiveError> {
         match (std::mem::replace(&mut self.stage, Stage::Staged), part) {
-            (Stage::Describing, SnapshotPart::Description(about)) => {
-                if about.description_bytes > LISTING_BYTES_MAX {
-                    return Err(Trouble::Nonsense("a list of tables without end"));
+            (Stage::Describing, SnapshotPart::Description(description)) => {
+                if description.description_bytes > LISTING_BYTES_MAX {
+                    return Err(ReceiveError::UnexpectedResponse("a list of tables without end"));
                 }
-                let membership = codec::decode_membership(about.membership.clone())?.into();
-                let (pos, membership_at) = (about.pos, about.membership_at);
+                let membership = codec::decode_membership(description.membership.clone())?.into();
+                let (pos, membership_at) = (description.pos, description.membership_at);
                 let meta = SnapshotMeta { pos, membership, membership_at };
-                let ask = read(about.id, DESCRIPTION_TABLE, 0);
-                self.stage = Stage::Listing { about, meta, listing: Vec::new() };
-                Ok(Step::AskAndTell(ask, pos.index))
+                let ask = read(description.id, DESCRIPTION_TABLE, 0);
+                self.stage = Stage::Listing { description, meta, listing: Vec::new() };
+                Ok(Step::RequestWithProgress(ask, pos.index))
             }
-            (Stage::Listing { about, meta, mut listing }, SnapshotPart::Chunk(chunk)) => {
+            (Stage::Listing { description, meta, mut listing }, SnapshotPart::Chunk(chunk)) => {
                 self.check(DESCRIPTION_TABLE, listing.len() as u64, &chunk)?;
                 listing.extend_from_slice(&chunk.bytes);
-                let (snapshot, len) = (about.id, listing.len() as u64);
-                if len < about.description_bytes {
-                    self.stage = Stage::Listing { about, meta, listing };
-                    return Ok(Step::Ask(read(snapshot, DESCRIPTION_TABLE, len)));
+                let (snapshot, len) = (description.id, listing.len() as u64);
+                if len < description.description_bytes {
+                    self.stage = Stage::Listing { description, meta, listing };
+                    return Ok(Step::Request(read(snapshot, DESCRIPTION_TABLE, len)));
                 }
                 let position = IncomingSnapshot::described_position(&listing)?;
                 if (position.index, position.term) != (meta.pos.index.0, meta.pos.term.0) {
-                    return Err(Trouble::Nonsense("the tables stand at another position"));
+                    return Err(ReceiveError::UnexpectedResponse(
+                        "the tables stand at another position",
+                    ));
                 }
                 let level = level_of(&position)?;
                 if level > identity.newest_level() {
-                    return Err(Trouble::Level { level, newest: identity.newest_level() });
+                    return Err(ReceiveError::Level { level, newest: identity.newest_level() });
                 }
                 identity.raise_level(level)?;
                 let incoming = Box::new(store.now().receive(&listing)?);
@@ -220,7 +222,7 @@ impl Reception {
             }
             (Stage::Tables { snapshot, meta, mut incoming }, SnapshotPart::Chunk(chunk)) => {
                 let Some(wanted) = incoming.wanted().first().copied() else {
-                    return Err(Trouble::Nonsense("more than everything"));
+                    return Err(ReceiveError::UnexpectedResponse("more than everything"));
                 };
                 self.check(wanted.uid, wanted.offset, &chunk)?;
                 incoming.write(wanted.uid, wanted.offset, &chunk.bytes)?;
@@ -230,7 +232,7 @@ impl Reception {
             | (
                 Stage::Listing { .. } | Stage::Tables { .. } | Stage::Staged,
                 SnapshotPart::Description(_),
-            ) => Err(Trouble::Nonsense("an answer to another question")),
+            ) => Err(ReceiveError::UnexpectedResponse("an answer to another question")),
         }
     }
 
@@ -240,21 +242,26 @@ impl Reception {
         snapshot: u128,
         meta: SnapshotMeta,
         incoming: Box<IncomingSnapshot>,
-    ) -> Result<Step, Trouble> {
+    ) -> Result<Step, ReceiveError> {
         if let Some(wanted) = incoming.wanted().first() {
             let ask = read(snapshot, wanted.uid, wanted.offset);
             self.stage = Stage::Tables { snapshot, meta, incoming };
-            return Ok(Step::Ask(ask));
+            return Ok(Step::Request(ask));
         }
         // The applier reopens the snapshot from disk, as the next start would.
         drop(incoming.finish()?);
         Ok(Step::Staged(meta))
     }
 
-    fn check(&mut self, table: u128, offset: u64, chunk: &SnapshotChunk) -> Result<(), Trouble> {
+    fn check(
+        &mut self,
+        table: u128,
+        offset: u64,
+        chunk: &SnapshotChunk,
+    ) -> Result<(), ReceiveError> {
         self.bytes += chunk.bytes.len() as u64;
         if chunk.bytes.is_empty() || chunk.digest != chunk_digest(table, offset, &chunk.bytes) {
-            return Err(Trouble::Nonsense("bytes with another digest"));
+            return Err(ReceiveError::UnexpectedResponse("bytes with another digest"));
         }
         Ok(())
     }

@@ -22,10 +22,10 @@ const CHUNK_BYTES_MAX: u32 = 2 << 20;
 
 /// A checkpoint that has been idle for this long is not shared with new receivers. They get a fresh one, so that they
 /// need less log afterwards.
-const IN_USE: Duration = Duration::from_secs(10);
+const SHARING_WINDOW: Duration = Duration::from_secs(10);
 
 /// An idle checkpoint is removed after this time, because it pins tables that the engine has replaced.
-const KEPT_IDLE: Duration = Duration::from_secs(300);
+const IDLE_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The sending side of snapshot transfer. Owned by one thread, which may block on disk I/O.
 #[derive(Debug)]
@@ -35,16 +35,16 @@ pub struct SnapshotSource {
     /// The parent of the checkpoint directories.
     dir: PathBuf,
     made: u64,
-    kept: Option<Kept>,
+    active: Option<ActiveCheckpoint>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct ActiveCheckpoint {
     checkpoint: Checkpoint,
     meta: SnapshotMeta,
     /// The tables whose digests have been verified.
-    checked: BTreeSet<u128>,
-    asked_at: Micros,
+    verified: BTreeSet<u128>,
+    last_used_at: Micros,
 }
 
 /// Statistics of a newly created snapshot.
@@ -68,7 +68,7 @@ impl SnapshotSource {
                 Checkpoint::discard(vfs, &left)?;
             }
         }
-        Ok(Self { node, store, dir, made: 0, kept: None })
+        Ok(Self { node, store, dir, made: 0, active: None })
     }
 
     /// Returns the applied index, which a snapshot can cover after a flush.
@@ -92,11 +92,13 @@ impl SnapshotSource {
     pub fn has_to_make(&self, now: Micros, ask: &SnapshotAsk) -> bool {
         match *ask {
             SnapshotAsk::Read { .. } => false,
-            SnapshotAsk::Describe { at_least, begun } => !self.kept.as_ref().is_some_and(|kept| {
-                let continued = begun == Some(kept.checkpoint.id());
-                let shared = now.since(kept.asked_at) < IN_USE;
-                kept.meta.pos.index >= at_least && (continued || shared)
-            }),
+            SnapshotAsk::Describe { at_least, begun } => {
+                !self.active.as_ref().is_some_and(|active| {
+                    let continued = begun == Some(active.checkpoint.id());
+                    let shared = now.since(active.last_used_at) < SHARING_WINDOW;
+                    active.meta.pos.index >= at_least && (continued || shared)
+                })
+            }
         }
     }
 
@@ -128,7 +130,12 @@ impl SnapshotSource {
             tables: tables.len(),
             bytes: tables.iter().map(|table| table.len).sum(),
         };
-        self.kept = Some(Kept { checkpoint, meta, checked: BTreeSet::new(), asked_at: now });
+        self.active = Some(ActiveCheckpoint {
+            checkpoint,
+            meta,
+            verified: BTreeSet::new(),
+            last_used_at: now,
+        });
         Ok(made)
     }
 
@@ -142,21 +149,21 @@ impl SnapshotSource {
         ask: SnapshotAsk,
     ) -> Result<SnapshotPart, SnapshotRefusal> {
         let unknown = SnapshotRefusal::Unknown { node: self.node };
-        let Some(kept) = &mut self.kept else { return Err(unknown) };
-        kept.asked_at = now;
+        let Some(active) = &mut self.active else { return Err(unknown) };
+        active.last_used_at = now;
         let (snapshot, table, offset, max_bytes) = match ask {
-            SnapshotAsk::Describe { at_least, .. } if kept.meta.pos.index >= at_least => {
-                return Ok(SnapshotPart::Description(kept.describe()));
+            SnapshotAsk::Describe { at_least, .. } if active.meta.pos.index >= at_least => {
+                return Ok(SnapshotPart::Description(active.describe()));
             }
             SnapshotAsk::Describe { .. } => return Err(unknown),
             SnapshotAsk::Read { snapshot, table, offset, max_bytes } => {
                 (snapshot, table, offset, max_bytes)
             }
         };
-        if snapshot != kept.checkpoint.id() {
+        if snapshot != active.checkpoint.id() {
             return Err(unknown);
         }
-        match kept.read(table, offset, max_bytes.min(CHUNK_BYTES_MAX)) {
+        match active.read(table, offset, max_bytes.min(CHUNK_BYTES_MAX)) {
             Ok(bytes) if bytes.is_empty() => Err(unknown),
             Ok(bytes) => {
                 let digest = chunk_digest(table, offset, &bytes);
@@ -174,7 +181,7 @@ impl SnapshotSource {
     /// Returns when to call [`SnapshotSource::expire`].
     #[must_use]
     pub fn deadline(&self) -> Option<Micros> {
-        self.kept.as_ref().map(|kept| kept.asked_at.after(KEPT_IDLE))
+        self.active.as_ref().map(|active| active.last_used_at.after(IDLE_TIMEOUT))
     }
 
     /// Removes the snapshot if it has been idle for too long.
@@ -185,8 +192,8 @@ impl SnapshotSource {
     }
 
     fn remove(&mut self) {
-        if let Some(kept) = self.kept.take() {
-            discard(self.store.home(), kept.checkpoint.dir());
+        if let Some(active) = self.active.take() {
+            discard(self.store.home(), active.checkpoint.dir());
         }
     }
 
@@ -200,7 +207,7 @@ impl SnapshotSource {
     }
 }
 
-impl Kept {
+impl ActiveCheckpoint {
     fn describe(&self) -> SnapshotDescription {
         let mut membership = Vec::new();
         codec::encode_membership_into(&self.meta.membership, &mut membership);
@@ -222,9 +229,9 @@ impl Kept {
             return Ok(Bytes::copy_from_slice(description.get(from..to).unwrap_or_default()));
         }
         // Verification leaves the table in the page cache, so the disk is read only once.
-        if !self.checked.contains(&table) {
+        if !self.verified.contains(&table) {
             self.checkpoint.verify_table(table)?;
-            self.checked.insert(table);
+            self.verified.insert(table);
         }
         let mut bytes = vec![0; max_bytes as usize];
         let len = self.checkpoint.read(table, offset, &mut bytes)?;

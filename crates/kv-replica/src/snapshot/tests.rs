@@ -75,7 +75,7 @@ fn ask(source: &mut SnapshotSource, ask: SnapshotAsk) -> Result<SnapshotPart, Sn
 }
 
 /// Relays requests and responses until the fetch ends or `limit` requests have been served.
-fn carry(
+fn relay(
     source: &mut SnapshotSource,
     receiver: &mut SnapshotReceiver,
     begun: Received,
@@ -94,7 +94,7 @@ fn carry(
 }
 
 #[test]
-fn a_reception_that_broke_off_goes_on_where_it_was_and_so_does_one_of_a_new_process() {
+fn snapshot_resumes_after_disconnect_and_restart() {
     let vfs = MemVfs::new(1);
     let (sender, live) = (store(&vfs, SENDER, 7), store(&vfs, "/receiver", 8));
     for index in 1..=3 {
@@ -103,12 +103,12 @@ fn a_reception_that_broke_off_goes_on_where_it_was_and_so_does_one_of_a_new_proc
     let mut source = source(&sender);
     let mut receiver = receiver_for(&live, None);
     let begun = receiver.handle(job(1));
-    let (news, open) = carry(&mut source, &mut receiver, begun, 3);
+    let (news, open) = relay(&mut source, &mut receiver, begun, 3);
     assert_eq!(news, None, "one of three tables is there");
     let broken = SnapshotAnswer { id: open.unwrap().id, result: Err("cut".to_owned()) };
     let failed = receiver.answer(broken.clone()).news;
     assert_eq!(failed, Some(SnapshotNews::Failed { id: FetchId(1), reason: "cut".to_owned() }));
-    assert_eq!(receiver.answer(broken), Received::default(), "told once");
+    assert_eq!(receiver.answer(broken), Received::default(), "reported only once");
 
     let home = live.home();
     let resumed = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir).unwrap().unwrap();
@@ -118,28 +118,28 @@ fn a_reception_that_broke_off_goes_on_where_it_was_and_so_does_one_of_a_new_proc
     // The sender has newer data by now, but still holds the snapshot that was partly received.
     write_table(&sender, 4);
     let begun = receiver.handle(job(2));
-    let (news, _) = carry(&mut source, &mut receiver, begun, u32::MAX);
+    let (news, _) = relay(&mut source, &mut receiver, begun, u32::MAX);
     let Some(SnapshotNews::Staged { id: FetchId(2), meta: staged, bytes }) = news else {
         panic!("{news:?}")
     };
-    assert_eq!(Some(staged), meta(LogIndex(3)), "the one that was begun");
+    assert_eq!(Some(staged), meta(LogIndex(3)), "the partly received snapshot");
     assert!((200 << 10..250 << 10).contains(&bytes), "{bytes} bytes came for two tables");
     let staged = home.staged(meta(LogIndex(3)).unwrap().pos).unwrap();
-    assert!(staged.is_some(), "it waits beside the engine");
+    assert!(staged.is_some(), "it is staged next to the engine");
     receiver.handle(SnapshotJob::Discard { id: FetchId(2) });
     let left = IncomingSnapshot::resume(Arc::clone(&home.vfs), &home.dir).unwrap();
     assert!(left.is_none(), "removed when it is not wanted");
 }
 
 #[test]
-fn a_damaged_table_is_not_sent_but_named_and_a_wrong_chunk_is_not_taken() {
+fn damaged_tables_and_chunks_are_rejected() {
     let vfs = MemVfs::new(1);
     let (sender, live) = (store(&vfs, SENDER, 7), store(&vfs, "/receiver", 8));
     write_table(&sender, 1);
     let mut source = source(&sender);
     let mut receiver = receiver_for(&live, None);
     let begun = receiver.handle(job(1));
-    let (_, open) = carry(&mut source, &mut receiver, begun, 2);
+    let (_, open) = relay(&mut source, &mut receiver, begun, 2);
     let question = open.unwrap();
     let Ok(SnapshotPart::Chunk(mut chunk)) = ask(&mut source, question.ask) else {
         panic!("no chunk")
@@ -156,13 +156,13 @@ fn a_damaged_table_is_not_sent_but_named_and_a_wrong_chunk_is_not_taken() {
         vfs.flip(&table, 1000, 1).unwrap();
     }
     let begun = receiver.handle(job(2));
-    let (news, _) = carry(&mut source, &mut receiver, begun, u32::MAX);
+    let (news, _) = relay(&mut source, &mut receiver, begun, u32::MAX);
     let Some(SnapshotNews::Failed { reason, .. }) = news else { panic!("{news:?}") };
     assert!(reason.contains("/snapshot/1/sst/"), "names the file: {reason}");
 }
 
 #[test]
-fn one_checkpoint_is_shared_and_goes_when_nobody_asks_or_the_process_is_another() {
+fn checkpoint_is_shared_and_expires() {
     let vfs = MemVfs::new(1);
     let sender = store(&vfs, SENDER, 7);
     write_table(&sender, 1);
@@ -175,7 +175,7 @@ fn one_checkpoint_is_shared_and_goes_when_nobody_asks_or_the_process_is_another(
             source.make(now, meta).unwrap();
         }
         match source.answer(now, question) {
-            Ok(SnapshotPart::Description(about)) => (made, about.pos.index.0),
+            Ok(SnapshotPart::Description(description)) => (made, description.pos.index.0),
             other => panic!("{other:?}"),
         }
     };
@@ -186,14 +186,14 @@ fn one_checkpoint_is_shared_and_goes_when_nobody_asks_or_the_process_is_another(
     let one = files(&vfs);
     write_table(&sender, 3);
     let later = NOW.after(std::time::Duration::from_secs(60));
-    assert_eq!(describe(&mut source, 1, later), (true, 3), "whoever comes later gets a fresh one");
+    assert_eq!(describe(&mut source, 1, later), (true, 3), "a late receiver gets a fresh one");
     assert!(files(&vfs) <= one + 2, "and the one before is gone");
     source.expire(later);
     assert!(files(&vfs) > 0, "it is in use");
     source.expire(source.deadline().unwrap());
-    assert_eq!((files(&vfs), source.deadline()), (0, None), "nobody asks any more");
+    assert_eq!((files(&vfs), source.deadline()), (0, None), "removed when idle");
 
     describe(&mut source, 1, later);
     drop(self::source(&sender));
-    assert_eq!(files(&vfs), 0, "what another process has left goes at the start");
+    assert_eq!(files(&vfs), 0, "leftovers are removed at startup");
 }
