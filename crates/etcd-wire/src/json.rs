@@ -1,6 +1,6 @@
 //! etcd's JSON mapping: bytes as base64, 64-bit integers as strings, and enums by name. Default values are omitted.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "of all kinds of JSON, one is meant")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "only one JSON type is expected")]
 
 use std::{fmt::Display, str::FromStr};
 
@@ -171,7 +171,7 @@ mod tests {
     use super::super::messages::*;
 
     #[test]
-    fn requests_are_read_in_every_form_that_etcd_takes() {
+    fn requests_accept_all_json_forms() {
         let read = serde_json::from_str::<RangeRequest>;
         let expected = RangeRequest {
             key: "a?>".into(),
@@ -196,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_within_one_of_several_fields_is_told() {
+    fn oneof_errors_are_reported() {
         let read = serde_json::from_str::<Compare>;
         let compare = read(r#"{"key":"YQ==","target":"VERSION","version":"2"}"#).unwrap();
         assert_eq!(compare.operand, Some(Operand::Version(2)));

@@ -8,7 +8,7 @@ use prost::Message;
 use super::messages::KeyValue;
 
 /// The key suffix that marks a tombstone.
-const REMOVED: u8 = b't';
+const TOMBSTONE: u8 = b't';
 
 /// A record of the bucket `lease`.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -47,7 +47,7 @@ pub fn revision(place: &[u8]) -> io::Result<u64> {
 pub fn change(place: &[u8], value: &[u8]) -> io::Result<kv_types::Change> {
     let revision = revision(place)?;
     let item = KeyValue::decode(value).map_err(|_malformed| damaged("a change"))?;
-    let (key, is_removed) = (item.key.clone(), place.get(17) == Some(&REMOVED));
+    let (key, is_removed) = (item.key.clone(), place.get(17) == Some(&TOMBSTONE));
     let now = (!is_removed).then(|| kv_types::KeyValue::from(item));
     Ok(kv_types::Change { revision, key, now, previous: None })
 }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn changes_are_read_as_etcd_writes_them() {
+    fn changes_decode_from_etcd_format() {
         let item = KeyValue {
             key: "a".into(),
             value: "b".into(),

@@ -28,7 +28,7 @@ const BUCKET_BYTES: usize = 16;
 const BRANCH: u16 = 1;
 const LEAF: u16 = 2;
 const META: u16 = 4;
-const FREE_PAGES: u16 = 16;
+const FREELIST: u16 = 16;
 /// The kind of an element whose value is a bucket.
 const BUCKET: u32 = 1;
 const MAGIC: u32 = 0xED0C_DAED;
@@ -53,7 +53,7 @@ mod tests {
 
     /// Covers sizes from an empty bucket to several branch pages.
     #[test]
-    fn buckets_of_any_size_come_back() {
+    fn buckets_of_any_size_round_trip() {
         for count in [0_u64, 1, 100, 40_000] {
             let elements: Vec<(Vec<u8>, Vec<u8>)> = (0..count)
                 .map(|number| {
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_damaged_is_an_error_and_never_a_panic() {
+    fn damaged_file_never_panics() {
         let sizes = (0_u64..300).map(|number| (number.to_be_bytes().to_vec(), 50)).collect();
         let layout = Layout::new(vec![("meta", vec![])], vec![("key", sizes)]);
         let mut bytes = Vec::new();

@@ -78,14 +78,13 @@ impl Database {
                 && u32_at(&meta, 4)? == VERSION
                 && meta.get(..CHECKED_BYTES).map(checksum) == Some(u64_at(&meta, CHECKED_BYTES)?);
             let (page_bytes, root) = (u64::from(u32_at(&meta, 8)?), u64_at(&meta, 16)?);
-            let write = u64_at(&meta, 48)?;
-            if is_valid && (at == 0 || at == page_bytes) && newest.is_none_or(|(it, ..)| it < write)
+            let txid = u64_at(&meta, 48)?;
+            if is_valid && (at == 0 || at == page_bytes) && newest.is_none_or(|(it, ..)| it < txid)
             {
-                newest = Some((write, page_bytes, root));
+                newest = Some((txid, page_bytes, root));
             }
         }
-        let Some((_write, page_bytes, root)) = newest.filter(|it| PAGE_SIZES.contains(&it.1))
-        else {
+        let Some((_txid, page_bytes, root)) = newest.filter(|it| PAGE_SIZES.contains(&it.1)) else {
             return Err(damaged("its beginning"));
         };
         Ok(Self { file, bytes, page_bytes, root })
@@ -178,8 +177,8 @@ impl Database {
                 LEAF => leaf(&page, &mut each)?,
                 BRANCH if depth < DEPTH_MAX => {
                     let count = u16::from_le_bytes(number(&page, 10)?);
-                    for place in (0..usize::from(count)).rev() {
-                        let at = HEADER_BYTES + ELEMENT_BYTES * place;
+                    for index in (0..usize::from(count)).rev() {
+                        let at = HEADER_BYTES + ELEMENT_BYTES * index;
                         pages.push((u64_at(&page, at + 8)?, depth + 1));
                     }
                 }
@@ -192,11 +191,11 @@ impl Database {
 
 fn leaf(page: &[u8], each: &mut impl FnMut(u32, &[u8], &[u8]) -> io::Result<()>) -> io::Result<()> {
     let count = u16::from_le_bytes(number(page, 10)?);
-    for place in 0..usize::from(count) {
-        let at = HEADER_BYTES + ELEMENT_BYTES * place;
-        let (kind, distance) = (u32_at(page, at)?, u32_at(page, at + 4)?);
+    for index in 0..usize::from(count) {
+        let at = HEADER_BYTES + ELEMENT_BYTES * index;
+        let (kind, offset) = (u32_at(page, at)?, u32_at(page, at + 4)?);
         let (key_length, value_length) = (u32_at(page, at + 8)?, u32_at(page, at + 12)?);
-        let key_at = at.saturating_add(distance as usize);
+        let key_at = at.saturating_add(offset as usize);
         let key = part(page, key_at, key_length)?;
         each(kind, key, part(page, key_at + key.len(), value_length)?)?;
     }

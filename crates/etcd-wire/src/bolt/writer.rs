@@ -5,7 +5,7 @@ use std::io;
 use ring::digest::{Context, SHA256};
 
 use super::{
-    BRANCH, BUCKET, BUCKET_BYTES, CHECKED_BYTES, DIGEST_BYTES, ELEMENT_BYTES, FREE_PAGES,
+    BRANCH, BUCKET, BUCKET_BYTES, CHECKED_BYTES, DIGEST_BYTES, ELEMENT_BYTES, FREELIST,
     HEADER_BYTES, LEAF, MAGIC, META, VERSION, checksum,
 };
 
@@ -18,7 +18,7 @@ const ROOT: u64 = 3;
 pub type Elements = Vec<(Vec<u8>, usize)>;
 
 /// The name, keys and values of an inline bucket.
-type Small = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
+type InlineBucket = (&'static str, Vec<(Vec<u8>, Vec<u8>)>);
 
 /// A leaf page and the half-open range of its elements.
 #[derive(Debug)]
@@ -64,15 +64,15 @@ fn page(id: u64, kind: u16, elements: &[(u64, &[u8], &[u8])]) -> Vec<u8> {
     page.extend_from_slice(&narrow(pages_of(bytes) - 1).to_le_bytes());
     let mut data_at = HEADER_BYTES + ELEMENT_BYTES * elements.len();
     for (mark, key, value) in elements {
-        let distance = narrow((data_at - page.len()) as u64);
+        let offset = narrow((data_at - page.len()) as u64);
         let lengths = [key.len(), value.len()].map(|length| narrow(length as u64));
         if kind == BRANCH {
-            for field in [distance, lengths[0]] {
+            for field in [offset, lengths[0]] {
                 page.extend_from_slice(&field.to_le_bytes());
             }
             page.extend_from_slice(&mark.to_le_bytes());
         } else {
-            for field in [narrow(*mark), distance, lengths[0], lengths[1]] {
+            for field in [narrow(*mark), offset, lengths[0], lengths[1]] {
                 page.extend_from_slice(&field.to_le_bytes());
             }
         }
@@ -100,12 +100,12 @@ impl Tree {
     fn new(elements: Elements, first: u64) -> Self {
         let (mut leaves, mut next) = (Vec::new(), first);
         let (mut begin, mut bytes) = (0, HEADER_BYTES);
-        for (place, (key, value)) in elements.iter().enumerate() {
+        for (index, (key, value)) in elements.iter().enumerate() {
             let size = ELEMENT_BYTES + key.len() + value;
-            if bytes + size > PAGE_BYTES && place > begin {
-                leaves.push(Leaf { page: next, elements: (begin, place) });
+            if bytes + size > PAGE_BYTES && index > begin {
+                leaves.push(Leaf { page: next, elements: (begin, index) });
                 next += pages_of(bytes);
-                (begin, bytes) = (place, HEADER_BYTES);
+                (begin, bytes) = (index, HEADER_BYTES);
             }
             bytes += size;
         }
@@ -154,7 +154,7 @@ impl Tree {
 impl Layout {
     /// Lays out a database. The `small` buckets are stored inline; the values of the `large` ones are supplied later.
     #[must_use]
-    pub fn new(small: Vec<Small>, large: Vec<(&'static str, Elements)>) -> Self {
+    pub fn new(small: Vec<InlineBucket>, large: Vec<(&'static str, Elements)>) -> Self {
         let inline = |elements: &[(Vec<u8>, Vec<u8>)]| {
             let elements: Vec<(u64, &[u8], &[u8])> =
                 elements.iter().map(|(key, value)| (0, &**key, &**value)).collect();
@@ -182,10 +182,10 @@ impl Layout {
             trees.push(tree);
         }
         let mut head = Vec::new();
-        for write in [0, 1] {
-            head.extend(padded(meta(write, pages)));
+        for txid in [0, 1] {
+            head.extend(padded(meta(txid, pages)));
         }
-        head.extend(padded(page(2, FREE_PAGES, &[])));
+        head.extend(padded(page(2, FREELIST, &[])));
         head.extend(root_page(&buckets));
         Self { head, trees, pages }
     }
@@ -216,8 +216,8 @@ impl Layout {
             for Leaf { page: id, elements: (begin, end) } in &tree.leaves {
                 let elements = tree.elements.get(*begin..*end).unwrap_or_default();
                 let mut values = Vec::with_capacity(elements.len());
-                for (place, (_key, length)) in (*begin..).zip(elements) {
-                    let value = value(bucket, place)?;
+                for (index, (_key, length)) in (*begin..).zip(elements) {
+                    let value = value(bucket, index)?;
                     if value.len() != *length {
                         return Err(io::Error::other("a value has changed its length"));
                     }
@@ -236,17 +236,17 @@ impl Layout {
 }
 
 /// Encodes the meta page of a transaction.
-fn meta(write: u64, pages: u64) -> Vec<u8> {
+fn meta(txid: u64, pages: u64) -> Vec<u8> {
     let mut meta = Vec::new();
     for field in [MAGIC, VERSION, PAGE_LENGTH, 0] {
         meta.extend_from_slice(&field.to_le_bytes());
     }
-    for field in [ROOT, 0, 2, pages, write] {
+    for field in [ROOT, 0, 2, pages, txid] {
         meta.extend_from_slice(&field.to_le_bytes());
     }
     let hash = checksum(meta.get(..CHECKED_BYTES).unwrap_or_default());
     meta.extend_from_slice(&hash.to_le_bytes());
-    let mut page = page(write, META, &[]);
+    let mut page = page(txid, META, &[]);
     page.extend(meta);
     page
 }

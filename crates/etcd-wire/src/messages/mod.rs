@@ -1,7 +1,7 @@
 //! The messages of etcd's v3 API. Names, field numbers and types follow etcd, whose documentation defines them.
 //! Requests or responses of different methods share a struct if they have the same fields.
 
-#![expect(missing_docs, reason = "they are etcd's")]
+#![expect(missing_docs, reason = "etcd documents them")]
 
 mod auth;
 mod cluster;
