@@ -270,7 +270,7 @@ impl<Req: Serialize + Since, Resp> Encoder<ClientMessage<Req>> for ClientCodec<R
     ) -> Result<(), FrameError> {
         match message {
             ClientMessage::Request(request) => {
-                check_known(&request.message, self.version)?;
+                check_supported(&request.message, self.version)?;
                 let left = request.context.deadline.saturating_duration_since(Instant::now());
                 let left_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX);
                 write_frame(buffer, self.max_frame_bytes, |out| {
@@ -331,7 +331,7 @@ impl<Req, Resp: Serialize + Since> Encoder<RpcResponse<Resp>> for ServerCodec<Re
         }
         match &response.message {
             Ok(message) => {
-                check_known(message, self.version)?;
+                check_supported(message, self.version)?;
                 write_frame(buffer, self.max_frame_bytes, |out| {
                     out.put_u8(KIND_RESPONSE);
                     out.put_u64_le(response.request_id);
@@ -399,7 +399,7 @@ fn check_batch(message: &[u8], length: usize) -> Result<(), FrameError> {
 }
 
 /// Checks that protocol `version` supports `message`. The newest version supports everything, so it skips the scan.
-fn check_known(message: &impl Since, version: u16) -> Result<(), FrameError> {
+fn check_supported(message: &impl Since, version: u16) -> Result<(), FrameError> {
     if version >= NEWEST_VERSION {
         return Ok(());
     }
@@ -524,7 +524,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_batch_of_too_many_requests_is_refused_before_it_takes_memory() {
+    fn oversized_batch_is_rejected_before_decoding() {
         let request =
             TimedRequest { timeout_ms: 1, request: Request::Admin(AdminRequest::Members) };
         let checked = |count: u64| {
@@ -539,6 +539,6 @@ mod tests {
             "{refused}"
         );
         let others = postcard::to_stdvec(&KvRequest::Status {}).unwrap();
-        assert!(check_batch(&others, others.len()).is_ok(), "it has no number");
+        assert!(check_batch(&others, others.len()).is_ok(), "not a batch");
     }
 }

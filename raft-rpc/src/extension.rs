@@ -181,7 +181,7 @@ mod tests {
     }
 
     #[test]
-    fn items_are_read_back_and_unknown_ones_are_skipped() {
+    fn items_round_trip_and_unknown_tags_are_skipped() {
         let mut bytes = bytes_of(&full());
         assert_eq!(Extension::read(&bytes).unwrap(), full());
         // The next unassigned item, and a capability.
@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn a_malformed_item_is_named() {
+    fn malformed_item_is_reported() {
         let cases: [(&[u8], &str); 9] = [
             (&[1], "item 0 of the handshake: the next is cut off"),
             (&[1, 0, 4], "item 0 of the handshake: the next is cut off"),
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[test]
-    fn long_texts_are_cut_between_characters_and_control_characters_are_left_out() {
+    fn texts_are_truncated_and_sanitized() {
         let advice = Some("é".repeat(300));
         let bytes = bytes_of(&Extension { advice, ..full() });
         assert_eq!(Extension::read(&bytes).unwrap().advice.unwrap().len(), 512);

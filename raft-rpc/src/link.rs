@@ -239,10 +239,10 @@ impl LinkTask {
     /// Runs the link until every [`Link`] handle is dropped.
     pub async fn run(mut self) {
         let mut failures: u32 = 0;
-        let mut turn = 0;
+        let mut attempt = 0;
         let mut logged: Option<String> = None;
         while !self.queue.is_closed() {
-            self.turn_to(turn);
+            self.select_address(attempt);
             let hello = self.owner.hello();
             match self.dial(&hello).await {
                 Ok(connection) => {
@@ -255,7 +255,7 @@ impl LinkTask {
                     match end {
                         End::Released => return,
                         End::Outdated => {
-                            tracing::info!(peer, %address, "connects again, to tell the peer where this node is");
+                            tracing::info!(peer, %address, "reconnecting to announce a new address to the peer");
                         }
                         End::Broken(reason) => {
                             tracing::warn!(peer, %address, %reason, "connection to peer broken");
@@ -264,14 +264,14 @@ impl LinkTask {
                     self.owner.broken(self.peer);
                 }
                 Err(error) => {
-                    turn += 1;
+                    attempt += 1;
                     if let Some(refusal) = error.refusal() {
                         self.owner.refused(self.peer, refusal);
                     }
                     let reason = error.to_string();
                     if logged.as_ref() != Some(&reason) {
                         if error.refusal().is_some() {
-                            tracing::error!(peer = self.peer.get(), address = %self.address, %reason, "peer refused, or answered as somebody else; redialling");
+                            tracing::error!(peer = self.peer.get(), address = %self.address, %reason, "peer refused the connection or has an unexpected identity; redialling");
                         } else {
                             tracing::info!(peer = self.peer.get(), address = %self.address, %reason, "peer cannot be reached; redialling");
                         }
@@ -294,10 +294,10 @@ impl LinkTask {
     }
 
     /// Chooses the address of the next dial.
-    fn turn_to(&mut self, turn: usize) {
+    fn select_address(&mut self, attempt: usize) {
         let address = {
             let addresses = self.shared.addresses.borrow();
-            addresses.get(turn % addresses.len().max(1)).cloned()
+            addresses.get(attempt % addresses.len().max(1)).cloned()
         };
         if let Some(address) = address.filter(|address| *address != self.address) {
             self.shared.status.send_modify(|status| status.address.clone_from(&address));
@@ -341,14 +341,14 @@ impl LinkTask {
             // Calls first, then the dispatch that sends them: one poll of this task does both.
             tokio::select! {
                 biased;
-                Some(answer) = calls.next(), if !calls.is_empty() => {
-                    if let Err(error) = answer {
+                Some(result) = calls.next(), if !calls.is_empty() => {
+                    if let Err(error) = result {
                         return End::Broken(reason_of(&error, self.options.answer_timeout));
                     }
                 }
                 ended = &mut dispatch => return End::Broken(match ended {
                     Ok(()) => "closed by the peer".to_owned(),
-                    Err(error) => chain(&error),
+                    Err(error) => error_chain(&error),
                 }),
                 () = &mut outdated => return End::Outdated,
                 count = self.queue.recv_many(&mut batches, self.options.queue_batches),
@@ -357,7 +357,7 @@ impl LinkTask {
                     // All handles are gone, but the last messages must still arrive: they may notify the peer of its
                     // removal.
                     released = count == 0;
-                    let known = |message: &Envelope| is_known(message, version);
+                    let known = |message: &Envelope| is_supported(message, version);
                     messages.extend(batches.drain(..).flatten().filter(known));
                     while let Some(batch) = next_batch(&mut messages, self.options.batch_bytes_max) {
                         let client = client.clone();
@@ -391,7 +391,7 @@ enum End {
 }
 
 /// Returns whether protocol `version` supports the message.
-fn is_known(message: &Envelope, version: u16) -> bool {
+fn is_supported(message: &Envelope, version: u16) -> bool {
     version >= NEWEST_VERSION || message.msg.since() <= version
 }
 
@@ -436,12 +436,12 @@ fn reason_of(error: &tarpc::client::RpcError, waited: Duration) -> String {
     if matches!(error, tarpc::client::RpcError::DeadlineExceeded) {
         format!("no answer within {} ms", waited.as_millis())
     } else {
-        chain(error)
+        error_chain(error)
     }
 }
 
 /// Formats an error with its sources, because tarpc's own messages only name the failed step.
-fn chain(error: &dyn std::error::Error) -> String {
+fn error_chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {

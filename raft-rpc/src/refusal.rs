@@ -94,7 +94,7 @@ pub enum Refusal {
     },
     /// A reason added after release 0.1.0, such as [`Refusal::COPY`], or one that this release does not know. These
     /// share a variant because programs written against 0.1.0 match the enum exhaustively.
-    #[error("{}", later(*code))]
+    #[error("{}", describe_code(*code))]
     Unknown {
         /// The code.
         code: u8,
@@ -102,7 +102,7 @@ pub enum Refusal {
 }
 
 /// Describes a code that was added after release 0.1.0.
-fn later(code: u8) -> String {
+fn describe_code(code: u8) -> String {
     if (Refusal::Unknown { code }) == Refusal::COPY {
         return "another process runs with a copy of its data directory".to_owned();
     }
@@ -200,7 +200,7 @@ pub struct Program {
 
 impl Program {
     /// Returns the oldest release that is guaranteed to interoperate. From 2.0 on, a major version's releases all do.
-    fn oldest_like_it(&self) -> String {
+    fn oldest_compatible(&self) -> String {
         match self.release.split('.').next().map(str::parse::<u32>) {
             Some(Ok(major @ 2..)) => format!("{major}.0"),
             Some(_) | None => self.release.clone(),
@@ -235,9 +235,9 @@ impl NoCommonVersion {
     #[must_use]
     pub fn remedy(&self, name: &str) -> String {
         if self.ours.versions.highest < self.theirs.versions.lowest {
-            format!("install {name} {} or newer", self.theirs.oldest_like_it())
+            format!("install {name} {} or newer", self.theirs.oldest_compatible())
         } else {
-            format!("install release {} or newer there", self.ours.oldest_like_it())
+            format!("install release {} or newer there", self.ours.oldest_compatible())
         }
     }
 }

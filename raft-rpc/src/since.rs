@@ -22,7 +22,7 @@ impl Since for KvRequest {
 impl Since for KvResponse {
     fn since(&self) -> u16 {
         match self {
-            Self::Execute(answers) => newest(answers),
+            Self::Execute(responses) => newest(responses),
             Self::Status(status) => status.role.since().max(status.storage.since()),
             Self::Ping(()) => 6,
             Self::Describe(_) => 7,
@@ -32,7 +32,7 @@ impl Since for KvResponse {
 
     fn translate_errors(&mut self, version: u16) {
         match self {
-            Self::Execute(answers) => translate(answers, version),
+            Self::Execute(responses) => translate(responses, version),
             // `Login` and `Metrics` are at least as new as every error, so they need no translation.
             Self::Status(_)
             | Self::Ping(())
@@ -56,15 +56,15 @@ impl Since for ForwardRequest {
 impl Since for ForwardResponse {
     fn since(&self) -> u16 {
         match self {
-            Self::Forward(answers) => newest(answers),
-            Self::Administer(answer) => answer.since(),
+            Self::Forward(responses) => newest(responses),
+            Self::Administer(response) => response.since(),
         }
     }
 
     fn translate_errors(&mut self, version: u16) {
         match self {
-            Self::Forward(answers) => translate(answers, version),
-            Self::Administer(answer) => translate(std::slice::from_mut(answer), version),
+            Self::Forward(responses) => translate(responses, version),
+            Self::Administer(response) => translate(std::slice::from_mut(response), version),
         }
     }
 }
@@ -107,8 +107,8 @@ impl Since for SnapshotsResponse {
 }
 
 /// Replaces the errors that `version` does not support with older equivalents.
-fn translate(answers: &mut [Result<Response, WireError>], version: u16) {
-    for error in answers.iter_mut().filter_map(|answer| answer.as_mut().err()) {
+fn translate(responses: &mut [Result<Response, WireError>], version: u16) {
+    for error in responses.iter_mut().filter_map(|response| response.as_mut().err()) {
         if error.since() > version {
             *error = error.clone().for_version(version);
         }

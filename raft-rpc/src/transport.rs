@@ -112,7 +112,7 @@ impl Connector for Resolved {
 }
 
 /// The delay before the next address of a host name is tried in parallel (RFC 8305, section 5).
-const HEAD_START: Duration = Duration::from_millis(250);
+const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the result of the first attempt that succeeds, and cancels the others. The next attempt starts when one fails, or
 /// after 250 ms without a result.
@@ -133,15 +133,15 @@ pub async fn first_success<T, E, F: Future<Output = Result<T, E>>>(
                 Some(Err(error)) => errors.push(error),
                 None => return Err(errors),
             },
-            () = tokio::time::sleep(HEAD_START), if waiting.len() > 0 => {}
+            () = tokio::time::sleep(ATTEMPT_DELAY), if waiting.len() > 0 => {}
         }
     }
 }
 
 /// The idle time before the first TCP keepalive probe.
-const SILENCE: Duration = Duration::from_secs(30);
-const SILENCE_AFTER_QUESTION: Duration = Duration::from_secs(10);
-const QUESTIONS: u32 = 3;
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
 
 /// Enables `TCP_NODELAY` and keepalive on a dialled or accepted stream, and boxes it.
 ///
@@ -150,9 +150,9 @@ const QUESTIONS: u32 = 3;
 pub fn tcp_io(stream: TcpStream) -> io::Result<Io> {
     stream.set_nodelay(true)?;
     let keepalive = TcpKeepalive::new()
-        .with_time(SILENCE)
-        .with_interval(SILENCE_AFTER_QUESTION)
-        .with_retries(QUESTIONS);
+        .with_time(KEEPALIVE_IDLE)
+        .with_interval(KEEPALIVE_INTERVAL)
+        .with_retries(KEEPALIVE_PROBES);
     SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
     Ok(Box::new(stream))
 }
@@ -492,17 +492,17 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn an_address_that_does_not_answer_holds_up_the_others_for_a_moment_only() {
+    async fn unresponsive_address_delays_others_briefly() {
         for (ports, waited) in [(&[3, 1][..], 0), (&[1, 3], 1), (&[2, 2, 3], 0), (&[1, 2, 1, 3], 2)]
         {
-            let begun = Instant::now();
+            let started = Instant::now();
             assert_eq!(dial(ports).await.unwrap(), 3, "{ports:?}");
-            assert_eq!(begun.elapsed(), HEAD_START * waited, "{ports:?}");
+            assert_eq!(started.elapsed(), ATTEMPT_DELAY * waited, "{ports:?}");
         }
         assert_eq!(dial(&[2, 2]).await, Err(vec!["refused"; 2]));
         assert_eq!(dial(&[]).await, Err(Vec::new()));
-        let nobody =
-            tokio::select! { _ = dial(&[1, 2]) => false, () = sleep(HEAD_START * 9) => true };
-        assert!(nobody, "it is the caller who gives up");
+        let still_pending =
+            tokio::select! { _ = dial(&[1, 2]) => false, () = sleep(ATTEMPT_DELAY * 9) => true };
+        assert!(still_pending, "only the caller times out");
     }
 }

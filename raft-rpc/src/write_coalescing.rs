@@ -15,13 +15,13 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// The buffer is written early at this size, so that the reader can start and the buffer stays small.
-const GATHERED_MAX: usize = 32 << 10;
+const BUFFER_BYTES_MAX: usize = 32 << 10;
 
 /// Wraps `io` in a buffering stream for a connection, and returns it with the driver that flushes it.
 pub fn gather<T>(io: T) -> (Gathered<T>, Turns<T>) {
     let outbox = Outbox { io, written: BytesMut::new(), is_sent: true, failed: None };
     let outbox = Arc::new(Mutex::new(outbox));
-    (Gathered(Arc::clone(&outbox)), Turns { outbox, has_waited: false })
+    (Gathered(Arc::clone(&outbox)), Turns { outbox, has_yielded: false })
 }
 
 /// A stream that buffers writes until the end of [`Turns::poll`].
@@ -32,7 +32,7 @@ pub struct Gathered<T>(Arc<Mutex<Outbox<T>>>);
 #[derive(Debug)]
 pub struct Turns<T> {
     outbox: Arc<Mutex<Outbox<T>>>,
-    has_waited: bool,
+    has_yielded: bool,
 }
 
 #[derive(Debug)]
@@ -69,8 +69,8 @@ impl<T: AsyncWrite + Unpin> Turns<T> {
         are_many: bool,
         context: &mut Context<'_>,
     ) -> Poll<C::Output> {
-        self.has_waited = are_many && !self.has_waited;
-        if self.has_waited {
+        self.has_yielded = are_many && !self.has_yielded;
+        if self.has_yielded {
             context.waker().wake_by_ref();
             return Poll::Pending;
         }
@@ -108,10 +108,11 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Gathered<T> {
         if let Some(error) = outbox.failed.take() {
             return Poll::Ready(Err(error));
         }
-        if outbox.written.len() >= GATHERED_MAX {
+        if outbox.written.len() >= BUFFER_BYTES_MAX {
             ready!(outbox.poll_send(context))?;
         }
-        let (bytes, _later) = bytes.split_at(bytes.len().min(GATHERED_MAX - outbox.written.len()));
+        let (bytes, _later) =
+            bytes.split_at(bytes.len().min(BUFFER_BYTES_MAX - outbox.written.len()));
         outbox.written.extend_from_slice(bytes);
         outbox.is_sent = false;
         Poll::Ready(Ok(bytes.len()))
@@ -178,12 +179,12 @@ mod tests {
     }
 
     #[test]
-    fn one_turn_is_one_write_unless_it_is_large() {
+    fn writes_are_coalesced_per_poll() {
         let mut context = Context::from_waker(Waker::noop());
-        let half = vec![7; GATHERED_MAX / 2];
+        let half = vec![7; BUFFER_BYTES_MAX / 2];
         for (parts, writes) in [
             (vec![b"head".to_vec(), b"data".to_vec(), b"end".to_vec()], vec![11]),
-            (vec![half; 5], vec![GATHERED_MAX, GATHERED_MAX, GATHERED_MAX / 2]),
+            (vec![half; 5], vec![BUFFER_BYTES_MAX, BUFFER_BYTES_MAX, BUFFER_BYTES_MAX / 2]),
         ] {
             let (io, mut turns) = gather(Writes::default());
             let mut connection = pin!(write(io, parts.clone()));
@@ -197,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_held_back_is_sent_in_a_later_turn() {
+    fn blocked_flush_is_retried() {
         let mut context = Context::from_waker(Waker::noop());
         let (io, mut turns) = gather(Writes { is_full: true, ..Writes::default() });
         let mut connection = pin!(write(io, vec![b"data".to_vec()]));
@@ -209,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_learns_that_it_is_broken() {
+    fn write_error_reaches_the_connection() {
         let mut context = Context::from_waker(Waker::noop());
         let (mut io, mut turns) = gather(Writes { is_broken: true, ..Writes::default() });
         let mut connection = pin!(async {
@@ -218,9 +219,9 @@ mod tests {
             io.flush().await
         });
         assert!(turns.poll(connection.as_mut(), false, &mut context).is_pending());
-        let Poll::Ready(told) = turns.poll(connection.as_mut(), false, &mut context) else {
-            panic!("it goes on")
+        let Poll::Ready(result) = turns.poll(connection.as_mut(), false, &mut context) else {
+            panic!("the connection is still pending")
         };
-        assert_eq!(told.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
+        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::BrokenPipe);
     }
 }

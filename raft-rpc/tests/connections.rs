@@ -37,7 +37,7 @@ fn pair() -> (Io, Io) {
 }
 
 /// Performs the listener's side of the handshake as node 1 on `port`.
-async fn answer_on(port: Port, mut io: Io) -> Result<Hello, HandshakeError> {
+async fn accept_on(port: Port, mut io: Io) -> Result<Hello, HandshakeError> {
     let ours = hello(1, Purpose::Raft);
     let (received, _version) = handshake::receive(&mut io, &ours, port).await?;
     let refusal = received.check_received(&ours, port).err();
@@ -48,18 +48,18 @@ async fn answer_on(port: Port, mut io: Io) -> Result<Hello, HandshakeError> {
     }
 }
 
-async fn dial_and_answer(ours: Hello, port: Port) -> (HandshakeError, HandshakeError) {
+async fn dial_and_accept(ours: Hello, port: Port) -> (HandshakeError, HandshakeError) {
     let (mut a, b) = pair();
-    let (dialled, answered) = tokio::join!(handshake::dial(&mut a, &ours), answer_on(port, b));
-    (dialled.expect_err("refused"), answered.expect_err("refused"))
+    let (dialled, accepted) = tokio::join!(handshake::dial(&mut a, &ours), accept_on(port, b));
+    (dialled.expect_err("refused"), accepted.expect_err("refused"))
 }
 
 #[tokio::test(start_paused = true)]
-async fn strangers_and_mistaken_ports_are_refused_by_name() {
-    let stranger = Hello { cluster: Some(ClusterId(0xc2)), ..hello(2, Purpose::Raft) };
+async fn mismatched_hellos_are_refused() {
+    let other_cluster = Hello { cluster: Some(ClusterId(0xc2)), ..hello(2, Purpose::Raft) };
     let cases = [
         (
-            stranger,
+            other_cluster,
             Port::Peer,
             "belongs to cluster 000000000000000000000000000000c2, expected 000000000000000000000000000000c1",
         ),
@@ -92,24 +92,24 @@ async fn strangers_and_mistaken_ports_are_refused_by_name() {
         ),
     ];
     for (ours, port, text) in cases {
-        let (dialled, answered) = dial_and_answer(ours, port).await;
+        let (dialled, accepted) = dial_and_accept(ours, port).await;
         assert_eq!(dialled.to_string(), text);
-        assert_eq!(answered.to_string(), text);
+        assert_eq!(accepted.to_string(), text);
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_needs_no_cluster_id_and_learns_it() {
+async fn client_learns_the_cluster_id() {
     let (mut a, b) = pair();
     let client = Hello::of_client(None);
-    let (dialled, answered) =
-        tokio::join!(handshake::dial(&mut a, &client), answer_on(Port::Client, b));
+    let (dialled, accepted) =
+        tokio::join!(handshake::dial(&mut a, &client), accept_on(Port::Client, b));
     assert_eq!(dialled.expect("admitted").0.cluster, Some(CLUSTER));
-    assert_eq!(answered.expect("admitted").purpose, Purpose::Client);
+    assert_eq!(accepted.expect("admitted").purpose, Purpose::Client);
 }
 
 #[tokio::test(start_paused = true)]
-async fn bytes_of_another_protocol_are_named_and_not_answered() {
+async fn other_protocols_get_no_response() {
     let cases: [(&[u8], &str); 3] = [
         (
             b"GET / HTTP/1.1\r\nHost: x\r\n\r\n",
@@ -126,24 +126,24 @@ async fn bytes_of_another_protocol_are_named_and_not_answered() {
     ];
     for (bytes, text) in cases {
         let (mut a, b) = pair();
-        a.write_all(bytes).await.expect("there is room");
-        assert_eq!(answer_on(Port::Peer, b).await.expect_err("refused").to_string(), text);
+        a.write_all(bytes).await.expect("the buffer has capacity");
+        assert_eq!(accept_on(Port::Peer, b).await.expect_err("refused").to_string(), text);
         let mut answer = Vec::new();
         a.read_to_end(&mut answer).await.expect("closed");
-        assert!(answer.is_empty(), "answered with {answer:02x?}");
+        assert!(answer.is_empty(), "responded with {answer:02x?}");
     }
     let (_silent, b) = pair();
-    let error = answer_on(Port::Peer, b).await.expect_err("refused");
+    let error = accept_on(Port::Peer, b).await.expect_err("refused");
     assert_eq!(error.to_string(), "no handshake within 1000 ms");
     let (mut a, b) = pair();
-    a.write_all(&[8, 0]).await.expect("there is room");
+    a.write_all(&[8, 0]).await.expect("the buffer has capacity");
     drop(a);
-    let error = answer_on(Port::Peer, b).await.expect_err("refused");
+    let error = accept_on(Port::Peer, b).await.expect_err("refused");
     assert_eq!(error.to_string(), "the connection was closed before the handshake was answered");
 }
 
 #[test]
-fn a_length_takes_no_memory_before_its_bytes_arrive() {
+fn length_prefix_allocates_no_memory() {
     let mut buffer = BytesMut::with_capacity(64);
     buffer.extend_from_slice(&32_000_000_u32.to_le_bytes());
     buffer.extend_from_slice(&[1; 20]);
@@ -151,16 +151,16 @@ fn a_length_takes_no_memory_before_its_bytes_arrive() {
     let decoded = ServerCodec::<KvRequest, KvResponse>::new(NEWEST_VERSION, CLIENT_FRAME_BYTES)
         .decode(&mut buffer);
     assert!(matches!(decoded, Ok(None)), "the frame is not complete: {decoded:?}");
-    assert_eq!(buffer.capacity(), before, "memory was taken for bytes that are not there");
+    assert_eq!(buffer.capacity(), before, "memory was allocated before the bytes arrived");
 }
 
 /// A service that counts `execute` calls and responds once `gate` grants a permit.
 #[derive(Clone)]
 struct Gated {
     gate: Arc<Semaphore>,
-    begun: Arc<AtomicUsize>,
+    started: Arc<AtomicUsize>,
     order: mpsc::Sender<u32>,
-    answer_bytes: usize,
+    response_bytes: usize,
 }
 
 impl Kv for Gated {
@@ -169,10 +169,10 @@ impl Kv for Gated {
         _: Context,
         batch: Vec<TimedRequest>,
     ) -> Vec<Result<Response, WireError>> {
-        self.begun.fetch_add(1, Ordering::Relaxed);
+        self.started.fetch_add(1, Ordering::Relaxed);
         self.order.try_send(batch[0].timeout_ms).expect("the channel is large enough");
         self.gate.acquire().await.expect("never closed").forget();
-        let value = Bytes::from(vec![0; self.answer_bytes]);
+        let value = Bytes::from(vec![0; self.response_bytes]);
         let item = KeyValue {
             key: Bytes::new(),
             value,
@@ -231,26 +231,26 @@ fn overloaded(request: &KvRequest) -> Option<KvResponse> {
 struct Fixture {
     client: KvClient,
     gate: Arc<Semaphore>,
-    begun: Arc<AtomicUsize>,
+    started: Arc<AtomicUsize>,
     order: mpsc::Receiver<u32>,
     served: tokio::task::JoinHandle<Result<(), FrameError>>,
     stop: tokio::sync::oneshot::Sender<()>,
 }
 
-fn start(in_flight_max: usize, answer_bytes: usize) -> Fixture {
-    start_with(NEWEST_VERSION, in_flight_max, answer_bytes)
+fn start(in_flight_max: usize, response_bytes: usize) -> Fixture {
+    start_with(NEWEST_VERSION, in_flight_max, response_bytes)
 }
 
-fn start_with(version: u16, in_flight_max: usize, answer_bytes: usize) -> Fixture {
+fn start_with(version: u16, in_flight_max: usize, response_bytes: usize) -> Fixture {
     let (a, b) = pair();
     let (order_sender, order) = mpsc::channel(64);
     let (stop, stopped) = tokio::sync::oneshot::channel::<()>();
-    let (gate, begun) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
+    let (gate, started) = (Arc::new(Semaphore::new(0)), Arc::new(AtomicUsize::new(0)));
     let handler = Gated {
         gate: Arc::clone(&gate),
-        begun: Arc::clone(&begun),
+        started: Arc::clone(&started),
         order: order_sender,
-        answer_bytes,
+        response_bytes,
     };
     let served = tokio::spawn(async move {
         let stop = async { drop(stopped.await) };
@@ -260,7 +260,7 @@ fn start_with(version: u16, in_flight_max: usize, answer_bytes: usize) -> Fixtur
     let client =
         KvClient::new(tarpc::client::Config::default(), client_transport(a, version, LIMIT))
             .spawn();
-    Fixture { client, gate, begun, order, served, stop }
+    Fixture { client, gate, started, order, served, stop }
 }
 
 fn soon() -> Context {
@@ -268,7 +268,7 @@ fn soon() -> Context {
 }
 
 #[tokio::test(start_paused = true)]
-async fn handlers_begin_in_the_order_of_their_requests_and_too_many_are_answered_overloaded() {
+async fn handlers_start_in_order_and_overload_is_rejected() {
     let mut fixture = start(4, 1);
     let calls: Vec<_> = (0..6)
         .map(|number| {
@@ -276,24 +276,24 @@ async fn handlers_begin_in_the_order_of_their_requests_and_too_many_are_answered
             async move { client.execute(soon(), timed(number)).await }
         })
         .collect();
-    let answers = tokio::spawn(futures::future::join_all(calls));
+    let responses = tokio::spawn(futures::future::join_all(calls));
     for number in 0..4 {
         assert_eq!(fixture.order.recv().await, Some(number), "in order");
     }
     fixture.gate.add_permits(4);
-    let answers = answers.await.expect("no panic");
-    let refused = answers
+    let responses = responses.await.expect("no panic");
+    let refused = responses
         .iter()
         .filter(|answer| {
             matches!(answer.as_deref(), Ok([Err(WireError::Overloaded { retry_after_ms: 5, .. })]))
         })
         .count();
-    assert_eq!(refused, 2, "four wait, two are refused: {answers:?}");
-    assert_eq!(fixture.begun.load(Ordering::Relaxed), 4, "what is refused was never begun");
+    assert_eq!(refused, 2, "four wait, two are refused: {responses:?}");
+    assert_eq!(fixture.started.load(Ordering::Relaxed), 4, "rejected requests never start");
 }
 
 #[tokio::test(start_paused = true)]
-async fn no_deadline_aborts_a_handler_and_a_stop_waits_for_it() {
+async fn handlers_outlive_deadline_and_shutdown() {
     let mut fixture = start(4, 1);
     let context = context_for(Duration::from_millis(10));
     let client = fixture.client.clone();
@@ -310,7 +310,7 @@ async fn no_deadline_aborts_a_handler_and_a_stop_waits_for_it() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_beyond_the_frame_limit_fails_alone() {
+async fn oversized_response_fails_only_its_call() {
     let fixture = start(4, LIMIT);
     fixture.gate.add_permits(1);
     let answer = fixture.client.execute(soon(), timed(1)).await;
@@ -318,11 +318,11 @@ async fn an_answer_beyond_the_frame_limit_fails_alone() {
         panic!("expected a failure: {answer:?}")
     };
     assert!(error.detail.contains("does not fit a frame of 65536 bytes"), "{error}");
-    fixture.client.ping(soon()).await.expect("the connection goes on");
+    fixture.client.ping(soon()).await.expect("the connection stays usable");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_request_beyond_the_frame_limit_fails_alone() {
+async fn oversized_request_fails_only_its_call() {
     let fixture = start(4, 1);
     let mut batch = timed(1);
     if let Request::Get(get) = &mut batch[0].request {
@@ -330,11 +330,11 @@ async fn a_request_beyond_the_frame_limit_fails_alone() {
     }
     let answer = fixture.client.execute(soon(), batch).await;
     assert!(matches!(answer, Err(tarpc::client::RpcError::Send(_))), "{answer:?}");
-    fixture.client.ping(soon()).await.expect("the connection goes on");
+    fixture.client.ping(soon()).await.expect("the connection stays usable");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_huge_length_and_garbage_end_the_connection_with_a_reason() {
+async fn invalid_frames_close_the_connection() {
     let cases: [(Vec<u8>, &str); 3] = [
         (
             u32::MAX.to_le_bytes().to_vec(),
@@ -348,9 +348,9 @@ async fn a_huge_length_and_garbage_end_the_connection_with_a_reason() {
         let (order, _kept) = mpsc::channel(1);
         let handler = Gated {
             gate: Arc::new(Semaphore::new(0)),
-            begun: Arc::default(),
+            started: Arc::default(),
             order,
-            answer_bytes: 0,
+            response_bytes: 0,
         };
         let served = serve(
             server_transport(b, NEWEST_VERSION, LIMIT),
@@ -359,14 +359,14 @@ async fn a_huge_length_and_garbage_end_the_connection_with_a_reason() {
             overloaded,
             std::future::pending(),
         );
-        a.write_all(&bytes).await.expect("there is room");
+        a.write_all(&bytes).await.expect("the buffer has capacity");
         let error = served.await.expect_err("refused").to_string();
         assert!(error.contains(text), "{error}");
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn held_back_answers_leave_together_or_when_their_time_has_come() {
+async fn delayed_responses_flush_on_count_or_timeout() {
     let (mut a, b) = pair();
     let (sink, _delivered) = mpsc::channel(64);
     let delay = Some(AnswerDelay { count: 3, time: Duration::from_millis(25) });
@@ -380,17 +380,17 @@ async fn held_back_answers_leave_together_or_when_their_time_has_come() {
     });
     // An empty batch: kind, id, time left, variant 0, no messages.
     let request = [15, 0, 0, 0, 1, 9, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0, 0, 0, 0];
-    const ANSWER_BYTES: usize = 4 + 9 + 1;
-    let begun = tokio::time::Instant::now();
-    let mut answers = [0; 3 * ANSWER_BYTES];
+    const RESPONSE_BYTES: usize = 4 + 9 + 1;
+    let started = tokio::time::Instant::now();
+    let mut responses = [0; 3 * RESPONSE_BYTES];
     for _ in 0..3 {
-        a.write_all(&request).await.expect("there is room");
+        a.write_all(&request).await.expect("the buffer has capacity");
     }
-    a.read_exact(&mut answers).await.expect("answered");
-    assert_eq!(begun.elapsed(), Duration::ZERO, "the third takes the others with it");
-    a.write_all(&request).await.expect("there is room");
-    a.read_exact(&mut answers[..ANSWER_BYTES]).await.expect("answered");
-    let waited = begun.elapsed().as_millis();
+    a.read_exact(&mut responses).await.expect("answered");
+    assert_eq!(started.elapsed(), Duration::ZERO, "the third response flushes the others");
+    a.write_all(&request).await.expect("the buffer has capacity");
+    a.read_exact(&mut responses[..RESPONSE_BYTES]).await.expect("answered");
+    let waited = started.elapsed().as_millis();
     assert!((25..=27).contains(&waited), "held back for {waited} ms");
     served.abort();
 }
@@ -414,9 +414,9 @@ struct Owner {
 impl Owner {
     /// Creates the owner of a link to node 2 with storage id `known`, and a receiver of disconnect events.
     fn new(known: u128) -> (Arc<Self>, mpsc::Receiver<NodeId>) {
-        let (broken, told) = mpsc::channel(8);
+        let (broken, disconnects) = mpsc::channel(8);
         let address = watch::Sender::new(None);
-        (Arc::new(Self { broken, known: StorageId(known), address }), told)
+        (Arc::new(Self { broken, known: StorageId(known), address }), disconnects)
     }
 }
 
@@ -487,7 +487,7 @@ async fn until(watch: &mut watch::Receiver<LinkStatus>, connected: bool) -> Link
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_redials_counts_its_changes_and_keeps_order() {
+async fn link_redials_and_preserves_order() {
     let connector = InProcessConnector::default();
     let (owner, mut broken) = Owner::new(2);
     let (link, task) = Link::new(
@@ -509,7 +509,7 @@ async fn a_link_redials_counts_its_changes_and_keeps_order() {
     assert_eq!(
         (status.changes, link.send(vec![message(0)])),
         (0, Err(Dropped)),
-        "broken links take nothing"
+        "a broken link drops batches"
     );
 
     let mut listener = connector.listen("peer-2").await;
@@ -528,7 +528,7 @@ async fn a_link_redials_counts_its_changes_and_keeps_order() {
     server.abort();
     let status = until(&mut watch, false).await;
     assert_eq!(status.changes, 2);
-    assert_eq!(broken.recv().await, Some(node(2)), "the owner is told");
+    assert_eq!(broken.recv().await, Some(node(2)), "the owner is notified");
 
     let _server = accept_as(2, &mut listener, sink).await;
     assert_eq!(until(&mut watch, true).await.changes, 3);
@@ -543,7 +543,7 @@ async fn a_link_redials_counts_its_changes_and_keeps_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_connects_again_when_its_node_learns_its_address() {
+async fn link_reconnects_when_its_address_changes() {
     let connector = InProcessConnector::default();
     let mut listener = connector.listen("peer-2").await;
     let (owner, _broken) = Owner::new(2);
@@ -572,7 +572,7 @@ async fn a_link_connects_again_when_its_node_learns_its_address() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_refuses_another_node_and_another_storage() {
+async fn link_rejects_wrong_node_or_storage() {
     for (answers_as, known, text) in [
         (3, 3, "peer-2: node 3 answers, expected node 2"),
         (
@@ -603,7 +603,7 @@ async fn a_link_refuses_another_node_and_another_storage() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_silent_peer_breaks_the_link_and_a_full_queue_drops() {
+async fn silent_peer_breaks_link_and_full_queue_drops() {
     let connector = InProcessConnector::default();
     let mut listener = connector.listen("peer-2").await;
     let (owner, mut broken) = Owner::new(2);
@@ -620,9 +620,9 @@ async fn a_silent_peer_breaks_the_link_and_a_full_queue_drops() {
     let mut watch = link.watch();
     until(&mut watch, true).await;
     link.send(vec![message(0)]).expect("connected");
-    tokio::time::sleep(Duration::from_millis(1)).await; // the one call under way takes it
+    tokio::time::sleep(Duration::from_millis(1)).await; // let the only call slot take it
     let taken = (1..10).take_while(|number| link.send(vec![message(*number)]).is_ok()).count();
-    assert_eq!(taken, 2, "the queue has two places");
+    assert_eq!(taken, 2, "the queue has two slots");
     let status = until(&mut watch, false).await;
     assert_eq!(status.last_error.as_deref(), Some("no answer within 2000 ms"));
     assert_eq!(broken.recv().await, Some(node(2)));
@@ -632,9 +632,5 @@ async fn a_silent_peer_breaks_the_link_and_a_full_queue_drops() {
     until(&mut watch, true).await;
     link.send(vec![message(99)]).expect("connected");
     let first = delivered.recv().await.expect("delivered");
-    assert_eq!(
-        first,
-        vec![message(99)],
-        "what waited for the old connection is not sent on the new"
-    );
+    assert_eq!(first, vec![message(99)], "batches queued for the old connection are dropped");
 }

@@ -21,7 +21,7 @@ use tokio::io::AsyncWriteExt as _;
 const GROWN: &str = "kv answer, description";
 
 #[test]
-fn every_message_has_the_bytes_of_the_version_that_brought_it() {
+fn messages_match_golden_bytes() {
     let samples = samples();
     for version in OLDEST_VERSION..=NEWEST_VERSION {
         let path = format!("tests/golden/v{version}.txt");
@@ -53,7 +53,7 @@ fn every_message_has_the_bytes_of_the_version_that_brought_it() {
 }
 
 #[test]
-fn a_description_begins_with_the_bytes_that_release_0_2_0_reads() {
+fn description_extends_the_0_2_0_encoding() {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/v7.txt");
     let golden = std::fs::read_to_string(golden).expect("the golden file is there");
     let (_, of_0_2_0) = golden.split_once(&format!("{GROWN}\n")).expect("it has it");
@@ -67,8 +67,8 @@ fn a_description_begins_with_the_bytes_that_release_0_2_0_reads() {
 }
 
 #[test]
-fn a_connection_has_only_what_its_version_knows() {
-    let in_older_words: [(&str, &[u8]); 3] = [
+fn newer_messages_are_rejected_or_translated() {
+    let translated: [(&str, &[u8]); 3] = [
         ("kv answer, unsupported", b"node 1 is too old: install release 0.2.0 or newer on it"),
         ("kv answer, denied", b"ci may not write b: it may write a"),
         ("kv answer, login refused", b"the password is wrong"),
@@ -77,8 +77,7 @@ fn a_connection_has_only_what_its_version_knows() {
         let written = rewritten(sample, OLDEST_VERSION);
         if sample.since == OLDEST_VERSION {
             assert_eq!(written.as_deref(), Ok(&*hex(&sample.bytes)), "{}", sample.name);
-        } else if let Some((_, text)) = in_older_words.iter().find(|(name, _)| sample.name == *name)
-        {
+        } else if let Some((_, text)) = translated.iter().find(|(name, _)| sample.name == *name) {
             assert!(written.is_ok_and(|bytes| bytes.contains(&hex(text))), "{}", sample.name);
         } else {
             let since = sample.since;
@@ -106,14 +105,14 @@ fn rewritten(sample: &Sample, version: u16) -> Result<String, String> {
 }
 
 #[test]
-fn a_hello_begins_with_the_bytes_that_release_0_1_0_reads() {
+fn hello_extends_the_0_1_0_encoding() {
     let samples = samples();
     for (name, hello) in hellos() {
         let of_0_1_0 = samples.iter().find(|sample| sample.name == name).expect("the same names");
-        let said = hello.encode();
+        let encoded = hello.encode();
         // Skip the length prefix, which includes the extension.
-        assert!(said[4..].starts_with(&of_0_1_0.bytes[4..]), "{name}: {}", hex(&said));
-        assert!(said.len() > of_0_1_0.bytes.len(), "{name}: there is an extension");
+        assert!(encoded[4..].starts_with(&of_0_1_0.bytes[4..]), "{name}: {}", hex(&encoded));
+        assert!(encoded.len() > of_0_1_0.bytes.len(), "{name}: there is an extension");
     }
     let long = Hello {
         address: Some("a".repeat(1_024)),
@@ -123,21 +122,21 @@ fn a_hello_begins_with_the_bytes_that_release_0_1_0_reads() {
         ..node_hello()
     };
     assert!(long.encode().len() < HELLO_BYTES_MAX, "release 0.1.0 reads no more");
-    Hello::decode(&long.encode()[4..]).expect("texts are cut, and the rest is whole");
+    Hello::decode(&long.encode()[4..]).expect("texts are truncated, and the rest is intact");
 }
 
 #[test]
-fn every_refusal_reaches_the_dialler_as_it_was_given() {
+fn refusals_round_trip() {
     let runtime =
         tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
     for refusal in refusals() {
         for advice in [None, Some("do this".to_owned())] {
             let refused = Refused { refusal, advice };
-            let answer = node_hello().refusing(refused.clone()).encode();
+            let response = node_hello().refusing(refused.clone()).encode();
             let (mut a, b) = tokio::io::duplex(4096);
             let mut b: Io = Box::new(b);
             let found = runtime.block_on(async {
-                a.write_all(&answer).await.expect("there is room");
+                a.write_all(&response).await.expect("the buffer has capacity");
                 handshake::dial(&mut b, &Hello::of_client(None)).await
             });
             match found {

@@ -8,7 +8,7 @@ const SEEDS: u64 = 300;
 const MUTANTS_PER_SAMPLE: u64 = 8;
 
 #[test]
-fn damaged_frames_never_panic_and_what_is_read_can_be_written_again() {
+fn damaged_frames_never_panic() {
     let samples = samples();
     let seeds = match std::env::var("SEED") {
         Ok(seed) => {

@@ -24,22 +24,22 @@ fn hello(id: u64, release: &str, (lowest, highest): (u16, u16)) -> Hello {
     Hello { release: release.to_owned(), versions: Versions { lowest, highest }, ..hello }
 }
 
-type Met = Result<(Hello, u16), HandshakeError>;
+type HandshakeResult = Result<(Hello, u16), HandshakeError>;
 
 /// Runs a handshake, and returns the dialler's and the listener's results.
-async fn meet(dialler: &Hello, listener: &Hello) -> (Met, Met) {
+async fn run_handshake(dialler: &Hello, listener: &Hello) -> (HandshakeResult, HandshakeResult) {
     let (a, b) = tokio::io::duplex(LIMIT);
     let (mut a, mut b): (Io, Io) = (Box::new(a), Box::new(b));
-    let answered = async {
+    let accepted = async {
         let received = handshake::receive(&mut b, listener, Port::Peer).await?;
         handshake::answer(&mut b, listener).await?;
         Ok(received)
     };
-    tokio::join!(handshake::dial(&mut a, dialler), answered)
+    tokio::join!(handshake::dial(&mut a, dialler), accepted)
 }
 
 #[tokio::test(start_paused = true)]
-async fn both_ends_speak_the_newest_version_that_both_know() {
+async fn highest_common_version_is_negotiated() {
     for (dialler, listener, spoken) in [
         ((6, 6), (6, 7), 6),
         ((6, 7), (6, 6), 6),
@@ -48,29 +48,29 @@ async fn both_ends_speak_the_newest_version_that_both_know() {
         ((7, 9), (6, 7), 7),
     ] {
         let (dialler, listener) = (hello(1, "0.1.0", dialler), hello(2, "0.3.0", listener));
-        let (dialled, answered) = meet(&dialler, &listener).await;
-        assert_eq!(dialled.expect("they speak"), (listener, spoken));
-        assert_eq!(answered.expect("they speak"), (dialler, spoken));
+        let (dialled, accepted) = run_handshake(&dialler, &listener).await;
+        assert_eq!(dialled.expect("a common version"), (listener, spoken));
+        assert_eq!(accepted.expect("a common version"), (dialler, spoken));
     }
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_common_version_both_ends_say_so_and_what_to_install() {
+async fn version_mismatch_names_the_remedy() {
     let (old, new) = (hello(1, "0.2.0", (6, 7)), hello(2, "2.1.0", (8, 9)));
     let seen_by_old = "release 2.1.0 speaks protocol versions 8 to 9, this program (0.2.0) 6 to 7: install release 2.0 or newer";
     let seen_by_new = "release 0.2.0 speaks protocol versions 6 to 7, this program (2.1.0) 8 to 9: install release 2.0 or newer there";
-    let texts = |(dialled, answered): (Met, Met)| {
-        [dialled, answered].map(|met| met.expect_err("refused").to_string())
+    let texts = |(dialled, accepted): (HandshakeResult, HandshakeResult)| {
+        [dialled, accepted].map(|result| result.expect_err("refused").to_string())
     };
-    assert_eq!(texts(meet(&old, &new).await), [seen_by_old, seen_by_new]);
-    assert_eq!(texts(meet(&new, &old).await), [seen_by_new, seen_by_old]);
+    assert_eq!(texts(run_handshake(&old, &new).await), [seen_by_old, seen_by_new]);
+    assert_eq!(texts(run_handshake(&new, &old).await), [seen_by_new, seen_by_old]);
 }
 
 /// Sends `bytes` to a listener of release 0.2.0, and returns its error and its response.
-async fn say(bytes: &[u8]) -> (HandshakeError, Option<Hello>) {
+async fn send_raw(bytes: &[u8]) -> (HandshakeError, Option<Hello>) {
     let (mut a, b) = tokio::io::duplex(LIMIT);
     let mut b: Io = Box::new(b);
-    a.write_all(bytes).await.expect("there is room");
+    a.write_all(bytes).await.expect("the buffer has capacity");
     let error = handshake::receive(&mut b, &hello(2, "0.2.0", (6, 7)), Port::Peer).await;
     drop(b);
     let mut answer = Vec::new();
@@ -79,8 +79,8 @@ async fn say(bytes: &[u8]) -> (HandshakeError, Option<Hello>) {
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_refusal_names_the_nearest_versions_and_what_to_do_in_a_hello_of_version_6() {
-    let (_error, answer) = say(&hello(1, "2.1.0", (8, 9)).encode()).await;
+async fn version_refusal_is_readable_by_0_1_0() {
+    let (_error, answer) = send_raw(&hello(1, "2.1.0", (8, 9)).encode()).await;
     let answer = answer.expect("answered, and readable for release 0.1.0");
     assert_eq!(answer.refusal, Some(Refusal::Version { found: 8, supported: 7 }));
     assert_eq!(answer.advice.as_deref(), Some("install release 2.0 or newer there"));
@@ -89,26 +89,29 @@ async fn the_refusal_names_the_nearest_versions_and_what_to_do_in_a_hello_of_ver
     // A `Hello` from before release 0.1.0.
     let mut ancient = hello(1, "0.1.0", (6, 6)).encode();
     ancient[12] = 5;
-    let (error, answer) = say(&ancient).await;
+    let (error, answer) = send_raw(&ancient).await;
     assert_eq!(error.to_string(), "speaks protocol version 5, supported is 6 to 9");
     let refusal = answer.expect("answered").refusal;
     assert_eq!(refusal, Some(Refusal::Version { found: 5, supported: 6 }));
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_malformed_item_ends_the_handshake_and_an_unknown_one_does_not() {
+async fn only_malformed_items_fail_the_handshake() {
     let with = |item: &[u8]| {
         let mut bytes = [hello(1, "0.3.0", (8, 8)).encode(), item.to_vec()].concat();
         let length = u32::try_from(bytes.len() - 4).expect("small");
         bytes[..4].copy_from_slice(&length.to_le_bytes());
         bytes
     };
-    let (error, answer) = say(&with(&[16, 0, 9, 0, 1])).await;
+    let (error, answer) = send_raw(&with(&[16, 0, 9, 0, 1])).await;
     assert_eq!(error.to_string(), "item 16 of the handshake: it is cut off");
-    assert_eq!(answer, None, "whoever says that cannot be answered");
-    let (error, answer) = say(&with(&[16, 0, 1, 0, 1])).await;
-    assert!(matches!(error, HandshakeError::NoCommonVersion(_)), "it came to that: {error}");
-    assert!(answer.is_some(), "and was answered");
+    assert_eq!(answer, None, "a malformed hello gets no response");
+    let (error, answer) = send_raw(&with(&[16, 0, 1, 0, 1])).await;
+    assert!(
+        matches!(error, HandshakeError::NoCommonVersion(_)),
+        "the unknown item is skipped: {error}"
+    );
+    assert!(answer.is_some(), "the refusal is sent");
 }
 
 /// A service that is newer than the connection's protocol version.
@@ -157,7 +160,7 @@ fn soon() -> Context {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_the_connection_does_not_speak_fails_alone() {
+async fn unsupported_message_fails_only_its_call() {
     let (a, b) = tokio::io::duplex(LIMIT);
     tokio::spawn(async move {
         let transport = server_transport(Box::new(b), 6, LIMIT);
@@ -169,22 +172,22 @@ async fn what_the_connection_does_not_speak_fails_alone() {
     let Err(RpcError::Send(error)) = client.describe(soon()).await else { panic!("it was sent") };
     let error = error.downcast_ref::<FrameError>();
     assert!(matches!(error, Some(FrameError::TooNew { since: 7, spoken: 6 })), "{error:?}");
-    client.ping(soon()).await.expect("the connection goes on");
+    client.ping(soon()).await.expect("the connection stays usable");
 
     let request = Request::Admin(AdminRequest::Members);
     let request = TimedRequest { timeout_ms: 1, request };
-    let answers = client.execute(soon(), vec![request.clone()]).await.expect("answered");
-    let said = WireError::ChangeRefused {
+    let responses = client.execute(soon(), vec![request.clone()]).await.expect("answered");
+    let translated = WireError::ChangeRefused {
         node: 1,
         reason: "not yet: do this".to_owned(),
         retry_after_ms: 0,
     };
-    assert_eq!(answers, [Err(said)], "an error in older words");
+    assert_eq!(responses, [Err(translated)], "the error is translated");
 
     let answer = client.execute(soon(), vec![request.clone(), request]).await;
-    let Err(RpcError::Server(error)) = answer else { panic!("not known there: {answer:?}") };
+    let Err(RpcError::Server(error)) = answer else { panic!("expected a failure: {answer:?}") };
     assert_eq!(error.detail, "this needs protocol version 7, the connection speaks 6");
-    client.ping(soon()).await.expect("the connection goes on");
+    client.ping(soon()).await.expect("the connection stays usable");
 }
 
 /// The link owner for node 1, which supports `versions`.
@@ -242,7 +245,7 @@ async fn link(ours: (u16, u16), theirs: (u16, u16)) -> (Link, mpsc::Receiver<Vec
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_leaves_out_messages_that_the_peer_does_not_know() {
+async fn link_drops_unsupported_messages() {
     let message = |number| Envelope {
         from: node(1),
         to: node(2),
@@ -264,7 +267,7 @@ async fn a_link_leaves_out_messages_that_the_peer_does_not_know() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_to_a_peer_without_a_common_version_says_why() {
+async fn link_reports_version_mismatch() {
     let (link, _delivered) = link((6, 7), (8, 9)).await;
     let mut watch = link.watch();
     let status = watch.wait_for(|status| status.last_error.is_some()).await.expect("it lives");

@@ -41,7 +41,7 @@ pub struct Channel {
     /// The headers sent with every call.
     metadata: HeaderMap,
     /// Upgraded by each call for its duration, which counts the calls in flight.
-    under_way: Weak<()>,
+    in_flight: Weak<()>,
 }
 
 /// The error of a failed call.
@@ -60,12 +60,12 @@ impl CallError {
     }
 
     /// Converts the gRPC status in `trailers` to a result.
-    fn told(trailers: &HeaderMap) -> Result<(), Self> {
+    fn from_trailers(trailers: &HeaderMap) -> Result<(), Self> {
         let field = |name| trailers.get(name).and_then(|it: &HeaderValue| it.to_str().ok());
         match field("grpc-status").map(str::parse::<i32>) {
             Some(Ok(0)) => Ok(()),
             Some(Ok(code)) => {
-                let message = unescaped(field("grpc-message").unwrap_or_default());
+                let message = percent_decode(field("grpc-message").unwrap_or_default());
                 Err(Self { code: Some(code), message })
             }
             Some(Err(_)) | None => Err(Self::broken("the answer ended without a status")),
@@ -74,20 +74,20 @@ impl CallError {
 }
 
 /// Decodes percent-encoded text.
-fn unescaped(text: &str) -> String {
+fn percent_decode(text: &str) -> String {
     let mut bytes = Vec::with_capacity(text.len());
     let mut rest = text.as_bytes();
-    while let Some((first, behind)) = rest.split_first() {
-        let digits = behind.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
+    while let Some((first, tail)) = rest.split_first() {
+        let digits = tail.get(..2).and_then(|digits| std::str::from_utf8(digits).ok());
         let byte = digits.and_then(|digits| u8::from_str_radix(digits, 16).ok());
         match byte.filter(|_| *first == b'%') {
             Some(byte) => {
                 bytes.push(byte);
-                rest = behind.get(2..).unwrap_or_default();
+                rest = tail.get(2..).unwrap_or_default();
             }
             None => {
                 bytes.push(*first);
-                rest = behind;
+                rest = tail;
             }
         }
     }
@@ -111,14 +111,14 @@ impl Channel {
         io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     ) -> io::Result<Self> {
         let (io, mut turns) = gather(io);
-        let shaking = client::Builder::new()
+        let handshake = client::Builder::new()
             .enable_push(false)
             .initial_window_size(STREAM_WINDOW)
             .initial_connection_window_size(4 * STREAM_WINDOW)
             .handshake(io);
-        let (sender, mut connection) = shaking.await.map_err(io::Error::other)?;
+        let (sender, mut connection) = handshake.await.map_err(io::Error::other)?;
         let calls = Arc::new(());
-        let under_way = Arc::downgrade(&calls);
+        let in_flight = Arc::downgrade(&calls);
         drop(tokio::spawn(async move {
             let ended = poll_fn(|context| {
                 let are_many = Arc::strong_count(&calls) > 2;
@@ -126,14 +126,14 @@ impl Channel {
             });
             // Callers only see that the connection has closed, so log the cause here.
             if let Err(error) = ended.await {
-                tracing::debug!(%error, "a connection to an etcd has ended");
+                tracing::debug!(%error, "connection to etcd closed");
             }
         }));
         let metadata = HeaderMap::from_iter([
             (CONTENT_TYPE, HeaderValue::from_static("application/grpc")),
             (TE, HeaderValue::from_static("trailers")),
         ]);
-        Ok(Self { sender, metadata, under_way })
+        Ok(Self { sender, metadata, in_flight })
     }
 
     /// Sends `token`, as returned by `Authenticate`, with every call.
@@ -174,12 +174,12 @@ impl Channel {
         method: &str,
         message: &impl Message,
     ) -> Result<A, CallError> {
-        let mut answers = self.begin(method, message).await?;
-        let answer = answers.next().await?;
-        let answer = answer.ok_or_else(|| CallError::broken("the answer is empty"))?;
+        let mut responses = self.begin(method, message).await?;
+        let response = responses.next().await?;
+        let response = response.ok_or_else(|| CallError::broken("the answer is empty"))?;
         // Read to the end: dropping the stream early would cancel the call, which is more expensive for both sides.
-        match answers.next().await? {
-            None => Ok(answer),
+        match responses.next().await? {
+            None => Ok(response),
             Some(_) => Err(CallError::broken("more than one answer")),
         }
     }
@@ -193,9 +193,9 @@ impl Channel {
         method: &str,
         message: &impl Message,
     ) -> Result<Answers<A>, CallError> {
-        let (answer, mut question) = self.open(method).await?;
-        question.send_data(framed(message), true).map_err(CallError::broken)?;
-        Ok(Answers::of(answer, None, self.under_way.upgrade()))
+        let (response, mut request_body) = self.open(method).await?;
+        request_body.send_data(framed(message), true).map_err(CallError::broken)?;
+        Ok(Answers::of(response, None, self.in_flight.upgrade()))
     }
 
     /// Calls a bidirectional streaming method.
@@ -207,54 +207,58 @@ impl Channel {
         method: &str,
         messages: impl Stream<Item: Message> + Send + 'static,
     ) -> Result<Answers<A>, CallError> {
-        let (answer, questions) = self.open(method).await?;
-        let mut asking = JoinSet::new();
-        asking.spawn(send_all(messages, questions));
-        Ok(Answers::of(answer, Some(asking), self.under_way.upgrade()))
+        let (response, requests) = self.open(method).await?;
+        let mut send_task = JoinSet::new();
+        send_task.spawn(send_all(messages, requests));
+        Ok(Answers::of(response, Some(send_task), self.in_flight.upgrade()))
     }
 }
 
 /// Sends `messages`, respecting flow control. Errors surface on the response stream.
-async fn send_all(messages: impl Stream<Item: Message>, mut questions: SendStream<Bytes>) {
+async fn send_all(messages: impl Stream<Item: Message>, mut requests: SendStream<Bytes>) {
     let mut messages = pin!(messages);
     while let Some(message) = messages.next().await {
         let frame = framed(&message);
-        questions.reserve_capacity(frame.len());
-        while questions.capacity() == 0 {
-            let Some(Ok(_)) = poll_fn(|context| questions.poll_capacity(context)).await else {
+        requests.reserve_capacity(frame.len());
+        while requests.capacity() == 0 {
+            let Some(Ok(_)) = poll_fn(|context| requests.poll_capacity(context)).await else {
                 return;
             };
         }
-        if questions.send_data(frame, false).is_err() {
+        if requests.send_data(frame, false).is_err() {
             return;
         }
     }
     // An error here also surfaces on the response stream.
-    drop(questions.send_data(Bytes::new(), true));
+    drop(requests.send_data(Bytes::new(), true));
 }
 
 /// The response stream of a call.
 #[derive(Debug)]
 pub struct Answers<A> {
     /// The task that sends the request stream, which is aborted when this is dropped.
-    _asking: Option<JoinSet<()>>,
-    _under_way: Option<Arc<()>>,
-    answer: Answer,
+    _send_task: Option<JoinSet<()>>,
+    _in_flight: Option<Arc<()>>,
+    response: ResponseState,
     read: BytesMut,
     kind: PhantomData<fn() -> A>,
 }
 
 #[derive(Debug)]
-enum Answer {
+enum ResponseState {
     /// The headers are outstanding. etcd may withhold them until it has a message to send.
-    Awaited(ResponseFuture),
-    Begun(HeaderMap, RecvStream),
+    Pending(ResponseFuture),
+    Streaming(HeaderMap, RecvStream),
 }
 
 impl<A: Message + Default> Answers<A> {
-    fn of(answer: ResponseFuture, asking: Option<JoinSet<()>>, under_way: Option<Arc<()>>) -> Self {
-        let (answer, read) = (Answer::Awaited(answer), BytesMut::new());
-        Self { _asking: asking, _under_way: under_way, answer, read, kind: PhantomData }
+    fn of(
+        response: ResponseFuture,
+        send_task: Option<JoinSet<()>>,
+        in_flight: Option<Arc<()>>,
+    ) -> Self {
+        let (response, read) = (ResponseState::Pending(response), BytesMut::new());
+        Self { _send_task: send_task, _in_flight: in_flight, response, read, kind: PhantomData }
     }
 
     /// Returns the next response, or `None` at the end of the stream.
@@ -266,18 +270,18 @@ impl<A: Message + Default> Answers<A> {
             if let Some(message) = self.take()? {
                 return A::decode(message).map(Some).map_err(CallError::broken);
             }
-            let (head, body) = match &mut self.answer {
-                Answer::Awaited(answer) => {
-                    let (head, body) = answer.await.map_err(CallError::broken)?.into_parts();
-                    self.answer = Answer::Begun(head.headers, body);
+            let (head, body) = match &mut self.response {
+                ResponseState::Pending(response) => {
+                    let (head, body) = response.await.map_err(CallError::broken)?.into_parts();
+                    self.response = ResponseState::Streaming(head.headers, body);
                     continue;
                 }
-                Answer::Begun(head, body) => (head, body),
+                ResponseState::Streaming(head, body) => (head, body),
             };
             let Some(data) = body.data().await else {
                 let trailers = body.trailers().await.map_err(CallError::broken)?;
                 // A trailers-only response carries its status in the headers.
-                return CallError::told(trailers.as_ref().unwrap_or(head)).map(|()| None);
+                return CallError::from_trailers(trailers.as_ref().unwrap_or(head)).map(|()| None);
             };
             let data = data.map_err(CallError::broken)?;
             self.read.extend_from_slice(&data);
@@ -313,36 +317,39 @@ mod tests {
 
     /// etcd behaves this way for lease keep-alive streams.
     #[tokio::test]
-    async fn a_server_may_begin_its_answers_once_it_was_asked() {
+    async fn server_may_delay_headers_until_first_request() {
         let (ours, theirs) = duplex(1 << 16);
         let server = async {
             let mut connection = h2::server::handshake(theirs).await.unwrap();
             let (request, mut reply) = connection.accept().await.unwrap().unwrap();
             let echo = async {
-                let asked = request.into_body().data().await.unwrap().unwrap();
-                let mut answers = reply.send_response(http::Response::new(()), false).unwrap();
-                answers.send_data(asked, true).unwrap();
+                let received = request.into_body().data().await.unwrap().unwrap();
+                let mut responses = reply.send_response(http::Response::new(()), false).unwrap();
+                responses.send_data(received, true).unwrap();
             };
             tokio::join!(echo, connection.accept())
         };
         let client = async {
             let channel = Channel::over(ours).await.unwrap();
-            let (mut sender, questions) = mpsc::channel(1);
-            let mut answers = channel.stream("Lease/KeepAlive", questions).await.unwrap();
+            let (mut sender, requests) = mpsc::channel(1);
+            let mut responses = channel.stream("Lease/KeepAlive", requests).await.unwrap();
             sender.try_send(LeaseRequest { id: 7 }).unwrap();
-            let answer: Option<LeaseRequest> = answers.next().await.unwrap();
-            assert_eq!(answer.unwrap().id, 7);
+            let response: Option<LeaseRequest> = responses.next().await.unwrap();
+            assert_eq!(response.unwrap().id, 7);
         };
         tokio::select! {
             biased;
             () = client => {}
-            _ended = server => panic!("the client was not answered"),
+            _ended = server => panic!("the client got no response"),
         }
     }
 
     #[test]
-    fn texts_of_errors_are_read_as_they_were_written() {
-        assert_eq!(unescaped("etcdserver: key is not provided"), "etcdserver: key is not provided");
-        assert_eq!(unescaped("100%25 %E2%80%9Call%E2%80%9D %zz %"), "100% “all” %zz %");
+    fn error_messages_are_percent_decoded() {
+        assert_eq!(
+            percent_decode("etcdserver: key is not provided"),
+            "etcdserver: key is not provided"
+        );
+        assert_eq!(percent_decode("100%25 %E2%80%9Call%E2%80%9D %zz %"), "100% “all” %zz %");
     }
 }

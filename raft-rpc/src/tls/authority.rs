@@ -26,7 +26,7 @@ use super::{
 };
 
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-const AUTHORITY_DAYS: u32 = 3650;
+const CA_DAYS: u32 = 3650;
 const CERTIFICATE_DAYS: u32 = 365;
 const CA_KEY: &str = "ca.key";
 
@@ -83,7 +83,7 @@ impl Authority {
         let [cert_file, key_file] =
             ["pem", "key"].map(|ending| self.directory.join(format!("{name}.{ending}")));
         let mut params = validity(CERTIFICATE_DAYS);
-        params.distinguished_name = called(&name);
+        params.distinguished_name = distinguished_name(&name);
         params.use_authority_key_identifier_extension = true;
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         params.extended_key_usages =
@@ -110,17 +110,17 @@ impl Authority {
 
 /// Returns the CA's parameters. Its name is fixed, so that the key alone is enough to sign.
 fn authority() -> CertificateParams {
-    let mut params = validity(AUTHORITY_DAYS);
-    params.distinguished_name = called("kv-server authority");
+    let mut params = validity(CA_DAYS);
+    params.distinguished_name = distinguished_name("kv-server authority");
     params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params
 }
 
-fn called(name: &str) -> DistinguishedName {
-    let mut called = DistinguishedName::new();
-    called.push(DnType::CommonName, name);
-    called
+fn distinguished_name(name: &str) -> DistinguishedName {
+    let mut distinguished_name = DistinguishedName::new();
+    distinguished_name.push(DnType::CommonName, name);
+    distinguished_name
 }
 
 /// Returns parameters that are valid for `days`, backdated by one day to tolerate clock skew.

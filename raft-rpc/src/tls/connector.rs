@@ -12,7 +12,7 @@ use rustls::{
 
 use super::{
     Holder, Identity, TlsError, explain,
-    files::{authorities, unusable},
+    files::{read_roots, unusable},
     provider,
     verifier::NodeVerifier,
 };
@@ -56,7 +56,7 @@ impl TlsConnector {
         let config = ClientConfig::builder_with_provider(provider())
             .with_protocol_versions(&[&TLS13, &TLS12])
             .map_err(|error| unusable(ca, &error))?
-            .with_root_certificates(authorities(ca)?);
+            .with_root_certificates(read_roots(ca)?);
         let mut config = match identity {
             Some(own) => config
                 .with_client_auth_cert(own.chain.clone(), own.key.clone_key())
@@ -72,7 +72,7 @@ impl TlsConnector {
         identity: Option<&Identity>,
         grace: Duration,
     ) -> Result<Self, TlsError> {
-        let (roots, provider) = (authorities(ca)?, provider());
+        let (roots, provider) = (read_roots(ca)?, provider());
         let verifier = NodeVerifier { roots, provider: Arc::clone(&provider), grace };
         let config = ClientConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&TLS13, &TLS12])
@@ -104,8 +104,8 @@ impl TlsConnector {
         let name = ServerName::try_from(host).map_err(io::Error::other)?;
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.config));
         let stream = connector.connect(name, io).await.map_err(explain)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let holder = shown.and_then(Holder::of);
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let holder = presented.and_then(Holder::of);
         Ok((Box::new(stream), holder))
     }
 }

@@ -112,14 +112,14 @@ impl Identity {
     /// Returns the certificate's expiry in Unix seconds, or `None` if no CA in `roots` signed it.
     pub(super) fn expires_at(&self, roots: &RootCertStore) -> Option<u64> {
         // webpki has no accessor for the expiry, but reports it when verification at a distant time fails.
-        const FAR: Duration = Duration::from_secs(20_000_000_000);
-        let (own, between) = self.chain.split_first()?;
+        const FAR_FUTURE: Duration = Duration::from_secs(20_000_000_000);
+        let (own, intermediates) = self.chain.split_first()?;
         let own = webpki::EndEntityCert::try_from(own).ok()?;
         let checked = own.verify_for_usage(
             provider().signature_verification_algorithms.all,
             &roots.roots,
-            between,
-            UnixTime::since_unix_epoch(FAR),
+            intermediates,
+            UnixTime::since_unix_epoch(FAR_FUTURE),
             webpki::KeyUsage::client_auth(),
             None,
             None,
@@ -139,7 +139,7 @@ fn check_certificate(file: &Path, certificate: &CertificateDer<'_>) -> Result<()
 }
 
 /// Reads the CA certificates in a file.
-pub(super) fn authorities(ca: &Path) -> Result<Arc<RootCertStore>, TlsError> {
+pub(super) fn read_roots(ca: &Path) -> Result<Arc<RootCertStore>, TlsError> {
     let mut roots = RootCertStore::empty();
     for certificate in certificates(ca)? {
         roots.add(certificate).map_err(|error| unusable(ca, &error))?;

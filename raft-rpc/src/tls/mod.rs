@@ -88,8 +88,8 @@ fn explain(error: io::Error) -> io::Error {
         }
         return io::Error::new(kind, "it does not answer TLS: perhaps it has no certificate");
     };
-    #[expect(clippy::wildcard_enum_match_arm, reason = "the others speak for themselves")]
-    let words = match found {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are clear enough")]
+    let message = match found {
         rustls::Error::InvalidCertificate(reason) => match reason {
             CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
                 "its certificate has expired".to_owned()
@@ -108,7 +108,7 @@ fn explain(error: io::Error) -> io::Error {
         rustls::Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
         other => other.to_string(),
     };
-    io::Error::new(error.kind(), words)
+    io::Error::new(error.kind(), message)
 }
 
 #[cfg(test)]
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn between_nodes_an_expired_certificate_is_good_for_a_week() {
+    async fn peers_accept_expired_certificate_for_a_week() {
         let node = Some(Holder::Node(NodeId::new(3).unwrap()));
         assert_eq!(connect(6, Port::Peer).await.unwrap(), node);
         for (days, port) in [(8, Port::Peer), (1, Port::Client)] {
@@ -190,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_end_of_a_certificate_is_known() {
+    fn certificate_expiry_is_reported() {
         let (directory, identity) = expired(2);
         let server = TlsServer::new(&directory.path().join("ca.pem"), &identity, GRACE).unwrap();
         let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_secs();

@@ -10,9 +10,9 @@ use rustls::{
 
 use super::{
     Holder, Identity, TlsError, explain,
-    files::{authorities, unusable},
+    files::{read_roots, unusable},
     provider,
-    verifier::ForgivingVerifier,
+    verifier::GraceVerifier,
 };
 use crate::{Io, Port};
 
@@ -32,7 +32,7 @@ impl TlsServer {
     /// # Errors
     /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: &Identity, grace: Duration) -> Result<Self, TlsError> {
-        let roots = authorities(ca)?;
+        let roots = read_roots(ca)?;
         let server = |port| -> Result<Arc<ServerConfig>, TlsError> {
             let verifier =
                 WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
@@ -43,7 +43,7 @@ impl TlsServer {
             };
             let verifier = verifier.build().map_err(|error| unusable(ca, &error))?;
             let grace = if port == Port::Peer { grace } else { Duration::ZERO };
-            let verifier = Arc::new(ForgivingVerifier { verifier, grace });
+            let verifier = Arc::new(GraceVerifier { verifier, grace });
             let config = ServerConfig::builder_with_provider(provider())
                 .with_protocol_versions(versions)
                 .map_err(|error| unusable(ca, &error))?
@@ -71,8 +71,8 @@ impl TlsServer {
         };
         let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
         let stream = acceptor.accept(io).await.map_err(explain)?;
-        let shown = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let holder = shown.and_then(Holder::of);
+        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+        let holder = presented.and_then(Holder::of);
         Ok((Box::new(stream), holder))
     }
 }

@@ -30,7 +30,7 @@ pub(super) struct NodeVerifier {
 }
 
 /// Runs `check` at `now` and, if the certificate has expired, again at `now - grace`.
-fn forgiving<T>(
+fn verify_with_grace<T>(
     now: UnixTime,
     grace: Duration,
     check: impl Fn(UnixTime) -> Result<T, Error>,
@@ -62,7 +62,7 @@ impl ServerCertVerifier for NodeVerifier {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let certificate = ParsedCertificate::try_from(end_entity)?;
-        forgiving(now, self.grace, |now| {
+        verify_with_grace(now, self.grace, |now| {
             let algorithms = self.provider.signature_verification_algorithms.all;
             let (certificate, roots) = (&certificate, &*self.roots);
             verify_server_cert_signed_by_trust_anchor(
@@ -106,12 +106,12 @@ impl ServerCertVerifier for NodeVerifier {
 
 /// A client verifier that adds a grace period for expired certificates to `verifier`.
 #[derive(Debug)]
-pub(super) struct ForgivingVerifier {
+pub(super) struct GraceVerifier {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
     pub(super) grace: Duration,
 }
 
-impl ClientCertVerifier for ForgivingVerifier {
+impl ClientCertVerifier for GraceVerifier {
     fn offer_client_auth(&self) -> bool {
         self.verifier.offer_client_auth()
     }
@@ -130,7 +130,7 @@ impl ClientCertVerifier for ForgivingVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        forgiving(now, self.grace, |now| {
+        verify_with_grace(now, self.grace, |now| {
             self.verifier.verify_client_cert(end_entity, intermediates, now)
         })
     }

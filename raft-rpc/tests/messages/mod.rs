@@ -101,12 +101,12 @@ where
 pub(crate) fn samples() -> Vec<Sample> {
     let mut samples = Samples(Vec::new());
     for (name, hello) in hellos() {
-        let said_by_0_1_0 = Hello {
+        let from_0_1_0 = Hello {
             versions: Versions::UNNAMED,
             release: UNNAMED_RELEASE.to_owned(),
             ..hello.clone()
         };
-        samples.hello(&name, 6, &said_by_0_1_0);
+        samples.hello(&name, 6, &from_0_1_0);
     }
     let levels = Some(Levels { lowest: 1, highest: 3, in_force: 2 });
     let refusal = Some(Refusal::Version { found: 7, supported: 8 });
@@ -204,18 +204,18 @@ pub(crate) fn samples() -> Vec<Sample> {
         "administer answer",
         ForwardResponse::Administer(Err(WireError::NoLeader { node: 3 })),
     );
-    for (name, ask) in snapshot_asks() {
+    for (name, ask) in snapshot_requests() {
         let request = SnapshotsRequest::Fetch { ask };
         samples.request(Side::SnapshotsRequest, &format!("snapshot {name}"), request);
     }
-    for (name, answer) in snapshot_answers() {
+    for (name, answer) in snapshot_responses() {
         let response = SnapshotsResponse::Fetch(answer);
         samples.response(Side::SnapshotsResponse, &format!("snapshot answer, {name}"), response);
     }
     samples.0
 }
 
-fn snapshot_asks() -> [(&'static str, SnapshotAsk); 3] {
+fn snapshot_requests() -> [(&'static str, SnapshotAsk); 3] {
     let describe = |begun| SnapshotAsk::Describe { at_least: LogIndex(300), begun };
     let (snapshot, table) = (0x0a0b, 0x0c0d);
     [
@@ -225,7 +225,7 @@ fn snapshot_asks() -> [(&'static str, SnapshotAsk); 3] {
     ]
 }
 
-fn snapshot_answers() -> Vec<(&'static str, Result<SnapshotPart, SnapshotRefusal>)> {
+fn snapshot_responses() -> Vec<(&'static str, Result<SnapshotPart, SnapshotRefusal>)> {
     let description = SnapshotDescription {
         id: 0x0a0b,
         pos: LogPos { term: Term(7), index: LogIndex(400) },
