@@ -6,7 +6,7 @@ use kv_state::{level::Level, limits::Limits};
 use lsm_store::events::EventSink;
 use raft_core::{Membership, NodeId};
 
-use crate::Progress;
+use crate::progress::Progress;
 
 /// The configuration passed to [`open`](crate::open()).
 #[derive(Clone, Debug)]

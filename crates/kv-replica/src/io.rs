@@ -21,7 +21,10 @@ use kv_state::{
 };
 use raft_core::{Envelope, FatalError, LogIndex, MembershipChange, NodeId, RoleChange};
 
-use crate::{InForce, PeerProgram, Space};
+use crate::{
+    capacity::space::Space,
+    membership::{changes::InForce, levels::PeerProgram},
+};
 
 /// A write to be appended to the log.
 #[derive(Debug)]

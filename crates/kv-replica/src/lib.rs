@@ -19,56 +19,40 @@
 //! 2. Every result depends only on the inputs, the seed and the bytes on disk.
 //! 3. No output follows [`Outputs::fatal`]; the process must stop.
 
-mod address;
-mod backlog;
-mod changes;
-mod cluster_clock;
+mod capacity;
 mod config;
 mod consensus;
-mod etcd_directory;
 pub mod fd_budget;
-mod flush_policy;
-mod history;
 pub mod io;
-mod leases;
-mod levels;
-mod open;
-mod peer_pins;
-mod pending;
+mod membership;
 mod progress;
-mod quota;
 pub mod raft_log;
-mod rebuild;
-mod recover;
 pub mod snapshot;
-mod space;
-mod status;
+mod startup;
 #[cfg(test)]
 mod testing;
 
-pub use changes::InForce;
-pub use changes::{members, plan};
+pub use capacity::{
+    quota::{RESUME_PERCENT, Usage, WARN_PERCENT},
+    space::{DiskReport, Space, SpaceWatch},
+};
 pub use config::*;
-pub use consensus::Admission;
-pub use consensus::Consensus;
-pub use etcd_directory::refuse_etcd_directory;
+pub use consensus::{Admission, Consensus, status::ReplicaStatus};
 pub use io::*;
-pub use levels::PeerProgram;
+pub use kv_state::{Applier, StateReader, jobs::*};
 pub use lsm_store::Executor;
-pub use open::LOG_DIR;
-pub use open::{OpenError, Parts, StartReport, open};
-pub use peer_pins::{PeerPins, PeerRefused};
+pub use membership::{
+    address::{MEMBERS_MAX, check_address},
+    changes::{InForce, members, plan},
+    levels::PeerProgram,
+    peer_pins::{PeerPins, PeerRefused},
+};
 pub use progress::Progress;
-pub use quota::Usage;
-pub use quota::{RESUME_PERCENT, WARN_PERCENT};
-pub use rebuild::SetAside;
-pub use rebuild::condemn_store;
-pub use recover::{RecoverError, Recovery, recover};
-pub use space::{DiskReport, Space, SpaceWatch};
-pub use status::ReplicaStatus;
-
-pub use crate::raft_log::{LogReader, LogWriter};
-pub use crate::snapshot::{SnapshotReceiver, SnapshotSource};
-pub use address::{MEMBERS_MAX, check_address};
-pub use kv_state::jobs::*;
-pub use kv_state::{Applier, StateReader};
+pub use raft_log::{LogReader, LogWriter};
+pub use snapshot::{SnapshotReceiver, SnapshotSource};
+pub use startup::{
+    etcd_directory::refuse_etcd_directory,
+    open::{LOG_DIR, OpenError, Parts, StartReport, open},
+    rebuild::{SetAside, condemn_store},
+    recover::{RecoverError, Recovery, recover},
+};

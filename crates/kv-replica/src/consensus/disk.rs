@@ -6,7 +6,14 @@ use kv_types::WireError;
 use raft_core::{Body, Entry, Envelope, Input, LogIndex, Message, Micros, RoleKind, codec};
 
 use super::Consensus;
-use crate::{DiskReport, Outputs, ReplicaFailure, Space, Usage, rebuild::is_only_voter};
+use crate::{
+    capacity::{
+        quota::Usage,
+        space::{DiskReport, Space},
+    },
+    io::{Outputs, ReplicaFailure},
+    membership::is_only_voter,
+};
 
 /// The size up to which an append is still accepted on a nearly full disk.
 const SMALL_BYTES: usize = 4 << 10;

@@ -1,10 +1,11 @@
 //! Error responses for waiting callers.
 
+use kv_state::jobs::ApplyJob;
 use kv_types::WireError;
 use raft_core::{NodeId, Reject, RoleKind, Term};
 
 use super::{Consensus, RETRY_AFTER_MS};
-use crate::{ApplyJob, Outputs};
+use crate::io::Outputs;
 
 impl<W> Consensus<W> {
     pub(super) fn overloaded(&self) -> WireError {

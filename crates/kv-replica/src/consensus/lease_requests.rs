@@ -7,8 +7,8 @@ use raft_core::Micros;
 
 use super::Consensus;
 use crate::{
-    Outputs,
-    leases::{LeaderView, LeaseKeeper},
+    consensus::leases::{LeaderView, LeaseKeeper},
+    io::Outputs,
 };
 
 /// A request to renew leases, or to list them.

@@ -9,11 +9,18 @@
 //! 3. The proposals and the reads that arrived since the last flush form one batch each, so a thousand puts cost
 //!    one allocation for their entries, one log write and one message per follower.
 
+pub(crate) mod backlog;
+mod cluster_clock;
 mod disk;
 mod errors;
+mod flush_policy;
+mod history;
 mod internal_commands;
 mod lease_requests;
+mod leases;
+mod pending;
 mod report;
+pub(crate) mod status;
 mod upgrade;
 
 use std::{
@@ -25,6 +32,10 @@ use std::{
 use bytes::BytesMut;
 use kv_state::{
     command,
+    jobs::{
+        Applied, ApplyDone, ApplyJob, FetchDone, FetchError, FetchJob, LogDone, LogJob,
+        SnapshotJob, SnapshotNews,
+    },
     level::{self, Level},
 };
 use kv_types::{AdminResponse, Response, WireError};
@@ -33,19 +44,18 @@ use raft_core::{
     Outcome, Quarantine, Raft, RoleChange, RoleKind, SnapshotMeta, Ticket, codec,
 };
 
-use self::lease_requests::LeaseRequest;
+use self::{
+    backlog::Backlog, cluster_clock::ClusterClock, flush_policy::FlushPolicy,
+    history::HistoryPolicy, lease_requests::LeaseRequest, leases::LeaseKeeper, pending::Pending,
+};
 use crate::{
-    Applied, ApplyDone, ApplyJob, ConsensusInput, DiskReport, FetchDone, FetchError, FetchJob,
-    HistoryConfig, InForce, LogDone, LogJob, Outputs, Proposal, ReadsReady, ReplicaFailure,
-    SnapshotJob, SnapshotNews, Space, StorageConfig,
-    backlog::Backlog,
-    changes::{self, Changes},
-    cluster_clock::ClusterClock,
-    flush_policy::FlushPolicy,
-    history::HistoryPolicy,
-    leases::LeaseKeeper,
-    pending::Pending,
-    quota::Quota,
+    capacity::{
+        quota::Quota,
+        space::{DiskReport, Space},
+    },
+    config::{HistoryConfig, StorageConfig},
+    io::{ConsensusInput, Outputs, Proposal, ReadsReady, ReplicaFailure},
+    membership::changes::{self, Changes, InForce},
 };
 
 pub use disk::Admission;

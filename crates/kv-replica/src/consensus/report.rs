@@ -5,7 +5,7 @@ use std::sync::Arc;
 use raft_core::RoleKind;
 
 use super::Consensus;
-use crate::ReplicaStatus;
+use crate::consensus::status::ReplicaStatus;
 
 impl<W> Consensus<W> {
     /// Returns the replica's status. Allocates, so avoid calling it per request.

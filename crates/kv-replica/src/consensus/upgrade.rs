@@ -6,7 +6,7 @@ use kv_types::WireError;
 use raft_core::{NodeId, RoleKind};
 
 use super::Consensus;
-use crate::{PeerProgram, levels::steps};
+use crate::membership::levels::{PeerProgram, steps};
 
 impl<W> Consensus<W> {
     /// Queues the levels up to `to` for the next flush, provided that every member supports them.

@@ -7,7 +7,9 @@
 
 use std::collections::VecDeque;
 
-use crate::{Applied, config::HistoryConfig};
+use kv_state::jobs::Applied;
+
+use crate::config::HistoryConfig;
 
 /// The number of samples per retention period. History may be kept for one sampling interval longer.
 const SAMPLES: u32 = 60;

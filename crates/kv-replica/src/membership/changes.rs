@@ -14,7 +14,7 @@ use raft_core::{
     Status, Ticket, Voters,
 };
 
-use crate::address::{MEMBERS_MAX, check_address};
+use crate::membership::address::{MEMBERS_MAX, check_address};
 
 /// The retry delay for transient rejections: roughly the time to commit an entry.
 const RETRY_AFTER_MS: u32 = 50;

@@ -5,7 +5,7 @@ use std::{io, path::Path};
 use kv_state::identity::IDENTITY_FILE;
 use lsm_store::vfs::Vfs;
 
-use super::OpenError;
+use crate::startup::open::OpenError;
 
 const HOW_TO_IMPORT: &str = "start the cluster on empty directories, then run `kvctl import --from-etcd-snapshot FILE` with a \
     file from `etcdctl snapshot save`, or `kvctl import --from-etcd ADDRESS` against a running etcd";

@@ -20,6 +20,7 @@ use std::{
 
 use kv_state::{
     identity::{IDENTITY_FILE, Identity, IdentityError},
+    jobs::{ApplyDone, ApplyJob, FetchError, LogDone, LogJob, SnapshotJob, SnapshotNews},
     level::Level,
     limits::Limits,
 };
@@ -31,10 +32,13 @@ use raft_core::{
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::{
-    ApplyDone, ApplyJob, FetchError, HistoryConfig, LogDone, LogJob, OpenError, Parts,
-    ReplicaConfig, SnapshotJob, SnapshotNews, StorageConfig, open,
-    rebuild::remove_tree,
+    config::{HistoryConfig, ReplicaConfig, StorageConfig},
     snapshot::{Received, SnapshotAnswer},
+    startup::{
+        etcd_directory::refuse_etcd_directory,
+        open::{OpenError, Parts, open},
+        rebuild::remove_tree,
+    },
 };
 
 /// The name, or name suffix, of the new directory until it is complete.
@@ -131,7 +135,7 @@ pub fn recover(
         return Err(RecoverError::Exists { dir: to.to_owned() });
     }
     let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
-        super::refuse_etcd_directory(&**vfs, from)?;
+        refuse_etcd_directory(&**vfs, from)?;
         return Err(RecoverError::Nothing { dir: from.to_owned() });
     };
     let node_id = identity.node_id;

@@ -19,7 +19,6 @@
 //!    is then renamed. Any other intermediate state is repaired like the damage itself.
 
 use std::{
-    collections::BTreeSet,
     io,
     path::{Path, PathBuf},
     sync::Arc,
@@ -29,18 +28,20 @@ use kv_state::{
     ApplyError,
     damage::damaged_file,
     identity::{Identity, IdentityError},
+    jobs::FetchError,
     small_file::{self, SmallFileError},
 };
 use lsm_store::{
     Error, Executor, Position, Store, formats,
     vfs::{Vfs, VfsLock, create_dir_durable},
 };
-use raft_core::{LogIndex, LogPos, Membership, NodeId, Quarantine, StartError, Term, Voters};
+use raft_core::{LogIndex, LogPos, Membership, Quarantine, StartError, Term};
 
 use crate::{
-    FetchError, OpenError, ReplicaConfig,
-    open::{LOG_DIR, STORE_DIR, log_options, store_options},
+    config::ReplicaConfig,
+    membership::is_only_voter,
     raft_log::{self, LogState, ballot_file, salvage::SalvagedLog},
+    startup::open::{LOG_DIR, OpenError, STORE_DIR, log_options, store_options},
 };
 
 /// The temporary name of a replacement log.
@@ -311,15 +312,6 @@ impl Damaged<'_> {
             "{damage}; it was set aside in {}, and {what}",
             self.dir.join(DAMAGED_DIR).display()
         )
-    }
-}
-
-/// Returns whether `node` may be the only one that holds all committed entries.
-pub(crate) fn is_only_voter(membership: &Membership, node: NodeId) -> bool {
-    let is_only = |voters: &BTreeSet<NodeId>| voters.len() == 1 && voters.contains(&node);
-    match membership.voters() {
-        Voters::Uniform(voters) => is_only(voters),
-        Voters::Joint { old, new } => is_only(old) || is_only(new),
     }
 }
 

@@ -27,7 +27,7 @@ use kv_state::{
 use kv_types::LeaseStatus;
 use raft_core::{LogIndex, Micros, Term};
 
-use crate::{
+use crate::consensus::{
     backlog::{Backlog, LeaseChange},
     cluster_clock::Leadership,
 };

@@ -2,9 +2,10 @@
 
 use std::sync::Arc;
 
+use kv_state::jobs::Applied;
 use raft_core::{LogIndex, Membership, Micros, NodeId, Quarantine, RoleKind, Term};
 
-use crate::{Applied, Space};
+use crate::capacity::space::Space;
 
 /// The replica's part of [`NodeStatus`](kv_types::NodeStatus). The server adds connections and its own counters.
 #[derive(Clone, Debug)]

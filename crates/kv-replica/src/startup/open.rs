@@ -28,8 +28,9 @@ use std::{
 };
 
 use kv_state::{
-    ApplyError, StoreHome,
+    Applier, ApplyError, StateReader, StoreHome,
     identity::{DirectoryState, Identity, IdentityError, IdentityFile, boot_seed},
+    jobs::FetchError,
     small_file::SmallFileError,
 };
 use lsm_store::{
@@ -39,14 +40,18 @@ use lsm_store::{
 use raft_core::{LogIndex, LogPos, Membership, Micros, NodeId, Raft, Recovered, StartError, codec};
 
 use crate::{
-    Applier, Consensus, ConsensusInput, FetchError, LogReader, LogWriter, PeerPins, ReplicaConfig,
-    SetAside, SpaceWatch, StateReader,
-    backlog::Backlog,
-    consensus::ConsensusParts,
+    capacity::space::SpaceWatch,
+    config::ReplicaConfig,
+    consensus::{Consensus, ConsensusParts, backlog::Backlog},
     fd_budget::Shares,
-    raft_log::{self, LogOptions, LogState, OpenedLog},
-    rebuild::{Damaged, check_diverged, clear_diverged, finish_log_swap},
+    io::ConsensusInput,
+    membership::peer_pins::PeerPins,
+    raft_log::{self, LogOptions, LogReader, LogState, LogWriter, OpenedLog},
     snapshot::{SnapshotReceiver, SnapshotSource},
+    startup::{
+        etcd_directory::refuse_etcd_directory,
+        rebuild::{Damaged, SetAside, check_diverged, clear_diverged, finish_log_swap},
+    },
 };
 
 const LOCK_FILE: &str = "LOCK";
@@ -194,7 +199,7 @@ pub fn open<W>(
     now: Micros,
 ) -> Result<Parts<W>, OpenError> {
     let node_id = config.node_id;
-    super::refuse_etcd_directory(&*vfs, data_dir)?;
+    refuse_etcd_directory(&*vfs, data_dir)?;
     let lock = lock_directory(&*vfs, data_dir)?;
     refuse_unclaimed_data(&*vfs, data_dir)?;
     let (cluster_id, newest) = (config.cluster_id, config.newest_level);

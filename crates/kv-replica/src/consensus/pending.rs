@@ -6,9 +6,8 @@
 
 use std::collections::VecDeque;
 
+use kv_state::jobs::ApplyWaiter;
 use raft_core::{Entry, LogIndex, LogPos, Term};
-
-use crate::ApplyWaiter;
 
 /// The waiting callers in log order.
 #[derive(Debug)]
