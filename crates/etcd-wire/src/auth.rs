@@ -13,14 +13,17 @@ use kv_types::{
 };
 use prost::Message;
 
-use super::{bolt::Database, messages};
+use super::{
+    bolt::Database,
+    messages::{self, PermissionType},
+};
 
 /// The permission type for reading.
-pub const READ: i32 = 0;
+pub const READ: i32 = PermissionType::Read as i32;
 /// The permission type for writing.
-pub const WRITE: i32 = 1;
+pub const WRITE: i32 = PermissionType::Write as i32;
 /// The permission type for reading and writing.
-pub const READ_AND_WRITE: i32 = 2;
+pub const READ_AND_WRITE: i32 = PermissionType::ReadWrite as i32;
 
 const STATE_BUCKET: &str = "auth";
 const USERS_BUCKET: &str = "authUsers";

@@ -5,12 +5,14 @@
 
 mod auth;
 mod cluster;
+mod enums;
 mod kv;
 mod lease;
 mod watch;
 
 pub use auth::*;
 pub use cluster::*;
+pub use enums::*;
 pub use kv::*;
 pub use lease::*;
 pub use watch::*;
