@@ -53,8 +53,8 @@ pub trait Connector: fmt::Debug + Send + Sync + 'static {
     /// Resolves the host name in `address`, and returns one connector for each of its IP addresses.
     ///
     /// The kernel of a frozen process still accepts connections, so callers try these connectors until one completes a
-    /// handshake. If the list is empty, which is the default, they use this connector. A connector that wraps another one
-    /// should wrap each of that one's results.
+    /// handshake. If the list is empty, which is the default, they use this connector. A connector that wraps another
+    /// one should wrap each of that one's results.
     fn per_address(
         &self,
         address: &str,
@@ -114,8 +114,8 @@ impl Connector for Resolved {
 /// The delay before the next address of a host name is tried in parallel (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
-/// Returns the result of the first attempt that succeeds, and cancels the others. The next attempt starts when one fails, or
-/// after 250 ms without a result.
+/// Returns the result of the first attempt that succeeds, and cancels the others. The next attempt starts when one
+/// fails, or after 250 ms without a result.
 ///
 /// # Errors
 /// Returns the errors of all attempts, in the order in which they failed.

@@ -1,8 +1,8 @@
 //! Conversion of users and roles to and from etcd's permissions and database buckets.
 //!
-//! etcd cannot represent everything: it has no anonymous user, no `operate` or `admin` permission, and verifies only bcrypt
-//! hashes. A database written here therefore also holds the native backup, under a key that etcd ignores. That copy is valid
-//! until etcd changes a user or role, which advances its auth revision.
+//! etcd cannot represent everything: it has no anonymous user, no `operate` or `admin` permission, and verifies only
+//! bcrypt hashes. A database written here therefore also holds the native backup, under a key that etcd ignores. That
+//! copy is valid until etcd changes a user or role, which advances its auth revision.
 
 use std::{collections::BTreeMap, fmt, io};
 
@@ -108,8 +108,8 @@ pub fn permissions(role: &RoleReport) -> Vec<messages::Permission> {
     converted.collect()
 }
 
-/// Returns whether etcd can verify the password of a user with the role `root`. If not, enabling authentication there would
-/// lock out every administrator.
+/// Returns whether etcd can verify the password of a user with the role `root`. If not, enabling authentication there
+/// would lock out every administrator.
 #[must_use]
 pub fn root_can_log_in(backup: &AccessBackup) -> bool {
     let mut roots = backup.users.iter().filter(|user| user.roles.iter().any(|role| role == ROOT));

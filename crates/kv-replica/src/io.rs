@@ -67,8 +67,8 @@ pub enum ConsensusInput<W> {
     Snapshot(SnapshotNews),
     /// A measurement from [`SpaceWatch`](crate::SpaceWatch).
     Space(Space),
-    /// Rejects writes that add data until it is `None`, for drivers that enforce a limit of their own. For `quota.size`, see
-    /// [`Consensus::set_usage`](crate::Consensus::set_usage).
+    /// Rejects writes that add data until it is `None`, for drivers that enforce a limit of their own. For
+    /// `quota.size`, see [`Consensus::set_usage`](crate::Consensus::set_usage).
     Quota(Option<Space>),
     /// The location of damage found in an engine file. No operation has failed because of it yet.
     Damaged(String),

@@ -63,9 +63,9 @@ impl Space {
 
 /// A follower's notice to the leader that its disk is full, or no longer is.
 ///
-/// A leader that kept accepting data for a quorum without space would append entries that cannot be committed, and no delete
-/// could get past them. The report is forwarded like a command, and the leader consumes it instead of logging it. Releases
-/// before 0.4.0 reject it as an unknown command, so it is safe at every feature level.
+/// A leader that kept accepting data for a quorum without space would append entries that cannot be committed, and no
+/// delete could get past them. The report is forwarded like a command, and the leader consumes it instead of logging
+/// it. Releases before 0.4.0 reject it as an unknown command, so it is safe at every feature level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct DiskReport {
     pub(crate) node: NodeId,

@@ -1,7 +1,7 @@
 //! [`Backlog`]: the lease commands and timestamps in the part of the log that is not applied yet.
 //!
-//! The state machine can be seconds behind the log. With this summary a leader renews and expires leases without waiting
-//! for it. Every node maintains one, since any node may be elected while it is behind.
+//! The state machine can be seconds behind the log. With this summary a leader renews and expires leases without
+//! waiting for it. Every node maintains one, since any node may be elected while it is behind.
 
 use std::collections::{BTreeMap, VecDeque};
 

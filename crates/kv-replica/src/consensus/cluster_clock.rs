@@ -1,8 +1,8 @@
 //! Cluster time: milliseconds that pass only while there is a leader.
 //!
-//! The leader stamps each command with the highest stamp in its log at election plus its own monotonic time since; apply
-//! takes the maximum. The clocks of two machines are never compared. Time that was not logged does not count, so neither the
-//! loss of a leader nor a stalled log ends a session or a lease early.
+//! The leader stamps each command with the highest stamp in its log at election plus its own monotonic time since;
+//! apply takes the maximum. The clocks of two machines are never compared. Time that was not logged does not count, so
+//! neither the loss of a leader nor a stalled log ends a session or a lease early.
 
 use std::time::Duration;
 

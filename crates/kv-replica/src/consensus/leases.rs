@@ -1,11 +1,12 @@
 //! [`LeaseKeeper`]: the leader's timers for leases.
 //!
 //! Every node knows all leases, but only the leader times them, in memory, and logs the expiry of those that are not
-//! renewed. A renewal therefore costs no log entry. A new leader does not know when a lease was last renewed and restarts
-//! its TTL.
+//! renewed. A renewal therefore costs no log entry. A new leader does not know when a lease was last renewed and
+//! restarts its TTL.
 //!
 //! From level 2 on, each lease also has a *bound*: a cluster time past which a new leader does not restart it. Frequent
-//! elections thus cannot keep an abandoned lease alive. The leader extends the bound of a renewed lease through the log.
+//! elections thus cannot keep an abandoned lease alive. The leader extends the bound of a renewed lease through the
+//! log.
 //!
 //! Invariants
 //! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
@@ -41,7 +42,8 @@ const RECHECK_AFTER: Duration = Duration::from_secs(1);
 /// The time for which extensions are collected into one entry.
 const EXTEND_AFTER: Duration = Duration::from_millis(100);
 
-/// The longest that a renewal waits for the outcome of a concurrent revocation, delaying the other leases in its request.
+/// The longest that a renewal waits for the outcome of a concurrent revocation, delaying the other leases in its
+/// request.
 const REVOCATION_WAIT: Duration = Duration::from_millis(100);
 
 /// The leader's time and log, on which lease decisions depend.
@@ -86,8 +88,9 @@ impl Lease {
     /// Returns the cluster time up to which the leader may promise the lease; `None` if there is no limit.
     ///
     /// A committed extension always counts. So does an uncommitted one that was logged a whole TTL before the previous
-    /// bound: a successor that lacks it resumes cluster time from an earlier entry, and so has a whole TTL left. Renewals
-    /// therefore need no disk. This takes level 4, because older releases also count time that was never logged.
+    /// bound: a successor that lacks it resumes cluster time from an earlier entry, and so has a whole TTL left.
+    /// Renewals therefore need no disk. This takes level 4, because older releases also count time that was never
+    /// logged.
     fn safe_bound_ms(&self, id: u64, view: &LeaderView<'_>) -> Option<u64> {
         let ttl_ms = millis(self.ttl);
         view.backlog.changes(id).fold(self.bound_ms, |bound_ms, change| {
@@ -216,8 +219,8 @@ impl LeaseKeeper {
         }
     }
 
-    /// Returns the TTL in milliseconds to promise to a renewal that arrived at `arrived_at`: 0 if the lease has ended, and
-    /// `None` if the response has to wait until more is committed or applied.
+    /// Returns the TTL in milliseconds to promise to a renewal that arrived at `arrived_at`: 0 if the lease has ended,
+    /// and `None` if the response has to wait until more is committed or applied.
     pub(crate) fn promise(
         &self,
         view: &LeaderView<'_>,

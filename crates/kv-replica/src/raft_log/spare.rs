@@ -1,5 +1,5 @@
-//! Reserves disk space for the next start: opening a log after a crash writes to it, even if other programs have filled the
-//! disk since.
+//! Reserves disk space for the next start: opening a log after a crash writes to it, even if other programs have filled
+//! the disk since.
 //!
 //! The file is in a directory that the journal empties before it writes anything.
 
