@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use raft_rpc::{Role, StorageState};
+use raft_rpc::{NodeStatus, Role, StorageState};
 
 use crate::cluster::{ClusterStatus, NodeReport};
 
@@ -43,7 +43,18 @@ pub(crate) enum Contact {
     Direct,
 }
 
+/// Returns whether a node left out the details that require the permission `operate`. All releases report a state hash
+/// otherwise.
+pub(crate) const fn is_redacted(status: &NodeStatus) -> bool {
+    status.state_hash.is_empty()
+}
+
 impl NodeReport {
+    /// Returns whether its status and description lack the details that only operators may see.
+    pub(crate) fn is_redacted(&self) -> bool {
+        self.status.as_ref().is_ok_and(is_redacted)
+    }
+
     /// Returns whether it is known to be running and reachable.
     pub(crate) const fn is_up(&self) -> bool {
         !matches!(self.contact, Contact::None | Contact::Misaddressed)
@@ -125,8 +136,7 @@ impl ClusterStatus {
     pub(crate) fn state_hashes(&self) -> BTreeMap<u64, BTreeMap<&str, Vec<u64>>> {
         let mut hashes: BTreeMap<u64, BTreeMap<&str, Vec<u64>>> = BTreeMap::new();
         let statuses = self.nodes.iter().flat_map(|node| &node.status);
-        // Only operators are shown the hash.
-        for node in statuses.filter(|node| !node.state_hash.is_empty()) {
+        for node in statuses.filter(|node| !is_redacted(node)) {
             let groups = hashes.entry(node.applied_index).or_default();
             groups.entry(&node.state_hash).or_default().push(node.id);
         }

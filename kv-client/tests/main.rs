@@ -5,5 +5,7 @@ mod coordination;
 mod fake;
 #[cfg(feature = "cli")]
 mod kvctl;
+#[cfg(feature = "cli")]
+mod kvctl_access;
 mod releases;
 mod spawn;

@@ -93,6 +93,7 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
 fn examine(status: &ClusterStatus) -> Vec<Finding> {
     let mut found = Vec::from_iter(examine_health(status));
     found.extend(examine_data(status));
+    found.extend(report_skipped_checks(status));
     for node in &status.nodes {
         found.extend(examine_node(status, node));
     }
@@ -152,6 +153,19 @@ fn examine_data(status: &ClusterStatus) -> Option<Finding> {
     let fix = "from level 3 on, a node that differs from a majority repairs itself; otherwise replace it: \
                kvctl members add, kvctl members replace OLD NEW";
     Some(Finding::problem(what, fix))
+}
+
+/// Reports the checks that could not run, because nodes withheld their details from this client.
+fn report_skipped_checks(status: &ClusterStatus) -> Option<Finding> {
+    let redacted = status.nodes.iter().filter(|node| node.is_redacted());
+    let ids: Vec<u64> = redacted.filter_map(|node| node.id).collect();
+    (!ids.is_empty()).then(|| {
+        let what = format!(
+            "{}: not permitted to check alarms, certificates, peer connections, state hashes, settings and clocks",
+            nodes(&ids)
+        );
+        Finding::problem(what, overview::NEEDS_OPERATE)
+    })
 }
 
 /// Reports the nodes that are up, but did not respond at their registered client address.

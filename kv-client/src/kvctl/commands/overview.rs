@@ -10,6 +10,10 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{Emphasis, Output, escape};
 use crate::{ClusterStatus, NodeReport, NodeStatus};
 
+/// The hint for a node that redacts its status.
+pub(super) const NEEDS_OPERATE: &str =
+    "this needs the permission `operate`: log in as a user with the role operator or root";
+
 const NODES: [&str; 5] = ["node", "address", "role", "behind", "problem"];
 
 pub(super) fn print(
@@ -124,7 +128,7 @@ fn agreement(status: &ClusterStatus) -> Option<(Emphasis, String)> {
         return Some((Emphasis::Alarm, "INCONSISTENT: the divergence check has failed".to_owned()));
     }
     let hashes = status.state_hashes();
-    let answered = answers(status).count();
+    let answered = answers(status).filter(|(report, _)| !report.is_redacted()).count();
     let (_, newest) = hashes.last_key_value()?;
     let same = newest.values().map(Vec::len).sum::<usize>();
     let nodes = if answered == 1 { "node" } else { "nodes" };
