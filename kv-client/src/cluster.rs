@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::health::{Contact, Health};
+use crate::health::{Contact, Health, is_redacted};
 use crate::job::Told;
 use crate::survey::{LATE, Relayed, Survey, ask};
 use crate::upgrade::{LevelBlocker, NOT_ASKED, next_level};
@@ -156,6 +156,11 @@ impl NodeReport {
     }
 
     fn record_relayed(&mut self, via: u64, inspection: Option<&Inspection>) {
+        if let Some(Inspection::Report(report)) = inspection
+            && self.is_redacted()
+        {
+            return self.record(self.contact.clone(), &report.status, &report.description);
+        }
         let Err(failure) = &mut self.status else { return };
         match inspection {
             Some(Inspection::Report(report)) => {
@@ -329,8 +334,11 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
             Ok(Told { status, description, clock_ahead_ms }) => {
                 let new = || NodeReport { id: Some(status.id), ..NodeReport::silent(address, "") };
                 let report = nodes.entry(status.id).or_insert_with(new);
-                report.record(Contact::Direct, status, description);
-                report.clock_ahead_ms = *clock_ahead_ms;
+                // A node may respond twice: in full over its admin socket, and redacted at its client address.
+                if !report.is_reachable() || !is_redacted(status) {
+                    report.record(Contact::Direct, status, description);
+                    report.clock_ahead_ms = *clock_ahead_ms;
+                }
             }
             Err(failure) => match nodes.values_mut().find(|node| node.client_addr == *address) {
                 Some(known) => {

@@ -14,6 +14,7 @@ use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::directory::{Directory, Endpoint};
+use crate::health::is_redacted;
 use crate::job::{Job, Lane, StatusJob, Told};
 
 pub(crate) const LATE: &str = "no answer in time";
@@ -88,10 +89,14 @@ impl Survey {
             || relayed.any(|it| matches!(it.inspection, Some(Inspection::Unreachable(_))))
     }
 
-    /// Returns the members without a status.
+    /// Returns the members without a status. A redacted one does not count if a node can relay the full status: over an
+    /// admin socket, this client is privileged at that node only.
     fn missing(&self) -> BTreeSet<u64> {
         let members = self.statuses().flat_map(|status| &status.members).map(|member| member.id);
-        members.filter(|id| self.statuses().all(|status| status.id != *id)).collect()
+        let mut direct = self.direct.iter().flat_map(|(_, response)| response);
+        let is_privileged = direct.any(|told| !is_redacted(&told.status));
+        let known = || self.statuses().filter(|status| !is_privileged || !is_redacted(status));
+        members.filter(|id| known().all(|status| status.id != *id)).collect()
     }
 }
 

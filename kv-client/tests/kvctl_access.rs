@@ -1,9 +1,15 @@
 //! `kvctl` against real nodes with users and roles.
 
+use std::net::TcpListener;
 use std::path::Path;
 use std::process::Stdio;
+use std::sync::Arc;
+use std::time::Duration;
 
-use kv_server::testing::run_on;
+use kv_client::TcpConnector;
+use kv_server::level::Level;
+use kv_server::testing::{TestResult, run_on};
+use kv_server::{Listeners, Node};
 use tempfile::TempDir;
 use tokio::process::Command;
 
@@ -64,4 +70,52 @@ fn doctor_fails_without_permission() {
         shell.expect(&format!("{AS_ALICE} doctor"), 0, "nothing is wrong").await;
         Ok(())
     });
+}
+
+#[test]
+fn tls_require_does_not_guess_from_a_redacted_status() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.enable_auth().await;
+        shell.expect("kvctl tls require", 4, "node 1 does not disclose").await;
+        shell.expect(&format!("{AS_ALICE} tls require"), 4, "node 1 has no certificate").await;
+        Ok(())
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn admin_socket_gets_the_full_status_of_all_nodes() -> TestResult {
+    let dir = TempDir::new()?;
+    let socket = |id| dir.path().join(format!("{id}.sock"));
+    let bind = || TcpListener::bind("127.0.0.1:0");
+    let (mut listeners, mut members, mut nodes) = (Vec::new(), Vec::new(), Vec::new());
+    for id in 1..=3 {
+        let (client, peer) = (bind()?, bind()?);
+        members.push((id, peer.local_addr()?.to_string(), client.local_addr()?.to_string()));
+        listeners.push((id, Listeners { client, peer }));
+    }
+    for (id, listeners) in listeners {
+        let mut builder = Node::builder(id, dir.path().join(id.to_string()))?.operate(|config| {
+            config.admin_socket = Some(socket(id));
+            config.first_level = Level::NEWEST.get();
+        });
+        for (id, peer, client) in &members {
+            builder = builder.member(*id, peer, client)?;
+        }
+        nodes.push(builder.start_with(Some(listeners), Arc::new(TcpConnector)).await?);
+    }
+    let shell = Shell::new(&[format!("unix:{}", socket(1).display())]);
+    shell.run("kvctl status --wait 30s; kvctl upgrade finish --yes", 0).await;
+    shell.enable_auth().await;
+    for node in &nodes {
+        // After a linearizable read, this node has enabled authentication too.
+        node.client().get("key").timeout(Duration::from_secs(30)).await?;
+    }
+    let status = shell.run("kvctl status -o json", 0).await;
+    assert_eq!(status.matches("\"state_hash\"").count(), 3, "{status}");
+    assert!(!status.contains("\"state_hash\":\"\""), "{status}");
+    for node in nodes {
+        node.shutdown().await?;
+    }
+    Ok(())
 }

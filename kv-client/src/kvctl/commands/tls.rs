@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use raft_rpc::NodeId;
 use raft_rpc::tls::{Authority, Holder, TlsError};
 
+use super::overview::NEEDS_OPERATE;
 use super::{builder, client};
 use crate::NodeReport;
 use crate::kvctl::args::{Global, Tls};
@@ -31,6 +32,8 @@ pub(super) async fn check_nodes_use_tls(global: &Global) -> Result<BTreeSet<Stri
         let (reason, hint) = if let Err(reason) = &node.status {
             let hint = "start it, or remove it from the cluster";
             (format!("node {id} does not answer: {reason}"), hint)
+        } else if node.is_redacted() {
+            (format!("node {id} does not disclose whether it uses TLS"), NEEDS_OPERATE)
         } else if !details.has_certificate {
             (format!("node {id} has no certificate"), "kvctl tls node --help")
         } else if let [peer, ..] = *details.plain_peers {
