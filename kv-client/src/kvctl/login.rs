@@ -4,11 +4,9 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+use std::io::{self, IsTerminal as _};
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
-
-use rustix::termios::{LocalModes, OptionalActions, Termios, tcgetattr, tcsetattr};
 
 use crate::Credentials;
 use crate::kvctl::args::Global;
@@ -110,53 +108,22 @@ fn write(file: &Path, tokens: &BTreeMap<String, String>) -> Result<(), Failure> 
     Ok(())
 }
 
-/// Asks for a secret without showing it; from a pipe, takes a line.
+/// Prompts for a password on the terminal, without echo. If standard input is not a terminal, reads a line from it.
 ///
 /// # Errors
-/// There is none.
-pub(crate) fn ask(question: &str) -> Result<String, Failure> {
-    let unusable = |error| Failure::io("standard input", error);
-    let stdin = io::stdin();
-    let is_terminal = stdin.is_terminal();
-    let silence = if is_terminal {
-        let mut error_output = io::stderr().lock();
-        write!(error_output, "{question}: ")
-            .and_then(|()| error_output.flush())
-            .map_err(|error| Failure::io("standard error", error))?;
-        Some(Silence::begin().map_err(unusable)?)
+/// The password is empty or cannot be read.
+pub(crate) fn ask(prompt: &str) -> Result<String, Failure> {
+    let (source, read) = if io::stdin().is_terminal() {
+        ("the terminal", rpassword::prompt_password(format!("{prompt}: ")))
     } else {
-        None
+        ("standard input", io::stdin().lines().next().unwrap_or_else(|| Ok(String::new())))
     };
-    let mut line = String::new();
-    let read = stdin.lock().read_line(&mut line);
-    drop(silence);
-    if is_terminal {
-        crate::kvctl::output::narrate("");
-    }
-    read.map_err(unusable)?;
-    let secret = line.trim_end_matches(['\r', '\n']);
-    if secret.is_empty() {
-        return Err(Failure::usage("no password was given", "type it, or pipe it in"));
-    }
-    Ok(secret.to_owned())
-}
-
-/// While it lives, the terminal does not show what is typed.
-struct Silence(Termios);
-
-impl Silence {
-    fn begin() -> io::Result<Self> {
-        let before = tcgetattr(io::stdin())?;
-        let mut silent = before.clone();
-        silent.local_modes.remove(LocalModes::ECHO);
-        tcsetattr(io::stdin(), OptionalActions::Flush, &silent)?;
-        Ok(Self(before))
-    }
-}
-
-impl Drop for Silence {
-    fn drop(&mut self) {
-        // Nothing else can be done about it.
-        let _is_restored = tcsetattr(io::stdin(), OptionalActions::Now, &self.0).is_ok();
+    match read {
+        Ok(password) if !password.is_empty() => Ok(password),
+        Err(error) if error.kind() == io::ErrorKind::Interrupted => Err(Failure::Interrupted),
+        Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
+            Err(Failure::io(source, error))
+        }
+        Ok(_) | Err(_) => Err(Failure::usage("no password was given", "type it, or pipe it in")),
     }
 }
