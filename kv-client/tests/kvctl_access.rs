@@ -59,6 +59,11 @@ impl Shell {
     }
 }
 
+/// Returns a script that runs `command` on a terminal, and types `input`.
+fn on_terminal(command: &str, input: &str) -> String {
+    format!("echo {input} | script -qec '{command}' /dev/null")
+}
+
 #[test]
 fn doctor_fails_without_permission() {
     run_on(1, async |cluster| {
@@ -118,4 +123,32 @@ async fn admin_socket_gets_the_full_status_of_all_nodes() -> TestResult {
         node.shutdown().await?;
     }
     Ok(())
+}
+
+#[test]
+fn auth_enable_prompts_for_the_password() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.run(ADD_ALICE, 0).await;
+        shell.expect("kvctl --user alice auth enable", 2, "--user needs a password").await;
+        for command in ["kvctl --user alice auth enable", "kvctl auth enable"] {
+            shell.expect(&on_terminal(command, "wrong"), 4, "the password is wrong").await;
+            shell.run("kvctl get key", 1).await;
+            shell.expect(&on_terminal(command, "secret"), 0, "Password of alice").await;
+            shell.run("kvctl get key", 4).await;
+            shell.run(&format!("{AS_ALICE} auth disable --yes"), 0).await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
+fn passwd_defaults_to_the_logged_in_user() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.enable_auth().await;
+        shell.run("kvctl login alice < password; echo new | kvctl user passwd", 0).await;
+        shell.expect("echo new | kvctl login alice", 0, "logged in as alice").await;
+        Ok(())
+    });
 }

@@ -21,11 +21,12 @@ const TOKEN_VARIABLE: &str = "KVCTL_TOKEN";
 /// A file cannot be used, or a name was given without a password.
 pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
     if let Some(user) = &global.user {
-        let Some(file) = &global.password_file else {
-            let hint = "give --password-file, or log in once: kvctl login";
+        // Piped input belongs to the command.
+        if global.password_file.is_none() && !io::stdin().is_terminal() {
+            let hint = "give --password-file, or omit --user to use the last `kvctl login`";
             return Err(Failure::usage("--user needs a password", hint));
-        };
-        return Ok(Some(Credentials::password(user, password_in(file)?)));
+        }
+        return password_of(global, user).map(Some);
     }
     if let Some(token) = std::env::var(TOKEN_VARIABLE).ok().filter(|token| !token.is_empty()) {
         return Ok(Some(Credentials::token(token)));
@@ -37,8 +38,17 @@ pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failur
     Ok(tokens.get(&place(global)).map(Credentials::token))
 }
 
+/// Returns the credentials of `user`, with the password from `--password-file` or from a prompt.
+pub(crate) fn password_of(global: &Global, user: &str) -> Result<Credentials, Failure> {
+    let password = match &global.password_file {
+        Some(file) => password_in(file)?,
+        None => ask(&format!("Password of {user}"))?,
+    };
+    Ok(Credentials::password(user, password))
+}
+
 /// The first line of a file, without its end.
-pub(crate) fn password_in(file: &Path) -> Result<String, Failure> {
+fn password_in(file: &Path) -> Result<String, Failure> {
     let text =
         fs::read_to_string(file).map_err(|error| Failure::io(file.display().to_string(), error))?;
     Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned())

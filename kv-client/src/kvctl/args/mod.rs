@@ -117,7 +117,8 @@ pub(crate) struct Global {
     /// Private key of that certificate.
     #[arg(long, global = true, env = "KVCTL_TLS_KEY", value_name = "FILE", hide_env_values = true)]
     pub(crate) tls_key: Option<PathBuf>,
-    /// User to log in as, with --password-file. By default, the one of the last `kvctl login`.
+    /// User to log in as; prompts for the password unless --password-file is given. By default, the user of the last
+    /// `kvctl login`.
     #[arg(long, global = true, env = "KVCTL_USER", value_name = "NAME", hide_env_values = true)]
     pub(crate) user: Option<String>,
     /// File with the password of that user.

@@ -1,6 +1,7 @@
 //! `login`, `user`, `role` and `auth`: who may do what.
 
 use std::fmt::Write as _;
+use std::io::{self, IsTerminal as _};
 use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
@@ -8,7 +9,7 @@ use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
 use raft_rpc::{OPERATOR, READER, ROOT};
 use rustix::rand::{GetRandomFlags, getrandom};
 
-use super::{builder, client};
+use super::{builder, client, connect};
 use crate::kvctl::args::{Asked, Auth, Format, Global, NewSecret, Permitted, Role, User, What};
 use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
@@ -16,7 +17,7 @@ use crate::kvctl::json::Object;
 use crate::kvctl::login;
 use crate::kvctl::output::{Output, narrate};
 use crate::{
-    AccessReport, Credentials, KeyRange, Permission, Secret, UserReport, all, only, prefix,
+    Access, AccessReport, Credentials, KeyRange, Permission, Secret, UserReport, all, only, prefix,
 };
 
 /// Logs in, and remembers that for an hour of idleness.
@@ -24,11 +25,7 @@ pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), 
     let Some(user) = user.or_else(|| global.user.clone()) else {
         return Err(Failure::usage("whose login?", "kvctl login NAME"));
     };
-    let secret = match &global.password_file {
-        Some(file) => login::password_in(file)?,
-        None => login::ask(&format!("Password of {user}"))?,
-    };
-    let credentials = Credentials::password(&user, secret);
+    let credentials = login::password_of(global, &user)?;
     let kv = builder(global).credentials(credentials.clone()).connect().await;
     drop(kv.map_err(Failure::Read)?);
     match credentials.latest_token() {
@@ -78,8 +75,9 @@ pub(crate) async fn user(global: &Global, asked: User) -> Result<(), Failure> {
             added
         }
         User::Passwd { name, secret } => {
-            let Some(name) = name.or_else(|| global.user.clone()) else {
-                return Err(Failure::usage("whose password?", "kvctl user passwd NAME"));
+            let name = match name {
+                Some(name) => name,
+                None => current_user(global).await?,
             };
             let (secret, key) = new_secret(&secret, &name)?;
             let changed = access.set_secret(&name, secret).await;
@@ -92,6 +90,16 @@ pub(crate) async fn user(global: &Global, asked: User) -> Result<(), Failure> {
         User::SignOut { name } => access.sign_out(name).await,
     };
     changed.map_err(Failure::Write)
+}
+
+/// Returns the name of the user that is logged in.
+async fn current_user(global: &Global) -> Result<String, Failure> {
+    let known = || global.credentials.as_ref().and_then(Credentials::user);
+    if global.credentials.is_some() && known().is_none() {
+        // Only a node can tell whose token it is.
+        drop(builder(global).connect().await.map_err(Failure::Read)?);
+    }
+    known().ok_or_else(|| Failure::usage("whose password?", "kvctl user passwd NAME"))
 }
 
 fn print_key(output: &mut Output, key: Option<String>) -> Result<(), Failure> {
@@ -215,23 +223,7 @@ fn list_roles(mut output: Output, report: &AccessReport) -> Result<(), Failure> 
 pub(crate) async fn auth(global: &Global, asked: Auth) -> Result<(), Failure> {
     let access = client(global)?.access();
     match asked {
-        Auth::Enable => {
-            let is_local = global.endpoints.iter().all(|it| it.starts_with(raft_rpc::UNIX_ADDRESS));
-            let report = access.report().await.map_err(Failure::Read)?;
-            // Whoever shuts the door has to have a key to it.
-            let own = global.credentials.as_ref().and_then(Credentials::user);
-            let is_root = report.users.iter().any(|user| {
-                Some(&user.name) == own.as_ref() && user.roles.iter().any(|it| it == ROOT)
-            });
-            if !is_root && !is_local && global.tls_cert.is_none() {
-                let hint = "log in as one: kvctl login NAME";
-                return Err(Failure::refused(
-                    "only a user with the role root can enable access",
-                    hint,
-                ));
-            }
-            access.enable().await.map_err(Failure::Write)
-        }
+        Auth::Enable => enable(global, access).await,
         Auth::Disable => {
             if !global.yes {
                 ask::possible("let everybody do everything")?;
@@ -259,6 +251,27 @@ pub(crate) async fn auth(global: &Global, asked: Auth) -> Result<(), Failure> {
             if answer { Ok(()) } else { Err(Failure::No) }
         }
     }
+}
+
+/// Enables authentication. The caller must be able to log in as root, or the command would lock it out.
+async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
+    let is_local = global.endpoints.iter().all(|it| it.starts_with(raft_rpc::UNIX_ADDRESS));
+    let report = access.report().await.map_err(Failure::Read)?;
+    let roots = || report.users.iter().filter(|user| user.roles.iter().any(|it| it == ROOT));
+    let own = global.credentials.as_ref().and_then(Credentials::user);
+    let is_root = roots().any(|user| Some(&user.name) == own.as_ref());
+    if !is_root && !is_local && global.tls_cert.is_none() {
+        // Nodes issue no tokens yet, so an earlier `kvctl login` has left nothing to use here.
+        let candidates: Vec<_> = roots().filter(|user| user.has_secret).collect();
+        let ([root], None, true) = (&*candidates, own, io::stdin().is_terminal()) else {
+            let hint = "run it as one: kvctl --user NAME auth enable";
+            return Err(Failure::refused("only a user with the role root can enable access", hint));
+        };
+        let builder = builder(global).credentials(login::password_of(global, &root.name)?);
+        access = connect(builder).map_err(Failure::Read)?.access();
+    }
+    access.enable().await.map_err(Failure::Write)?;
+    Ok(())
 }
 
 /// Whether a user may do something, and why.
