@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use raft_rpc::{Connector, TcpConnector, UNIX_ADDRESS};
+use raft_rpc::{Connector, UNIX_ADDRESS};
 
 use crate::client::{Client, Settings};
 use crate::consistency::Consistency;
 use crate::credentials::Credentials;
 use crate::directory::{Directory, DirectoryOptions};
 use crate::error::{Error, Result};
+use crate::transport::Transport;
 
 /// Configures a [`Client`]. Made by [`Client::builder`].
 ///
@@ -42,7 +43,7 @@ pub struct ClientBuilder {
     connections: usize,
     discover: bool,
     spread_reads: bool,
-    connector: Arc<dyn Connector>,
+    pub(crate) transport: Transport,
     credentials: Option<Credentials>,
     /// The name of the program, for messages about its release.
     program: &'static str,
@@ -73,7 +74,7 @@ impl ClientBuilder {
             connections: 1,
             discover: false,
             spread_reads: false,
-            connector: Arc::new(TcpConnector),
+            transport: Transport::new(None, false),
             credentials: None,
             program: env!("CARGO_PKG_NAME"),
         }
@@ -148,7 +149,8 @@ impl ClientBuilder {
         self
     }
 
-    /// Opens connections in another way than by TCP.
+    /// Replaces plain TCP with another transport, such as TLS. The client cannot inspect a connector, and trusts it to protect
+    /// passwords, keys and tokens: see [`allow_plaintext_secrets`](Self::allow_plaintext_secrets).
     ///
     /// ```
     /// # kv_server::testing::run_on(3, async |cluster| {
@@ -173,13 +175,35 @@ impl ClientBuilder {
     /// # Ok(()) });
     /// ```
     pub fn connector(mut self, connector: Arc<dyn Connector>) -> Self {
-        self.connector = connector;
+        self.transport.custom = Some(connector);
         self
     }
 
     /// Says who this client is, for a cluster with users. [Example](Credentials)
     pub fn credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = Some(credentials);
+        self
+    }
+
+    /// Allows passwords, keys and tokens to be sent over plain TCP to other machines, for a network that is protected in
+    /// another way. By default, a login or a new password that would leave this machine unencrypted fails with
+    /// [`ErrorKind::Denied`](crate::ErrorKind::Denied) before it is sent. Loopback addresses, Unix sockets and custom
+    /// [connectors](Self::connector) are always allowed.
+    ///
+    /// Nodes still reject logins that reach them from another machine without TLS.
+    ///
+    /// ```
+    /// # kv_server::testing::run_on(1, async |cluster| {
+    /// # let endpoints = cluster.endpoints();
+    /// use kv_client::{Client, Secret};
+    ///
+    /// // The nodes are only reachable through a VPN.
+    /// let kv = Client::builder().endpoints(endpoints).allow_plaintext_secrets(true).connect().await?;
+    /// kv.access().add_user("ci", Secret::Password("correct horse".to_owned())).await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn allow_plaintext_secrets(mut self, allow: bool) -> Self {
+        self.transport.allow_plaintext_secrets = allow;
         self
     }
 
@@ -245,7 +269,7 @@ impl ClientBuilder {
             }
         }
         let options = DirectoryOptions {
-            connector: self.connector,
+            transport: self.transport,
             credentials: self.credentials,
             connections_per_endpoint: self.connections,
             discover: self.discover,

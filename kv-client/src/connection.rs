@@ -18,10 +18,11 @@
 //! 3. Reads, stale reads and writes never share a batch, as its answer has to wait for the slowest request.
 //! 4. Lanes are bounded. A full lane makes callers wait, within their deadlines.
 //! 5. A request introduced by a later protocol version than that of the connection is dropped, and never sent.
+//! 6. So is a request with a secret if the connection is exposed (see `transport`), and no login is attempted.
 //!
 //! Retries, the choice of a node and sessions are handled elsewhere.
 
-use std::sync::atomic::{AtomicU8, AtomicU16, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU16, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
@@ -29,8 +30,8 @@ use futures::FutureExt as _;
 use futures::stream::{FuturesUnordered, StreamExt};
 use parking_lot::Mutex;
 use raft_rpc::{
-    ClusterId, ConnectOptions, Connection, Connector, KvClient, KvRequest, NEWEST_VERSION,
-    Since as _, TimedRequest, connect_client,
+    ClusterId, ConnectOptions, Connection, KvClient, KvRequest, NEWEST_VERSION, Since as _,
+    TimedRequest, connect_client,
 };
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
@@ -46,6 +47,7 @@ use crate::credentials::{Credentials, Refused};
 use crate::directory::Directory;
 use crate::foreign::Foreign;
 use crate::job::{Answer, Job, LANES, Lane, StatusJob};
+use crate::transport::{Transport, has_secret};
 
 /// The maximum number of jobs waiting in a lane: as many as a session can have outstanding writes.
 const LANE_JOBS_MAX: usize = 1024;
@@ -91,6 +93,8 @@ struct LinkShared {
     release: Mutex<String>,
     /// The protocol version of the connection, 0 if there is none.
     version: AtomicU16,
+    /// Whether the last connection was unfit for secrets.
+    is_exposed: AtomicBool,
     failure: Mutex<Option<String>>,
     /// Why the state is [`FOREIGN`].
     foreign: Mutex<Option<Foreign>>,
@@ -108,7 +112,7 @@ impl Link {
     /// Starts the task. It connects once there is something to send, and ends when the last link is dropped.
     pub(crate) fn spawn(
         address: String,
-        connector: Arc<dyn Connector>,
+        transport: Transport,
         cluster: Arc<OnceLock<ClusterId>>,
         directory: Weak<Directory>,
         credentials: Option<Credentials>,
@@ -122,7 +126,7 @@ impl Link {
         let shared = Arc::new(LinkShared::default());
         let task = Task {
             address,
-            connector,
+            transport,
             cluster,
             directory,
             credentials,
@@ -160,6 +164,10 @@ impl Link {
 
     pub(crate) fn is_connected(&self) -> bool {
         self.shared.state.load(Ordering::Acquire) == CONNECTED
+    }
+
+    pub(crate) fn is_exposed(&self) -> bool {
+        self.shared.is_exposed.load(Ordering::Acquire)
     }
 
     pub(crate) fn is_broken(&self) -> bool {
@@ -208,7 +216,7 @@ impl Link {
 /// The owner of one connection.
 struct Task {
     address: String,
-    connector: Arc<dyn Connector>,
+    transport: Transport,
     /// The cluster of the first node that answered; sessions must not be used in another one.
     cluster: Arc<OnceLock<ClusterId>>,
     directory: Weak<Directory>,
@@ -242,8 +250,9 @@ impl Task {
         };
         while self.wait_for_work().await {
             let expected = self.cluster.get().copied();
+            let dialer = self.transport.dialer();
             let connected =
-                connect_client(&*self.connector, &self.address, expected, &options).await;
+                connect_client(&*dialer.connector, &self.address, expected, &options).await;
             match connected {
                 Ok(mut connection) => {
                     if let Some(theirs) = connection.server.cluster {
@@ -257,9 +266,15 @@ impl Task {
                         // Requests that refer to the old cluster must not reach this one.
                         self.drop_waiting();
                     }
+                    self.shared.is_exposed.store(dialer.is_exposed(), Ordering::Release);
                     // A node that is too old for logins has no users.
-                    if let Some(credentials) = &self.credentials
-                        && connection.version >= LOGIN_VERSION
+                    let credentials =
+                        self.credentials.as_ref().filter(|_| connection.version >= LOGIN_VERSION);
+                    if credentials.is_some() && dialer.is_exposed() {
+                        self.leave_alone(Foreign::Plaintext).await;
+                        continue;
+                    }
+                    if let Some(credentials) = credentials
                         && let Err(refused) = credentials.log_in(&mut connection).await
                     {
                         match refused {
@@ -532,6 +547,7 @@ impl Task {
         };
         let held = &mut self.held[lane.number()];
         let now = Instant::now();
+        let is_exposed = self.shared.is_exposed.load(Ordering::Acquire);
         while !held.is_empty() {
             let length = batch_length(held, longest);
             let mut requests = Vec::with_capacity(length);
@@ -539,7 +555,8 @@ impl Task {
             let mut timeout = Duration::ZERO;
             for job in held.drain(..length) {
                 let is_known = version >= NEWEST_VERSION || job.request.since() <= version;
-                if job.reply.is_closed() || !is_known || !job.ticket.take() {
+                let is_withheld = is_exposed && has_secret(&job.request);
+                if job.reply.is_closed() || !is_known || is_withheld || !job.ticket.take() {
                     continue;
                 }
                 let left = job.deadline.saturating_duration_since(now);

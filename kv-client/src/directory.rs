@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use parking_lot::{Mutex, RwLock};
-use raft_rpc::{ClusterId, Connector, Hello, NodeStatus, StorageId, first_release};
+use raft_rpc::{ClusterId, Hello, NodeStatus, StorageId, first_release};
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, timeout};
 
@@ -28,6 +28,7 @@ use crate::credentials::Credentials;
 use crate::error::{Effect, Error, ErrorKind};
 use crate::foreign::Foreign;
 use crate::job::{Lane, StatusJob};
+use crate::transport::Transport;
 
 /// How often a known leader is checked.
 const LEADER_CHECK: Duration = Duration::from_secs(1);
@@ -96,7 +97,7 @@ impl Endpoint {
 #[derive(Debug)]
 pub(crate) struct Directory {
     this: Weak<Self>,
-    connector: Arc<dyn Connector>,
+    transport: Transport,
     credentials: Option<Credentials>,
     cluster: Arc<OnceLock<ClusterId>>,
     connections_per_endpoint: usize,
@@ -138,7 +139,7 @@ pub(crate) struct Directory {
 
 /// The settings of a [`Directory`].
 pub(crate) struct DirectoryOptions {
-    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) transport: Transport,
     pub(crate) credentials: Option<Credentials>,
     pub(crate) connections_per_endpoint: usize,
     pub(crate) discover: bool,
@@ -150,7 +151,7 @@ impl Directory {
     pub(crate) fn new(addresses: Vec<String>, options: DirectoryOptions) -> Arc<Self> {
         let directory = Arc::new_cyclic(|this| Self {
             this: this.clone(),
-            connector: options.connector,
+            transport: options.transport,
             credentials: options.credentials,
             cluster: Arc::new(OnceLock::new()),
             connections_per_endpoint: options.connections_per_endpoint,
@@ -187,7 +188,7 @@ impl Directory {
                 .map(|_| {
                     Link::spawn(
                         address.clone(),
-                        Arc::clone(&self.connector),
+                        self.transport.clone(),
                         Arc::clone(&self.cluster),
                         self.this.clone(),
                         self.credentials.clone(),

@@ -8,6 +8,7 @@
 use raft_rpc::{ClusterId, ConnectError, NoCommonVersion, Refusal, WireError};
 
 use crate::error::{Effect, Error, ErrorKind};
+use crate::transport::secret_withheld;
 
 /// Why a node that answers cannot be used.
 #[derive(Clone, Debug)]
@@ -18,6 +19,8 @@ pub(crate) enum Foreign {
     Cluster { theirs: ClusterId, ours: ClusterId },
     /// It refuses the login of this client.
     Login(WireError),
+    /// Logging in would send a secret to another machine unencrypted.
+    Plaintext,
 }
 
 impl Foreign {
@@ -37,6 +40,7 @@ impl Foreign {
         match self {
             Self::Program(programs) => format!("{address}: {programs}"),
             Self::Login(error) => format!("{address}: {error}"),
+            Self::Plaintext => secret_withheld(address).to_string(),
             Self::Cluster { theirs, ours } => {
                 format!(
                     "{address} belongs to cluster {theirs}, but this client uses cluster {ours}"
@@ -61,6 +65,7 @@ impl Foreign {
                 )
             }
             Self::Login(error) => Error::from_wire(error, Effect::None),
+            Self::Plaintext => secret_withheld(address),
             Self::Cluster { .. } => Error::new(
                 ErrorKind::AnotherCluster,
                 Effect::None,

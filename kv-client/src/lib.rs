@@ -320,6 +320,7 @@ mod session;
 mod survey;
 mod transact;
 pub mod transaction;
+mod transport;
 #[cfg(feature = "typed")]
 pub mod typed;
 mod upgrade;

@@ -47,6 +47,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::foreign::recreated;
 use crate::job::{Answer, Job, Lane, Stage, Ticket};
 use crate::session::{Sessions, Tag};
+use crate::transport::{has_secret, secret_withheld};
 
 /// Redirections followed without a pause. Two nodes that redirect to each other must not cause a tight loop.
 const REDIRECTIONS_AT_ONCE: u32 = 3;
@@ -301,13 +302,18 @@ impl<'a> Call<'a> {
             if self.directory.looks_around() {
                 self.directory.check_leader(&endpoint);
             }
-            let link = endpoint.link();
+            let (link, has_secret) = (endpoint.link(), has_secret(&request));
             let next = match self.attempt(position, link, request).await {
                 Attempt::Answered(Ok(response)) => {
                     self.directory.heard();
                     return Ok(response);
                 }
                 Attempt::Answered(Err(error)) => self.judge(position, error)?,
+                Attempt::Failed { sent: false } if has_secret && link.is_exposed() => {
+                    return Err(CallError::Failed(
+                        self.settled(secret_withheld(&endpoint.address)),
+                    ));
+                }
                 Attempt::Failed { sent } => {
                     self.connection_failed(position, &endpoint, link, sent)?
                 }

@@ -73,6 +73,7 @@ pub(crate) struct Cluster {
     /// How many writes and how many reads each batch had, in the order they came.
     pub(crate) batches: Mutex<Vec<(usize, usize)>>,
     pub(crate) seen: Mutex<Vec<Seen>>,
+    logins: AtomicU64,
     pub(crate) value_limit: usize,
     pub(crate) page_items: usize,
     /// Who was added (with a vote or without) and who was removed.
@@ -140,6 +141,7 @@ impl Fake {
                 nodes,
                 batches: Mutex::default(),
                 seen: Mutex::default(),
+                logins: AtomicU64::new(0),
                 value_limit,
                 page_items,
                 changed: Mutex::default(),
@@ -326,6 +328,10 @@ impl Fake {
             .collect()
     }
 
+    pub(crate) fn logins(&self) -> u64 {
+        self.cluster.logins.load(Ordering::SeqCst)
+    }
+
     pub(crate) fn applied(&self) -> u64 {
         self.cluster.store.lock().applied
     }
@@ -455,7 +461,8 @@ impl Kv for Handler {
         _: tarpc::context::Context,
         _: Growing<Login>,
     ) -> Result<Growing<LoggedIn>, WireError> {
-        unreachable!("not called here")
+        self.fake.cluster.logins.fetch_add(1, Ordering::SeqCst);
+        Ok(Growing(LoggedIn::default()))
     }
 
     async fn metrics(self, _: tarpc::context::Context, _: bool) -> Result<String, WireError> {

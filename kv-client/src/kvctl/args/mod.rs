@@ -130,6 +130,15 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) password_file: Option<PathBuf>,
+    /// Send passwords, keys and tokens to other machines without TLS; only for trusted networks.
+    #[arg(
+        long,
+        global = true,
+        env = "KVCTL_ALLOW_PLAINTEXT_SECRETS",
+        value_parser = clap::builder::BoolishValueParser::new(),
+        hide_env_values = true
+    )]
+    pub(crate) allow_plaintext_secrets: bool,
     /// Who this is, by what was given.
     #[arg(skip)]
     pub(crate) credentials: Option<Credentials>,

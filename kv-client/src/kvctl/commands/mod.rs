@@ -138,7 +138,7 @@ fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
 fn bare_builder(global: &Global) -> ClientBuilder {
     let builder = match &global.connector {
         Some(connector) => Client::builder().connector(Arc::clone(connector)),
-        None => Client::builder(),
+        None => Client::builder().allow_plaintext_secrets(global.allow_plaintext_secrets),
     };
     match &global.credentials {
         Some(credentials) => builder.credentials(credentials.clone()),

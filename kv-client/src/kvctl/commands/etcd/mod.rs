@@ -52,7 +52,7 @@ pub(crate) async fn import(
         import_access(access).await?;
         return tell(&mut output, copy.revision(), None);
     }
-    let mut source = Source::new(&asked, global.timeout)?;
+    let mut source = Source::new(&asked, global.timeout, global.allow_plaintext_secrets)?;
     let resumes = begun_at != FIRST_REVISION
         && asked.follow
         && compare::compare(&mut source, &kv, begun_at).await?.is_ok();

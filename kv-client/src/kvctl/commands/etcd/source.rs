@@ -4,10 +4,12 @@ use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Seek as _, Write as _};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::{StreamExt as _, stream};
+use raft_rpc::KeyValue;
 use raft_rpc::etcd::client::{Answers, CallError, Channel};
 use raft_rpc::etcd::messages::{
     AuthenticateRequest, AuthenticateResponse, LeaseLeasesResponse, LeaseTimeToLiveRequest,
@@ -15,11 +17,11 @@ use raft_rpc::etcd::messages::{
     WatchCreateRequest, WatchRequest, WatchResponse, Watching,
 };
 use raft_rpc::tls::{Identity, TlsConnector, TlsError};
-use raft_rpc::{Connector as _, KeyValue, TcpConnector};
 
 use crate::kvctl::args::FromEtcd;
 use crate::kvctl::failure::Failure;
-use crate::{Effect, Error, ErrorKind};
+use crate::transport::{Transport, secret_withheld};
+use crate::{Effect, Error, ErrorKind, Io};
 
 /// Keys of one question: their values may be large.
 const KEYS: i64 = 200;
@@ -30,7 +32,7 @@ const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Source {
     endpoints: Vec<String>,
-    tls: Option<TlsConnector>,
+    transport: Transport,
     login: Option<AuthenticateRequest>,
     /// How long it is looked for, after it was lost.
     patience: Duration,
@@ -46,7 +48,11 @@ fn failed(endpoint: &str, error: &CallError) -> Failure {
 }
 
 impl Source {
-    pub(super) fn new(asked: &FromEtcd, patience: Duration) -> Result<Self, Failure> {
+    pub(super) fn new(
+        asked: &FromEtcd,
+        patience: Duration,
+        allow_plaintext_secrets: bool,
+    ) -> Result<Self, Failure> {
         let unusable = |error: TlsError| Failure::usage(error.to_string(), "see `etcdctl --help`");
         let identity = asked.etcd_cert.as_deref().zip(asked.etcd_key.as_deref());
         let identity = identity.map(|(cert, key)| Identity::read(cert, key)).transpose();
@@ -74,19 +80,32 @@ impl Source {
             _ => None,
         };
         let endpoints = asked.from_etcd.iter().map(endpoint).collect();
-        Ok(Self { endpoints, tls, login, patience, at: 0, channel: None })
+        let transport = Transport::new(tls.map(|tls| Arc::new(tls) as _), allow_plaintext_secrets);
+        Ok(Self { endpoints, transport, login, patience, at: 0, channel: None })
     }
 
     fn endpoint(&self) -> &str {
         self.endpoints.get(self.at % self.endpoints.len()).map_or("", |it| it)
     }
 
-    async fn dial(&self) -> Result<Channel, CallError> {
-        let address = self.endpoint();
-        let connected = match &self.tls {
-            Some(tls) => tls.connect(address).await,
-            None => TcpConnector.connect(address).await,
-        };
+    /// Connects and authenticates. The outer error is permanent.
+    async fn dial(&self) -> Result<Result<Channel, CallError>, Failure> {
+        let dialer = self.transport.dialer();
+        let connected = dialer.connector.connect(self.endpoint()).await;
+        if self.login.is_some() && dialer.is_exposed() {
+            let error = secret_withheld(self.endpoint());
+            let hint = "use TLS (--etcd-cacert), or on a trusted network --allow-plaintext-secrets";
+            return Err(Failure::Read(Error::new(
+                error.kind(),
+                error.effect(),
+                error.to_string(),
+                hint,
+            )));
+        }
+        Ok(self.authenticate(connected).await)
+    }
+
+    async fn authenticate(&self, connected: io::Result<Io>) -> Result<Channel, CallError> {
         let broken = |error: io::Error| CallError { code: None, message: error.to_string() };
         let channel = Channel::over(connected.map_err(broken)?).await.map_err(broken)?;
         // A member that the others do not reach would tell no changes.
@@ -110,7 +129,7 @@ impl Source {
         loop {
             let channel = match &self.channel {
                 Some(channel) => Ok(channel.clone()),
-                None => self.dial().await,
+                None => self.dial().await?,
             };
             let done = match channel {
                 Ok(channel) => {
@@ -219,5 +238,36 @@ impl Source {
         let answer: LeaseLeasesResponse =
             self.with(async |channel| channel.ask(method, &Nothing {}).await).await?;
         Ok(answer.leases.into_iter().map(|it| it.id.cast_unsigned()).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::AsyncReadExt as _;
+    use tokio::net::TcpListener;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn password_is_not_sent_to_a_remote_etcd_without_tls() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let mut transport = Transport::new(None, false);
+        transport.assume_remote();
+        let mut source = Source {
+            endpoints: vec![listener.local_addr().unwrap().to_string()],
+            transport,
+            login: Some(AuthenticateRequest {
+                name: "root".to_owned(),
+                password: "secret".to_owned(),
+            }),
+            patience: Duration::ZERO,
+            at: 0,
+            channel: None,
+        };
+        let first_byte = async { listener.accept().await.unwrap().0.read_u8().await };
+        let (revision, first_byte) = tokio::join!(source.revision(), first_byte);
+        assert!(first_byte.is_err(), "nothing is sent");
+        let report = revision.unwrap_err().report().unwrap();
+        assert!(report.error.starts_with("refusing to send"), "{report:?}");
     }
 }
