@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use kv_client::TcpConnector;
 use kv_server::level::Level;
-use kv_server::testing::{TestResult, run_on};
+use kv_server::testing::{TestResult, run_at_level, run_on};
 use kv_server::{Listeners, Node};
 use tempfile::TempDir;
 use tokio::process::Command;
@@ -149,6 +149,46 @@ fn passwd_defaults_to_the_logged_in_user() {
         shell.enable_auth().await;
         shell.run("kvctl login alice < password; echo new | kvctl user passwd", 0).await;
         shell.expect("echo new | kvctl login alice", 0, "logged in as alice").await;
+        Ok(())
+    });
+}
+
+#[test]
+fn cluster_wide_permissions_take_no_keys() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.run("kvctl role add team", 0).await;
+        for command in ["role allow team", "role deny team", "auth explain anonymous"] {
+            for permission in ["admin", "operate"] {
+                let script = format!("kvctl {command} {permission} team/");
+                shell.expect(&script, 2, "cannot be limited to keys").await;
+            }
+        }
+        assert_eq!(cluster.client().access().report().await?.roles[0].permissions, []);
+        Ok(())
+    });
+}
+
+#[test]
+fn deny_and_revoke_fail_without_a_match_at_level_3() {
+    run_at_level(1, 3, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        let setup =
+            "kvctl role add app; kvctl role allow app read config/; kvctl user grant anonymous app";
+        shell.run(setup, 0).await;
+        for command in [
+            "role deny app read config/secret/",
+            "role deny app write config/",
+            "role deny app admin",
+            "user revoke anonymous ap",
+            "user revoke anonymous reader",
+        ] {
+            shell.expect(&format!("kvctl {command}"), 4, "nothing was changed").await;
+        }
+        let nested = "kvctl role allow app read config/a/; kvctl role deny app read config/a/";
+        shell.expect(nested, 0, "warning: role app still permits to read config/*").await;
+        let exact = "kvctl role deny app read config/; kvctl user revoke anonymous app";
+        assert_eq!(shell.run(exact, 0).await, "");
         Ok(())
     });
 }

@@ -81,7 +81,7 @@ pub(crate) struct Lock {
     #[arg(long, value_name = "TIME", value_parser = duration)]
     pub(crate) wait: Option<Duration>,
     /// Command to run, with its arguments.
-    #[arg(last = true)]
+    #[arg(last = true, conflicts_with_all = ["list", "broken"])]
     pub(crate) command: Vec<OsString>,
 }
 

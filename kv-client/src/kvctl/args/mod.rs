@@ -7,6 +7,7 @@ mod access;
 mod cluster;
 mod coordination;
 mod files;
+mod ignored;
 mod other_tools;
 mod tls;
 
@@ -78,6 +79,8 @@ pub(crate) struct Cli {
     pub(crate) global: Global,
     #[command(subcommand)]
     pub(crate) command: Command,
+    #[arg(skip)]
+    pub(crate) warnings: Vec<String>,
 }
 
 #[derive(Args, Clone, Debug)]
@@ -473,9 +476,11 @@ fn command() -> clap::Command {
 fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     let mut matches = command().try_get_matches_from(arguments).map_err(other_tools::with_tip)?;
     let has_default_timeout = matches.value_source("timeout") == Some(ValueSource::DefaultValue);
+    let warnings = ignored::warnings(&matches);
     let mut cli =
         Cli::from_arg_matches_mut(&mut matches).map_err(|error| error.format(&mut command()))?;
     cli.global.has_default_timeout = has_default_timeout;
+    cli.warnings = warnings;
     Ok(cli)
 }
 
@@ -598,6 +603,8 @@ mod tests {
             &["range", "p", "--from", "a"],
             &["lock"],
             &["lock", "nightly", "--list"],
+            &["lock", "--list", "--", "true"],
+            &["lock", "--break", "nightly", "--", "true"],
             &["lock", "--list", "--break", "nightly"],
             &["range", "--prefix", "p", "--from", "a"],
             &["range", "--count", "--limit", "3"],

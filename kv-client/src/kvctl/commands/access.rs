@@ -85,7 +85,10 @@ pub(crate) async fn user(global: &Global, asked: User) -> Result<(), Failure> {
             changed
         }
         User::Grant { name, role } => access.grant(name, role).await,
-        User::Revoke { name, role } => access.revoke(name, role).await,
+        User::Revoke { name, role } => {
+            check_revoke(&access.report().await.map_err(Failure::Read)?, &name, &role)?;
+            access.revoke(name, role).await
+        }
         User::Remove { name } => access.remove_user(name).await,
         User::SignOut { name } => access.sign_out(name).await,
     };
@@ -158,23 +161,84 @@ pub(crate) async fn role(global: &Global, asked: Role) -> Result<(), Failure> {
         }
         Role::Add { role } => access.add_role(role).await,
         Role::Remove { role } => access.remove_role(role).await,
-        Role::Allow(Permitted { role, asked }) => access.allow(role, permission(asked)).await,
-        Role::Deny(Permitted { role, asked }) => access.deny(role, permission(asked)).await,
+        Role::Allow(Permitted { role, asked }) => access.allow(role, permission(asked)?).await,
+        Role::Deny(Permitted { role, asked }) => {
+            let permission = permission(asked)?;
+            check_deny(&access.report().await.map_err(Failure::Read)?, &role, &permission)?;
+            access.deny(role, permission).await
+        }
     };
     changed.map_err(Failure::Write)
 }
 
-fn permission(asked: Asked) -> Permission {
+/// Fails if the user lacks the role. Below feature level 4, nodes accept such a request and change nothing.
+fn check_revoke(report: &AccessReport, name: &str, role: &str) -> Result<(), Failure> {
+    match report.users.iter().find(|user| user.name == name) {
+        Some(user) if !user.roles.iter().any(|it| it == role) => Err(Failure::refused(
+            format!("user {name} does not have the role {role}; nothing was changed"),
+            "`kvctl user list` shows the roles of each user",
+        )),
+        // The node reports an unknown user.
+        Some(_) | None => Ok(()),
+    }
+}
+
+/// Fails unless the role has exactly this permission, and warns if another one overlaps it. Below feature level 4, nodes
+/// accept a request without a match and change nothing.
+fn check_deny(report: &AccessReport, name: &str, denied: &Permission) -> Result<(), Failure> {
+    // The node reports an unknown or built-in role.
+    let Some(role) = report.roles.iter().find(|role| role.name == name) else { return Ok(()) };
+    if !role.permissions.contains(denied) {
+        return Err(Failure::refused(
+            format!("role {name} has no permission to {denied}; nothing was changed"),
+            "a permission can only be removed whole, as it was allowed: see `kvctl role list`",
+        ));
+    }
+    for other in role.permissions.iter().filter(|it| *it != denied && overlap(it, denied)) {
+        narrate(&format!("warning: role {name} still permits to {other}"));
+    }
+    Ok(())
+}
+
+fn overlap(a: &Permission, b: &Permission) -> bool {
+    let starts_before_end =
+        |a: &KeyRange, b: &KeyRange| b.end.as_ref().is_none_or(|end| a.start < end);
+    match (a, b) {
+        (Permission::Read(a), Permission::Read(b))
+        | (Permission::Write(a), Permission::Write(b)) => {
+            starts_before_end(a, b) && starts_before_end(b, a)
+        }
+        _ => a == b,
+    }
+}
+
+/// Fails if keys are given with a permission that applies to the whole cluster.
+fn check_scope(what: What, has_keys: bool) -> Result<(), Failure> {
+    let name = match what {
+        What::Operate if has_keys => "operate",
+        What::Admin if has_keys => "admin",
+        What::Read | What::Write | What::Operate | What::Admin => return Ok(()),
+    };
+    Err(Failure::usage(
+        format!(
+            "the permission {name} applies to the whole cluster, and cannot be limited to keys"
+        ),
+        "use read or write for keys",
+    ))
+}
+
+fn permission(asked: Asked) -> Result<Permission, Failure> {
+    check_scope(asked.what, asked.keys.is_some())?;
     let keys = || {
         let keys = asked.keys.unwrap_or_default().into_vec();
         if asked.exact { only(keys) } else { prefix(keys) }
     };
-    match asked.what {
+    Ok(match asked.what {
         What::Read => Permission::Read(keys()),
         What::Write => Permission::Write(keys()),
         What::Operate => Permission::Operate,
         What::Admin => Permission::Admin,
-    }
+    })
 }
 
 /// All roles, those included that are always there.
@@ -236,6 +300,7 @@ pub(crate) async fn auth(global: &Global, asked: Auth) -> Result<(), Failure> {
             access.disable().await.map_err(Failure::Write)
         }
         Auth::Explain { name, what, key } => {
+            check_scope(what, key.is_some())?;
             let report = access.report().await.map_err(Failure::Read)?;
             let key = key.unwrap_or_default().into_vec();
             let Some(found) = report.users.iter().find(|it| it.name == name) else {
