@@ -192,3 +192,14 @@ fn deny_and_revoke_fail_without_a_match_at_level_3() {
         Ok(())
     });
 }
+
+#[test]
+fn top_uses_the_credentials() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.enable_auth().await;
+        shell.expect("kvctl top --once", 3, "anonymous").await;
+        shell.expect(&format!("{AS_ALICE} top --once"), 0, "1\tleader").await;
+        Ok(())
+    });
+}

@@ -3,19 +3,23 @@
 //! A node tells it over HTTP on its client port, for all others: the same figures as on its page.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use raft_rpc::{Connector, TcpConnector, first_success};
+use raft_rpc::{Connector, first_success};
 use serde::Deserialize;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::time::{sleep, timeout};
 
+use super::builder;
 use crate::kvctl::args::{Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{Emphasis, Output, escape, moves_cursor};
-use crate::{Effect, Error, ErrorKind};
+use crate::transport::{Transport, secret_withheld};
+use crate::{Credentials, Effect, Error, ErrorKind};
 
 const INTERVAL: Duration = Duration::from_secs(1);
+/// Well within the lifetime of a token, which nodes renew once half of its hour has passed.
+const TOKEN_RENEWAL: Duration = Duration::from_secs(600);
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
 /// To the upper left corner, and everything below it is gone.
 const CLEAR: &str = "\x1b[H\x1b[J";
@@ -81,8 +85,12 @@ struct Restart {
 pub(crate) async fn top(global: &Global, once: bool) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let is_live = !once && output.format() == Format::Table && moves_cursor(&io::stdout());
+    let (mut token, mut renew_at) = (None, Instant::now());
     loop {
-        let text = ask(global).await?;
+        if Instant::now() >= renew_at {
+            (token, renew_at) = (log_in(global).await?, Instant::now() + TOKEN_RENEWAL);
+        }
+        let text = ask(global, token.as_deref()).await?;
         if output.format() == Format::Json {
             output.line(&text)?;
             return output.flush();
@@ -107,6 +115,14 @@ pub(crate) async fn top(global: &Global, once: bool) -> Result<(), Failure> {
         }
         sleep(INTERVAL).await;
     }
+}
+
+/// Returns a token for HTTP requests, if there are credentials and the cluster issues tokens.
+async fn log_in(global: &Global) -> Result<Option<String>, Failure> {
+    if global.credentials.is_some() {
+        drop(builder(global).connect().await.map_err(Failure::Read)?);
+    }
+    Ok(global.credentials.as_ref().and_then(Credentials::latest_token))
 }
 
 fn print(output: &mut Output, told: &Told) -> Result<(), Failure> {
@@ -145,12 +161,12 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
 }
 
 /// The document of the first endpoint that has one.
-async fn ask(global: &Global) -> Result<String, Failure> {
+async fn ask(global: &Global, token: Option<&str>) -> Result<String, Failure> {
+    let transport = Transport::new(global.connector.clone(), global.allow_plaintext_secrets);
     let mut reason = "there are no endpoints".to_owned();
     for endpoint in &global.endpoints {
         let endpoint = endpoint.trim();
-        let connector = global.connector.as_deref().unwrap_or(&TcpConnector);
-        match timeout(global.timeout, fetch_from_any(connector, endpoint)).await {
+        match timeout(global.timeout, fetch_from_any(&transport, endpoint, token)).await {
             Ok(Ok(text)) => return Ok(text),
             Ok(Err(error)) => reason = format!("{endpoint}: {error}"),
             Err(_late) => reason = format!("{endpoint}: no answer in time"),
@@ -161,23 +177,38 @@ async fn ask(global: &Global) -> Result<String, Failure> {
 }
 
 /// Fetches the document from the first IP address of `endpoint` that responds.
-async fn fetch_from_any(connector: &dyn Connector, endpoint: &str) -> io::Result<String> {
-    let resolved = connector.per_address(endpoint).await?;
-    if resolved.is_empty() {
-        return fetch(connector, endpoint).await;
+async fn fetch_from_any(
+    transport: &Transport,
+    endpoint: &str,
+    token: Option<&str>,
+) -> io::Result<String> {
+    let dialer = transport.dialer();
+    let resolved = dialer.connector.per_address(endpoint).await?;
+    if token.is_some() && dialer.is_exposed() {
+        return Err(io::Error::other(secret_withheld(endpoint)));
     }
-    let attempts = resolved.iter().map(|it| fetch(&**it, endpoint)).collect();
+    if resolved.is_empty() {
+        return fetch(&*dialer.connector, endpoint, token).await;
+    }
+    let attempts = resolved.iter().map(|it| fetch(&**it, endpoint, token)).collect();
     first_success(attempts).await.map_err(|errors| {
         // A node's response explains more than a refused connection.
         errors.into_iter().min_by_key(io::Error::raw_os_error).expect("there was an attempt")
     })
 }
 
-async fn fetch(connector: &dyn Connector, endpoint: &str) -> io::Result<String> {
-    const REQUEST: &[u8] =
-        b"GET /cluster.json HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n";
+async fn fetch(
+    connector: &dyn Connector,
+    endpoint: &str,
+    token: Option<&str>,
+) -> io::Result<String> {
+    let authorization = token.map(|token| format!("Authorization: Bearer {token}\r\n"));
+    let request = format!(
+        "GET /cluster.json HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{}\r\n",
+        authorization.unwrap_or_default()
+    );
     let mut stream = connector.connect(endpoint).await?;
-    stream.write_all(REQUEST).await?;
+    stream.write_all(request.as_bytes()).await?;
     let mut answer = String::new();
     stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
     match answer.split_once("\r\n\r\n") {
