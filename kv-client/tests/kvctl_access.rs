@@ -203,3 +203,17 @@ fn top_uses_the_credentials() {
         Ok(())
     });
 }
+
+#[test]
+fn auth_enable_warns_unless_tls_is_required() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        let enable = format!("{AS_ALICE} auth enable");
+        shell.expect(&format!("{ADD_ALICE}; {enable}"), 0, "peer port").await;
+        shell.run(&format!("{AS_ALICE} auth disable --yes"), 0).await;
+        // A node without a certificate still accepts plain connections.
+        cluster.client().access().require_tls(true).await?;
+        assert_eq!(shell.run(&enable, 0).await, "");
+        Ok(())
+    });
+}

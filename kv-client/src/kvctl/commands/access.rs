@@ -20,6 +20,10 @@ use crate::{
     Access, AccessReport, Credentials, KeyRange, Permission, Secret, UserReport, all, only, prefix,
 };
 
+/// Without mandatory TLS, nodes do not authenticate their peers. Clients cannot see the setting `tls.required`.
+pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a peer port can bypass authentication until \
+    TLS is required: run `kvctl tls require`, unless all nodes set `tls.required`";
+
 /// Logs in, and remembers that for an hour of idleness.
 pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), Failure> {
     let Some(user) = user.or_else(|| global.user.clone()) else {
@@ -336,6 +340,9 @@ async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
         access = connect(builder).map_err(Failure::Read)?.access();
     }
     access.enable().await.map_err(Failure::Write)?;
+    if !report.requires_tls {
+        narrate(OPEN_PEER_PORT_WARNING);
+    }
     Ok(())
 }
 

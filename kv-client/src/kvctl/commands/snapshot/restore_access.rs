@@ -7,6 +7,7 @@ use raft_rpc::{AccessBackup, AccessChange, Response, RestoreMode, WriteOperation
 
 use super::saved_access::{SavedAccess, counts};
 use crate::kvctl::args::Global;
+use crate::kvctl::commands::access::OPEN_PEER_PORT_WARNING;
 use crate::kvctl::commands::tls::check_nodes_use_tls;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::narrate;
@@ -20,6 +21,8 @@ const OPEN_WARNING: &str = "warning: authentication is disabled here, so the key
 pub(crate) struct AccessRestore {
     kv: Client,
     backup: AccessBackup,
+    /// Whether the cluster required TLS before the restore.
+    had_required_tls: bool,
 }
 
 impl AccessRestore {
@@ -45,13 +48,15 @@ impl AccessRestore {
         if backup.is_empty() {
             return Ok(None);
         }
-        let restore = Self { kv: kv.clone(), backup };
+        let mut restore = Self { kv: kv.clone(), backup, had_required_tls: false };
         restore.send(RestoreMode::DryRun).await.map_err(|error| {
             let message = format!("cannot restore users and roles: {error}");
             let hint = format!("{}; or leave them out with --skip-users", error.hint());
             Failure::Write(Error::new(error.kind(), Effect::None, message, hint))
         })?;
-        restore.warn_of_conflicts(&kv.access().backup().await.map_err(Failure::Read)?);
+        let existing = kv.access().backup().await.map_err(Failure::Read)?;
+        restore.warn_of_conflicts(&existing);
+        restore.had_required_tls = existing.requires_tls;
         Ok(Some(restore))
     }
 
@@ -64,6 +69,8 @@ impl AccessRestore {
         }
         if self.backup.requires_tls {
             narrate("TLS is required");
+        } else if self.backup.enabled && !self.had_required_tls {
+            narrate(OPEN_PEER_PORT_WARNING);
         }
         Ok(revision)
     }
