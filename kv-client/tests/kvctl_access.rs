@@ -217,3 +217,27 @@ fn auth_enable_warns_unless_tls_is_required() {
         Ok(())
     });
 }
+
+#[test]
+fn controls_do_not_reach_the_terminal() {
+    const TEXT: &str = "a\u{9b}\u{202e}z";
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        cluster.client().put(TEXT, TEXT).await?;
+        for (command, code) in [
+            ("range".to_owned(), 0),
+            ("range -o plain".to_owned(), 0),
+            ("export".to_owned(), 0),
+            (format!("get {TEXT}"), 0),
+            (format!("auth explain {TEXT} admin"), 4),
+            (format!("auth explain {TEXT} admin -o json"), 4),
+        ] {
+            let text = shell.run(&on_terminal(&format!("kvctl {command}"), ""), code).await;
+            let is_escaped =
+                text.contains(r"a\xc2\x9b\xe2\x80\xaez") || text.contains(r"a\u009b\u202ez");
+            assert!(is_escaped && !text.contains(['\u{9b}', '\u{202e}']), "{command}: {text:?}");
+        }
+        assert_eq!(shell.run(&format!("kvctl get {TEXT}"), 0).await, format!("{TEXT}\n"));
+        Ok(())
+    });
+}

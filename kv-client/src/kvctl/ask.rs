@@ -3,7 +3,7 @@
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use crate::kvctl::failure::Failure;
-use crate::kvctl::output::narrate;
+use crate::kvctl::output::{narrate, sanitize};
 
 /// # Errors
 /// Nobody can be asked whether to do `what`.
@@ -20,7 +20,7 @@ pub(crate) fn possible(what: &str) -> Result<(), Failure> {
 /// It is no yes; `otherwise` was said.
 pub(crate) async fn agreed(question: &str, otherwise: &str) -> Result<(), Failure> {
     let mut error_output = io::stderr().lock();
-    write!(error_output, "{question} [y/N] ")
+    write!(error_output, "{} [y/N] ", sanitize(question))
         .and_then(|()| error_output.flush())
         .map_err(|error| Failure::io("standard error", error))?;
     drop(error_output);

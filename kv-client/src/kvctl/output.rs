@@ -5,6 +5,7 @@
 //!
 //! Only a terminal gets colours, and tables that are cut at its edge; whoever pipes a table gets all of it.
 
+use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
 
 use comfy_table::{Attribute, Cell, Color, ContentArrangement, Row, Table, presets};
@@ -58,7 +59,13 @@ impl Output {
         self.format
     }
 
+    /// Prints a line, with any characters escaped that could control a terminal.
     pub(crate) fn line(&mut self, line: &str) -> Result<(), Failure> {
+        let line = if self.format == Format::Json { sanitize_json(line) } else { sanitize(line) };
+        self.styled_line(&line)
+    }
+
+    fn styled_line(&mut self, line: &str) -> Result<(), Failure> {
         self.bytes(line.as_bytes())?;
         self.bytes(b"\n")
     }
@@ -75,7 +82,8 @@ impl Output {
         text: &str,
     ) -> Result<(), Failure> {
         let emphasis = if self.has_colours { emphasis } else { Emphasis::None };
-        self.line(&match emphasis {
+        let text = sanitize(text);
+        self.styled_line(&match emphasis {
             Emphasis::None => format!("{name:<10}{text}"),
             Emphasis::Strong => format!("{name:<10}\x1b[1m{text}\x1b[0m"),
             Emphasis::Alarm => format!("{name:<10}\x1b[31m{text}\x1b[0m"),
@@ -109,7 +117,8 @@ impl Output {
             table.set_content_arrangement(ContentArrangement::Dynamic).set_width(width);
         }
         for (emphasis, row) in rows {
-            let mut row = Row::from(row.into_iter().map(|text| cell(emphasis, text)));
+            let mut row =
+                Row::from(row.into_iter().map(|text| cell(emphasis, sanitize(&text).into_owned())));
             row.max_height(1);
             table.add_row(row);
         }
@@ -117,7 +126,7 @@ impl Output {
         for (place, column) in table.column_iter_mut().enumerate() {
             column.set_padding((0, if place == last { 0 } else { 2 }));
         }
-        self.line(&table.trim_fmt())
+        self.styled_line(&table.trim_fmt())
     }
 
     /// Hands everything to the system.
@@ -163,6 +172,10 @@ pub(crate) async fn output_closed() {
 
 /// Says something to the person at the terminal, on standard error.
 pub(crate) fn narrate(text: &str) {
+    narrate_styled(&sanitize(text));
+}
+
+fn narrate_styled(text: &str) {
     // If standard error is gone there is nobody to tell.
     progress::aside(|| drop(writeln!(io::stderr().lock(), "{text}")));
 }
@@ -176,18 +189,18 @@ pub(crate) fn counted(count: u64, thing: &str) -> String {
 /// Prints an error, as JSON if results are JSON.
 pub(crate) fn print_error(report: &Report, json: bool) {
     if json && let Ok(line) = serde_json::to_string(report) {
-        narrate(&line);
+        narrate_styled(&sanitize_json(&line));
         return;
     }
     let error = if allows_colours(&io::stderr()) { "\x1b[1;31merror:\x1b[0m" } else { "error:" };
-    narrate(&format!("{error} {}", report.error));
+    narrate_styled(&format!("{error} {}", sanitize(&report.error)));
     if !report.hint.is_empty() {
         narrate(&format!("hint: {}", report.hint));
     }
 }
 
 /// Bytes for the plain format: tab, newline, carriage return and backslash as `\t`, `\n`, `\r` and
-/// `\\`, other control characters and bytes that are not UTF-8 as `\xNN`. Nothing is lost.
+/// `\\`, other [controls](is_control) and invalid UTF-8 as `\xNN` for each byte. Nothing is lost.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut escaped = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -197,19 +210,65 @@ pub(crate) fn escape(bytes: &[u8]) -> String {
                 '\n' => escaped.push_str("\\n"),
                 '\r' => escaped.push_str("\\r"),
                 '\\' => escaped.push_str("\\\\"),
-                control if control.is_ascii_control() => push_hex(&mut escaped, control as u32),
+                control if is_control(control) => {
+                    push_hex(&mut escaped, control.to_string().as_bytes())
+                }
                 other => escaped.push(other),
             }
         }
-        for byte in chunk.invalid() {
-            push_hex(&mut escaped, u32::from(*byte));
-        }
+        push_hex(&mut escaped, chunk.invalid());
     }
     escaped
 }
 
-fn push_hex(text: &mut String, byte: u32) {
-    text.push_str(&format!("\\x{byte:02x}"));
+fn push_hex(text: &mut String, bytes: &[u8]) {
+    text.extend(bytes.iter().map(|byte| format!("\\x{byte:02x}")));
+}
+
+/// Returns whether a character can control a terminal or reorder the text around it: the C0 and C1 controls, the line and
+/// paragraph separators, and all characters with the Unicode property `Bidi_Control`.
+fn is_control(character: char) -> bool {
+    character.is_control()
+        || matches!(
+            character,
+            '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}'
+        )
+}
+
+/// Escapes the [controls](is_control) in text for people, except for tabs and newlines.
+pub(crate) fn sanitize(text: &str) -> Cow<'_, str> {
+    replace_controls(text, |control| escape(control.to_string().as_bytes()))
+}
+
+/// Like [`sanitize`], for a value that may not be UTF-8.
+pub(crate) fn sanitize_bytes(bytes: &[u8]) -> String {
+    let mut text = String::with_capacity(bytes.len());
+    for chunk in bytes.utf8_chunks() {
+        text.push_str(&sanitize(chunk.valid()));
+        push_hex(&mut text, chunk.invalid());
+    }
+    text
+}
+
+/// Escapes the [controls](is_control) that JSON allows in strings, without changing the document's meaning.
+pub(crate) fn sanitize_json(json: &str) -> Cow<'_, str> {
+    replace_controls(json, |control| format!("\\u{:04x}", u32::from(control)))
+}
+
+fn replace_controls(text: &str, replacement: impl Fn(char) -> String) -> Cow<'_, str> {
+    let is_replaced = |character| is_control(character) && !matches!(character, '\t' | '\n');
+    if !text.contains(is_replaced) {
+        return Cow::Borrowed(text);
+    }
+    let mut replaced = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_replaced(character) {
+            replaced.push_str(&replacement(character));
+        } else {
+            replaced.push(character);
+        }
+    }
+    Cow::Owned(replaced)
 }
 
 /// A value for a cell of a table: escaped, and cut where it would only fill the screen.
@@ -248,5 +307,19 @@ mod tests {
     fn long_cells_are_cut_and_say_so() {
         let cut = cell(&[b'v'; 500]);
         assert!(cut.ends_with("… (500 bytes)"), "{cut}");
+    }
+
+    #[test]
+    fn all_c1_and_bidi_controls_are_escaped() {
+        let bidi = "\u{61c}\u{200e}\u{200f}\u{202a}\u{202b}\u{202c}\u{202d}\u{202e}\u{2066}\u{2067}\u{2068}\u{2069}";
+        let controls: String = ('\u{7f}'..='\u{9f}').chain(bidi.chars()).collect();
+        let json = serde_json::to_string(&controls).unwrap();
+        let json = sanitize_json(&json);
+        assert_eq!(serde_json::from_str::<String>(&json).unwrap(), controls);
+        for text in [&escape(controls.as_bytes()), &*sanitize(&controls), &json] {
+            assert!(text.bytes().all(|byte| byte.is_ascii_graphic()), "{text:?}");
+        }
+        assert_ne!(escape("\u{9b}".as_bytes()), escape(b"\x9b"));
+        assert_eq!(sanitize_bytes(b"a\\b\t\n\r\x1b\x9b"), "a\\b\t\n\\r\\x1b\\x9b");
     }
 }

@@ -11,7 +11,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 
-use crate::kvctl::output::moves_cursor;
+use crate::kvctl::output::{moves_cursor, sanitize};
 
 /// Keys between two looks at the progress.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
@@ -65,7 +65,7 @@ impl Progress {
     /// It is still waited for this.
     pub(crate) fn wait(&self, what: &str) {
         let Some(bar) = self.bar() else { return };
-        bar.set_message(what.to_owned());
+        bar.set_message(sanitize(what).into_owned());
         bar.tick();
     }
 

@@ -15,7 +15,7 @@ use crate::kvctl::args::{Del, Format, Get, Global, Put};
 use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::{Object, item};
-use crate::kvctl::output::{Output, cell, counted, escape, narrate};
+use crate::kvctl::output::{Output, cell, counted, escape, narrate, sanitize_bytes};
 use crate::kvctl::progress::waiting;
 use crate::many::read_together;
 
@@ -181,6 +181,9 @@ pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
     };
     let mut output = Output::with_format(global.output.unwrap_or(Format::Plain));
     match output.format() {
+        Format::Plain if io::stdout().is_terminal() => {
+            output.line(&sanitize_bytes(&found.value))?
+        }
         Format::Plain => {
             output.bytes(&found.value)?;
             output.bytes(b"\n")?;

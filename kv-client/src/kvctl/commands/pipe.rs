@@ -24,6 +24,7 @@ use crate::kvctl::args::{Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
 use crate::kvctl::json::{Object, going_on, item};
+use crate::kvctl::output::sanitize_json;
 
 /// Requests under way at most.
 const UNDER_WAY: usize = 1024;
@@ -130,10 +131,10 @@ fn read_lines(permits: &Arc<Semaphore>, sender: &mpsc::Sender<Input>) {
 fn write_lines(mut answers: mpsc::Receiver<String>) -> io::Result<()> {
     let mut out = io::BufWriter::with_capacity(64 * 1024, io::stdout().lock());
     while let Some(line) = answers.blocking_recv() {
-        out.write_all(line.as_bytes())?;
+        out.write_all(sanitize_json(&line).as_bytes())?;
         out.write_all(b"\n")?;
         while let Ok(line) = answers.try_recv() {
-            out.write_all(line.as_bytes())?;
+            out.write_all(sanitize_json(&line).as_bytes())?;
             out.write_all(b"\n")?;
         }
         out.flush()?;
