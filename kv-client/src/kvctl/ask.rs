@@ -1,12 +1,11 @@
-//! Asking the person at the terminal before something that cannot be undone.
+//! Confirmation prompts for actions that cannot be undone.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{narrate, sanitize};
 
-/// # Errors
-/// Nobody can be asked whether to do `what`.
+/// Fails unless standard input is a terminal, where the user could confirm `what`.
 pub(crate) fn possible(what: &str) -> Result<(), Failure> {
     if io::stdin().is_terminal() {
         return Ok(());
@@ -14,10 +13,7 @@ pub(crate) fn possible(what: &str) -> Result<(), Failure> {
     Err(Failure::usage(format!("refusing to {what} without confirmation"), "pass --yes to confirm"))
 }
 
-/// Asks, and waits for the answer.
-///
-/// # Errors
-/// It is no yes; `otherwise` was said.
+/// Prompts for confirmation. Unless the user confirms, prints `otherwise` and fails with exit code 1.
 pub(crate) async fn agreed(question: &str, otherwise: &str) -> Result<(), Failure> {
     let mut error_output = io::stderr().lock();
     write!(error_output, "{} [y/N] ", sanitize(question))

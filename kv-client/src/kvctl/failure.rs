@@ -1,37 +1,37 @@
-//! How a command can end other than well, and the exit code each end has.
+//! The failures of a command, and their exit codes.
 
 use std::io;
 
 use crate::{Effect, Error, ErrorKind};
 
-/// Why a command ends without having done all it was asked.
+/// The reason why a command did not succeed.
 #[derive(Debug)]
 pub(crate) enum Failure {
-    /// Nothing went wrong, but the answer is no: exit 1. What there is to say was printed.
+    /// A negative result, such as a missing key: exit 1. Any message has already been printed.
     No,
-    /// A check found a problem: exit 6. The document that shows it was printed.
+    /// A check found a problem: exit 6. The report has already been printed.
     Problem,
-    /// Nobody answered: exit 3. The document that shows it was printed.
+    /// No node responded: exit 3. The report has already been printed.
     NobodyAnswered,
-    /// Bad usage or input, found here.
+    /// Bad usage or input, detected locally.
     Usage { message: String, hint: String },
-    /// The cluster's answer to a write, or its absence.
+    /// A failed write.
     Write(Error),
-    /// The same for a read, which never has an effect.
+    /// A failed read, which never has an effect.
     Read(Error),
-    /// An import that could not go on although its input is good: exit 3, running it again is safe.
+    /// A transient failure of an import: exit 3. Running it again is safe.
     Import(Error),
     /// A line of an import that the cluster refuses.
     Line { place: String, error: Error },
-    /// A file is not what it must be: exit 6.
+    /// A damaged or invalid file: exit 6.
     BadFile { message: String },
-    /// Local input or output.
+    /// A local I/O error.
     Io { what: String, error: io::Error },
-    /// A command that was to be run could not be: exit 127 if there is none, 126 otherwise, as from a shell.
+    /// A command could not be started: exit 127 if it was not found and 126 otherwise, as in a shell.
     NotRun { command: String, error: io::Error },
-    /// Nobody reads standard output any more: a quiet end.
+    /// Standard output was closed: exit 0, silently.
     OutputClosed,
-    /// The command that held a lock has ended with this exit code, or as by a signal.
+    /// The exit code of the command that ran under a lock, or 128 plus a signal number.
     Command(u8),
     /// SIGINT.
     Interrupted,
@@ -51,12 +51,12 @@ impl Failure {
         Self::Io { what: what.into(), error }
     }
 
-    /// The end by a signal, with the exit code that a shell gives it.
+    /// Returns the failure for a signal, with the exit code that a shell would report.
     pub(crate) fn stopped_by(signal: i32) -> Self {
         Self::Command(u8::try_from(signal).map_or(1, |signal| 128 | signal))
     }
 
-    /// A failure to write to standard output.
+    /// Converts an error from writing to standard output.
     pub(crate) fn output(error: io::Error) -> Self {
         if error.kind() == io::ErrorKind::BrokenPipe {
             Self::OutputClosed
@@ -81,7 +81,7 @@ impl Failure {
         }
     }
 
-    /// What to say about it, if anything.
+    /// Returns the error to print, if any.
     pub(crate) fn report(&self) -> Option<Report> {
         let local = |error: String, kind, hint: &str| Report {
             error,
@@ -123,7 +123,7 @@ impl Failure {
     }
 }
 
-/// An error as it is printed.
+/// The printed form of an error.
 #[derive(serde::Serialize, Debug)]
 pub(crate) struct Report {
     pub(crate) error: String,

@@ -1,4 +1,4 @@
-//! JSON that is read: objects, taken apart field by field. All commands that take JSON understand it alike.
+//! JSON input, parsed field by field in the same way for all commands.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,15 +8,12 @@ use serde_json::{Map, Value};
 use crate::KeyRange;
 use crate::kvctl::text_file::unmarked;
 
-/// The fields of an object. Each is taken once; what is left at the end was misspelt, or means nothing here.
+/// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]
 pub(crate) struct Fields(Map<String, Value>);
 
 impl Fields {
-    /// Reads a text that must be an object.
-    ///
-    /// # Errors
-    /// What it is instead.
+    /// Parses a JSON object. Fails for any other input.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
         let parsed: Value = serde_json::from_slice(unmarked(text)).map_err(|error| {
             format!("not JSON: {}", error.to_string().replace("line 1 column", "column"))
@@ -31,7 +28,7 @@ impl Fields {
         self.0.contains_key(name)
     }
 
-    /// A field as it is.
+    /// Takes a field of any type.
     pub(crate) fn value(&mut self, name: &str) -> Option<Value> {
         self.0.remove(name)
     }
@@ -45,10 +42,10 @@ impl Fields {
         is_null
     }
 
-    /// A field of bytes, under its name or its name with `_base64`.
+    /// Takes a field of bytes, named `name` or `name` followed by `_base64`.
     ///
     /// # Errors
-    /// Both are there, or the one that is there is something else. The same holds for the fields below.
+    /// Both are present, or the field has the wrong type. The methods below check types in the same way.
     pub(crate) fn bytes(&mut self, name: &str) -> Result<Option<Bytes>, String> {
         let base64_name = format!("{name}_base64");
         let (text, base64) = (self.value(name), self.value(&base64_name));
@@ -73,7 +70,7 @@ impl Fields {
         }
     }
 
-    /// A whole number; null is the same as no field.
+    /// Takes a non-negative integer. Null counts as absent.
     pub(crate) fn number(&mut self, name: &str) -> Result<Option<u64>, String> {
         match self.value(name) {
             None | Some(Value::Null) => Ok(None),
@@ -85,7 +82,7 @@ impl Fields {
         }
     }
 
-    /// True or false; false if it is not there.
+    /// Takes a boolean, which defaults to false.
     pub(crate) fn flag(&mut self, name: &str) -> Result<bool, String> {
         match self.value(name) {
             None => Ok(false),
@@ -103,7 +100,7 @@ impl Fields {
         }
     }
 
-    /// A list of objects, empty if it is not there. The inner errors are about single ones.
+    /// Takes a list of objects, which defaults to empty. The inner errors refer to single elements.
     pub(crate) fn objects(&mut self, name: &str) -> Result<Vec<Result<Self, String>>, String> {
         let list = match self.value(name) {
             None => return Ok(Vec::new()),
@@ -119,7 +116,7 @@ impl Fields {
         Ok(list.into_iter().map(each).collect())
     }
 
-    /// Keys by "prefix", or by "from" and "to"; `None` if none of them is there.
+    /// Takes a range, given as "prefix" or as "from" and "to". Returns `None` if all three are absent.
     pub(crate) fn range(&mut self) -> Result<Option<KeyRange>, String> {
         let (start, end) = (self.bytes("from")?, self.bytes("to")?);
         match self.bytes("prefix")? {
@@ -132,7 +129,7 @@ impl Fields {
         }
     }
 
-    /// One of the fields above that must be there, as in `required("key", Fields::bytes)`.
+    /// Takes a required field, as in `required("key", Fields::bytes)`.
     pub(crate) fn required<T>(
         &mut self,
         name: &str,
@@ -141,8 +138,7 @@ impl Fields {
         take(self, name)?.ok_or_else(|| format!("missing \"{name}\""))
     }
 
-    /// # Errors
-    /// A field was not taken: its meaning would be lost.
+    /// Fails if a field was not taken, since it would be silently ignored.
     pub(crate) fn end(&self) -> Result<(), String> {
         match self.0.keys().next() {
             Some(name) => Err(format!("unexpected field \"{name}\"")),

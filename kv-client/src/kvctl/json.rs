@@ -1,5 +1,4 @@
-//! JSON that is written: objects with their fields in the documented order, and bytes that may not be
-//! UTF-8. `fields` reads it.
+//! JSON output: objects with their fields in the documented order, and bytes that may not be UTF-8. `fields` parses it.
 //!
 //! Invariant: a key or value that is UTF-8 appears as itself, any other as the same field with
 //! `_base64` appended (standard alphabet, padded), each field by itself; both are read back.
@@ -58,7 +57,7 @@ impl Object {
         self
     }
 
-    /// With the fields of another behind its own.
+    /// Appends the fields of `other`.
     pub(crate) fn and(mut self, other: Self) -> Self {
         self.0.extend(other.0);
         self
@@ -69,7 +68,7 @@ impl Object {
         self
     }
 
-    /// A field of bytes, under its name or its name with `_base64`.
+    /// Adds a field of bytes. If they are not UTF-8, they are encoded, and `_base64` is appended to the name.
     pub(crate) fn with_bytes(self, name: &str, bytes: &[u8]) -> Self {
         match std::str::from_utf8(bytes) {
             Ok(text) => self.with(name, text),
@@ -77,14 +76,14 @@ impl Object {
         }
     }
 
-    /// The object as one line, without the newline.
+    /// Serializes the object as one line, without the newline.
     pub(crate) fn to_line(&self) -> String {
-        // Keys are strings and values are JSON values: nothing that could fail to be written.
+        // Serializing string keys and JSON values cannot fail.
         serde_json::to_string(self).unwrap_or_default()
     }
 }
 
-/// An item of a `range`, or what `put --prev` found.
+/// Converts an item of `range`, or the previous value of `put --prev`.
 pub(crate) fn item(item: &KeyValue, keys_only: bool) -> Object {
     let object = Object::new().with_bytes("key", &item.key);
     let object = if keys_only { object } else { object.with_bytes("value", &item.value) };
@@ -95,13 +94,13 @@ pub(crate) fn item(item: &KeyValue, keys_only: bool) -> Object {
         .with("lease", item.lease)
 }
 
-/// A line of an export: a key and its value, and the lease that it hangs on, if any.
+/// Converts an item of `export`: the key, the value, and the lease if there is one.
 pub(crate) fn exported(item: &KeyValue) -> Object {
     let pair = Object::new().with_bytes("key", &item.key).with_bytes("value", &item.value);
     if item.lease == 0 { pair } else { pair.with("lease", item.lease) }
 }
 
-/// Where a range goes on that is longer than its answer, as fields of the request that reads the rest.
+/// Returns the request fields that continue a range after a partial response.
 pub(crate) fn going_on(next: &Cursor) -> Object {
     let rest = next.rest();
     let from = Object::new().with_bytes("from", &rest.start);

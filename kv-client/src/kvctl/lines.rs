@@ -1,6 +1,6 @@
-//! Files of lines, compressed with zstd or not, read one line at a time.
+//! A line reader for plain and zstd-compressed files.
 //!
-//! Reading blocks: it belongs on a thread of its own.
+//! Reads block, so they must run on a separate thread.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Read};
@@ -14,21 +14,21 @@ pub(crate) const LINE_BYTES_MAX: usize = 100 << 20;
 const ZSTD_MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
 const BUFFER_BYTES: usize = 256 * 1024;
 
-/// Whether a path stands for standard input or output.
+/// Returns whether a path stands for standard input or output.
 pub(crate) fn is_standard(path: &Path) -> bool {
     path == Path::new("-")
 }
 
-/// How a file is called in messages.
+/// Returns a file's name for messages.
 pub(crate) fn name(path: &Path) -> String {
     if is_standard(path) { "standard input".to_owned() } else { path.display().to_string() }
 }
 
-/// What [`Lines::next`] has found.
+/// The result of [`Lines::next`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Found {
     Line,
-    /// More than [`LINE_BYTES_MAX`]; it was skipped.
+    /// A line longer than [`LINE_BYTES_MAX`], which was skipped.
     TooLong,
     End,
 }
@@ -76,22 +76,22 @@ impl Lines {
         Ok(Self { reader, bytes, bytes_read, number: 0 })
     }
 
-    /// The size of the file, if it is one.
+    /// Returns the size of the input, if it is a regular file.
     pub(crate) fn bytes(&self) -> Option<u64> {
         self.bytes
     }
 
-    /// How much of it was read so far, for who shows the progress.
+    /// Returns a counter of the bytes read, for progress reporting.
     pub(crate) fn bytes_read(&self) -> Arc<AtomicU64> {
         Arc::clone(&self.bytes_read)
     }
 
-    /// The number of the line that was read last, from 1.
+    /// Returns the number of the last line read, starting at 1.
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
 
-    /// Reads the next line into `buffer`, with its end.
+    /// Reads the next line into `buffer`, including its newline.
     pub(crate) fn next(&mut self, buffer: &mut Vec<u8>) -> io::Result<Found> {
         buffer.clear();
         self.number += 1;
@@ -121,7 +121,7 @@ impl Lines {
     }
 }
 
-/// Counts what is read, before it is unzipped.
+/// A reader that counts bytes before decompression.
 struct Counting {
     inner: Box<dyn Read + Send>,
     bytes_read: Arc<AtomicU64>,

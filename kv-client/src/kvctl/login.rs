@@ -1,6 +1,6 @@
-//! Who the person at the terminal is: from options and variables, or from the last `kvctl login`.
+//! The user's credentials, from options, the environment, or the last `kvctl login`.
 //!
-//! `~/.config/kvctl/credentials` has a token for each cluster, by its endpoints. Nobody else may read it.
+//! `~/.config/kvctl/credentials` stores one token per cluster, keyed by its endpoints. Only its owner may read it.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -12,13 +12,13 @@ use crate::Credentials;
 use crate::kvctl::args::Global;
 use crate::kvctl::failure::Failure;
 
-/// A token in a variable, for scripts: an argument would be visible to others on the machine.
+/// The environment variable for a token. An argument would be visible to other users of the machine.
 const TOKEN_VARIABLE: &str = "KVCTL_TOKEN";
 
-/// What shows nodes who this is, if anything does.
+/// Returns the credentials to use, if any.
 ///
 /// # Errors
-/// A file cannot be used, or a name was given without a password.
+/// A file is unusable, or `--user` was given without a way to get the password.
 pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failure> {
     if let Some(user) = &global.user {
         // Piped input belongs to the command.
@@ -47,14 +47,14 @@ pub(crate) fn password_of(global: &Global, user: &str) -> Result<Credentials, Fa
     Ok(Credentials::password(user, password))
 }
 
-/// The first line of a file, without its end.
+/// Returns the first line of a file, without its line ending.
 fn password_in(file: &Path) -> Result<String, Failure> {
     let text =
         fs::read_to_string(file).map_err(|error| Failure::io(file.display().to_string(), error))?;
     Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned())
 }
 
-/// Keeps the token of a login, or forgets it.
+/// Stores the token for these endpoints, or removes it.
 ///
 /// # Errors
 /// The file cannot be written.
@@ -71,11 +71,11 @@ pub(crate) fn remember(global: &Global, token: Option<String>) -> Result<(), Fai
     if before { write(&file, &tokens) } else { Ok(()) }
 }
 
-/// Keeps the token that was given for the remembered one, if any.
+/// Updates the stored token if a node has renewed it.
 pub(crate) fn renew(global: &Global, credentials: &Credentials) {
     let is_remembered = global.user.is_none() && std::env::var_os(TOKEN_VARIABLE).is_none();
     if is_remembered && let Some(token) = credentials.latest_token() {
-        // The old one is good for a while.
+        // The old token remains valid for a while, so a failure is harmless.
         drop(remember(global, Some(token)));
     }
 }
@@ -111,7 +111,7 @@ fn write(file: &Path, tokens: &BTreeMap<String, String>) -> Result<(), Failure> 
     let unusable = |error| Failure::io(file.display().to_string(), error);
     let directory = file.parent().unwrap_or(file);
     fs::create_dir_all(directory).map_err(unusable)?;
-    // Only its owner can read it, from the beginning.
+    // The file is created with mode 0600.
     let mut new = tempfile::NamedTempFile::new_in(directory).map_err(unusable)?;
     serde_json::to_writer_pretty(&mut new, tokens).map_err(|error| unusable(error.into()))?;
     new.persist(file).map_err(|error| unusable(error.error))?;

@@ -1,14 +1,15 @@
-//! `kvctl`: the store from a terminal or a script.
+//! `kvctl`: the command-line client.
 //!
-//! `args` says what may be asked, `commands` do it through the `kv-client` library, `output` and
-//! `json` print it, `fields` reads JSON, `failure` has the exit codes. Here: the runtime, signals, and how it ends.
+//! `args` parses the command line, `commands` runs it through the `kv-client` library, `output` and `json` print
+//! results, `fields` parses JSON input, and `failure` defines the exit codes. This module sets up the runtime and
+//! handles signals.
 //!
-//! One thread runs everything: callers wake the connection's task only after all of them have
-//! queued what they want, so that batches form without a wake-up between threads. What blocks
-//! (standard input, files, a slow reader of standard output) has threads of its own.
+//! The runtime is single-threaded: a connection's task runs only after all callers have queued their requests, so
+//! batches form without cross-thread wake-ups. Blocking work (standard input, files, a slow reader of standard output)
+//! runs on separate threads.
 //!
-//! It is a module of the library, behind the feature `cli`, and the binary a call of [`main`]: the
-//! integration tests run the same code from a binary of their own, and so never a stale one.
+//! This is a library module, behind the feature `cli`, and the binary only calls [`main`]. The integration tests build
+//! their own binary from it, and so never run a stale one.
 
 mod args;
 mod ask;
@@ -48,11 +49,11 @@ pub fn main() -> ExitCode {
             return ExitCode::from(7);
         }
     };
-    // Who holds a lock gives it back first.
+    // `lock` handles signals itself, to release the lock first.
     let ends_itself = matches!(cli.command, Command::Lock(_));
     let ended = runtime.block_on(async {
         tokio::select! {
-            // A command that has something to say about an interruption goes first.
+            // Poll the command first, in case it handles the interruption.
             biased;
             ended = commands::run(cli) => ended,
             interrupted = tokio::signal::ctrl_c(), if !ends_itself => match interrupted {
@@ -61,7 +62,7 @@ pub fn main() -> ExitCode {
             },
         }
     });
-    // A thread may be waiting for standard input for ever.
+    // A thread may be blocked on standard input indefinitely.
     runtime.shutdown_background();
     match ended {
         Ok(()) => ExitCode::SUCCESS,
@@ -74,12 +75,12 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Help and version are answers; everything else the parser refuses is wrong usage.
+/// Prints a parser error, and returns the exit code: 0 for help and version, 2 otherwise.
 fn usage(error: &clap::Error) -> ExitCode {
     let is_answer = matches!(error.kind(), UsageKind::DisplayHelp | UsageKind::DisplayVersion);
     if !is_answer && asks_for_json() {
         let text = error.to_string();
-        // What was wrong, maybe a tip, how it is used, and where help is.
+        // The paragraphs are: the error, an optional tip, the usage, and a pointer to the help.
         let mut paragraphs = text
             .split("\n\n")
             .map(|lines| lines.lines().map(str::trim).collect::<Vec<_>>().join(" "));
@@ -94,13 +95,13 @@ fn usage(error: &clap::Error) -> ExitCode {
         };
         print_error(&report, true);
     } else if error.print().is_err() {
-        // Nobody reads it any more.
+        // The output was closed.
         return ExitCode::from(if is_answer { 0 } else { 2 });
     }
     ExitCode::from(if is_answer { 0 } else { 2 })
 }
 
-/// Whether the arguments, which could not be parsed, ask for JSON.
+/// Returns whether the arguments, which could not be parsed, select JSON output.
 fn asks_for_json() -> bool {
     let arguments: Vec<_> = std::env::args_os().collect();
     arguments.iter().any(|argument| argument == "-ojson" || argument == "--output=json")

@@ -1,9 +1,9 @@
-//! Where results and messages go, tables, and the escaping of the plain format.
+//! Output streams, tables and escaping.
 //!
-//! Data goes to standard output, everything said about it to standard error. A closed standard
-//! output is no error: it ends the command quietly.
+//! Data goes to standard output, and messages to standard error. A closed standard output is not an error: the command
+//! exits silently.
 //!
-//! Only a terminal gets colours, and tables that are cut at its edge; whoever pipes a table gets all of it.
+//! Colours and truncation to the screen width apply only on a terminal; a piped table is complete.
 
 use std::borrow::Cow;
 use std::io::{self, BufWriter, IsTerminal as _, StdoutLock, Write as _};
@@ -16,7 +16,7 @@ use crate::kvctl::args::Format;
 use crate::kvctl::failure::{Failure, Report};
 use crate::kvctl::progress;
 
-/// Standard output, buffered, in the format asked for.
+/// Buffered standard output, in the selected format.
 #[derive(Debug)]
 pub(crate) struct Output {
     format: Format,
@@ -24,7 +24,7 @@ pub(crate) struct Output {
     out: BufWriter<StdoutLock<'static>>,
 }
 
-/// How a text stands out on a terminal with colours.
+/// The style of text on a colour terminal.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Emphasis {
     None,
@@ -35,10 +35,10 @@ pub(crate) enum Emphasis {
 }
 
 impl Output {
-    /// `asked` as given on the command line.
+    /// Creates the output for the format given on the command line, if any.
     ///
     /// # Errors
-    /// Raw was asked for; only `get` has that.
+    /// The format is raw, which only `get` supports.
     pub(crate) fn new(asked: Option<Format>) -> Result<Self, Failure> {
         if asked == Some(Format::Raw) {
             return Err(Failure::usage(
@@ -74,7 +74,7 @@ impl Output {
         self.out.write_all(bytes).map_err(Failure::output)
     }
 
-    /// Prints a text with a name in front of it, in line with others.
+    /// Prints `text` after an aligned label.
     pub(crate) fn fact(
         &mut self,
         name: &str,
@@ -94,7 +94,7 @@ impl Output {
         self.emphasized_table(header, rows.into_iter().map(|row| (Emphasis::None, row)))
     }
 
-    /// A line for each row, whatever the cells hold.
+    /// Prints a table with exactly one line per row.
     pub(crate) fn emphasized_table(
         &mut self,
         header: &[&str],
@@ -108,7 +108,7 @@ impl Output {
         };
         let mut table = Table::new();
         table.load_style(presets::NOTHING).force_no_tty().set_header(header.iter().copied());
-        // Cells are escaped and have no such character, so they are cut anywhere.
+        // Escaped cells never contain NUL, so they are truncated at any character rather than at a space.
         table.set_delimiter('\0');
         if has_colours {
             table.enforce_styling().style_text_only();
@@ -129,33 +129,32 @@ impl Output {
         self.styled_line(&table.trim_fmt())
     }
 
-    /// Hands everything to the system.
     pub(crate) fn flush(&mut self) -> Result<(), Failure> {
         self.out.flush().map_err(Failure::output)
     }
 }
 
-/// Whether this stream is a terminal on which a line can be written again.
+/// Returns whether the stream is a terminal that supports cursor movement.
 pub(crate) fn moves_cursor(stream: &impl io::IsTerminal) -> bool {
     stream.is_terminal() && std::env::var_os("TERM").is_some_and(|name| name != "dumb")
 }
 
-/// Whether texts for this stream may have colours: see <https://no-color.org>.
+/// Returns whether the stream may use colours: see <https://no-color.org>.
 fn allows_colours(stream: &impl io::IsTerminal) -> bool {
     moves_cursor(stream) && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty())
 }
 
-/// The columns of the terminal that shows standard output; `None` if it is none, or does not say.
+/// Returns the width of standard output, if it is a terminal of known size.
 fn terminal_width() -> Option<u16> {
     let size = rustix::termios::tcgetwinsize(io::stdout()).ok()?;
     Some(size.ws_col).filter(|columns| *columns > 0)
 }
 
-/// Waits until nobody reads standard output any more, which who has nothing to write would not notice.
+/// Waits until the reader of standard output has gone. An idle command would not notice otherwise.
 pub(crate) async fn output_closed() {
     let watching = tokio::task::spawn_blocking(|| {
         let stdout = io::stdout();
-        // No event is asked for: that the reader has gone is told all the same.
+        // Errors and hangups are reported even with an empty event mask.
         let mut watched = [PollFd::new(&stdout, PollFlags::empty())];
         loop {
             match rustix::event::poll(&mut watched, None) {
@@ -165,22 +164,22 @@ pub(crate) async fn output_closed() {
         }
     });
     if !watching.await.unwrap_or(false) {
-        // It can't be known here; writing will tell.
+        // Polling failed, so leave it to the next write to notice.
         std::future::pending::<()>().await;
     }
 }
 
-/// Says something to the person at the terminal, on standard error.
+/// Prints a message to standard error.
 pub(crate) fn narrate(text: &str) {
     narrate_styled(&sanitize(text));
 }
 
 fn narrate_styled(text: &str) {
-    // If standard error is gone there is nobody to tell.
+    // There is nowhere to report a failure.
     progress::aside(|| drop(writeln!(io::stderr().lock(), "{text}")));
 }
 
-/// `1 key`, `2 keys`.
+/// Formats a count as `1 key` or `2 keys`.
 pub(crate) fn counted(count: u64, thing: &str) -> String {
     let ending = if count == 1 { "" } else { "s" };
     format!("{count} {thing}{ending}")
@@ -199,7 +198,7 @@ pub(crate) fn print_error(report: &Report, json: bool) {
     }
 }
 
-/// Bytes for the plain format: tab, newline, carriage return and backslash as `\t`, `\n`, `\r` and
+/// Escapes bytes for the plain format: tab, newline, carriage return and backslash as `\t`, `\n`, `\r` and
 /// `\\`, other [controls](is_control) and invalid UTF-8 as `\xNN` for each byte. Nothing is lost.
 pub(crate) fn escape(bytes: &[u8]) -> String {
     let mut escaped = String::with_capacity(bytes.len());
@@ -271,7 +270,7 @@ fn replace_controls(text: &str, replacement: impl Fn(char) -> String) -> Cow<'_,
     Cow::Owned(replaced)
 }
 
-/// A value for a cell of a table: escaped, and cut where it would only fill the screen.
+/// Escapes a value for a table cell, and truncates it if it is long.
 pub(crate) fn cell(bytes: &[u8]) -> String {
     const CELL_CHARACTERS: usize = 120;
     let escaped = escape(bytes);

@@ -1,8 +1,8 @@
-//! A command in a process group of its own, so that everything it starts can be told to end with it.
+//! Runs a command in its own process group, so that it can be terminated together with its children.
 //!
-//! A terminal belongs to one group at a time, which is this process's own at first. A command that wants to read or set it is
-//! stopped by the system until it has it: it gets it then, and this process takes it back when the command has ended. When the
-//! command is suspended (Ctrl-Z), this process is, too, as a shell expects of its job.
+//! A terminal has one foreground group, initially that of this process. A command that reads or configures the terminal
+//! is stopped by the kernel; its group then becomes the foreground group until it exits. If the command is suspended
+//! (Ctrl-Z), this process suspends itself too, as a shell expects of a job.
 
 use std::fs::File;
 use std::io;
@@ -19,29 +19,30 @@ use tokio::process::{Child, Command};
 use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
-/// How long it takes at most until what was killed is gone. What belongs to another user cannot be killed.
+/// How long to wait after SIGKILL. Processes of other users cannot be killed.
 const KILLED: Duration = Duration::from_secs(1);
 
-/// How often it is looked whether all of a group has ended: of processes that others have started the system tells nothing.
+/// How often to poll whether the group is empty. The kernel only reports the exit of direct children.
 const LOOK: Duration = Duration::from_millis(10);
 
-/// A command that runs, and everything it has started and left in its group.
+/// A running command, with all descendants that remain in its group.
 pub(crate) struct ProcessGroup {
     child: Child,
-    /// Of the command, and of its group.
+    /// The id of the command and of its group.
     id: Pid,
     terminal: Option<File>,
-    /// The command has ended, or was stopped.
+    /// SIGCHLD: the command has exited or stopped.
     changed: unix::Signal,
-    /// Ctrl-Z, while this process has the terminal.
+    /// SIGTSTP: Ctrl-Z while this process is in the foreground.
     suspend: unix::Signal,
 }
 
-/// What [`ProcessGroup::next`] tells.
+/// The result of [`ProcessGroup::next`].
 pub(crate) enum Change {
-    /// The command has ended. What it has started may run on.
+    /// The command has exited. Its children may still be running.
     Ended(ExitStatus),
-    /// It was suspended, and this process with it, which goes on now: [`ProcessGroup::resume`] lets the command go on.
+    /// The command and this process were suspended, and this process has continued. [`ProcessGroup::resume`] continues
+    /// the command.
     Suspended,
 }
 
@@ -49,7 +50,7 @@ impl ProcessGroup {
     pub(crate) fn start(command: &mut Command) -> io::Result<Self> {
         let changed = unix::signal(SignalKind::child())?;
         let suspend = unix::signal(SignalKind::from_raw(Signal::TSTP.as_raw()))?;
-        // What the command leaves behind is waited for here: who else would in a container without an init process?
+        // Reap the command's orphans here, since a container may have no init process.
         #[cfg(target_os = "linux")]
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let child = command.process_group(0).spawn()?;
@@ -58,13 +59,13 @@ impl ProcessGroup {
         Ok(Self { child, id, terminal: File::open("/dev/tty").ok(), changed, suspend })
     }
 
-    /// Waits until the command ends or is suspended. May be dropped and called again.
+    /// Waits until the command exits or is suspended. Cancel safe.
     pub(crate) async fn next(&mut self) -> io::Result<Change> {
         loop {
             if self.has_ended()? {
                 let had_terminal = self.take_terminal();
                 let ended = self.child.wait().await?;
-                // Who was interrupted at the terminal was so together with the others who share it, such as a script.
+                // Ctrl-C reached only the command's group. Forward it to ours, which may include a calling script.
                 if had_terminal && interrupted(ended) {
                     kill_current_process_group(Signal::INT)?;
                 }
@@ -84,18 +85,19 @@ impl ProcessGroup {
         }
     }
 
-    /// Whether the command has ended; it stays there to be waited for, and so does its group.
+    /// Returns whether the command has exited, without reaping it, so that its group still exists.
     fn has_ended(&self) -> io::Result<bool> {
         let ended = WaitIdOptions::EXITED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
         match waitid(WaitId::Pid(self.id), ended) {
             Ok(status) => Ok(status.is_some()),
-            // It was waited for before.
+            // It has already been reaped.
             Err(Errno::CHILD) => Ok(true),
             Err(error) => Err(error.into()),
         }
     }
 
-    /// The command was stopped by a signal. Returns whether this process was as well, and goes on now.
+    /// Handles a stop of the command by signal `by`. Returns whether this process was suspended too, and has since
+    /// continued.
     fn stopped(&mut self, by: i32) -> io::Result<bool> {
         let Some(terminal) = &self.terminal else { return Ok(false) };
         let wants_terminal = [Signal::TTIN, Signal::TTOU].iter().any(|it| it.as_raw() == by);
@@ -104,28 +106,28 @@ impl ProcessGroup {
             return Ok(false);
         }
         if !wants_terminal && by != Signal::TSTP.as_raw() {
-            // By hand, not from the terminal: whoever did it lets it go on.
+            // The signal was sent manually, so its sender is responsible for SIGCONT.
             return Ok(false);
         }
         self.take_terminal();
-        // Not SIGSTOP: where no shell could let this process go on, the system does not stop it for this one.
+        // Unlike SIGSTOP, this is ignored in an orphaned process group, which no shell could continue.
         kill_current_process_group(Signal::TTIN)?;
         Ok(true)
     }
 
-    /// Lets the command go on, with the terminal if this process has it.
+    /// Continues the command, in the foreground if this process is.
     pub(crate) fn resume(&self) {
         if let Some(terminal) = &self.terminal
             && tcgetpgrp(terminal).is_ok_and(|group| group == getpgrp())
         {
-            // Without it the command is stopped again, and asks again.
+            // If this fails, the command stops again at its next access to the terminal.
             let _given = tcsetpgrp(terminal, self.id).is_ok();
         }
         self.signal(Signal::CONT);
     }
 
-    /// Takes the terminal back if the group has it. Only a member of the group that has a terminal may give it to another, so
-    /// this process joins it for a moment.
+    /// Takes the terminal back if the command's group is in the foreground. Only a member of the foreground group may
+    /// do that, so this process joins it briefly.
     fn take_terminal(&self) -> bool {
         let Some(terminal) = &self.terminal else { return false };
         if !tcgetpgrp(terminal).is_ok_and(|group| group == self.id) {
@@ -133,23 +135,24 @@ impl ProcessGroup {
         }
         let ours = getpgrp();
         if setpgid(None, Some(self.id)).is_ok() {
-            // If nobody else is in our own group it is gone meanwhile, and a shell has started us, which takes the terminal.
+            // If we were alone in our group, it is gone now. In that case a shell started us, and takes the terminal
+            // back.
             let _taken = tcsetpgrp(terminal, ours).is_ok();
             let _back = setpgid(None, Some(ours)).is_ok();
         }
         true
     }
 
-    /// Sends a signal to the command and everything it has started.
+    /// Sends a signal to the whole group.
     pub(crate) fn signal(&self, signal: Signal) {
-        // All of it may have ended by itself just now.
+        // The whole group may have just exited.
         let _sent = kill_process_group(self.id, signal).is_ok();
     }
 
-    /// Asks everything to end, and ends what is left at `until`.
+    /// Sends SIGTERM to the group, and SIGKILL to any process that remains at `until`.
     pub(crate) async fn end(&mut self, until: Instant) -> io::Result<()> {
         self.signal(Signal::TERM);
-        // What is suspended hears nothing otherwise.
+        // A stopped process handles SIGTERM only after SIGCONT.
         self.signal(Signal::CONT);
         while !self.is_gone()? {
             if Instant::now() >= until + KILLED {
@@ -167,7 +170,7 @@ impl ProcessGroup {
         if self.has_ended()? {
             self.take_terminal();
             self.child.try_wait()?;
-            // Then those that it has left.
+            // Reap its orphans too.
             while let Ok(Some(_ended)) = waitpgid(self.id, WaitOptions::NOHANG) {}
         }
         Ok(test_kill_process_group(self.id) == Err(Errno::SRCH))
@@ -183,14 +186,14 @@ fn interrupted(ended: ExitStatus) -> bool {
 mod tests {
     use super::*;
 
-    /// Starts a shell script, and returns once it has printed something: everything that it starts runs then.
+    /// Starts a shell script, and waits for its first output, which shows that its children are running.
     async fn started(script: &str) -> ProcessGroup {
         use tokio::io::AsyncReadExt as _;
         let mut command = Command::new("sh");
         command.args(["-c", script]).stdout(std::process::Stdio::piped());
         let mut group = ProcessGroup::start(&mut command).unwrap();
         let mut output = group.child.stdout.take().expect("piped");
-        assert!(output.read(&mut [0; 8]).await.unwrap() > 0, "it says that it has begun");
+        assert!(output.read(&mut [0; 8]).await.unwrap() > 0, "the script has started");
         group
     }
 
@@ -199,8 +202,8 @@ mod tests {
         let mut group = started("sleep 600 & echo begun; wait").await;
         let begun = Instant::now();
         group.end(begun + Duration::from_secs(60)).await.unwrap();
-        assert_eq!(test_kill_process_group(group.id), Err(Errno::SRCH), "nobody is left");
-        assert!(begun.elapsed() < Duration::from_secs(30), "as soon as it has ended");
+        assert_eq!(test_kill_process_group(group.id), Err(Errno::SRCH), "the group is empty");
+        assert!(begun.elapsed() < Duration::from_secs(30), "does not wait for the deadline");
     }
 
     #[tokio::test]
@@ -208,14 +211,16 @@ mod tests {
         let mut group = started("trap '' TERM; echo begun; while :; do sleep 0.1; done").await;
         let until = Instant::now() + Duration::from_millis(300);
         group.end(until).await.unwrap();
-        assert!(Instant::now() >= until, "it has had its time");
-        assert_eq!(test_kill_process_group(group.id), Err(Errno::SRCH), "nobody is left");
+        assert!(Instant::now() >= until, "SIGKILL waits for the deadline");
+        assert_eq!(test_kill_process_group(group.id), Err(Errno::SRCH), "the group is empty");
     }
 
     #[tokio::test]
     async fn a_command_that_has_ended_leaves_its_exit_code() {
         let mut group = started("echo begun; exit 9").await;
-        let Change::Ended(ended) = group.next().await.unwrap() else { panic!("nobody stops it") };
+        let Change::Ended(ended) = group.next().await.unwrap() else {
+            panic!("it was not suspended")
+        };
         assert_eq!(ended.code(), Some(9));
     }
 }

@@ -1,6 +1,6 @@
-//! How far a long command is, for whoever sits at a terminal.
+//! Progress bars for long commands on a terminal.
 //!
-//! What takes less than a second says nothing. There is one bar at a time, on the last line of the terminal.
+//! A bar appears only after a second. There is one at a time, on the last line of the terminal.
 
 use std::io::{self, IsTerminal as _};
 use std::pin::pin;
@@ -13,16 +13,16 @@ use tokio::time::timeout;
 
 use crate::kvctl::output::{moves_cursor, sanitize};
 
-/// Keys between two looks at the progress.
+/// The number of keys between progress updates.
 pub(crate) const SHOWN_EVERY: u64 = 4096;
 const SHOWN_AFTER: Duration = Duration::from_secs(1);
-/// Between two pictures of something whose progress is not known.
+/// The refresh interval of a spinner.
 const TICK: Duration = Duration::from_millis(100);
 
-/// The bar that is shown.
+/// The visible bar, if any.
 static SHOWN: Mutex<Option<ProgressBar>> = Mutex::new(None);
 
-/// Prints something on the terminal, above the bar if there is one.
+/// Runs `print` with the bar hidden, so that its output appears above the bar.
 pub(crate) fn aside(print: impl FnOnce()) {
     let shown = SHOWN.lock().clone();
     match shown {
@@ -31,7 +31,7 @@ pub(crate) fn aside(print: impl FnOnce()) {
     }
 }
 
-/// The progress bar on a terminal; nothing elsewhere. It is gone when this is dropped.
+/// A progress bar, drawn only on a terminal and cleared when dropped.
 pub(crate) struct Progress {
     total: Option<u64>,
     begun: Instant,
@@ -40,20 +40,20 @@ pub(crate) struct Progress {
 }
 
 impl Progress {
-    /// Of a command that goes through `total` bytes or other steps, if that is known.
+    /// Creates a bar for `total` bytes or other steps, or a spinner if the total is unknown.
     pub(crate) fn new(total: Option<u64>) -> Self {
         let is_possible = moves_cursor(&io::stderr());
         Self { total, begun: Instant::now(), is_possible, bar: OnceLock::new() }
     }
 
-    /// Of a command that prints its results as it goes: on the same terminal, they are progress enough.
+    /// Creates a spinner for a command that streams its results. It is hidden if they go to the terminal.
     pub(crate) fn beside_output() -> Self {
         let mut progress = Self::new(None);
         progress.is_possible &= !io::stdout().is_terminal();
         progress
     }
 
-    /// So many steps of the total were made, and so many things done.
+    /// Sets the position to `steps`, and shows the count and rate of `things`.
     pub(crate) fn show(&self, steps: u64, done: u64, things: &str) {
         let Some(bar) = self.bar() else { return };
         bar.set_position(steps);
@@ -62,7 +62,7 @@ impl Progress {
         bar.set_message(format!("{done} {things}, {rate} {things}/s"));
     }
 
-    /// It is still waited for this.
+    /// Shows what the command is waiting for.
     pub(crate) fn wait(&self, what: &str) {
         let Some(bar) = self.bar() else { return };
         bar.set_message(sanitize(what).into_owned());
@@ -79,7 +79,7 @@ impl Progress {
             Some(total) => (ProgressBar::new(total), "{bar:40} {percent:>3}%  {msg}  {eta} left"),
             None => (ProgressBar::new_spinner(), "{spinner} {msg}  {elapsed}"),
         };
-        // The templates are constants that parse.
+        // The templates are valid constants.
         let style = ProgressStyle::with_template(template)
             .unwrap_or_else(|_invalid| ProgressStyle::default_bar());
         let bar = bar.with_style(style).with_elapsed(self.begun.elapsed());
@@ -97,7 +97,7 @@ impl Drop for Progress {
     }
 }
 
-/// Waits for something whose progress is not known.
+/// Awaits `work` while showing a spinner.
 pub(crate) async fn waiting<T>(what: &str, work: impl Future<Output = T>) -> T {
     let progress = Progress::new(None);
     let mut work = pin!(work);

@@ -1,4 +1,4 @@
-//! Says so when nobody answers, long before a request is given up, and when somebody does again.
+//! Reports an outage long before a request times out, and reports the recovery.
 
 use std::io::{self, IsTerminal as _};
 use std::time::Duration;
@@ -8,18 +8,18 @@ use tokio::time::timeout;
 use crate::Client;
 use crate::kvctl::output::narrate;
 
-/// An election, or the start of a node, takes no longer.
+/// The time to wait before reporting. It covers an election or a node's startup.
 const PATIENCE: Duration = Duration::from_secs(2);
 
-/// Goes on for as long as the program runs.
+/// Reports outages until the program exits.
 pub(crate) async fn tell_of_silence(kv: Client) {
     let mut silence = kv.directory().silence();
     loop {
-        // An error: the client is gone.
+        // The client was dropped.
         if silence.wait_for(Option::is_some).await.is_err() {
             return;
         }
-        // A person need not wait to learn that nothing runs at all. A script may have started the nodes just now.
+        // On a terminal, report at once that no node is listening. A script may have just started the nodes.
         let nowhere = if io::stderr().is_terminal() { nobody_listens(&kv).await } else { None };
         let reason = if let Some(addresses) = nowhere {
             Some(format!("nothing is listening on {addresses}; is the cluster running?"))
@@ -37,7 +37,7 @@ pub(crate) async fn tell_of_silence(kv: Client) {
     }
 }
 
-/// The addresses of all nodes, if every machine refuses the connection.
+/// Returns the addresses of all nodes, if each one refuses the connection.
 async fn nobody_listens(kv: &Client) -> Option<String> {
     let report = kv.cluster().report().await;
     let is_refused = |reason: &String| reason.contains("Connection refused");

@@ -1,42 +1,42 @@
-//! What a file is that should be lines of JSON and is something else, and what to do with it.
+//! Detects input that is not JSON lines, and suggests how to convert it.
 //!
-//! Only what is certain from its first bytes is said. A byte order mark, which some editors write, means nothing and is left
-//! out. Sources: RFC 8259 section 8.1 (byte order marks), RFC 1952 (gzip), the file formats of xz and bzip2.
+//! Only formats that are certain from the first bytes are reported. A byte order mark, which some editors write, is
+//! ignored. Sources: RFC 8259 section 8.1 (byte order marks), RFC 1952 (gzip), the file formats of xz and bzip2.
 
 use std::path::Path;
 
 use crate::kvctl::fields::Fields;
 use crate::kvctl::lines::is_standard;
 
-/// What takes lines of JSON from any program that makes them.
+/// The command that imports JSON lines from a pipe.
 const IMPORT: &str = "kvctl import -";
 
 const BYTE_ORDER_MARK: &[u8] = b"\xef\xbb\xbf";
 
-/// Compressed files by their first bytes, and what unpacks them.
+/// The magic bytes, name and decompressor of each compression format.
 const COMPRESSED: [(&[u8], &str, &str); 3] =
     [(b"\x1f\x8b", "gzip", "zcat"), (b"\xfd7zXZ\0", "xz", "xzcat"), (b"BZh", "bzip2", "bzcat")];
 
-/// A text without its byte order mark.
+/// Strips a leading byte order mark.
 pub(crate) fn unmarked(text: &[u8]) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text)
 }
 
-/// What a whole file is, in place of lines of JSON, and how it can be imported.
+/// A detected file format, with a hint on how to import it.
 #[derive(PartialEq, Eq, Debug)]
 pub(crate) struct Other {
     pub(crate) what: &'static str,
     pub(crate) hint: String,
 }
 
-/// What a file is that begins with this line, if it cannot be lines of JSON objects.
+/// Detects another format from a file's first line.
 pub(crate) fn other_format(first: &[u8], path: &Path) -> Option<Other> {
     let name = name_of(path);
     if let Some((_, what, unpack)) = COMPRESSED.iter().find(|(magic, ..)| first.starts_with(magic))
     {
         return Some(Other { what, hint: format!("decompress it: {unpack} {name} | {IMPORT}") });
     }
-    // Text has no zero bytes; as UTF-16, every second one of most texts is.
+    // UTF-8 text has no zero bytes, whereas in most UTF-16 text every other byte is zero.
     let is_utf16 = [&b"\xff\xfe"[..], b"\xfe\xff"].iter().any(|mark| first.starts_with(mark))
         || matches!(first, [0, 1..=u8::MAX, ..] | [1..=u8::MAX, 0, ..]);
     if is_utf16 {
@@ -58,7 +58,7 @@ pub(crate) fn other_format(first: &[u8], path: &Path) -> Option<Other> {
     })
 }
 
-/// What a file seems to be that begins with this line: text in columns.
+/// Detects delimited text from a file's first line.
 pub(crate) fn looks_like_csv(first: &[u8], path: &Path) -> Option<Other> {
     let first = unmarked(first);
     let separator = [',', ';', '\t'].into_iter().find(|it| first.contains(&(*it as u8)))?;
@@ -73,7 +73,7 @@ pub(crate) fn looks_like_csv(first: &[u8], path: &Path) -> Option<Other> {
     Some(Other { what: "delimited text, not one JSON object per line", hint })
 }
 
-/// How a shell is told of the file.
+/// Quotes a file name for a shell.
 fn name_of(path: &Path) -> String {
     let name = path.to_string_lossy();
     match shlex::try_quote(&name) {

@@ -1,4 +1,4 @@
-//! What can be typed after `user`, `role` and `auth`.
+//! The arguments of `user`, `role` and `auth`.
 
 use std::ffi::OsString;
 
@@ -8,42 +8,42 @@ use clap::{Args, Subcommand, ValueEnum};
 pub(crate) enum User {
     /// List all users with their roles.
     List,
-    /// Add a user, and ask for its password.
+    /// Add a user, and prompt for its password.
     Add {
-        /// Name: letters, digits, and . - _ @ +
+        /// User name: letters, digits, and . - _ @ +
         name: String,
         #[command(flatten)]
         secret: NewSecret,
     },
-    /// Change the password of a user, and log it out everywhere. Without a name, your own.
+    /// Change a user's password, and log it out everywhere.
     Passwd {
-        /// Name.
+        /// User name [default: the current user].
         name: Option<String>,
         #[command(flatten)]
         secret: NewSecret,
     },
-    /// Give a role to a user.
+    /// Grant a role to a user.
     Grant {
-        /// Name of the user.
+        /// User name.
         name: String,
-        /// Name of the role; root, operator and reader are always there.
+        /// Role name; root, operator and reader are built in.
         role: String,
     },
-    /// Take a role from a user.
+    /// Revoke a role from a user.
     Revoke {
-        /// Name of the user.
+        /// User name.
         name: String,
-        /// Name of the role.
+        /// Role name.
         role: String,
     },
     /// Remove a user, and log it out everywhere.
     Remove {
-        /// Name.
+        /// User name.
         name: String,
     },
     /// Log a user out everywhere.
     SignOut {
-        /// Name.
+        /// User name.
         name: String,
     },
 }
@@ -51,37 +51,37 @@ pub(crate) enum User {
 #[derive(Args, Debug)]
 #[group(multiple = false)]
 pub(crate) struct NewSecret {
-    /// Make a random key instead, and print it once; for programs.
+    /// Generate a random key instead, and print it once; for programs.
     #[arg(long)]
     pub(crate) generate: bool,
-    /// No password: the user logs in with a certificate, made by `kvctl tls user`.
+    /// Set no password: the user authenticates with a certificate from `kvctl tls user`.
     #[arg(long)]
     pub(crate) no_password: bool,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Role {
-    /// List all roles with what they permit.
+    /// List all roles with their permissions.
     List,
-    /// Add a role, which permits nothing yet.
+    /// Add a role without permissions.
     Add {
-        /// Name: letters, digits, and . - _ @ +
+        /// Role name: letters, digits, and . - _ @ +
         role: String,
     },
-    /// Remove a role, also from its users.
+    /// Remove a role, and revoke it from all users.
     Remove {
-        /// Name.
+        /// Role name.
         role: String,
     },
-    /// Let a role permit something.
+    /// Add a permission to a role.
     Allow(Permitted),
-    /// Take back what a role permits, given as it was allowed.
+    /// Remove a permission from a role; it must be given exactly as it was allowed.
     Deny(Permitted),
 }
 
 #[derive(Args, Debug)]
 pub(crate) struct Permitted {
-    /// Name of the role.
+    /// Role name.
     pub(crate) role: String,
     #[command(flatten)]
     pub(crate) asked: Asked,
@@ -89,12 +89,12 @@ pub(crate) struct Permitted {
 
 #[derive(Args, Debug)]
 pub(crate) struct Asked {
-    /// What is permitted.
+    /// Kind of permission.
     pub(crate) what: What,
-    /// Keys that may be read or written: those that start with PREFIX; '' for all.
+    /// Key prefix, for read and write only; '' for all keys.
     #[arg(value_name = "PREFIX", required_if_eq_any([("what", "read"), ("what", "write")]))]
     pub(crate) keys: Option<OsString>,
-    /// Only the key PREFIX itself.
+    /// Match only the key PREFIX itself.
     #[arg(long, requires = "keys")]
     pub(crate) exact: bool,
 }
@@ -105,26 +105,26 @@ pub(crate) enum What {
     Read,
     /// Write keys.
     Write,
-    /// See the state of the cluster; change members, leader and history.
+    /// View the cluster's state; change members, leader and history.
     Operate,
-    /// Change users and roles.
+    /// Manage users and roles.
     Admin,
 }
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Auth {
-    /// From now on, everybody may do only what their roles permit. You need the role root.
+    /// Enable authentication: clients may then do only what their roles permit. Requires the role root.
     Enable,
-    /// Let everybody do everything again; users and roles stay.
+    /// Disable authentication; users and roles are kept.
     Disable,
-    /// Say whether a user may do something, and by which role; exit code 1 if it may not.
+    /// Show whether a user has a permission, and through which role; exit code 1 if not.
     Explain {
-        /// Name of the user; anonymous for whoever has not logged in.
+        /// User name; anonymous for unauthenticated clients.
         #[arg(value_name = "USER")]
         name: String,
-        /// What it wants to do.
+        /// Kind of permission.
         what: What,
-        /// Key, to read or write it.
+        /// Key, for read and write only.
         #[arg(required_if_eq_any([("what", "read"), ("what", "write")]))]
         key: Option<OsString>,
     },

@@ -1,4 +1,4 @@
-//! What may be said of the cluster: its state, its members, its upgrades, and load for it.
+//! The arguments of `status`, `members`, `upgrade` and `bench`.
 
 use std::time::Duration;
 
@@ -26,7 +26,7 @@ pub(crate) enum Members {
     /// Add a node, and print the command that starts it. It begins as a learner: it receives the log, but
     /// has no vote until it is promoted.
     Add {
-        /// Where the other nodes and where clients reach it: HOST:PORT/HOST:PORT.
+        /// Peer address and client address of the node: HOST:PORT/HOST:PORT.
         #[arg(value_name = "PEER_ADDR/CLIENT_ADDR", value_parser = addresses)]
         addresses: Addresses,
     },
@@ -69,7 +69,7 @@ pub(crate) enum Members {
         /// Node id.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
-        /// Where the other nodes and where clients reach it: HOST:PORT/HOST:PORT.
+        /// Peer address and client address of the node: HOST:PORT/HOST:PORT.
         #[arg(value_name = "PEER_ADDR/CLIENT_ADDR", value_parser = addresses)]
         addresses: Addresses,
     },
@@ -82,7 +82,7 @@ pub(crate) enum UpgradeStep {
     Finish,
 }
 
-/// Where a node is reached.
+/// The peer and client addresses of a node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Addresses {
     pub(crate) peer: String,
@@ -113,7 +113,7 @@ pub(crate) enum Workload {
     Get,
     /// Reads and writes of single keys.
     Mixed,
-    /// Linearizable reads of 100 keys in a row.
+    /// Linearizable reads of 100 consecutive keys.
     Range,
     /// Transactions that update three keys if unchanged.
     Txn,

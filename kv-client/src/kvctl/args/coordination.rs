@@ -1,4 +1,4 @@
-//! What may be said of watches, leases and locks.
+//! The arguments of `watch`, `lease`, `lock` and `locks`.
 
 use std::ffi::OsString;
 use std::time::Duration;

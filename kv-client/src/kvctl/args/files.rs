@@ -1,4 +1,4 @@
-//! What may be said of files: imports, exports and snapshots.
+//! The arguments of `import`, `export` and `snapshot`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -29,41 +29,41 @@ pub(crate) struct Import {
     pub(crate) patience: Duration,
 }
 
-/// Where an etcd is, and how much of it is wanted.
+/// The options for an import from etcd.
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Import from etcd")]
 pub(crate) struct FromEtcd {
-    /// Client addresses of an etcd, separated by commas.
+    /// Client addresses of the etcd cluster, separated by commas.
     #[arg(long, value_name = "LIST", value_delimiter = ',', conflicts_with = "file")]
     pub(crate) from_etcd: Vec<String>,
-    /// A file that `etcdctl snapshot save` has written; '-' for standard input.
+    /// File written by `etcdctl snapshot save`; '-' for standard input.
     #[arg(long, value_name = "FILE", conflicts_with_all = ["file", "from_etcd"])]
     pub(crate) from_etcd_snapshot: Option<PathBuf>,
     /// Do not import users, roles or the auth state.
     #[arg(long, conflicts_with = "file")]
     pub(crate) skip_users: bool,
-    /// Go on with every change, until nothing was written for --idle; then compare both stores.
+    /// Keep copying changes until etcd has been idle for --idle; then compare both stores.
     #[arg(long, requires = "from_etcd")]
     pub(crate) follow: bool,
-    /// How long nothing has to be written for --follow to end.
+    /// Time without writes after which --follow stops.
     #[arg(long, value_name = "TIME", default_value = "3s", value_parser = duration)]
     pub(crate) idle: Duration,
-    /// Where the database of the etcd is kept while it is copied, instead of TMPDIR.
+    /// Directory for the temporary copy of etcd's database [default: TMPDIR].
     #[arg(long, value_name = "DIR", requires = "from_etcd")]
     pub(crate) temp: Option<PathBuf>,
-    /// User of the etcd.
+    /// User name in etcd.
     #[arg(long, value_name = "NAME", requires = "etcd_password_file")]
     pub(crate) etcd_user: Option<String>,
     /// File with that user's password.
     #[arg(long, value_name = "FILE", requires = "etcd_user")]
     pub(crate) etcd_password_file: Option<PathBuf>,
-    /// Authority that signs the certificates of the etcd.
+    /// CA certificate to verify etcd's certificates.
     #[arg(long, value_name = "FILE")]
     pub(crate) etcd_cacert: Option<PathBuf>,
-    /// Certificate to show to the etcd.
+    /// Client certificate to present to etcd.
     #[arg(long, value_name = "FILE", requires_all = ["etcd_key", "etcd_cacert"])]
     pub(crate) etcd_cert: Option<PathBuf>,
-    /// Its key.
+    /// Private key of that certificate.
     #[arg(long, value_name = "FILE", requires = "etcd_cert")]
     pub(crate) etcd_key: Option<PathBuf>,
 }

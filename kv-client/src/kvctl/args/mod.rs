@@ -1,7 +1,7 @@
-//! The command line: what may be said, and what it means.
+//! The command-line arguments.
 //!
-//! Parsing only. Rules that need more than one argument are told to the parser as conflicts and
-//! groups, so that `--help` and the error texts know them too.
+//! This module only parses. Rules that involve several arguments are declared as conflicts and groups, so that they
+//! appear in `--help` and in error messages.
 
 mod access;
 mod cluster;
@@ -102,13 +102,13 @@ pub(crate) struct Global {
     /// Time limit for a request, retries included, such as 5s or 500ms.
     #[arg(long, global = true, value_name = "TIME", default_value = "5s", value_parser = duration)]
     pub(crate) timeout: Duration,
-    /// Nobody has chosen it.
+    /// True if `--timeout` was not given.
     #[arg(skip)]
     pub(crate) has_default_timeout: bool,
     /// CA certificate of a cluster with TLS, in PEM format.
     #[arg(long, global = true, env = "KVCTL_TLS_CA", value_name = "FILE", hide_env_values = true)]
     pub(crate) tls_ca: Option<PathBuf>,
-    /// Certificate of this client, if the nodes ask for one.
+    /// Client certificate, if the nodes require one.
     #[arg(
         long,
         global = true,
@@ -142,10 +142,10 @@ pub(crate) struct Global {
         hide_env_values = true
     )]
     pub(crate) allow_plaintext_secrets: bool,
-    /// Who this is, by what was given.
+    /// The credentials from the options, the environment or the stored login.
     #[arg(skip)]
     pub(crate) credentials: Option<Credentials>,
-    /// How nodes are reached, by --tls-ca and the two after it.
+    /// The TLS connector, if `--tls-ca` was given.
     #[arg(skip)]
     pub(crate) connector: Option<Arc<dyn Connector>>,
     /// Output format. By default, `get` prints the value, and other commands print a table on a
@@ -239,19 +239,18 @@ pub(crate) enum Command {
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         revision: u64,
     },
-    /// Import keys from a file of {"key":…,"value":…} lines, or everything from an etcd.
+    /// Import keys from a file of {"key":…,"value":…} lines, or all data from etcd.
     ///
     /// If a key occurs more than once, the last line wins. Leader changes do not interrupt the import; --timeout limits a
     /// single request to a single node. If a line cannot be stored within --patience, the import stops with exit code 3; it is
     /// safe to run it again.
     ///
     /// Lines of keys that had a lease are skipped and counted, unless --permanent is given; entries of locks are always
-    /// skipped.
-    /// Keys that have a lease in this cluster keep it.
+    /// skipped. Keys that have a lease in this cluster keep it.
     ///
-    /// From etcd, everything keeps its revision, its version and the id of its lease, history included. The cluster must be new,
-    /// and nobody else may write to it. An import with --follow that was interrupted can be run again: it goes on where it was.
-    /// Exit code 6 if the stores differ in the end.
+    /// An import from etcd preserves revisions, versions, lease ids and history. The cluster must be new, and must have
+    /// no other writers. An interrupted import with --follow resumes when it is run again. Exit code 6 if the stores
+    /// differ at the end.
     Import(Import),
     /// Export keys as {"key":…,"value":…} lines, in key order, as of one revision.
     ///
@@ -266,35 +265,35 @@ pub(crate) enum Command {
     /// Show the state of the cluster: exit code 0 if it is working and consistent, 6 if not, 3 if no
     /// node answers.
     Status(Status),
-    /// Show what each node does now: requests per second, latency and alarms, refreshed every second.
+    /// Show each node's request rates, latency and alarms, refreshed every second.
     Top {
         /// Print once, and exit.
         #[arg(long)]
         once: bool,
     },
-    /// Create an authority and certificates for a cluster with TLS.
+    /// Create a CA and certificates, or make TLS required.
     #[command(subcommand)]
     Tls(Tls),
-    /// Log in to a cluster with users. The login is remembered until it was not used for an hour.
+    /// Log in to a cluster with authentication. The login expires after an hour without use.
     Login {
-        /// Name.
+        /// User name.
         name: Option<String>,
     },
-    /// Forget the login.
+    /// Discard the stored login.
     Logout,
     /// Manage users.
     #[command(subcommand)]
     User(User),
-    /// Manage roles, which say what users may do.
+    /// Manage roles and their permissions.
     ///
-    /// The roles root (everything), operator (the cluster, but no keys) and reader (all keys) are always there.
+    /// The roles root (everything), operator (the cluster, but no keys) and reader (all keys) are built in.
     #[command(subcommand)]
     Role(Role),
-    /// Say whether logins are needed, or who may do what.
+    /// Manage authentication, or explain a user's permissions.
     #[command(subcommand)]
     Auth(Auth),
-    /// Say what is wrong with the cluster and what to do about it: exit code 0 if nothing is, 6 if something is, 3 if no node
-    /// answers.
+    /// Diagnose the cluster and suggest fixes: exit code 0 if nothing is wrong, 6 if something is or a check was not
+    /// permitted, 3 if no node responds.
     Doctor,
     /// List, add, remove or change members of the cluster.
     #[command(subcommand)]
@@ -460,7 +459,7 @@ pub(crate) struct Diff {
     pub(crate) prefix: Option<OsString>,
 }
 
-/// The parser. The help of a command does not repeat the global options, which would be most of it.
+/// Builds the parser. Subcommands hide the global options, which would otherwise dominate their help.
 fn command() -> clap::Command {
     fn refer(command: clap::Command) -> clap::Command {
         command
@@ -484,10 +483,10 @@ fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
     Ok(cli)
 }
 
-/// A command line as it is meant: what stands for the value of a `put` is one, also if it looks like a question for help.
+/// Parses a command line. In the position of a `put` value, `-h` and `--help` are values, not requests for help.
 ///
 /// # Errors
-/// As of [`Parser::try_parse_from`].
+/// Those of [`Parser::try_parse_from`].
 pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
     const STAND_IN: &str = "a value\u{1}";
     let parsed = try_parse(&arguments);
@@ -512,7 +511,7 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
     parsed
 }
 
-/// An address as it was given, unless it is one for a browser. The client checks the rest.
+/// Rejects an endpoint with a URL scheme. The client validates the rest.
 fn endpoint(text: &str) -> Result<String, String> {
     match text.split_once("://") {
         Some((scheme, address)) => {
@@ -522,7 +521,7 @@ fn endpoint(text: &str) -> Result<String, String> {
     }
 }
 
-/// A length of time; the unit is required, since 5 could be seconds or milliseconds.
+/// Parses a duration. The unit is required, since 5 could be seconds or milliseconds.
 fn duration(text: &str) -> Result<Duration, String> {
     if text.chars().all(|c| c.is_ascii_digit()) {
         return Err("missing unit, for example 5s or 500ms".to_owned());
@@ -559,7 +558,7 @@ mod tests {
         assert_eq!(duration("5s"), Ok(Duration::from_secs(5)));
         assert_eq!(duration("500ms"), Ok(Duration::from_millis(500)));
         for bad in ["5", "0", "0s", "", "s", "-5s", "5 bananas"] {
-            assert!(duration(bad).is_err(), "{bad:?} is no duration");
+            assert!(duration(bad).is_err(), "{bad:?} is invalid");
         }
         assert!(parse(&["--timeout", "5", "status"]).is_err(), "no unit");
         let chosen = |line: &[&str]| !parse(line).unwrap().global.has_default_timeout;
@@ -619,7 +618,7 @@ mod tests {
             &["members", "remove", "0"],
             &["transfer-leader", "x"],
         ] {
-            assert!(parse(line).is_err(), "{line:?} contradicts itself");
+            assert!(parse(line).is_err(), "{line:?} is rejected");
         }
     }
 

@@ -1,9 +1,9 @@
-//! What to type in place of a command that other tools have: etcdctl, redis-cli, consul.
+//! Tips for users who type a command of etcdctl, redis-cli or consul.
 
 use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Commands of other tools, and what does the same here.
+/// Commands of other tools, and their equivalents in `kvctl`.
 const SAME: [(&str, &str); 30] = [
     ("backup", "kvctl snapshot save FILE"),
     ("dump", "kvctl snapshot save FILE"),
@@ -37,7 +37,7 @@ const SAME: [(&str, &str); 30] = [
     ("version", "kvctl --version"),
 ];
 
-/// The error, with a tip if it is about a command that is known under another name.
+/// Adds a tip to `error` if the unknown command has an equivalent.
 pub(super) fn with_tip(mut error: clap::Error) -> clap::Error {
     if error.kind() != ErrorKind::InvalidSubcommand {
         return error;
@@ -58,7 +58,7 @@ fn tip(name: &str) -> Option<String> {
     if let Some((_, same)) = SAME.iter().find(|(other, _)| *other == name) {
         return Some(format!("use {same}"));
     }
-    // Who comes from redis-cli may write them large.
+    // Users of redis-cli often type commands in upper case.
     super::command().find_subcommand(&name).map(|it| format!("use kvctl {}", it.get_name()))
 }
 

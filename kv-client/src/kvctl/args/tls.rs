@@ -1,4 +1,4 @@
-//! What can be typed after `tls`.
+//! The arguments of `tls` and its subcommands.
 
 use std::path::PathBuf;
 
@@ -6,7 +6,7 @@ use clap::{Args, Subcommand};
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Tls {
-    /// Create an authority, and a certificate for each member of the cluster.
+    /// Create a CA, and a certificate for each member of the cluster.
     Init {
         #[command(flatten)]
         directory: Directory,
@@ -16,7 +16,7 @@ pub(crate) enum Tls {
         /// Node id.
         #[arg(value_parser = clap::value_parser!(u64).range(1..))]
         id: u64,
-        /// Host name or IP address under which browsers and other tools reach it; can be repeated. kvctl needs none.
+        /// Host name or IP address that browsers and other tools connect to; can be repeated. kvctl needs none.
         #[arg(long = "address", value_name = "HOST")]
         addresses: Vec<String>,
         #[command(flatten)]
@@ -24,15 +24,15 @@ pub(crate) enum Tls {
     },
     /// Create a certificate for a client, or renew it.
     User {
-        /// Name.
+        /// User name.
         name: String,
         #[command(flatten)]
         directory: Directory,
     },
     /// Make all nodes refuse connections without TLS.
     ///
-    /// Refused while a node has no certificate or is connected to another without TLS. Clients that used none within the last hour
-    /// are listed first.
+    /// Refused while a node has no certificate or is connected to another without TLS. Clients that have connected
+    /// without TLS in the last hour are listed first.
     Require,
     /// Let all nodes accept connections without TLS again.
     Optional,
@@ -40,7 +40,7 @@ pub(crate) enum Tls {
 
 #[derive(Args, Debug)]
 pub(crate) struct Directory {
-    /// Directory of the authority and all certificates.
+    /// Directory for the CA and all certificates.
     #[arg(long = "dir", value_name = "DIR", default_value = "certs")]
     pub(crate) path: PathBuf,
 }

@@ -1,4 +1,4 @@
-//! `login`, `user`, `role` and `auth`: who may do what.
+//! `login`, `user`, `role` and `auth`: authentication and permissions.
 
 use std::fmt::Write as _;
 use std::io::{self, IsTerminal as _};
@@ -24,7 +24,7 @@ use crate::{
 pub(super) const OPEN_PEER_PORT_WARNING: &str = "warning: anyone who can reach a peer port can bypass authentication until \
     TLS is required: run `kvctl tls require`, unless all nodes set `tls.required`";
 
-/// Logs in, and remembers that for an hour of idleness.
+/// Logs in and stores the token, which expires after an hour without use.
 pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), Failure> {
     let Some(user) = user.or_else(|| global.user.clone()) else {
         return Err(Failure::usage("whose login?", "kvctl login NAME"));
@@ -42,12 +42,12 @@ pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), 
     Ok(())
 }
 
-/// Forgets the login.
+/// Discards the stored token.
 pub(crate) fn log_out(global: &Global) -> Result<(), Failure> {
     login::remember(global, None)
 }
 
-/// The secret of a user, and a key to print once.
+/// Returns a user's new secret and, if it was generated, the key to print once.
 fn new_secret(asked: &NewSecret, name: &str) -> Result<(Secret, Option<String>), Failure> {
     if asked.no_password {
         return Ok((Secret::None, None));
@@ -245,7 +245,7 @@ fn permission(asked: Asked) -> Result<Permission, Failure> {
     })
 }
 
-/// All roles, those included that are always there.
+/// Returns all roles, including the built-in ones.
 fn roles(report: &AccessReport) -> Vec<(&str, Vec<Permission>)> {
     let built_in = [
         (OPERATOR, vec![Permission::Operate]),
@@ -346,7 +346,7 @@ async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Whether a user may do something, and why.
+/// Returns whether a user has a permission, and the reason.
 fn explain(report: &AccessReport, user: &UserReport, what: What, key: &[u8]) -> (bool, String) {
     let has = |range: &KeyRange| {
         *range.start <= *key && range.end.as_ref().is_none_or(|end| **end > *key)

@@ -1,6 +1,6 @@
-//! `doctor`: what is wrong with the cluster, the worst first, each with what to do about it.
+//! `doctor`: lists the cluster's problems, the most severe first, each with a fix.
 //!
-//! It looks at what the nodes say of themselves, so it works with every release, and needs no leader.
+//! It uses only the nodes' own status reports, so it works with every release and needs no leader.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::kvctl::json::Object;
 use crate::kvctl::output::{Emphasis, Output, escape};
 use crate::{ClusterStatus, NodeReport, Role};
 
-/// A voter that lacks more entries than this does not keep up.
+/// A node that lacks more entries than this is lagging.
 const BEHIND: u64 = 10_000;
 /// The time in which nodes usually notice a failure and elect a leader.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
-/// What was found.
+/// A problem or a piece of advice.
 #[derive(Clone, PartialEq, Eq, Debug)]
 struct Finding {
-    /// Whether something is wrong; else it could only be better.
+    /// False for advice.
     is_problem: bool,
     what: String,
-    /// A command or an advice.
+    /// A command or an instruction.
     fix: String,
 }
 
@@ -47,7 +47,7 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
         tokio::time::sleep(SETTLE_TIME).await;
         status = kv.cluster().report().await;
     }
-    // Who gave no endpoints does not miss any.
+    // Default endpoints without a node are not a problem.
     if status.anyone_answered() && global.endpoints.join(",") == DEFAULT_ENDPOINTS {
         status.nodes.retain(|node| node.id.is_some());
     }
@@ -89,7 +89,7 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
     }
 }
 
-/// Everything there is to say, the worst first.
+/// Returns all findings, problems first.
 fn examine(status: &ClusterStatus) -> Vec<Finding> {
     let mut found = Vec::from_iter(examine_health(status));
     found.extend(examine_data(status));
@@ -190,7 +190,7 @@ fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
     found
 }
 
-/// A sentence that says what is wrong, and after a colon what to do.
+/// Splits a message of the form `problem: fix`. Without a colon, the fix is `otherwise`.
 fn halves<'a>(sentence: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
     sentence.split_once(": ").unwrap_or((sentence, otherwise))
 }
@@ -210,7 +210,7 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
             format!("start it, or replace it: kvctl members add, kvctl members replace {id} NEW");
         return vec![Finding::problem(what, fix)];
     }
-    // These sentences say themselves what to do.
+    // These messages include their own fix.
     let told = problems.into_iter().map(|problem| {
         let (what, fix) = halves(&problem, "kvctl status -v says more");
         Finding::problem(format!("node {id}: {what}"), fix)
@@ -231,7 +231,7 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
     found
 }
 
-/// Whether the number of voters is a sensible one.
+/// Checks the number of voters.
 fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
     let voters = status.voters().count();
     match voters {
@@ -252,7 +252,7 @@ fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
     }
 }
 
-/// Each value with the nodes that have it; only if there are several values.
+/// Groups the nodes by value. Returns `None` if they all agree.
 fn different<T: Ord>(told: impl Iterator<Item = (u64, T)>) -> Option<BTreeMap<T, Vec<u64>>> {
     let mut all: BTreeMap<T, Vec<u64>> = BTreeMap::new();
     for (id, value) in told {
@@ -261,7 +261,7 @@ fn different<T: Ord>(told: impl Iterator<Item = (u64, T)>) -> Option<BTreeMap<T,
     (all.len() > 1).then_some(all)
 }
 
-/// `node 1`, or `nodes 1, 2 and 4`.
+/// Formats ids as `node 1` or `nodes 1, 2 and 4`.
 fn nodes(ids: &[u64]) -> String {
     let texts: Vec<String> = ids.iter().map(ToString::to_string).collect();
     match texts.split_last() {
@@ -295,7 +295,7 @@ fn compare_settings(status: &ClusterStatus) -> Vec<Finding> {
         .collect()
 }
 
-/// Nothing depends on it but what people read: times in logs, the age of locks.
+/// Reports clock skew, which affects times in logs, the age of locks and the expiry of tokens, but not consistency.
 fn compare_clocks(status: &ClusterStatus) -> Option<Finding> {
     const MUCH_MS: i64 = 1_000;
     let ahead = status.nodes.iter().filter_map(|node| Some((node.clock_ahead_ms?, node.id?)));
@@ -321,7 +321,7 @@ fn examine_certificates(status: &ClusterStatus) -> Option<Finding> {
     Some(Finding::advice(what, "give it a certificate: kvctl tls node"))
 }
 
-/// What the nodes say of themselves; what several say is told once.
+/// Reports the nodes' own advice, merging duplicates.
 fn pass_advice_on(status: &ClusterStatus) -> Vec<Finding> {
     let mut all: Vec<(&String, Vec<u64>)> = Vec::new();
     for node in &status.nodes {
@@ -347,7 +347,7 @@ mod tests {
     use crate::cluster::tests::{answers, status};
     use crate::{NodeStatus, StorageState};
 
-    /// Four voters led by node 1; those that are not `up` do not answer.
+    /// Returns four voters led by node 1; those that are not `up` do not respond.
     fn cluster(up: [bool; 4]) -> ClusterStatus {
         answers((1..).zip(up).map(|(id, up)| {
             let role = if id == 1 { Role::Leader } else { Role::Follower };
@@ -361,7 +361,7 @@ mod tests {
 
     const EVEN: &str = "4 voters survive the failure of 1, as 3 do: add or remove one: kvctl members add, kvctl members remove";
 
-    /// What is told, problems with an exclamation mark; without what all clusters of four are told.
+    /// Formats the findings, marking problems with `!` and omitting the advice about an even number of voters.
     fn told(status: &ClusterStatus) -> Vec<String> {
         let line = |it: Finding| {
             format!("{}{}: {}", if it.is_problem { "!" } else { "" }, it.what, it.fix)
@@ -433,7 +433,7 @@ mod tests {
         assert_eq!((even.len(), even[0].is_problem), (1, false), "{even:?}");
         let mut two = cluster([true; 4]);
         two.nodes.truncate(2);
-        assert!(told(&two)[0].starts_with("!there are two voters"), "but this is one");
+        assert!(told(&two)[0].starts_with("!there are two voters"), "two voters are a problem");
         let mut learner = cluster([true; 4]);
         change(&mut learner, 4, |node| node.role = Role::Learner);
         learner.nodes[3].voter = Some(false);

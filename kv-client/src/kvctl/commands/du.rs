@@ -1,7 +1,7 @@
-//! `du`: which prefixes take the space.
+//! `du`: space usage by key prefix.
 //!
-//! The nodes do not count, so all keys are read with their values, page by page and at one revision, and only the sums are
-//! kept.
+//! Nodes keep no such statistics, so this reads all keys and values, page by page at one revision, and keeps only the
+//! sums.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -16,7 +16,7 @@ use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, cell, escape};
 use crate::kvctl::progress::{Progress, SHOWN_EVERY};
 
-/// What the keys with one prefix come to.
+/// The totals for one prefix.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 struct Usage {
     keys: u64,
@@ -54,7 +54,7 @@ pub(crate) async fn du(global: &Global, asked: Du) -> Result<(), Failure> {
     }
     drop(progress);
     let mut sorted: Vec<(Vec<u8>, Usage)> = usage.into_iter().collect();
-    // Prefixes of the same size stay in their order.
+    // The sort is stable, so prefixes of equal size stay in key order.
     sorted.sort_by_key(|(_, usage)| std::cmp::Reverse(usage.bytes));
     match output.format() {
         Format::Json => {
@@ -81,15 +81,15 @@ pub(crate) async fn du(global: &Global, asked: Du) -> Result<(), Failure> {
     output.flush()
 }
 
-/// The beginning of a key that it is counted under: `depth` levels behind the first `below` bytes, each with the `/` that ends
-/// it. What stands behind the last `/` is no level: keys that lie side by side are counted together.
+/// Returns the prefix that a key is counted under: up to `depth` levels after the first `below` bytes, each including
+/// its trailing `/`. The part after the last `/` is not a level, so sibling keys are counted together.
 fn group(key: &[u8], below: usize, depth: u32) -> &[u8] {
     let ends = key.iter().enumerate().skip(below).filter(|(_, byte)| **byte == b'/');
     let end = ends.take(depth as usize).last().map_or(below, |(place, _)| place + 1);
     key.get(..end).unwrap_or(key)
 }
 
-/// A size with a unit, to one decimal.
+/// Formats a size with a unit and one decimal.
 fn size_text(bytes: u64) -> String {
     const UNITS: [(&str, u64); 4] =
         [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
@@ -114,7 +114,7 @@ mod tests {
         assert_eq!(counted("city/NL/1", 0, 9), "city/NL/");
         assert_eq!(counted("city/NL/1", 5, 1), "city/NL/");
         assert_eq!(counted("city/NL/1", 2, 1), "city/", "a prefix may end anywhere");
-        assert_eq!(counted("mode", 0, 1), "", "beside the prefixes");
+        assert_eq!(counted("mode", 0, 1), "", "a top-level key");
         assert_eq!(counted("mode", 2, 1), "mo");
     }
 

@@ -1,5 +1,5 @@
-//! `export`: every key and value as a line of JSON, in key order, at one revision. What it prints
-//! is what `import` reads; together they are exact to the byte.
+//! `export`: prints every key and value as a line of JSON, in key order, at one revision. `import` reads the output
+//! back byte for byte.
 
 use std::io::IsTerminal as _;
 

@@ -16,7 +16,7 @@ use crate::kvctl::output::{Output, narrate};
 use crate::kvctl::progress::Progress;
 use crate::{Change, Client, Conditional, KeyRange, KeyValue, WatchEvent, only};
 
-/// All changes of some keys after `after`, up to `upto`, in order.
+/// Calls `each` for the changes to `range` after revision `after` and up to `upto`, in order.
 async fn changes_between(
     kv: &Client,
     range: KeyRange,
@@ -131,7 +131,7 @@ pub(crate) async fn edit(global: &Global, key: OsString) -> Result<(), Failure> 
     let editor = ["KVCTL_EDITOR", "VISUAL", "EDITOR"].into_iter().find_map(std::env::var_os);
     let mut command = editor.unwrap_or_else(|| "vi".into());
     command.push(" \"$1\"");
-    // An editor may have arguments of its own.
+    // Use a shell, because the variable may include arguments.
     let mut child = Command::new("sh");
     child.arg("-c").arg(&command).arg("kvctl").arg(file.path());
     let status = child.status().await.map_err(|error| Failure::io("the editor", error))?;
@@ -140,7 +140,7 @@ pub(crate) async fn edit(global: &Global, key: OsString) -> Result<(), Failure> 
         return Err(Failure::No);
     }
     let mut after = Vec::new();
-    // It may have replaced the file rather than written to it.
+    // Reopen the file, because the editor may have replaced it.
     std::fs::File::open(file.path()).and_then(|mut it| it.read_to_end(&mut after)).map_err(io)?;
     if after == before && found.is_some() {
         narrate("nothing was changed");

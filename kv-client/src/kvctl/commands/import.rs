@@ -1,7 +1,7 @@
 //! `import`: writes every line of a file.
 //!
 //! ```text
-//! file thread: read, unzip, parse ──bounded──► this task: at most N puts under way, lines of one
+//! file thread: read, unzip, parse ──bounded──► this task: at most N puts in flight, lines of one
 //!                                              key one after another, in file order
 //! ```
 //!
@@ -40,10 +40,10 @@ use crate::kvctl::progress::Progress;
 use crate::kvctl::text_file::{Other, looks_like_csv, other_format, unmarked};
 use crate::lock::lock_of;
 
-/// Lines that are read ahead of the puts.
+/// The number of lines to read ahead of the puts.
 const LINES_AHEAD: usize = 1024;
 
-/// A line of the file.
+/// A parsed line to be written.
 #[derive(Debug)]
 struct Line {
     number: u64,
@@ -51,24 +51,24 @@ struct Line {
     value: Bytes,
 }
 
-/// What the file thread hands over.
+/// A message from the file thread.
 #[derive(Debug)]
 enum Read1 {
     Line(Line),
-    /// A line that can't be stored, and why.
+    /// An invalid line.
     Bad {
         number: u64,
         reason: String,
     },
-    /// A line of a key that had a lease.
+    /// A line that is skipped because its key had a lease.
     Leased,
-    /// The file is something else altogether.
+    /// The whole file is in another format.
     Other(Other),
-    /// The file can't be read any further.
+    /// A read error.
     Failed(io::Error),
 }
 
-/// The counts so far.
+/// The running totals of an import.
 #[derive(Clone, Copy, Debug, Default)]
 struct Counts {
     written: u64,
@@ -106,7 +106,7 @@ pub(crate) async fn import(global: &Global, asked: Import) -> Result<(), Failure
     ended
 }
 
-/// The result, also when the import has failed.
+/// Prints the totals, even if the import failed.
 fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(), Failure> {
     let Counts { written, skipped, leased } = counts;
     let seconds = elapsed.as_secs_f64();
@@ -114,7 +114,7 @@ fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(
         clippy::cast_possible_truncation,
         clippy::cast_sign_loss,
         clippy::cast_precision_loss,
-        reason = "a rate for people"
+        reason = "the rate is only displayed"
     )]
     let rate = (written as f64 / seconds.max(0.001)) as u64;
     narrate(&format!(
@@ -138,26 +138,26 @@ fn summarise(output: &mut Output, counts: Counts, elapsed: Duration) -> Result<(
             output.line(&object.to_line())?;
         }
         Format::Plain | Format::Raw => output.line(&written.to_string())?,
-        // The narration has said it.
+        // The summary on standard error is enough.
         Format::Table => {}
     }
     output.flush()
 }
 
-/// An import under way.
+/// An import in progress.
 struct Run {
     kv: Client,
     name: String,
     skip_bad: bool,
     concurrency: usize,
     counts: Counts,
-    /// The keys under way, each with the later lines that wait for it.
+    /// The keys with a put in flight, each with its queued lines.
     waiting: HashMap<Bytes, VecDeque<Line>>,
-    /// How many lines wait for an earlier one of their key.
+    /// The total number of queued lines.
     queued: usize,
 }
 
-/// A put that has ended.
+/// A completed put.
 type Ended = (Line, Result<(), Error>);
 
 fn store(kv: Client, line: Line) -> BoxFuture<'static, Ended> {
@@ -191,11 +191,11 @@ impl Run {
     ) -> Result<(), Failure> {
         let mut puts: FuturesUnordered<BoxFuture<'static, Ended>> = FuturesUnordered::new();
         let mut stop: Option<Failure> = None;
-        // Whether the cluster is why: then nothing more is sent, not even what waits for its key.
+        // After a failed put, nothing more is sent, not even queued lines.
         let mut refused = false;
         let mut reading = true;
         loop {
-            // Lines that wait for their key count as well: memory is bounded.
+            // Queued lines count too, so that memory stays bounded.
             let room = puts.len() + self.queued < self.concurrency;
             tokio::select! {
                 biased;
@@ -243,7 +243,7 @@ impl Run {
         stop.map_or(Ok(()), Err)
     }
 
-    /// The line behind one whose put has ended, if any waits for its key.
+    /// Dequeues the next line for a key whose put has completed.
     fn next_of(&mut self, key: &Bytes) -> Option<Line> {
         let next = self.waiting.get_mut(key)?.pop_front();
         match next {
@@ -273,7 +273,7 @@ impl Run {
         }
     }
 
-    /// A line that can't be stored, found so here or by the cluster.
+    /// Handles a line that is invalid or that the cluster refused.
     fn bad_line(
         &mut self,
         number: u64,
@@ -296,17 +296,17 @@ impl Run {
     }
 }
 
-/// A file that is read.
+/// The state of the file thread.
 struct Reading {
     lines: Lines,
     file: PathBuf,
     skip_bad: bool,
-    /// Keys that had a lease are wanted, too.
+    /// Also import keys that had a lease.
     permanent: bool,
 }
 
 impl Reading {
-    /// Hands over what the lines say, to the end or until nobody wants more.
+    /// Parses and sends lines until the file ends or the receiver is dropped.
     fn run(mut self, sender: &mpsc::Sender<Read1>) {
         let mut buffer = Vec::new();
         let mut is_first = true;
@@ -350,25 +350,25 @@ impl Reading {
     }
 }
 
-/// Whether to skip a key, because its lease is gone and it would never expire.
+/// Returns whether to skip a key because, without its lease, it would never expire.
 pub(super) fn is_left_out(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
     // Without a lease, an entry in the queue of a lock would block that lock for ever.
     had_lease && !permanent || lock_of(key).is_some()
 }
 
-/// What a line says.
+/// The contents of a line.
 #[derive(PartialEq, Eq, Debug)]
 struct Parsed {
     key: Bytes,
     value: Bytes,
-    /// Whether the key was attached to a lease.
+    /// True if the key was attached to a lease.
     leased: bool,
 }
 
 /// Parses a line. Unknown fields are ignored, so that the output of `range -o json` can be imported, too.
 ///
 /// # Errors
-/// What is wrong with the line.
+/// The reason why the line is invalid.
 fn parse(line: &[u8]) -> Result<Parsed, String> {
     let mut fields = Fields::parse(line)?;
     let key = fields.required("key", Fields::bytes)?;
@@ -398,7 +398,7 @@ mod tests {
         let parsed = parse(b"{\"key_base64\":\"/w==\",\"value\":\"\",\"version\":3,\"lease\":0}");
         assert_eq!(parsed, pair(b"\xff", "", false));
         let parsed = parse(b"\xef\xbb\xbf{\"key\":\"a\",\"value\":\"\",\"lease\":57}");
-        assert_eq!(parsed, pair(b"a", "", true), "behind a byte order mark");
+        assert_eq!(parsed, pair(b"a", "", true), "after a byte order mark");
     }
 
     #[test]

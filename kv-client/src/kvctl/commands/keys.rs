@@ -1,4 +1,4 @@
-//! `put`, `get`, `del`: one key, or all with a prefix; `compact`.
+//! `put`, `get`, `del` and `compact`: the basic operations on keys.
 
 use std::ffi::OsString;
 use std::io::{self, IsTerminal as _, Read as _};
@@ -19,7 +19,7 @@ use crate::kvctl::output::{Output, cell, counted, escape, narrate, sanitize_byte
 use crate::kvctl::progress::waiting;
 use crate::many::read_together;
 
-/// How long it may take to count and delete all keys with a prefix, which may be millions.
+/// The default timeout for counting and deleting a prefix, which may have millions of keys.
 const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
@@ -218,7 +218,7 @@ fn print_several(output: &mut Output, all: Vec<Option<KeyValue>>) -> Result<(), 
     Ok(())
 }
 
-/// Tells a person that a key is missing; for a script, the exit code is enough.
+/// Reports a missing key on a terminal. Scripts rely on the exit code.
 fn tell_missing(text: &str) {
     if io::stderr().is_terminal() {
         narrate(text);
@@ -229,7 +229,7 @@ pub(crate) async fn del(global: &Global, del: Del) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let mut kv = client(global)?;
     if del.prefix.is_some() && global.has_default_timeout {
-        // An outage is reported as soon as ever.
+        // Use the short timeout first, so that an outage is reported promptly.
         kv.revision().await.map_err(Failure::Write)?;
         kv = connect(builder(global).timeout(PREFIX_TIMEOUT)).map_err(Failure::Write)?;
     }

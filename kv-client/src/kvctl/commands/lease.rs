@@ -1,4 +1,4 @@
-//! `lease`: what keys hang on that live as long as somebody wants them.
+//! `lease`: grants, renews, attaches, revokes and lists leases.
 
 use std::time::Duration;
 

@@ -1,12 +1,12 @@
-//! `lock`: a command that runs while a lock is held, and never beside the next holder.
+//! `lock`: runs a command while holding a lock, and stops it before the next holder can start.
 //!
 //! ```text
-//!  last kept alive (as sent)                  told: SIGTERM        killed   others may have it
-//!  ├──────────────── time of the lease ───────┼────────────────────┼────────┤
+//!  last renewal sent                          SIGTERM              SIGKILL  lease may expire
+//!  ├──────────────────── lease TTL ───────────┼────────────────────┼────────┤
 //! ```
 //!
-//! Both times are by this process's own clock, so that a node that does not answer delays nothing. A lock that somebody has
-//! broken is noticed at once, and then the command has [`GRACE`] to end.
+//! Both deadlines use the local clock, so an unresponsive node cannot delay them. A broken lock is noticed immediately,
+//! and the command then has [`GRACE`] to exit.
 
 use std::ffi::OsStr;
 use std::os::unix::process::ExitStatusExt as _;
@@ -28,7 +28,7 @@ use crate::kvctl::output::{Output, escape, narrate};
 use crate::kvctl::process_group::{Change, ProcessGroup};
 use crate::{KeyValue, LockGuard};
 
-/// How long a command has to end by itself, at most.
+/// The maximum time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 
 pub(crate) async fn lock(global: &Global, asked: Lock) -> Result<(), Failure> {
@@ -65,7 +65,7 @@ pub(crate) async fn lock(global: &Global, asked: Lock) -> Result<(), Failure> {
         Err(error) => Err(Failure::NotRun { command: program.display().to_string(), error }),
     };
     let ttl = asked.ttl;
-    // A cluster that does not answer is no reason to keep the command's exit code back.
+    // Return the command's exit code even if the cluster is unavailable.
     if let Err(error) = guard.release().await {
         narrate(&format!(
             "the lock could not be released, and expires within {}: {error}",
@@ -75,7 +75,7 @@ pub(crate) async fn lock(global: &Global, asked: Lock) -> Result<(), Failure> {
     ended
 }
 
-/// Waits for the lock, and says for whom.
+/// Acquires the lock, reporting the current holder while waiting.
 async fn acquire(
     global: &Global,
     asked: &Lock,
@@ -123,7 +123,7 @@ async fn acquire(
     })
 }
 
-/// Lets a command run until it ends, or the lock is lost, or somebody wants it to end.
+/// Supervises the command until it exits, and terminates it if the lock is lost. Forwards stop signals.
 async fn run(
     mut group: ProcessGroup,
     guard: &LockGuard,
@@ -137,13 +137,13 @@ async fn run(
             biased;
             change = group.next() => match change.map_err(io)? {
                 Change::Ended(ended) => break ended,
-                // This process stood still as well: the lock may be lost meanwhile.
+                // This process was suspended too, so the lock may have been lost.
                 Change::Suspended => if timeout(Duration::ZERO, guard.lost_within(notice)).await.is_err() {
                     group.resume();
                 }
             },
             () = guard.lost_within(notice) => {
-                // What is left of the notice is for the system to end it, and for clocks that differ.
+                // Leave a margin for SIGKILL to take effect, and for clock drift.
                 let until = guard.until().map(|until| until - notice / 5);
                 group.end(until.unwrap_or_else(|| Instant::now() + GRACE)).await.map_err(io)?;
                 return Err(Failure::Write(guard.lost_error()));
@@ -154,7 +154,7 @@ async fn run(
             }
         }
     };
-    // Who ends a command means all of it.
+    // After a signal, also terminate the command's remaining children.
     if stopped || ended.signal().is_some() {
         let until = guard.until().map_or_else(Instant::now, |until| until - notice / 5);
         group.end(until.min(Instant::now() + GRACE)).await.map_err(io)?;
@@ -166,7 +166,7 @@ async fn run(
     }
 }
 
-/// What others see of who holds a lock or waits for it.
+/// Returns the lock value that identifies this process to other clients.
 fn introduction(asked: &Lock) -> String {
     let host = rustix::system::uname();
     let object = Object::new()
@@ -179,7 +179,7 @@ fn introduction(asked: &Lock) -> String {
     }
 }
 
-/// Who stands in line, for people: what [`introduction`] has said, or what a program of its own says of itself.
+/// Describes a holder or waiter, given a value from [`introduction`] or one that another program chose.
 pub(super) fn who(value: &Bytes) -> String {
     match client_and_time(value) {
         (client, Some(since)) => format!("{client}, requested at {since}"),
@@ -187,7 +187,7 @@ pub(super) fn who(value: &Bytes) -> String {
     }
 }
 
-/// The same in two parts: the client, and since when it stands in line, if it says so.
+/// Parses a lock value into a description of the client and, if present, the time of its request.
 pub(super) fn client_and_time(value: &Bytes) -> (String, Option<String>) {
     let said = serde_json::from_slice::<Value>(value).unwrap_or_default();
     let text = |name: &str| said.get(name).and_then(Value::as_str).map(|it| escape(it.as_bytes()));
@@ -202,12 +202,12 @@ pub(super) fn client_and_time(value: &Bytes) -> (String, Option<String>) {
     }
 }
 
-/// What asks this process to end.
+/// The signals that request termination.
 struct StopSignals {
     interrupt: unix::Signal,
     terminate: unix::Signal,
     quit: unix::Signal,
-    /// `None` if this process is to survive its terminal, as `nohup` asks.
+    /// `None` if SIGHUP is ignored, as under `nohup`.
     hangup: Option<unix::Signal>,
 }
 
@@ -241,8 +241,7 @@ impl StopSignals {
     }
 }
 
-/// Whether this process was started with a signal ignored: bit N-1 of a mask that Linux shows (proc(5)). Elsewhere it is not
-/// known.
+/// Returns whether a signal is ignored, from bit N-1 of `SigIgn` (proc(5)). Always false on systems other than Linux.
 fn is_ignored(signal: SignalKind) -> bool {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
@@ -268,7 +267,7 @@ mod tests {
         let begins = format!("process {} (./backup.sh) on ", std::process::id());
         assert!(told.starts_with(&begins) && told.contains(", requested at 20"), "{told}");
         assert_eq!(who(&"10.0.0.7:80".into()), "10.0.0.7:80");
-        assert_eq!(who(&"\u{1b}[2J".into()), "\\x1b[2J", "a terminal shows it as text");
+        assert_eq!(who(&"\u{1b}[2J".into()), "\\x1b[2J", "controls are escaped");
         assert_eq!(who(&Bytes::new()), "an unnamed client");
     }
 }

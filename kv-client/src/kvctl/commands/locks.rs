@@ -1,4 +1,4 @@
-//! `locks`: who holds which lock, who waits for it, and how to take one from its holder.
+//! `locks`: lists holders and waiters, and breaks locks.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -31,7 +31,7 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
     for (name, line) in &lines {
         for (ahead, place) in line.iter().enumerate() {
             let state = if ahead == 0 { "held" } else { "waiting" };
-            // Without a lease it is there until somebody breaks it.
+            // An entry without a lease stays until the lock is broken.
             let left_ms = left.get(&place.lease).copied();
             match output.format() {
                 Format::Json => output.line(
@@ -68,12 +68,12 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
     output.flush()
 }
 
-/// For people, to whom fractions mean nothing.
+/// Rounds up to whole seconds.
 fn seconds_above(milliseconds: u64) -> Duration {
     Duration::from_secs(milliseconds.div_ceil(1000))
 }
 
-/// Takes a lock from its holder, and prints the revision at which it ended.
+/// Breaks a lock, and prints the revision at which it was released.
 async fn take(global: &Global, kv: &Client, name: OsString) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let name = super::bytes(name);
@@ -89,7 +89,7 @@ async fn take(global: &Global, kv: &Client, name: OsString) -> Result<(), Failur
         let question = format!("break lock {shown}, held by {}?", who(&holder.value));
         ask::agreed(&question, "the lock was not broken").await?;
     }
-    // Its lease goes with it, by which also a holder learns that does not watch its key.
+    // Revoke the lease, so that even a holder that does not watch its key notices.
     let revoked = match holder.lease {
         0 => None,
         lease => match kv.revoke_lease(lease).await {

@@ -1,4 +1,4 @@
-//! `members` and `transfer-leader`: who belongs to the cluster, and who leads it.
+//! `members` and `transfer-leader`: changes of membership and leadership.
 
 use std::time::{Duration, Instant};
 
@@ -12,7 +12,7 @@ use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, escape, narrate};
 use crate::kvctl::progress::{Progress, waiting};
 
-/// How often a learner is tried while it catches up.
+/// The retry interval while a learner catches up.
 const POLL: Duration = Duration::from_millis(100);
 
 pub(crate) async fn members(global: &Global, asked: Members) -> Result<(), Failure> {
@@ -40,11 +40,11 @@ pub(crate) async fn members(global: &Global, asked: Members) -> Result<(), Failu
             cluster.relocate(id, addresses.peer, addresses.client).await
         }
     };
-    // Who belongs to the cluster then.
+    // Print the resulting membership.
     list(output, &done.map_err(Failure::Write)?)
 }
 
-/// Repeats `change` while it is refused, or nobody knows what became of it, for as long as the caller wants to wait.
+/// Retries `change` for up to `wait` while it is refused or its outcome is unknown.
 async fn patiently(
     wait: Option<Duration>,
     change: impl AsyncFn() -> crate::Result<crate::Members>,
@@ -101,7 +101,7 @@ fn list(mut output: Output, found: &crate::Members) -> Result<(), Failure> {
     output.flush()
 }
 
-/// An address that a member has can be that of a machine which is to take the place of a dead one.
+/// Adds a hint if the address belongs to a member: the new machine may be meant to replace a dead one.
 async fn not_added(kv: &Client, error: Error, at: &Addresses) -> Failure {
     if error.kind() != ErrorKind::Refused || error.effect() != Effect::None {
         return Failure::Write(error);
@@ -121,7 +121,7 @@ async fn not_added(kv: &Client, error: Error, at: &Addresses) -> Failure {
     }
 }
 
-/// Says how the node is started; it does not run yet.
+/// Prints the command that starts the new node.
 fn added_node(mut output: Output, added: &NewMember, at: &Addresses) -> Result<(), Failure> {
     let data_dir = format!("node-{:02}", added.id);
     let command = join_command(added.id, &data_dir, &at.client, &at.peer, &added.cluster_id);

@@ -1,5 +1,4 @@
-//! The commands, one a file, and what they share: the client they use and how arguments become
-//! keys, ranges and consistencies.
+//! The commands, one per file, and shared helpers that build the client and convert arguments.
 
 mod access;
 mod bench;
@@ -42,7 +41,7 @@ use crate::kvctl::login::{credentials, renew};
 use crate::kvctl::output::escape;
 use crate::kvctl::silence::tell_of_silence;
 
-/// Does what the command line asks.
+/// Runs the parsed command.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
     let mut global = cli.global;
     global.connector = connector(&global)?;
@@ -107,7 +106,7 @@ fn completions(shell: clap_complete::Shell) -> Result<(), Failure> {
     output.flush()
 }
 
-/// Over TLS if an authority was given, and the connection leaves the machine.
+/// Returns a TLS connector if a CA was given, unless all endpoints are Unix sockets.
 fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
     if global.endpoints.iter().all(|it| it.starts_with(UNIX_ADDRESS)) {
         return Ok(None);
@@ -134,7 +133,7 @@ fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
     }
 }
 
-/// Without endpoints.
+/// Returns a builder with transport and credentials, but no endpoints.
 fn bare_builder(global: &Global) -> ClientBuilder {
     let builder = match &global.connector {
         Some(connector) => Client::builder().connector(Arc::clone(connector)),
@@ -154,12 +153,12 @@ fn builder(global: &Global) -> ClientBuilder {
         .discover(global.discover)
 }
 
-/// A client that connects when first used, so that every error comes from the request itself.
+/// Creates a client that connects on first use, so that every error comes from the request itself.
 fn client(global: &Global) -> Result<Client, Failure> {
     connect(builder(global)).map_err(Failure::Read)
 }
 
-/// The same with other settings. If nobody answers, that is said while it is waited for.
+/// Creates a lazy client that reports an outage while its requests are still being retried.
 fn connect(builder: ClientBuilder) -> Result<Client, Error> {
     let kv = builder.connect_lazily()?;
     drop(tokio::spawn(tell_of_silence(kv.clone())));
@@ -200,7 +199,7 @@ fn bounds_range(bounds: Bounds) -> Result<KeyRange, Failure> {
     }
 }
 
-/// How long something took or may take, for people.
+/// Formats a duration in seconds, with one decimal.
 fn seconds_text(duration: std::time::Duration) -> String {
     format!("{:.1} s", duration.as_secs_f64())
 }

@@ -1,5 +1,5 @@
-//! `status` for people: who leads, what may still fail, whether the nodes agree, and a line for each node, on one screen of 80
-//! columns. With `--verbose`, everything else that the nodes say of themselves.
+//! The table output of `status`: leader, fault tolerance, consistency and a line per node, within 80 columns.
+//! `--verbose` adds everything else that the nodes report.
 
 use std::time::Duration;
 
@@ -72,18 +72,18 @@ pub(super) fn impairment(status: &ClusterStatus) -> Option<&'static str> {
     }
 }
 
-/// A time in its largest unit.
+/// Formats a duration in a single, coarse unit.
 fn coarse(time: Duration) -> String {
     const UNITS: [(&str, u64); 3] = [("days", 86_400), ("h", 3_600), ("min", 60)];
     let seconds = time.as_secs();
-    // Below two of a unit, the next smaller one says more.
+    // Below two of a unit, the next smaller one is more informative.
     match UNITS.into_iter().find(|(_, unit)| seconds >= 2 * unit) {
         Some((name, unit)) => format!("{} {name}", seconds / unit),
         None => format!("{seconds} s"),
     }
 }
 
-/// How many voters there are, and what the cluster can still do without.
+/// Describes how many voters are up, and how many more may fail.
 pub(super) fn quorum(status: &ClusterStatus) -> String {
     let voters = status.voters().count();
     let up = status.voters().filter(|node| node.can_vote()).count();
@@ -109,7 +109,7 @@ fn answers(status: &ClusterStatus) -> impl Iterator<Item = (&NodeReport, &NodeSt
     status.nodes.iter().filter_map(|node| Some((node, node.status.as_ref().ok()?)))
 }
 
-/// Nodes that have applied the same entries and hold different data: `(1, 3) and (2)`.
+/// Formats the groups of nodes whose data differs at the same applied index: `(1, 3) and (2)`.
 pub(super) fn differing(status: &ClusterStatus) -> Option<String> {
     let different = status.state_hashes().into_values().find(|same| same.len() > 1)?;
     let groups = different.values().map(|nodes| {
@@ -119,7 +119,7 @@ pub(super) fn differing(status: &ClusterStatus) -> Option<String> {
     Some(groups.collect::<Vec<String>>().join(" and "))
 }
 
-/// Whether the nodes hold the same.
+/// Describes whether the nodes hold the same data.
 fn agreement(status: &ClusterStatus) -> Option<(Emphasis, String)> {
     if let Some(groups) = differing(status) {
         return Some((Emphasis::Alarm, format!("INCONSISTENT: nodes {groups} differ")));
@@ -146,7 +146,7 @@ fn id(node: &NodeReport) -> String {
     node.id.map_or_else(|| "?".to_owned(), |id| id.to_string())
 }
 
-/// The line of a node; `newest` is the last entry that is known to be committed.
+/// Returns a node's row. `newest` is the highest known commit index.
 fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, Vec<String>) {
     let address = escape(report.client_addr.as_bytes());
     let problems = own_problems(status, report);
@@ -166,7 +166,7 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
     (emphasis, vec![id(report), address, role.to_owned(), behind, problems.join("; ")])
 }
 
-/// What is wrong with a node. That it cannot reach a dead one goes without saying.
+/// Returns a node's problems, except for lost connections to nodes that are down.
 pub(super) fn own_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
     let is_down = |id: u64| {
         status.nodes.iter().any(|it| it.id == Some(id) && (!it.is_up() || is_misaddressed(it)))
@@ -179,7 +179,7 @@ pub(super) fn own_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<S
     problems
 }
 
-/// What is wrong with a node, the shortest first.
+/// Returns a node's problems, the shortest first.
 fn problems(report: &NodeReport) -> Vec<String> {
     match &report.status {
         Err(_) if report.is_up() => Vec::new(),
@@ -193,7 +193,7 @@ fn problems(report: &NodeReport) -> Vec<String> {
     }
 }
 
-/// Why a node cannot be reached, without its address and the system's number for it.
+/// Strips the address and the OS error code from a connection failure.
 fn short(failure: &str, address: &str) -> String {
     let reason = failure.strip_prefix(&format!("cannot connect to {address}: "));
     let reason = reason.unwrap_or(failure);
@@ -240,7 +240,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
     let header =
         ["node", "peers up", "connection changes", "elections", "role changes", "forwarded"];
     output.table(&header, answers(status).map(counters).collect())?;
-    // Above they may have been cut.
+    // The first table may have truncated these.
     for report in &status.nodes {
         for problem in problems(report) {
             output.line(&format!("node {}: {problem}", id(report)))?;
@@ -255,7 +255,7 @@ mod tests {
     use crate::Role;
     use crate::cluster::tests::{answers as cluster, status};
 
-    /// Voters led by node 1: what each has applied, and its hash of that; `None` if it does not answer.
+    /// Returns voters led by node 1, each with its applied index and state hash, or `None` if it does not respond.
     fn nodes<const N: usize>(applied: [Option<(u64, &str)>; N]) -> ClusterStatus {
         cluster((1..).zip(applied).map(|(id, applied)| {
             let role = if id == 1 { Role::Leader } else { Role::Follower };

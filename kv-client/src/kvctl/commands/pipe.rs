@@ -1,12 +1,12 @@
-//! `pipe`: JSON requests, one a line, from a program that keeps `kvctl` running.
+//! `pipe`: serves JSON requests, one per line, for a program that keeps `kvctl` running.
 //!
 //! ```text
-//! standard input ──reader thread──► requests, at most 1,024 under way ──► writer thread ──► standard output
+//! standard input ──reader thread──► requests, at most 1,024 in flight ──► writer thread ──► standard output
 //! ```
 //!
-//! A permit is taken before a line is read and given back when its answer has been handed to the
-//! writer, so that no more than 1,024 are under way and input waits. Answers leave in the order of
-//! completion, flushed as soon as no other is ready.
+//! A permit is acquired before a line is read, and released when its response has been passed to the writer, which
+//! applies backpressure to the input. Responses are written in order of completion, and flushed whenever no other is
+//! ready.
 
 use std::io::{self, BufRead as _, Read as _, Write as _};
 use std::sync::Arc;
@@ -26,12 +26,12 @@ use crate::kvctl::fields::Fields;
 use crate::kvctl::json::{Object, going_on, item};
 use crate::kvctl::output::sanitize_json;
 
-/// Requests under way at most.
+/// The maximum number of requests in flight.
 const UNDER_WAY: usize = 1024;
 /// The longest line in bytes: the largest value in its longest JSON form.
 const LINE_BYTES_MAX: usize = 100 << 20;
 
-/// A line of input, when it was read, and the right to work on it.
+/// A line of input, with its arrival time and its permit.
 struct Input {
     line: io::Result<Vec<u8>>,
     read_at: Instant,
@@ -49,7 +49,7 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
     let permits = Arc::new(Semaphore::new(UNDER_WAY));
     spawn("pipe input", move || read_lines(&permits, &input_sender))?;
     spawn("pipe output", move || {
-        // The receiver is gone only if the command has ended before.
+        // The receiver is gone only if the command has already exited.
         drop(writer_ended.send(write_lines(answer_receiver)));
     })?;
 
@@ -61,14 +61,14 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
         tokio::select! {
             biased;
             ended = &mut written => {
-                // Before the end of input that is a closed or failing standard output.
+                // Before the end of input, this means that standard output was closed or failed.
                 let ended = ended.unwrap_or_else(|_| Err(io::Error::other("the output thread died")));
                 ended.map_err(Failure::output)?;
                 return input_failed.map_or(Ok(()), Err);
             }
             Some((line, permit)) = under_way.next(), if !under_way.is_empty() => {
                 if let Some(answers) = &answers {
-                    // A closed channel shows as the writer's end in the next round.
+                    // If the channel is closed, the next iteration sees the writer's result.
                     if answers.send(line).await.is_ok() {
                         drop(permit);
                     }
@@ -89,7 +89,7 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
             },
         }
         if !reading && under_way.is_empty() {
-            // The writer ends once it has written what is left.
+            // The writer exits once it has drained the channel.
             answers = None;
         }
     }
@@ -142,7 +142,7 @@ fn write_lines(mut answers: mpsc::Receiver<String>) -> io::Result<()> {
     out.flush()
 }
 
-/// A request as it is understood.
+/// The operation of a parsed request.
 #[derive(Debug, PartialEq)]
 enum Operation {
     Put { key: Bytes, value: Bytes },
@@ -251,7 +251,7 @@ async fn perform(
     })
 }
 
-/// Understands a line. An error comes with the request's id if that could be read.
+/// Parses a line. An error includes the request's id, if that could be read.
 fn parse(line: &[u8]) -> Result<(Value, Request), (Value, String)> {
     let mut fields = Fields::parse(line).map_err(|reason| (Value::Null, reason))?;
     let id = fields.value("id").unwrap_or(Value::Null);
@@ -299,7 +299,7 @@ fn understand(mut fields: Fields) -> Result<Request, String> {
     Ok(Request { operation, timeout, consistency })
 }
 
-/// What a cas expects: bytes, or null for "must be absent". To leave it out is an error.
+/// Parses the required field `expect` of a cas: bytes, or null if the key must be absent.
 fn expected(fields: &mut Fields) -> Result<Option<Bytes>, String> {
     if fields.null("expect") {
         return Ok(None);

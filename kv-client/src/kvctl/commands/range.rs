@@ -1,4 +1,4 @@
-//! `range`: keys and values in key order, or how many there are.
+//! `range`: lists keys and values in key order, or counts them.
 
 use futures::StreamExt as _;
 
@@ -10,16 +10,16 @@ use crate::kvctl::json::{Object, item};
 use crate::kvctl::output::{Output, cell, escape};
 use crate::kvctl::progress::{Progress, SHOWN_EVERY};
 
-/// The columns of keys and their values.
+/// The table header for keys with values.
 pub(super) const HEADER: [&str; 4] = ["key", "value", "revision", "version"];
 
-/// The same for one key.
+/// Returns the table row for a key.
 pub(super) fn row(found: &KeyValue) -> Vec<String> {
     let numbers = [found.mod_revision, found.version].map(|number| number.to_string());
     [cell(&found.key), cell(&found.value)].into_iter().chain(numbers).collect()
 }
 
-/// A line of the plain format.
+/// Formats a key and its value in the plain format.
 pub(super) fn plain(found: &KeyValue) -> String {
     format!("{}\t{}", escape(&found.key), escape(&found.value))
 }

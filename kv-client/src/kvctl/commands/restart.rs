@@ -1,7 +1,7 @@
-//! `status --restart N`: whether the cluster can do without a node for as long as that restarts.
+//! `status --restart N`: checks whether a node can be restarted without interrupting service.
 //!
-//! It can if the others have a quorum of sound voters that keep up: each has, within a second, everything that the leader had
-//! when it was asked. A voter that is further behind would make all writes wait until it has caught up.
+//! It can if the other voters include a healthy quorum that reaches the current commit index within a second. A voter
+//! that lags further behind would block all writes until it has caught up.
 
 use std::time::{Duration, Instant};
 
@@ -17,19 +17,17 @@ use crate::kvctl::output::{Output, escape};
 use crate::kvctl::progress::Progress;
 use crate::{Client, ClusterStatus, NodeReport};
 
-/// How far behind a voter may be.
+/// The maximum lag of a voter.
 const BEHIND_MAX: Duration = Duration::from_secs(1);
 
-/// What there is to say of a restart.
+/// The result of the check, with its reason.
 #[derive(PartialEq, Eq, Debug)]
 enum Verdict {
-    /// It may be restarted, and why.
     Safe(String),
-    /// Not now, and why.
     Not(String),
 }
 
-/// Answers for one node; with `wait`, as soon as it may be restarted.
+/// Prints the verdict for `node`. With `wait`, polls until a restart is safe.
 pub(super) async fn restart(
     output: &mut Output,
     kv: &Client,
@@ -66,7 +64,7 @@ pub(super) async fn restart(
     if is_safe { Ok(()) } else { Err(Failure::Problem) }
 }
 
-/// Looks at the cluster until enough voters have what the leader had at first, or a second is over.
+/// Polls for up to [`BEHIND_MAX`] until enough voters have reached the initial commit index.
 async fn judge(kv: &Client, node: u64) -> Result<Verdict, Failure> {
     let first = kv.cluster().status().await.map_err(Failure::Read)?;
     if !first.nodes.iter().any(|it| it.id == Some(node)) {
@@ -91,7 +89,7 @@ fn commit_index(node: &NodeReport) -> Option<u64> {
     node.status.as_ref().ok().map(|status| status.commit_index)
 }
 
-/// Whether the other voters are a quorum whose logs reach `index`.
+/// Checks whether the other voters include a quorum whose logs reach `index`.
 fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
     let needed = status.quorum_size();
     let others = || status.voters().filter(|it| it.id != Some(node));
@@ -115,7 +113,7 @@ fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
         };
         return Verdict::Safe(format!("{} keep the quorum{hands_over}", listed(&ready)));
     }
-    // Who is behind will be there soon; who is away has to be looked after.
+    // Report a lagging node first: it catches up by itself, whereas an unhealthy one needs an operator.
     let away = others().find(|it| !is_sound(it));
     let behind = others().filter(|it| is_sound(it) && lacks(it) > 0).min_by_key(|it| lacks(it));
     let id = |it: &NodeReport| it.id.unwrap_or_default();
@@ -137,7 +135,7 @@ fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
     })
 }
 
-/// `1`, `1 and 3`, `1, 3 and 4`.
+/// Joins ids as `1`, `1 and 3` or `1, 3 and 4`.
 fn listed(ids: &[String]) -> String {
     match ids {
         [] => String::new(),
@@ -152,7 +150,7 @@ mod tests {
     use crate::cluster::tests::{answers, status};
     use crate::{NodeStatus, Role, StorageState};
 
-    /// A cluster of four voters led by node 1, whose logs end at these indexes; `None`: it does not answer.
+    /// Returns four voters led by node 1, with these last indexes; `None` if the node does not respond.
     fn cluster(ends: [Option<u64>; 4]) -> ClusterStatus {
         answers((1..).zip(ends).map(|(id, end)| {
             let role = if id == 1 { Role::Leader } else { Role::Follower };
@@ -171,12 +169,15 @@ mod tests {
         let behind = cluster([Some(900), Some(900), Some(400), Some(900)]);
         let reason = "node 3 lacks 500 entries; try again soon".to_owned();
         assert_eq!(without(&behind, 2, 900), Verdict::Not(reason));
-        assert!(matches!(without(&behind, 3, 900), Verdict::Safe(_)), "it is not needed itself");
+        assert!(
+            matches!(without(&behind, 3, 900), Verdict::Safe(_)),
+            "the lagging node is not needed"
+        );
 
         let away = cluster([Some(900), Some(900), Some(900), None]);
         let reason = "node 4 does not answer: start it first".to_owned();
         assert_eq!(without(&away, 2, 900), Verdict::Not(reason));
-        assert!(matches!(without(&away, 4, 900), Verdict::Safe(_)), "it is away already");
+        assert!(matches!(without(&away, 4, 900), Verdict::Safe(_)), "it is already down");
     }
 
     #[test]

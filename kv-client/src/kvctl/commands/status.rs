@@ -1,6 +1,6 @@
-//! `status`: what the nodes say of themselves, as one document. Needs no leader.
+//! `status`: merges the nodes' reports into one document. Needs no leader.
 //!
-//! `plain` and `json` have everything, and scripts that rely on it. What a person sees is in `overview`.
+//! The formats `plain` and `json` are complete, and scripts rely on them. `overview` prints the table.
 
 use std::time::{Duration, Instant};
 
@@ -15,12 +15,12 @@ use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, escape, narrate};
 use crate::kvctl::progress::Progress;
 
-/// How often the nodes are asked while waiting.
+/// The polling interval for `--wait`.
 pub(super) const POLL: Duration = Duration::from_millis(50);
 
 pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    // Members that no endpoint was given for belong to the picture.
+    // Discover members that are not among the endpoints.
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     if let Some(node) = asked.restart {
         return restart(&mut output, &kv, node, asked.wait).await;
@@ -42,7 +42,7 @@ pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure
         Format::Table => overview::print(&mut output, &status, asked.verbose)?,
     }
     output.flush()?;
-    // A table has said it, and who reads JSON knows it from there.
+    // The table and the JSON document already include this.
     if output.format() == Format::Plain && status.voters().any(|node| !node.is_sound()) {
         narrate(&format!("voters: {}", overview::quorum(&status)));
     }

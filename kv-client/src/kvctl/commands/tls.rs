@@ -1,4 +1,4 @@
-//! `tls`: an authority for a cluster, and the certificates that it signs. Which files there are, `raft_rpc::tls` says.
+//! `tls`: creates a CA and certificates, and makes TLS required. `raft_rpc::tls` describes the files.
 
 use std::collections::BTreeSet;
 
@@ -61,7 +61,7 @@ async fn require(global: &Global) -> Result<(), Failure> {
     client(global)?.access().require_tls(true).await.map_err(Failure::Write)
 }
 
-/// Makes an authority or certificates.
+/// Creates a CA or certificates, and prints their paths.
 async fn make(global: &Global, asked: Tls) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let made = match asked {
@@ -97,7 +97,7 @@ async fn make(global: &Global, asked: Tls) -> Result<(), Failure> {
     output.flush()
 }
 
-/// Where a node is reached.
+/// Returns the host names and IP addresses of a node.
 fn hosts(node: &NodeReport) -> Vec<String> {
     let addresses = [Some(&node.client_addr), node.peer_addr.as_ref()];
     let hosts = addresses.into_iter().flatten().filter_map(|address| address.rsplit_once(':'));

@@ -1,6 +1,6 @@
-//! `top`: what the cluster does now, a line for each node, anew every second.
+//! `top`: shows the current load, one line per node, refreshed every second.
 //!
-//! A node tells it over HTTP on its client port, for all others: the same figures as on its page.
+//! Any node serves the data for the whole cluster over HTTP on its client port, as it does for the web console.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -21,7 +21,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// Well within the lifetime of a token, which nodes renew once half of its hour has passed.
 const TOKEN_RENEWAL: Duration = Duration::from_secs(600);
 const ANSWER_BYTES_MAX: u64 = 4 << 20;
-/// To the upper left corner, and everything below it is gone.
+/// Moves the cursor to the top left, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 const HEADER: [&str; 9] = [
     "node",
@@ -35,7 +35,7 @@ const HEADER: [&str; 9] = [
     "restart",
 ];
 
-/// What this needs of `/cluster.json`.
+/// The fields of `/cluster.json` that this command uses.
 #[derive(Deserialize)]
 struct Told {
     leader: Option<u64>,
@@ -81,7 +81,7 @@ struct Restart {
     is_safe: bool,
 }
 
-/// Shows it until interrupted; once if that is wanted, or nobody looks at a terminal.
+/// Refreshes until interrupted. Prints once with `--once`, or if the output is not a table on a terminal.
 pub(crate) async fn top(global: &Global, once: bool) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let is_live = !once && output.format() == Format::Table && moves_cursor(&io::stdout());
@@ -160,7 +160,7 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
     (emphasis, row)
 }
 
-/// The document of the first endpoint that has one.
+/// Fetches `/cluster.json` from the first endpoint that serves it.
 async fn ask(global: &Global, token: Option<&str>) -> Result<String, Failure> {
     let transport = Transport::new(global.connector.clone(), global.allow_plaintext_secrets);
     let mut reason = "there are no endpoints".to_owned();

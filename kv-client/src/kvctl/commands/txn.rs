@@ -16,12 +16,12 @@ use crate::transaction::{
 };
 use crate::{Compare, prefix};
 
-/// Most bytes of a transaction's text: the largest transaction in its longest form.
+/// The maximum input size: the largest transaction in its most verbose encoding.
 const TEXT_BYTES_MAX: u64 = 100 << 20;
 
 const HELP: &str = "see kvctl txn --help";
 
-/// What was read: comparisons, and what to do if they hold or not.
+/// A parsed transaction.
 #[derive(Debug, Default)]
 struct Parsed {
     when: Vec<Compare>,
@@ -45,7 +45,7 @@ pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Fa
     let done = transaction.commit().await.map_err(Failure::Write)?;
     match output.format() {
         Format::Json => output.line(&committed(&done).to_line())?,
-        // What is cut for people is whole for programs.
+        // Only the table format truncates values.
         Format::Plain | Format::Raw => print(&mut output, &done, escape)?,
         Format::Table => print(&mut output, &done, cell)?,
     }
@@ -121,7 +121,7 @@ fn print(output: &mut Output, done: &Committed, value: fn(&[u8]) -> String) -> R
     Ok(())
 }
 
-/// One a line: `if KEY absent`, `if KEY = VALUE`, `then put KEY VALUE`, `else get KEY`.
+/// Parses one statement per line: `if KEY absent`, `if KEY = VALUE`, `then put KEY VALUE`, `else get KEY`.
 fn from_lines(text: &[u8]) -> Result<Parsed, String> {
     let text =
         std::str::from_utf8(text).map_err(|_error| "invalid UTF-8: use the JSON form instead")?;
@@ -144,13 +144,13 @@ fn from_lines(text: &[u8]) -> Result<Parsed, String> {
         taken.map_err(|error| format!("line {number}: {error}"))?;
     }
     if parsed.when.is_empty() && parsed.then.is_empty() && parsed.otherwise.is_empty() {
-        // Most likely what should have written it has failed.
+        // The program that feeds the input has probably failed.
         return Err("empty input".into());
     }
     Ok(parsed)
 }
 
-/// The first word, and the rest.
+/// Splits off the first word.
 fn word(text: &str) -> (&str, &str) {
     match text.split_once(char::is_whitespace) {
         Some((word, rest)) => (word, rest.trim_start()),
@@ -158,7 +158,7 @@ fn word(text: &str) -> (&str, &str) {
     }
 }
 
-/// A key at the beginning of a text, and the rest. One with spaces in it stands in quotes, as in a shell.
+/// Splits off a key, which may be quoted as in a shell.
 fn key_word(text: &str) -> Result<(String, &str), String> {
     let Some(quote) = text.chars().next().filter(|first| ['"', '\''].contains(first)) else {
         let (word, rest) = word(text);
@@ -167,7 +167,7 @@ fn key_word(text: &str) -> Result<(String, &str), String> {
     let mut is_escaped = false;
     let closing = text.char_indices().skip(1).find(|(_, character)| {
         let closes = *character == quote && !is_escaped;
-        // Between single quotes a backslash is one.
+        // A backslash is literal between single quotes.
         is_escaped = *character == '\\' && quote == '"' && !is_escaped;
         closes
     });
@@ -180,8 +180,7 @@ fn key_word(text: &str) -> Result<(String, &str), String> {
     Ok((words.concat(), rest.trim_start()))
 }
 
-/// # Errors
-/// There is something behind the last word that means anything: most likely a key with spaces.
+/// Rejects trailing words, which usually indicate an unquoted key with spaces.
 fn nothing_behind(rest: &str) -> Result<(), String> {
     if rest.is_empty() {
         return Ok(());
@@ -220,7 +219,7 @@ fn operation_line(line: &str) -> Result<Operation, String> {
         return Err("missing key".into());
     }
     if operation == "put" {
-        // As it is: values have quotes of their own.
+        // The value is taken verbatim, because it may contain quotes.
         return Ok(put(name, value));
     }
     nothing_behind(value)?;
@@ -245,7 +244,7 @@ fn from_json(mut fields: Fields) -> Result<Parsed, String> {
     Ok(parsed)
 }
 
-/// A comparison that is made by naming it.
+/// Takes a flag that selects a comparison, and may only be true.
 fn is_named(fields: &mut Fields, name: &str, opposite: &str) -> Result<bool, String> {
     let is_there = fields.has(name);
     if is_there && !fields.flag(name)? {

@@ -1,4 +1,4 @@
-//! `upgrade`: which releases the nodes run, and the level of the cluster, which ends an upgrade.
+//! `upgrade`: shows the nodes' releases, and raises the feature level to finish an upgrade.
 
 use serde_json::Value;
 
@@ -14,7 +14,7 @@ use crate::kvctl::output::{Output, escape, narrate};
 
 pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
-    // Every member counts, also one that no endpoint was given for.
+    // Every member counts, including those that are not among the endpoints.
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
     let status = kv.cluster().status().await.map_err(Failure::Read)?;
     match step {
@@ -76,7 +76,7 @@ fn document(status: &ClusterStatus) -> Object {
         .with_list("nodes", nodes.collect())
 }
 
-/// Who keeps the level from being raised, and why.
+/// Returns the members that block the next level, with their reasons.
 pub(super) fn blockers(status: &ClusterStatus) -> Vec<Object> {
     let blocker = |it: &crate::LevelBlocker| {
         Object::new().with("id", it.id).with("reason", it.reason.as_str())
@@ -84,12 +84,12 @@ pub(super) fn blockers(status: &ClusterStatus) -> Vec<Object> {
     status.level_blocked.iter().map(blocker).collect()
 }
 
-/// The lowest and the highest level that a node knows; null if it did not answer.
+/// Returns the lowest and highest level that a node supports, or null if it did not respond.
 pub(super) fn levels_document(node: &NodeReport) -> Value {
     node.levels.as_ref().map(|levels| vec![*levels.start(), *levels.end()]).into()
 }
 
-/// The same for a cell.
+/// Formats a node's supported levels for a table.
 pub(super) fn levels(node: &NodeReport) -> String {
     match &node.levels {
         Some(levels) if levels.start() == levels.end() => levels.end().to_string(),
@@ -98,12 +98,12 @@ pub(super) fn levels(node: &NodeReport) -> String {
     }
 }
 
-/// The release of a node for a cell.
+/// Formats a node's release for a table.
 pub(super) fn release(node: &NodeReport) -> String {
     node.release.as_ref().map_or_else(|| "-".to_owned(), |release| escape(release.as_bytes()))
 }
 
-/// Says what is to be done next, if anything. Who reads JSON knows it from there.
+/// Prints the next step, except with JSON output, which already has the information.
 pub(super) fn remind(output: &Output, status: &ClusterStatus) {
     if output.format() != Format::Json {
         narrate(&conclusion(status));
@@ -125,12 +125,12 @@ fn conclusion(status: &ClusterStatus) -> String {
     }
 }
 
-/// Says what the way to a higher level closes, and asks whether to take it.
+/// Explains that raising the level rules out a downgrade, and asks for confirmation.
 async fn agree(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     let level = status.level_possible;
     let is_too_old =
         |node: &&NodeReport| node.levels.as_ref().is_some_and(|levels| *levels.end() < level);
-    // Whether a node that does not answer here is there for the leader, the leader will say.
+    // A node that this client cannot reach may still be connected to the leader, so leave that check to the leader.
     let too_old = status.nodes.iter().find(is_too_old).and_then(|node| node.id);
     if let Some(blocker) = status.level_blocked.iter().find(|it| Some(it.id) == too_old) {
         return Err(Failure::refused(

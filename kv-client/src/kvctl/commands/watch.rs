@@ -1,4 +1,4 @@
-//! `watch`: changes as they happen, one a line; with `--exec`, a command for each.
+//! `watch`: prints changes as they happen, one per line, or runs a command for each.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -33,7 +33,7 @@ pub(crate) async fn watch(global: &Global, asked: Watch) -> Result<(), Failure> 
         watch = watch.previous();
     }
     let mut events = watch.open();
-    // What comes first says from where on everything is seen; a sign of life after that is for programs.
+    // The first event gives the starting revision. Later progress events are printed only in JSON.
     let mut begun = asked.from_revision.is_some();
     if let Some(revision) = asked.from_revision {
         progress(&mut output, revision - 1, false)?;
@@ -81,7 +81,7 @@ fn progress(output: &mut Output, revision: u64, is_first: bool) -> Result<(), Fa
     Ok(())
 }
 
-/// Prints a change, or gives it to a command.
+/// Prints a change, or passes it to the `exec` command.
 pub(super) async fn tell(
     output: &mut Output,
     exec: Option<&OsString>,
@@ -110,7 +110,7 @@ pub(super) async fn tell(
     }
     let before = change.previous.as_ref().filter(|_| previous);
     let mut line = format!("{kind}\t{}\t{}", change.revision, escape(&change.key));
-    // What was before has a place of its own, also behind a value that is gone.
+    // The previous value has a fixed column, even after a delete.
     if change.now.is_some() || before.is_some() {
         line.push('\t');
         line.push_str(&change.now.as_ref().map_or_else(String::new, |now| escape(&now.value)));
@@ -122,7 +122,7 @@ pub(super) async fn tell(
     output.line(&line)
 }
 
-/// Runs a command with the change in its environment and the value on its standard input; the next change waits.
+/// Runs a command with the change in its environment and the value on standard input, and waits for it.
 async fn run(command: &OsString, change: &Change) -> Result<(), Failure> {
     if change.key.contains(&0) {
         let (key, revision) = (escape(&change.key), change.revision);
@@ -143,7 +143,7 @@ async fn run(command: &OsString, change: &Change) -> Result<(), Failure> {
         .spawn()
         .map_err(io)?;
     if let (Some(mut stdin), Some(now)) = (child.stdin.take(), &change.now) {
-        // A command need not read it.
+        // The command need not read its input.
         drop(stdin.write_all(&now.value).await);
     }
     let status = child.wait().await.map_err(io)?;

@@ -1,4 +1,4 @@
-//! Whether the store still holds what it acknowledged: a sample of the keys is read back.
+//! Verifies after a benchmark that the store holds what it acknowledged.
 
 use std::collections::BTreeSet;
 
@@ -8,24 +8,24 @@ use futures::StreamExt as _;
 use super::watchers::Seen;
 use super::worker::{Keys, Tally, write_of};
 
-/// Keys read back at most.
+/// The maximum number of keys to read back.
 const SAMPLE: usize = 1000;
-/// Reads under way.
+/// The maximum number of reads in flight.
 const CONCURRENCY: usize = 64;
 
-/// Why the sample does not prove anything good.
+/// The reason why verification failed.
 pub(super) enum Unverified {
-    /// A key does not hold what it must.
+    /// The store contradicts an acknowledged request.
     Mismatch(String),
     /// The keys could not be read.
     Failed(Error),
 }
 
-/// Reads a sample of acknowledged writes back and says how many hold. With `preloaded`, every key
-/// was written once, as write 0, before the measurement.
+/// Reads back a sample of the acknowledged writes, and returns its size. With `preloaded`, every key was written once,
+/// as write 0, before the measurement.
 ///
 /// # Errors
-/// The first key that does not hold its last acknowledged write, or that can't be read.
+/// A key does not hold its last acknowledged write, or cannot be read.
 pub(super) async fn read_back(
     kv: &Client,
     keys: &Keys,
@@ -68,10 +68,7 @@ pub(super) async fn read_back(
     Ok(verified)
 }
 
-/// Says how many of the leases that were revoked are gone.
-///
-/// # Errors
-/// One that is there.
+/// Checks that all revoked leases are gone, and returns their number.
 pub(super) async fn revoked(kv: &Client, tally: &Tally) -> Result<u64, Unverified> {
     let left: BTreeSet<u64> =
         kv.leases().await.map_err(Unverified::Failed)?.into_iter().map(|it| it.lease).collect();
@@ -83,13 +80,10 @@ pub(super) async fn revoked(kv: &Client, tally: &Tally) -> Result<u64, Unverifie
     }
 }
 
-/// Says how many watchers have seen every write.
-///
-/// # Errors
-/// One has not, or has seen something else than the others.
+/// Checks that all watchers saw the same writes, including every acknowledged one. Returns the number of watchers.
 pub(super) fn watched(tally: &Tally, watchers: &[Seen]) -> Result<u64, Unverified> {
     let Some(first) = watchers.first() else { return Ok(0) };
-    // Of a write whose answer was lost nobody knows whether it took effect.
+    // A write whose response was lost may or may not have taken effect.
     let is_whole = if tally.errors == 0 {
         *first == tally.acknowledged
     } else {

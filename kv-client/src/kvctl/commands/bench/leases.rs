@@ -1,4 +1,4 @@
-//! Leases that live beside the load of a benchmark, so that their cost to it is seen.
+//! Leases that are kept alive during a benchmark, to measure their overhead.
 
 use std::time::Duration;
 
@@ -6,13 +6,13 @@ use futures::{StreamExt as _, TryStreamExt as _};
 
 use crate::{Client, Error, Lease};
 
-/// How long a lease of a benchmark lives when nobody keeps it alive: as those of services that look for each other.
+/// The TTL of a benchmark's leases, typical of service discovery.
 pub(super) const TTL: Duration = Duration::from_secs(10);
 
-/// Leases that are begun at the same time.
+/// The maximum number of grants in flight.
 const UNDER_WAY: usize = 1024;
 
-/// Begins `count` leases, spread over the clients, and keeps them alive until they are dropped.
+/// Grants `count` leases, spread over the clients, and keeps them alive until they are dropped.
 pub(super) async fn hold(count: u32, clients: &[Client]) -> Result<Vec<Lease>, Error> {
     let each = (0..count).zip(clients.iter().cycle());
     futures::stream::iter(each)

@@ -1,11 +1,11 @@
-//! `bench`: callers in closed loops, measured from outside.
+//! `bench`: a closed-loop benchmark, measured at the client.
 //!
-//! Each caller has one request at a time, so a slow answer also delays the next question: the
-//! latencies are those of callers who wait, and `ops_per_s` is what that many of them get done.
+//! Each caller has one request in flight, so a slow response also delays its next request. `ops_per_s` is the
+//! throughput of that fixed number of callers.
 //!
-//! Callers are spread over K connections, connections over the endpoints that answer, the leader
-//! first; each connection is a client of its own that knows one endpoint. Every key has one writer, who knows
-//! what it must hold; a sample of them is read back at the end (`check`).
+//! Callers are spread over K connections, and connections over the reachable endpoints, starting with the leader. Each
+//! connection is a separate client with a single endpoint. Every key has one writer, which knows the expected value;
+//! `check` reads back a sample at the end.
 
 mod check;
 mod leases;
@@ -28,13 +28,13 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, narrate};
 
-/// Keys of a run at least: with fewer the store's caches would be measured.
+/// The minimum number of keys. With fewer, the run would only measure the store's caches.
 const KEYS_MIN: u64 = 10_000;
-/// Connections unless given.
+/// The default number of connections.
 const CONNECTIONS: u32 = 8;
-/// Puts under way while the keys are first written.
+/// The maximum number of puts in flight while the keys are preloaded.
 const PRELOAD_CONCURRENCY: usize = 256;
-/// Longer latencies are counted as this.
+/// Longer latencies are clamped to this value.
 const LATENCY_MAX_US: u64 = 600_000_000;
 
 pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> {
@@ -94,13 +94,13 @@ pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> 
         return Err(Failure::Problem);
     }
     match measured.tally.first_error {
-        // Nothing was measured at all.
+        // No operation succeeded.
         Some(error) if measured.tally.ops == 0 => Err(Failure::Read(error)),
         Some(_) | None => Ok(()),
     }
 }
 
-/// Whether the cluster did what it said; how much of it was looked at.
+/// Verifies the acknowledged requests, and returns how many items were checked.
 async fn verify(
     asked: &Bench,
     kv: &Client,
@@ -117,13 +117,13 @@ async fn verify(
     }
 }
 
-/// What a benchmark needs to know of the cluster.
+/// The topology of the cluster under test.
 struct Cluster {
-    /// The endpoints that answer, the leader first, then in the order given.
+    /// The reachable endpoints, in the given order, rotated so that the leader is first.
     endpoints: Vec<String>,
-    /// How many members it has.
+    /// The number of members.
     members: usize,
-    /// Where they are reached.
+    /// The client addresses of the members.
     addresses: Vec<String>,
 }
 
@@ -142,7 +142,7 @@ async fn reachable(global: &Global) -> Result<Cluster, Failure> {
         endpoints.rotate_left(place);
     }
     if endpoints.is_empty() {
-        // They answer under names that the members do not use; all are taken as given.
+        // The endpoints differ from the members' registered addresses, so use all of them.
         endpoints = given;
     }
     let known = status.nodes.iter().filter(|node| node.id.is_some());
@@ -150,13 +150,13 @@ async fn reachable(global: &Global) -> Result<Cluster, Failure> {
     Ok(Cluster { endpoints, members: addresses.len(), addresses })
 }
 
-/// A name that no other run has.
+/// Returns a unique name for this run.
 fn run_name() -> String {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     format!("{:x}-{:x}", since.as_micros(), std::process::id())
 }
 
-/// Whether the keys are written before the measurement, so that reads find something.
+/// Returns whether the workload reads keys, which must then be written before the measurement.
 fn preloads(workload: Workload) -> bool {
     match workload {
         Workload::Put | Workload::Txn | Workload::Watch | Workload::Lease => false,
@@ -164,15 +164,15 @@ fn preloads(workload: Workload) -> bool {
     }
 }
 
-/// What was measured.
+/// The results of a run.
 struct Measured {
     tally: Tally,
     elapsed: Duration,
-    /// Of all servers together, if it could be had.
+    /// The total CPU time of all servers, if available.
     server_cpu_us: Option<u64>,
-    /// What each watcher has seen.
+    /// The writes that each watcher saw.
     watchers: Vec<Seen>,
-    /// Leases that were kept alive, and ended all the same.
+    /// The number of leases that expired despite being kept alive.
     leases_lost: usize,
 }
 
@@ -257,9 +257,9 @@ fn report(
     };
     let seconds = elapsed.as_secs_f64();
     let rounded = |value: f64| (value * 1000.0).round() / 1000.0;
-    #[expect(clippy::cast_precision_loss, reason = "a rate for people")]
+    #[expect(clippy::cast_precision_loss, reason = "the rate is only displayed")]
     let per_second = tally.ops as f64 / seconds.max(0.001);
-    #[expect(clippy::cast_precision_loss, reason = "a mean for people")]
+    #[expect(clippy::cast_precision_loss, reason = "the mean is only displayed")]
     let server_cpu_us_per_op = server_cpu_us
         .filter(|_| tally.ops > 0)
         .map(|used| (used as f64 / tally.ops as f64 * 10.0).round() / 10.0);

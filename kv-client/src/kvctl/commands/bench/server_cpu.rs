@@ -1,15 +1,13 @@
-//! What the servers spend, if they run on this machine: the processor time of the processes that
-//! listen on the members' client ports, from `/proc`.
+//! The CPU time of local servers: the processes that listen on the members' client ports, found through `/proc`.
 //!
-//! Where that is not to be had (another machine, another system, another user's processes) the
-//! answer is "unknown", never a guess of a part of the nodes.
+//! If any server cannot be inspected (another machine, operating system or user), the result is unknown rather than
+//! partial.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::net::IpAddr;
 
-/// Microseconds in a tick of `/proc/PID/stat`: Linux reports processor time to programs in
-/// hundredths of a second on every platform.
+/// Microseconds per tick in `/proc/PID/stat`. Linux reports CPU time in hundredths of a second on every platform.
 const TICK_US: u64 = 10_000;
 /// The state of a listening socket in `/proc/net/tcp`.
 const LISTENING: &str = "0A";
@@ -21,7 +19,7 @@ pub(super) struct Servers {
 }
 
 impl Servers {
-    /// The processes behind these client addresses; `None` unless all are found on this machine.
+    /// Finds the processes that listen on these addresses. Returns `None` unless all of them are on this machine.
     pub(super) fn find<'a>(addresses: impl Iterator<Item = &'a str>) -> Option<Self> {
         let ports = addresses.map(local_port).collect::<Option<BTreeSet<u16>>>()?;
         let sockets = listening_sockets(&ports);
@@ -35,7 +33,7 @@ impl Servers {
             else {
                 continue;
             };
-            // Processes of other users can't be looked into; a server among them stays unfound.
+            // The descriptors of other users' processes are unreadable.
             let Ok(descriptors) = fs::read_dir(entry.path().join("fd")) else { continue };
             for descriptor in descriptors.flatten() {
                 let Ok(target) = fs::read_link(descriptor.path()) else { continue };
@@ -48,7 +46,7 @@ impl Servers {
         (found == ports).then_some(Self { processes })
     }
 
-    /// The processor time they have used so far, in microseconds; `None` if one of them is gone.
+    /// Returns the total CPU time in microseconds, or `None` if a process has exited.
     pub(super) fn used_us(&self) -> Option<u64> {
         self.processes
             .iter()
@@ -65,7 +63,7 @@ fn local_port(address: &str) -> Option<u16> {
     if is_local { port.parse().ok() } else { None }
 }
 
-/// The listening sockets of these ports, as they appear among a process's descriptors.
+/// Returns the listening sockets on these ports, keyed by their link target in `/proc/PID/fd`.
 fn listening_sockets(ports: &BTreeSet<u16>) -> BTreeMap<String, u16> {
     let mut sockets = BTreeMap::new();
     for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
@@ -81,7 +79,7 @@ fn listening_sockets(ports: &BTreeSet<u16>) -> BTreeMap<String, u16> {
     sockets
 }
 
-/// The port and the inode of a line of `/proc/net/tcp`, if it is a listening socket.
+/// Parses the port and inode from a line of `/proc/net/tcp`, if the socket is listening.
 fn listening(line: &str) -> Option<(u16, &str)> {
     let mut fields = line.split_ascii_whitespace();
     let local = fields.nth(1)?;
@@ -96,7 +94,7 @@ fn used_ticks(process: u32) -> Option<u64> {
     ticks(&stat)
 }
 
-/// User and system time of a line of `/proc/PID/stat`. The name, in parentheses, may hold anything.
+/// Parses user plus system time from `/proc/PID/stat`. The name, in parentheses, may contain any character.
 fn ticks(stat: &str) -> Option<u64> {
     let (_, fields) = stat.rsplit_once(')')?;
     let mut fields = fields.split_ascii_whitespace().skip(11);

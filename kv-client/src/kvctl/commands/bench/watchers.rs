@@ -1,7 +1,7 @@
-//! Watchers of a benchmark: each sees every write, and how late.
+//! The watchers of a benchmark, which receive every write and measure its delay.
 //!
-//! In the workload `watch` the number of a write is when it began, in microseconds since the run did. The value has it, so
-//! a watcher knows from an event alone how old it is.
+//! In the `watch` workload, a write's number is its start time, in microseconds since the start of the run. The value
+//! contains that number, so a watcher can compute the delay from the event alone.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,7 +15,7 @@ use tokio::task::JoinSet;
 use super::worker::write_of;
 use crate::{Client, Effect, Error, ErrorKind, WatchEvent, prefix};
 
-/// A number of writes, and a sum over which they were: the same for all who have seen the same.
+/// The count and an order-independent checksum of a set of writes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Seen {
     pub(super) count: u64,
@@ -35,17 +35,17 @@ impl Seen {
     }
 }
 
-/// Watchers that run.
+/// A set of running watchers.
 pub(super) struct Watchers {
     tasks: JoinSet<Result<Seen, Error>>,
-    /// The revision after which there is nothing to be seen, once it is known.
+    /// The revision of the final write, once it is known.
     last: watch::Sender<Option<u64>>,
     latencies: Arc<Mutex<Histogram<u64>>>,
 }
 
 impl Watchers {
-    /// Begins `count` watchers of everything below `below`, spread over the clients, and waits until all of them watch.
-    /// `begun` is the run's beginning.
+    /// Starts `count` watchers of the prefix `below`, spread over the clients, and waits until all of them receive
+    /// events. `begun` is the start of the run.
     pub(super) async fn begin(
         count: u32,
         clients: &[Client],
@@ -93,15 +93,15 @@ impl Watchers {
         tokio::select! {
             // The semaphore is never closed.
             _all = watching.acquire_many(count) => Ok(this),
-            // None ends by itself but by an error.
+            // At this point, a watcher can only exit with an error.
             Some(ended) = this.tasks.join_next() => {
                 Err(ended.ok().and_then(Result::err).unwrap_or_else(died))
             }
         }
     }
 
-    /// Waits until all have seen everything up to the last write, made by `client`. Returns what each has seen, and the
-    /// latencies.
+    /// Makes a final write through `client`, and waits until all watchers have seen it. Returns the writes that each
+    /// saw, and the latencies.
     pub(super) async fn end(
         mut self,
         client: &Client,
@@ -122,7 +122,7 @@ fn died() -> Error {
     Error::new(ErrorKind::Protocol, Effect::None, "a watcher died", "report this as a bug")
 }
 
-/// Microseconds since the run began, from 1.
+/// Returns the microseconds since the start of the run, at least 1.
 pub(super) fn micros_since(begun: Instant) -> u64 {
     u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX).max(1)
 }

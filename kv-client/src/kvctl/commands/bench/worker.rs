@@ -1,4 +1,4 @@
-//! The callers of a benchmark: what they ask, and what they remember of it.
+//! The callers of a benchmark, which send requests and record the results.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -13,12 +13,12 @@ use super::leases::TTL;
 use super::watchers::{Seen, micros_since};
 use crate::kvctl::args::{Bench, Workload};
 
-/// Keys in a listing of the range workload.
+/// The number of keys per request in the range workload.
 const RANGE_KEYS: u64 = 100;
-/// Keys that a transaction swaps.
+/// The number of keys that a transaction updates.
 const SWAPPED_KEYS: u64 = 3;
 
-/// The keys of a run. Each belongs to one caller, who alone writes it.
+/// The keys of a run. Each has exactly one writer.
 #[derive(Debug)]
 pub(super) struct Keys {
     prefix: String,
@@ -39,36 +39,34 @@ impl Keys {
         self.callers * self.per_caller
     }
 
-    /// The key with this number among those of `caller`.
+    /// Returns the key of `caller` with this number.
     pub(super) fn key(&self, caller: u64, number: u64) -> Bytes {
         Bytes::from(format!("{}{:010}", self.prefix, number * self.callers + caller))
     }
 }
 
-/// What a caller last wrote to one of its keys.
+/// A caller's last write to one of its keys.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct LastWrite {
-    /// The write's number, 0 for none; acknowledged.
+    /// The number of the last acknowledged write; 0 for none.
     pub(super) acknowledged: u64,
-    /// A later write may have taken effect: the key can't be checked.
+    /// True if a later write may have taken effect, so that the key cannot be checked.
     pub(super) uncertain: bool,
-    /// The revision of the last transaction that wrote it; 0 for none.
+    /// The revision of the last transaction that wrote the key; 0 for none.
     revision: u64,
 }
 
-/// What callers did.
+/// The combined results of all callers.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) ops: u64,
     pub(super) errors: u64,
     pub(super) first_error: Option<Error>,
-    /// Of successes, in microseconds.
+    /// The latencies of successful requests, in microseconds.
     pub(super) latencies: Histogram<u64>,
-    /// Of each caller: its number and what its keys hold.
+    /// Each caller's number and last writes.
     pub(super) written: Vec<(u64, Vec<LastWrite>)>,
-    /// All writes that were acknowledged.
     pub(super) acknowledged: Seen,
-    /// Leases that were revoked.
     pub(super) revoked: Vec<u64>,
 }
 
@@ -98,8 +96,8 @@ impl Tally {
     }
 }
 
-/// What one caller did. Latencies are kept one by one, 4 bytes each, and counted afterwards: that
-/// costs the loop nothing, and a histogram for each of thousands of callers would be larger.
+/// The results of one caller. Latencies are stored individually, 4 bytes each, and aggregated afterwards: that keeps
+/// the loop cheap, and thousands of histograms would take more memory.
 #[derive(Debug)]
 pub(super) struct Part {
     caller: u64,
@@ -111,7 +109,7 @@ pub(super) struct Part {
     revoked: Vec<u64>,
 }
 
-/// A caller.
+/// A caller with one request in flight at a time.
 #[derive(Debug)]
 pub(super) struct Worker {
     client: Client,
@@ -120,7 +118,7 @@ pub(super) struct Worker {
     value_bytes: usize,
     read_percent: u64,
     random: Random,
-    /// When the run began.
+    /// The start of the run.
     begun: Instant,
     /// The number of the last write.
     writes: u64,
@@ -183,7 +181,7 @@ impl Worker {
                 }
             }
         }
-        // A lease that is left ends by itself.
+        // A remaining lease simply expires.
         self.part
     }
 
@@ -214,7 +212,7 @@ impl Worker {
         result.map(drop)
     }
 
-    /// Writes a few keys if all of them are as this caller has left them.
+    /// Updates a few keys in a transaction, if they are unchanged since this caller's last write.
     async fn swap(&mut self) -> Result<(), Error> {
         let caller = self.part.caller;
         let first = self.random.below(self.keys.per_caller);
@@ -270,7 +268,7 @@ impl Worker {
         ))
     }
 
-    /// Begins a lease, or ends the one that it began before.
+    /// Alternately grants a lease and revokes it.
     async fn lease(&mut self) -> Result<(), Error> {
         if let Some(lease) = self.lease.take() {
             let id = lease.id();
@@ -312,7 +310,7 @@ pub(super) async fn preload(
         .await
 }
 
-/// The value of a write: which it is, in 16 bytes, then bytes that do not compress.
+/// Builds a value: 16 bytes that identify the write, followed by incompressible bytes.
 pub(super) fn value(caller: u64, write: u64, bytes: usize) -> Bytes {
     let mut value = BytesMut::with_capacity(bytes);
     value.put_u64(caller);
@@ -326,14 +324,14 @@ pub(super) fn value(caller: u64, write: u64, bytes: usize) -> Bytes {
     value.freeze()
 }
 
-/// The write that a value is of.
+/// Returns the caller and the write number encoded in a value.
 pub(super) fn write_of(value: &[u8]) -> Option<(u64, u64)> {
     let (caller, rest) = value.split_first_chunk::<8>()?;
     let (write, _) = rest.split_first_chunk::<8>()?;
     Some((u64::from_be_bytes(*caller), u64::from_be_bytes(*write)))
 }
 
-/// Xorshift: quick, the same at every run, and random enough for a choice of keys.
+/// A xorshift generator: fast, deterministic, and random enough to choose keys.
 #[derive(Debug)]
 struct Random(u64);
 

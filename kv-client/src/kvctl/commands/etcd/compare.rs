@@ -1,4 +1,4 @@
-//! Whether two stores have the same at a revision.
+//! Compares etcd and this cluster at one revision.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::kvctl::output::escape;
 use crate::operation::Cursor;
 use crate::{Client, all};
 
-/// Keys of the cluster, page by page.
+/// A paginated read of this cluster's keys.
 struct Ours<'a> {
     kv: &'a Client,
     revision: u64,
@@ -34,7 +34,7 @@ impl Ours<'_> {
     }
 }
 
-/// How many keys both have; or the first that differs.
+/// Returns the number of keys if the stores are equal, and otherwise the first key that differs.
 pub(super) async fn compare(
     source: &mut Source,
     kv: &Client,

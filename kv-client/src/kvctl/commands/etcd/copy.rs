@@ -1,4 +1,4 @@
-//! [`Copy`]: what the cluster has of an etcd so far.
+//! [`Copy`]: writes etcd's changes and leases to this cluster.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,27 +11,27 @@ use tokio::task::AbortHandle;
 use crate::kvctl::failure::Failure;
 use crate::{Client, ErrorKind, KEY_BYTES_MAX};
 
-/// About so much goes into one command.
+/// The approximate size of one import command.
 const BYTES: usize = 1 << 20;
-/// What a change takes beside its key and value.
+/// The overhead of a change, in addition to its key and value.
 const CHANGE_BYTES: usize = 64;
-/// How much of a key a message shows.
+/// Keys in messages are truncated to this length.
 const KEY_BYTES_SHOWN: usize = 200;
-/// How often leases are looked at: a short one may come at any time.
+/// How often to check whether renewals are due. A lease with a short TTL may be added at any time.
 const LOOK: Duration = Duration::from_millis(300);
-/// Leases are renewed that often at least, so that each has nearly all its time when the import ends.
+/// The maximum interval between renewals, so that each lease has nearly its full TTL when the import ends.
 const RENEWED: Duration = Duration::from_secs(10);
 
-/// The leases of the copy, with their times. They are kept alive here, as their owners still talk to the etcd.
+/// The copied leases and their TTLs. The import keeps them alive, because their owners are still connected to etcd.
 type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
 
 pub(super) struct Copy {
     kv: Client,
-    /// That of the cluster.
+    /// The cluster's current revision.
     stored: u64,
     waiting: Vec<Change>,
     bytes: usize,
-    /// Nothing older was in the etcd.
+    /// etcd's compaction revision.
     oldest: u64,
     leases: Leases,
     renewing: AbortHandle,
@@ -54,26 +54,26 @@ async fn renew(kv: Client, leases: Leases) {
         renewed = Instant::now();
         let ids: Vec<u64> = leases.lock().keys().copied().collect();
         for ids in ids.chunks(10_000) {
-            // What fails is done again soon.
+            // A failed renewal is retried in the next round.
             drop(kv.keep_alive(ids).await);
         }
     }
 }
 
-/// Of its key and value.
+/// Returns the size of a change's key and value.
 pub(super) fn bytes(change: &Change) -> usize {
     change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len())
 }
 
 impl Copy {
-    /// Into a cluster at this revision.
+    /// Starts a copy into a cluster that is at revision `stored`.
     pub(super) fn new(kv: Client, stored: u64) -> Self {
         let leases = Leases::default();
         let renewing = tokio::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
         Self { kv, stored, waiting: Vec::new(), bytes: 0, oldest: 1, leases, renewing }
     }
 
-    /// The last that was stored.
+    /// Returns the last revision stored.
     pub(super) const fn revision(&self) -> u64 {
         self.stored
     }
@@ -86,7 +86,7 @@ impl Copy {
         self.leases.lock().contains_key(&id)
     }
 
-    /// Those that an earlier import has made.
+    /// Takes over the leases that an interrupted import created.
     pub(super) async fn adopt_leases(&self) -> Result<(), Failure> {
         let found = self.kv.leases().await.map_err(Failure::Read)?;
         let found = found.into_iter().map(|it| (it.lease, Duration::from_millis(it.ttl_ms)));
@@ -97,7 +97,7 @@ impl Copy {
     pub(super) async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), Failure> {
         match self.kv.lease(ttl).id(id).await {
             Ok(_lease) => {}
-            // The answer to an earlier attempt was lost.
+            // An earlier attempt succeeded, but its response was lost.
             Err(error) if error.kind() == ErrorKind::Refused => {}
             Err(error) => return Err(Failure::Write(error)),
         }
@@ -105,7 +105,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Ends those that the etcd does not have any more. They have no keys.
+    /// Revokes the leases that no longer exist in etcd. They have no keys.
     pub(super) async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), Failure> {
         let gone: Vec<u64> =
             self.leases.lock().keys().filter(|id| !left.contains(id)).copied().collect();
@@ -121,7 +121,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Takes the changes of one revision, by the order of their keys.
+    /// Buffers the changes of one revision, which are sorted by key.
     pub(super) async fn add(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
         let more: usize = changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum();
         if self.bytes + more > BYTES {
@@ -132,7 +132,7 @@ impl Copy {
         Ok(())
     }
 
-    /// Stores what was taken; the store is at `revision` then, if that is later.
+    /// Writes the buffered changes, and advances the store to `revision` if that is later.
     pub(super) async fn store(&mut self, revision: u64) -> Result<(), Failure> {
         let changes = std::mem::take(&mut self.waiting);
         self.bytes = 0;

@@ -1,4 +1,4 @@
-//! Copies the database of an etcd.
+//! Verifies and copies etcd's database file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,10 +16,10 @@ use super::copy::{Copy, bytes};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::progress::Progress;
 
-/// Revisions that are read ahead.
+/// The number of revisions to read ahead.
 const AHEAD: usize = 256;
 
-/// What the database says of itself.
+/// The compaction revision and the leases of a database.
 struct Meta {
     oldest: u64,
     leases: Vec<Lease>,
@@ -29,7 +29,7 @@ fn meta(database: &Database) -> io::Result<Meta> {
     let mut meta = Meta { oldest: 1, leases: Vec::new() };
     if let Some(bucket) = database.bucket("meta")? {
         database.each(&bucket, |name, value| {
-            // A compaction that is under way has left holes in the history before it.
+            // A compaction in progress has already left gaps in the history before it.
             if let b"finishedCompactRev" | b"scheduledCompactRev" = name {
                 meta.oldest = meta.oldest.max(records::revision(value)?);
             }
@@ -45,7 +45,7 @@ fn meta(database: &Database) -> io::Result<Meta> {
     Ok(meta)
 }
 
-/// Hands over the changes of each revision. Of several to one key, the last counts.
+/// Passes the changes of each revision to `take`. Of several changes to one key, the last wins.
 fn read(
     database: &Database,
     mut take: impl FnMut(Vec<Change>) -> io::Result<()>,
@@ -71,7 +71,7 @@ fn read(
     hand_over(&mut changes)
 }
 
-/// The revision with the longest key, and the one with the most bytes: a cluster that takes these takes all.
+/// Returns the revision with the longest key and the one with the most bytes. A cluster that accepts these accepts all.
 fn extremes(database: &Database) -> io::Result<[Vec<Change>; 2]> {
     let mut extremes = [(0, Vec::new()), (0, Vec::new())];
     read(database, |changes| {

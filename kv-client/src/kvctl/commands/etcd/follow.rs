@@ -1,4 +1,4 @@
-//! Takes over every change of an etcd, until nothing is written any more.
+//! Copies changes from etcd as they happen, until it is idle.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -13,9 +13,9 @@ use super::source::Source;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::narrate;
 
-/// How often it looks how far the etcd is.
+/// How often to poll etcd's revision.
 const LOOK: Duration = Duration::from_millis(200);
-/// How often it says how far it is itself.
+/// How often to report progress.
 const TOLD: Duration = Duration::from_secs(1);
 
 pub(super) async fn follow(
@@ -24,7 +24,7 @@ pub(super) async fn follow(
     idle: Duration,
 ) -> Result<(), Failure> {
     let mut told = Instant::now();
-    // The etcd's newest revision, and since when it has been that.
+    // etcd's latest revision, and when it was first seen.
     let (mut newest, mut since) = (copy.revision(), Instant::now());
     loop {
         let mut watch = source.watch(copy.revision() + 1).await?;
@@ -40,12 +40,12 @@ pub(super) async fn follow(
                 }
                 Ok(Ok(Some(answer))) => {
                     events.extend(answer.events);
-                    // The rest of a revision follows.
+                    // A fragment is followed by the rest of its revision.
                     if !answer.fragment {
                         take(source, copy, std::mem::take(&mut events)).await?;
                     }
                 }
-                // From another of its nodes.
+                // Resume the watch on a new stream.
                 Ok(Ok(None) | Err(_)) => break,
             }
             if looked.elapsed() < LOOK {
@@ -67,7 +67,7 @@ pub(super) async fn follow(
     }
 }
 
-/// Stores whole revisions.
+/// Stores events, which must form complete revisions.
 async fn take(source: &mut Source, copy: &mut Copy, events: Vec<Event>) -> Result<(), Failure> {
     const DELETE: i32 = 1;
     let mut revisions = BTreeMap::<u64, BTreeMap<Bytes, Change>>::new();
@@ -87,7 +87,7 @@ async fn take(source: &mut Source, copy: &mut Copy, events: Vec<Event>) -> Resul
     copy.store(0).await
 }
 
-/// Leaves the copy with the leases that the etcd has. No change tells of those without keys.
+/// Synchronizes the leases with etcd. Leases without keys do not appear in any event.
 pub(super) async fn match_leases(source: &mut Source, copy: &Copy) -> Result<(), Failure> {
     let theirs = source.leases().await?;
     for id in &theirs {

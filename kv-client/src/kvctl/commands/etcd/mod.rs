@@ -1,12 +1,12 @@
-//! `import --from-etcd`: everything that an etcd has, with its revisions.
+//! `import --from-etcd`: copies all data from etcd, preserving revisions.
 //!
 //! ```text
 //! etcd ─► its database in a file ─► changes by revision ─┐
 //!      ─► watch from the next revision on ───────────────┴─► `Copy`: a command for each MiB ─► this cluster
 //! ```
 //!
-//! Every command names the revision that the store must have, so a foreign write ends the import instead of mixing two
-//! histories; and so an interrupted one can go on.
+//! Every command specifies the revision that the store must be at. So a write by another client aborts the import
+//! instead of mixing two histories, and an interrupted import can resume.
 
 mod compare;
 mod copy;
@@ -29,7 +29,7 @@ use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, counted, narrate};
 use crate::{Client, ErrorKind};
 
-/// The revision of a store that nobody has written to.
+/// The revision of a new store.
 const FIRST_REVISION: u64 = 1;
 
 pub(crate) async fn import(
@@ -136,7 +136,7 @@ fn check_new(revision: u64) -> Result<(), Failure> {
     ))
 }
 
-/// The result; `keys`: how many both stores have.
+/// Prints the result. `keys` is the number of keys, if the stores were compared.
 fn tell(output: &mut Output, revision: u64, keys: Option<u64>) -> Result<(), Failure> {
     let line = match (output.format(), keys) {
         (Format::Json, None) => Object::new().with("revision", revision).to_line(),

@@ -1,4 +1,4 @@
-//! [`Source`]: the etcd whose data is copied.
+//! [`Source`]: a client of the etcd cluster that is being imported.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -23,20 +23,20 @@ use crate::kvctl::failure::Failure;
 use crate::transport::{Transport, secret_withheld};
 use crate::{Effect, Error, ErrorKind, Io};
 
-/// Keys of one question: their values may be large.
+/// The page size. It is small, because values may be large.
 const KEYS: i64 = 200;
-/// Everything, as etcd says it.
+/// etcd's notation for an unbounded range.
 const ALL: &[u8] = b"\0";
-/// Between two rounds through all addresses.
+/// The delay after all endpoints have failed.
 const PAUSE: Duration = Duration::from_millis(200);
 
 pub(super) struct Source {
     endpoints: Vec<String>,
     transport: Transport,
     login: Option<AuthenticateRequest>,
-    /// How long it is looked for, after it was lost.
+    /// How long to keep reconnecting after a failure.
     patience: Duration,
-    /// The address of the connection there is, or of the next one.
+    /// The index of the current or next endpoint, modulo their number.
     at: usize,
     channel: Option<Channel>,
 }
@@ -108,19 +108,19 @@ impl Source {
     async fn authenticate(&self, connected: io::Result<Io>) -> Result<Channel, CallError> {
         let broken = |error: io::Error| CallError { code: None, message: error.to_string() };
         let channel = Channel::over(connected.map_err(broken)?).await.map_err(broken)?;
-        // A member that the others do not reach would tell no changes.
+        // A partitioned member would silently deliver no changes.
         let channel = channel.needing_leader();
         let Some(login) = &self.login else { return Ok(channel) };
         let method = "etcdserverpb.Auth/Authenticate";
         match channel.ask::<AuthenticateResponse>(method, login).await {
             Ok(answer) => channel.with_token(&answer.token),
-            // It has no users, so it asks for none.
+            // No token is needed.
             Err(error) if error.message.contains("authentication is not enabled") => Ok(channel),
             Err(error) => Err(error),
         }
     }
 
-    /// Does something over a connection, and over a new one if it breaks.
+    /// Runs `call`, reconnecting and retrying after transient failures.
     async fn with<T>(
         &mut self,
         call: impl AsyncFn(&Channel) -> Result<T, CallError>,
@@ -139,7 +139,7 @@ impl Source {
                 Err(error) => Err(error),
             };
             const UNAVAILABLE: i32 = 14;
-            /// A token ends after some minutes; a new connection gets a new one.
+            /// Tokens expire after a few minutes; a new connection authenticates again.
             const UNAUTHENTICATED: i32 = 16;
             match done {
                 Ok(done) => return Ok(done),
@@ -160,7 +160,7 @@ impl Source {
         }
     }
 
-    /// Its database, in a file that goes when it is closed.
+    /// Downloads etcd's database into an unnamed temporary file.
     pub(super) async fn database(&mut self, directory: &Path) -> Result<File, Failure> {
         let method = "etcdserverpb.Maintenance/Snapshot";
         let mut parts = self
@@ -182,7 +182,7 @@ impl Source {
         self.with(async |channel| channel.ask("etcdserverpb.KV/Range", &request).await).await
     }
 
-    /// Keys behind this one, as of a revision.
+    /// Returns a page of the keys after `after`, as of `revision`.
     pub(super) async fn keys(
         &mut self,
         revision: u64,
@@ -198,7 +198,7 @@ impl Source {
         Ok(self.range(request).await?.kvs.into_iter().map(Into::into).collect())
     }
 
-    /// How far it is.
+    /// Returns etcd's current revision.
     pub(super) async fn revision(&mut self) -> Result<u64, Failure> {
         let key = Bytes::from_static(ALL);
         let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
@@ -216,14 +216,14 @@ impl Source {
         };
         self.with(async |channel| {
             let request = WatchRequest { request: Some(Watching::Create(create.clone())) };
-            // Open until the answers are dropped.
+            // Keep the request stream open until the responses are dropped.
             let requests = stream::iter([request]).chain(stream::pending());
             channel.stream("etcdserverpb.Watch/Watch", requests).await
         })
         .await
     }
 
-    /// `None`: there is no such lease any more.
+    /// Returns the TTL of a lease, or `None` if it no longer exists.
     pub(super) async fn time_of_lease(&mut self, id: u64) -> Result<Option<Duration>, Failure> {
         let request = LeaseTimeToLiveRequest { id: id.cast_signed(), keys: false };
         let method = "etcdserverpb.Lease/LeaseTimeToLive";

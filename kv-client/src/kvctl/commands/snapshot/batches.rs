@@ -1,4 +1,4 @@
-//! The keys of a snapshot, read on a thread of its own, as many at a time as a transaction takes.
+//! Reads the keys of a snapshot on a separate thread, in batches that fit into a transaction.
 
 use std::io;
 
@@ -8,16 +8,16 @@ use super::format::{Reader, Record, Totals};
 use crate::KeyValue;
 use crate::kvctl::failure::Failure;
 
-/// Keys in a batch at most, and bytes of keys and values, unless a single one has more.
+/// The maximum number of keys and bytes in a batch. A single key may exceed the byte limit.
 pub(super) const BATCH_KEYS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
-/// Batches that are read ahead.
+/// The number of batches to read ahead.
 const BATCHES_AHEAD: usize = 4;
 
-/// Keys that are stored together.
+/// Keys that are written in one transaction.
 pub(super) struct Batch {
     pub(super) keys: Vec<KeyValue>,
-    /// Of the whole file, with the last batch: it has proved to be complete.
+    /// The file's totals, set in the last batch once the file is verified to be complete.
     pub(super) end: Option<Totals>,
 }
 
@@ -25,7 +25,7 @@ pub(super) struct Batch {
 pub(super) struct Batches(mpsc::Receiver<Result<Batch, Failure>>);
 
 impl Batches {
-    /// Reads the keys that are `wanted`; `first` is one that was read already.
+    /// Starts reading the keys that are `wanted`. `first` is a key that the caller has already read.
     pub(super) fn read(
         mut reader: Reader,
         first: Option<KeyValue>,
@@ -33,7 +33,7 @@ impl Batches {
     ) -> Self {
         let (sender, batches) = mpsc::channel(BATCHES_AHEAD);
         drop(tokio::task::spawn_blocking(move || {
-            // Nobody listens any more: the command has ended otherwise.
+            // If the receiver is gone, the command has already failed.
             let _heard = match send(&mut reader, first, wanted, &sender) {
                 Ok(()) => true,
                 Err(failure) => sender.blocking_send(Err(failure)).is_ok(),
@@ -42,7 +42,7 @@ impl Batches {
         Self(batches)
     }
 
-    /// The next batch; after the last one there is none to wait for.
+    /// Returns the next batch. Must not be called after the last one.
     pub(super) async fn next(&mut self) -> Result<Batch, Failure> {
         let died = || Failure::io("reading the snapshot", io::Error::other("its thread died"));
         self.0.recv().await.ok_or_else(died)?
@@ -77,7 +77,7 @@ fn send(
         }
         next = reader.next()?;
     }
-    // An error: nobody wants it any more.
+    // If the receiver is gone, the command has already failed.
     let _heard = sender.blocking_send(Ok(Batch { keys, end: reader.totals() })).is_ok();
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The file of a snapshot: lines of JSON, compressed with zstd, so that any tool can read it.
+//! The snapshot file format: JSON lines compressed with zstd, readable with standard tools.
 //!
 //! ```text
 //! {"format":"kv-snapshot","version":1,"cluster_id":"…","revision":812,"created":"2026-01-31T12:00:00Z"}
@@ -7,13 +7,13 @@
 //! {"keys":1,"leases":1,"xxh3":"0123456789abcdef"}
 //! ```
 //!
-//! Leases stand before keys, keys in their order, as `range -o json` prints them. The last line counts both, and has the
-//! XXH3-64 of all bytes before it, uncompressed: without it a file is not whole.
+//! Leases precede keys. Keys are sorted, and formatted as by `range -o json`. The last line counts both, and has the
+//! XXH3-64 of all preceding uncompressed bytes; a file without it is incomplete.
 //!
 //! The first line also has the users and roles (`saved_access`). If there are any, the version is 2, so that an older `kvctl`
 //! refuses the file instead of restoring the keys unprotected.
 //!
-//! Both ways memory is needed for a line, and for the leases' ids.
+//! Reading and writing need memory only for one line and the lease ids.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -34,17 +34,17 @@ use crate::kvctl::lines::{self, Found, LINE_BYTES_MAX, Lines};
 const FORMAT: &str = "kv-snapshot";
 /// The newest version that this program reads.
 const VERSION: u64 = 2;
-/// What zstd itself proposes: more costs much time and saves little.
+/// zstd's default level. Higher ones are much slower and save little.
 const COMPRESSION: i32 = 3;
 
-/// What a snapshot is of.
+/// The first line of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(super) struct Head {
-    /// The cluster that held it.
+    /// The id of the source cluster.
     pub(super) cluster_id: String,
-    /// The revision it shows.
+    /// The revision at which the keys were read.
     pub(super) revision: u64,
-    /// When it was begun, as RFC 3339 writes it.
+    /// The start time, in RFC 3339 format.
     pub(super) created: String,
     pub(super) access: SavedAccess,
 }
@@ -60,7 +60,7 @@ impl Head {
     }
 }
 
-/// What a whole snapshot comes to.
+/// The last line of a snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Totals {
     pub(super) keys: u64,
@@ -68,7 +68,7 @@ pub(super) struct Totals {
     pub(super) checksum: Checksum,
 }
 
-/// Of all lines but the last; it names the snapshot.
+/// The checksum of all lines but the last, which also identifies the snapshot.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Checksum(u64);
 
@@ -78,14 +78,14 @@ impl fmt::Display for Checksum {
     }
 }
 
-/// What lies between the first line and the last.
+/// A line between the first and the last.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Record {
     Lease { id: u64, ttl_ms: u64 },
     Key(KeyValue),
 }
 
-/// Writes a snapshot.
+/// A snapshot writer.
 pub(super) struct Writer<W: Write> {
     out: BufWriter<zstd::Encoder<'static, W>>,
     hash: Xxh3,
@@ -140,7 +140,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Reads a snapshot, and trusts nothing in it. Blocks.
+/// A blocking snapshot reader that validates all input.
 pub(super) struct Reader {
     name: String,
     lines: Lines,
@@ -157,7 +157,7 @@ impl Reader {
     /// Opens a file and reads its first line.
     ///
     /// # Errors
-    /// [`Failure::Io`] if it can't be read; [`Failure::BadFile`] if it is no snapshot, or one of a newer version.
+    /// [`Failure::Io`] if it cannot be read; [`Failure::BadFile`] if it is not a snapshot, or has a newer version.
     pub(super) fn open(path: &Path) -> Result<Self, Failure> {
         Self::new(lines::name(path), Lines::open(path))
     }
@@ -190,17 +190,17 @@ impl Reader {
         &self.head
     }
 
-    /// The size of the file and how much of it was read, for who shows the progress.
+    /// Returns the file size and a counter of the bytes read, for progress reporting.
     pub(super) fn progress(&self) -> (Option<u64>, Arc<AtomicU64>) {
         (self.lines.bytes(), self.lines.bytes_read())
     }
 
-    /// What the snapshot comes to, once [`next`](Self::next) has found its end.
+    /// Returns the totals, once [`next`](Self::next) has reached the end.
     pub(super) fn totals(&self) -> Option<Totals> {
         self.totals
     }
 
-    /// The next lease or key; `None` at the end, when everything has proved to be there and as it was written.
+    /// Returns the next lease or key, or `None` at the end, once the counts and the checksum are verified.
     ///
     /// # Errors
     /// [`Failure::Io`]; [`Failure::BadFile`] with the line and what is wrong with it.
@@ -218,7 +218,7 @@ impl Reader {
         Ok(record)
     }
 
-    /// Reads a line; what is wrong with it is the inner error.
+    /// Reads a line. The inner error describes invalid content.
     fn line(&mut self) -> Result<Result<Fields, String>, Failure> {
         Ok(match self.lines.next(&mut self.buffer) {
             Ok(Found::Line) => Fields::parse(&self.buffer),
@@ -228,7 +228,7 @@ impl Reader {
         })
     }
 
-    /// What an error while reading says of the file, unless it is one of the system.
+    /// Describes a read error that indicates a damaged file. An OS error is returned as `Err`.
     fn unreadable(&self, error: io::Error) -> Result<String, Failure> {
         if error.raw_os_error().is_some() {
             return Err(Failure::io(self.name.clone(), error));
@@ -297,7 +297,7 @@ impl Reader {
         Ok(Totals { keys, leases, checksum })
     }
 
-    /// Behind the last line there is nothing.
+    /// Checks that nothing follows the last line.
     fn expect_end(&mut self) -> Result<(), Failure> {
         let reason = match self.lines.next(&mut self.buffer) {
             Ok(Found::End) => return Ok(()),
@@ -369,7 +369,7 @@ mod tests {
         writer.finish().unwrap()
     }
 
-    /// All that is in a file of these bytes, or what is said about it.
+    /// Reads a file with these bytes, and returns its contents or the error message.
     fn read(bytes: &[u8]) -> Result<(Head, Vec<Record>, Totals), String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
@@ -412,7 +412,7 @@ mod tests {
         let (bytes, _) = written();
         let plain = zstd::decode_all(&*bytes).unwrap();
         for whole in [bytes, plain] {
-            // The end of the last line can be missed.
+            // The final newline is optional.
             for cut in 0..whole.len() - 1 {
                 let said = read(&whole[..cut]).expect_err("cut");
                 assert!(said.starts_with("FILE line "), "cut to {cut}: {said}");
@@ -430,7 +430,7 @@ mod tests {
                 let bit = byte * 3 % 8;
                 let mut damaged = whole.clone();
                 damaged[byte] ^= 1 << bit;
-                // Some bits of a compressed file mean nothing.
+                // Some bits of a compressed file are insignificant.
                 if let Ok(found) = read(&damaged) {
                     assert_eq!(found, (head(), records(), totals), "bit {bit} of byte {byte}");
                 }

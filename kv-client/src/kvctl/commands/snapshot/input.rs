@@ -13,7 +13,7 @@ use crate::kvctl::lines::{self, is_standard};
 /// file, which disappears even if the process is killed.
 #[derive(Debug)]
 pub(crate) struct Input {
-    /// Its name in messages.
+    /// The name to use in messages.
     pub(crate) name: String,
     file: File,
 }

@@ -1,6 +1,7 @@
-//! `snapshot`: everything that a store holds, as a file, and back from there.
+//! `snapshot`: saves the whole store to a file, and restores it.
 //!
-//! `format` has the file and `batches` reads its keys; `save`, `restore` and `selected` are what goes between it and a cluster.
+//! `format` defines the file and `batches` reads its keys; `save`, `restore` and `selected` move data to and from a
+//! cluster.
 //! `saved_access` and `restore_access` handle users and roles, and `input` handles pipes.
 
 mod batches;
@@ -49,7 +50,7 @@ async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
     done.print(&mut output, "valid", origin.and(head.access.summary()))
 }
 
-/// What a file that is whole has in it.
+/// The summary of a valid file.
 #[derive(Debug)]
 struct Verified {
     head: Head,
@@ -81,11 +82,11 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|died| Failure::io("the snapshot", std::io::Error::other(died)))?
 }
 
-/// What a command has done.
+/// The result of a snapshot command.
 struct Done {
     revision: u64,
     totals: Totals,
-    /// Of the file.
+    /// The size of the file.
     bytes: u64,
     elapsed: Duration,
 }
@@ -98,7 +99,7 @@ impl Done {
             clippy::cast_possible_truncation,
             clippy::cast_sign_loss,
             clippy::cast_precision_loss,
-            reason = "a rate for people"
+            reason = "the rate is only displayed"
         )]
         let rate = (keys as f64 / self.elapsed.as_secs_f64().max(0.001)) as u64;
         narrate(&format!(
@@ -109,7 +110,7 @@ impl Done {
         ));
     }
 
-    /// The result on standard output; `more` are further fields of the document.
+    /// Prints the result. `more` holds additional fields for the JSON output.
     fn print(&self, output: &mut Output, what: &str, more: Object) -> Result<(), Failure> {
         self.narrate(what);
         self.document(output, more)
@@ -132,7 +133,7 @@ impl Done {
             Format::Plain | Format::Raw => {
                 output.line(&format!("{}\t{keys}\t{leases}", self.revision))?;
             }
-            // The narration has said it.
+            // The summary on standard error is enough.
             Format::Table => {}
         }
         output.flush()

@@ -1,12 +1,12 @@
-//! `snapshot restore`: a file into a cluster that holds nothing.
+//! `snapshot restore`: restores a whole file into an empty cluster.
 //!
 //! ```text
-//! check the file ─► raise the revision ─► claim the store ─► leases ─► keys, many at a time ─► users; the claim goes
+//! check the file ─► raise the revision ─► claim the store ─► leases ─► keys, in batches ─► users; release the claim
 //! ```
 //!
-//! The claim is a key that holds the file's checksum. Each batch is a transaction on condition of it, so that nothing is
-//! written after a restore has ended, or by two of different files. A store with the claim of this file is one whose restore
-//! was interrupted: what it left is removed, and everything begins again.
+//! The claim is a key that holds the file's checksum. Each batch is a transaction conditional on it, so nothing is
+//! written after a restore has finished, and restores of different files cannot mix. If the store already has this
+//! file's claim, an earlier restore was interrupted: its keys are deleted, and the restore starts over.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -30,9 +30,9 @@ use crate::kvctl::progress::Progress;
 use crate::transaction::{Operation, delete, delete_range, each_of, key, put};
 use crate::{Client, Error, ErrorKind, KeyRange, KeyValue, Lease, all, between, starting_at};
 
-/// Batches under way: enough that the cluster always has the next one while it syncs.
+/// The maximum number of batches in flight: enough that the next one is ready while the cluster syncs.
 const BATCHES_UNDER_WAY: usize = 8;
-/// Leases that are begun at the same time.
+/// The maximum number of lease grants in flight.
 const LEASES_UNDER_WAY: usize = 256;
 
 pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failure> {
@@ -63,17 +63,17 @@ pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failu
     done.print(&mut output, "restored", Object::new())
 }
 
-/// A store that is being filled.
+/// A restore in progress.
 #[derive(Clone, Debug)]
 struct Restoring {
     kv: Client,
-    /// What [`MARKER`] holds.
+    /// The value of [`MARKER`].
     claim: String,
     access: Option<Arc<AccessRestore>>,
 }
 
 impl Restoring {
-    /// Makes the store ours, at `revision` or above.
+    /// Raises the store to at least `revision`, and claims it.
     async fn claim(&self, revision: u64) -> Result<(), Failure> {
         let kv = &self.kv;
         if let Some(found) = kv.get(MARKER).await.map_err(Failure::Read)? {
@@ -102,7 +102,7 @@ impl Restoring {
         if claimed.succeeded { Ok(()) } else { Err(in_use("one written just now")) }
     }
 
-    /// Removes what an interrupted restore has left, so many keys at a time that each removal is quick.
+    /// Deletes the keys of an interrupted restore, in batches so that each delete is fast.
     async fn clear(&self) -> Result<(), Failure> {
         for mut left in [between("", MARKER), starting_at(format!("{MARKER}\0"))] {
             loop {
@@ -118,7 +118,7 @@ impl Restoring {
         Ok(())
     }
 
-    /// Does all of this if the store is still ours. Returns the revision.
+    /// Applies `operations` if the claim still holds. Returns the revision.
     async fn write(&self, operations: impl IntoIterator<Item = Operation>) -> Result<u64, Failure> {
         let written = self
             .kv
@@ -147,7 +147,7 @@ impl Restoring {
         access.apply(RestoreMode::Finish { claim: self.claim.clone() }).await.map_err(failed)
     }
 
-    /// Stores everything. Returns the store's revision then.
+    /// Restores leases, keys and users. Returns the final revision.
     async fn fill(&self, input: &Input, expected: Checksum) -> Result<u64, Failure> {
         let mut reader = Reader::rewind(input)?;
         let (bytes, bytes_read) = reader.progress();
@@ -213,8 +213,7 @@ fn in_use(first: &str) -> Failure {
     )
 }
 
-/// # Errors
-/// Between two readings, another file has taken the place of the one that was verified.
+/// Fails if the file changed between verification and the second pass.
 pub(super) fn unchanged(found: Totals, expected: Checksum) -> Result<(), Failure> {
     if found.checksum == expected {
         return Ok(());
@@ -222,7 +221,7 @@ pub(super) fn unchanged(found: Totals, expected: Checksum) -> Result<(), Failure
     Err(Failure::BadFile { message: "the file changed during the restore".to_owned() })
 }
 
-/// Of an interrupted restore nothing is lost: whatever passes ends with "try again".
+/// Classifies an error. An interrupted restore can be repeated, so all transient errors get exit code 3.
 pub(super) fn failed(error: Error) -> Failure {
     let refused = matches!(
         error.kind(),
@@ -231,7 +230,7 @@ pub(super) fn failed(error: Error) -> Failure {
     if refused { Failure::Write(error) } else { Failure::Import(error) }
 }
 
-/// The leases of a snapshot with their times, and the first key behind them.
+/// The leases of a snapshot with their TTLs, and the first key after them.
 type Leases = (Vec<(u64, Duration)>, Option<KeyValue>);
 
 fn read_leases(reader: &mut Reader) -> Result<Leases, Failure> {

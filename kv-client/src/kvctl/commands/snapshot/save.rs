@@ -1,7 +1,7 @@
-//! `snapshot save`: all keys at one revision, page after page, from whichever node answers.
+//! `snapshot save`: reads all keys at one revision, page by page, from any available node.
 //!
-//! Leases have no history. They are asked for right after the revision is known: a lease that has ended in between is not
-//! among them, and neither are its keys, which went with it.
+//! Leases have no history, so they are listed right after the revision is chosen. A lease that expires in between is
+//! omitted, and so are its keys.
 
 use std::collections::BTreeSet;
 use std::fs::{File, Metadata};
@@ -92,7 +92,7 @@ fn open_stream(path: &Path) -> Result<Option<File>, Failure> {
     pipe.transpose().map_err(|error| Failure::io(path.display().to_string(), error))
 }
 
-/// Asks the person at the terminal before a file is lost. Scripts have always replaced it.
+/// Prompts on a terminal before a file is overwritten. Scripts are not prompted, for compatibility.
 async fn may_replace(file: &Path) -> Result<(), Failure> {
     let is_interactive = io::stdin().is_terminal() && io::stdout().is_terminal();
     if !is_interactive || !file.is_file() {
@@ -101,7 +101,7 @@ async fn may_replace(file: &Path) -> Result<(), Failure> {
     ask::agreed(&format!("overwrite {}?", file.display()), "nothing was saved").await
 }
 
-/// Writes everything to `out`.
+/// Writes the snapshot to `out`.
 async fn copy<W: Write>(
     kv: &Client,
     out: W,

@@ -29,7 +29,8 @@ pub(crate) enum SavedAccess {
 }
 
 impl SavedAccess {
-    /// Reads it from the cluster. Warns instead of failing if that is not allowed or supported: the keys still need a backup.
+    /// Fetches users and roles. Warns instead of failing if that is not allowed or supported: the keys still need a
+    /// backup.
     pub(super) async fn fetch(kv: &Client) -> Result<Self, Failure> {
         let omitted = |enabled, reason: &str| {
             narrate(&format!("warning: the snapshot will not include users and roles: {reason}"));
@@ -67,7 +68,7 @@ impl SavedAccess {
         )
     }
 
-    /// Describes it for a person.
+    /// Returns a one-line description.
     pub(super) fn describe(&self) -> String {
         match self {
             Self::Unknown | Self::Omitted { .. } => "users and roles are not included".to_owned(),
@@ -87,7 +88,7 @@ impl SavedAccess {
             .with("auth_enabled", (*self != Self::Unknown).then(|| self.was_enabled()))
     }
 
-    /// Adds it to the first line of a snapshot.
+    /// Adds the field `auth` to the first line of a snapshot.
     pub(super) fn write(&self, head: Object) -> Object {
         let auth = Object::new().with("enabled", self.was_enabled());
         let auth = match self {
@@ -101,7 +102,7 @@ impl SavedAccess {
         head.with_object("auth", Some(auth))
     }
 
-    /// Takes it from the first line of a snapshot.
+    /// Parses the field `auth` of the first line of a snapshot.
     pub(super) fn read(head: &mut Fields) -> Result<Self, String> {
         let Some(mut auth) = head.object("auth")? else { return Ok(Self::Unknown) };
         let enabled = auth.flag("enabled")?;

@@ -1,8 +1,8 @@
-//! `snapshot restore --key K --prefix P`: some keys of a file, into a cluster that holds data.
+//! `snapshot restore --key K --prefix P`: restores selected keys into a cluster that has data.
 //!
-//! The file is read twice: to see that it is whole and what would be overwritten, and to write. Only values that differ are
-//! written, so that nobody who watches the others is disturbed. Leases are as for an import: a key that had one is left out,
-//! and one that has a lease here keeps it.
+//! The first pass verifies the file and counts the keys to be overwritten; the second writes. Only values that differ
+//! are written, so watchers see no needless events. As in an import, a key that had a lease is skipped, and one that
+//! has a lease in this cluster keeps it.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt as _;
@@ -56,7 +56,7 @@ pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failu
     if done.written + done.same > 0 { Ok(()) } else { Err(Failure::No) }
 }
 
-/// Which keys to restore, each choice with its name in messages.
+/// The ranges to restore, each with its name for messages.
 #[derive(Clone, Debug)]
 struct Selection(Vec<(String, KeyRange)>);
 
@@ -82,14 +82,14 @@ fn contains(range: &KeyRange, key: &Bytes) -> bool {
     *key >= range.start && range.end.as_ref().is_none_or(|end| key < end)
 }
 
-/// What becomes of the selected keys.
+/// The selected keys, counted by outcome.
 #[derive(Clone, Copy, Default, Debug)]
 struct Counts {
-    /// Those whose values differ, or that do not exist.
+    /// Keys that differ or do not exist.
     written: u64,
-    /// Those of them that exist.
+    /// The subset of `written` that exists.
     overwritten: u64,
-    /// Those that hold the same already.
+    /// Keys that already have the saved value.
     same: u64,
     left_out: u64,
 }
@@ -114,7 +114,7 @@ impl Run {
         Ok((Reading { batches, keys: 0, show: Box::new(show) }, head))
     }
 
-    /// Reads the whole file, and finds out what would be written.
+    /// Reads the whole file, and counts the keys that would be written.
     async fn plan(&self, file: &Input) -> Result<(Head, Totals, Counts), Failure> {
         let (mut reading, head) = self.read(file)?;
         let mut missing = self.selection.clone();
@@ -137,7 +137,7 @@ impl Run {
         Ok((head, totals, counts))
     }
 
-    /// Stores what differs. Returns the revision then.
+    /// Writes the keys that differ. Returns the final revision and the counts.
     async fn write(&self, file: &Input, expected: Totals) -> Result<(u64, Counts), Failure> {
         let (mut reading, _head) = self.read(file)?;
         let mut counts = Counts::default();
@@ -158,7 +158,7 @@ impl Run {
                 let puts =
                     changes.iter().map(|(it, lease)| put(&it.key, &it.value).lease_id(*lease));
                 let done = self.kv.txn().when(leases).then(puts).commit().await.map_err(failed)?;
-                // Otherwise a key has got a lease or lost it since it was read.
+                // Otherwise a key's lease changed after it was read, so retry.
                 if done.succeeded {
                     (counts, revision) = (tried, done.revision);
                     break;
@@ -170,7 +170,7 @@ impl Run {
         }
     }
 
-    /// The keys among these that have to be written.
+    /// Returns the keys that must be written, and updates `counts`.
     async fn changes(
         &self,
         mut keys: Vec<KeyValue>,
@@ -214,7 +214,7 @@ impl Run {
     }
 }
 
-/// The selected keys of a file, and how far it was read.
+/// One pass over the selected keys, with progress reporting.
 struct Reading {
     batches: Batches,
     keys: u64,
