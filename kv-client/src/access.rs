@@ -1,4 +1,4 @@
-//! Users and roles: who may do what.
+//! Management of users, roles and authentication.
 
 use raft_rpc::{
     AccessChange, AccessReport, AdminRequest, AdminResponse, Permission, Response, Secret,
@@ -10,19 +10,20 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::members::strange;
 use crate::operation::mismatch;
 
-/// The users and roles of the cluster. Made by [`Client::access`].
+/// A handle to the users and roles of the cluster. Created by [`Client::access`].
 ///
-/// A user has roles, and a role permissions. The roles `root`, `operator` and `reader` are always there, and so is the user
-/// `anonymous`, which everybody is who has not logged in. Until access is [enabled](Self::enable), everybody may do everything.
+/// A user has roles, and a role has permissions. The roles `root`, `operator` and `reader` are built in, as is the user
+/// `anonymous`, which stands for unauthenticated clients. Until authentication is [enabled](Self::enable), every client
+/// has all permissions.
 ///
-/// All of it needs [level](crate::ClusterStatus::level) 3. [Example](crate::Credentials)
+/// Requires [feature level](crate::ClusterStatus::level) 3. [Example](crate::Credentials)
 #[derive(Clone, Debug)]
 pub struct Access {
     client: Client,
 }
 
 impl Client {
-    /// Manages users and roles. [Example](crate::Credentials)
+    /// Returns a handle to manage users and roles. [Example](crate::Credentials)
     #[must_use]
     pub fn access(&self) -> Access {
         Access { client: self.clone() }
@@ -41,7 +42,7 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Denied`] if this user may not change them; and those of any read.
+    /// [`ErrorKind::Denied`] without the permission `admin`; and those of any read.
     pub async fn report(&self) -> Result<AccessReport> {
         match self.client.cluster().administer(AdminRequest::Access).await {
             Ok(AdminResponse::Access(report)) => Ok(report.into_inner()),
@@ -53,32 +54,33 @@ impl Access {
     /// Adds a user, without roles. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is one with this name; [`ErrorKind::BadInput`] if the name is none; and those of any
+    /// [`ErrorKind::Refused`] if the user exists; [`ErrorKind::BadInput`] if the name is invalid; [`ErrorKind::Denied`]
+    /// if the secret would be sent [unencrypted](crate::ClientBuilder::allow_plaintext_secrets); and those of any
     /// write.
     pub async fn add_user(&self, user: impl Into<String>, secret: Secret) -> Result<()> {
         self.change(AccessChange::AddUser { user: user.into(), secret }).await
     }
 
-    /// Removes a user, and ends its logins.
+    /// Removes a user, and invalidates its tokens.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// # kv.cluster().finish_upgrade().await?;
     /// use kv_client::Secret;
     ///
-    /// // Known by a certificate alone.
+    /// // A user that authenticates only with a certificate.
     /// kv.access().add_user("backup", Secret::None).await?;
     /// kv.access().remove_user("backup").await?;
     /// # Ok(()) });
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is none, or it is the last with the role `root`; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such user, or it is the last with the role `root`; and those of any write.
     pub async fn remove_user(&self, user: impl Into<String>) -> Result<()> {
         self.change(AccessChange::RemoveUser { user: user.into() }).await
     }
 
-    /// Gives a user another password or key, and ends its logins. Every user may do that for itself.
+    /// Changes a user's password or key, and invalidates its tokens. Every user may change its own.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -92,12 +94,13 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such user; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such user; [`ErrorKind::Denied`] if the secret would be sent
+    /// [unencrypted](crate::ClientBuilder::allow_plaintext_secrets); and those of any write.
     pub async fn set_secret(&self, user: impl Into<String>, secret: Secret) -> Result<()> {
         self.change(AccessChange::SetSecret { user: user.into(), secret }).await
     }
 
-    /// Ends all logins of a user. [Example](Self::set_secret)
+    /// Invalidates all tokens of a user. [Example](Self::set_secret)
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if there is no such user; and those of any write.
@@ -105,27 +108,28 @@ impl Access {
         self.change(AccessChange::SignOut { user: user.into() }).await
     }
 
-    /// Gives a role to a user. [Example](crate::Credentials)
+    /// Grants a role to a user. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if one of the two does not exist; and those of any write.
+    /// [`ErrorKind::Refused`] if the user or the role does not exist; and those of any write.
     pub async fn grant(&self, user: impl Into<String>, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::Grant { user: user.into(), role: role.into() }).await
     }
 
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// # kv.cluster().finish_upgrade().await?;
-    /// // Whoever has not logged in may read everything, and then nothing any more.
+    /// // Let unauthenticated clients read all keys, then take that back.
     /// kv.access().grant("anonymous", "reader").await?;
     /// kv.access().revoke("anonymous", "reader").await?;
     /// # Ok(()) });
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such user, or it is the last with the role `root`; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such user, if it is the last with the role `root`, or, from feature level
+    /// 4, if it does not have the role; and those of any write.
     pub async fn revoke(&self, user: impl Into<String>, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::Revoke { user: user.into(), role: role.into() }).await
     }
@@ -133,12 +137,12 @@ impl Access {
     /// Adds a role, without permissions. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is one with this name; and those of any write.
+    /// [`ErrorKind::Refused`] if the role exists; and those of any write.
     pub async fn add_role(&self, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::AddRole { role: role.into() }).await
     }
 
-    /// Removes a role, also from those who have it.
+    /// Removes a role, and revokes it from all users.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -153,12 +157,12 @@ impl Access {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is none, or it is always there; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such role, or it is built in; and those of any write.
     pub async fn remove_role(&self, role: impl Into<String>) -> Result<()> {
         self.change(AccessChange::RemoveRole { role: role.into() }).await
     }
 
-    /// Lets a role permit something more. [Example](crate::Credentials)
+    /// Adds a permission to a role. [Example](crate::Credentials)
     ///
     /// # Errors
     /// [`ErrorKind::Refused`] if there is no such role; and those of any write.
@@ -166,23 +170,25 @@ impl Access {
         self.change(AccessChange::Allow { role: role.into(), permission }).await
     }
 
-    /// Takes back what a role permits, exactly as it was [allowed](Self::allow). [Example](Self::remove_role)
+    /// Removes a permission from a role. It must be given exactly as it was [allowed](Self::allow).
+    /// [Example](Self::remove_role)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if there is no such role; and those of any write.
+    /// [`ErrorKind::Refused`] if there is no such role, or, from feature level 4, if it does not have the permission;
+    /// and those of any write.
     pub async fn deny(&self, role: impl Into<String>, permission: Permission) -> Result<()> {
         self.change(AccessChange::Deny { role: role.into(), permission }).await
     }
 
-    /// From now on, everybody may do only what their roles permit. [Example](crate::Credentials)
+    /// Enables authentication: clients may then do only what their roles permit. [Example](crate::Credentials)
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if nobody has the role `root`; and those of any write.
+    /// [`ErrorKind::Refused`] if no user has the role `root`; and those of any write.
     pub async fn enable(&self) -> Result<()> {
         self.change(AccessChange::Enable { token_key: Vec::new() }).await
     }
 
-    /// Lets everybody do everything again. Users and roles stay.
+    /// Disables authentication. Users and roles are kept.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -198,8 +204,8 @@ impl Access {
         self.change(AccessChange::Disable).await
     }
 
-    /// Whether all nodes refuse connections without TLS. A node without a certificate accepts them all the same: that is the
-    /// way out if no certificate is valid any more. [Example](Self::disable)
+    /// Sets whether all nodes refuse connections without TLS. A node without a certificate still accepts them, which
+    /// allows recovery after all certificates have expired. [Example](Self::disable)
     ///
     /// # Errors
     /// Those of any write.

@@ -1,4 +1,4 @@
-//! Growing, randomised delays between attempts.
+//! Exponential backoff with jitter.
 //!
 //! Each delay is random, between half of the current step and all of it, so that callers that failed together do not retry
 //! together. The first delays are short, as most failures are elections and restarts that take a few hundred milliseconds.
@@ -15,12 +15,13 @@ pub(crate) struct Backoff {
 }
 
 impl Backoff {
-    /// Between the attempts of a call. The longest step is shorter than an election, so that a new leader is found quickly.
+    /// Returns the backoff between attempts of a call. Its maximum is shorter than an election, to find a new leader
+    /// quickly.
     pub(crate) fn for_attempts() -> Self {
         Self::new(Duration::from_millis(10), Duration::from_millis(100))
     }
 
-    /// Between connection attempts to one address.
+    /// Returns the backoff between connection attempts to one address.
     pub(crate) fn for_connections() -> Self {
         Self::new(Duration::from_millis(20), Duration::from_millis(500))
     }
@@ -40,7 +41,7 @@ impl Backoff {
     }
 }
 
-/// A random duration between half of `duration` and all of it.
+/// Returns a random duration between half of `duration` and all of it.
 pub(crate) fn jittered(duration: Duration) -> Duration {
     // The keys of the hasher are random and different each time, which is good enough here.
     let random = RandomState::new().build_hasher().finish();

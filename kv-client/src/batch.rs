@@ -1,29 +1,27 @@
-//! How many requests travel together: limits of a batch, and what requests and answers weigh.
+//! The limits of a batch, and size estimates for requests and responses.
 //!
-//! Arithmetic only; `connection` forms the batches. A node answers a batch in one frame and from
-//! memory, so both directions are bounded well below the frame limit.
+//! `connection` forms the batches. A node builds the response to a batch in memory and sends it in one frame, so both
+//! directions are kept well below the frame limit.
 
 use raft_rpc::{Request, Response};
 
 use crate::job::{Answer, Job};
 
-/// Requests in a batch: enough that the cost of a call is nothing beside them.
+/// The maximum number of requests in a batch: enough to make the overhead of a call negligible.
 pub(crate) const BATCH_REQUESTS_MAX: usize = 512;
-/// Bytes of keys and values in a batch, but always at least one request. Small beside the frame
-/// limit, and small enough that a batch does not hold up the next one for long.
+/// The maximum bytes of keys and values in a batch, unless it has only one request. This is well below the frame limit,
+/// and keeps a batch from delaying the next one for long.
 const BATCH_BYTES_MAX: usize = 1 << 20;
-/// Bytes of answers that a batch of reads should not exceed. A node answers a batch in one frame
-/// and from memory; how much that will be is estimated from the batches before.
+/// The target size of the response to a batch of reads, which is estimated from earlier batches.
 pub(crate) const READ_ANSWER_BYTES: usize = 4 << 20;
-/// Reads in the first batch, before anything is known: with the largest values of a default
-/// configuration still half a frame.
+/// The number of reads in the first batch. With the default limit on values, the response fills at most half a frame.
 pub(crate) const READ_BATCH_FIRST: usize = 16;
-/// Requests in a batch whose answers may be a page of 1 MiB each: together below the frame limit.
+/// The maximum number of range requests in a batch. Each may return 1 MiB, and the total must fit into a frame.
 const BATCH_PAGES_MAX: usize = 16;
-/// What an operation of a transaction is taken to weigh, with its answer.
+/// The estimated size of one operation of a transaction, including its response.
 const TRANSACTION_BYTES: usize = 4 << 10;
 
-/// How many of the waiting jobs make a batch: at least one.
+/// Returns how many of the waiting jobs form the next batch: at least one.
 pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
     let (mut bytes, mut pages) = (0, 0);
     let mut length = 0;
@@ -44,7 +42,7 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
     length
 }
 
-/// The bytes of a request's keys and values, and how many pages its answer may fill.
+/// Returns the size of a request's keys and values, and the number of pages in its response.
 fn weight(request: &Request) -> (usize, usize) {
     match request {
         Request::Write(write) => {
@@ -60,7 +58,7 @@ fn weight(request: &Request) -> (usize, usize) {
                     update.key.len() + update.value.len() + condition_bytes(&update.condition)
                 }
                 raft_rpc::WriteOperation::DeleteRange { range } => range_bytes(range),
-                // As large as it may be: it had better travel with few others.
+                // A transaction may be large, so keep its batch small.
                 raft_rpc::WriteOperation::Transaction(transaction) => {
                     TRANSACTION_BYTES * (1 + transaction.then.len() + transaction.otherwise.len())
                 }
@@ -85,7 +83,7 @@ fn weight(request: &Request) -> (usize, usize) {
     }
 }
 
-/// The bytes of keys and values in an answer.
+/// Returns the size of the keys and values in a response.
 pub(crate) fn answer_bytes(answer: &Answer) -> usize {
     let item_bytes = |item: &raft_rpc::KeyValue| item.key.len() + item.value.len();
     match answer {

@@ -34,7 +34,7 @@ pub struct BlockingClient {
 }
 
 impl ClientBuilder {
-    /// Like [`connect`](Self::connect), for programs without an async runtime.
+    /// Connects like [`connect`](Self::connect), for programs without an async runtime.
     ///
     /// ```
     /// # kv_server::testing::run_on(1, async |cluster| tokio::task::block_in_place(|| {
@@ -64,7 +64,7 @@ impl ClientBuilder {
 }
 
 impl BlockingClient {
-    /// Like [`Client::connect`]. For more settings, use [`ClientBuilder::connect_blocking`]. [Example](Self)
+    /// Connects like [`Client::connect`]. For more settings, use [`ClientBuilder::connect_blocking`]. [Example](Self)
     ///
     /// # Errors
     /// Those of [`ClientBuilder::connect_blocking`].
@@ -76,7 +76,7 @@ impl BlockingClient {
         Client::builder().endpoints(endpoints).connect_blocking()
     }
 
-    /// The async client, to create calls that are awaited later. [Example](Self)
+    /// Returns the async client, to create calls that are awaited later. [Example](Self)
     #[must_use]
     pub const fn client(&self) -> &Client {
         &self.client

@@ -12,7 +12,7 @@ use crate::directory::{Directory, DirectoryOptions};
 use crate::error::{Error, Result};
 use crate::transport::Transport;
 
-/// Configures a [`Client`]. Made by [`Client::builder`].
+/// A builder for a [`Client`]. Created by [`Client::builder`].
 ///
 /// ```
 /// # kv_server::testing::run_on(3, async |cluster| {
@@ -80,9 +80,9 @@ impl ClientBuilder {
         }
     }
 
-    /// Adds client addresses of nodes, `host:port`, or `unix:PATH` for the admin socket of a node on this machine. A string can contain several of them, separated by commas, as in an
-    /// environment variable. With only one address, every request goes to that node, which forwards what it cannot answer
-    /// itself.
+    /// Adds client addresses of nodes: `host:port`, or `unix:PATH` for the admin socket of a local node. A string may
+    /// contain several, separated by commas. With only one address, every request goes to that node, which forwards to
+    /// the leader as needed.
     ///
     /// ```
     /// # kv_server::testing::run_on(3, async |cluster| {
@@ -108,42 +108,44 @@ impl ClientBuilder {
         self
     }
 
-    /// The timeout of each call, retries included; calls can override it. The default is [`DEFAULT_TIMEOUT`]. [Example](Self)
+    /// Sets the timeout of each call, retries included. Calls can override it. The default is [`DEFAULT_TIMEOUT`].
+    /// [Example](Self)
     pub fn timeout(mut self, timeout: Duration) -> Self {
         self.timeout = timeout;
         self
     }
 
-    /// How long to wait for an answer from one node before another one is tried, within the timeout of the call. A write still
-    /// takes effect only once. The default is a third of the call's timeout, but at least 1 s; with a single endpoint there is
-    /// no limit, nor for a write to a node that remains the leader. [Example](Self)
+    /// Sets how long to wait for one node before trying another, within the timeout of the call. A write still takes
+    /// effect only once. The default is a third of the call's timeout, but at least 1 s; there is no limit with a
+    /// single endpoint, or for a write to a node that remains the leader. [Example](Self)
     pub fn attempt_timeout(mut self, timeout: Duration) -> Self {
         self.attempt_timeout = Some(timeout);
         self
     }
 
-    /// The consistency of reads; each read can override it. The default is [`Consistency::Linearizable`]. [Example](Self)
+    /// Sets the consistency of reads. Each read can override it. The default is [`Consistency::Linearizable`].
+    /// [Example](Self)
     pub fn consistency(mut self, consistency: Consistency) -> Self {
         self.consistency = consistency;
         self
     }
 
-    /// The number of connections per node, 1 to 64. The default is 1, which is enough for far more requests than one core of
-    /// this process can make. [Example](Self)
+    /// Sets the number of connections per node, 1 to 64. The default of 1 carries far more requests than one core can
+    /// generate. [Example](Self)
     pub fn connections(mut self, connections: usize) -> Self {
         self.connections = connections.clamp(1, CONNECTIONS_MAX);
         self
     }
 
-    /// Whether to use members of the cluster that are not among the endpoints, too. The default is no, as the addresses that
-    /// the nodes announce may not be reachable from here. [Example](Self)
+    /// Sets whether to also use members that are not among the endpoints. Disabled by default, because their advertised
+    /// addresses may be unreachable from this client. [Example](Self)
     pub fn discover(mut self, discover: bool) -> Self {
         self.discover = discover;
         self
     }
 
-    /// Whether to spread reads over all endpoints instead of sending them to the leader. For a linearizable read, a follower
-    /// asks the leader for the current position in the log, and then reads its own copy. [Example](Self)
+    /// Sets whether to spread reads over all endpoints instead of sending them to the leader. For a linearizable read,
+    /// a follower gets a read index from the leader, and then reads its own copy. [Example](Self)
     pub fn spread_reads(mut self, spread: bool) -> Self {
         self.spread_reads = spread;
         self
@@ -179,7 +181,7 @@ impl ClientBuilder {
         self
     }
 
-    /// Says who this client is, for a cluster with users. [Example](Credentials)
+    /// Sets the credentials to authenticate with. [Example](Credentials)
     pub fn credentials(mut self, credentials: Credentials) -> Self {
         self.credentials = Some(credentials);
         self
@@ -207,18 +209,18 @@ impl ClientBuilder {
         self
     }
 
-    /// Names `kvctl` as the program: that is what its user has installed.
+    /// Names `kvctl` instead of this library in messages about releases.
     #[cfg(feature = "cli")]
     pub(crate) fn of_kvctl(mut self) -> Self {
         self.program = "kvctl";
         self
     }
 
-    /// Creates a client, and waits until one of the endpoints answers. [Example](Self)
+    /// Creates a client, and waits until one of the endpoints responds. [Example](Self)
     ///
     /// # Errors
-    /// No endpoint was given or one is malformed ([`ErrorKind::BadInput`]), or none answered
-    /// within the timeout ([`ErrorKind::Unavailable`]).
+    /// No endpoint was given or one is malformed ([`ErrorKind::BadInput`]), or none responded within the timeout
+    /// ([`ErrorKind::Unavailable`]).
     ///
     /// [`ErrorKind::BadInput`]: crate::ErrorKind::BadInput
     /// [`ErrorKind::Unavailable`]: crate::ErrorKind::Unavailable

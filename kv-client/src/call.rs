@@ -1,4 +1,4 @@
-//! The calls of one connection: a single type, so that all of them fit into one set of futures.
+//! The RPCs of a connection, as a single type, so that they fit into one set of futures.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
@@ -13,10 +13,10 @@ use crate::job::{Answer, Lane, Told};
 /// The timeout for a ping or a request for the status.
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(2500);
 
-/// An answer that took longer says too little about the time on the node.
+/// A slower response is too imprecise to estimate clock skew.
 const CLOCK_PRECISION: Duration = Duration::from_millis(250);
 
-/// By how much the clock of a node is ahead, if its answer came quickly enough to tell.
+/// Returns how far a node's clock is ahead, if the response was fast enough to tell.
 fn clock_ahead_ms(told: &NodeDescription, took: Duration) -> Option<i64> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis();
     let precise = told.unix_ms > 0 && took <= CLOCK_PRECISION;
@@ -38,7 +38,7 @@ pub(crate) enum Done {
 }
 
 impl Done {
-    /// Whether the node has answered.
+    /// Returns whether the node responded.
     pub(crate) const fn is_answered(&self) -> bool {
         match self {
             Self::Batch { result, .. } => result.is_ok(),
@@ -48,7 +48,7 @@ impl Done {
     }
 }
 
-/// What a node is asked.
+/// An RPC to a node.
 pub(crate) enum Call {
     Batch {
         lane: Lane,
@@ -58,7 +58,7 @@ pub(crate) enum Call {
     },
     Status {
         reply: Option<oneshot::Sender<Told>>,
-        /// Whether the node supports `describe`.
+        /// True if the node supports `describe`.
         describes: bool,
     },
     Ping,

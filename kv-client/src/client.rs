@@ -3,7 +3,7 @@
 //! It has no task of its own: each connection has one (`connection`), and a call runs in the future of its caller (`retry`).
 //! Connections are closed when the last clone is dropped.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,8 +26,9 @@ use crate::watch::{passes, patiently};
 
 /// A client of the store. Clones are cheap, and share its connections; every method takes `&self`.
 ///
-/// Concurrent calls, from any number of tasks, are sent in batches. A write is applied exactly once, even if requests or
-/// answers are lost: the client repeats it with the same tag until the store confirms the outcome, or the deadline passes.
+/// Concurrent calls, from any number of tasks, are sent in batches. A write is applied exactly once, even if requests
+/// or responses are lost: the client retries it with the same tag until the store confirms the outcome, or the deadline
+/// passes.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -69,8 +70,8 @@ impl Inner {
 }
 
 impl Client {
-    /// Creates a client with default settings, and waits until one of the endpoints answers. Endpoints are client addresses
-    /// of nodes, `host:port`; a string can contain several of them, separated by commas.
+    /// Creates a client with default settings, and waits until one of the endpoints responds. Endpoints are client
+    /// addresses of nodes, `host:port`; a string may contain several, separated by commas.
     ///
     /// ```
     /// # kv_server::testing::run_on(3, async |cluster| {
@@ -92,7 +93,7 @@ impl Client {
         Self::builder().endpoints(endpoints).connect().await
     }
 
-    /// Configures a client. [Example](ClientBuilder)
+    /// Returns a builder to configure a client. [Example](ClientBuilder)
     pub fn builder() -> ClientBuilder {
         ClientBuilder::new()
     }
@@ -209,7 +210,7 @@ impl Client {
         Count::new(self.clone(), range)
     }
 
-    /// The current revision of the store, which includes every write acknowledged before this call.
+    /// Returns the current revision of the store, which includes every write acknowledged before this call.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -251,7 +252,7 @@ impl Client {
     /// let old = kv.put("mode", "on").await?;
     /// let new = kv.put("mode", "off").await?;
     /// assert_eq!(kv.compact(new.revision).await?, new.revision);
-    /// let error = kv.get("mode").at(old.revision).await.expect_err("it was let go of");
+    /// let error = kv.get("mode").at(old.revision).await.expect_err("it was compacted");
     /// assert_eq!(error.kind(), ErrorKind::Compacted);
     /// assert_eq!(error.oldest_revision(), Some(new.revision));
     /// # Ok(()) });
@@ -266,15 +267,14 @@ impl Client {
         }
     }
 
-    /// Raises the revision of an empty store and discards its history, so that the data of another store can be restored into
-    /// it:
-    /// revisions of the other store are then reported as compacted. Returns the revision.
+    /// Raises the revision of an empty store and discards its history, so that the data of another store can be
+    /// restored into it: revisions of the other store are then reported as compacted. Returns the revision.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// use kv_client::ErrorKind;
     ///
-    /// let last = 812; // of those that the other store can have given out
+    /// let last = 812; // The highest revision that the other store may have used.
     /// kv.raise_revision(last + 1).await?;
     /// kv.put("mode", "on").await?;
     /// let error = kv.get("mode").at(last).await.expect_err("it was another store's");
@@ -300,7 +300,7 @@ impl Client {
         }
     }
 
-    /// The cluster itself: its members, its leader and its status.
+    /// Returns a handle to the cluster's members, leader and status.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -337,8 +337,8 @@ impl Client {
         Ok(response)
     }
 
-    /// A long poll: a node waits for news for as long as `quiet` before it answers. The request is repeated, also to other
-    /// nodes, until there is an answer or a permanent error.
+    /// Long-polls: a node waits up to `quiet` for changes before it responds. The request is retried, on any node,
+    /// until there is a response or a permanent error.
     async fn wait_for(&self, request: Request, quiet: Duration) -> Result<Response> {
         let patience = quiet + self.inner.settings.timeout;
         loop {
@@ -350,7 +350,7 @@ impl Client {
         }
     }
 
-    /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical requests at the same time share one answer.
+    /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
     pub(crate) async fn changes(
         &self,
         question: WatchRequest,
@@ -363,7 +363,7 @@ impl Client {
         answer.await
     }
 
-    /// The revision of the store, as soon as there is a leader.
+    /// Returns the revision of the store, retrying until there is a leader.
     pub(crate) async fn revision_patiently(&self) -> Result<u64> {
         patiently(|| self.revision()).await
     }
@@ -372,14 +372,13 @@ impl Client {
         Arc::clone(&self.inner.leases)
     }
 
-    /// Makes a request about the cluster itself.
+    /// Sends an admin request.
     pub(crate) async fn administer(&self, request: AdminRequest) -> Result<Response> {
         let inner = &*self.inner;
         retry::administer(&inner.directory, request, inner.deadline(None)).await
     }
 
-    /// # Errors
-    /// No endpoint answered within the timeout.
+    /// Waits until an endpoint responds, or fails after the timeout.
     pub(crate) async fn wait_for_any_endpoint(&self) -> Result<()> {
         self.cluster().wait_for_any(self.inner.settings.timeout).await
     }
@@ -400,7 +399,7 @@ impl Client {
         self.inner.settings.consistency
     }
 
-    /// The wire form of a read's consistency.
+    /// Converts a read's consistency, or the default, to its wire form.
     pub(crate) fn resolve(&self, consistency: Option<Consistency>) -> raft_rpc::Consistency {
         let inner = &*self.inner;
         let consistency = consistency.unwrap_or(inner.settings.consistency);
@@ -408,7 +407,7 @@ impl Client {
     }
 }
 
-/// The revision an answer carries.
+/// Returns the revision in a response, or 0 if it has none.
 fn revision_of(response: &Response) -> u64 {
     match response {
         Response::Session { .. }

@@ -1,7 +1,8 @@
 //! The status of the cluster, merged from what each node reports.
 //!
-//! Each node reports separately (see `survey`), so no leader is needed. If nodes disagree, the leader of the highest term counts,
-//! provided that it is up: one that no node can reach is probably dead, whatever its followers still believe.
+//! Each node reports separately (see `survey`), so no leader is needed. If nodes disagree, the leader of the highest
+//! term wins, provided that it is up: a leader that no node can reach is probably dead, even if its followers still
+//! name it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::RangeInclusive;
@@ -19,7 +20,7 @@ use crate::job::Told;
 use crate::survey::{LATE, Relayed, Survey, ask};
 use crate::upgrade::{LevelBlocker, NOT_ASKED, next_level};
 
-/// The cluster itself: its status, members and leader. Made by [`Client::cluster`].
+/// A handle to the cluster's status, members and leader. Created by [`Client::cluster`].
 ///
 /// ```
 /// # kv_server::testing::run_on(3, async |cluster| {
@@ -58,25 +59,25 @@ pub struct Cluster {
 pub struct ClusterStatus {
     /// The leader, if it is up.
     pub leader: Option<u64>,
-    /// How long the leader has been leading; `None` if there is no leader, or its release does not report this.
+    /// The time since the leader was elected; `None` if there is no leader, or its release does not report this.
     pub leader_for: Option<Duration>,
-    /// The term of the leader; without a leader, the highest term of any node; 0 if no node answered.
+    /// The term of the leader; without a leader, the highest term of any node; 0 if no node responded.
     pub term: u64,
-    /// The latest revision of any node that answered.
+    /// The latest revision of any node that responded.
     pub revision: u64,
-    /// The cluster's id, 32 hexadecimal digits; `None` if no node answered.
+    /// The cluster's id, 32 hexadecimal digits; `None` if no node responded.
     pub cluster_id: Option<String>,
-    /// Whether the cluster has a leader and a quorum, and is not stalled, diverged or partly restored. A full cluster counts as
-    /// healthy: it serves reads, and the deletes that free space.
+    /// True if the cluster has a leader and a quorum, and is not stalled, diverged or partly restored. A full cluster
+    /// counts as healthy: it serves reads, and the deletes that free space.
     pub healthy: bool,
     /// All known members, by id, followed by endpoints that could not be matched to a member.
     pub nodes: Vec<NodeReport>,
-    /// The level in force, which determines the formats of log and state; 0 if no node answered.
+    /// The current feature level, which determines the formats of log and state; 0 if no node responded.
     pub level: u16,
     /// The next level that the cluster can be raised to, once no node blocks it; the same as [`level`](Self::level) if no node
     /// supports a higher one.
     pub level_possible: u16,
-    /// The members that block it.
+    /// The members that block the next level.
     pub level_blocked: Vec<LevelBlocker>,
 }
 
@@ -95,33 +96,33 @@ pub struct ClusterStatus {
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NodeReport {
-    /// Its id; `None` for an endpoint that did not answer and is not known to any node.
+    /// The node's id; `None` for an endpoint that did not respond and is not known to any node.
     pub id: Option<u64>,
-    /// Its address for clients.
+    /// The client address.
     pub client_addr: String,
-    /// Its address for other nodes, if known.
+    /// The peer address, if known.
     pub peer_addr: Option<String>,
-    /// Whether it is a voter, if known.
+    /// True for a voter and false for a learner, if known.
     pub voter: Option<bool>,
-    /// Its own report, or why there is none.
+    /// The node's own status, or the reason why there is none.
     pub status: Result<NodeStatus, String>,
-    /// Its release, such as `0.2.0`, if it answered.
+    /// The node's release, such as `0.2.0`, if it responded.
     pub release: Option<String>,
-    /// The levels that it supports, if it answered.
+    /// The feature levels that the node supports, if it responded.
     pub levels: Option<RangeInclusive<u16>>,
-    /// What could be better about the node, though nothing is wrong: sentences that say after a colon what to do.
+    /// Suggested improvements, each of the form `observation: fix`. None of them is a fault.
     pub advice: Vec<String>,
-    /// What else it reports.
+    /// The rest of the node's report.
     pub(crate) details: NodeDescription,
-    /// By how much its time of day is ahead of this machine's, if that could be measured.
+    /// The offset of the node's wall clock from this machine's, if it could be measured.
     pub(crate) clock_ahead_ms: Option<i64>,
     pub(crate) contact: Contact,
-    /// Whether this client tried `client_addr` and got no response.
+    /// True if this client tried `client_addr` and got no response.
     pub(crate) client_addr_failed: bool,
 }
 
 impl NodeReport {
-    /// Whether the node answered, directly or through another node. [Example](Self)
+    /// Returns whether the node responded, directly or through another node. [Example](Self)
     #[must_use]
     pub fn is_reachable(&self) -> bool {
         self.status.is_ok()
@@ -185,13 +186,14 @@ impl NodeReport {
 }
 
 impl ClusterStatus {
-    /// Whether any node answered. [Example](Self)
+    /// Returns whether any node responded. [Example](Self)
     #[must_use]
     pub fn anyone_answered(&self) -> bool {
         self.nodes.iter().any(NodeReport::is_reachable)
     }
 
-    /// How many more voters may fail before the quorum is lost; `None` if the cluster has no leader or quorum, or is stalled.
+    /// Returns how many more voters may fail before the quorum is lost; `None` if the cluster has no leader or quorum,
+    /// or is stalled.
     ///
     /// ```
     /// # kv_server::testing::run_on(3, async |cluster| {
@@ -216,7 +218,7 @@ impl ClusterStatus {
         }
     }
 
-    /// The known voters.
+    /// Returns the known voters.
     pub(crate) fn voters(&self) -> impl Iterator<Item = &NodeReport> {
         self.nodes.iter().filter(|node| node.voter == Some(true))
     }
@@ -234,13 +236,13 @@ impl Cluster {
         &self.client
     }
 
-    /// Asks every endpoint for its status, and with [`discover`](crate::ClientBuilder::discover) every other member, too. Members
-    /// that this client does not reach are asked through those that it does. If a node does not answer, this takes up to 2 s, or
-    /// the client's timeout if that is shorter. [Example](ClusterStatus)
+    /// Requests the status of every endpoint, and with [`discover`](crate::ClientBuilder::discover) of every other
+    /// member too. Members that this client cannot reach are queried through those that it can. If a node does not
+    /// respond, this takes up to 2 s, or the client's timeout if that is shorter. [Example](ClusterStatus)
     ///
     /// # Errors
-    /// [`ErrorKind::Unavailable`] if no node answered; [`ErrorKind::Protocol`] if no node has a protocol version in common with
-    /// this client. [`report`](Self::report) returns a status even then.
+    /// [`ErrorKind::Unavailable`] if no node responded; [`ErrorKind::Protocol`] if no node has a protocol version in
+    /// common with this client. [`report`](Self::report) returns a status even then.
     pub async fn status(&self) -> Result<ClusterStatus> {
         let status = self.report().await;
         if status.anyone_answered() {
@@ -257,7 +259,7 @@ impl Cluster {
         Err(unavailable(&self.client, reasons.first().copied().unwrap_or("no answer")))
     }
 
-    /// Like [`status`](Self::status), but never fails, even if no node answered.
+    /// Returns the same as [`status`](Self::status), but never fails, even if no node responded.
     ///
     /// ```
     /// # kv_server::testing::run_on(1, async |cluster| {
@@ -275,7 +277,7 @@ impl Cluster {
         merge(&Survey::run(directory, deadline).await)
     }
 
-    /// Waits until any endpoint answers.
+    /// Waits until any endpoint responds.
     pub(crate) async fn wait_for_any(&self, timeout: Duration) -> Result<()> {
         let deadline = Instant::now() + timeout;
         let endpoints = self.client.directory().endpoints();
@@ -287,7 +289,7 @@ impl Cluster {
             while let Some(answer) = asked.next().await {
                 match answer {
                     Ok(_told) => return Ok(()),
-                    // That the time was over says less than what went wrong before.
+                    // An earlier error is more informative than the timeout.
                     Err(failure) if failure == LATE => {}
                     Err(failure) => reason = failure,
                 }
@@ -450,7 +452,7 @@ pub(crate) mod tests {
         (format!("h:333{id}"), Err("refused".into()))
     }
 
-    /// The cluster as these nodes describe it; `None`: no answer.
+    /// Merges these statuses; `None` stands for a node that did not respond.
     #[cfg(feature = "cli")]
     pub(crate) fn answers(nodes: impl Iterator<Item = (u64, Option<NodeStatus>)>) -> ClusterStatus {
         merge(nodes.map(|(id, status)| status.map_or_else(|| silence(id), answer)).collect())
@@ -553,7 +555,7 @@ pub(crate) mod tests {
             answer(status(3, Role::Follower, 6, Some(2))),
             answer(status(4, Role::Follower, 6, Some(2))),
         ]);
-        assert_eq!(old_only.leader, None, "its followers have gone over to a higher term");
+        assert_eq!(old_only.leader, None, "its followers are in a higher term");
     }
 
     #[test]
@@ -586,14 +588,14 @@ pub(crate) mod tests {
         assert_eq!(merged.nodes[1].levels, Some(1..=3));
         let old = merge(vec![answer(status(1, Role::Leader, 5, Some(1)))]);
         assert_eq!((old.level, old.level_possible, &old.nodes[0].levels), (1, 1, &Some(1..=1)));
-        assert_eq!(old.nodes[0].release.as_deref(), Some("0"), "as its status says");
+        assert_eq!(old.nodes[0].release.as_deref(), Some("0"), "taken from its status");
     }
 
     #[test]
     fn an_endpoint_that_nobody_knows_has_no_id() {
         let merged = merge(vec![("h:9999".into(), Err("refused".into()))]);
         assert_eq!(merged.nodes[0].id, None);
-        assert!(!merged.anyone_answered(), "nobody answered");
+        assert!(!merged.anyone_answered(), "no node responded");
         assert_eq!((merged.cluster_id, merged.level), (None, 0));
     }
 }

@@ -1,7 +1,7 @@
 //! A connection to a node, owned by one task, which sends queued requests in batches and reconnects.
 //!
 //! ```text
-//! callers ──job──► lane of writes ─┐   at most BATCHES_IN_FLIGHT per lane    ┌──► answers, each to its
+//! callers ──job──► lane of writes ─┐   at most BATCHES_IN_FLIGHT per lane    ┌──► responses, each to its
 //! callers ──job──► lane of reads ──┼──► batch ──► execute() ──► node ────────┘    own caller
 //! callers ──job──► lane of stale ──┤
 //! callers ──job──► lane of leases ─┤
@@ -9,13 +9,13 @@
 //! ```
 //!
 //! `retry` decides where a job goes and what its failure means. A batch is whatever is waiting in a lane: a single request,
-//! without delay, if there is little to do; under load, everything that arrived while earlier batches were in progress.
+//! without delay, at low load; otherwise, everything that arrived while earlier batches were in flight.
 //!
 //! Invariants
 //! 1. A job is marked as sent before any of its bytes are, so "not sent" is reliable.
-//! 2. A job is answered or dropped; a dropped job was [`Stage::Queued`](crate::job::Stage) (never sent) or
+//! 2. A job is completed or dropped; a dropped job was [`Stage::Queued`](crate::job::Stage) (never sent) or
 //!    [`Stage::Sent`](crate::job::Stage) (the connection or the node failed it; [`Link::failure`] says how).
-//! 3. Reads, stale reads and writes never share a batch, as its answer has to wait for the slowest request.
+//! 3. Reads, stale reads and writes never share a batch, as its response has to wait for the slowest request.
 //! 4. Lanes are bounded. A full lane makes callers wait, within their deadlines.
 //! 5. A request introduced by a later protocol version than that of the connection is dropped, and never sent.
 //! 6. So is a request with a secret if the connection is exposed (see `transport`), and no login is attempted.
@@ -51,15 +51,15 @@ use crate::transport::{Transport, has_secret};
 
 /// The maximum number of jobs waiting in a lane: as many as a session can have outstanding writes.
 const LANE_JOBS_MAX: usize = 1024;
-/// The maximum number of concurrent batches per lane: one on the wire, and one in progress on the node. With more, the batches
-/// would only become smaller.
+/// The maximum number of batches in flight per lane: enough to keep both the network and the node busy. With more, the
+/// batches would only become smaller.
 const BATCHES_IN_FLIGHT: usize = 4;
 /// The maximum number of concurrent watches. Each is a pending call; by default, a node accepts 1,024 of them per connection.
 const WATCHES_IN_FLIGHT: usize = 900;
 /// The maximum number of concurrent calls: those of all lanes, and a few for the status of the node. With fewer, watches could
 /// block everything else.
 const CALLS_IN_FLIGHT: usize = WATCHES_IN_FLIGHT + 4 * BATCHES_IN_FLIGHT + 8;
-/// The maximum number of watches taken from their lane at once. They are sent one by one, and each shifts those behind it.
+/// The maximum number of watches taken from their lane at once. They are sent one by one, and each shifts the rest.
 const WATCHES_TAKEN: usize = 32;
 /// A call is abandoned this long after the last deadline in its batch, so that the node can report a timeout first.
 const CALL_GRACE: Duration = Duration::from_secs(1);
@@ -70,9 +70,9 @@ const SILENCE_CHECK: Duration = Duration::from_millis(250);
 const SILENT_BEFORE_PING: u32 = 2;
 /// After this many silent checks, in spite of the ping, the connection is closed: the node hangs or is unreachable.
 const SILENT_MAX: u32 = 6;
-/// The protocol version that brought logins.
+/// The protocol version that introduced logins.
 const LOGIN_VERSION: u16 = 8;
-/// How long to wait before trying a node again that cannot be used.
+/// How long to wait before retrying an incompatible node.
 const LEFT_ALONE: Duration = Duration::from_secs(5);
 
 /// The callers' side of a connection.
@@ -87,7 +87,7 @@ pub(crate) struct Link {
 #[derive(Debug, Default)]
 struct LinkShared {
     state: AtomicU8,
-    /// The node that answered the last handshake, 0 for none yet.
+    /// The node that completed the last handshake, 0 for none yet.
     node: AtomicU64,
     /// The release of that node.
     release: Mutex<String>,
@@ -96,16 +96,16 @@ struct LinkShared {
     /// Whether the last connection was unfit for secrets.
     is_exposed: AtomicBool,
     failure: Mutex<Option<String>>,
-    /// Why the state is [`FOREIGN`].
+    /// The reason for the state [`FOREIGN`].
     foreign: Mutex<Option<Foreign>>,
-    /// Number of batches answered, over all connections of this link.
+    /// The number of batches completed, over all connections of this link.
     batches_answered: AtomicU64,
 }
 
 const IDLE: u8 = 0;
 const CONNECTED: u8 = 1;
 const BROKEN: u8 = 2;
-/// The node answers, but cannot be used.
+/// The node responds, but is incompatible.
 const FOREIGN: u8 = 3;
 
 impl Link {
@@ -174,27 +174,27 @@ impl Link {
         matches!(self.shared.state.load(Ordering::Acquire), BROKEN | FOREIGN)
     }
 
-    /// Whether the node answers, but cannot be used.
+    /// Returns whether the node responds, but is incompatible.
     pub(crate) fn is_foreign(&self) -> bool {
         self.shared.state.load(Ordering::Acquire) == FOREIGN
     }
 
-    /// Why the node cannot be used, if so.
+    /// Returns the reason why the node is incompatible, if it is.
     pub(crate) fn foreign(&self) -> Option<Foreign> {
         if self.is_foreign() { self.shared.foreign.lock().clone() } else { None }
     }
 
-    /// Whether there is a connection with an older protocol version than `needed`.
+    /// Returns whether there is a connection with an older protocol version than `needed`.
     pub(crate) fn is_older_than(&self, needed: u16) -> bool {
         (1..needed).contains(&self.shared.version.load(Ordering::Acquire))
     }
 
-    /// The release of the node that answered the last handshake.
+    /// Returns the release of the node that completed the last handshake.
     pub(crate) fn release(&self) -> String {
         self.shared.release.lock().clone()
     }
 
-    /// The node that answered the last handshake.
+    /// Returns the node that completed the last handshake.
     pub(crate) fn node(&self) -> Option<u64> {
         match self.shared.node.load(Ordering::Acquire) {
             0 => None,
@@ -202,12 +202,12 @@ impl Link {
         }
     }
 
-    /// Number of batches answered so far, which shows whether the node makes progress.
+    /// Returns the number of batches completed so far, which shows whether the node makes progress.
     pub(crate) fn batches_answered(&self) -> u64 {
         self.shared.batches_answered.load(Ordering::Relaxed)
     }
 
-    /// The last failure.
+    /// Returns the last failure.
     pub(crate) fn failure(&self) -> String {
         self.shared.failure.lock().clone().unwrap_or_else(|| "the connection ended".to_owned())
     }
@@ -217,7 +217,7 @@ impl Link {
 struct Task {
     address: String,
     transport: Transport,
-    /// The cluster of the first node that answered; sessions must not be used in another one.
+    /// The cluster of the first node that responded; sessions must not be used in another one.
     cluster: Arc<OnceLock<ClusterId>>,
     directory: Weak<Directory>,
     credentials: Option<Credentials>,
@@ -232,11 +232,11 @@ struct Task {
     shared: Arc<LinkShared>,
 }
 
-/// Why [`Task::serve`] returned.
+/// The reason why [`Task::serve`] returned.
 enum ServeEnd {
     /// There are no more callers.
     Closed,
-    /// The connection failed. Whether it had delivered any answers.
+    /// The connection failed. `answered` is true if it delivered any response.
     Broken { answered: bool },
 }
 
@@ -315,7 +315,7 @@ impl Task {
         }
     }
 
-    /// Avoids a node that cannot be used for a while.
+    /// Avoids an incompatible node for a while.
     async fn leave_alone(&mut self, foreign: Foreign) {
         let failure = foreign.failure(&self.address);
         *self.shared.foreign.lock() = Some(foreign);
@@ -503,7 +503,7 @@ impl Task {
             }
         };
         *self.shared.failure.lock() = Some(failure.clone());
-        // The last answers may have arrived together with the end, and callers must not take those for lost.
+        // The last responses may have arrived just before the close, and callers must not treat them as lost.
         let mut unanswered = Vec::new();
         while let Some(Some(done)) = unconstrained(calls.next()).now_or_never() {
             if done.is_answered() {
@@ -537,8 +537,8 @@ impl Task {
         self.last_batch[lane] = self.held[lane].len();
     }
 
-    /// Takes the next batch from the waiting jobs of a lane. Cancelled jobs are left out, and those that protocol version
-    /// `version` does not support.
+    /// Takes the next batch from the waiting jobs of a lane. Drops jobs that are cancelled, that protocol version
+    /// `version` does not support, or whose secret the connection would expose.
     fn next_batch(&mut self, lane: Lane, version: u16) -> Option<Call> {
         let longest = match lane {
             Lane::Write => BATCH_REQUESTS_MAX,
@@ -578,7 +578,7 @@ impl Task {
         None
     }
 
-    /// Adapts the size of the next batches of reads to the size of the answers: it shrinks at once, and grows gradually.
+    /// Adapts the size of read batches to the size of the responses: it shrinks at once, and grows gradually.
     fn learn_sizes(&mut self, answers: &[Answer]) {
         let bytes: usize = answers.iter().map(answer_bytes).sum();
         let mean = bytes / answers.len().max(1);
@@ -654,7 +654,7 @@ impl Task {
     }
 }
 
-/// The maximum number of concurrent batches in a lane.
+/// Returns the maximum number of batches in flight for a lane.
 const fn in_flight_max(lane: Lane) -> usize {
     match lane {
         Lane::Write | Lane::Read | Lane::Stale | Lane::Renewal => BATCHES_IN_FLIGHT,
@@ -662,7 +662,7 @@ const fn in_flight_max(lane: Lane) -> usize {
     }
 }
 
-/// An error with its causes, as the outer layers of an RPC error say little.
+/// Formats an error with its causes, since the outer layers of an RPC error are uninformative.
 fn causes(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -1,9 +1,9 @@
-//! The consistency of reads, and what the client remembers for it.
+//! Read consistency levels, and the revision that session reads depend on.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// The consistency of a read: how recent its answer must be. Every answer includes the revision of the store.
+/// The consistency of a read: how recent its result must be. Every response includes the revision of the store.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -32,7 +32,7 @@ pub enum Consistency {
     Session,
     /// At least as recent as this revision; if necessary, the node waits for it.
     AtLeast(u64),
-    /// The node's own copy, at once, however old.
+    /// Reads the node's own copy immediately, however old it is.
     Stale {
         /// Fail with [`ErrorKind::TooStale`](crate::ErrorKind::TooStale) if the node lost contact with the leader longer ago
         /// than this; `None` for no limit.
@@ -40,25 +40,24 @@ pub enum Consistency {
     },
 }
 
-/// The newest revision this client has seen in any answer of the cluster that it talks to.
+/// The newest revision that this client has seen in any response from the current cluster.
 #[derive(Debug, Default)]
 pub(crate) struct SeenRevision {
     revision: AtomicU64,
-    /// Which cluster that is, as [`Directory::cluster_number`](crate::directory::Directory::cluster_number) counts.
+    /// The [`Directory::cluster_number`](crate::directory::Directory::cluster_number) that the revision belongs to.
     cluster: AtomicU64,
 }
 
 impl SeenRevision {
     pub(crate) fn observe(&self, revision: u64, cluster: u64) {
         self.forget_others(cluster);
-        // Most answers of a busy client are newer; but reads of the past are not, and a plain load
-        // keeps those from taking the cache line for writing.
+        // Load first, so that responses with an older revision do not take the cache line for writing.
         if self.revision.load(Ordering::Relaxed) < revision {
             self.revision.fetch_max(revision, Ordering::Relaxed);
         }
     }
 
-    /// Revisions of another cluster say nothing about this one.
+    /// Resets the revision if the cluster was replaced.
     fn forget_others(&self, cluster: u64) {
         if self.cluster.load(Ordering::Acquire) < cluster {
             self.revision.store(0, Ordering::Relaxed);
@@ -66,7 +65,7 @@ impl SeenRevision {
         }
     }
 
-    /// The wire form of what the caller asked for.
+    /// Converts `consistency` to its wire form.
     pub(crate) fn resolve(&self, consistency: Consistency, cluster: u64) -> raft_rpc::Consistency {
         self.forget_others(cluster);
         match consistency {

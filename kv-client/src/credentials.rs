@@ -1,4 +1,4 @@
-//! What a client shows nodes to say who it is.
+//! Client credentials, and the login on each new connection.
 
 use std::fmt;
 use std::pin::pin;
@@ -11,12 +11,14 @@ use raft_rpc::{Connection, Growing, KvClient, LoggedIn, Login, Redacted, WireErr
 use tokio::task::unconstrained;
 use tokio::time::Instant;
 
-/// How long a login may take: nodes hash passwords slowly on purpose, and few at a time.
+/// The login timeout. Password hashing is deliberately slow, and nodes limit its concurrency.
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Who a client is, for a cluster that has users: given to [`ClientBuilder::credentials`](crate::ClientBuilder::credentials).
+/// A password, key or token, for [`ClientBuilder::credentials`](crate::ClientBuilder::credentials).
 ///
-/// Each connection logs in when it is made, the first with the password, later ones with the token that the first was given.
+/// Each new connection logs in: the first with the password, later ones with the token that the first received.
+/// Credentials are sent to other machines only over TLS, unless [plaintext is
+/// allowed](crate::ClientBuilder::allow_plaintext_secrets).
 ///
 /// ```
 /// # kv_server::testing::run_on(3, async |cluster| {
@@ -46,14 +48,14 @@ pub struct Credentials(Arc<Mutex<Known>>);
 
 struct Known {
     user: String,
-    /// Its password or key; empty if only a token was given.
+    /// The password or key; empty if only a token was given.
     secret: Redacted<String>,
     token: Redacted<String>,
-    /// When the token has to be replaced; `None` if that is not known.
+    /// The time at which to replace the token, if known.
     renew_at: Option<Instant>,
 }
 
-/// Secrets get into no log.
+/// Omits the secrets, to keep them out of logs.
 impl fmt::Debug for Credentials {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Credentials").field("user", &self.0.lock().user).finish_non_exhaustive()
@@ -61,12 +63,12 @@ impl fmt::Debug for Credentials {
 }
 
 impl Credentials {
-    /// A user with its password or key. [Example](Self)
+    /// Creates credentials from a user name and its password or key. [Example](Self)
     pub fn password(user: impl Into<String>, secret: impl Into<String>) -> Self {
         Self::new(user.into(), secret.into(), String::new())
     }
 
-    /// What an earlier login was answered with: see [`latest_token`](Self::latest_token). [Example](Self::latest_token)
+    /// Creates credentials from the token of an earlier login. [Example](Self::latest_token)
     pub fn token(token: impl Into<String>) -> Self {
         Self::new(String::new(), String::new(), token.into())
     }
@@ -76,21 +78,21 @@ impl Credentials {
         Self(Arc::new(Mutex::new(Known { user, secret, token, renew_at: None })))
     }
 
-    /// The user's name, once it is known. [Example](Self)
+    /// Returns the user's name, once it is known. [Example](Self)
     #[must_use]
     pub fn user(&self) -> Option<String> {
         Some(self.0.lock().user.clone()).filter(|user| !user.is_empty())
     }
 
-    /// What shows nodes for about an hour who this is, without the password; `None` before the first login. Whoever uses it
-    /// within that time gets a new one.
+    /// Returns the token from the latest login, or `None` before the first. It is valid for about an hour, and a login
+    /// within that time renews it.
     ///
     /// ```
     /// use kv_client::Credentials;
     ///
     /// let credentials = Credentials::password("ci", "correct horse");
     /// assert_eq!(credentials.latest_token(), None, "no connection was made yet");
-    /// // Another process can go on with the token.
+    /// // Another process can log in with the token.
     /// let credentials = Credentials::token("kvt_…");
     /// ```
     #[must_use]
@@ -98,7 +100,7 @@ impl Credentials {
         Some(self.0.lock().token.expose().clone()).filter(|token| !token.is_empty())
     }
 
-    /// Says over a new connection who this is.
+    /// Authenticates a new connection.
     pub(crate) async fn log_in(
         &self,
         connection: &mut Connection<KvClient>,
@@ -123,7 +125,7 @@ impl Credentials {
             let answer = tokio::select! {
                 biased;
                 answer = &mut call => answer,
-                // The answer may have arrived together with the end.
+                // The response may have arrived just before the close.
                 _ended = &mut connection.dispatch => unconstrained(call)
                     .now_or_never()
                     .ok_or_else(|| Refused::Lost("it was closed".to_owned()))?,
@@ -133,7 +135,7 @@ impl Credentials {
                     self.remember(logged_in);
                     return Ok(());
                 }
-                // With the secret it may still work.
+                // If the token was refused, the password may still work.
                 Ok(Err(error)) => refused = Some(Refused::ByNode(error)),
                 Err(error) => return Err(Refused::Lost(error.to_string())),
             }
@@ -150,9 +152,9 @@ impl Credentials {
     }
 }
 
-/// Why a login failed.
+/// The reason why a login failed.
 pub(crate) enum Refused {
     ByNode(WireError),
-    /// The connection was lost meanwhile.
+    /// The connection was lost during the login.
     Lost(String),
 }

@@ -1,11 +1,11 @@
-//! The endpoints, which of them is the leader, and where to send the next attempt of a call.
+//! The endpoints of a client: tracks the leader, and routes each attempt of a call.
 //!
 //! `retry` asks it for a node, and reports the outcome of each attempt; connections report every status they receive.
 //!
 //! Invariants
 //! 1. Only the given addresses are used, and with discovery those of all members. Otherwise, a leader that is not among the
 //!    endpoints is reached through one of them, which forwards requests. With discovery, former members are only used if no other
-//!    node answers.
+//!    node responds.
 //! 2. With one endpoint every request goes there.
 //! 3. The remembered leader is only a guess, which saves a hop if it is right, and costs one if not. While it is in use, it is
 //!    checked at most once per second.
@@ -30,15 +30,15 @@ use crate::foreign::Foreign;
 use crate::job::{Lane, StatusJob};
 use crate::transport::Transport;
 
-/// How often a known leader is checked.
+/// How often to verify a known leader.
 const LEADER_CHECK: Duration = Duration::from_secs(1);
-/// How often to ask for the leader while none is known.
+/// How often to look for the leader while none is known.
 const LEADER_SEARCH: Duration = Duration::from_millis(50);
-/// If a leader has not answered for this long, the other nodes are asked whether it was replaced.
+/// If a leader has not responded for this long, the client checks with the other nodes whether it was replaced.
 const SLOW: Duration = Duration::from_millis(100);
-/// How often they are asked, for all calls together.
+/// The interval between those checks, shared by all calls.
 const LOOK_AROUND: Duration = Duration::from_millis(50);
-/// The number that stands for "no endpoint".
+/// The position that stands for no endpoint.
 const NONE: usize = usize::MAX;
 
 /// A node's client port and the connections to it.
@@ -47,12 +47,12 @@ pub(crate) struct Endpoint {
     pub(crate) address: String,
     links: Vec<Link>,
     next_link: AtomicUsize,
-    /// Whether the members are known, and none of them is at this address.
+    /// True if the members are known, and none of them is at this address.
     gone: AtomicBool,
 }
 
 impl Endpoint {
-    /// The connection for the next request; several are used in turn.
+    /// Returns the connection for the next request, in round-robin order.
     pub(crate) fn link(&self) -> &Link {
         match self.links.as_slice() {
             [only] => only,
@@ -75,7 +75,7 @@ impl Endpoint {
         self.links.iter().all(Link::is_broken)
     }
 
-    /// Whether the node may support a request introduced by protocol version `needed`.
+    /// Returns whether the node may support a request introduced by protocol version `needed`.
     fn may_know(&self, needed: u16) -> bool {
         !self.links.iter().any(|link| link.is_foreign() || link.is_older_than(needed))
     }
@@ -84,7 +84,7 @@ impl Endpoint {
         self.gone.load(Ordering::Relaxed)
     }
 
-    /// The name of the node for messages, with its id once that is known.
+    /// Returns the node's name for messages, with its id once that is known.
     pub(crate) fn name(&self) -> String {
         match self.node() {
             Some(node) => format!("node {node} ({})", self.address),
@@ -93,7 +93,7 @@ impl Endpoint {
     }
 }
 
-/// All endpoints, and what is known about the cluster.
+/// All endpoints, and the client's view of the cluster.
 #[derive(Debug)]
 pub(crate) struct Directory {
     this: Weak<Self>,
@@ -116,9 +116,9 @@ pub(crate) struct Directory {
     /// Number of voters, 0 if unknown.
     voters: AtomicUsize,
     started: Instant,
-    /// When the leader was last checked, in milliseconds after `started`, plus one.
+    /// The time of the last leader check, in milliseconds after `started`, plus one.
     asked_ms: AtomicU64,
-    /// When all nodes were last asked for the leader, in the same unit.
+    /// The time at which all nodes were last queried for the leader, in the same unit.
     looked_ms: AtomicU64,
     /// The highest term of any leader so far; reports about earlier terms are outdated.
     leader_term: AtomicU64,
@@ -128,11 +128,11 @@ pub(crate) struct Directory {
     members_at: AtomicU64,
     /// Held while endpoints are added, so that none is added twice.
     adding: Mutex<()>,
-    /// The storage id of each node that has answered.
+    /// The storage id of each node that has responded.
     storages: Mutex<BTreeMap<u64, StorageId>>,
-    /// How often the cluster was replaced by another one.
+    /// The number of times that the cluster was replaced by another one.
     cluster_number: AtomicU64,
-    /// Why no node answers a call in progress, if so. Also available as a flag, which is cheap to check.
+    /// The reason for the current outage, if any. `is_silent` mirrors it, and is cheaper to check.
     silence: watch::Sender<Option<String>>,
     is_silent: AtomicBool,
 }
@@ -202,17 +202,17 @@ impl Directory {
         drop(guard);
     }
 
-    /// The cluster of the first node that answered.
+    /// Returns the cluster of the first node that responded.
     pub(crate) fn cluster_id(&self) -> Option<ClusterId> {
         self.cluster.get().copied()
     }
 
-    /// The number of this cluster, which increases when another one replaces it.
+    /// Returns a counter that increases whenever another cluster replaces this one.
     pub(crate) fn cluster_number(&self) -> u64 {
         self.cluster_number.load(Ordering::Acquire)
     }
 
-    /// Records that a node has answered a handshake. Returns whether the cluster was recreated since its last one.
+    /// Records a completed handshake. Returns whether the cluster was recreated since this node's previous one.
     pub(crate) fn met(&self, server: &Hello) -> bool {
         self.heard();
         let (Some(node), Some(storage)) = (server.node, server.storage) else { return false };
@@ -230,13 +230,13 @@ impl Directory {
         true
     }
 
-    /// Records why no node answers a call.
+    /// Records that no node is serving a call, and why.
     pub(crate) fn silent(&self, reason: String) {
         self.is_silent.store(true, Ordering::Relaxed);
         self.silence.send_replace(Some(reason));
     }
 
-    /// Records that a node answers.
+    /// Records that a node has responded.
     pub(crate) fn heard(&self) {
         if self.is_silent.load(Ordering::Relaxed) {
             self.is_silent.store(false, Ordering::Relaxed);
@@ -244,7 +244,7 @@ impl Directory {
         }
     }
 
-    /// The reason why no node answers, while there are calls waiting.
+    /// Subscribes to the reason for the current outage.
     #[cfg(feature = "cli")]
     pub(crate) fn silence(&self) -> watch::Receiver<Option<String>> {
         self.silence.subscribe()
@@ -258,7 +258,7 @@ impl Directory {
         self.endpoints.read().len()
     }
 
-    /// Whether there is more than one endpoint, or may be later.
+    /// Returns whether there is more than one endpoint, or may be later.
     pub(crate) fn looks_around(&self) -> bool {
         self.discover || self.len() > 1
     }
@@ -302,11 +302,11 @@ impl Directory {
         (chosen, Arc::clone(&endpoints[chosen]))
     }
 
-    /// Asks `endpoint` for the leader, unless that was checked recently.
+    /// Queries `endpoint` for the leader, unless that was checked recently.
     pub(crate) fn check_leader(&self, endpoint: &Endpoint) {
         let pause = match self.leader.load(Ordering::Relaxed) {
             NONE => LEADER_SEARCH,
-            // If only one endpoint is known, learn about new members while it still answers.
+            // If only one endpoint is known, learn about new members while it is still up.
             _known if self.len() == 1 => LEADER_SEARCH,
             _known => LEADER_CHECK,
         };
@@ -315,7 +315,8 @@ impl Directory {
         }
     }
 
-    /// Whether something last done at `last_ms` is due again after `pause`. True for only one of several concurrent callers.
+    /// Returns whether `pause` has passed since `last_ms`, and resets it. Only one of several concurrent callers gets
+    /// true.
     fn is_due(&self, last_ms: &AtomicU64, pause: Duration) -> bool {
         let now_ms = u64::try_from(self.started.elapsed().as_millis()).unwrap_or(u64::MAX) + 1;
         let last = last_ms.load(Ordering::Relaxed);
@@ -325,18 +326,18 @@ impl Directory {
         due && last_ms.compare_exchange(last, now_ms, done, failed).is_ok()
     }
 
-    /// Whether the endpoint at `position` is probably the leader, and another one could replace it.
+    /// Returns whether the endpoint at `position` is probably the leader, and another one could replace it.
     pub(crate) fn may_be_overtaken(&self, position: usize) -> bool {
         self.leader.load(Ordering::Acquire) == position && self.len() > 1
     }
 
-    /// When to start asking the other nodes for a new leader, if there is no answer.
+    /// Returns the time at which a call without a response starts looking for a new leader.
     pub(crate) fn slow_at() -> Instant {
         Instant::now() + SLOW
     }
 
-    /// Asks the other nodes for the leader until it is no longer `position`. A leader that hangs keeps its connections open, so a
-    /// call would wait for it in vain.
+    /// Polls the other nodes until the leader is no longer `position`. A hung leader keeps its connections open, so a
+    /// call would otherwise wait for it in vain.
     pub(crate) async fn overtaken(&self, position: usize) {
         loop {
             let changed = self.leader_changed.notified();
@@ -419,7 +420,7 @@ impl Directory {
         match self.find(leader, address) {
             Some(position) => self.lead(position),
             None => {
-                // It may be an endpoint under another address: ask those that have not answered yet.
+                // The leader may be an endpoint under another address: query those that have not responded yet.
                 for endpoint in self.endpoints() {
                     if endpoint.node().is_none() && !endpoint.is_broken() {
                         endpoint.link().ask_status(StatusJob { reply: None });
@@ -439,7 +440,7 @@ impl Directory {
             self.add(member.client_addr.clone());
         }
         for endpoint in self.endpoints() {
-            // An endpoint that never answered may be a member under another address.
+            // An endpoint that never responded may be a member under another address.
             let Some(node) = endpoint.node() else { continue };
             let is_member = status
                 .members
@@ -459,8 +460,8 @@ impl Directory {
         })
     }
 
-    /// The error if no endpoint can serve a request introduced by protocol version `needed`: each is too old, or cannot be used
-    /// at all. `None` if an endpoint that is not connected might.
+    /// Returns an error if no endpoint can serve a request introduced by protocol version `needed`, because each is too
+    /// old or incompatible. Returns `None` if a disconnected endpoint might.
     pub(crate) fn nobody_knows(&self, needed: u16) -> Option<Error> {
         let mut endpoints = self.endpoints();
         endpoints.retain(|endpoint| !endpoint.is_gone());
@@ -470,7 +471,7 @@ impl Directory {
         self.too_old(needed).or_else(|| self.foreign())
     }
 
-    /// The error for a connected node that is too old for protocol version `needed`, if there is one.
+    /// Returns an error for a connected node that is too old for protocol version `needed`, if there is one.
     pub(crate) fn too_old(&self, needed: u16) -> Option<Error> {
         let endpoints = self.endpoints();
         let mut links = endpoints
@@ -485,7 +486,7 @@ impl Directory {
         ))
     }
 
-    /// The error for a node that answers but cannot be used, if there is one.
+    /// Returns an error for an incompatible node, if there is one.
     pub(crate) fn foreign(&self) -> Option<Error> {
         let endpoints = self.endpoints();
         endpoints.iter().find_map(|endpoint| {
@@ -494,7 +495,7 @@ impl Directory {
         })
     }
 
-    /// The endpoints in short, for messages: `127.0.0.1:3331 (+3)`.
+    /// Abbreviates the endpoints for messages: `127.0.0.1:3331 (+3)`.
     pub(crate) fn summary(&self) -> String {
         let endpoints = self.endpoints.read();
         match endpoints.as_slice() {
@@ -504,7 +505,7 @@ impl Directory {
         }
     }
 
-    /// The number of endpoints, of those connected, and of voters if that is known.
+    /// Counts the endpoints, those that are connected, and the voters if known.
     pub(crate) fn reach(&self) -> Reach {
         let mut endpoints = self.endpoints();
         endpoints.retain(|endpoint| !endpoint.is_gone());
@@ -520,7 +521,7 @@ impl Directory {
     }
 }
 
-/// How much of the cluster this client can reach.
+/// The part of the cluster that this client can reach.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Reach {
     pub(crate) connected: usize,

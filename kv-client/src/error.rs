@@ -1,8 +1,7 @@
-//! What can go wrong with a call, and what its caller can conclude from it.
+//! The errors of a call, and their consequences for the caller.
 //!
-//! An [`Error`] answers four questions: what kind of failure ([`Error::kind`]), did the call take
-//! effect ([`Error::effect`]), is it safe to retry ([`Error::is_retryable`],
-//! [`Error::retry_after`]), and what should be done ([`Error::hint`]).
+//! An [`Error`] has a kind ([`Error::kind`]), states whether the call may have taken effect ([`Error::effect`]) and
+//! whether a retry is safe ([`Error::is_retryable`], [`Error::retry_after`]), and suggests a fix ([`Error::hint`]).
 //!
 //! Invariants
 //! 1. [`Effect::None`] is reported only if no attempt of the call can have changed the store.
@@ -27,7 +26,7 @@ use raft_rpc::WireError;
 /// ```
 pub type Result<T, E = Error> = std::result::Result<T, E>;
 
-/// Why a call failed.
+/// The error of a failed call.
 ///
 /// Programs use [`kind`](Self::kind) and [`effect`](Self::effect), people read the message and the
 /// [`hint`](Self::hint), and retry loops check [`is_retryable`](Self::is_retryable).
@@ -82,7 +81,7 @@ pub enum ErrorKind {
     NoLeader,
     /// No endpoint could be reached before the deadline.
     Unavailable,
-    /// There was no answer before the deadline, and the call changed nothing.
+    /// There was no response before the deadline, and the call changed nothing.
     Timeout,
     /// The nodes were overloaded until the deadline.
     Overloaded,
@@ -92,9 +91,9 @@ pub enum ErrorKind {
     TooLarge,
     /// The request is invalid.
     BadInput,
-    /// The revision asked for was compacted.
+    /// The requested revision was compacted.
     Compacted,
-    /// The revision asked for does not exist yet.
+    /// The requested revision does not exist yet.
     FutureRevision,
     /// A condition failed that the caller required to hold
     /// ([`Conditional::applied`](crate::Conditional::applied)).
@@ -103,7 +102,7 @@ pub enum ErrorKind {
     TooStale,
     /// The storage of a node failed.
     Storage,
-    /// The membership cannot be changed in this way now, or leadership cannot be transferred.
+    /// The cluster's state does not allow this change of members, leadership, users or roles.
     Refused,
     /// The leader's disk is nearly full, so writes are refused; reads still work.
     NoSpace,
@@ -111,18 +110,19 @@ pub enum ErrorKind {
     LeaseNotFound,
     /// The lock that fences a write is no longer held.
     LockLost,
-    /// A node sent an unexpected answer, or no node has a protocol version in common with this client.
+    /// A node sent an unexpected response, or no node has a protocol version in common with this client.
     Protocol,
     /// The cluster does not support this yet: a node's release is too old, or an upgrade is not finished.
     Unsupported,
-    /// A different cluster answered than before: it was recreated or recovered, or an address is wrong.
+    /// A different cluster responded than before: it was recreated or recovered, or an address is wrong.
     AnotherCluster,
-    /// This user may not do that, or has not shown who it is: see [`Credentials`](crate::Credentials).
+    /// The client is not authenticated or not authorized, or it refused to send a secret unencrypted: see
+    /// [`Credentials`](crate::Credentials).
     Denied,
 }
 
 impl ErrorKind {
-    /// The name, as `kvctl` prints it. [Example](Self)
+    /// Returns the name that `kvctl` prints. [Example](Self)
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -156,7 +156,7 @@ impl fmt::Display for ErrorKind {
     }
 }
 
-/// Whether a failed call changed the store.
+/// The effect of a failed call on the store.
 ///
 /// ```
 /// # kv_server::testing::run_on(1, async |cluster| {
@@ -175,14 +175,14 @@ impl fmt::Display for ErrorKind {
 /// ```
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub enum Effect {
-    /// It has changed nothing, and will not.
+    /// The call has changed nothing, and never will.
     None,
-    /// It may have taken effect, or may still do so, but only once.
+    /// The call may have taken effect, or may still do so, but only once.
     Unknown,
 }
 
 impl Effect {
-    /// The name, as `kvctl` prints it. [Example](Self)
+    /// Returns the name that `kvctl` prints. [Example](Self)
     #[must_use]
     pub fn as_str(self) -> &'static str {
         match self {
@@ -199,19 +199,19 @@ impl fmt::Display for Effect {
 }
 
 impl Error {
-    /// The kind of failure. [Example](Self)
+    /// Returns the kind of failure. [Example](Self)
     #[must_use]
     pub fn kind(&self) -> ErrorKind {
         self.inner.kind
     }
 
-    /// Whether the call changed the store. [Example](Self)
+    /// Returns whether the call may have changed the store. [Example](Self)
     #[must_use]
     pub fn effect(&self) -> Effect {
         self.inner.effect
     }
 
-    /// Whether the same call may succeed if repeated, and cannot be applied twice. [Example](Self)
+    /// Returns whether a retry may succeed, without the risk of being applied twice. [Example](Self)
     #[must_use]
     pub fn is_retryable(&self) -> bool {
         if self.inner.effect == Effect::Unknown {
@@ -241,20 +241,20 @@ impl Error {
         }
     }
 
-    /// How long to wait before retrying, if the cluster said so. [Example](Self)
+    /// Returns the retry delay that the cluster suggested, if any. [Example](Self)
     #[must_use]
     pub fn retry_after(&self) -> Option<Duration> {
         self.inner.retry_after
     }
 
-    /// The oldest revision that can still be read, if the requested one was [compacted](ErrorKind::Compacted).
+    /// Returns the oldest revision that can still be read, if the requested one was [compacted](ErrorKind::Compacted).
     /// [Example](crate::Client::compact)
     #[must_use]
     pub fn oldest_revision(&self) -> Option<u64> {
         self.inner.oldest_revision
     }
 
-    /// What to do about it, in a sentence for people. [Example](Self)
+    /// Returns a human-readable suggestion for a fix. [Example](Self)
     #[must_use]
     pub fn hint(&self) -> &str {
         &self.inner.hint
@@ -282,8 +282,7 @@ impl Error {
         Self::new(ErrorKind::BadInput, Effect::None, message, hint)
     }
 
-    /// The error for an answer that further attempts would not improve. `effect` is that of the earlier
-    /// attempts of the same call.
+    /// Converts a node's final error. `effect` is that of the earlier attempts of the same call.
     pub(crate) fn from_wire(error: &WireError, effect: Effect) -> Self {
         let (kind, hint, retry_after) = match error {
             WireError::Unsupported { advice, .. } => {
@@ -390,10 +389,10 @@ impl Error {
     }
 }
 
-/// What to do after a login was refused.
+/// The hint for a refused login.
 pub(crate) const LOGIN_HINT: &str = "log in again: kvctl login";
 
-/// How to find out whether a write took effect.
+/// The hint for a write with an unknown outcome.
 pub(crate) const UNKNOWN_HINT: &str = "read the key to find out whether the write took effect; \
      a write with a condition can then be repeated safely";
 
@@ -417,7 +416,7 @@ impl fmt::Debug for Error {
 
 impl std::error::Error for Error {}
 
-/// A size for people: exact below 1 KiB, one decimal where it says more.
+/// Formats a size for people: exact below 1 KiB, and otherwise with at most one decimal.
 pub(crate) fn bytes_text(bytes: u64) -> String {
     const UNITS: [(&str, u64); 3] = [("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
     for (name, unit) in UNITS {

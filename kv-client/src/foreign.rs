@@ -1,5 +1,5 @@
-//! Nodes that answer but cannot be used: they share no protocol version with this client, belong to another cluster, or refuse
-//! its login.
+//! Nodes that respond but cannot be used: they share no protocol version with this client, belong to another cluster,
+//! or cannot be logged in to.
 //!
 //! A client stays with the first cluster that it connects to. Another cluster can replace it at the same addresses: `kv-server
 //! recover` creates one with a new id, which the handshake refuses. A cluster recreated with empty directories and the same
@@ -10,7 +10,7 @@ use raft_rpc::{ClusterId, ConnectError, NoCommonVersion, Refusal, WireError};
 use crate::error::{Effect, Error, ErrorKind};
 use crate::transport::secret_withheld;
 
-/// Why a node that answers cannot be used.
+/// The reason why a node that responds cannot be used.
 #[derive(Clone, Debug)]
 pub(crate) enum Foreign {
     /// It has no protocol version in common with this client.
@@ -24,7 +24,7 @@ pub(crate) enum Foreign {
 }
 
 impl Foreign {
-    /// The reason behind a failed connection, whichever side refused it.
+    /// Classifies a failed handshake, whichever side refused it.
     pub(crate) fn of(error: &ConnectError, ours: Option<ClusterId>) -> Option<Self> {
         if let Some(programs) = error.no_common_version() {
             return Some(Self::Program(programs.clone()));
@@ -35,7 +35,7 @@ impl Foreign {
         Some(Self::Cluster { theirs: ClusterId(theirs), ours })
     }
 
-    /// The reason why there is no connection.
+    /// Describes why there is no connection.
     pub(crate) fn failure(&self, address: &str) -> String {
         match self {
             Self::Program(programs) => format!("{address}: {programs}"),
@@ -49,7 +49,7 @@ impl Foreign {
         }
     }
 
-    /// The error of a call that needed this node, for a program with this name.
+    /// Returns the error for a call that needed this node. `program` names the client in the message.
     pub(crate) fn error(&self, address: &str, program: &str) -> Error {
         match self {
             Self::Program(programs) => {
@@ -76,7 +76,7 @@ impl Foreign {
     }
 }
 
-/// The error of a call that refers to a revision of the previous cluster.
+/// Returns the error for a call that refers to a revision of the previous cluster.
 pub(crate) fn recreated() -> Error {
     Error::new(
         ErrorKind::AnotherCluster,
@@ -114,18 +114,18 @@ mod tests {
         let mut watch = kv.watch(prefix("key")).from_revision(7).open();
         fake.script(1, [Act::Never]);
         assert!(watch.next().now_or_never().is_none(), "nothing has happened");
-        // The clock goes on when everybody waits: the node has the question then.
+        // The paused clock advances only when all tasks are idle, so the node has the request afterwards.
         sleep(Duration::from_millis(1)).await;
         fake.make_anew(ClusterId(7));
         let begun = Instant::now();
         let ended = timeout(Duration::from_secs(60), watch.next()).await;
-        let ended = ended.expect("it is not silent for ever").transpose();
-        assert_eq!(ended.expect_err("it is another cluster's").kind(), ErrorKind::AnotherCluster);
-        assert!(begun.elapsed() < Duration::from_secs(1), "at once, not when the answer is due");
-        // Whatever does not go by old revisions goes on with the new cluster.
+        let ended = ended.expect("the watch ends").transpose();
+        assert_eq!(ended.expect_err("the cluster was replaced").kind(), ErrorKind::AnotherCluster);
+        assert!(begun.elapsed() < Duration::from_secs(1), "does not wait for the long poll");
+        // Calls that do not depend on old revisions continue with the new cluster.
         assert_eq!(kv.put("key", "new").await?.revision, 2);
         let read = kv.get("key").consistency(Consistency::Session).await?;
-        assert!(read.is_some_and(|found| found.value == "new"), "what it has seen there counts");
+        assert!(read.is_some_and(|found| found.value == "new"), "reads its own write");
         let seen = fake.cluster.seen.lock();
         let Some(Request::Get(last)) = seen.last().map(|seen| &seen.request.request) else {
             panic!("a read came last")
@@ -141,12 +141,12 @@ mod tests {
         kv.put("key", "value").await?;
         fake.make_anew(ClusterId(8));
         let begun = Instant::now();
-        let error = kv.get("key").await.expect_err("it is another cluster's");
+        let error = kv.get("key").await.expect_err("the cluster was replaced");
         assert_eq!((error.kind(), error.effect()), (ErrorKind::AnotherCluster, Effect::None));
         let (theirs, ours) = (ClusterId(8), ClusterId(7));
         let text = format!("belongs to cluster {theirs}, but this client uses cluster {ours}");
         assert!(error.to_string().ends_with(&text), "{error}");
-        assert!(begun.elapsed() < Duration::from_secs(1), "nothing is gained by waiting");
+        assert!(begun.elapsed() < Duration::from_secs(1), "fails without retries");
         Ok(())
     }
 }

@@ -6,16 +6,16 @@ use raft_rpc::{NodeStatus, Role, StorageState};
 
 use crate::cluster::{ClusterStatus, NodeReport};
 
-/// The condition of a cluster. If several apply, the first counts.
+/// The condition of a cluster. If several apply, the first takes precedence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Health {
     /// Too few nodes have reported to tell.
     Unknown,
     /// Too few voters are up to elect a leader.
     NoQuorum,
-    /// Enough voters are up, but none leads.
+    /// Enough voters are up, but there is no leader.
     NoLeader,
-    /// The leader is stalled, or so many voters that the rest are no quorum.
+    /// The leader is stalled, or so many voters are that the rest do not form a quorum.
     Stalled,
     /// The nodes hold different data.
     Diverged,
@@ -55,7 +55,7 @@ impl NodeReport {
         self.status.as_ref().is_ok_and(is_redacted)
     }
 
-    /// Returns whether it is known to be running and reachable.
+    /// Returns whether the node is known to be running and reachable.
     pub(crate) const fn is_up(&self) -> bool {
         !matches!(self.contact, Contact::None | Contact::Misaddressed)
     }
@@ -71,7 +71,8 @@ impl NodeReport {
             && !matches!(role, Ok(Role::Quarantined | Role::Halted))
     }
 
-    /// Returns whether a quorum can rely on it. A node over its quota still replicates; one with a full disk may not.
+    /// Returns whether a quorum can rely on the node. One over its quota still replicates; one with a full disk may
+    /// not.
     pub(crate) fn is_sound(&self) -> bool {
         let stores = match self.storage() {
             Some(StorageState::Ok) | None => true,

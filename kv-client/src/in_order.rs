@@ -1,4 +1,4 @@
-//! Transactions in order, said with the operations of others: [`Txn::in_order`](crate::transaction::Txn::in_order).
+//! Translates to and from ordered transactions, for [`Txn::in_order`](crate::transaction::Txn::in_order).
 
 use std::vec;
 
@@ -7,7 +7,7 @@ use raft_rpc::{
     TransactionOperation, TransactionResult, Update, only,
 };
 
-/// The same in order.
+/// Converts a transaction to its ordered form.
 pub(crate) fn ordered(transaction: &Transaction) -> OrderedTransaction {
     let list =
         |operations: &[TransactionOperation]| operations.iter().flat_map(operation).collect();
@@ -18,7 +18,7 @@ pub(crate) fn ordered(transaction: &Transaction) -> OrderedTransaction {
     }
 }
 
-/// A delete that returns what was there is two: a read, and the delete.
+/// Converts an operation. A delete that returns the previous value becomes a read followed by a delete.
 fn operation(operation: &TransactionOperation) -> Vec<OrderedOperation> {
     let read = |range, projection| OrderedRead {
         range,
@@ -58,7 +58,7 @@ fn operation(operation: &TransactionOperation) -> Vec<OrderedOperation> {
     }
 }
 
-/// The answers to what was asked, made of those to [`ordered`]; `None` if one is missing.
+/// Converts the results of [`ordered`] back to those of the original transaction. Returns `None` if one is missing.
 pub(crate) fn answers(asked: &Transaction, result: TransactionResult) -> Option<TransactionResult> {
     let TransactionResult { succeeded, results } = result;
     let operations = if succeeded { &asked.then } else { &asked.otherwise };

@@ -1,4 +1,4 @@
-//! A request on its way from the caller to the task of a connection, and its progress.
+//! A request in transit from its caller to a connection's task, and its progress.
 //!
 //! Invariant: a job is marked as sent before any of its bytes are, and is never sent after its caller has cancelled it. So
 //! [`Ticket::give_up`] is reliable.
@@ -18,7 +18,7 @@ pub(crate) enum Lane {
     Write,
     /// Reads that wait for a leader or a revision.
     Read,
-    /// Stale reads, which are answered at once.
+    /// Stale reads, which a node serves immediately.
     Stale,
     /// Watches, which wait for changes; each has a batch of its own.
     Watch,
@@ -100,31 +100,31 @@ pub(crate) type Answer = Result<Response, WireError>;
 pub(crate) struct Job {
     pub(crate) request: Request,
     pub(crate) deadline: Instant,
-    /// The timeout for this node, if it is shorter than the time until the deadline.
+    /// The timeout of this attempt, if it is shorter than the time until the deadline.
     pub(crate) attempt: Option<Duration>,
-    /// Whether it needs a batch of its own, because an earlier batch with it has failed.
+    /// True if the request must be sent in a batch of its own.
     pub(crate) alone: bool,
     pub(crate) ticket: Arc<Ticket>,
     pub(crate) reply: oneshot::Sender<Answer>,
 }
 
-/// A request for the status of a node. Without `reply`, only the directory uses the answer.
+/// A request for the status of a node. Without `reply`, only the directory uses the response.
 #[derive(Debug)]
 pub(crate) struct StatusJob {
     pub(crate) reply: Option<oneshot::Sender<Told>>,
 }
 
-/// What a node reports about itself.
+/// A node's report about itself.
 #[derive(Clone, Debug)]
 pub(crate) struct Told {
     pub(crate) status: NodeStatus,
     pub(crate) description: NodeDescription,
-    /// By how much its time of day is ahead of this machine's, if that could be measured.
+    /// The offset of the node's wall clock from this machine's, if it could be measured.
     pub(crate) clock_ahead_ms: Option<i64>,
 }
 
 impl Told {
-    /// The report of a node of release 0.1.0, which has no description.
+    /// Creates the report of a node of release 0.1.0, which has no description.
     pub(crate) fn without_description(status: NodeStatus) -> Self {
         let (release, levels) = (status.version.clone(), Levels::UNNAMED);
         let description = NodeDescription { release, levels, ..NodeDescription::default() };

@@ -1,6 +1,6 @@
-//! The command that starts a node which belongs to a cluster but did not found it.
+//! The command that starts a node that was added to an existing cluster.
 
-/// Everything such a node needs, as words of a command line. `client` and `peer` are where it will be looked for.
+/// Returns the command line that starts a new member. `client` and `peer` are its registered addresses.
 ///
 /// ```
 /// # kv_server::testing::run_on(3, async |cluster| {
@@ -40,7 +40,7 @@ pub fn join_command(
     parts.map(str::to_owned).to_vec()
 }
 
-/// Where to listen to be reached at `address`: the same, or, if that is a name, every interface.
+/// Returns the listen address for `address`: the same for an IP address, and all interfaces for a host name.
 fn listen_address(address: &str) -> String {
     if address.parse::<std::net::SocketAddr>().is_ok() {
         return address.to_owned();

@@ -1,4 +1,4 @@
-//! Keys, values and ranges of keys, as callers write them.
+//! Conversions and constructors for keys, values and key ranges.
 //!
 //! Limits that can be configured are checked by the nodes. Those of the data model, such as the length of a key, are also
 //! checked here, before anything is sent.
@@ -47,7 +47,7 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// # Ok(()) });
 /// ```
 pub trait IntoBytes {
-    /// The bytes. [Example](Self)
+    /// Converts the value to bytes. [Example](Self)
     fn into_bytes(self) -> Bytes;
 }
 
@@ -111,7 +111,7 @@ impl<const N: usize> IntoBytes for [u8; N] {
     }
 }
 
-/// All keys that start with `prefix`; every key if it is empty.
+/// Returns the range of all keys that start with `prefix`; every key if it is empty.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -126,8 +126,8 @@ impl<const N: usize> IntoBytes for [u8; N] {
 #[must_use]
 pub fn prefix(prefix: impl IntoBytes) -> KeyRange {
     let start = prefix.into_bytes();
-    // The first key past the prefix: the prefix with its last byte that can be raised raised, and
-    // what follows it cut. If none can be, nothing lies past it.
+    // The end is the prefix with trailing 0xff bytes removed and the last byte incremented. If no byte remains, the
+    // range is unbounded.
     let end = start.iter().rposition(|byte| *byte != u8::MAX).map(|position| {
         let mut end = start[..=position].to_vec();
         end[position] += 1;
@@ -136,7 +136,7 @@ pub fn prefix(prefix: impl IntoBytes) -> KeyRange {
     KeyRange { start, end }
 }
 
-/// A single key as a range, for calls that require ranges, such as [`watch`](crate::Client::watch).
+/// Returns the range of a single key, for calls that require ranges, such as [`watch`](crate::Client::watch).
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -158,7 +158,7 @@ pub fn only(key: impl IntoBytes) -> KeyRange {
     KeyRange { start, end }
 }
 
-/// All keys.
+/// Returns the range of all keys.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -171,7 +171,7 @@ pub fn all() -> KeyRange {
     KeyRange { start: Bytes::new(), end: None }
 }
 
-/// The keys from `start` (inclusive) to `end` (exclusive).
+/// Returns the range from `start` (inclusive) to `end` (exclusive).
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -187,7 +187,7 @@ pub fn between(start: impl IntoBytes, end: impl IntoBytes) -> KeyRange {
     KeyRange { start: start.into_bytes(), end: Some(end.into_bytes()) }
 }
 
-/// The keys from `start` on.
+/// Returns the range from `start` (inclusive) to the end of the keyspace.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -203,8 +203,7 @@ pub fn starting_at(start: impl IntoBytes) -> KeyRange {
     KeyRange { start: start.into_bytes(), end: None }
 }
 
-/// # Errors
-/// The key is empty or longer than [`KEY_BYTES_MAX`].
+/// Fails if the key is empty or longer than [`KEY_BYTES_MAX`].
 pub(crate) fn check_key(key: &Bytes) -> Result<()> {
     if key.is_empty() {
         return Err(Error::bad_input("key is empty", "keys are 1 to 4096 bytes long"));
@@ -220,8 +219,7 @@ pub(crate) fn check_key(key: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// # Errors
-/// The value is larger than any node can be configured to accept. Sending it would only break the connection.
+/// Fails if the value is larger than any node can be configured to accept. Sending it would only break the connection.
 pub(crate) fn check_value(value: &Bytes) -> Result<()> {
     if value.len() > VALUE_BYTES_MAX {
         return Err(value_too_large(&bytes_text(value.len() as u64)));
@@ -229,7 +227,7 @@ pub(crate) fn check_value(value: &Bytes) -> Result<()> {
     Ok(())
 }
 
-/// The error for a value of this size.
+/// Returns the error for an oversized value.
 pub(crate) fn value_too_large(size: &str) -> Error {
     let limit = bytes_text(VALUE_BYTES_MAX as u64);
     let message = format!("value is {size}, the maximum is {limit} (limits.value)");

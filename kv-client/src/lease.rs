@@ -3,10 +3,10 @@
 //! The leases of a client are renewed together: one request covers all that are due. A lease that could not be renewed in time
 //! counts as lost ([`Lease::lost`]), even if it has not expired in the cluster yet.
 //!
-//! Invariant: a lease is lost here before it can expire in the cluster. Its time is counted from when the last successful
-//! renewal was sent, and everyone who waits for the loss has a timer of their own, which does not depend on answers.
+//! Invariant: a lease counts as lost here before it can expire in the cluster. Its TTL is counted from when the last
+//! successful renewal was sent, and each waiter has its own timer, which does not depend on responses.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::collections::BTreeMap;
 use std::future::IntoFuture;
@@ -23,13 +23,13 @@ use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::operation::{Deleted, mismatch};
 
-/// A lease is renewed when this fraction of its time has passed.
+/// A lease is renewed after this fraction of its TTL.
 const RENEWED_AFTER: u32 = 3;
 
 /// The pause after a failed renewal.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// Creates a lease when awaited. Made by [`Client::lease`].
+/// Creates a lease when awaited. Created by [`Client::lease`].
 ///
 /// [Example](Lease)
 #[must_use = "no lease is created until it is awaited"]
@@ -46,7 +46,7 @@ impl Grant {
         Self { client, ttl, id: None, keep_alive: false }
     }
 
-    /// Choose the id, instead of the store: any number but 0 that no lease has.
+    /// Sets the lease's id, which must be nonzero and unused. By default, the store chooses one.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -64,7 +64,7 @@ impl Grant {
         self
     }
 
-    /// Renew the lease in the background until the [`Lease`] is dropped. [Example](Lease)
+    /// Renews the lease in the background until the [`Lease`] is dropped. [Example](Lease)
     pub fn keep_alive(mut self) -> Self {
         self.keep_alive = true;
         self
@@ -138,7 +138,7 @@ pub struct Lease {
 struct Kept {
     keeper: Arc<LeaseKeeper>,
     id: u64,
-    /// When it may expire; `None` if it is lost.
+    /// The earliest time at which the lease may expire; `None` if it is lost.
     until: watch::Receiver<Option<Instant>>,
 }
 
@@ -149,19 +149,19 @@ impl Drop for Kept {
 }
 
 impl Lease {
-    /// Its id. [Example](Self)
+    /// Returns the lease's id. [Example](Self)
     #[must_use]
     pub const fn id(&self) -> u64 {
         self.id
     }
 
-    /// How long it lasts without being renewed. [Example](Self)
+    /// Returns how long the lease lasts without a renewal. [Example](Self)
     #[must_use]
     pub const fn ttl(&self) -> Duration {
         self.ttl
     }
 
-    /// Whether it may have expired. Only known for leases that are renewed in the background. [Example](Self)
+    /// Returns whether the lease may have expired. Always false unless it is renewed in the background. [Example](Self)
     #[must_use]
     pub fn is_lost(&self) -> bool {
         let is_over = |until: Option<Instant>| until.is_none_or(|until| Instant::now() >= until);
@@ -186,7 +186,7 @@ impl Lease {
         self.ends_within(Duration::ZERO).await;
     }
 
-    /// Completes when it may expire within this time; never, unless it is renewed in the background.
+    /// Completes when the lease may expire within `time`; never, unless it is renewed in the background.
     pub(crate) async fn ends_within(&self, time: Duration) {
         let Some(kept) = &self.kept else { return std::future::pending().await };
         let mut until = kept.until.clone();
@@ -200,7 +200,7 @@ impl Lease {
         }
     }
 
-    /// When it may expire; `None` if it is lost, or not renewed in the background.
+    /// Returns the earliest time at which the lease may expire; `None` if it is lost, or not renewed in the background.
     #[cfg(feature = "cli")]
     pub(crate) fn until(&self) -> Option<Instant> {
         self.kept.as_ref().and_then(|kept| *kept.until.borrow())
@@ -224,7 +224,7 @@ impl Client {
     /// Revokes a lease by its id, and deletes the keys attached to it. [Example](Self::keep_alive)
     ///
     /// # Errors
-    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is none; and those of any write.
+    /// [`LeaseNotFound`](crate::ErrorKind::LeaseNotFound) if there is no such lease; and those of any write.
     pub async fn revoke_lease(&self, lease: u64) -> Result<Deleted> {
         match self.write(WriteOperation::RevokeLease { lease }, None).await? {
             Response::Deleted { revision, count, previous } => {
@@ -234,13 +234,13 @@ impl Client {
         }
     }
 
-    /// Renews leases. Returns the time of each; `None` if it has expired.
+    /// Renews leases. Returns the TTL of each, or `None` if it has expired.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// use std::time::Duration;
     ///
-    /// // By hand, even from another process: the id is enough.
+    /// // Another process can renew it too, given the id.
     /// let lease = kv.lease(Duration::from_secs(10)).await?.id();
     /// assert_eq!(kv.keep_alive(&[lease]).await?, [Some(Duration::from_secs(10))]);
     /// assert_eq!(kv.leases().await?.len(), 1);
@@ -293,9 +293,9 @@ struct AllHeld {
 #[derive(Debug)]
 struct Held {
     ttl: Duration,
-    /// When the last successful renewal was sent.
+    /// The time at which the last successful renewal was sent.
     since: Instant,
-    /// The cluster that it belongs to, as [`Directory::cluster_number`](crate::directory::Directory::cluster_number) counts.
+    /// The [`Directory::cluster_number`](crate::directory::Directory::cluster_number) that the lease belongs to.
     cluster: u64,
     until: watch::Sender<Option<Instant>>,
 }
@@ -324,7 +324,7 @@ impl LeaseKeeper {
         let mut kept = self.kept.lock();
         kept.leases.insert(id, held);
         match kept.next {
-            // With thousands of leases, going through all of them is expensive.
+            // Avoid waking the task: with thousands of leases, each scan is expensive.
             Some(next) if next <= due => {}
             Some(_later) => self.sooner.notify_one(),
             None => {
@@ -335,15 +335,15 @@ impl LeaseKeeper {
         receiver
     }
 
-    /// The time of the next renewal; `None` if there are no leases left.
+    /// Updates and returns the time of the next renewal; `None` if there are no leases left.
     fn next(&self) -> Option<Instant> {
         let mut kept = self.kept.lock();
         kept.next = kept.leases.values().map(Held::due).min();
         kept.next
     }
 
-    /// The leases to renew now, including those that are due soon. Leases that have expired are lost, and so are those of a
-    /// previous cluster, as their ids may belong to other clients in this one.
+    /// Returns the leases to renew now, including those that are due soon. Marks expired leases as lost, and also those
+    /// of a previous cluster, whose ids may belong to other clients in this one.
     fn due(&self, cluster: u64) -> Vec<u64> {
         let now = Instant::now();
         let leases = &mut self.kept.lock().leases;
@@ -364,7 +364,8 @@ impl LeaseKeeper {
         for (id, ttl) in ids.iter().zip(ttls) {
             match ttl {
                 Some(_ttl) => {
-                    // A lease that expired before the answer arrived stays lost, as the program may have reacted to that.
+                    // A lease that expired before the response arrived stays lost, as the program may have reacted to
+                    // that.
                     if let Some(held) = leases.get_mut(id).filter(|held| now < held.end()) {
                         held.since = asked_at;
                         held.until.send_replace(Some(held.end()));
@@ -408,7 +409,7 @@ mod tests {
     use crate::retry::fake::{Act, Fake};
 
     impl Lease {
-        /// As if a request of this time was answered just now.
+        /// Simulates the response to a renewal that was sent at this time.
         fn keeper_hears(&self, asked_at: Instant) {
             let ttls = [Some(self.ttl)];
             self.client.lease_keeper().kept(asked_at, &[self.id], &ttls);
@@ -445,11 +446,11 @@ mod tests {
         let lease = Lease { client, id: 7, ttl, kept: Some(Kept { keeper, id: 7, until }) };
         lease.ends_within(Duration::from_secs(1)).await;
         assert_eq!(begun.elapsed().as_secs(), 5, "a second before its end");
-        assert!(!lease.is_lost(), "it lives until then");
+        assert!(!lease.is_lost(), "not expired yet");
         lease.lost().await;
         assert_eq!(begun.elapsed().as_secs(), 6, "when others may take over");
-        assert!(lease.is_lost(), "its time is over");
+        assert!(lease.is_lost(), "expired");
         lease.keeper_hears(begun + Duration::from_secs(2));
-        assert!(lease.is_lost(), "an answer that comes too late does not bring it back");
+        assert!(lease.is_lost(), "a late response does not revive it");
     }
 }

@@ -2,8 +2,8 @@
 //!
 //! # Connect
 //!
-//! List some nodes of the cluster; one that answers is enough. Create one [`Client`] per program, and clone it for every task
-//! that needs it. [`Client::builder`] has the settings.
+//! List some nodes of the cluster; one reachable node is enough. Create one [`Client`] per program, and clone it for
+//! every task that needs it. [`Client::builder`] has the settings.
 //!
 //! ```
 //! # kv_server::testing::run_on(3, async |cluster| {
@@ -278,10 +278,10 @@
 //! });
 //! ```
 
-// For readers of the source, in this order: `client`, `operation`, `retry` (the attempts of a call), `directory` (who leads),
-// `connection` with `job` and `batch` (batches on the wire), `foreign` (other clusters, other programs), `session` (once, not
-// twice), `cluster` (status), `members`, `upgrade`; then `transaction`, `transact`, `watch`, `lease` and `lock`, which stand on
-// those.
+// Suggested reading order: `client`, `operation`, `retry` (the attempts of a call), `endpoints` (routing), `connection`
+// with `job`, `batch` and `transport` (the wire), `incompatible` (other clusters and releases), `session` (exactly-once
+// writes), `cluster` (status), `members`, `upgrade`; then `transaction`, `stm`, `watch`, `lease` and `lock`, which
+// build on those.
 
 #[cfg(doctest)]
 #[doc = include_str!("../README.md")]
@@ -347,7 +347,7 @@ pub use transact::Attempt;
 pub use upgrade::LevelBlocker;
 pub use watch::{Watch, WatchEvent, WatchStream};
 
-// What crosses the wire and is shown as it is. The documentation of the type itself follows after this one.
+// Wire types that are part of the API. Rustdoc appends each type's own documentation to the text here.
 
 /// A range of keys, as made by [`prefix`] and similar functions.
 ///
@@ -403,7 +403,7 @@ pub use raft_rpc::{Compare, Relation};
 #[doc(inline)]
 pub use raft_rpc::LeaseStatus;
 
-/// Users and roles, as [`Access::report`] lists them, and what a role may permit.
+/// Users, roles and permissions, as listed by [`Access::report`].
 ///
 /// [Example](Credentials)
 ///

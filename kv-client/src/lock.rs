@@ -5,8 +5,8 @@
 //! release wakes a single client. A holder whose lease expires loses the lock, and all writes [fenced](crate::Put::fenced_by)
 //! by it are refused from then on, however late they arrive.
 //!
-//! Invariant: a client that stops waiting leaves the queue at once. Otherwise all those behind it would have to wait for its
-//! lease.
+//! Invariant: a client that stops waiting leaves the queue at once. Otherwise its successors would have to wait for its
+//! lease to expire.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -27,16 +27,16 @@ use crate::lease::Lease;
 use crate::transaction::{OperationResult, get, key, put};
 use crate::watch::{WatchEvent, patiently};
 
-/// How long a lock stays held after its holder disappears.
+/// The default time that a lock stays held after its holder disappears.
 const TTL: Duration = Duration::from_secs(10);
 
 /// The prefix of all keys of locks.
 const LOCKS: &str = "__lock/";
 
-/// The last part of a key in the queue: the id of its lease, in hexadecimal digits.
+/// The length of the suffix of a queue entry: the id of its lease, in hexadecimal.
 const PLACE_DIGITS: usize = 16;
 
-/// A lock that may be acquired. Made by [`Client::lock`].
+/// A lock that may be acquired. Created by [`Client::lock`].
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -60,32 +60,32 @@ pub struct Lock {
     value: Bytes,
 }
 
-/// The holder of a lock. Made by [`Lock::holder`]. [Example](Lock::value)
+/// The holder of a lock. Created by [`Lock::holder`]. [Example](Lock::value)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Holder {
-    /// What it tells others about itself: [`Lock::value`].
+    /// The value that the holder set with [`Lock::value`].
     pub value: Bytes,
-    /// Its fencing token.
+    /// The holder's fencing token.
     pub fence: u64,
 }
 
 impl Client {
-    /// A lock, identified by its name. [Example](Lock)
+    /// Returns a handle to the lock with this name. [Example](Lock)
     pub fn lock(&self, name: impl IntoBytes) -> Lock {
         Lock { client: self.clone(), name: name.into_bytes(), ttl: TTL, value: Bytes::new() }
     }
 }
 
 impl Lock {
-    /// How long the lock stays held after its holder disappears; 10 s by default. If it is shorter, others can take over
-    /// sooner, but a holder that is suspended for a moment loses the lock more easily. [Example](Self)
+    /// Sets how long the lock stays held after its holder disappears; 10 s by default. A shorter TTL speeds up
+    /// failover, but a briefly suspended holder loses the lock more easily. [Example](Self)
     pub fn ttl(mut self, ttl: Duration) -> Self {
         self.ttl = ttl;
         self
     }
 
-    /// What the holder tells others about itself, such as its address. With it, a lock serves as a leader election:
-    /// [`holder`](Self::holder) returns the leader.
+    /// Sets a value that identifies the holder to other clients, such as its address. This turns the lock into a leader
+    /// election: [`holder`](Self::holder) returns the leader.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -108,7 +108,7 @@ impl Lock {
         self
     }
 
-    /// The current holder of the lock. [Example](Self::value)
+    /// Returns the current holder of the lock. [Example](Self::value)
     ///
     /// # Errors
     /// Those of any read.
@@ -116,7 +116,7 @@ impl Lock {
         Ok(places(&self.client, &self.line()).await?.first().map(holder))
     }
 
-    /// The current holder of the lock, then every new one. Ends after the first error. [Example](Self::value)
+    /// Streams the current holder of the lock, then every new one. Ends after the first error. [Example](Self::value)
     pub fn watch_holder(&self) -> impl Stream<Item = Result<Option<Holder>>> + Send + use<> {
         let line = self.line();
         let events = self.client.watch(prefix(&line)).with_initial_state().resync().open();
@@ -124,7 +124,7 @@ impl Lock {
         events.filter_map(move |event| ready(event.map(|event| observed.learn(event)).transpose()))
     }
 
-    /// The common prefix of all keys in the queue.
+    /// Returns the common prefix of all keys in the queue.
     fn line(&self) -> Bytes {
         [LOCKS.as_bytes(), &self.name, b"/"].concat().into()
     }
@@ -153,15 +153,15 @@ impl Lock {
         }
     }
 
-    /// Acquires the lock, unless `stop` completes first: then this client has left the queue when this returns. While waiting,
-    /// `tell` gets the queue ahead, the holder first, each time it becomes shorter.
+    /// Acquires the lock, unless `stop` completes first, in which case it leaves the queue before returning. While
+    /// waiting, it calls `tell` with the entries ahead, the holder first, whenever the queue advances.
     pub(crate) async fn acquire_unless<T>(
         self,
         stop: impl Future<Output = T>,
         tell: impl FnMut(&[KeyValue]),
     ) -> Result<Result<LockGuard, T>> {
         let mut stop = pin!(stop);
-        // A lease without a key blocks nobody.
+        // A lease without a key blocks no other client.
         let mut guard = tokio::select! {
             guard = self.begin() => guard?,
             stopped = &mut stop => return Ok(Err(stopped)),
@@ -191,7 +191,7 @@ impl Lock {
         Ok(None)
     }
 
-    /// Prepares a place in the queue: a lease, and the name of a key.
+    /// Prepares a queue entry: grants a lease, and derives the key from it.
     async fn begin(&self) -> Result<LockGuard> {
         let lease = self.client.lease(self.ttl).keep_alive().await?;
         let digits = format!("{:0PLACE_DIGITS$x}", lease.id());
@@ -219,7 +219,7 @@ pub struct LockGuard {
     place: Bytes,
     fence: u64,
     lease: Lease,
-    /// Whether the key in the queue was found to be deleted.
+    /// True once the queue entry is known to be deleted.
     removed: AtomicBool,
     /// While waiting for the lock: the runtime on which to leave the queue if this is dropped.
     waiting: Option<Handle>,
@@ -239,20 +239,21 @@ impl Drop for LockGuard {
 }
 
 impl LockGuard {
-    /// The fencing token, greater than that of every earlier holder. Pass it to external resources that the lock protects.
+    /// Returns the fencing token, which exceeds that of every earlier holder. Pass it to resources that the lock
+    /// protects.
     /// [Example](Lock)
     #[must_use]
     pub const fn fence(&self) -> u64 {
         self.fence
     }
 
-    /// The name of the lock. [Example](Lock)
+    /// Returns the name of the lock. [Example](Lock)
     #[must_use]
     pub const fn name(&self) -> &Bytes {
         &self.name
     }
 
-    /// Whether the lock may have been lost. [Example](Self::lost)
+    /// Returns whether the lock may have been lost. [Example](Self::lost)
     #[must_use]
     pub fn is_lost(&self) -> bool {
         self.lease.is_lost() || self.removed.load(Ordering::Relaxed)
@@ -295,13 +296,13 @@ impl LockGuard {
         }
     }
 
-    /// How long it stays held after its holder disappears.
+    /// Returns how long the lock stays held after its holder disappears.
     #[cfg(feature = "cli")]
     pub(crate) const fn ttl(&self) -> Duration {
         self.lease.ttl()
     }
 
-    /// The earliest time at which another client may acquire the lock; `None` if it is lost.
+    /// Returns the earliest time at which another client may acquire the lock; `None` if it is lost.
     #[cfg(feature = "cli")]
     pub(crate) fn until(&self) -> Option<tokio::time::Instant> {
         self.lease.until().filter(|_| !self.is_lost())
@@ -321,8 +322,8 @@ impl LockGuard {
         }
     }
 
-    /// The condition that the lock is held, for transactions, like [`fenced_by`](crate::operation::Put::fenced_by) for a
-    /// single put.
+    /// Returns the condition that the lock is still held. It fences a transaction as
+    /// [`fenced_by`](crate::operation::Put::fenced_by) fences a single put.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -387,7 +388,7 @@ impl LockGuard {
                 let before = patiently(|| this.before(&line)).await?;
                 let Some(last) = before.last() else { return Ok(()) };
                 tell(&before);
-                // Only the deletion of the key right before it wakes it.
+                // Watch only the predecessor, so that a release wakes a single waiter.
                 this.client.gone(&last.key, last.create_revision).await?;
             }
         };
@@ -397,7 +398,7 @@ impl LockGuard {
         }
     }
 
-    /// The queue ahead, the holder first.
+    /// Returns the entries ahead of this one, the holder first.
     async fn before(&self, line: &Bytes) -> Result<Vec<KeyValue>> {
         let mut places = places(&self.client, line).await?;
         if !places.iter().any(|place| place.key == self.place) {
@@ -408,7 +409,7 @@ impl LockGuard {
     }
 }
 
-/// Everybody who stands in line, in the order in which they came.
+/// Returns the entries of a queue, in order of arrival.
 async fn places(client: &Client, line: &Bytes) -> Result<Vec<KeyValue>> {
     let mut places: Vec<KeyValue> = client.range(prefix(line)).stream().try_collect().await?;
     places.retain(|place| is_place(line, &place.key));
@@ -416,12 +417,12 @@ async fn places(client: &Client, line: &Bytes) -> Result<Vec<KeyValue>> {
     Ok(places)
 }
 
-/// Whether a key is a place in this line, and not in that of a lock whose name begins with the name of this one.
+/// Returns whether a key belongs to this queue, rather than to that of a lock whose name has this one as a prefix.
 fn is_place(line: &Bytes, key: &Bytes) -> bool {
     key.starts_with(line) && key.len() == line.len() + PLACE_DIGITS
 }
 
-/// The name of the lock that a key belongs to, if it is part of a queue.
+/// Returns the name of the lock that a key belongs to, if it is a queue entry.
 #[cfg(feature = "cli")]
 pub(crate) fn lock_of(key: &Bytes) -> Option<Bytes> {
     let end = key.len().checked_sub(PLACE_DIGITS)?;
@@ -430,7 +431,7 @@ pub(crate) fn lock_of(key: &Bytes) -> Option<Bytes> {
     digits.iter().all(u8::is_ascii_hexdigit).then(|| line.slice_ref(name))
 }
 
-/// The queues of all locks, each in order of arrival.
+/// Returns the queues of all locks, each in order of arrival.
 #[cfg(feature = "cli")]
 pub(crate) async fn lines(client: &Client) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
     let mut lines: BTreeMap<Bytes, Vec<KeyValue>> = BTreeMap::new();
@@ -448,16 +449,16 @@ fn holder(first: &KeyValue) -> Holder {
     Holder { value: first.value.clone(), fence: first.create_revision }
 }
 
-/// What somebody knows of a line who watches it.
+/// A watcher's copy of a lock's queue.
 struct Observed {
     line: Bytes,
-    /// By the revision that created them.
+    /// The entries, by create revision.
     places: BTreeMap<u64, KeyValue>,
     told: Option<Option<Holder>>,
 }
 
 impl Observed {
-    /// Returns who holds the lock, if that is another one than before.
+    /// Applies an event, and returns the holder if it has changed.
     fn learn(&mut self, event: WatchEvent) -> Option<Option<Holder>> {
         let changes = match event {
             WatchEvent::State { items, .. } => {

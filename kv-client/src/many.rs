@@ -16,7 +16,7 @@ use crate::transaction;
 const READS_MAX: usize = 1024;
 
 impl Client {
-    /// Whether a key exists. Its value is not transferred.
+    /// Returns whether a key exists, without transferring its value.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -77,8 +77,8 @@ impl Client {
         Ok(self.txn().then(puts).commit().await?.revision)
     }
 
-    /// Adds to a whole number, stored as text, and returns the sum. A key that does not exist counts as 0; a key with a lease
-    /// keeps it. Concurrent increments are all counted.
+    /// Adds to an integer that is stored as text, and returns the sum. A key that does not exist counts as 0; a key
+    /// with a lease keeps it. Concurrent increments are all counted.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -123,7 +123,8 @@ impl Client {
     }
 }
 
-/// Makes several reads at one revision: the given one, or that of the first read, to which alone its consistency applies.
+/// Performs several reads at one revision: the given one, or else that of the first read. Only the first read's
+/// consistency applies.
 pub(crate) async fn read_together(
     reads: Vec<Get>,
     revision: Option<u64>,
@@ -135,7 +136,7 @@ pub(crate) async fn read_together(
     }
     let first = first.with_revision().await?;
     let revision = revision.unwrap_or(first.revision);
-    // The client has seen that revision, so any node that has it may answer.
+    // The client has seen that revision, so any node that has it may serve the reads.
     let others =
         reads.map(|read| read.at(revision).consistency(Consistency::Session).into_future());
     let others: Vec<_> = stream::iter(others).buffered(READS_MAX).try_collect().await?;

@@ -1,9 +1,9 @@
 //! Membership and leadership: queries and changes for operators.
 //!
-//! Part of [`Cluster`]. A call returns when the change is complete. Changes are idempotent: if an answer was lost, the change
-//! can be requested again, as the client itself does until its deadline.
+//! Part of [`Cluster`]. A call returns when the change is complete. Changes are idempotent, so the client retries them
+//! until its deadline, and callers may too.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::time::Duration;
 
@@ -32,9 +32,9 @@ pub struct Members {
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct NewMember {
-    /// Its id, which no other node has ever had.
+    /// The node's id, which is never reused.
     pub id: u64,
-    /// The cluster it joins, 32 hexadecimal digits.
+    /// The id of the cluster, 32 hexadecimal digits.
     pub cluster_id: String,
 }
 
@@ -113,7 +113,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if it does not answer, or has not caught up yet; and those of any write.
+    /// [`ErrorKind::Refused`] if the learner is unreachable, or has not caught up yet; and those of any write.
     pub async fn promote(&self, id: u64) -> Result<Members> {
         self.change(vec![MemberChange::Promote { id }]).await
     }
@@ -130,7 +130,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if the remaining voters have no majority that answers; and those of any write.
+    /// [`ErrorKind::Refused`] if no majority of the remaining voters is reachable; and those of any write.
     pub async fn demote(&self, id: u64) -> Result<Members> {
         self.change(vec![MemberChange::Demote { id }]).await
     }
@@ -146,7 +146,7 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if the remaining voters have no majority that answers; and those of any write.
+    /// [`ErrorKind::Refused`] if no majority of the remaining voters is reachable; and those of any write.
     pub async fn remove(&self, id: u64) -> Result<Members> {
         self.change(vec![MemberChange::Remove { id }]).await
     }
@@ -208,11 +208,11 @@ impl Cluster {
     /// ```
     ///
     /// # Errors
-    /// [`ErrorKind::Refused`] if that node is not a voter, does not answer, or did not take over; and those of any
+    /// [`ErrorKind::Refused`] if that node is not a voter, is unreachable, or did not take over; and those of any
     /// write.
     pub async fn transfer_leadership(&self, to: Option<u64>) -> Result<u64> {
         let until = Instant::now() + self.client().default_timeout();
-        // Choose a node now, so that a retry does not transfer leadership a second time.
+        // Name the current leader, so that a retry does not transfer leadership a second time.
         let from = if to.is_some() { None } else { self.leader_since(0).await };
         let told = self.administer(AdminRequest::TransferLeader { from, to }).await?;
         let AdminResponse::HandedOver { leader: mut known, term } = told else {
@@ -243,7 +243,8 @@ impl Cluster {
         }
     }
 
-    /// The leader of the highest term known to any endpoint, if that is at least `term`. It need not be an endpoint itself.
+    /// Returns the leader of the highest term known to any endpoint, if that is at least `term`. It need not be an
+    /// endpoint.
     async fn leader_since(&self, term: u64) -> Option<u64> {
         let report = self.report().await;
         let answered = report.nodes.iter().filter_map(|node| node.status.as_ref().ok());
@@ -266,7 +267,7 @@ impl Cluster {
     }
 }
 
-/// The error for an unexpected answer to a request about the cluster.
+/// Returns the error for an unexpected response to an admin request.
 pub(crate) fn strange(answer: AdminResponse) -> Error {
     mismatch("a request about the cluster", &Response::Admin(answer), Effect::Unknown)
 }

@@ -1,4 +1,4 @@
-//! Keys made of parts that sort in the order of the parts.
+//! An order-preserving encoding for composite keys.
 //!
 //! ```
 //! use kv_client::ordered;
@@ -124,7 +124,7 @@ tuples! { A; A B; A B C; A B C D; A B C D E; }
 mod tests {
     use super::*;
 
-    /// The values are rising; so are their bytes.
+    /// Asserts that ascending values have ascending encodings.
     fn assert_rising<T: Ordered + Copy + std::fmt::Debug>(values: &[T]) {
         for pair in values.windows(2) {
             assert!(ordered(pair[0]) < ordered(pair[1]), "{pair:?}");

@@ -1,7 +1,7 @@
-//! Identical requests of several watchers in one client are sent only once.
+//! Deduplicates identical watch requests within a client.
 //!
-//! Watchers of the same keys at the same position need the same answer. So thousands of them cost the node a single request, and
-//! their copies of the answer share the keys and values.
+//! Watchers of the same keys at the same revision need the same response. Thousands of them therefore cost the node a
+//! single request, and their copies of the response share the keys and values.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,12 +15,12 @@ use crate::error::Result;
 
 type Answer = BoxFuture<'static, Result<Response>>;
 
-/// The requests of watchers that are in progress.
+/// The watch requests in flight.
 #[derive(Debug, Default)]
 pub(crate) struct Questions(Mutex<HashMap<WatchRequest, WeakShared<Answer>>>);
 
 impl Questions {
-    /// The answer to a request, which `ask` sends unless the same request is already in progress. Can be dropped at any time.
+    /// Returns the response to a request, calling `ask` to send it unless an identical one is in flight. Cancel safe.
     pub(crate) fn ask(
         self: &Arc<Self>,
         question: WatchRequest,
@@ -42,7 +42,7 @@ impl Questions {
     }
 }
 
-/// Forgets a request when it is answered, or no watcher waits for it any more.
+/// A guard that unregisters a request when it completes, or when its last watcher is dropped.
 struct Over(Arc<Questions>, WatchRequest);
 
 impl Drop for Over {
@@ -72,10 +72,10 @@ mod tests {
             })
         };
         let (first, same, other) = (ask(1), ask(1), ask(2));
-        assert_eq!(first.await, same.await, "one answer for both");
+        assert_eq!(first.await, same.await, "the response is shared");
         assert_eq!(other.await, Ok(Response::Session { id: 1 }));
-        assert_eq!(ask(1).await, Ok(Response::Session { id: 2 }), "it is a new question then");
-        assert!(questions.0.lock().is_empty(), "nothing is left of them");
+        assert_eq!(ask(1).await, Ok(Response::Session { id: 2 }), "it is sent again");
+        assert!(questions.0.lock().is_empty(), "completed requests are removed");
     }
 
     #[test]
@@ -84,7 +84,7 @@ mod tests {
         let ask = || questions.ask(question(1), || pending().boxed());
         let (first, second) = (ask(), ask());
         drop(first);
-        assert_eq!(questions.0.lock().len(), 1, "somebody waits");
+        assert_eq!(questions.0.lock().len(), 1, "one watcher remains");
         drop(second);
         assert!(questions.0.lock().is_empty());
     }

@@ -1,8 +1,8 @@
 //! The session of a client: it tags each write, so that a retry is not applied twice.
 //!
-//! A session is registered with the first write, and shared by all clones of a client. Each write has a sequence number, the same
-//! in all its attempts; the store applies each number once, and answers a repetition like the first attempt. Each tag also
-//! contains the lowest number that is still unanswered, so that the store can forget all earlier ones.
+//! A session is registered with the first write, and shared by all clones of a client. Each write has a sequence
+//! number, the same in all its attempts; the store applies each number once, and returns the original response to a
+//! retry. Each tag also contains the lowest unacknowledged number, so that the store can forget all earlier ones.
 //!
 //! Invariants
 //! 1. At most [`WINDOW`] consecutive numbers are in use: from the lowest outstanding to the newest.
@@ -156,7 +156,7 @@ impl Sessions {
         }
         assert!(
             sequence >= numbers.lowest && sequence < numbers.next,
-            "number {sequence} given back twice: outstanding are {} to {}",
+            "number {sequence} released twice: outstanding are {} to {}",
             numbers.lowest,
             numbers.next
         );
@@ -189,7 +189,7 @@ impl Tag {
         self.session
     }
 
-    /// The tag to send, with the numbers outstanding now.
+    /// Returns the tag to send, with the current lowest unacknowledged number.
     pub(crate) fn wire(&self) -> SessionTag {
         let state = self.sessions.state.lock();
         let lowest_unacknowledged = match &state.current {
@@ -224,9 +224,9 @@ mod tests {
     #[test]
     fn the_lowest_unacknowledged_rises_only_over_ended_calls() {
         let sessions = Sessions::numbered_from(1);
-        let first = take(&sessions).expect("room");
-        let second = take(&sessions).expect("room");
-        let third = take(&sessions).expect("room");
+        let first = take(&sessions).expect("the window is not full");
+        let second = take(&sessions).expect("the window is not full");
+        let third = take(&sessions).expect("the window is not full");
         assert_eq!(third.wire(), SessionTag { session: 7, sequence: 3, lowest_unacknowledged: 1 });
         drop(second);
         assert_eq!(third.wire().lowest_unacknowledged, 1, "the first is outstanding");
@@ -237,9 +237,10 @@ mod tests {
     #[test]
     fn a_write_beyond_the_window_waits_until_the_oldest_has_ended() {
         let sessions = Sessions::numbered_from(1);
-        let mut tags: Vec<Tag> = (0..WINDOW).map(|_| take(&sessions).expect("room")).collect();
+        let mut tags: Vec<Tag> =
+            (0..WINDOW).map(|_| take(&sessions).expect("the window is not full")).collect();
         assert!(take(&sessions).is_none(), "the window is full");
-        // Ending a later one gives a permit, but the numbers would be too far apart.
+        // Completing a later write frees a permit, but the numbers would be too far apart.
         drop(tags.pop());
         let mut waiting = Box::pin(sessions.tag(register));
         assert!(waiting.as_mut().now_or_never().is_none(), "the oldest holds the window");
@@ -252,7 +253,7 @@ mod tests {
     #[test]
     fn a_forgotten_session_is_replaced_once_and_its_numbers_end_quietly() {
         let sessions = Sessions::numbered_from(1);
-        let old = take(&sessions).expect("room");
+        let old = take(&sessions).expect("the window is not full");
         sessions.forget(old.session());
         let registered = std::cell::Cell::new(0);
         let register_other = || {
@@ -261,7 +262,7 @@ mod tests {
         };
         let new = sessions.tag(register_other).now_or_never().expect("at once").expect("a tag");
         assert_eq!((new.session(), new.wire().sequence), (8, 1));
-        // A second report of the old session's end must not end the new one.
+        // A second report that the old session expired must not discard the new one.
         sessions.forget(7);
         drop(old);
         let next = sessions.tag(register_other).now_or_never().expect("at once").expect("a tag");
@@ -270,7 +271,7 @@ mod tests {
 
     #[test]
     fn two_clients_number_their_writes_from_places_far_apart() {
-        let first = || take(&Sessions::new()).expect("room").wire().sequence;
+        let first = || take(&Sessions::new()).expect("the window is not full").wire().sequence;
         let (one, other) = (first(), first());
         assert!(one.abs_diff(other) > 1 << 20, "{one} and {other}");
     }

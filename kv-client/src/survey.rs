@@ -1,4 +1,4 @@
-//! Collection of the status of every member: directly if possible, and otherwise through the nodes that respond.
+//! Collects the status of every member: directly if possible, and otherwise through the nodes that respond.
 //!
 //! A member that this client cannot reach need not be down: there may be a load balancer, NAT or a firewall in between.
 

@@ -1,10 +1,10 @@
-//! [`Client::transact`]: reads and writes in isolation, repeated if there was a conflict.
+//! [`Client::transact`]: optimistic transactions, retried after a conflict.
 //!
 //! The body reads a snapshot of the store at one revision, and collects writes. They are applied atomically, on condition that
 //! nothing it has read has changed; otherwise the body runs again. So it should have no other side effects: it may run several
 //! times, but its writes take effect once.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::collections::BTreeMap;
 
@@ -55,7 +55,7 @@ pub struct Attempt {
     written: BTreeMap<Bytes, Option<Bytes>>,
 }
 
-/// A key as it was read; all 0: it did not exist.
+/// The state of a key when it was read; all zero if it did not exist.
 #[derive(Clone, Copy, Default, Debug)]
 struct Read {
     /// The revision of its last change.
@@ -74,7 +74,7 @@ impl Attempt {
     /// [Example](Client::transact)
     ///
     /// # Errors
-    /// Those of any read. Return them from the body, which is not repeated for them.
+    /// Those of any read. Return them from the body; they do not cause a retry.
     pub async fn get(&mut self, key: impl IntoBytes) -> Result<Option<Bytes>> {
         let key = key.into_bytes();
         if let Some(written) = self.written.get(&key) {
@@ -116,7 +116,7 @@ impl Attempt {
         self.written.insert(key.into_bytes(), None);
     }
 
-    /// The revision that this run reads at. [Example](Self)
+    /// Returns the revision that this run reads at. [Example](Self)
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
@@ -127,7 +127,7 @@ impl Attempt {
             keys: CompareKeys::One(key.clone()),
             check: Check::ModRevision(Relation::Equal, read.revision),
         });
-        // What was there is compared one by one; nothing may have come.
+        // Existing keys are compared individually above; this detects keys that were added to a range.
         let nothing_new = self.ranges.into_iter().map(|range| Compare {
             keys: CompareKeys::Range(range),
             check: Check::ModRevision(Relation::Less, self.revision + 1),

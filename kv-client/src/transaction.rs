@@ -4,7 +4,7 @@
 //! * A transaction that could write a key twice is refused, unless its operations are applied [in order](Txn::in_order).
 //! * By default, the limits are 10,000 operations and 16 MiB of keys and values.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::keys::IntoBytes;
 use crate::lease::Lease;
 use crate::operation::{Cursor, Deleted, Page, Written, mismatch};
 
-/// The most comparisons and operations that nodes can be configured to accept in one transaction.
+/// The maximum number of comparisons and operations that nodes can be configured to accept in one transaction.
 const OPERATIONS_MAX: usize = 100_000;
 
 /// The subject of a condition: a key, or each key of a range.
@@ -49,14 +49,15 @@ const OPERATIONS_MAX: usize = 100_000;
 #[derive(Clone, Debug)]
 pub struct Subject(CompareKeys);
 
-/// A condition on a key. If the key does not exist, its revisions, version and lease count as 0, and it has no value.
+/// Starts a condition on a key. If the key does not exist, its revisions, version and lease count as 0, and it has no
+/// value.
 ///
 /// [Example](Subject)
 pub fn key(key: impl IntoBytes) -> Subject {
     Subject(CompareKeys::One(key.into_bytes()))
 }
 
-/// A condition on each key of a range. An empty range counts as a single key that does not exist.
+/// Starts a condition on each key of a range. An empty range counts as a single key that does not exist.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -79,60 +80,60 @@ impl Subject {
         Compare { keys: self.0, check }
     }
 
-    /// The key exists. [Example](Self)
+    /// Requires the key to exist. [Example](Self)
     #[must_use]
     pub fn exists(self) -> Compare {
         self.check(Check::Exists)
     }
 
-    /// The key does not exist. [Example](Self)
+    /// Requires the key to be absent. [Example](Self)
     #[must_use]
     pub fn absent(self) -> Compare {
         self.check(Check::Absent)
     }
 
-    /// The value is equal to this one. [Example](Self)
+    /// Requires the value to equal `value`. [Example](Self)
     pub fn value(self, value: impl IntoBytes) -> Compare {
         self.check(Check::Value(Relation::Equal, value.into_bytes()))
     }
 
-    /// The value has this relation to the given one, compared by bytes. [Example](Self)
+    /// Compares the value with `value`, byte by byte. [Example](Self)
     pub fn value_is(self, relation: Relation, value: impl IntoBytes) -> Compare {
         self.check(Check::Value(relation, value.into_bytes()))
     }
 
-    /// The key was last changed at this revision. [Example](Self)
+    /// Requires the key to have been last changed at `revision`. [Example](Self)
     #[must_use]
     pub fn revision(self, revision: u64) -> Compare {
         self.revision_is(Relation::Equal, revision)
     }
 
-    /// The revision of the last change has this relation to the given one. [Example](Self)
+    /// Compares the revision of the key's last change with `revision`. [Example](Self)
     #[must_use]
     pub fn revision_is(self, relation: Relation, revision: u64) -> Compare {
         self.check(Check::ModRevision(relation, revision))
     }
 
-    /// The revision that created the key has this relation to the given one. [Example](Self)
+    /// Compares the revision that created the key with `revision`. [Example](Self)
     #[must_use]
     pub fn created_is(self, relation: Relation, revision: u64) -> Compare {
         self.check(Check::CreateRevision(relation, revision))
     }
 
-    /// The number of changes since the key was created, which counts as 1, has this relation to the given one. [Example](Self)
+    /// Compares the key's version with `version`. It is 1 for a new key, and increases with each write. [Example](Self)
     #[must_use]
     pub fn version_is(self, relation: Relation, version: u64) -> Compare {
         self.check(Check::Version(relation, version))
     }
 
-    /// The key is attached to this lease; 0 for none. [Example](Self)
+    /// Requires the key to be attached to this lease; 0 for none. [Example](Self)
     #[must_use]
     pub fn lease(self, lease: u64) -> Compare {
         self.check(Check::Lease(Relation::Equal, lease))
     }
 }
 
-/// An operation of a transaction. Made by [`put`], [`delete`], [`delete_range`], [`get`], [`range`], [`count`] and
+/// An operation of a transaction. Created by [`put`], [`delete`], [`delete_range`], [`get`], [`range`], [`count`] and
 /// [`either`].
 ///
 /// ```
@@ -207,7 +208,7 @@ pub fn count(range: KeyRange) -> Operation {
     Operation(TransactionOperation::Range { range, limit: None, reverse: false, projection })
 }
 
-/// A nested transaction: conditions, and two lists of operations.
+/// Nests a transaction: conditions, and two lists of operations.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -234,7 +235,7 @@ pub fn either(
 }
 
 impl Operation {
-    /// For a put: attach the key to this lease.
+    /// Attaches the key of a put to this lease.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -252,7 +253,7 @@ impl Operation {
         self.lease_id(lease.id())
     }
 
-    /// For a put: attach the key to a lease by its id. [Example](Self::lease)
+    /// Attaches the key of a put to a lease by its id. [Example](Self::lease)
     #[must_use]
     pub fn lease_id(mut self, id: u64) -> Self {
         if let TransactionOperation::Put { lease, .. } = &mut self.0 {
@@ -261,7 +262,7 @@ impl Operation {
         self
     }
 
-    /// For a put or a delete: also return what the key held before. [Example](Self)
+    /// Makes a put or a delete also return the previous value. [Example](Self)
     #[must_use]
     pub fn previous(mut self) -> Self {
         if let TransactionOperation::Put { return_previous, .. }
@@ -272,7 +273,7 @@ impl Operation {
         self
     }
 
-    /// For a range: return at most this many keys. [Example](Self)
+    /// Limits the number of keys that a range returns. [Example](Self)
     #[must_use]
     pub fn limit(mut self, most: u64) -> Self {
         if let TransactionOperation::Range { limit, .. } = &mut self.0 {
@@ -281,7 +282,7 @@ impl Operation {
         self
     }
 
-    /// For a range: return the keys in reverse order. [Example](Self)
+    /// Makes a range return its keys in reverse order. [Example](Self)
     #[must_use]
     pub fn reverse(mut self) -> Self {
         if let TransactionOperation::Range { reverse, .. } = &mut self.0 {
@@ -290,7 +291,7 @@ impl Operation {
         self
     }
 
-    /// For a range: omit the values. [Example](Self)
+    /// Makes a range omit the values. [Example](Self)
     #[must_use]
     pub fn keys_only(mut self) -> Self {
         if let TransactionOperation::Range { projection, .. } = &mut self.0 {
@@ -313,7 +314,7 @@ fn transaction(
     }
 }
 
-/// A transaction. Made by [`Client::txn`]; nothing happens until [`commit`](Self::commit) is awaited.
+/// A transaction. Created by [`Client::txn`]; nothing happens until [`commit`](Self::commit) is awaited.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -347,7 +348,7 @@ pub struct Txn {
 /// [Example](Txn)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Committed {
-    /// Whether all conditions held.
+    /// True if all conditions held.
     pub succeeded: bool,
     /// The revision of its writes; if it wrote nothing, the current revision of the store.
     pub revision: u64,
@@ -373,22 +374,22 @@ pub struct Committed {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum OperationResult {
-    /// Of [`put`].
+    /// The result of [`put`].
     Written(Written),
-    /// Of [`delete`] and [`delete_range`].
+    /// The result of [`delete`] or [`delete_range`].
     Deleted(Deleted),
-    /// Of [`get`]: the key before the transaction.
+    /// The result of [`get`]: the key before the transaction, unless it runs [in order](Txn::in_order).
     Found(Option<KeyValue>),
-    /// Of [`range`]. If there is more, continue with [`Range::from`](crate::operation::Range::from).
+    /// The result of [`range`]. If there is more, continue with [`Range::from`](crate::operation::Range::from).
     Page(Page),
-    /// Of [`count`].
+    /// The result of [`count`].
     Count(u64),
-    /// Of [`either`].
+    /// The result of [`either`].
     Transaction(Committed),
 }
 
 impl OperationResult {
-    /// The key that a [`get`] found. [Example](Txn)
+    /// Returns the key that a [`get`] found. [Example](Txn)
     #[must_use]
     pub fn found(&self) -> Option<&KeyValue> {
         match self {
@@ -481,8 +482,8 @@ impl Txn {
     }
 }
 
-/// # Errors
-/// It has more operations than any node can be configured to accept. Sending it would only break the connection.
+/// Fails if there are more operations than any node can be configured to accept. Sending them would break the
+/// connection.
 fn check_count(transaction: &Transaction) -> Result<()> {
     let count = transaction.operation_count();
     if count <= OPERATIONS_MAX {
@@ -534,7 +535,7 @@ fn committed(revision: u64, result: TransactionResult, asked: &Transaction) -> R
     })
 }
 
-/// A put with a lease or a lock, which requires a transaction.
+/// Builds the transaction for a put with a lease or a lock.
 pub(crate) fn single_put(
     key: Bytes,
     value: Bytes,

@@ -58,7 +58,7 @@ pub trait Codec: Clone + Send + Sync + 'static {
     fn decode<T: DeserializeOwned>(&self, bytes: &[u8]) -> Result<T, String>;
 }
 
-/// Values as JSON.
+/// A codec that stores values as JSON.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -82,7 +82,7 @@ impl Codec for Json {
     }
 }
 
-/// Values of one type under a prefix. Made by [`Client::typed`]; cheap to clone.
+/// Values of one type under a prefix. Created by [`Client::typed`]; cheap to clone.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -119,7 +119,7 @@ pub struct Typed<T, C = Json> {
 /// [Example](Typed)
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Versioned<T> {
-    /// Its key, without the prefix.
+    /// The key, without the prefix.
     pub key: Bytes,
     /// The value.
     pub value: T,
@@ -138,7 +138,7 @@ pub enum TypedEvent<T> {
     Put(Versioned<T>),
     /// A value was deleted.
     Deleted {
-        /// Its key, without the prefix.
+        /// The key, without the prefix.
         key: Bytes,
         /// The revision that deleted it.
         revision: u64,
@@ -160,12 +160,12 @@ impl<T, C> fmt::Debug for Typed<T, C> {
 }
 
 impl Client {
-    /// Values of one type, as JSON, under a prefix. [Example](Typed)
+    /// Returns a keyspace of JSON values of one type under `prefix`. [Example](Typed)
     pub fn typed<T: Serialize + DeserializeOwned>(&self, prefix: impl IntoBytes) -> Typed<T> {
         self.typed_with(prefix, Json)
     }
 
-    /// Values of one type under a prefix, encoded by `codec`. [Example](Codec)
+    /// Returns a keyspace of values of one type under `prefix`, encoded by `codec`. [Example](Codec)
     pub fn typed_with<T, C: Codec>(&self, prefix: impl IntoBytes, codec: C) -> Typed<T, C> {
         Typed { client: self.clone(), prefix: prefix.into_bytes(), codec, of: PhantomData }
     }
@@ -193,8 +193,8 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
             Err(error) => Err(Error::new(
                 ErrorKind::BadInput,
                 Effect::None,
-                format!("what {} holds is no such value: {error}", found.key.escape_ascii()),
-                "somebody else writes under this prefix, or the type has changed",
+                format!("cannot decode the value of {}: {error}", found.key.escape_ascii()),
+                "another client writes under this prefix, or the type has changed",
             )),
         }
     }
@@ -239,7 +239,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     pub async fn replace(&self, old: &Versioned<T>, new: &T) -> Result<Option<u64>> {
         let key = self.key(&old.key);
         let bytes = self.encode(&key, new)?;
-        // Few keys have a lease. The answer shows it, and then a second transaction writes the key.
+        // Few keys have a lease. If the response shows one, a second request writes the key.
         let unchanged = key_of(&key).revision(old.revision);
         let done = self
             .client
@@ -262,7 +262,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         }
     }
 
-    /// Computes a new value from the current one, and repeats that if there was a conflict. The key keeps its lease.
+    /// Computes a new value from the current one, and retries after a conflict. The key keeps its lease.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -336,7 +336,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
     /// let mut events = pin!(ages.watch());
     /// assert!(matches!(events.next().await, Some(Ok(TypedEvent::All(all))) if all.len() == 1));
     ///
-    /// kv.put("age/Bob", "forty").await?; // Somebody who does not know the type.
+    /// kv.put("age/Bob", "forty").await?; // A client that writes another type.
     /// assert!(matches!(events.next().await, Some(Err(_))));
     /// ages.put("Bob", &40).await?;
     /// assert!(matches!(events.next().await, Some(Ok(TypedEvent::Put(bob))) if bob.value == 40));

@@ -1,4 +1,4 @@
-//! Upgrades: which releases the nodes run, and the level of the cluster.
+//! Upgrades: the nodes' releases, and the cluster's feature level.
 //!
 //! Nodes are upgraded one at a time while the cluster is in use, and can be downgraded in the same way. The log and the state
 //! stay readable for the oldest release until an operator raises the level. Part of [`Cluster`].
@@ -15,7 +15,7 @@ use crate::members::strange;
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
 const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
-/// Why a member was not asked: the client has no endpoint for it.
+/// The failure of a member that was not contacted, because the client has no endpoint for it.
 pub(crate) const NOT_ASKED: &str = "not contacted, as it is not among the endpoints";
 
 /// A member that prevents the level from being raised.
@@ -36,14 +36,14 @@ pub(crate) const NOT_ASKED: &str = "not contacted, as it is not among the endpoi
 #[non_exhaustive]
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LevelBlocker {
-    /// Its id.
+    /// The member's id.
     pub id: u64,
-    /// What is wrong, and what to do about it.
+    /// The problem and its fix.
     pub reason: String,
 }
 
 impl ClusterStatus {
-    /// Whether the cluster can be raised to a higher level now. [Example](Cluster::finish_upgrade)
+    /// Returns whether the cluster can be raised to a higher level now. [Example](Cluster::finish_upgrade)
     #[must_use]
     pub fn can_raise_level(&self) -> bool {
         self.level_possible > self.level && self.level_blocked.is_empty() && self.leader.is_some()
@@ -107,12 +107,12 @@ impl Cluster {
     }
 }
 
-/// The first release that supports a level; `None` if that is newer than this client.
+/// Returns the first release that supports a level; `None` if that is newer than this client.
 pub(crate) fn first_release(level: u16) -> Option<&'static str> {
     RELEASES.get(usize::from(level).checked_sub(1)?).copied()
 }
 
-/// The level that a cluster can be raised to next, and which members block it.
+/// Returns the level that a cluster can be raised to next, and the members that block it.
 pub(crate) fn next_level(
     in_force: u16,
     nodes: &[NodeReport],
@@ -120,7 +120,7 @@ pub(crate) fn next_level(
 ) -> (u16, Vec<LevelBlocker>) {
     let known = || nodes.iter().filter_map(|node| highest(node.levels.as_ref()));
     let possible = match known().min() {
-        // All nodes that answer support it, even if some support a higher one.
+        // All nodes that responded support it, even if some support a higher one.
         Some(common) if common > in_force => common,
         Some(_) | None => known().max().unwrap_or(in_force).max(in_force),
     };
@@ -142,7 +142,7 @@ fn highest(levels: Option<&RangeInclusive<u16>>) -> Option<u16> {
     levels.map(|levels| *levels.end())
 }
 
-/// Why this member blocks `level`, if it does; `release` supports that level.
+/// Returns why this member blocks `level`, if it does. `release` supports that level.
 fn blocked_by(
     node: &NodeReport,
     level: u16,
@@ -183,7 +183,7 @@ mod tests {
     use super::*;
     use crate::cluster::tests::status;
 
-    /// A node with this release, which knows levels up to `newest`.
+    /// Returns a node with this release, which supports levels up to `newest`.
     fn node(id: u64, release: &str, newest: u16) -> NodeReport {
         NodeReport {
             id: Some(id),
@@ -200,7 +200,7 @@ mod tests {
         NodeReport { status, release: None, levels: None, ..node(id, "", 0) }
     }
 
-    /// The next level, and what is said of whom.
+    /// Returns the next level, and each blocker's id and reason.
     fn next(in_force: u16, nodes: &[NodeReport]) -> (u16, Vec<(u64, String)>) {
         let (possible, blocked) = next_level(in_force, nodes, None);
         (possible, blocked.into_iter().map(|it| (it.id, it.reason)).collect())
@@ -221,7 +221,7 @@ mod tests {
     fn members_that_are_too_old_or_silent_block_a_level() {
         let new = [node(1, "0.2.0", 2), node(2, "0.2.1", 2)];
         assert_eq!(next(1, &new), (2, Vec::new()));
-        assert_eq!(next(2, &new), (2, Vec::new()), "it is so already");
+        assert_eq!(next(2, &new), (2, Vec::new()), "already at that level");
 
         let [first, second] = new;
         let mixed =
@@ -251,7 +251,7 @@ mod tests {
     #[test]
     fn levels_are_reached_one_after_the_other() {
         let nodes = [node(1, "0.5.1", 5), node(2, "0.4.0", 4)];
-        assert_eq!(next(1, &nodes), (4, Vec::new()), "both can follow to 4");
+        assert_eq!(next(1, &nodes), (4, Vec::new()), "both support level 4");
         let (possible, blocked) = next(4, &nodes);
         assert_eq!((possible, blocked.len()), (5, 1));
         // This client does not know which release was the first with level 5.

@@ -1,7 +1,7 @@
 //! Watches: every change to some keys, exactly once and in order, optionally after their current state.
 //!
-//! A watch polls: the client keeps its position, and asks any node for later changes. So it continues where it was when a node
-//! fails or the leader changes, and a watch that is not read costs nothing.
+//! A watch long-polls: the client tracks its revision, and requests later changes from any node. So it resumes where it
+//! was when a node fails or the leader changes, and a watch that is not read costs nothing.
 
 use std::collections::VecDeque;
 use std::pin::Pin;
@@ -19,10 +19,10 @@ use crate::foreign::recreated;
 use crate::keys::only;
 use crate::operation::mismatch;
 
-/// If nothing changes, a node answers after this time, to show that it is alive.
+/// If nothing changes, a node responds after this time, to show that it is alive.
 const QUIET: Duration = Duration::from_secs(10);
 
-/// Configures a watch. Made by [`Client::watch`].
+/// A builder for a watch. Created by [`Client::watch`].
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -59,7 +59,7 @@ pub struct Watch {
     initial_state: bool,
     resync: bool,
     previous: bool,
-    /// Everything up to this revision has happened already.
+    /// A revision that the store is known to have reached.
     settled: u64,
 }
 
@@ -85,8 +85,8 @@ pub struct Watch {
 /// ```
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum WatchEvent {
-    /// The complete state of the ranges as of `revision`: first of all, if that was requested, and whenever changes were missed
-    /// that are no longer in the history of the store.
+    /// The complete state of the ranges as of `revision`. Sent first if it was requested, and again whenever missed
+    /// changes are no longer in the history.
     State {
         /// The revision of the store.
         revision: u64,
@@ -95,20 +95,20 @@ pub enum WatchEvent {
     },
     /// All changes made by one revision.
     Changes {
-        /// That revision.
+        /// The revision of the changes.
         revision: u64,
         /// The changes, each key once: deletes by key, then puts in the order of their transaction.
         changes: Vec<Change>,
     },
     /// All changes up to this revision have been delivered.
     Progress {
-        /// That revision.
+        /// The revision that the watch has reached.
         revision: u64,
     },
 }
 
 impl WatchEvent {
-    /// The position in the history: all changes up to this revision have been delivered. [Example](Self)
+    /// Returns the revision up to which all changes have been delivered. [Example](Self)
     #[must_use]
     pub const fn revision(&self) -> u64 {
         match self {
@@ -165,8 +165,8 @@ impl Watch {
         self
     }
 
-    /// Start with the changes of this revision, which must still be in the history. By default, a watch starts with the first
-    /// change after it was opened.
+    /// Starts with the changes of this revision, which must still be in the history. By default, a watch starts with
+    /// the first change after it was opened.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -187,26 +187,26 @@ impl Watch {
         self
     }
 
-    /// Start with the current state of the ranges; all later changes follow. [Example](Self)
+    /// Starts with the current state of the ranges; all later changes follow. [Example](Self)
     pub fn with_initial_state(mut self) -> Self {
         self.initial_state = true;
         self
     }
 
-    /// If changes were missed that are no longer in the history, start again with the current state instead of failing with
-    /// [`Compacted`](ErrorKind::Compacted). [Example](Self)
+    /// Restarts with the current state, instead of failing with [`Compacted`](ErrorKind::Compacted), if missed changes
+    /// are no longer in the history. [Example](Self)
     pub fn resync(mut self) -> Self {
         self.resync = true;
         self
     }
 
-    /// Include the previous value of each key. Changes at the compaction revision may lack it. [Example](Self)
+    /// Includes the previous value of each key. Changes at the compaction revision may lack it. [Example](Self)
     pub fn previous(mut self) -> Self {
         self.previous = true;
         self
     }
 
-    /// Everything up to this revision has happened already, so there is no need to wait for changes up to there.
+    /// Declares that the store has reached `revision`, so that polls up to there need not wait for changes.
     #[cfg(feature = "cli")]
     pub(crate) const fn settled(mut self, revision: u64) -> Self {
         self.settled = revision;
@@ -230,7 +230,7 @@ impl Watch {
 
 type Step = BoxFuture<'static, (Watching, Result<Vec<WatchEvent>>)>;
 
-/// The events of a watch. Made by [`Watch::open`].
+/// The events of a watch. Created by [`Watch::open`].
 ///
 /// [Example](Watch)
 pub struct WatchStream {
@@ -278,7 +278,7 @@ struct Watching {
     watch: Watch,
     /// All changes up to this revision were delivered.
     seen: Option<u64>,
-    /// The cluster of that revision, as [`Directory::cluster_number`](crate::directory::Directory::cluster_number) counts.
+    /// The [`Directory::cluster_number`](crate::directory::Directory::cluster_number) that `seen` belongs to.
     cluster: u64,
 }
 
@@ -378,17 +378,17 @@ impl Watching {
     }
 }
 
-/// Whether a watch retries after this error; it has no deadline.
+/// Returns whether an error is transient. A watch retries those without a deadline.
 pub(crate) fn passes(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::OutcomeUnknown
 }
 
-/// Whether a watch can recover from this error by starting again with the current state.
+/// Returns whether a watch can recover from this error by restarting with the current state.
 fn was_missed(error: &Error) -> bool {
     matches!(error.kind(), ErrorKind::Compacted | ErrorKind::AnotherCluster)
 }
 
-/// Repeats a request until there is an answer or a permanent error.
+/// Retries a request until there is a response or a permanent error.
 pub(crate) async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,

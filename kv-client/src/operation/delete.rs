@@ -1,6 +1,6 @@
 //! Deleting a key, with or without a condition, or a range of keys.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -37,18 +37,18 @@ pub struct Deleted {
     pub revision: u64,
     /// The number of keys deleted.
     pub count: u64,
-    /// What the key held before, if it existed and [`previous`](Delete::previous) was set.
+    /// The previous key and value, if the key existed and [`previous`](Delete::previous) was set.
     pub previous: Option<KeyValue>,
 }
 
-/// What can be deleted: a key, or a range as made by [`prefix`](crate::prefix),
-/// [`between`](crate::between), [`starting_at`](crate::starting_at) or [`all`](crate::all).
+/// The target of a delete: a key, or a range from [`prefix`](crate::prefix), [`between`](crate::between),
+/// [`starting_at`](crate::starting_at) or [`all`](crate::all).
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
 /// use kv_client::{Client, Deleted, Result, operation::DeleteTarget, prefix};
 ///
-/// /// Deletes something, and says how many keys it was.
+/// /// Deletes a key or range, and prints the number of keys.
 /// async fn forget<T>(kv: &Client, target: T) -> Result<()>
 /// where
 ///     T: DeleteTarget<Operation: IntoFuture<Output = Result<Deleted>>>,
@@ -86,7 +86,7 @@ impl DeleteTarget for KeyRange {
     }
 }
 
-/// Deletes a key when awaited. Made by [`Client::delete`].
+/// Deletes a key when awaited. Created by [`Client::delete`].
 ///
 /// When it returns, the deletion is on disk on a majority of the nodes. If the future is dropped after it was first polled, the
 /// deletion may or may not take effect.
@@ -110,7 +110,7 @@ pub struct Delete {
 }
 
 impl Delete {
-    /// Also return what the key held before. [Example](Self)
+    /// Also returns the previous value. [Example](Self)
     pub fn previous(mut self) -> Self {
         self.return_previous = true;
         self
@@ -122,12 +122,12 @@ impl Delete {
         self
     }
 
-    /// Delete the key only if its `mod_revision` is `revision`, that is, if it has not changed since then.
+    /// Deletes the key only if its `mod_revision` is `revision`, that is, if it has not changed since then.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// let seen = kv.put("job/1", "done").await?;
-    /// kv.put("job/1", "once more").await?; // Somebody is faster.
+    /// kv.put("job/1", "once more").await?; // A concurrent write.
     /// assert!(!kv.delete("job/1").if_revision(seen.revision).await?.is_applied());
     /// # Ok(()) });
     /// ```
@@ -135,7 +135,7 @@ impl Delete {
         ConditionalDelete { delete: self, condition: Condition::Revision(revision) }
     }
 
-    /// Delete the key only if its value is `expected`.
+    /// Deletes the key only if its value is `expected`.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -174,7 +174,7 @@ impl IntoFuture for Delete {
     }
 }
 
-/// Deletes a key, if a condition holds, when awaited. Made by [`Delete::if_revision`] and [`Delete::if_value`]. Dropping the
+/// Deletes a key, if a condition holds, when awaited. Created by [`Delete::if_revision`] and [`Delete::if_value`]. Dropping the
 /// future has the same effect as for [`Delete`].
 ///
 /// ```
@@ -196,7 +196,7 @@ pub struct ConditionalDelete {
 }
 
 impl ConditionalDelete {
-    /// Also return what the key held before. [Example](Self)
+    /// Also returns the previous value. [Example](Self)
     pub fn previous(mut self) -> Self {
         self.delete = self.delete.previous();
         self
@@ -228,7 +228,7 @@ impl IntoFuture for ConditionalDelete {
     }
 }
 
-/// Deletes all keys of a range, in one revision, when awaited. Made by [`Client::delete`].
+/// Deletes all keys of a range, in one revision, when awaited. Created by [`Client::delete`].
 ///
 /// When it returns, the deletion is on disk on a majority of the nodes. If the future is dropped after it was first polled, the
 /// deletion may or may not take effect. A range of more than 500,000 keys is rejected, because it would hold up all other

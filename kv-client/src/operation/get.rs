@@ -13,7 +13,7 @@ use crate::consistency::Consistency;
 use crate::error::{Effect, Result};
 use crate::keys::check_key;
 
-/// Reads a key when awaited. Made by [`Client::get`]; can be dropped at any time.
+/// Reads a key when awaited. Created by [`Client::get`]; can be dropped at any time.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -51,7 +51,7 @@ impl Get {
         Self { client, key, revision: None, consistency: None, timeout: None }
     }
 
-    /// Read an older state: as of `revision`.
+    /// Reads the key as of `revision`.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -78,7 +78,7 @@ impl Get {
         self
     }
 
-    /// Also return the revision of the store at the time of the read.
+    /// Also returns the revision of the store at the time of the read.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -119,7 +119,7 @@ impl IntoFuture for Get {
     }
 }
 
-/// Reads a key, and returns the revision of the store with it, when awaited. Made by [`Get::with_revision`].
+/// Reads a key, and returns the revision of the store with it, when awaited. Created by [`Get::with_revision`].
 ///
 /// [Example](Get::with_revision)
 #[must_use = "nothing is read until it is awaited"]

@@ -47,7 +47,7 @@ pub enum Conditional<T = Written> {
 }
 
 impl<T> Conditional<T> {
-    /// Whether the condition held, so that the write was applied.
+    /// Returns whether the condition held, so that the write was applied.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -95,7 +95,7 @@ impl<T> Conditional<T> {
     }
 }
 
-/// The error for an unexpected answer. If the request was a write, it may have taken effect.
+/// Returns the error for an unexpected response. If the request was a write, it may have taken effect.
 pub(crate) fn mismatch(asked: &str, answer: &Response, effect: Effect) -> Error {
     let got = match answer {
         Response::Session { .. } => "a session",

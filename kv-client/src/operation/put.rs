@@ -1,6 +1,6 @@
 //! Writing a value, with or without a condition.
 
-#![expect(clippy::wildcard_enum_match_arm, reason = "any other answer is a bug in the node")]
+#![expect(clippy::wildcard_enum_match_arm, reason = "any other response is a bug in the node")]
 
 use std::future::IntoFuture;
 use std::time::Duration;
@@ -27,11 +27,11 @@ use crate::transaction::single_put;
 pub struct Written {
     /// The revision of this write.
     pub revision: u64,
-    /// What the key held before, if it existed and [`previous`](Put::previous) was set.
+    /// The previous key and value, if the key existed and [`previous`](Put::previous) was set.
     pub previous: Option<KeyValue>,
 }
 
-/// Stores a value when awaited. Made by [`Client::put`].
+/// Stores a value when awaited. Created by [`Client::put`].
 ///
 /// When it returns, the value is on disk on a majority of the nodes. If the future is dropped after it was first polled, the
 /// write may or may not take effect.
@@ -50,7 +50,7 @@ pub struct Put {
     client: Client,
     key: Bytes,
     value: Bytes,
-    /// Whether the key keeps its value; `value` is empty then.
+    /// True if the key keeps its value; `value` is then empty.
     keep_value: bool,
     return_previous: bool,
     timeout: Option<Duration>,
@@ -59,7 +59,7 @@ pub struct Put {
     lock: Option<(Compare, Error)>,
 }
 
-/// When a key expires.
+/// The expiry of a key.
 #[derive(Clone, Copy, Debug)]
 enum Lifetime {
     Never,
@@ -85,13 +85,13 @@ impl Put {
         }
     }
 
-    /// A put that only attaches an existing key to another lease.
+    /// Creates a put that only attaches an existing key to another lease.
     pub(crate) fn attach(client: Client, key: Bytes, lease: u64) -> ConditionalPut {
         let put = Self { keep_value: true, ..Self::new(client, key, Bytes::new()) };
         ConditionalPut { put: put.lease_id(lease), condition: Condition::Always }
     }
 
-    /// Delete the key after this time, at least 500 ms, unless it is written again before.
+    /// Expires the key after `ttl`, at least 500 ms, unless it is written again first.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -113,7 +113,7 @@ impl Put {
         self
     }
 
-    /// Attach the key to this lease: it is deleted when the lease expires or is revoked.
+    /// Attaches the key to this lease: it is deleted when the lease expires or is revoked.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -134,15 +134,15 @@ impl Put {
         self
     }
 
-    /// Replace a value that was read before, if it has not changed since then. The key keeps its lease.
+    /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease.
     #[cfg(any(feature = "cli", feature = "typed"))]
     pub(crate) fn in_place_of(self, found: &KeyValue) -> ConditionalPut {
         let put = if found.lease == 0 { self } else { self.lease_id(found.lease) };
         put.if_revision(found.mod_revision)
     }
 
-    /// Keep the lease that the key is attached to, if any; a put detaches it otherwise. If [`ttl`](Self::ttl),
-    /// [`lease`](Self::lease) and this are combined, the last one counts. Cannot be combined with
+    /// Keeps the key attached to its lease, if any; a put detaches it otherwise. Of [`ttl`](Self::ttl),
+    /// [`lease`](Self::lease) and this option, the last one wins. Cannot be combined with
     /// [`fenced_by`](Self::fenced_by).
     ///
     /// ```
@@ -176,8 +176,8 @@ impl Put {
         self
     }
 
-    /// Write only if this lock is still held; otherwise fail with [`LockLost`](crate::ErrorKind::LockLost). The store checks
-    /// this as it applies the write, so a former holder cannot overwrite the work of its successor.
+    /// Writes only if this lock is still held, and otherwise fails with [`LockLost`](crate::ErrorKind::LockLost). The
+    /// store checks this as it applies the write, so a former holder cannot overwrite the work of its successor.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -199,7 +199,7 @@ impl Put {
         self
     }
 
-    /// Also return what the key held before.
+    /// Also returns the previous value.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -219,7 +219,7 @@ impl Put {
         self
     }
 
-    /// Write only if the key does not exist.
+    /// Writes only if the key does not exist.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -233,12 +233,12 @@ impl Put {
         ConditionalPut { put: self, condition: Condition::Absent }
     }
 
-    /// Write only if the key's `mod_revision` is `revision`, that is, if it has not changed since then.
+    /// Writes only if the key's `mod_revision` is `revision`, that is, if it has not changed since then.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
     /// let seen = kv.put("counter", "1").await?;
-    /// kv.put("counter", "2").await?; // Somebody is faster.
+    /// kv.put("counter", "2").await?; // A concurrent write.
     /// assert!(!kv.put("counter", "2").if_revision(seen.revision).await?.is_applied());
     /// # Ok(()) });
     /// ```
@@ -247,7 +247,7 @@ impl Put {
         ConditionalPut { put: self, condition: Condition::Revision(revision) }
     }
 
-    /// Write only if the current value is `expected`.
+    /// Writes only if the current value is `expected`.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -277,7 +277,7 @@ impl Put {
         self.client.write(operation, self.timeout).await
     }
 
-    /// The lease to attach the key to, unless it keeps its own; 0 for none.
+    /// Returns the lease to attach the key to, granting one for a TTL; 0 for none.
     async fn new_lease(&self) -> Result<u64> {
         match self.lifetime {
             Lifetime::Never | Lifetime::Kept => Ok(0),
@@ -286,7 +286,7 @@ impl Put {
         }
     }
 
-    /// A write that keeps the value or the lease of the key.
+    /// Performs a write that keeps the value or the lease of the key.
     async fn run_as_update(self, condition: Condition) -> Result<Response> {
         if self.lock.is_some() {
             return Err(Error::bad_input(
@@ -306,7 +306,7 @@ impl Put {
         self.client.write(WriteOperation::Update(Growing(update)), self.timeout).await
     }
 
-    /// A write that requires a transaction. The answer is that of any other put.
+    /// Performs the write as a transaction, and converts the response to that of a plain put.
     async fn run_as_transaction(self, condition: Condition) -> Result<Response> {
         let lease = self.new_lease().await?;
         let check = match condition {
@@ -364,7 +364,7 @@ impl IntoFuture for Put {
     }
 }
 
-/// Stores a value, if a condition holds, when awaited. Made by [`Put::if_absent`], [`Put::if_revision`]
+/// Stores a value, if a condition holds, when awaited. Created by [`Put::if_absent`], [`Put::if_revision`]
 /// and [`Put::if_value`], and by [`Client::attach`], whose condition is that the key exists.
 ///
 /// The condition is checked and the value written atomically. Dropping the future has the same effect as for [`Put`].
@@ -430,7 +430,7 @@ impl ConditionalPut {
         self
     }
 
-    /// Also return what the key held before. [Example](Self)
+    /// Also returns the previous value. [Example](Self)
     pub fn previous(mut self) -> Self {
         self.put = self.put.previous();
         self

@@ -43,18 +43,18 @@ pub struct Cursor {
 }
 
 impl Cursor {
-    /// The revision of all pages. [Example](Self)
+    /// Returns the revision of all pages. [Example](Self)
     #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The position after the last item of a page.
+    /// Returns the position after the last item of a page.
     pub(crate) fn behind(last: &Bytes, range: KeyRange, reverse: bool, revision: u64) -> Self {
         Self { rest: rest_behind(range, last, reverse), reverse, revision }
     }
 
-    /// The rest of the range.
+    /// Returns the rest of the range.
     #[cfg(feature = "cli")]
     pub(crate) const fn rest(&self) -> &KeyRange {
         &self.rest
@@ -74,7 +74,7 @@ pub struct Page {
     pub revision: u64,
 }
 
-/// Reads a page of a range when awaited, or all of it with [`stream`](Range::stream). Made by
+/// Reads a page of a range when awaited, or all of it with [`stream`](Range::stream). Created by
 /// [`Client::range`]; can be dropped at any time.
 ///
 /// ```
@@ -126,25 +126,25 @@ impl Range {
         }
     }
 
-    /// Return at most this many items, in a page or in the whole stream. A page also ends at 1 MiB. [Example](Self)
+    /// Limits the number of items, in a page or in the whole stream. A page also ends at 1 MiB. [Example](Self)
     pub fn limit(mut self, limit: u64) -> Self {
         self.limit = Some(limit);
         self
     }
 
-    /// Omit the values. [Example](Self)
+    /// Omits the values. [Example](Self)
     pub fn keys_only(mut self) -> Self {
         self.keys_only = true;
         self
     }
 
-    /// Return the items in reverse order. [Example](Self)
+    /// Returns the items in reverse order. [Example](Self)
     pub fn reverse(mut self) -> Self {
         self.reverse = true;
         self
     }
 
-    /// Read an older state: as of `revision`.
+    /// Reads the range as of `revision`.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {
@@ -160,8 +160,8 @@ impl Range {
         self
     }
 
-    /// Continue after an earlier page, at the same revision and in the same order. This replaces the range, [`at`](Self::at)
-    /// and [`reverse`](Self::reverse). [Example](Cursor)
+    /// Continues after an earlier page, at the same revision and in the same order. This overrides the range,
+    /// [`at`](Self::at) and [`reverse`](Self::reverse). [Example](Cursor)
     pub fn from(mut self, cursor: Cursor) -> Self {
         self.cursor = Some(cursor);
         self
@@ -208,8 +208,8 @@ impl Range {
         let consistency = self.consistency.unwrap_or(self.client.default_consistency());
         let (range, reverse, revision, consistency) = match self.cursor {
             Some(Cursor { rest, reverse, revision }) => {
-                // Any node that has the revision gives the same page. A stale listing stays one
-                // that the node asked answers by itself.
+                // Any node that has the revision returns the same page. With a single endpoint, a stale read stays
+                // stale, so that the node can serve it alone.
                 let consistency = match consistency {
                     Consistency::Stale { .. } if self.client.has_one_endpoint() => consistency,
                     Consistency::Stale { .. }
@@ -251,7 +251,7 @@ impl Range {
     }
 }
 
-/// The rest of `range` after `last`.
+/// Returns the rest of `range` after `last`.
 fn rest_behind(range: KeyRange, last: &Bytes, reverse: bool) -> KeyRange {
     if reverse {
         return KeyRange { start: range.start, end: Some(last.clone()) };
@@ -272,12 +272,12 @@ impl IntoFuture for Range {
     }
 }
 
-/// The items of a range, read page by page at one revision. Made by [`Range::stream`].
+/// The items of a range, read page by page at one revision. Created by [`Range::stream`].
 ///
 /// [Example](Range::stream)
 pub struct RangeStream {
     range: Range,
-    /// How many more items to return, if there is a limit.
+    /// The number of items left to return, if there is a limit.
     left: Option<u64>,
     state: StreamState,
 }
@@ -289,7 +289,7 @@ enum StreamState {
 }
 
 impl RangeStream {
-    /// The revision of all items, once the first one has arrived. [Example](Range::stream)
+    /// Returns the revision of all items, once the first one has arrived. [Example](Range::stream)
     #[must_use]
     pub fn revision(&self) -> Option<u64> {
         self.range.cursor.as_ref().map(Cursor::revision).or(self.range.revision)
@@ -358,7 +358,7 @@ pub struct Counted {
     pub revision: u64,
 }
 
-/// Counts the keys of a range when awaited. Made by [`Client::count`]; can be dropped at any time.
+/// Counts the keys of a range when awaited. Created by [`Client::count`]; can be dropped at any time.
 ///
 /// ```
 /// # kv_server::testing::run(async |kv| {
@@ -386,7 +386,7 @@ impl Count {
         Self { client, range, revision: None, consistency: None, timeout: None }
     }
 
-    /// Count in an older state: as of `revision`.
+    /// Counts the keys as of `revision`.
     ///
     /// ```
     /// # kv_server::testing::run(async |kv| {

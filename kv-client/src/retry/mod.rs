@@ -1,24 +1,23 @@
 //! A single call: its attempts before one deadline, and whether it took effect.
 //!
-//! Every operation of a [`Client`](crate::Client) goes through here. `directory` chooses a node, whose
-//! connection sends the request; the outcome decides whether to return, to give up, or to retry, where
-//! and when.
+//! Every operation of a [`Client`](crate::Client) goes through here. `endpoints` chooses a node, whose connection sends
+//! the request; the outcome decides whether to return, give up or retry, and where and when.
 //!
 //! Invariants
 //! 1. A write has the same tag in all attempts, so that it takes effect once.
-//! 2. Once the outcome of an attempt is unknown, only an answer from the store can settle it: every
-//!    later error has the effect `Unknown`.
+//! 2. Once the outcome of an attempt is unknown, only a response from the store can settle it: every later error has
+//!    the effect `Unknown`.
 //! 3. No attempt starts after the deadline, and no pause extends beyond it.
 //!
 //! | outcome                         | effect                      | next step                              |
 //! |---------------------------------|-----------------------------|----------------------------------------|
-//! | an answer                       | as it says                  | done                                   |
+//! | a response                      | as reported                 | done                                   |
 //! | not sent                        | none                        | the next node at once, then with pauses|
 //! | connection lost after sending   | write: unknown              | the next node, same tag                |
-//! | no answer, another node leads   | write: unknown              | that node, same tag                    |
+//! | no response, another node leads | write: unknown              | that node, same tag                    |
 //! | not the leader, with a hint     | none                        | the node named in the hint, at once    |
 //! | no leader                       | none                        | pause, then the next node              |
-//! | overloaded                      | none                        | pause for as long as the node asks     |
+//! | overloaded                      | none                        | pause for the delay the node suggests  |
 //! | outcome unknown, storage error  | write: unknown              | the next node, same tag                |
 //! | session expired                 | none, or unknown if a retry | a new session, or give up              |
 //! | too large, bad input, …         | none                        | give up                                |
@@ -55,12 +54,12 @@ const REDIRECTIONS_AT_ONCE: u32 = 3;
 /// An attempt has at most this fraction of the call's time before another node is tried: the first one may be waiting for a
 /// leader that hangs, while the others have elected a new one.
 const ATTEMPTS_PER_CALL: u32 = 3;
-/// The minimum for an attempt. A healthy node is never slower.
+/// The minimum timeout of an attempt. A healthy node is never slower.
 const ATTEMPT_MIN: Duration = Duration::from_secs(1);
 /// How often a write replaces a session that has expired. If new sessions are unknown every time, something else is wrong.
 const SESSIONS_REPLACED_MAX: u32 = 3;
 
-/// When a call has to return, and the timeouts it was given.
+/// The deadline of a call, and the timeouts that it was derived from.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Deadline {
     at: Instant,
@@ -72,7 +71,7 @@ pub(crate) struct Deadline {
 impl Deadline {
     pub(crate) fn after(timeout: Duration, attempt: Option<Duration>) -> Self {
         let now = Instant::now();
-        // A day is as good as for ever, and a longer timeout could overflow the clock.
+        // Cap the timeout at a day, since a longer one could overflow the clock.
         let at = now + timeout.min(Duration::from_secs(24 * 60 * 60));
         Self { at, timeout, attempt }
     }
@@ -117,7 +116,7 @@ pub(crate) async fn write(
     ))
 }
 
-/// The error of a write that got no session, or no place in it, before its deadline.
+/// Returns the error for a write that got no session, or no sequence number, before its deadline.
 fn not_begun(directory: &Directory, sessions: &Sessions, deadline: Deadline) -> Error {
     if sessions.is_registered() {
         return Error::new(
@@ -148,7 +147,7 @@ fn forget(sessions: &Sessions, tag: &Tag) {
 
 async fn register(directory: &Directory, deadline: Deadline) -> Result<u64> {
     let mut call = Call::new(directory, Lane::Write, deadline);
-    // If the answer is lost, an unused session may remain, which the store removes after some idle time. So it does not matter
+    // If the response is lost, an unused session may remain, which the store expires later. So it does not matter
     // whether the registration took effect.
     call.is_write = false;
     let registered = call.run(|| {
@@ -172,7 +171,7 @@ async fn register(directory: &Directory, deadline: Deadline) -> Result<u64> {
     }
 }
 
-/// Asks about the cluster itself, or changes it. Such requests are idempotent, so they can be repeated.
+/// Sends an admin request. These are idempotent, so they can be retried without a session.
 pub(crate) async fn administer(
     directory: &Directory,
     request: AdminRequest,
@@ -186,7 +185,7 @@ pub(crate) async fn administer(
         Lane::Write
     };
     let mut call = Call::new(directory, lane, deadline);
-    // A batch is answered as a whole: other requests should not have to wait for a membership change.
+    // A batch completes as a whole, and other requests should not have to wait for a membership change.
     call.alone = true;
     call.is_idempotent = true;
     match call.run(|| Request::Admin(request.clone())).await {
@@ -244,25 +243,25 @@ struct Call<'a> {
     redirections: u32,
     /// The endpoint that failed last.
     avoid: Option<usize>,
-    /// How long to wait for one node before another is tried; unlimited if there is only one endpoint.
+    /// The timeout of one attempt; unlimited by default if there is only one endpoint.
     attempt_limit: Option<Duration>,
-    /// Whether further attempts get a batch of their own.
+    /// True if further attempts get a batch of their own.
     alone: bool,
-    /// Whether a refusal says how things stand, whatever became of earlier attempts.
+    /// True if a refusal reflects the current state, regardless of the outcome of earlier attempts.
     is_idempotent: bool,
     /// The first reason why the outcome of an attempt is unknown.
     unknown: Option<String>,
-    /// How the last attempt failed.
+    /// The failure of the last attempt.
     last: Failure,
-    /// The cluster that the request is meant for, as [`Directory::cluster_number`] counts.
+    /// The [`Directory::cluster_number`] that the request is meant for.
     cluster: u64,
 }
 
-/// When to make the next attempt.
+/// The timing of the next attempt.
 enum Next {
     /// At once.
     Now,
-    /// After a pause that grows with each attempt.
+    /// After the next backoff delay.
     Pause,
     /// After this time.
     After(Duration),
@@ -405,7 +404,7 @@ impl<'a> Call<'a> {
                         // The node is working through the backlog of this client; another one would not be
                         // faster.
                         Stage::Queued if answered_now != batches_answered => was_queued = true,
-                        // It was sent in the meantime, so the time for the answer starts now.
+                        // The request was sent in the meantime, so the attempt's timeout starts now.
                         Stage::Sent if was_queued => was_queued = false,
                         Stage::Queued | Stage::Sent => {
                             return Attempt::LimitPassed { sent: ticket.give_up() == Stage::Sent };
@@ -421,7 +420,7 @@ impl<'a> Call<'a> {
         }
     }
 
-    /// The connection failed, could not be established, or uses a protocol version without this request.
+    /// Handles a connection that failed, could not be established, or is too old for this request.
     fn connection_failed(
         &mut self,
         position: usize,
@@ -433,8 +432,8 @@ impl<'a> Call<'a> {
         if sent {
             let name = endpoint.name();
             self.note_unknown(|| format!("connection to {name} lost after sending: {failure}"));
-            // The answer to the whole batch may have been too large for a frame. In a batch of its own, the
-            // request does not depend on others.
+            // The response to the whole batch may have been too large for a frame. In a batch of its own, the request
+            // does not depend on others.
             self.alone = true;
         }
         if let Some(error) = self.directory.nobody_knows(self.needed) {
@@ -490,7 +489,7 @@ impl<'a> Call<'a> {
                 Next::After(Duration::from_millis(u64::from(*after)))
             }
             WireError::ShuttingDown { .. } => self.elsewhere(position),
-            // The node closes the connection, and the next one logs in anew.
+            // The node closes the connection, and the next one logs in again.
             WireError::LoginRefused { .. } => Next::Pause,
             WireError::Timeout { .. } => Next::Pause,
             WireError::OutcomeUnknown { reason, node } => {
@@ -545,7 +544,7 @@ impl<'a> Call<'a> {
         Ok(next)
     }
 
-    /// There was no answer in time; the request may not even have been sent.
+    /// Records that an attempt got no response in time, if the request was sent at all.
     fn no_answer(&mut self, endpoint: &Endpoint, sent: bool) {
         if !sent {
             return;
@@ -562,7 +561,7 @@ impl<'a> Call<'a> {
     }
 }
 
-/// Whether a read refers to a revision that it got from the cluster earlier.
+/// Returns whether a read refers to a revision that the client got from the cluster earlier.
 fn names_revision(request: &Request) -> bool {
     let is_known = |consistency| matches!(consistency, Consistency::AtLeast(1..));
     match request {
@@ -580,11 +579,11 @@ enum Attempt {
     Failed {
         sent: bool,
     },
-    /// There was no answer yet, and another node became the leader.
+    /// Another node became the leader before there was a response.
     Overtaken {
         sent: bool,
     },
-    /// There was no answer within the time for one attempt.
+    /// The attempt timed out.
     LimitPassed {
         sent: bool,
     },
@@ -630,12 +629,12 @@ mod tests {
         let text = "node 1 (node-1:3330) runs release 0.1.0, which cannot do this";
         assert_eq!(error.to_string(), text);
         assert_eq!(error.hint(), "install release 0.2.0 or newer on it");
-        assert_eq!(start.elapsed(), Duration::ZERO, "no time was lost");
+        assert_eq!(start.elapsed(), Duration::ZERO, "no backoff");
 
         // Node 3 supports it, and could come back.
         fake.kill(3);
         let error = ask(&fake, 3).await.expect_err("it does not come back");
         assert_eq!((error.kind(), error.to_string()), (ErrorKind::Unsupported, text.to_owned()));
-        assert!(start.elapsed() > Duration::from_secs(4), "it was waited for");
+        assert!(start.elapsed() > Duration::from_secs(4), "retries until the deadline");
     }
 }

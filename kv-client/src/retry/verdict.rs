@@ -5,7 +5,7 @@ use raft_rpc::WireError;
 use super::Call;
 use crate::error::{Effect, Error, ErrorKind, UNKNOWN_HINT};
 
-/// Why an attempt failed. If it may have taken effect, that is recorded in [`Call::unknown`].
+/// The reason why an attempt failed. If it may have taken effect, that is recorded in [`Call::unknown`].
 pub(super) enum Failure {
     NoneYet,
     /// No connection, or a lost one.
@@ -18,7 +18,7 @@ pub(super) enum Failure {
 }
 
 impl Failure {
-    /// Why no node answers, if that is the reason.
+    /// Returns the reason if this failure indicates an outage.
     pub(super) fn silence(&self) -> Option<String> {
         match self {
             Self::Connection(reason) => Some(reason.clone()),
@@ -31,12 +31,12 @@ impl Failure {
 }
 
 impl Call<'_> {
-    /// The error for a final answer, unless an earlier attempt may have taken effect.
+    /// Converts a node's final error, unless an earlier attempt may have taken effect.
     pub(super) fn wire_error(&self, error: &WireError) -> Error {
         self.settled(Error::from_wire(error, Effect::None))
     }
 
-    /// `error`, unless an earlier attempt may have taken effect.
+    /// Returns `error`, unless an earlier attempt may have taken effect.
     pub(super) fn settled(&self, error: Error) -> Error {
         match &self.unknown {
             None => error,
@@ -53,7 +53,7 @@ impl Call<'_> {
         )
     }
 
-    /// The error of a call that ran out of time.
+    /// Returns the error for a call that ran out of time.
     pub(super) fn final_error(&self) -> Error {
         if let Some(reason) = &self.unknown {
             return self.unknown_error(reason);
