@@ -1,7 +1,7 @@
 //! A configuration that changes while a program runs. Start it twice against a cluster (`kv-server dev`), and change the
 //! configuration: `kvctl put config/limits '{"requests":50,"burst":5}'`.
 
-#![expect(clippy::print_stdout, clippy::print_stderr, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, clippy::print_stderr, reason = "examples print their results")]
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ async fn main() -> kv_client::Result<()> {
     let config = kv.typed::<Limits>("config/");
     let first = Limits { requests: 100, burst: 10 };
     if config.create("limits", &first).await?.is_none() {
-        println!("somebody has set the limits before");
+        println!("the limits are already set");
     }
 
-    // The rest of the program sees the newest value, and never waits for the cluster.
+    // The rest of the program reads the latest value without waiting for the cluster.
     let (limits, mut current) = watch::channel(first);
     tokio::spawn(async move {
         let mut events = Box::pin(config.watch());
@@ -35,7 +35,7 @@ async fn main() -> kv_client::Result<()> {
                 Ok(TypedEvent::Put(put)) => Some(put),
                 Ok(TypedEvent::Deleted { .. }) => None,
                 Err(error) => {
-                    eprintln!("the configuration stays as it is: {error}");
+                    eprintln!("keeping the current configuration: {error}");
                     None
                 }
             };
@@ -47,7 +47,7 @@ async fn main() -> kv_client::Result<()> {
 
     loop {
         println!("limits: {:?}", *current.borrow_and_update());
-        // Also over if nobody watches any more.
+        // Exit after a minute without changes, or if the watch has ended.
         let changed = tokio::time::timeout(Duration::from_secs(60), current.changed()).await;
         if !matches!(changed, Ok(Ok(()))) {
             return Ok(());

@@ -1,7 +1,7 @@
-//! A counter that many processes raise, each number given out once. Start it several times at once against a cluster
-//! (`kv-server dev`).
+//! A counter shared by many processes, which hands out each number once. Start it several times at once against a
+//! cluster (`kv-server dev`).
 
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use kv_client::Client;
 

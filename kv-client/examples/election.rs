@@ -1,7 +1,7 @@
-//! One of several processes does the work; if it dies, another goes on. Start it several times against a cluster
-//! (`kv-server dev`), and end the one that leads.
+//! Leader election: one of several processes does the work, and another takes over if it dies. Start it several times
+//! against a cluster (`kv-server dev`), and kill the leader.
 
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::Duration;
 
@@ -21,11 +21,11 @@ async fn main() -> kv_client::Result<()> {
         }
     }));
     loop {
-        println!("{me}: stands for election");
+        println!("{me}: campaigning");
         let lead = lock.clone().acquire().await?;
-        println!("{me}: leads, with fence {}", lead.fence());
+        println!("{me}: elected, with fencing token {}", lead.fence());
         loop {
-            // The store refuses this if another leads by now, however long this process stood still.
+            // The store refuses this write once there is another leader, however long this process was suspended.
             match kv.put("example/leader-says", format!("{me}")).fenced_by(&lead).await {
                 Ok(written) => println!("{me}: worked at revision {}", written.revision),
                 Err(error) if error.kind() == ErrorKind::LockLost => break,
@@ -36,6 +36,6 @@ async fn main() -> kv_client::Result<()> {
                 () = tokio::time::sleep(Duration::from_secs(1)) => {}
             }
         }
-        println!("{me}: no longer leads");
+        println!("{me}: lost leadership");
     }
 }

@@ -1,5 +1,4 @@
-//! Writes once in a while and says who leads, so that one can watch a client live through a change
-//! of the leader:
+//! Writes periodically and prints the leader, to show how a client survives a leader change:
 //!
 //! ```text
 //! cargo run --release --bin kv-server -- dev
@@ -35,7 +34,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
                     )?;
                 }
             }
-            // A write without an answer may have taken effect; this one may simply be repeated.
+            // A write without a response may have taken effect. That is harmless here, so just continue.
             Err(error) if error.effect() == Effect::Unknown => {
                 writeln!(std::io::stdout(), "write {number}: {error}")?;
             }

@@ -1,7 +1,7 @@
-//! Jobs that are done once each by whoever is free. Start it several times against a cluster (`kv-server dev`), and hand out
-//! work: `kvctl put jobs/1 'sweep the floor'`.
+//! A job queue in which each job is claimed by one idle worker. Start it several times against a cluster (`kv-server
+//! dev`), and add a job: `kvctl put jobs/1 'sweep the floor'`.
 
-#![expect(clippy::print_stdout, reason = "an example shows what it does")]
+#![expect(clippy::print_stdout, reason = "examples print their results")]
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use kv_client::{
 async fn main() -> kv_client::Result<()> {
     let kv = Client::connect(["127.0.0.1:3331", "127.0.0.1:3332", "127.0.0.1:3333"]).await?;
     let me = std::process::id().to_string();
-    // What this worker has taken is free again when it dies.
+    // The lease releases this worker's claims if it dies.
     let alive = kv.lease(Duration::from_secs(5)).keep_alive().await?;
 
     let mut events = kv.watch(prefix("jobs/")).with_initial_state().resync().open();

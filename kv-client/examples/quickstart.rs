@@ -22,27 +22,27 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let found = kv.get("tour/greeting").await?.ok_or("it was written just now")?;
     writeln!(out, "read {:?}, version {}", found.value, found.version)?;
 
-    // The past stays readable.
+    // Older revisions remain readable.
     kv.put("tour/greeting", "hello again").await?;
     let before = kv.get("tour/greeting").at(written.revision).await?;
     writeln!(out, "at revision {}: {:?}", written.revision, before.map(|item| item.value))?;
 
-    // A condition that does not hold is an answer, not an error.
+    // A failed condition is a result, not an error.
     match kv.put("tour/job", "mine").if_absent().await? {
         Conditional::Applied(written) => writeln!(out, "took the job at {}", written.revision)?,
-        Conditional::Refused { current, .. } => writeln!(out, "somebody has it: {current:?}")?,
+        Conditional::Refused { current, .. } => writeln!(out, "already taken: {current:?}")?,
     }
 
-    // Calls made together travel together.
+    // Concurrent calls are batched.
     let writes = (0..100)
         .map(|number| kv.put(format!("tour/item/{number:03}"), number.to_string()).into_future());
     futures::future::try_join_all(writes).await?;
 
-    // A listing of any length is one consistent view.
+    // A range of any length is read at a single revision.
     let items: Vec<_> = kv.range(prefix("tour/item/")).keys_only().stream().try_collect().await?;
     writeln!(out, "{} items, the last is {:?}", items.len(), items.last().map(|item| &item.key))?;
 
-    // Never older than what this client has seen, without asking the leader.
+    // A session read is at least as recent as anything this client has seen, and does not involve the leader.
     let session = kv.get("tour/item/042").consistency(Consistency::Session).await?;
     writeln!(out, "item 42 is {:?}", session.map(|item| item.value))?;
 

@@ -1,6 +1,6 @@
-//! The client against a pretended cluster: what it sends when answers are lost, nodes refuse, die
-//! or freeze, and what it says of the effect. The clock is tokio's paused one: it jumps to the next
-//! timer whenever nothing else is to be done, so deadlines of seconds pass at once.
+//! The client against a fake cluster: its retries and reported effects when responses are lost, or nodes refuse, die or
+//! freeze. Tokio's clock is paused and jumps to the next timer when all tasks are idle, so long deadlines pass
+//! instantly.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -42,7 +42,7 @@ async fn what_was_put_is_read_back_with_its_history() -> Result<()> {
     let first = kv.put("key-01", "content 01").await?;
     let second = kv.put("key-01", "content 02").previous().await?;
     assert_eq!((first.revision, second.revision), (2, 3));
-    assert_eq!(second.previous.expect("asked for").value, "content 01");
+    assert_eq!(second.previous.expect("requested").value, "content 01");
     let found = kv.get("key-01").await?.expect("just written");
     assert_eq!((&found.value[..], found.version), (&b"content 02"[..], 2));
     assert_eq!((found.create_revision, found.mod_revision), (2, 3));
@@ -59,10 +59,10 @@ async fn what_was_put_is_read_back_with_its_history() -> Result<()> {
 async fn a_condition_that_does_not_hold_is_an_answer_with_what_is_there() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
-    assert!(kv.put("job", "mine").if_absent().await?.is_applied(), "nobody has it");
+    assert!(kv.put("job", "mine").if_absent().await?.is_applied(), "the key is absent");
     let Conditional::Refused { revision, current } = kv.put("job", "theirs").if_absent().await?
     else {
-        panic!("somebody has it");
+        panic!("the key exists");
     };
     assert_eq!(revision, 2);
     assert_eq!(current.expect("exists").value, "mine");
@@ -83,7 +83,7 @@ async fn a_write_whose_answer_was_lost_is_sent_again_with_its_tag_and_applied_on
     );
     let kv = client(&fake, &[1, 2, 3]).await;
     let written = kv.put("key", "value").await?;
-    assert_eq!(written.revision, 2, "the first application's answer");
+    assert_eq!(written.revision, 2, "the original response");
     assert_eq!(fake.applied(), 1);
     let tags = fake.tags();
     assert_eq!(tags.len(), 3, "three attempts: {tags:?}");
@@ -124,7 +124,7 @@ async fn nodes_that_point_at_one_another_are_asked_with_pauses_until_the_deadlin
         let error = WireError::NotLeader { node, hint: Some(other), hint_addr };
         fake.always(node, Some(Act::Fail(error)));
     }
-    // Registration passes, so that the put itself meets them.
+    // Use a read, which needs no session registration.
     let error = failure(kv.get("key").await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::NoLeader, Effect::None));
     let asked = fake.asked().len();
@@ -140,7 +140,7 @@ async fn the_leader_is_found_without_being_told() -> Result<()> {
     kv.put("b", "2").await?;
     kv.get("a").await?;
     let asked = fake.asked();
-    assert_eq!(asked[1..], [3, 3], "after the first answer the leader is asked: {asked:?}");
+    assert_eq!(asked[1..], [3, 3], "later requests go to the leader: {asked:?}");
     Ok(())
 }
 
@@ -161,7 +161,7 @@ async fn without_a_leader_a_call_ends_at_its_deadline_and_has_done_nothing() {
         "no leader among node-1:3330 (+3): 1 of 4 nodes reachable, 3 needed"
     );
     assert!(error.is_retryable(), "nothing has happened");
-    assert!(start.elapsed() > Duration::from_secs(4), "it tried to the end");
+    assert!(start.elapsed() > Duration::from_secs(4), "retries until the deadline");
     assert!(start.elapsed() <= Duration::from_secs(5), "and not beyond");
 }
 
@@ -246,7 +246,7 @@ async fn overload_is_waited_out_as_long_as_the_node_asks() -> Result<()> {
     let tags = fake.tags();
     assert_eq!(tags[0].1.sequence, tags[1].1.sequence, "the same write");
 
-    // A pause beyond the deadline is not made; the caller is told how long it would have been.
+    // A delay beyond the deadline is skipped, and reported to the caller instead.
     fake.always(1, Some(Act::Fail(overloaded)));
     let start = Instant::now();
     let error = failure(kv.get("key").timeout(Duration::from_millis(150)).await);
@@ -269,7 +269,7 @@ async fn a_write_without_an_answer_is_unknown_and_a_read_is_not() -> Result<()> 
         error.to_string(),
         "write outcome unknown: no answer from node 1 (node-1:3330) (deadline 5s)"
     );
-    assert!(!error.is_retryable(), "a repetition might apply twice");
+    assert!(!error.is_retryable(), "a retry might apply twice");
     assert_eq!(start.elapsed(), Duration::from_secs(5));
     let error = failure(kv.get("key").timeout(Duration::from_millis(300)).await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::Timeout, Effect::None));
@@ -312,7 +312,7 @@ async fn an_expired_session_is_replaced_if_the_write_was_never_sent_before() -> 
     assert_eq!(kv.put("key", "2").await?.revision, 3);
     assert_eq!(fake.cluster.store.lock().registered, 2);
 
-    // A retry can't know whether its first attempt was applied before the session was dropped.
+    // A retry cannot know whether its first attempt was applied before the session expired.
     fake.script(1, [Act::ApplyAndCut, Act::Fail(WireError::SessionExpired { session: 102 })]);
     let error = failure(kv.put("key", "3").await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::OutcomeUnknown, Effect::Unknown));
@@ -345,7 +345,7 @@ async fn what_is_too_large_is_refused_once_with_the_nodes_limit() -> Result<()> 
         "value is 101 bytes, limit is 100 bytes (limits.value on node 1)"
     );
     assert_eq!(fake.asked().len(), 1);
-    // Beyond what any node may be configured to take nothing is sent at all.
+    // A value above the highest configurable limit is not sent at all.
     let error = failure(kv.put("key", vec![0; (16 << 20) + 1]).await);
     assert_eq!(error.kind(), ErrorKind::TooLarge);
     assert_eq!(fake.asked().len(), 1);
@@ -401,7 +401,7 @@ async fn calls_at_the_same_time_share_batches_and_a_lone_call_waits_for_nobody()
     assert!(puts.iter().all(Result::is_ok) && gets.iter().all(Result::is_ok), "all succeed");
     assert_eq!(start.elapsed(), Duration::ZERO, "no delay is added");
     let batches = fake.cluster.batches.lock().clone();
-    // Reads begin with small batches, since nobody knows yet how large their answers are.
+    // Reads start with small batches, because the size of their responses is still unknown.
     assert!(batches.len() <= 12, "356 calls in a handful of batches: {batches:?}");
     assert!(
         batches.iter().all(|(writes, reads)| *writes == 0 || *reads == 0),
@@ -489,7 +489,7 @@ async fn a_frozen_leader_is_left_for_another_node_with_the_same_tag() -> Result<
     fake.freeze(1);
     fake.lead(2);
     let start = Instant::now();
-    // With so much time only the silence tells, long before the limit of an attempt.
+    // With this timeout, the failed pings trigger the retry long before the attempt times out.
     kv.put("key", "2").timeout(Duration::from_secs(60)).await?;
     assert!(start.elapsed() < Duration::from_secs(2), "took {:?}", start.elapsed());
     assert_eq!(fake.value("key").as_deref(), Some(&b"2"[..]));
@@ -499,7 +499,7 @@ async fn a_frozen_leader_is_left_for_another_node_with_the_same_tag() -> Result<
 #[tokio::test(start_paused = true)]
 async fn a_node_that_answers_pings_but_not_requests_is_left_after_a_third_of_the_time() -> Result<()>
 {
-    // A follower that has handed its requests to a frozen leader looks like this.
+    // A follower that has forwarded its requests to a frozen leader behaves like this.
     let fake = Fake::new(2);
     fake.lead(0);
     let kv = client(&fake, &[1, 2]).await;
@@ -662,7 +662,7 @@ async fn a_write_on_a_frozen_leader_moves_to_the_next_one_as_soon_as_it_leads() 
         tokio::spawn(async move { kv.put("k", "after").await })
     };
     tokio::time::sleep(Duration::from_millis(400)).await;
-    assert!(!waiting.is_finished(), "nobody else leads");
+    assert!(!waiting.is_finished(), "there is no new leader yet");
     fake.lead(2);
     waiting.await.expect("no panic").expect("written through the new leader");
     let waited = begun.elapsed();

@@ -8,11 +8,11 @@ use kv_client::{Client, ErrorKind, Result, WatchEvent, all, only, prefix};
 use kv_server::testing::run;
 use tokio::time::timeout;
 
-/// Far longer than anything takes here that works, and far shorter than the leases.
+/// Much longer than any successful step, and much shorter than the leases.
 const LIMIT: Duration = Duration::from_secs(20);
 const LONG: Duration = Duration::from_secs(600);
 
-/// Waits until so many stand in the lines of all locks.
+/// Waits until the queues of all locks have `count` entries in total.
 async fn in_line(kv: &Client, count: u64) -> Result<()> {
     while kv.count(prefix("__lock/")).await?.count != count {}
     Ok(())
@@ -26,7 +26,7 @@ fn who_stops_waiting_for_a_lock_is_in_nobodys_way() {
         let waiting = tokio::spawn(lock.acquire());
         in_line(&kv, 2).await?;
         waiting.abort();
-        assert!(waiting.await.is_err_and(|error| error.is_cancelled()), "it was given up");
+        assert!(waiting.await.is_err_and(|error| error.is_cancelled()), "it was cancelled");
         timeout(LIMIT, in_line(&kv, 1)).await??;
         holder.release().await?;
         timeout(LIMIT, kv.lock("nightly").acquire()).await??;
@@ -38,13 +38,13 @@ fn who_stops_waiting_for_a_lock_is_in_nobodys_way() {
 fn a_holder_learns_that_somebody_has_removed_its_lock() {
     run(async |kv| {
         let guard = kv.lock("nightly").ttl(LONG).acquire().await?;
-        // Others who come and go are no reason to worry.
+        // Other clients that join and leave the queue do not affect the holder.
         assert!(kv.lock("nightly").try_acquire().await?.is_none(), "it is taken");
         assert!(timeout(Duration::from_millis(200), guard.lost()).await.is_err(), "it is held");
         assert!(!guard.is_lost(), "it is held");
         kv.delete(prefix("__lock/")).await?;
         timeout(LIMIT, guard.lost()).await?;
-        assert!(guard.is_lost(), "others may have it");
+        assert!(guard.is_lost(), "the lock is broken");
         Ok(())
     });
 }
@@ -70,7 +70,7 @@ fn many_watches_do_not_keep_a_programs_own_writes_waiting() {
             }
             Ok::<_, kv_client::Error>(0)
         };
-        // A watch without news is answered after 10 s: nothing shall wait for that.
+        // An idle watch returns after 10 s, and nothing may wait for that.
         let seen = timeout(Duration::from_secs(8), work).await??;
         assert_eq!(seen, 1, "by the watch of that key");
         Ok(())
@@ -84,7 +84,7 @@ fn a_watch_from_a_revision_that_is_gone_names_that_revision() {
         let last = kv.put("job/1", "done").await?.revision;
         kv.compact(last).await?;
         let mut events = kv.watch(prefix("job/")).from_revision(first).open();
-        let error = events.next().await.transpose().expect_err("it was let go of");
+        let error = events.next().await.transpose().expect_err("it was compacted");
         assert_eq!(error.kind(), ErrorKind::Compacted);
         let text = format!("revision {first} was compacted; oldest readable is {last}");
         assert_eq!(error.to_string(), text);
@@ -101,10 +101,10 @@ fn a_range_within_a_transaction_says_where_it_goes_on() {
         let first = [range(all()).limit(2), put("c", "new")];
         let done = kv.txn().then([either([], first, [])]).commit().await?;
         let Some(OperationResult::Transaction(inner)) = done.results.into_iter().next() else {
-            return Err("a transaction was asked for".into());
+            return Err("expected a transaction".into());
         };
         let Some(OperationResult::Page(page)) = inner.results.into_iter().next() else {
-            return Err("a range was asked for".into());
+            return Err("expected a range".into());
         };
         let rest = kv.range(all()).from(page.next.ok_or("there is more")?).await?;
         assert_eq!(rest.items.len(), 1, "what is left: {rest:?}");
@@ -126,7 +126,7 @@ fn a_changed_value_keeps_the_lease_of_its_key_below_level_2_too() {
         };
         let updated = ages.update("Ada", |age| age.unwrap_or(0) + 1).await?;
         assert!(held("37").await?, "update");
-        assert!(ages.replace(&updated, &38).await?.is_some(), "nobody was faster");
+        assert!(ages.replace(&updated, &38).await?.is_some(), "no conflict");
         assert!(held("38").await?, "replace");
         assert!(ages.replace(&updated, &1).await?.is_none(), "it was changed since");
         kv.transact(async |attempt| {
@@ -139,7 +139,7 @@ fn a_changed_value_keeps_the_lease_of_its_key_below_level_2_too() {
         assert!(held("39").await?, "transact");
         let bob = ages.get("Bob").await?.ok_or("it was written")?;
         assert!(ages.replace(&bob, &41).await?.is_some(), "without a lease");
-        assert_eq!(lease.revoke().await?.count, 1, "only what hangs on it goes with it");
+        assert_eq!(lease.revoke().await?.count, 1, "only the attached key is deleted");
         Ok(())
     });
 }

@@ -1,6 +1,5 @@
-//! `kvctl` as a process, against a pretended cluster on real sockets: what it makes of lost answers,
-//! dead leaders and busy nodes. What it prints when all is well is in the transcripts of the member
-//! `tests`, `tests/kvctl/*.md`.
+//! `kvctl` as a process, against a fake cluster on real sockets, with lost responses, dead leaders and overloaded
+//! nodes. The transcripts in `tests/tests/kvctl/*.md` cover its normal output.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::process::{Child, Command, Stdio};
@@ -12,7 +11,7 @@ use raft_rpc::WireError;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
-/// How a run ended.
+/// The exit code and output of a run.
 #[derive(Debug)]
 struct Ended {
     code: i32,
@@ -88,7 +87,7 @@ fn jsonl(rows: impl IntoIterator<Item = (String, String)>) -> Vec<u8> {
 #[tokio::test(flavor = "multi_thread")]
 async fn import_stores_every_line_and_later_lines_of_a_key_win() {
     let (fake, at) = cluster(3).await;
-    // Half of the lines belong to three keys, so that most of them have to wait for their turn.
+    // Half of the lines belong to three keys, so most of them are queued behind an earlier one.
     let rows: Vec<(String, String)> = (0..2000)
         .map(|number| {
             let key = if number % 2 == 0 {
@@ -168,7 +167,7 @@ async fn import_stops_at_a_bad_line_with_file_line_and_reason() {
 
     let ended = run(&at, &["-o", "json", "import", path]).await;
     assert_eq!(ended.code, 2, "{ended:?}");
-    assert_eq!(ended.json()["written"], 100, "what was written is said first");
+    assert_eq!(ended.json()["written"], 100, "the summary is still printed");
     let error = ended.error();
     assert_eq!(error["kind"], "bad_input");
     let said = format!("{path} line 101: \"value\" must be a string, not a number");
@@ -194,13 +193,13 @@ async fn import_takes_what_an_editor_marks_and_says_what_anything_else_is() {
         {\"key\":\"first\",\"value\":\"old\",\"lease\":0}\n";
     let array = br#"[{"key":"first","value":"old"}]"#;
     for (file, hint) in [(&snapshot[..], "kvctl snapshot restore"), (array, "jq -c")] {
-        // Not even what could be read of it.
+        // Not even the valid lines are imported.
         let ended = run_with(&at, &["-o", "json", "import", "--skip-bad", "-"], file).await;
         assert_eq!(ended.code, 2, "{ended:?}");
         let error = ended.error();
         assert!(error["hint"].as_str().is_some_and(|it| it.contains(hint)), "{error}");
     }
-    assert_eq!(fake.value("first"), Some(Bytes::from("1")), "nothing was put back");
+    assert_eq!(fake.value("first"), Some(Bytes::from("1")), "nothing was imported");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -214,10 +213,10 @@ async fn import_leaves_keys_out_that_had_a_lease() {
     let summary = ended.json();
     assert_eq!((ended.code, &summary["written"], &summary["leased"]), (0, &json!(1), &json!(2)));
     assert!(ended.stderr.contains("2 rows left out"), "{}", ended.stderr);
-    assert_eq!(fake.contents().len(), 1, "neither is there for ever");
+    assert_eq!(fake.contents().len(), 1, "neither key becomes permanent");
     let ended = run_with(&at, &["-o", "json", "import", "--permanent", "-"], file).await;
     assert_eq!((&ended.json()["written"], &ended.json()["leased"]), (&json!(2), &json!(1)));
-    assert_eq!(fake.value("worker/7"), Some(Bytes::from("here")), "it was asked for");
+    assert_eq!(fake.value("worker/7"), Some(Bytes::from("here")), "--permanent imports it");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -264,7 +263,7 @@ async fn an_import_that_lost_the_cluster_exits_3() {
     let ended = run_with(&at, &arguments, &text).await;
     assert_eq!(ended.code, 3, "{ended:?}");
     assert_eq!(ended.json()["written"], 0);
-    // Also when a line may have been stored: running it again is safe.
+    // The exit code is the same if a line may have been stored, since running it again is safe.
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
     fake.script(1, [Act::ApplyAndCut]);
@@ -341,8 +340,7 @@ async fn pipe_answers_in_the_order_of_completion_and_waits_for_the_rest_at_the_e
         pipe.answer();
         fake.script(1, [Act::Hold(Arc::clone(&gate))]);
         pipe.ask(r#"{"id":1,"op":"put","key":"slow","value":"1"}"#);
-        // The held write is at the node once the read behind it is answered: both use one
-        // connection, and the script gave the hold to the first.
+        // Wait until the write has reached the node, so that it gets the scripted hold rather than the read.
         while fake.asked().len() < 2 {
             std::thread::yield_now();
         }
@@ -463,7 +461,7 @@ async fn status_of_one_endpoint_shows_the_whole_cluster_and_can_wait_for_a_leade
 #[tokio::test(flavor = "multi_thread")]
 async fn an_upgrade_waits_for_nodes_that_are_old_or_away_and_names_them() {
     let (fake, at) = cluster(3).await;
-    // A node of release 0.1.0, which would break off if it was asked what it does not know.
+    // A node of release 0.1.0, which would close the connection on an unknown request.
     fake.install(3, "0.1.0", (6, 6));
     fake.kill(2);
     let ended = run(&at, &["upgrade"]).await;
@@ -491,7 +489,7 @@ async fn an_upgrade_waits_for_nodes_that_are_old_or_away_and_names_them() {
     assert!(!said.contains("level"), "nothing can be done yet: {said}");
     assert!(said.starts_with("voters: 2 of 3 up"), "{said}");
 
-    // What cannot be done is not asked about.
+    // A blocked upgrade fails without a prompt.
     let ended = run(&at, &["-o", "json", "upgrade", "finish"]).await;
     assert_eq!(ended.code, 4, "{ended:?}");
     assert_eq!(ended.error()["error"], format!("node 3: {reason}"));
@@ -503,7 +501,7 @@ async fn an_upgrade_waits_for_nodes_that_are_old_or_away_and_names_them() {
     let status = run(&at, &["status"]).await;
     let reminder = "level 2 is supported by all nodes; to switch to it: kvctl upgrade finish\n";
     assert_eq!((ended.stderr.as_str(), status.stderr.as_str()), (reminder, reminder));
-    assert_eq!(run(&at, &["upgrade", "finish"]).await.code, 2, "nobody can be asked");
+    assert_eq!(run(&at, &["upgrade", "finish"]).await.code, 2, "there is no terminal to confirm");
     assert_eq!(run(&at, &["upgrade", "finish", "--yes"]).await.text(), "2\n");
 }
 
@@ -511,7 +509,7 @@ async fn an_upgrade_waits_for_nodes_that_are_old_or_away_and_names_them() {
 async fn failures_have_their_exit_codes_and_forms() {
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
-    // Nobody leads: 3, nothing applied.
+    // No leader: exit 3, nothing applied.
     fake.always(1, Some(Act::Fail(WireError::NoLeader { node: 1 })));
     let ended = run(&at, &["-o", "json", "--timeout", "100ms", "put", "k", "v"]).await;
     assert_eq!(ended.code, 3, "{ended:?}");
@@ -520,7 +518,7 @@ async fn failures_have_their_exit_codes_and_forms() {
     assert_eq!(error["retryable"], true);
     assert!(error["hint"].as_str().is_some_and(|hint| hint.contains("kvctl status")), "{error}");
     assert_eq!(run(&at, &["--timeout", "100ms", "get", "k"]).await.code, 3);
-    // The answer is lost: 5.
+    // A lost response: exit 5.
     fake.always(1, None);
     fake.script(1, [Act::Never]);
     let ended = run(&at, &["--timeout", "300ms", "put", "k", "v"]).await;
@@ -534,7 +532,7 @@ async fn nodes_without_a_common_protocol_version_are_told_at_once_with_what_to_i
     let (fake, at) = cluster(1).await;
     fake.install(1, "2.1.0", (90, 91));
     let release = env!("CARGO_PKG_VERSION");
-    // Nobody waits so long for a test: the deadline plays no part in it.
+    // The test would hang if the error depended on the deadline.
     let ended = run(&at, &["get", "key", "--timeout", "1h", "-o", "json"]).await;
     assert_eq!(ended.code, 3, "{ended:?}");
     let said = json!({
@@ -557,7 +555,7 @@ async fn an_interrupted_command_exits_130() {
         let id = pipe.child.id().to_string();
         let sent = Command::new("kill").args(["-INT", &id]).status().expect("kill runs");
         assert!(sent.success(), "the signal is sent");
-        // Standard input stays open (waiting would close it): only the signal can end it.
+        // Keep standard input open (`wait` would close it), so that only the signal can end the process.
         let stdin = pipe.child.stdin.take();
         let code = pipe.child.wait().expect("ends").code();
         drop(stdin);

@@ -1,4 +1,4 @@
-//! The client and `kvctl` from outside, against pretended and real nodes.
+//! Integration tests of the client and `kvctl`, against fake and real nodes.
 
 mod client;
 mod coordination;

@@ -1,5 +1,4 @@
-//! The client against nodes of other releases, which a pretended cluster plays. The clock is tokio's paused one, as in
-//! `client.rs`.
+//! The client against fake nodes of other releases. Tokio's clock is paused, as in `client.rs`.
 
 use std::time::Duration;
 
@@ -29,12 +28,12 @@ async fn a_node_without_a_common_protocol_version_is_left_alone() -> Result<()> 
     let kv = client(&fake, &[1, 2]).await;
     let start = Instant::now();
     kv.put("key", "value").await?;
-    assert_eq!(start.elapsed(), Duration::ZERO, "the other is asked at once");
+    assert_eq!(start.elapsed(), Duration::ZERO, "fails over immediately");
     let status = kv.cluster().status().await?;
     let reason = status.nodes[0].status.as_ref().expect_err("not asked");
     assert!(reason.contains("release 2.1.0 speaks protocol versions 90 to 91"), "{reason}");
 
-    // Somebody installs the old program there again, and the other node dies.
+    // Node 1 is downgraded to a compatible release, and the other node dies.
     fake.install(1, "0.2.0", (6, 7));
     fake.kill(2);
     kv.put("key", "value 2").timeout(Duration::from_secs(10)).await?;
@@ -62,13 +61,13 @@ async fn if_no_node_has_a_common_protocol_version_every_call_says_so_at_once() -
         failure(client(&fake, &[1]).await.get("key").await),
     ] {
         assert_eq!((error.kind(), error.effect()), (ErrorKind::Protocol, Effect::None), "{error}");
-        assert!(!error.is_retryable(), "another try changes nothing");
+        assert!(!error.is_retryable(), "the error is permanent");
         assert_eq!(error.to_string(), text);
         assert_eq!(error.hint(), "install kv-client 2.0 or newer");
     }
-    assert_eq!(start.elapsed(), Duration::ZERO, "it is an answer, not an outage");
+    assert_eq!(start.elapsed(), Duration::ZERO, "fails without retries");
 
-    // A node that is only down may be another program.
+    // A node that is merely down may run a compatible release.
     fake.kill(2);
     let error = failure(client(&fake, &[1, 2]).await.get("key").await);
     assert_eq!(error.kind(), ErrorKind::Unavailable, "{error}");

@@ -1,13 +1,9 @@
-//! A cluster that is only pretended: the client service over one shared store in memory, without
-//! consensus, whose nodes misbehave as a test's script says.
+//! A fake cluster: the client service over one shared in-memory store, without consensus, with scripted faults.
 //!
-//! Nodes hand everything on to the leader as the real ones do, so any node answers unless its
-//! script says otherwise. Time is never waited for: scripts hold requests until told to go on.
+//! Real nodes forward requests to the leader, so any node responds unless its script says otherwise. Scripts never
+//! sleep: they hold requests until the test releases them.
 
-#![expect(
-    dead_code,
-    reason = "the unit tests and the tests from outside each use their own part of it"
-)]
+#![expect(dead_code, reason = "unit tests and integration tests use different parts of the fake")]
 
 mod store;
 
@@ -29,37 +25,37 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore};
 
 /// Transactions, leases and watches are tested with real nodes.
-const REAL: &str = "no test asks this node for that";
+const REAL: &str = "the fake does not support this request";
 
-/// What a node does with a request instead of answering it.
+/// A scripted fault for one request.
 #[derive(Clone, Debug)]
 pub(crate) enum Act {
-    /// Answers this, and does nothing.
+    /// Returns this error without applying the request.
     Fail(WireError),
-    /// Cuts the connection without doing anything.
+    /// Cuts the connection without applying the request.
     Cut,
-    /// Does what is asked, then cuts the connection: the answer is lost.
+    /// Applies the request, then cuts the connection, so that the response is lost.
     ApplyAndCut,
-    /// Does what is asked, answers, and closes the connection right behind the answer.
+    /// Applies the request, responds, and immediately closes the connection.
     ApplyAndClose,
-    /// Does what is asked, then answers this.
+    /// Applies the request, then returns this error.
     ApplyAndFail(WireError),
-    /// Waits for a permit, then goes on as if nothing had been.
+    /// Waits for a permit, then proceeds normally.
     Hold(Arc<Semaphore>),
-    /// Says that a put was stored, and does not store it.
+    /// Acknowledges a write without storing it.
     Lie,
-    /// Never answers.
+    /// Never responds.
     Never,
 }
 
-/// One request as a node saw it.
+/// A request that a node received.
 #[derive(Clone, Debug)]
 pub(crate) struct Seen {
     pub(crate) node: u64,
     pub(crate) request: TimedRequest,
 }
 
-/// The pretended cluster.
+/// A handle to the fake cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Fake {
     pub(crate) cluster: Arc<Cluster>,
@@ -70,42 +66,42 @@ pub(crate) struct Cluster {
     pub(crate) store: Mutex<Store>,
     pub(crate) leader: AtomicU64,
     nodes: BTreeMap<u64, Node>,
-    /// How many writes and how many reads each batch had, in the order they came.
+    /// The number of writes and reads in each batch, in order of arrival.
     pub(crate) batches: Mutex<Vec<(usize, usize)>>,
     pub(crate) seen: Mutex<Vec<Seen>>,
     logins: AtomicU64,
     pub(crate) value_limit: usize,
     pub(crate) page_items: usize,
-    /// Who was added (with a vote or without) and who was removed.
+    /// Membership changes: added or modified members, and `None` for removed ones.
     changed: Mutex<BTreeMap<u64, Option<MemberStatus>>>,
-    /// Its id, and what the storage ids of its nodes begin with.
+    /// The cluster id, and the base of the nodes' storage ids.
     identity: Mutex<(ClusterId, u128)>,
 }
 
 #[derive(Debug)]
 struct Node {
     address: Mutex<String>,
-    /// For the next writes and reads of keys, one each; registrations of sessions pass.
+    /// Faults for the next requests, one each. Session registrations are exempt.
     script: Mutex<VecDeque<Act>>,
-    /// Does this to everything, scripts aside.
+    /// The fault for all requests once the script is exhausted.
     always: Mutex<Option<Act>>,
     cut: Notify,
     close: Notify,
     down: AtomicBool,
-    /// Takes connections and requests and says nothing.
+    /// Accepts connections and requests, but never responds.
     frozen: AtomicBool,
-    /// What it says of its program.
+    /// The release and protocol versions that the node reports.
     program: Mutex<Program>,
 }
 
-/// What is stored, with every version of it.
+/// The stored keys, with their full history.
 #[derive(Debug, Default)]
 pub(crate) struct Store {
     pub(crate) revision: u64,
     versions: BTreeMap<Bytes, Vec<(u64, Option<KeyValue>)>>,
     sessions: BTreeMap<u64, BTreeMap<u64, Response>>,
     next_session: u64,
-    /// How many writes took effect or were refused by their condition, retries not counted.
+    /// The number of writes that were applied or refused by their condition, excluding retries.
     pub(crate) applied: u64,
     pub(crate) registered: u64,
 }
@@ -150,7 +146,7 @@ impl Fake {
         }
     }
 
-    /// The members by id: the nodes, and what was changed.
+    /// Returns the members by id, with all changes applied.
     pub(crate) fn members(&self) -> Vec<MemberStatus> {
         let nodes = self.cluster.nodes.iter().map(|(id, node)| {
             let member = MemberStatus {
@@ -166,7 +162,7 @@ impl Fake {
         members.into_values().flatten().collect()
     }
 
-    /// Changes the members without any rule, and leads where it is told to.
+    /// Applies membership changes and leadership transfers without validation.
     fn administer(&self, request: AdminRequest, revision: u64) -> Result<AdminResponse, WireError> {
         let changes = match request {
             AdminRequest::Members => Vec::new(),
@@ -260,23 +256,23 @@ impl Fake {
         self.cluster.nodes.get(&id).expect("a node of this cluster")
     }
 
-    /// The next requests to `node` meet these, one each.
+    /// Queues faults for the next requests to `node`, one each.
     pub(crate) fn script(&self, node: u64, acts: impl IntoIterator<Item = Act>) {
         self.node(node).script.lock().extend(acts);
     }
 
-    /// All requests to `node` meet this, until changed.
+    /// Sets or clears the fault for all requests to `node`.
     pub(crate) fn always(&self, node: u64, act: Option<Act>) {
         *self.node(node).always.lock() = act;
     }
 
-    /// The node dies: its connections end and new ones are refused.
+    /// Kills the node: its connections close, and new ones are refused.
     pub(crate) fn kill(&self, node: u64) {
         self.node(node).down.store(true, Ordering::SeqCst);
         self.node(node).cut.notify_waiters();
     }
 
-    /// Another cluster takes the place of this one, with empty nodes at the same addresses.
+    /// Replaces the cluster with an empty one at the same addresses.
     pub(crate) fn make_anew(&self, cluster: ClusterId) {
         *self.cluster.store.lock() = Store::new();
         let mut identity = self.cluster.identity.lock();
@@ -289,12 +285,12 @@ impl Fake {
         self.node(node).down.store(false, Ordering::SeqCst);
     }
 
-    /// The node takes connections and requests, and answers nothing, not even a ping.
+    /// Freezes the node: it accepts connections and requests, but does not even respond to pings.
     pub(crate) fn freeze(&self, node: u64) {
         self.node(node).frozen.store(true, Ordering::SeqCst);
     }
 
-    /// The node runs another program from its next connection on.
+    /// Sets the release and protocol versions of the node, from its next connection on.
     pub(crate) fn install(&self, node: u64, release: &str, (lowest, highest): (u16, u16)) {
         let versions = Versions { lowest, highest };
         *self.node(node).program.lock() = Program { release: release.to_owned(), versions };
@@ -304,7 +300,7 @@ impl Fake {
         self.cluster.leader.store(node, Ordering::SeqCst);
     }
 
-    /// The tags of all writes that carried one, in the order they came, over all nodes.
+    /// Returns the node and tag of every tagged write, in order of arrival.
     pub(crate) fn tags(&self) -> Vec<(u64, SessionTag)> {
         self.cluster
             .seen
@@ -317,7 +313,7 @@ impl Fake {
             .collect()
     }
 
-    /// The nodes that were asked, in order, registrations of sessions left out.
+    /// Returns the node that received each request, in order, excluding session registrations.
     pub(crate) fn asked(&self) -> Vec<u64> {
         self.cluster
             .seen
@@ -341,13 +337,13 @@ impl Fake {
         self.cluster.store.lock().sessions.clear();
     }
 
-    /// What `key` holds now.
+    /// Returns the current value of `key`.
     pub(crate) fn value(&self, key: &str) -> Option<Bytes> {
         let store = self.cluster.store.lock();
         store.get(key.as_bytes(), store.revision).map(|found| found.value)
     }
 
-    /// All live keys and values.
+    /// Returns all live keys and values.
     pub(crate) fn contents(&self) -> BTreeMap<Bytes, Bytes> {
         let store = self.cluster.store.lock();
         store
@@ -471,7 +467,7 @@ impl Kv for Handler {
 }
 
 impl Handler {
-    /// Never comes back if the node is frozen.
+    /// Blocks for ever if the node is frozen.
     async fn thaw(&self) {
         if self.fake.node(self.id).frozen.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
