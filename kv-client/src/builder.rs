@@ -8,7 +8,7 @@ use raft_rpc::{Connector, UNIX_ADDRESS};
 use crate::client::{Client, Settings};
 use crate::consistency::Consistency;
 use crate::credentials::Credentials;
-use crate::directory::{Directory, DirectoryOptions};
+use crate::endpoints::{Directory, DirectoryOptions};
 use crate::error::{Error, Result};
 use crate::transport::Transport;
 

@@ -13,16 +13,16 @@ use raft_rpc::{AdminRequest, KeyRange, Request, Response, WatchRequest, WriteOpe
 use crate::builder::ClientBuilder;
 use crate::cluster::Cluster;
 use crate::consistency::{Consistency, SeenRevision};
-use crate::directory::Directory;
+use crate::endpoints::Directory;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::keys::{IntoBytes, between};
 use crate::lease::LeaseKeeper;
 use crate::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mismatch};
-use crate::questions::Questions;
 use crate::retry::{self, Deadline};
 use crate::session::Sessions;
 use crate::transaction::Txn;
 use crate::watch::{passes, patiently};
+use crate::watch_dedup::Questions;
 
 /// A client of the store. Clones are cheap, and share its connections; every method takes `&self`.
 ///

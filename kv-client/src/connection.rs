@@ -44,8 +44,8 @@ use crate::batch::{
 };
 use crate::call::{Call, Done, perform};
 use crate::credentials::{Credentials, Refused};
-use crate::directory::Directory;
-use crate::foreign::Foreign;
+use crate::endpoints::Directory;
+use crate::incompatible::Foreign;
 use crate::job::{Answer, Job, LANES, Lane, StatusJob};
 use crate::transport::{Transport, has_secret};
 

@@ -44,7 +44,7 @@ pub enum Consistency {
 #[derive(Debug, Default)]
 pub(crate) struct SeenRevision {
     revision: AtomicU64,
-    /// The [`Directory::cluster_number`](crate::directory::Directory::cluster_number) that the revision belongs to.
+    /// The [`Directory::cluster_number`](crate::endpoints::Directory::cluster_number) that the revision belongs to.
     cluster: AtomicU64,
 }
 

@@ -295,7 +295,7 @@ struct Held {
     ttl: Duration,
     /// The time at which the last successful renewal was sent.
     since: Instant,
-    /// The [`Directory::cluster_number`](crate::directory::Directory::cluster_number) that the lease belongs to.
+    /// The [`Directory::cluster_number`](crate::endpoints::Directory::cluster_number) that the lease belongs to.
     cluster: u64,
     until: watch::Sender<Option<Instant>>,
 }

@@ -13,7 +13,7 @@ use raft_rpc::{
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::directory::{Directory, Endpoint};
+use crate::endpoints::{Directory, Endpoint};
 use crate::health::is_redacted;
 use crate::job::{Job, Lane, StatusJob, Told};
 

@@ -16,10 +16,10 @@ use raft_rpc::{
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::in_order::{answers, ordered};
 use crate::keys::IntoBytes;
 use crate::lease::Lease;
 use crate::operation::{Cursor, Deleted, Page, Written, mismatch};
+use crate::txn_ordered::{answers, ordered};
 
 /// The maximum number of comparisons and operations that nodes can be configured to accept in one transaction.
 const OPERATIONS_MAX: usize = 100_000;

@@ -15,7 +15,7 @@ use raft_rpc::{Change, KeyRange, KeyValue, Response, WatchRequest, WireError};
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::foreign::recreated;
+use crate::incompatible::recreated;
 use crate::keys::only;
 use crate::operation::mismatch;
 
@@ -278,7 +278,7 @@ struct Watching {
     watch: Watch,
     /// All changes up to this revision were delivered.
     seen: Option<u64>,
-    /// The [`Directory::cluster_number`](crate::directory::Directory::cluster_number) that `seen` belongs to.
+    /// The [`Directory::cluster_number`](crate::endpoints::Directory::cluster_number) that `seen` belongs to.
     cluster: u64,
 }
 

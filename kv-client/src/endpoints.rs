@@ -11,7 +11,7 @@
 //!    checked at most once per second.
 //! 4. Nodes without a common protocol version, or of another cluster, are not used. Requests that a node is too old for are not
 //!    sent to it.
-//! 5. If another cluster replaces the one in use, everything known about the old one is forgotten: see `foreign`.
+//! 5. If another cluster replaces the one in use, everything known about the old one is forgotten: see `incompatible`.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 use crate::connection::Link;
 use crate::credentials::Credentials;
 use crate::error::{Effect, Error, ErrorKind};
-use crate::foreign::Foreign;
+use crate::incompatible::Foreign;
 use crate::job::{Lane, StatusJob};
 use crate::transport::Transport;
 
@@ -226,7 +226,8 @@ impl Directory {
         self.leader_term.store(0, Ordering::Release);
         self.members_at.store(0, Ordering::Relaxed);
         self.cluster_number.fetch_add(1, Ordering::AcqRel);
-        tracing::warn!(node = node.get(), "the cluster was recreated");
+        // Log filters may name the target of release 0.3.0.
+        tracing::warn!(target: "kv_client::directory", node = node.get(), "the cluster was recreated");
         true
     }
 
