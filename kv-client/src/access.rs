@@ -7,7 +7,7 @@ use raft_rpc::{
 
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
-use crate::members::strange;
+use crate::members::unexpected_admin_response;
 use crate::operation::mismatch;
 
 /// A handle to the users and roles of the cluster. Created by [`Client::access`].
@@ -46,7 +46,7 @@ impl Access {
     pub async fn report(&self) -> Result<AccessReport> {
         match self.client.cluster().administer(AdminRequest::Access).await {
             Ok(AdminResponse::Access(report)) => Ok(report.into_inner()),
-            Ok(other) => Err(strange(other)),
+            Ok(other) => Err(unexpected_admin_response(other)),
             Err(error) => Err(error),
         }
     }
@@ -218,7 +218,7 @@ impl Access {
     pub(crate) async fn backup(&self) -> Result<raft_rpc::AccessBackup> {
         match self.client.cluster().administer(AdminRequest::AccessBackup).await {
             Ok(AdminResponse::AccessBackup(backup)) => Ok(backup),
-            Ok(other) => Err(strange(other)),
+            Ok(other) => Err(unexpected_admin_response(other)),
             Err(error) => Err(error),
         }
     }

@@ -55,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn delays_grow_to_a_bound_and_start_anew_after_success() {
+    fn delays_are_bounded_and_reset() {
         let mut backoff = Backoff::for_attempts();
         let delays: Vec<Duration> = (0..10).map(|_| backoff.next_delay()).collect();
         for (number, delay) in delays.iter().enumerate() {

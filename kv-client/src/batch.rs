@@ -5,7 +5,7 @@
 
 use raft_rpc::{Request, Response};
 
-use crate::job::{Answer, Job};
+use crate::job::{Job, WireResult};
 
 /// The maximum number of requests in a batch: enough to make the overhead of a call negligible.
 pub(crate) const BATCH_REQUESTS_MAX: usize = 512;
@@ -13,7 +13,7 @@ pub(crate) const BATCH_REQUESTS_MAX: usize = 512;
 /// and keeps a batch from delaying the next one for long.
 const BATCH_BYTES_MAX: usize = 1 << 20;
 /// The target size of the response to a batch of reads, which is estimated from earlier batches.
-pub(crate) const READ_ANSWER_BYTES: usize = 4 << 20;
+pub(crate) const READ_RESPONSE_BYTES: usize = 4 << 20;
 /// The number of reads in the first batch. With the default limit on values, the response fills at most half a frame.
 pub(crate) const READ_BATCH_FIRST: usize = 16;
 /// The maximum number of range requests in a batch. Each may return 1 MiB, and the total must fit into a frame.
@@ -26,7 +26,7 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
     let (mut bytes, mut pages) = (0, 0);
     let mut length = 0;
     for job in held.iter().take(longest) {
-        let (job_bytes, job_pages) = weight(&job.request);
+        let (job_bytes, job_pages) = estimate_size(&job.request);
         bytes += job_bytes;
         pages += job_pages;
         let is_alone = job.alone || matches!(job.request, Request::Watch(_));
@@ -43,7 +43,7 @@ pub(crate) fn batch_length(held: &[Job], longest: usize) -> usize {
 }
 
 /// Returns the size of a request's keys and values, and the number of pages in its response.
-fn weight(request: &Request) -> (usize, usize) {
+fn estimate_size(request: &Request) -> (usize, usize) {
     match request {
         Request::Write(write) => {
             let bytes = match &write.operation {
@@ -84,9 +84,9 @@ fn weight(request: &Request) -> (usize, usize) {
 }
 
 /// Returns the size of the keys and values in a response.
-pub(crate) fn answer_bytes(answer: &Answer) -> usize {
+pub(crate) fn response_bytes(response: &WireResult) -> usize {
     let item_bytes = |item: &raft_rpc::KeyValue| item.key.len() + item.value.len();
-    match answer {
+    match response {
         Ok(Response::Value { found, .. }) => found.as_ref().map_or(0, item_bytes),
         Ok(Response::Page { items, .. }) => items.iter().map(item_bytes).sum(),
         Ok(

@@ -211,7 +211,7 @@ impl ClientBuilder {
 
     /// Names `kvctl` instead of this library in messages about releases.
     #[cfg(feature = "cli")]
-    pub(crate) fn of_kvctl(mut self) -> Self {
+    pub(crate) fn for_kvctl(mut self) -> Self {
         self.program = "kvctl";
         self
     }

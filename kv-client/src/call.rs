@@ -8,7 +8,7 @@ use raft_rpc::{KvClient, NodeDescription, TimedRequest, context_for};
 use tarpc::client::RpcError;
 use tokio::sync::oneshot;
 
-use crate::job::{Answer, Lane, Told};
+use crate::job::{Lane, NodeInfo, WireResult};
 
 /// The timeout for a ping or a request for the status.
 const CONTROL_TIMEOUT: Duration = Duration::from_millis(2500);
@@ -17,29 +17,29 @@ const CONTROL_TIMEOUT: Duration = Duration::from_millis(2500);
 const CLOCK_PRECISION: Duration = Duration::from_millis(250);
 
 /// Returns how far a node's clock is ahead, if the response was fast enough to tell.
-fn clock_ahead_ms(told: &NodeDescription, took: Duration) -> Option<i64> {
+fn clock_ahead_ms(info: &NodeDescription, took: Duration) -> Option<i64> {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).ok()?.as_millis();
-    let precise = told.unix_ms > 0 && took <= CLOCK_PRECISION;
-    precise.then_some(i64::try_from(told.unix_ms).ok()? - i64::try_from(now).ok()?)
+    let precise = info.unix_ms > 0 && took <= CLOCK_PRECISION;
+    precise.then_some(i64::try_from(info.unix_ms).ok()? - i64::try_from(now).ok()?)
 }
 
 /// The result of a call.
 pub(crate) enum Done {
     Batch {
         lane: Lane,
-        replies: Vec<oneshot::Sender<Answer>>,
-        result: Result<Vec<Answer>, RpcError>,
+        replies: Vec<oneshot::Sender<WireResult>>,
+        result: Result<Vec<WireResult>, RpcError>,
     },
     Status {
-        reply: Option<oneshot::Sender<Told>>,
-        result: Result<Box<Told>, RpcError>,
+        reply: Option<oneshot::Sender<NodeInfo>>,
+        result: Result<Box<NodeInfo>, RpcError>,
     },
     Ping(Result<(), RpcError>),
 }
 
 impl Done {
     /// Returns whether the node responded.
-    pub(crate) const fn is_answered(&self) -> bool {
+    pub(crate) const fn has_response(&self) -> bool {
         match self {
             Self::Batch { result, .. } => result.is_ok(),
             Self::Status { result, .. } => result.is_ok(),
@@ -54,10 +54,10 @@ pub(crate) enum Call {
         lane: Lane,
         timeout: Duration,
         requests: Vec<TimedRequest>,
-        replies: Vec<oneshot::Sender<Answer>>,
+        replies: Vec<oneshot::Sender<WireResult>>,
     },
     Status {
-        reply: Option<oneshot::Sender<Told>>,
+        reply: Option<oneshot::Sender<NodeInfo>>,
         /// True if the node supports `describe`.
         describes: bool,
     },
@@ -74,19 +74,19 @@ pub(crate) async fn perform(client: KvClient, call: Call) -> Done {
         Call::Status { reply, describes } => {
             let status = client.status(context_for(CONTROL_TIMEOUT));
             let result = if describes && reply.is_some() {
-                let asked_at = Instant::now();
+                let sent_at = Instant::now();
                 let description = client
                     .describe(context_for(CONTROL_TIMEOUT))
-                    .map_ok(|told| (clock_ahead_ms(&told, asked_at.elapsed()), told.into_inner()));
+                    .map_ok(|info| (clock_ahead_ms(&info, sent_at.elapsed()), info.into_inner()));
                 try_join(status, description).await.map(
-                    |(status, (clock_ahead_ms, description))| Told {
+                    |(status, (clock_ahead_ms, description))| NodeInfo {
                         status,
                         description,
                         clock_ahead_ms,
                     },
                 )
             } else {
-                status.await.map(Told::without_description)
+                status.await.map(NodeInfo::without_description)
             };
             Done::Status { reply, result: result.map(Box::new) }
         }

@@ -21,8 +21,8 @@ use crate::operation::{ConditionalPut, Count, DeleteTarget, Get, Put, Range, mis
 use crate::retry::{self, Deadline};
 use crate::session::Sessions;
 use crate::transaction::Txn;
-use crate::watch::{passes, patiently};
-use crate::watch_dedup::Questions;
+use crate::watch::{is_transient, retry_transient};
+use crate::watch_dedup::WatchDedup;
 
 /// A client of the store. Clones are cheap, and share its connections; every method takes `&self`.
 ///
@@ -52,7 +52,7 @@ struct Inner {
     sessions: Arc<Sessions>,
     seen: SeenRevision,
     leases: Arc<LeaseKeeper>,
-    questions: Arc<Questions>,
+    watch_dedup: Arc<WatchDedup>,
     settings: Settings,
 }
 
@@ -106,7 +106,7 @@ impl Client {
                 sessions,
                 seen: SeenRevision::default(),
                 leases: Arc::default(),
-                questions: Arc::default(),
+                watch_dedup: Arc::default(),
                 settings,
             }),
         }
@@ -340,32 +340,28 @@ impl Client {
     /// Long-polls: a node waits up to `quiet` for changes before it responds. The request is retried, on any node,
     /// until there is a response or a permanent error.
     async fn wait_for(&self, request: Request, quiet: Duration) -> Result<Response> {
-        let patience = quiet + self.inner.settings.timeout;
+        let attempt_timeout = quiet + self.inner.settings.timeout;
         loop {
-            let deadline = Deadline::after(2 * patience, Some(patience));
+            let deadline = Deadline::after(2 * attempt_timeout, Some(attempt_timeout));
             match retry::read(&self.inner.directory, request.clone(), deadline).await {
-                Err(error) if passes(&error) => {}
-                answer => return answer,
+                Err(error) if is_transient(&error) => {}
+                result => return result,
             }
         }
     }
 
     /// Long-polls for changes, as [`wait_for`](Self::wait_for) does. Identical concurrent requests share one response.
-    pub(crate) async fn changes(
-        &self,
-        question: WatchRequest,
-        quiet: Duration,
-    ) -> Result<Response> {
-        let answer = self.inner.questions.ask(question.clone(), || {
+    pub(crate) async fn changes(&self, watch: WatchRequest, quiet: Duration) -> Result<Response> {
+        let result = self.inner.watch_dedup.get_or_send(watch.clone(), || {
             let client = self.clone();
-            Box::pin(async move { client.wait_for(Request::Watch(question), quiet).await })
+            Box::pin(async move { client.wait_for(Request::Watch(watch), quiet).await })
         });
-        answer.await
+        result.await
     }
 
     /// Returns the revision of the store, retrying until there is a leader.
-    pub(crate) async fn revision_patiently(&self) -> Result<u64> {
-        patiently(|| self.revision()).await
+    pub(crate) async fn revision_with_retry(&self) -> Result<u64> {
+        retry_transient(|| self.revision()).await
     }
 
     pub(crate) fn lease_keeper(&self) -> Arc<LeaseKeeper> {

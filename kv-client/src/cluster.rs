@@ -16,9 +16,9 @@ use crate::backoff::Backoff;
 use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::health::{Contact, Health, is_redacted};
-use crate::job::Told;
-use crate::survey::{LATE, Relayed, Survey, ask};
-use crate::upgrade::{LevelBlocker, NOT_ASKED, next_level};
+use crate::job::NodeInfo;
+use crate::survey::{Relayed, Survey, TIMED_OUT, fetch_status};
+use crate::upgrade::{LevelBlocker, NOT_CONTACTED, next_level};
 
 /// A handle to the cluster's status, members and leader. Created by [`Client::cluster`].
 ///
@@ -129,7 +129,7 @@ impl NodeReport {
     }
 
     /// Creates the report of an address that did not respond.
-    pub(crate) fn silent(client_addr: &str, failure: &str) -> Self {
+    pub(crate) fn unreachable(client_addr: &str, failure: &str) -> Self {
         Self {
             id: None,
             client_addr: client_addr.to_owned(),
@@ -176,7 +176,7 @@ impl NodeReport {
                 self.contact = Contact::Misaddressed;
                 failure.clone_from(problem);
             }
-            Some(Inspection::Unreachable(reason)) if failure == NOT_ASKED => {
+            Some(Inspection::Unreachable(reason)) if failure == NOT_CONTACTED => {
                 *failure = format!("node {via} cannot reach it: {reason}");
             }
             Some(Inspection::Unreachable(_)) => {}
@@ -209,11 +209,11 @@ impl ClusterStatus {
     /// ```
     #[must_use]
     pub fn voters_to_spare(&self) -> Option<usize> {
-        let sound = self.voters().filter(|node| node.is_sound()).count();
+        let healthy = self.voters().filter(|node| node.is_healthy()).count();
         match self.health() {
             Health::Unknown | Health::NoQuorum | Health::NoLeader | Health::Stalled => None,
             Health::Diverged | Health::Restoring | Health::Full | Health::Ok => {
-                Some(sound.saturating_sub(self.quorum_size()))
+                Some(healthy.saturating_sub(self.quorum_size()))
             }
         }
     }
@@ -248,7 +248,7 @@ impl Cluster {
         if status.anyone_answered() {
             return Ok(status);
         }
-        if let Some(error) = self.client.directory().nobody_knows(OLDEST_VERSION) {
+        if let Some(error) = self.client.directory().unsupported_error(OLDEST_VERSION) {
             return Err(error);
         }
         let reasons: BTreeSet<&str> = status
@@ -282,19 +282,19 @@ impl Cluster {
         let deadline = Instant::now() + timeout;
         let endpoints = self.client.directory().endpoints();
         let mut backoff = Backoff::for_attempts();
-        let mut reason = LATE.to_owned();
+        let mut reason = TIMED_OUT.to_owned();
         loop {
-            let mut asked: FuturesUnordered<_> =
-                endpoints.iter().map(|endpoint| ask(endpoint, deadline)).collect();
-            while let Some(answer) = asked.next().await {
-                match answer {
-                    Ok(_told) => return Ok(()),
+            let mut requests: FuturesUnordered<_> =
+                endpoints.iter().map(|endpoint| fetch_status(endpoint, deadline)).collect();
+            while let Some(reply) = requests.next().await {
+                match reply {
+                    Ok(_info) => return Ok(()),
                     // An earlier error is more informative than the timeout.
-                    Err(failure) if failure == LATE => {}
+                    Err(failure) if failure == TIMED_OUT => {}
                     Err(failure) => reason = failure,
                 }
             }
-            if let Some(error) = self.client.directory().nobody_knows(OLDEST_VERSION) {
+            if let Some(error) = self.client.directory().unsupported_error(OLDEST_VERSION) {
                 return Err(error);
             }
             let pause = backoff.next_delay();
@@ -326,15 +326,16 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
             id: Some(member.id),
             peer_addr: Some(member.peer_addr.clone()),
             voter: Some(member.voter),
-            ..NodeReport::silent(&member.client_addr, NOT_ASKED)
+            ..NodeReport::unreachable(&member.client_addr, NOT_CONTACTED)
         };
         nodes.insert(member.id, report);
     }
     let mut unmatched = Vec::new();
     for (address, response) in &survey.direct {
         match response {
-            Ok(Told { status, description, clock_ahead_ms }) => {
-                let new = || NodeReport { id: Some(status.id), ..NodeReport::silent(address, "") };
+            Ok(NodeInfo { status, description, clock_ahead_ms }) => {
+                let new =
+                    || NodeReport { id: Some(status.id), ..NodeReport::unreachable(address, "") };
                 let report = nodes.entry(status.id).or_insert_with(new);
                 // A node may respond twice: in full over its admin socket, and redacted at its client address.
                 if !report.is_reachable() || !is_redacted(status) {
@@ -350,7 +351,7 @@ fn node_reports(survey: &Survey) -> Vec<NodeReport> {
                         known.status = Err(failure.clone());
                     }
                 }
-                None => unmatched.push(NodeReport::silent(address, failure)),
+                None => unmatched.push(NodeReport::unreachable(address, failure)),
             },
         }
     }
@@ -380,8 +381,8 @@ fn merge(survey: &Survey) -> ClusterStatus {
     let (leader, term) = find_leader(&nodes).unzip();
     let leader_for = leader.map(|leader| Duration::from_millis(leader.details.leads_for_ms));
     // The level never decreases: a node that reports a lower one is behind with the log.
-    let answered = nodes.iter().filter(|node| node.is_reachable());
-    let level = answered.map(|node| node.details.levels.in_force).max().unwrap_or(0);
+    let reachable = nodes.iter().filter(|node| node.is_reachable());
+    let level = reachable.map(|node| node.details.levels.in_force).max().unwrap_or(0);
     let (level_possible, level_blocked) =
         next_level(level, &nodes, leader.and_then(|leader| leader.status.as_ref().ok()));
     let newest = survey.statuses().max_by_key(|status| status.applied_index);
@@ -440,31 +441,33 @@ pub(crate) mod tests {
         }
     }
 
-    fn merge(direct: Vec<(String, Result<Told, String>)>) -> ClusterStatus {
+    fn merge(direct: Vec<(String, Result<NodeInfo, String>)>) -> ClusterStatus {
         super::merge(&Survey { direct, relayed: Vec::new() })
     }
 
-    fn answer(status: NodeStatus) -> (String, Result<Told, String>) {
-        (format!("h:333{}", status.id), Ok(Told::without_description(status)))
+    fn reply(status: NodeStatus) -> (String, Result<NodeInfo, String>) {
+        (format!("h:333{}", status.id), Ok(NodeInfo::without_description(status)))
     }
 
-    fn silence(id: u64) -> (String, Result<Told, String>) {
+    fn no_reply(id: u64) -> (String, Result<NodeInfo, String>) {
         (format!("h:333{id}"), Err("refused".into()))
     }
 
     /// Merges these statuses; `None` stands for a node that did not respond.
     #[cfg(feature = "cli")]
-    pub(crate) fn answers(nodes: impl Iterator<Item = (u64, Option<NodeStatus>)>) -> ClusterStatus {
-        merge(nodes.map(|(id, status)| status.map_or_else(|| silence(id), answer)).collect())
+    pub(crate) fn from_statuses(
+        nodes: impl Iterator<Item = (u64, Option<NodeStatus>)>,
+    ) -> ClusterStatus {
+        merge(nodes.map(|(id, status)| status.map_or_else(|| no_reply(id), reply)).collect())
     }
 
     #[test]
-    fn three_of_four_with_a_leader_are_healthy_and_the_dead_one_is_named_by_id() {
+    fn three_of_four_with_a_leader_are_healthy() {
         let merged = merge(vec![
-            silence(1),
-            answer(status(2, Role::Leader, 5, Some(2))),
-            answer(status(3, Role::Follower, 5, Some(2))),
-            answer(status(4, Role::Follower, 5, Some(2))),
+            no_reply(1),
+            reply(status(2, Role::Leader, 5, Some(2))),
+            reply(status(3, Role::Follower, 5, Some(2))),
+            reply(status(4, Role::Follower, 5, Some(2))),
         ]);
         assert_eq!((merged.leader, merged.term, merged.healthy), (Some(2), 5, true));
         assert_eq!(merged.revision, 14);
@@ -474,21 +477,21 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn a_voter_that_cannot_take_part_is_not_to_spare() {
+    fn unhealthy_voter_is_not_spare() {
         let nodes = |storage| {
             let last = NodeStatus { storage, ..status(4, Role::Follower, 5, Some(1)) };
-            let follower = |id| answer(status(id, Role::Follower, 5, Some(1)));
-            let leader = answer(status(1, Role::Leader, 5, Some(1)));
-            merge(vec![leader, follower(2), follower(3), answer(last)]).voters_to_spare()
+            let follower = |id| reply(status(id, Role::Follower, 5, Some(1)));
+            let leader = reply(status(1, Role::Leader, 5, Some(1)));
+            merge(vec![leader, follower(2), follower(3), reply(last)]).voters_to_spare()
         };
         assert_eq!(nodes(StorageState::Ok), Some(1), "three of four are needed");
         assert_eq!(nodes(StorageState::Full), Some(0));
-        let leaderless = merge(vec![answer(status(2, Role::Follower, 5, None))]);
+        let leaderless = merge(vec![reply(status(2, Role::Follower, 5, None))]);
         assert_eq!(leaderless.voters_to_spare(), None, "nothing can be written now");
     }
 
     #[test]
-    fn storage_problems_decide_the_health_if_they_affect_the_leader_or_the_quorum() {
+    fn storage_of_leader_or_quorum_affects_health() {
         use StorageState::{Full, Ok, Stalled};
         for (storages, expected) in [
             ([Stalled, Ok, Ok, Ok], (Health::Stalled, false, None)),
@@ -499,7 +502,7 @@ pub(crate) mod tests {
         ] {
             let nodes = (1..).zip(storages).map(|(id, storage)| {
                 let role = if id == 1 { Role::Leader } else { Role::Follower };
-                answer(NodeStatus { storage, ..status(id, role, 5, Some(1)) })
+                reply(NodeStatus { storage, ..status(id, role, 5, Some(1)) })
             });
             let merged = merge(nodes.collect());
             assert_eq!((merged.health(), merged.healthy, merged.voters_to_spare()), expected);
@@ -507,92 +510,92 @@ pub(crate) mod tests {
     }
 
     #[test]
-    fn the_connections_of_an_old_node_count_unless_another_node_disagrees() {
+    fn old_node_connections_count_unless_disputed() {
         let connected = |node| Relayed { node, via: 2, inspection: None };
-        let direct = vec![answer(status(2, Role::Follower, 5, Some(1)))];
+        let direct = vec![reply(status(2, Role::Follower, 5, Some(1)))];
         let mut survey = Survey { direct, relayed: [1, 3, 4].map(connected).into() };
         let merged = super::merge(&survey);
         assert_eq!((merged.leader, merged.voters_to_spare()), (Some(1), Some(1)));
         let peers = vec![PeerStatus { id: 4, connected: false, changes: 2 }];
-        survey.direct.push(answer(NodeStatus { peers, ..status(1, Role::Leader, 5, Some(1)) }));
+        survey.direct.push(reply(NodeStatus { peers, ..status(1, Role::Leader, 5, Some(1)) }));
         assert_eq!(super::merge(&survey).voters_to_spare(), Some(0));
     }
 
     #[test]
-    fn two_of_four_are_no_quorum_even_with_a_leader() {
+    fn two_of_four_are_not_a_quorum() {
         let merged = merge(vec![
-            silence(1),
-            silence(2),
-            answer(status(3, Role::Leader, 5, Some(3))),
-            answer(status(4, Role::Follower, 5, Some(3))),
+            no_reply(1),
+            no_reply(2),
+            reply(status(3, Role::Leader, 5, Some(3))),
+            reply(status(4, Role::Follower, 5, Some(3))),
         ]);
         assert_eq!((merged.leader, merged.healthy), (Some(3), false));
     }
 
     #[test]
-    fn a_leader_that_does_not_answer_is_none_whatever_its_followers_believe() {
+    fn unreachable_leader_is_ignored() {
         let merged = merge(vec![
-            silence(1),
-            answer(status(2, Role::Follower, 5, Some(1))),
-            answer(status(3, Role::Follower, 5, Some(1))),
-            answer(status(4, Role::Follower, 5, Some(1))),
+            no_reply(1),
+            reply(status(2, Role::Follower, 5, Some(1))),
+            reply(status(3, Role::Follower, 5, Some(1))),
+            reply(status(4, Role::Follower, 5, Some(1))),
         ]);
         assert_eq!((merged.leader, merged.healthy), (None, false));
     }
 
     #[test]
-    fn a_deposed_leader_that_has_not_noticed_does_not_count() {
+    fn deposed_leader_is_ignored() {
         let merged = merge(vec![
-            answer(status(1, Role::Leader, 4, Some(1))),
-            answer(status(2, Role::Leader, 6, Some(2))),
-            answer(status(3, Role::Follower, 6, Some(2))),
-            silence(4),
+            reply(status(1, Role::Leader, 4, Some(1))),
+            reply(status(2, Role::Leader, 6, Some(2))),
+            reply(status(3, Role::Follower, 6, Some(2))),
+            no_reply(4),
         ]);
         assert_eq!((merged.leader, merged.term), (Some(2), 6));
         let old_only = merge(vec![
-            answer(status(1, Role::Leader, 4, Some(1))),
-            silence(2),
-            answer(status(3, Role::Follower, 6, Some(2))),
-            answer(status(4, Role::Follower, 6, Some(2))),
+            reply(status(1, Role::Leader, 4, Some(1))),
+            no_reply(2),
+            reply(status(3, Role::Follower, 6, Some(2))),
+            reply(status(4, Role::Follower, 6, Some(2))),
         ]);
         assert_eq!(old_only.leader, None, "its followers are in a higher term");
     }
 
     #[test]
-    fn the_leader_says_since_when_it_leads_unless_its_release_cannot() {
-        let told = |id, role, leads_for_ms| {
-            let (address, told) = answer(status(id, role, 5, Some(2)));
-            let described = |mut told: Told| {
-                told.description.leads_for_ms = leads_for_ms;
-                told
+    fn reports_leader_duration_if_known() {
+        let info = |id, role, leads_for_ms| {
+            let (address, info) = reply(status(id, role, 5, Some(2)));
+            let described = |mut info: NodeInfo| {
+                info.description.leads_for_ms = leads_for_ms;
+                info
             };
-            (address, told.map(described))
+            (address, info.map(described))
         };
         let leader_for =
-            |ms| merge(vec![told(1, Role::Follower, 0), told(2, Role::Leader, ms)]).leader_for;
+            |ms| merge(vec![info(1, Role::Follower, 0), info(2, Role::Leader, ms)]).leader_for;
         assert_eq!(leader_for(1_500), Some(Duration::from_millis(1_500)));
         assert_eq!(leader_for(0), None);
     }
 
     #[test]
-    fn the_level_is_the_highest_that_a_node_has_applied_and_old_nodes_know_the_first() {
+    fn level_is_the_highest_applied() {
         let new = |id: u64, in_force: u16| {
             let levels = Levels { lowest: 1, highest: 3, in_force };
             let release = "0.3.0".to_owned();
             let description = NodeDescription { release, levels, ..NodeDescription::default() };
             let status = status(id, Role::Follower, 5, Some(1));
-            (format!("h:333{id}"), Ok(Told { status, description, clock_ahead_ms: None }))
+            (format!("h:333{id}"), Ok(NodeInfo { status, description, clock_ahead_ms: None }))
         };
         let merged = merge(vec![new(1, 2), new(2, 1), new(3, 2), new(4, 2)]);
         assert_eq!((merged.level, merged.level_possible), (2, 3), "node 2 is behind");
         assert_eq!(merged.nodes[1].levels, Some(1..=3));
-        let old = merge(vec![answer(status(1, Role::Leader, 5, Some(1)))]);
+        let old = merge(vec![reply(status(1, Role::Leader, 5, Some(1)))]);
         assert_eq!((old.level, old.level_possible, &old.nodes[0].levels), (1, 1, &Some(1..=1)));
         assert_eq!(old.nodes[0].release.as_deref(), Some("0"), "taken from its status");
     }
 
     #[test]
-    fn an_endpoint_that_nobody_knows_has_no_id() {
+    fn unknown_endpoint_has_no_id() {
         let merged = merge(vec![("h:9999".into(), Err("refused".into()))]);
         assert_eq!(merged.nodes[0].id, None);
         assert!(!merged.anyone_answered(), "no node responded");

@@ -40,13 +40,13 @@ use tokio::time::{Instant, MissedTickBehavior, sleep_until};
 
 use crate::backoff::Backoff;
 use crate::batch::{
-    BATCH_REQUESTS_MAX, READ_ANSWER_BYTES, READ_BATCH_FIRST, answer_bytes, batch_length,
+    BATCH_REQUESTS_MAX, READ_BATCH_FIRST, READ_RESPONSE_BYTES, batch_length, response_bytes,
 };
 use crate::call::{Call, Done, perform};
 use crate::credentials::{Credentials, Refused};
 use crate::endpoints::Directory;
-use crate::incompatible::Foreign;
-use crate::job::{Answer, Job, LANES, Lane, StatusJob};
+use crate::incompatible::Incompatible;
+use crate::job::{Job, LANES, Lane, StatusJob, WireResult};
 use crate::transport::{Transport, has_secret};
 
 /// The maximum number of jobs waiting in a lane: as many as a session can have outstanding writes.
@@ -73,7 +73,7 @@ const SILENT_MAX: u32 = 6;
 /// The protocol version that introduced logins.
 const LOGIN_VERSION: u16 = 8;
 /// How long to wait before retrying an incompatible node.
-const LEFT_ALONE: Duration = Duration::from_secs(5);
+const INCOMPATIBLE_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// The callers' side of a connection.
 #[derive(Debug)]
@@ -93,20 +93,20 @@ struct LinkShared {
     release: Mutex<String>,
     /// The protocol version of the connection, 0 if there is none.
     version: AtomicU16,
-    /// Whether the last connection was unfit for secrets.
+    /// True if the last connection was unfit for secrets.
     is_exposed: AtomicBool,
     failure: Mutex<Option<String>>,
-    /// The reason for the state [`FOREIGN`].
-    foreign: Mutex<Option<Foreign>>,
+    /// The reason for the state [`INCOMPATIBLE`].
+    incompatible: Mutex<Option<Incompatible>>,
     /// The number of batches completed, over all connections of this link.
-    batches_answered: AtomicU64,
+    batches_completed: AtomicU64,
 }
 
 const IDLE: u8 = 0;
 const CONNECTED: u8 = 1;
 const BROKEN: u8 = 2;
 /// The node responds, but is incompatible.
-const FOREIGN: u8 = 3;
+const INCOMPATIBLE: u8 = 3;
 
 impl Link {
     /// Starts the task. It connects once there is something to send, and ends when the last link is dropped.
@@ -158,7 +158,7 @@ impl Link {
     }
 
     /// Requests the status of the node; false if too many such requests are waiting.
-    pub(crate) fn ask_status(&self, job: StatusJob) -> bool {
+    pub(crate) fn request_status(&self, job: StatusJob) -> bool {
         self.control.try_send(job).is_ok()
     }
 
@@ -171,17 +171,17 @@ impl Link {
     }
 
     pub(crate) fn is_broken(&self) -> bool {
-        matches!(self.shared.state.load(Ordering::Acquire), BROKEN | FOREIGN)
+        matches!(self.shared.state.load(Ordering::Acquire), BROKEN | INCOMPATIBLE)
     }
 
     /// Returns whether the node responds, but is incompatible.
-    pub(crate) fn is_foreign(&self) -> bool {
-        self.shared.state.load(Ordering::Acquire) == FOREIGN
+    pub(crate) fn is_incompatible(&self) -> bool {
+        self.shared.state.load(Ordering::Acquire) == INCOMPATIBLE
     }
 
     /// Returns the reason why the node is incompatible, if it is.
-    pub(crate) fn foreign(&self) -> Option<Foreign> {
-        if self.is_foreign() { self.shared.foreign.lock().clone() } else { None }
+    pub(crate) fn incompatible(&self) -> Option<Incompatible> {
+        if self.is_incompatible() { self.shared.incompatible.lock().clone() } else { None }
     }
 
     /// Returns whether there is a connection with an older protocol version than `needed`.
@@ -203,8 +203,8 @@ impl Link {
     }
 
     /// Returns the number of batches completed so far, which shows whether the node makes progress.
-    pub(crate) fn batches_answered(&self) -> u64 {
-        self.shared.batches_answered.load(Ordering::Relaxed)
+    pub(crate) fn batches_completed(&self) -> u64 {
+        self.shared.batches_completed.load(Ordering::Relaxed)
     }
 
     /// Returns the last failure.
@@ -236,8 +236,8 @@ struct Task {
 enum ServeEnd {
     /// There are no more callers.
     Closed,
-    /// The connection failed. `answered` is true if it delivered any response.
-    Broken { answered: bool },
+    /// The connection failed. `responded` is true if it delivered any response.
+    Broken { responded: bool },
 }
 
 impl Task {
@@ -258,11 +258,15 @@ impl Task {
                     if let Some(theirs) = connection.server.cluster {
                         let ours = *self.cluster.get_or_init(|| theirs);
                         if ours != theirs {
-                            self.leave_alone(Foreign::Cluster { theirs, ours }).await;
+                            self.avoid_node(Incompatible::Cluster { theirs, ours }).await;
                             continue;
                         }
                     }
-                    if self.directory.upgrade().is_some_and(|it| it.met(&connection.server)) {
+                    if self
+                        .directory
+                        .upgrade()
+                        .is_some_and(|it| it.record_handshake(&connection.server))
+                    {
                         // Requests that refer to the old cluster must not reach this one.
                         self.drop_waiting();
                     }
@@ -271,7 +275,7 @@ impl Task {
                     let credentials =
                         self.credentials.as_ref().filter(|_| connection.version >= LOGIN_VERSION);
                     if credentials.is_some() && dialer.is_exposed() {
-                        self.leave_alone(Foreign::Plaintext).await;
+                        self.avoid_node(Incompatible::Plaintext).await;
                         continue;
                     }
                     if let Some(credentials) = credentials
@@ -279,7 +283,7 @@ impl Task {
                     {
                         match refused {
                             Refused::ByNode(error) => {
-                                self.leave_alone(Foreign::Login(error)).await;
+                                self.avoid_node(Incompatible::Login(error)).await;
                             }
                             Refused::Lost(failure) => {
                                 self.fail(BROKEN, failure);
@@ -296,16 +300,18 @@ impl Task {
                     tracing::debug!(address = %self.address, node, "connected");
                     match self.serve(connection).await {
                         ServeEnd::Closed => return,
-                        ServeEnd::Broken { answered: true } => backoff.reset(),
+                        ServeEnd::Broken { responded: true } => backoff.reset(),
                         // Do not reconnect in a tight loop to a node that accepts connections and then closes them.
-                        ServeEnd::Broken { answered: false } => {
+                        ServeEnd::Broken { responded: false } => {
                             self.pause(backoff.next_delay()).await;
                         }
                     }
                 }
                 Err(error) => {
-                    if let Some(foreign) = Foreign::of(&error, self.cluster.get().copied()) {
-                        self.leave_alone(foreign).await;
+                    if let Some(incompatible) =
+                        Incompatible::of(&error, self.cluster.get().copied())
+                    {
+                        self.avoid_node(incompatible).await;
                     } else {
                         self.fail(BROKEN, error.to_string());
                         self.pause(backoff.next_delay()).await;
@@ -316,11 +322,11 @@ impl Task {
     }
 
     /// Avoids an incompatible node for a while.
-    async fn leave_alone(&mut self, foreign: Foreign) {
-        let failure = foreign.failure(&self.address);
-        *self.shared.foreign.lock() = Some(foreign);
-        self.fail(FOREIGN, failure);
-        self.pause(LEFT_ALONE).await;
+    async fn avoid_node(&mut self, incompatible: Incompatible) {
+        let failure = incompatible.failure(&self.address);
+        *self.shared.incompatible.lock() = Some(incompatible);
+        self.fail(INCOMPATIBLE, failure);
+        self.pause(INCOMPATIBLE_RETRY_DELAY).await;
     }
 
     /// Waits for a job, and takes only that one; false if there are no more callers.
@@ -414,7 +420,7 @@ impl Task {
         let mut calls = FuturesUnordered::new();
         let mut in_flight = [0_usize; LANES.len()];
         let mut closed = false;
-        let mut answered = false;
+        let mut responded = false;
         let mut pinging = false;
         let mut silent = 0;
         let mut silence = tokio::time::interval(SILENCE_CHECK);
@@ -448,11 +454,11 @@ impl Task {
                 biased;
                 Some(done) = calls.next(), if !calls.is_empty() => {
                     // Calls to a frozen node complete too, by timing out.
-                    if done.is_answered() {
+                    if done.has_response() {
                         silent = 0;
                     }
                     match self.finish(done, &mut in_flight, &mut pinging) {
-                        Ok(()) => { answered = true; None }
+                        Ok(()) => { responded = true; None }
                         Err(failure) => break failure,
                     }
                 }
@@ -498,31 +504,31 @@ impl Task {
                 if count == 0 {
                     closed = true;
                 } else {
-                    self.gather(lane, count).await;
+                    self.coalesce(lane, count).await;
                 }
             }
         };
         *self.shared.failure.lock() = Some(failure.clone());
         // The last responses may have arrived just before the close, and callers must not treat them as lost.
-        let mut unanswered = Vec::new();
+        let mut incomplete = Vec::new();
         while let Some(Some(done)) = unconstrained(calls.next()).now_or_never() {
-            if done.is_answered() {
-                answered |= self.finish(done, &mut in_flight, &mut pinging).is_ok();
+            if done.has_response() {
+                responded |= self.finish(done, &mut in_flight, &mut pinging).is_ok();
             } else {
-                unanswered.push(done);
+                incomplete.push(done);
             }
         }
         self.shared.version.store(0, Ordering::Release);
-        self.shared.state.store(if answered { IDLE } else { BROKEN }, Ordering::Release);
+        self.shared.state.store(if responded { IDLE } else { BROKEN }, Ordering::Release);
         tracing::info!(address = %self.address, failure, "connection lost");
         // These own the reply channels, so dropping them notifies their callers.
-        drop((unanswered, calls));
-        ServeEnd::Broken { answered }
+        drop((incomplete, calls));
+        ServeEnd::Broken { responded }
     }
 
     /// Yields if there are fewer jobs than in the last batch: its callers may be about to send their next requests from this
     /// thread. That makes one batch instead of two, and costs a single caller nothing.
-    async fn gather(&mut self, lane: Lane, count: usize) {
+    async fn coalesce(&mut self, lane: Lane, count: usize) {
         if lane == Lane::Watch {
             return;
         }
@@ -579,10 +585,10 @@ impl Task {
     }
 
     /// Adapts the size of read batches to the size of the responses: it shrinks at once, and grows gradually.
-    fn learn_sizes(&mut self, answers: &[Answer]) {
-        let bytes: usize = answers.iter().map(answer_bytes).sum();
-        let mean = bytes / answers.len().max(1);
-        let fitting = (READ_ANSWER_BYTES / mean.max(1)).clamp(1, BATCH_REQUESTS_MAX);
+    fn learn_sizes(&mut self, responses: &[WireResult]) {
+        let bytes: usize = responses.iter().map(response_bytes).sum();
+        let mean = bytes / responses.len().max(1);
+        let fitting = (READ_RESPONSE_BYTES / mean.max(1)).clamp(1, BATCH_REQUESTS_MAX);
         self.read_batch_max = fitting.min(self.read_batch_max * 2);
     }
 
@@ -600,20 +606,20 @@ impl Task {
             Done::Batch { lane, replies, result } => {
                 in_flight[lane.number()] -= 1;
                 match result {
-                    Ok(answers) if answers.len() == replies.len() => {
-                        self.shared.batches_answered.fetch_add(1, Ordering::Relaxed);
+                    Ok(responses) if responses.len() == replies.len() => {
+                        self.shared.batches_completed.fetch_add(1, Ordering::Relaxed);
                         if matches!(lane, Lane::Read | Lane::Stale) {
-                            self.learn_sizes(&answers);
+                            self.learn_sizes(&responses);
                         }
-                        for (reply, answer) in replies.into_iter().zip(answers) {
+                        for (reply, response) in replies.into_iter().zip(responses) {
                             // The caller may have been dropped.
-                            drop(reply.send(answer));
+                            drop(reply.send(response));
                         }
                         return Ok(());
                     }
-                    Ok(answers) => {
-                        let (got, asked) = (answers.len(), replies.len());
-                        return Err(format!("the node gave {got} answers to {asked} requests"));
+                    Ok(responses) => {
+                        let (got, sent) = (responses.len(), replies.len());
+                        return Err(format!("the node gave {got} answers to {sent} requests"));
                     }
                     Err(error) => {
                         // Set this before the callers wake up and read it.
@@ -623,12 +629,12 @@ impl Task {
                     }
                 }
             }
-            Done::Status { reply, result: Ok(told) } => {
+            Done::Status { reply, result: Ok(info) } => {
                 if let Some(directory) = self.directory.upgrade() {
-                    directory.learn(&told.status);
+                    directory.learn(&info.status);
                 }
                 if let Some(reply) = reply {
-                    drop(reply.send(*told));
+                    drop(reply.send(*info));
                 }
                 return Ok(());
             }

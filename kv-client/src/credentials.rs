@@ -44,9 +44,9 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// # Ok(()) });
 /// ```
 #[derive(Clone)]
-pub struct Credentials(Arc<Mutex<Known>>);
+pub struct Credentials(Arc<Mutex<State>>);
 
-struct Known {
+struct State {
     user: String,
     /// The password or key; empty if only a token was given.
     secret: Redacted<String>,
@@ -75,7 +75,7 @@ impl Credentials {
 
     fn new(user: String, secret: String, token: String) -> Self {
         let (secret, token) = (Redacted::new(secret), Redacted::new(token));
-        Self(Arc::new(Mutex::new(Known { user, secret, token, renew_at: None })))
+        Self(Arc::new(Mutex::new(State { user, secret, token, renew_at: None })))
     }
 
     /// Returns the user's name, once it is known. [Example](Self)
@@ -106,14 +106,14 @@ impl Credentials {
         connection: &mut Connection<KvClient>,
     ) -> Result<(), Refused> {
         let (by_token, by_secret) = {
-            let known = self.0.lock();
-            let is_fresh = known.renew_at.is_none_or(|at| Instant::now() < at);
-            let has_secret = !known.secret.expose().is_empty();
-            let by_token = (!known.token.expose().is_empty() && (is_fresh || !has_secret))
-                .then(|| Login { token: known.token.expose().clone(), ..Login::default() });
+            let state = self.0.lock();
+            let is_fresh = state.renew_at.is_none_or(|at| Instant::now() < at);
+            let has_secret = !state.secret.expose().is_empty();
+            let by_token = (!state.token.expose().is_empty() && (is_fresh || !has_secret))
+                .then(|| Login { token: state.token.expose().clone(), ..Login::default() });
             let by_secret = has_secret.then(|| Login {
-                user: known.user.clone(),
-                secret: known.secret.expose().clone(),
+                user: state.user.clone(),
+                secret: state.secret.expose().clone(),
                 ..Login::default()
             });
             (by_token, by_secret)
@@ -122,15 +122,15 @@ impl Credentials {
         for login in by_token.into_iter().chain(by_secret) {
             let mut call =
                 pin!(connection.client.login(context_for(LOGIN_TIMEOUT), Growing(login)));
-            let answer = tokio::select! {
+            let response = tokio::select! {
                 biased;
-                answer = &mut call => answer,
+                response = &mut call => response,
                 // The response may have arrived just before the close.
                 _ended = &mut connection.dispatch => unconstrained(call)
                     .now_or_never()
                     .ok_or_else(|| Refused::Lost("it was closed".to_owned()))?,
             };
-            match answer {
+            match response {
                 Ok(Ok(Growing(logged_in))) => {
                     self.remember(logged_in);
                     return Ok(());
@@ -144,11 +144,11 @@ impl Credentials {
     }
 
     fn remember(&self, logged_in: LoggedIn) {
-        let mut known = self.0.lock();
+        let mut state = self.0.lock();
         let half = Duration::from_millis(logged_in.expires_in_ms / 2);
-        known.renew_at = Instant::now().checked_add(half);
-        known.token = Redacted::new(logged_in.token);
-        known.user = logged_in.user;
+        state.renew_at = Instant::now().checked_add(half);
+        state.token = Redacted::new(logged_in.token);
+        state.user = logged_in.user;
     }
 }
 

@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout};
 use crate::connection::Link;
 use crate::credentials::Credentials;
 use crate::error::{Effect, Error, ErrorKind};
-use crate::incompatible::Foreign;
+use crate::incompatible::Incompatible;
 use crate::job::{Lane, StatusJob};
 use crate::transport::Transport;
 
@@ -37,7 +37,7 @@ const LEADER_SEARCH: Duration = Duration::from_millis(50);
 /// If a leader has not responded for this long, the client checks with the other nodes whether it was replaced.
 const SLOW: Duration = Duration::from_millis(100);
 /// The interval between those checks, shared by all calls.
-const LOOK_AROUND: Duration = Duration::from_millis(50);
+const LEADER_POLL: Duration = Duration::from_millis(50);
 /// The position that stands for no endpoint.
 const NONE: usize = usize::MAX;
 
@@ -76,8 +76,8 @@ impl Endpoint {
     }
 
     /// Returns whether the node may support a request introduced by protocol version `needed`.
-    fn may_know(&self, needed: u16) -> bool {
-        !self.links.iter().any(|link| link.is_foreign() || link.is_older_than(needed))
+    fn may_support(&self, needed: u16) -> bool {
+        !self.links.iter().any(|link| link.is_incompatible() || link.is_older_than(needed))
     }
 
     pub(crate) fn is_gone(&self) -> bool {
@@ -117,9 +117,9 @@ pub(crate) struct Directory {
     voters: AtomicUsize,
     started: Instant,
     /// The time of the last leader check, in milliseconds after `started`, plus one.
-    asked_ms: AtomicU64,
+    checked_ms: AtomicU64,
     /// The time at which all nodes were last queried for the leader, in the same unit.
-    looked_ms: AtomicU64,
+    polled_ms: AtomicU64,
     /// The highest term of any leader so far; reports about earlier terms are outdated.
     leader_term: AtomicU64,
     /// Notified when another endpoint is believed to be the leader.
@@ -132,9 +132,9 @@ pub(crate) struct Directory {
     storages: Mutex<BTreeMap<u64, StorageId>>,
     /// The number of times that the cluster was replaced by another one.
     cluster_number: AtomicU64,
-    /// The reason for the current outage, if any. `is_silent` mirrors it, and is cheaper to check.
-    silence: watch::Sender<Option<String>>,
-    is_silent: AtomicBool,
+    /// The reason for the current outage, if any. `has_outage` mirrors it, and is cheaper to check.
+    outage: watch::Sender<Option<String>>,
+    has_outage: AtomicBool,
 }
 
 /// The settings of a [`Directory`].
@@ -164,16 +164,16 @@ impl Directory {
             turn: AtomicUsize::new(0),
             voters: AtomicUsize::new(0),
             started: Instant::now(),
-            asked_ms: AtomicU64::new(0),
-            looked_ms: AtomicU64::new(0),
+            checked_ms: AtomicU64::new(0),
+            polled_ms: AtomicU64::new(0),
             leader_term: AtomicU64::new(0),
             leader_changed: Notify::new(),
             members_at: AtomicU64::new(0),
             adding: Mutex::new(()),
             storages: Mutex::default(),
             cluster_number: AtomicU64::new(0),
-            silence: watch::Sender::new(None),
-            is_silent: AtomicBool::new(false),
+            outage: watch::Sender::new(None),
+            has_outage: AtomicBool::new(false),
         });
         for address in addresses {
             directory.add(address);
@@ -213,8 +213,8 @@ impl Directory {
     }
 
     /// Records a completed handshake. Returns whether the cluster was recreated since this node's previous one.
-    pub(crate) fn met(&self, server: &Hello) -> bool {
-        self.heard();
+    pub(crate) fn record_handshake(&self, server: &Hello) -> bool {
+        self.record_response();
         let (Some(node), Some(storage)) = (server.node, server.storage) else { return false };
         let mut storages = self.storages.lock();
         let before = storages.insert(node.get(), storage);
@@ -232,23 +232,23 @@ impl Directory {
     }
 
     /// Records that no node is serving a call, and why.
-    pub(crate) fn silent(&self, reason: String) {
-        self.is_silent.store(true, Ordering::Relaxed);
-        self.silence.send_replace(Some(reason));
+    pub(crate) fn record_outage(&self, reason: String) {
+        self.has_outage.store(true, Ordering::Relaxed);
+        self.outage.send_replace(Some(reason));
     }
 
     /// Records that a node has responded.
-    pub(crate) fn heard(&self) {
-        if self.is_silent.load(Ordering::Relaxed) {
-            self.is_silent.store(false, Ordering::Relaxed);
-            self.silence.send_replace(None);
+    pub(crate) fn record_response(&self) {
+        if self.has_outage.load(Ordering::Relaxed) {
+            self.has_outage.store(false, Ordering::Relaxed);
+            self.outage.send_replace(None);
         }
     }
 
     /// Subscribes to the reason for the current outage.
     #[cfg(feature = "cli")]
-    pub(crate) fn silence(&self) -> watch::Receiver<Option<String>> {
-        self.silence.subscribe()
+    pub(crate) fn outage(&self) -> watch::Receiver<Option<String>> {
+        self.outage.subscribe()
     }
 
     pub(crate) fn endpoints(&self) -> Vec<Arc<Endpoint>> {
@@ -260,7 +260,7 @@ impl Directory {
     }
 
     /// Returns whether there is more than one endpoint, or may be later.
-    pub(crate) fn looks_around(&self) -> bool {
+    pub(crate) fn has_alternatives(&self) -> bool {
         self.discover || self.len() > 1
     }
 
@@ -277,11 +277,11 @@ impl Directory {
         if count == 1 {
             return (0, Arc::clone(&endpoints[0]));
         }
-        let may_answer =
-            |position: usize| avoid != Some(position) && endpoints[position].may_know(needed);
+        let may_serve =
+            |position: usize| avoid != Some(position) && endpoints[position].may_support(needed);
         let usable = |position: usize| {
             let endpoint = &endpoints[position];
-            !endpoint.is_broken() && !endpoint.is_gone() && may_answer(position)
+            !endpoint.is_broken() && !endpoint.is_gone() && may_serve(position)
         };
         let leader = self.leader.load(Ordering::Acquire);
         let first = match lane {
@@ -293,12 +293,12 @@ impl Directory {
                 self.preferred.load(Ordering::Relaxed) % count
             }
         };
-        let in_turns = |first: usize| (0..count).map(move |step| (first + step) % count);
+        let round_robin = |first: usize| (0..count).map(move |step| (first + step) % count);
         let next = avoid.map_or(first, |avoid| (avoid + 1) % count);
-        let chosen = in_turns(first)
+        let chosen = round_robin(first)
             .find(|position| usable(*position))
             // All of them have failed recently: continue in turn, as one may be back.
-            .or_else(|| in_turns(next).find(|position| may_answer(*position)))
+            .or_else(|| round_robin(next).find(|position| may_serve(*position)))
             .unwrap_or(next);
         (chosen, Arc::clone(&endpoints[chosen]))
     }
@@ -311,8 +311,8 @@ impl Directory {
             _known if self.len() == 1 => LEADER_SEARCH,
             _known => LEADER_CHECK,
         };
-        if self.is_due(&self.asked_ms, pause) {
-            endpoint.link().ask_status(StatusJob { reply: None });
+        if self.is_due(&self.checked_ms, pause) {
+            endpoint.link().request_status(StatusJob { reply: None });
         }
     }
 
@@ -346,15 +346,15 @@ impl Directory {
             if leader != NONE && leader != position {
                 return;
             }
-            if self.is_due(&self.looked_ms, LOOK_AROUND) {
+            if self.is_due(&self.polled_ms, LEADER_POLL) {
                 for (at, endpoint) in self.endpoints().iter().enumerate() {
                     if at != position && !endpoint.is_broken() && !endpoint.is_gone() {
-                        endpoint.link().ask_status(StatusJob { reply: None });
+                        endpoint.link().request_status(StatusJob { reply: None });
                     }
                 }
             }
             // Check again in either case.
-            drop(timeout(LOOK_AROUND, changed).await);
+            drop(timeout(LEADER_POLL, changed).await);
         }
     }
 
@@ -424,7 +424,7 @@ impl Directory {
                 // The leader may be an endpoint under another address: query those that have not responded yet.
                 for endpoint in self.endpoints() {
                     if endpoint.node().is_none() && !endpoint.is_broken() {
-                        endpoint.link().ask_status(StatusJob { reply: None });
+                        endpoint.link().request_status(StatusJob { reply: None });
                     }
                 }
             }
@@ -463,13 +463,13 @@ impl Directory {
 
     /// Returns an error if no endpoint can serve a request introduced by protocol version `needed`, because each is too
     /// old or incompatible. Returns `None` if a disconnected endpoint might.
-    pub(crate) fn nobody_knows(&self, needed: u16) -> Option<Error> {
+    pub(crate) fn unsupported_error(&self, needed: u16) -> Option<Error> {
         let mut endpoints = self.endpoints();
         endpoints.retain(|endpoint| !endpoint.is_gone());
-        if endpoints.iter().any(|endpoint| endpoint.may_know(needed)) {
+        if endpoints.iter().any(|endpoint| endpoint.may_support(needed)) {
             return None;
         }
-        self.too_old(needed).or_else(|| self.foreign())
+        self.too_old(needed).or_else(|| self.incompatible())
     }
 
     /// Returns an error for a connected node that is too old for protocol version `needed`, if there is one.
@@ -488,11 +488,11 @@ impl Directory {
     }
 
     /// Returns an error for an incompatible node, if there is one.
-    pub(crate) fn foreign(&self) -> Option<Error> {
+    pub(crate) fn incompatible(&self) -> Option<Error> {
         let endpoints = self.endpoints();
         endpoints.iter().find_map(|endpoint| {
-            let foreign: Foreign = endpoint.links.iter().find_map(Link::foreign)?;
-            Some(foreign.error(&endpoint.address, self.program))
+            let incompatible: Incompatible = endpoint.links.iter().find_map(Link::incompatible)?;
+            Some(incompatible.error(&endpoint.address, self.program))
         })
     }
 

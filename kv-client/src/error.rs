@@ -441,7 +441,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn sizes_read_as_people_say_them() {
+    fn formats_sizes() {
         assert_eq!(bytes_text(0), "0 bytes");
         assert_eq!(bytes_text(4097), "4097 bytes");
         assert_eq!(bytes_text(1 << 20), "1 MiB");
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_is_told_with_node_and_setting() {
+    fn limit_error_names_node_and_setting() {
         let wire = WireError::TooLarge {
             node: 2,
             what: "value".into(),
@@ -466,7 +466,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_outcome_is_never_called_retryable() {
+    fn unknown_outcome_is_not_retryable() {
         let wire = WireError::Overloaded { node: 1, retry_after_ms: 20 };
         assert!(Error::from_wire(&wire, Effect::None).is_retryable());
         assert!(!Error::from_wire(&wire, Effect::Unknown).is_retryable());

@@ -73,7 +73,7 @@ impl NodeReport {
 
     /// Returns whether a quorum can rely on the node. One over its quota still replicates; one with a full disk may
     /// not.
-    pub(crate) fn is_sound(&self) -> bool {
+    pub(crate) fn is_healthy(&self) -> bool {
         let stores = match self.storage() {
             Some(StorageState::Ok) | None => true,
             Some(StorageState::Full) => self.details.has_disk_space,
@@ -107,7 +107,7 @@ impl ClusterStatus {
             Health::Diverged
         } else if leader.details.is_restoring {
             Health::Restoring
-        } else if is_full(leader) || !self.has_quorum_of(|it| !is_full(it) || it.is_sound()) {
+        } else if is_full(leader) || !self.has_quorum_of(|it| !is_full(it) || it.is_healthy()) {
             Health::Full
         } else {
             Health::Ok

@@ -12,7 +12,7 @@ use crate::transport::secret_withheld;
 
 /// The reason why a node that responds cannot be used.
 #[derive(Clone, Debug)]
-pub(crate) enum Foreign {
+pub(crate) enum Incompatible {
     /// It has no protocol version in common with this client.
     Program(NoCommonVersion),
     /// It belongs to another cluster.
@@ -23,7 +23,7 @@ pub(crate) enum Foreign {
     Plaintext,
 }
 
-impl Foreign {
+impl Incompatible {
     /// Classifies a failed handshake, whichever side refused it.
     pub(crate) fn of(error: &ConnectError, ours: Option<ClusterId>) -> Option<Self> {
         if let Some(programs) = error.no_common_version() {
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cluster_recreated_is_noticed_by_whoever_goes_by_the_old_one() -> Result<()> {
+    async fn recreated_cluster_invalidates_revisions() -> Result<()> {
         let fake = Fake::new(3);
         let kv = client(&fake).await?;
         for number in 0..5 {
@@ -116,12 +116,12 @@ mod tests {
         assert!(watch.next().now_or_never().is_none(), "nothing has happened");
         // The paused clock advances only when all tasks are idle, so the node has the request afterwards.
         sleep(Duration::from_millis(1)).await;
-        fake.make_anew(ClusterId(7));
-        let begun = Instant::now();
+        fake.recreate(ClusterId(7));
+        let started = Instant::now();
         let ended = timeout(Duration::from_secs(60), watch.next()).await;
         let ended = ended.expect("the watch ends").transpose();
         assert_eq!(ended.expect_err("the cluster was replaced").kind(), ErrorKind::AnotherCluster);
-        assert!(begun.elapsed() < Duration::from_secs(1), "does not wait for the long poll");
+        assert!(started.elapsed() < Duration::from_secs(1), "does not wait for the long poll");
         // Calls that do not depend on old revisions continue with the new cluster.
         assert_eq!(kv.put("key", "new").await?.revision, 2);
         let read = kv.get("key").consistency(Consistency::Session).await?;
@@ -135,18 +135,18 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_cluster_with_another_id_is_refused_at_once_and_named() -> Result<()> {
+    async fn other_cluster_id_fails_immediately() -> Result<()> {
         let fake = Fake::new(3);
         let kv = client(&fake).await?;
         kv.put("key", "value").await?;
-        fake.make_anew(ClusterId(8));
-        let begun = Instant::now();
+        fake.recreate(ClusterId(8));
+        let started = Instant::now();
         let error = kv.get("key").await.expect_err("the cluster was replaced");
         assert_eq!((error.kind(), error.effect()), (ErrorKind::AnotherCluster, Effect::None));
         let (theirs, ours) = (ClusterId(8), ClusterId(7));
         let text = format!("belongs to cluster {theirs}, but this client uses cluster {ours}");
         assert!(error.to_string().ends_with(&text), "{error}");
-        assert!(begun.elapsed() < Duration::from_secs(1), "fails without retries");
+        assert!(started.elapsed() < Duration::from_secs(1), "fails without retries");
         Ok(())
     }
 }

@@ -1,7 +1,7 @@
 //! A request in transit from its caller to a connection's task, and its progress.
 //!
 //! Invariant: a job is marked as sent before any of its bytes are, and is never sent after its caller has cancelled it. So
-//! [`Ticket::give_up`] is reliable.
+//! [`Ticket::cancel`] is reliable.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -69,7 +69,7 @@ pub(crate) enum Stage {
 
 const QUEUED: u8 = 0;
 const SENT: u8 = 1;
-const GIVEN_UP: u8 = 2;
+const CANCELLED: u8 = 2;
 
 impl Ticket {
     /// Marks the job as sent; false if the caller has cancelled it.
@@ -85,15 +85,15 @@ impl Ticket {
     }
 
     /// Cancels the job, and returns its stage: if it was queued, it will never be sent.
-    pub(crate) fn give_up(&self) -> Stage {
-        match self.0.compare_exchange(QUEUED, GIVEN_UP, Ordering::AcqRel, Ordering::Acquire) {
-            Ok(_) | Err(GIVEN_UP) => Stage::Queued,
+    pub(crate) fn cancel(&self) -> Stage {
+        match self.0.compare_exchange(QUEUED, CANCELLED, Ordering::AcqRel, Ordering::Acquire) {
+            Ok(_) | Err(CANCELLED) => Stage::Queued,
             Err(_) => Stage::Sent,
         }
     }
 }
 
-pub(crate) type Answer = Result<Response, WireError>;
+pub(crate) type WireResult = Result<Response, WireError>;
 
 /// A request on its way to a node.
 #[derive(Debug)]
@@ -105,25 +105,25 @@ pub(crate) struct Job {
     /// True if the request must be sent in a batch of its own.
     pub(crate) alone: bool,
     pub(crate) ticket: Arc<Ticket>,
-    pub(crate) reply: oneshot::Sender<Answer>,
+    pub(crate) reply: oneshot::Sender<WireResult>,
 }
 
 /// A request for the status of a node. Without `reply`, only the directory uses the response.
 #[derive(Debug)]
 pub(crate) struct StatusJob {
-    pub(crate) reply: Option<oneshot::Sender<Told>>,
+    pub(crate) reply: Option<oneshot::Sender<NodeInfo>>,
 }
 
 /// A node's report about itself.
 #[derive(Clone, Debug)]
-pub(crate) struct Told {
+pub(crate) struct NodeInfo {
     pub(crate) status: NodeStatus,
     pub(crate) description: NodeDescription,
     /// The offset of the node's wall clock from this machine's, if it could be measured.
     pub(crate) clock_ahead_ms: Option<i64>,
 }
 
-impl Told {
+impl NodeInfo {
     /// Creates the report of a node of release 0.1.0, which has no description.
     pub(crate) fn without_description(status: NodeStatus) -> Self {
         let (release, levels) = (status.version.clone(), Levels::UNNAMED);

@@ -54,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_starts_the_node_where_it_will_be_looked_for() {
+    fn command_listens_on_registered_addresses() {
         let command =
             join_command(5, "node-05", "kv-5.internal:3331", "10.0.0.5:4331", "0c1e").join(" ");
         assert_eq!(

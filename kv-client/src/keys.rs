@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_prefix_ends_before_the_next_key_that_lacks_it() {
+    fn computes_the_end_of_a_prefix() {
         assert_eq!(end_of(b"tmp/"), Some(b"tmp0".to_vec()));
         assert_eq!(end_of(b"a\xff\xff"), Some(b"b".to_vec()));
         assert_eq!(end_of(b"\xff\xff"), None);
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_outside_the_data_model_are_refused_before_anything_is_sent() {
+    fn rejects_empty_and_oversized_keys() {
         assert_eq!(
             check_key(&Bytes::new()).map_err(|error| error.kind()),
             Err(ErrorKind::BadInput)

@@ -77,7 +77,7 @@ impl IntoFuture for Grant {
 
     fn into_future(self) -> Self::IntoFuture {
         Box::pin(async move {
-            let mut asked_at = Instant::now();
+            let mut sent_at = Instant::now();
             let ttl_ms = u64::try_from(self.ttl.as_millis()).unwrap_or(u64::MAX);
             let operation = match self.id {
                 Some(lease) => WriteOperation::GrantLeaseAs { lease, ttl_ms },
@@ -96,15 +96,15 @@ impl IntoFuture for Grant {
             // The TTL counts from the request, so after a slow grant the lease would be lost before its first renewal.
             let granted_at = Instant::now();
             if self.keep_alive
-                && granted_at > asked_at + ttl / RENEWED_AFTER
+                && granted_at > sent_at + ttl / RENEWED_AFTER
                 && matches!(self.client.keep_alive(&[id]).await.as_deref(), Ok([Some(_)]))
             {
-                asked_at = granted_at;
+                sent_at = granted_at;
             }
             let kept = self.keep_alive.then(|| {
                 let keeper = self.client.lease_keeper();
-                let until = keeper.add(&self.client, id, ttl, asked_at);
-                Kept { keeper, id, until }
+                let until = keeper.add(&self.client, id, ttl, sent_at);
+                Registration { keeper, id, until }
             });
             Ok(Lease { client: self.client, id, ttl, kept })
         })
@@ -131,18 +131,18 @@ pub struct Lease {
     client: Client,
     id: u64,
     ttl: Duration,
-    kept: Option<Kept>,
+    kept: Option<Registration>,
 }
 
 #[derive(Debug)]
-struct Kept {
+struct Registration {
     keeper: Arc<LeaseKeeper>,
     id: u64,
     /// The earliest time at which the lease may expire; `None` if it is lost.
     until: watch::Receiver<Option<Instant>>,
 }
 
-impl Drop for Kept {
+impl Drop for Registration {
     fn drop(&mut self) {
         self.keeper.kept.lock().leases.remove(&self.id);
     }
@@ -164,8 +164,8 @@ impl Lease {
     /// Returns whether the lease may have expired. Always false unless it is renewed in the background. [Example](Self)
     #[must_use]
     pub fn is_lost(&self) -> bool {
-        let is_over = |until: Option<Instant>| until.is_none_or(|until| Instant::now() >= until);
-        self.kept.as_ref().is_some_and(|kept| is_over(*kept.until.borrow()))
+        let is_expired = |until: Option<Instant>| until.is_none_or(|until| Instant::now() >= until);
+        self.kept.as_ref().is_some_and(|kept| is_expired(*kept.until.borrow()))
     }
 
     /// Completes when the lease may have expired; never, unless it is renewed in the background.
@@ -183,11 +183,11 @@ impl Lease {
     /// # Ok(()) });
     /// ```
     pub async fn lost(&self) {
-        self.ends_within(Duration::ZERO).await;
+        self.expires_within(Duration::ZERO).await;
     }
 
     /// Completes when the lease may expire within `time`; never, unless it is renewed in the background.
-    pub(crate) async fn ends_within(&self, time: Duration) {
+    pub(crate) async fn expires_within(&self, time: Duration) {
         let Some(kept) = &self.kept else { return std::future::pending().await };
         let mut until = kept.until.clone();
         loop {
@@ -278,20 +278,20 @@ impl Client {
 /// Renews the leases of a client. Its task runs while there are any.
 #[derive(Debug, Default)]
 pub(crate) struct LeaseKeeper {
-    kept: Mutex<AllHeld>,
+    kept: Mutex<Registry>,
     /// Notified when a new lease is due before all others.
-    sooner: Notify,
+    rescheduled: Notify,
 }
 
 #[derive(Debug, Default)]
-struct AllHeld {
-    leases: BTreeMap<u64, Held>,
+struct Registry {
+    leases: BTreeMap<u64, Renewal>,
     /// The time of the next renewal; `None` if the task is not running.
     next: Option<Instant>,
 }
 
 #[derive(Debug)]
-struct Held {
+struct Renewal {
     ttl: Duration,
     /// The time at which the last successful renewal was sent.
     since: Instant,
@@ -300,7 +300,7 @@ struct Held {
     until: watch::Sender<Option<Instant>>,
 }
 
-impl Held {
+impl Renewal {
     fn due(&self) -> Instant {
         self.since + self.ttl / RENEWED_AFTER
     }
@@ -319,14 +319,14 @@ impl LeaseKeeper {
         since: Instant,
     ) -> watch::Receiver<Option<Instant>> {
         let (until, receiver) = watch::channel(Some(since + ttl));
-        let held = Held { ttl, since, cluster: client.directory().cluster_number(), until };
+        let held = Renewal { ttl, since, cluster: client.directory().cluster_number(), until };
         let due = held.due();
         let mut kept = self.kept.lock();
         kept.leases.insert(id, held);
         match kept.next {
             // Avoid waking the task: with thousands of leases, each scan is expensive.
             Some(next) if next <= due => {}
-            Some(_later) => self.sooner.notify_one(),
+            Some(_later) => self.rescheduled.notify_one(),
             None => {
                 kept.next = Some(due);
                 drop(tokio::spawn(keep(Arc::clone(self), client.clone())));
@@ -338,7 +338,7 @@ impl LeaseKeeper {
     /// Updates and returns the time of the next renewal; `None` if there are no leases left.
     fn next(&self) -> Option<Instant> {
         let mut kept = self.kept.lock();
-        kept.next = kept.leases.values().map(Held::due).min();
+        kept.next = kept.leases.values().map(Renewal::due).min();
         kept.next
     }
 
@@ -348,17 +348,17 @@ impl LeaseKeeper {
         let now = Instant::now();
         let leases = &mut self.kept.lock().leases;
         leases.retain(|_id, held| {
-            let is_over = now >= held.end() || held.cluster != cluster;
-            if is_over {
+            let is_expired = now >= held.end() || held.cluster != cluster;
+            if is_expired {
                 held.until.send_replace(None);
             }
-            !is_over
+            !is_expired
         });
-        let soon = |held: &Held| now >= held.since + held.ttl / (2 * RENEWED_AFTER);
+        let soon = |held: &Renewal| now >= held.since + held.ttl / (2 * RENEWED_AFTER);
         leases.iter().filter(|(_id, held)| soon(held)).map(|(id, _held)| *id).collect()
     }
 
-    fn kept(&self, asked_at: Instant, ids: &[u64], ttls: &[Option<Duration>]) {
+    fn kept(&self, sent_at: Instant, ids: &[u64], ttls: &[Option<Duration>]) {
         let now = Instant::now();
         let leases = &mut self.kept.lock().leases;
         for (id, ttl) in ids.iter().zip(ttls) {
@@ -367,7 +367,7 @@ impl LeaseKeeper {
                     // A lease that expired before the response arrived stays lost, as the program may have reacted to
                     // that.
                     if let Some(held) = leases.get_mut(id).filter(|held| now < held.end()) {
-                        held.since = asked_at;
+                        held.since = sent_at;
                         held.until.send_replace(Some(held.end()));
                     }
                 }
@@ -386,15 +386,15 @@ async fn keep(keeper: Arc<LeaseKeeper>, client: Client) {
     while let Some(next) = keeper.next() {
         tokio::select! {
             () = sleep_until(next.max(not_before)) => {}
-            () = keeper.sooner.notified() => continue,
+            () = keeper.rescheduled.notified() => continue,
         }
         let ids = keeper.due(client.directory().cluster_number());
         if ids.is_empty() {
             continue;
         }
-        let asked_at = Instant::now();
+        let sent_at = Instant::now();
         match client.keep_alive(&ids).await {
-            Ok(ttls) => keeper.kept(asked_at, &ids, &ttls),
+            Ok(ttls) => keeper.kept(sent_at, &ids, &ttls),
             Err(error) => {
                 tracing::warn!(%error, leases = ids.len(), "leases could not be renewed yet");
                 not_before = Instant::now() + RETRY;
@@ -410,14 +410,14 @@ mod tests {
 
     impl Lease {
         /// Simulates the response to a renewal that was sent at this time.
-        fn keeper_hears(&self, asked_at: Instant) {
+        fn record_renewal(&self, sent_at: Instant) {
             let ttls = [Some(self.ttl)];
-            self.client.lease_keeper().kept(asked_at, &[self.id], &ttls);
+            self.client.lease_keeper().kept(sent_at, &[self.id], &ttls);
         }
     }
 
     #[tokio::test]
-    async fn a_lease_that_is_due_before_the_others_is_looked_after_in_time() {
+    async fn earlier_lease_reschedules_renewal() {
         let client = Client::builder().endpoints(["127.0.0.1:1"]).connect_lazily().unwrap();
         let (keeper, now) = (client.lease_keeper(), Instant::now());
         let mut held = Vec::new();
@@ -431,7 +431,7 @@ mod tests {
         }
     }
     #[tokio::test(start_paused = true)]
-    async fn a_lease_is_lost_in_time_although_the_request_that_keeps_it_has_no_answer() {
+    async fn lease_is_lost_while_renewal_hangs() {
         let fake = Fake::new(1);
         fake.always(1, Some(Act::Never));
         let client = Client::builder()
@@ -440,17 +440,17 @@ mod tests {
             .timeout(Duration::from_secs(60))
             .connect_lazily()
             .unwrap();
-        let (begun, ttl) = (Instant::now(), Duration::from_secs(6));
+        let (started, ttl) = (Instant::now(), Duration::from_secs(6));
         let keeper = client.lease_keeper();
-        let until = keeper.add(&client, 7, ttl, begun);
-        let lease = Lease { client, id: 7, ttl, kept: Some(Kept { keeper, id: 7, until }) };
-        lease.ends_within(Duration::from_secs(1)).await;
-        assert_eq!(begun.elapsed().as_secs(), 5, "a second before its end");
+        let until = keeper.add(&client, 7, ttl, started);
+        let lease = Lease { client, id: 7, ttl, kept: Some(Registration { keeper, id: 7, until }) };
+        lease.expires_within(Duration::from_secs(1)).await;
+        assert_eq!(started.elapsed().as_secs(), 5, "a second before its end");
         assert!(!lease.is_lost(), "not expired yet");
         lease.lost().await;
-        assert_eq!(begun.elapsed().as_secs(), 6, "when others may take over");
+        assert_eq!(started.elapsed().as_secs(), 6, "when others may take over");
         assert!(lease.is_lost(), "expired");
-        lease.keeper_hears(begun + Duration::from_secs(2));
+        lease.record_renewal(started + Duration::from_secs(2));
         assert!(lease.is_lost(), "a late response does not revive it");
     }
 }

@@ -25,7 +25,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::keys::{IntoBytes, check_key, prefix};
 use crate::lease::Lease;
 use crate::transaction::{OperationResult, get, key, put};
-use crate::watch::{WatchEvent, patiently};
+use crate::watch::{WatchEvent, retry_transient};
 
 /// The default time that a lock stays held after its holder disappears.
 const TTL: Duration = Duration::from_secs(10);
@@ -34,7 +34,7 @@ const TTL: Duration = Duration::from_secs(10);
 const LOCKS: &str = "__lock/";
 
 /// The length of the suffix of a queue entry: the id of its lease, in hexadecimal.
-const PLACE_DIGITS: usize = 16;
+const LEASE_ID_DIGITS: usize = 16;
 
 /// A lock that may be acquired. Created by [`Client::lock`].
 ///
@@ -113,19 +113,19 @@ impl Lock {
     /// # Errors
     /// Those of any read.
     pub async fn holder(&self) -> Result<Option<Holder>> {
-        Ok(places(&self.client, &self.line()).await?.first().map(holder))
+        Ok(entries(&self.client, &self.queue()).await?.first().map(holder))
     }
 
     /// Streams the current holder of the lock, then every new one. Ends after the first error. [Example](Self::value)
     pub fn watch_holder(&self) -> impl Stream<Item = Result<Option<Holder>>> + Send + use<> {
-        let line = self.line();
-        let events = self.client.watch(prefix(&line)).with_initial_state().resync().open();
-        let mut observed = Observed { line, places: BTreeMap::new(), told: None };
+        let queue = self.queue();
+        let events = self.client.watch(prefix(&queue)).with_initial_state().resync().open();
+        let mut observed = QueueView { queue, entries: BTreeMap::new(), reported: None };
         events.filter_map(move |event| ready(event.map(|event| observed.learn(event)).transpose()))
     }
 
     /// Returns the common prefix of all keys in the queue.
-    fn line(&self) -> Bytes {
+    fn queue(&self) -> Bytes {
         [LOCKS.as_bytes(), &self.name, b"/"].concat().into()
     }
 
@@ -154,11 +154,11 @@ impl Lock {
     }
 
     /// Acquires the lock, unless `stop` completes first, in which case it leaves the queue before returning. While
-    /// waiting, it calls `tell` with the entries ahead, the holder first, whenever the queue advances.
+    /// waiting, it calls `on_wait` with the entries ahead, the holder first, whenever the queue advances.
     pub(crate) async fn acquire_unless<T>(
         self,
         stop: impl Future<Output = T>,
-        tell: impl FnMut(&[KeyValue]),
+        on_wait: impl FnMut(&[KeyValue]),
     ) -> Result<Result<LockGuard, T>> {
         let mut stop = pin!(stop);
         // A lease without a key blocks no other client.
@@ -167,7 +167,7 @@ impl Lock {
             stopped = &mut stop => return Ok(Err(stopped)),
         };
         let stopped = tokio::select! {
-            taken = guard.wait(&self, tell) => {
+            taken = guard.wait(&self, on_wait) => {
                 taken?;
                 return Ok(Ok(guard.taken()));
             }
@@ -183,8 +183,8 @@ impl Lock {
     /// Those of any write.
     pub async fn try_acquire(self) -> Result<Option<LockGuard>> {
         let mut guard = self.begin().await?;
-        guard.stand_in_line(&self.value).await?;
-        if guard.before(&self.line()).await?.is_empty() {
+        guard.enqueue(&self.value).await?;
+        if guard.before(&self.queue()).await?.is_empty() {
             return Ok(Some(guard.taken()));
         }
         guard.release().await?;
@@ -194,12 +194,12 @@ impl Lock {
     /// Prepares a queue entry: grants a lease, and derives the key from it.
     async fn begin(&self) -> Result<LockGuard> {
         let lease = self.client.lease(self.ttl).keep_alive().await?;
-        let digits = format!("{:0PLACE_DIGITS$x}", lease.id());
-        let place: Bytes = [&*self.line(), digits.as_bytes()].concat().into();
+        let digits = format!("{:0LEASE_ID_DIGITS$x}", lease.id());
+        let entry: Bytes = [&*self.queue(), digits.as_bytes()].concat().into();
         Ok(LockGuard {
             client: self.client.clone(),
             name: self.name.clone(),
-            place,
+            entry,
             fence: 0,
             lease,
             removed: AtomicBool::new(false),
@@ -216,7 +216,7 @@ impl Lock {
 pub struct LockGuard {
     client: Client,
     name: Bytes,
-    place: Bytes,
+    entry: Bytes,
     fence: u64,
     lease: Lease,
     /// True once the queue entry is known to be deleted.
@@ -279,14 +279,14 @@ impl LockGuard {
     /// Completes when another client may acquire the lock within this time.
     pub(crate) async fn lost_within(&self, time: Duration) {
         tokio::select! {
-            () = self.lease.ends_within(time) => {}
+            () = self.lease.expires_within(time) => {}
             () = self.removed() => {}
         }
     }
 
     /// Completes when the key in the queue is deleted.
     async fn removed(&self) {
-        match self.client.gone(&self.place, self.fence).await {
+        match self.client.wait_for_deletion(&self.entry, self.fence).await {
             Ok(()) => self.removed.store(true, Ordering::Relaxed),
             Err(error) if error.kind() == ErrorKind::AnotherCluster => {
                 self.removed.store(true, Ordering::Relaxed);
@@ -338,7 +338,7 @@ impl LockGuard {
     #[must_use]
     pub fn held(&self) -> Compare {
         let check = Check::CreateRevision(Relation::Equal, self.fence);
-        Compare { keys: CompareKeys::One(self.place.clone()), check }
+        Compare { keys: CompareKeys::One(self.entry.clone()), check }
     }
 
     pub(crate) fn lost_error(&self) -> Error {
@@ -357,14 +357,14 @@ impl LockGuard {
     }
 
     /// Joins the queue.
-    async fn stand_in_line(&mut self, value: &Bytes) -> Result<()> {
-        check_key(&self.place)?;
+    async fn enqueue(&mut self, value: &Bytes) -> Result<()> {
+        check_key(&self.entry)?;
         let created = self
             .client
             .txn()
-            .when([key(&self.place).absent()])
-            .then([put(&self.place, value).lease(&self.lease)])
-            .otherwise([get(&self.place)])
+            .when([key(&self.entry).absent()])
+            .then([put(&self.entry, value).lease(&self.lease)])
+            .otherwise([get(&self.entry)])
             .commit()
             .await?;
         self.fence = match created.results.first() {
@@ -380,16 +380,16 @@ impl LockGuard {
     }
 
     /// Waits in the queue until this client is the first. Outages are tolerated until the lease is lost.
-    async fn wait(&mut self, lock: &Lock, mut tell: impl FnMut(&[KeyValue])) -> Result<()> {
-        self.stand_in_line(&lock.value).await?;
-        let (this, line) = (&*self, lock.line());
+    async fn wait(&mut self, lock: &Lock, mut on_wait: impl FnMut(&[KeyValue])) -> Result<()> {
+        self.enqueue(&lock.value).await?;
+        let (this, queue) = (&*self, lock.queue());
         let turn = async {
             loop {
-                let before = patiently(|| this.before(&line)).await?;
+                let before = retry_transient(|| this.before(&queue)).await?;
                 let Some(last) = before.last() else { return Ok(()) };
-                tell(&before);
+                on_wait(&before);
                 // Watch only the predecessor, so that a release wakes a single waiter.
-                this.client.gone(&last.key, last.create_revision).await?;
+                this.client.wait_for_deletion(&last.key, last.create_revision).await?;
             }
         };
         tokio::select! {
@@ -399,50 +399,50 @@ impl LockGuard {
     }
 
     /// Returns the entries ahead of this one, the holder first.
-    async fn before(&self, line: &Bytes) -> Result<Vec<KeyValue>> {
-        let mut places = places(&self.client, line).await?;
-        if !places.iter().any(|place| place.key == self.place) {
+    async fn before(&self, queue: &Bytes) -> Result<Vec<KeyValue>> {
+        let mut entries = entries(&self.client, queue).await?;
+        if !entries.iter().any(|entry| entry.key == self.entry) {
             return Err(self.lost_error());
         }
-        places.retain(|place| place.create_revision < self.fence);
-        Ok(places)
+        entries.retain(|entry| entry.create_revision < self.fence);
+        Ok(entries)
     }
 }
 
 /// Returns the entries of a queue, in order of arrival.
-async fn places(client: &Client, line: &Bytes) -> Result<Vec<KeyValue>> {
-    let mut places: Vec<KeyValue> = client.range(prefix(line)).stream().try_collect().await?;
-    places.retain(|place| is_place(line, &place.key));
-    places.sort_by_key(|place| place.create_revision);
-    Ok(places)
+async fn entries(client: &Client, queue: &Bytes) -> Result<Vec<KeyValue>> {
+    let mut entries: Vec<KeyValue> = client.range(prefix(queue)).stream().try_collect().await?;
+    entries.retain(|entry| is_entry(queue, &entry.key));
+    entries.sort_by_key(|entry| entry.create_revision);
+    Ok(entries)
 }
 
 /// Returns whether a key belongs to this queue, rather than to that of a lock whose name has this one as a prefix.
-fn is_place(line: &Bytes, key: &Bytes) -> bool {
-    key.starts_with(line) && key.len() == line.len() + PLACE_DIGITS
+fn is_entry(queue: &Bytes, key: &Bytes) -> bool {
+    key.starts_with(queue) && key.len() == queue.len() + LEASE_ID_DIGITS
 }
 
 /// Returns the name of the lock that a key belongs to, if it is a queue entry.
 #[cfg(feature = "cli")]
 pub(crate) fn lock_of(key: &Bytes) -> Option<Bytes> {
-    let end = key.len().checked_sub(PLACE_DIGITS)?;
-    let (line, digits) = (key.slice(..end), key.slice(end..));
-    let name = line.strip_prefix(LOCKS.as_bytes())?.strip_suffix(b"/")?;
-    digits.iter().all(u8::is_ascii_hexdigit).then(|| line.slice_ref(name))
+    let end = key.len().checked_sub(LEASE_ID_DIGITS)?;
+    let (queue, digits) = (key.slice(..end), key.slice(end..));
+    let name = queue.strip_prefix(LOCKS.as_bytes())?.strip_suffix(b"/")?;
+    digits.iter().all(u8::is_ascii_hexdigit).then(|| queue.slice_ref(name))
 }
 
 /// Returns the queues of all locks, each in order of arrival.
 #[cfg(feature = "cli")]
-pub(crate) async fn lines(client: &Client) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
-    let mut lines: BTreeMap<Bytes, Vec<KeyValue>> = BTreeMap::new();
+pub(crate) async fn queues(client: &Client) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
+    let mut queues: BTreeMap<Bytes, Vec<KeyValue>> = BTreeMap::new();
     let mut found = client.range(prefix(LOCKS)).stream();
-    while let Some(place) = found.try_next().await? {
-        if let Some(name) = lock_of(&place.key) {
-            lines.entry(name).or_default().push(place);
+    while let Some(entry) = found.try_next().await? {
+        if let Some(name) = lock_of(&entry.key) {
+            queues.entry(name).or_default().push(entry);
         }
     }
-    lines.values_mut().for_each(|line| line.sort_by_key(|place| place.create_revision));
-    Ok(lines.into_iter().collect())
+    queues.values_mut().for_each(|queue| queue.sort_by_key(|entry| entry.create_revision));
+    Ok(queues.into_iter().collect())
 }
 
 fn holder(first: &KeyValue) -> Holder {
@@ -450,20 +450,20 @@ fn holder(first: &KeyValue) -> Holder {
 }
 
 /// A watcher's copy of a lock's queue.
-struct Observed {
-    line: Bytes,
+struct QueueView {
+    queue: Bytes,
     /// The entries, by create revision.
-    places: BTreeMap<u64, KeyValue>,
-    told: Option<Option<Holder>>,
+    entries: BTreeMap<u64, KeyValue>,
+    reported: Option<Option<Holder>>,
 }
 
-impl Observed {
+impl QueueView {
     /// Applies an event, and returns the holder if it has changed.
     fn learn(&mut self, event: WatchEvent) -> Option<Option<Holder>> {
         let changes = match event {
             WatchEvent::State { items, .. } => {
-                self.places.clear();
-                items.into_iter().map(|place| (place.key.clone(), Some(place))).collect()
+                self.entries.clear();
+                items.into_iter().map(|entry| (entry.key.clone(), Some(entry))).collect()
             }
             WatchEvent::Changes { changes, .. } => {
                 changes.into_iter().map(|change| (change.key, change.now)).collect()
@@ -471,15 +471,15 @@ impl Observed {
             WatchEvent::Progress { .. } => Vec::new(),
         };
         for (key, now) in changes {
-            self.places.retain(|_, place| place.key != key);
-            if let Some(place) = now.filter(|_| is_place(&self.line, &key)) {
-                self.places.insert(place.create_revision, place);
+            self.entries.retain(|_, entry| entry.key != key);
+            if let Some(entry) = now.filter(|_| is_entry(&self.queue, &key)) {
+                self.entries.insert(entry.create_revision, entry);
             }
         }
-        let first = self.places.values().next().map(holder);
-        let is_news = self.told.as_ref() != Some(&first);
-        is_news.then(|| {
-            self.told = Some(first.clone());
+        let first = self.entries.values().next().map(holder);
+        let has_changed = self.reported.as_ref() != Some(&first);
+        has_changed.then(|| {
+            self.reported = Some(first.clone());
             first
         })
     }
@@ -490,7 +490,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_names_its_lock_whatever_that_is_called() {
+    fn parses_lock_name_from_entry() {
         let name = |key: &'static str| lock_of(&Bytes::from_static(key.as_bytes()));
         assert_eq!(name("__lock/nightly/00000000000000af"), Some("nightly".into()));
         assert_eq!(name("__lock/a/b/00000000000000af"), Some("a/b".into()));

@@ -57,7 +57,7 @@ impl Cluster {
     pub async fn members(&self) -> Result<Members> {
         match self.administer(AdminRequest::Members).await? {
             AdminResponse::Members { revision, members } => Ok(Members { revision, members }),
-            other => Err(strange(other)),
+            other => Err(unexpected_admin_response(other)),
         }
     }
 
@@ -214,9 +214,9 @@ impl Cluster {
         let until = Instant::now() + self.client().default_timeout();
         // Name the current leader, so that a retry does not transfer leadership a second time.
         let from = if to.is_some() { None } else { self.leader_since(0).await };
-        let told = self.administer(AdminRequest::TransferLeader { from, to }).await?;
-        let AdminResponse::HandedOver { leader: mut known, term } = told else {
-            return Err(strange(told));
+        let response = self.administer(AdminRequest::TransferLeader { from, to }).await?;
+        let AdminResponse::HandedOver { leader: mut known, term } = response else {
+            return Err(unexpected_admin_response(response));
         };
         loop {
             match known {
@@ -247,27 +247,27 @@ impl Cluster {
     /// endpoint.
     async fn leader_since(&self, term: u64) -> Option<u64> {
         let report = self.report().await;
-        let answered = report.nodes.iter().filter_map(|node| node.status.as_ref().ok());
-        let newest = answered.max_by_key(|status| (status.term, status.leader))?;
+        let statuses = report.nodes.iter().filter_map(|node| node.status.as_ref().ok());
+        let newest = statuses.max_by_key(|status| (status.term, status.leader))?;
         newest.leader.filter(|_leader| newest.term >= term)
     }
 
     async fn change(&self, changes: Vec<MemberChange>) -> Result<Members> {
         match self.administer(AdminRequest::ChangeMembers { changes }).await? {
             AdminResponse::Members { revision, members } => Ok(Members { revision, members }),
-            other => Err(strange(other)),
+            other => Err(unexpected_admin_response(other)),
         }
     }
 
     pub(crate) async fn administer(&self, request: AdminRequest) -> Result<AdminResponse> {
         match self.client().administer(request).await? {
-            Response::Admin(told) => Ok(told),
+            Response::Admin(response) => Ok(response),
             other => Err(mismatch("a request about the cluster", &other, Effect::Unknown)),
         }
     }
 }
 
 /// Returns the error for an unexpected response to an admin request.
-pub(crate) fn strange(answer: AdminResponse) -> Error {
-    mismatch("a request about the cluster", &Response::Admin(answer), Effect::Unknown)
+pub(crate) fn unexpected_admin_response(response: AdminResponse) -> Error {
+    mismatch("a request about the cluster", &Response::Admin(response), Effect::Unknown)
 }

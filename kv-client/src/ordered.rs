@@ -132,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_ordered_as_the_parts_are() {
+    fn encoding_preserves_order() {
         assert_rising(&[i64::MIN, -256, -1, 0, 1, 255, 256, i64::MAX]);
         assert_rising(&[i8::MIN, -1, 0, i8::MAX]);
         assert_rising(&[0_u32, 255, 256, u32::MAX]);
@@ -142,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_parts_are_a_prefix() {
+    fn leading_parts_form_a_prefix() {
         let keys = crate::prefix(ordered("orders"));
         let inside = ordered(("orders", u64::MAX));
         assert!(keys.start <= inside && keys.end.is_none_or(|end| inside < end));

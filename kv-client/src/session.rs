@@ -148,7 +148,7 @@ impl Sessions {
         }
     }
 
-    fn give_back(&self, session: u64, sequence: u64) {
+    fn release(&self, session: u64, sequence: u64) {
         let mut state = self.state.lock();
         let Some(numbers) = &mut state.current else { return };
         if numbers.session != session {
@@ -160,8 +160,8 @@ impl Sessions {
             numbers.lowest,
             numbers.next
         );
-        let place = usize::try_from(sequence - numbers.lowest).unwrap_or(usize::MAX);
-        if let Some(ended) = numbers.ended.get_mut(place) {
+        let index = usize::try_from(sequence - numbers.lowest).unwrap_or(usize::MAX);
+        if let Some(ended) = numbers.ended.get_mut(index) {
             *ended = true;
         }
         let was_full = numbers.ended.len() >= WINDOW;
@@ -170,9 +170,9 @@ impl Sessions {
             numbers.ended.pop_front();
             numbers.lowest += 1;
         }
-        let risen = numbers.lowest > lowest;
+        let has_advanced = numbers.lowest > lowest;
         drop(state);
-        if was_full && risen {
+        if was_full && has_advanced {
             self.advanced.notify_waiters();
         }
     }
@@ -203,7 +203,7 @@ impl Tag {
 
 impl Drop for Tag {
     fn drop(&mut self) {
-        self.sessions.give_back(self.session, self.sequence);
+        self.sessions.release(self.session, self.sequence);
     }
 }
 
@@ -222,7 +222,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_unacknowledged_rises_only_over_ended_calls() {
+    fn lowest_unacknowledged_tracks_completed_calls() {
         let sessions = Sessions::numbered_from(1);
         let first = take(&sessions).expect("the window is not full");
         let second = take(&sessions).expect("the window is not full");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_beyond_the_window_waits_until_the_oldest_has_ended() {
+    fn full_window_waits_for_oldest_write() {
         let sessions = Sessions::numbered_from(1);
         let mut tags: Vec<Tag> =
             (0..WINDOW).map(|_| take(&sessions).expect("the window is not full")).collect();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_session_is_replaced_once_and_its_numbers_end_quietly() {
+    fn expired_session_is_replaced_once() {
         let sessions = Sessions::numbered_from(1);
         let old = take(&sessions).expect("the window is not full");
         sessions.forget(old.session());
@@ -270,7 +270,7 @@ mod tests {
     }
 
     #[test]
-    fn two_clients_number_their_writes_from_places_far_apart() {
+    fn initial_sequence_numbers_are_far_apart() {
         let first = || take(&Sessions::new()).expect("the window is not full").wire().sequence;
         let (one, other) = (first(), first());
         assert!(one.abs_diff(other) > 1 << 20, "{one} and {other}");

@@ -15,9 +15,9 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::endpoints::{Directory, Endpoint};
 use crate::health::is_redacted;
-use crate::job::{Job, Lane, StatusJob, Told};
+use crate::job::{Job, Lane, NodeInfo, StatusJob};
 
-pub(crate) const LATE: &str = "no answer in time";
+pub(crate) const TIMED_OUT: &str = "no answer in time";
 /// The head start of direct requests. It is short, so that all reports describe about the same moment.
 const RELAY_DELAY: Duration = Duration::from_millis(100);
 
@@ -25,7 +25,7 @@ const RELAY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Debug, Default)]
 pub(crate) struct Survey {
     /// The address and the response of each endpoint, in order.
-    pub(crate) direct: Vec<(String, Result<Told, String>)>,
+    pub(crate) direct: Vec<(String, Result<NodeInfo, String>)>,
     pub(crate) relayed: Vec<Relayed>,
 }
 
@@ -48,13 +48,13 @@ impl Survey {
         loop {
             let endpoints = directory.endpoints();
             for (at, endpoint) in endpoints.iter().cloned().enumerate().skip(survey.direct.len()) {
-                survey.direct.push((endpoint.address.clone(), Err(LATE.to_owned())));
-                direct.push(async move { (at, ask(&endpoint, deadline).await) });
+                survey.direct.push((endpoint.address.clone(), Err(TIMED_OUT.to_owned())));
+                direct.push(async move { (at, fetch_status(&endpoint, deadline).await) });
             }
             let missing = survey.missing();
             let is_relaying = direct.is_empty() || Instant::now() >= relay_at;
             for (endpoint, (_address, response)) in endpoints.iter().zip(&survey.direct) {
-                let Ok(Told { status, .. }) = response else { continue };
+                let Ok(NodeInfo { status, .. }) = response else { continue };
                 for &node in &missing {
                     if is_relaying && requested.insert((status.id, node)) {
                         relays.push(relay(Arc::clone(endpoint), status.clone(), node, deadline));
@@ -74,7 +74,7 @@ impl Survey {
 
     /// Returns all statuses, direct or relayed.
     pub(crate) fn statuses(&self) -> impl Iterator<Item = &NodeStatus> {
-        let direct = self.direct.iter().filter_map(|(_, told)| Some(&told.as_ref().ok()?.status));
+        let direct = self.direct.iter().filter_map(|(_, info)| Some(&info.as_ref().ok()?.status));
         direct.chain(self.relayed.iter().filter_map(|relayed| match &relayed.inspection {
             Some(Inspection::Report(report)) => Some(&report.status),
             Some(_) | None => None,
@@ -94,23 +94,26 @@ impl Survey {
     fn missing(&self) -> BTreeSet<u64> {
         let members = self.statuses().flat_map(|status| &status.members).map(|member| member.id);
         let mut direct = self.direct.iter().flat_map(|(_, response)| response);
-        let is_privileged = direct.any(|told| !is_redacted(&told.status));
+        let is_privileged = direct.any(|info| !is_redacted(&info.status));
         let known = || self.statuses().filter(|status| !is_privileged || !is_redacted(status));
         members.filter(|id| known().all(|status| status.id != *id)).collect()
     }
 }
 
 /// Requests the status of the node at `endpoint`.
-pub(crate) async fn ask(endpoint: &Endpoint, deadline: Instant) -> Result<Told, String> {
+pub(crate) async fn fetch_status(
+    endpoint: &Endpoint,
+    deadline: Instant,
+) -> Result<NodeInfo, String> {
     let (reply, response) = oneshot::channel();
     let link = endpoint.link();
-    if !link.ask_status(StatusJob { reply: Some(reply) }) {
+    if !link.request_status(StatusJob { reply: Some(reply) }) {
         return Err("too many status requests are waiting".to_owned());
     }
     match timeout_at(deadline, response).await {
-        Ok(Ok(told)) => Ok(told),
+        Ok(Ok(info)) => Ok(info),
         Ok(Err(_dropped)) => Err(link.failure()),
-        Err(_elapsed) => Err(LATE.to_owned()),
+        Err(_elapsed) => Err(TIMED_OUT.to_owned()),
     }
 }
 

@@ -19,7 +19,7 @@ use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::keys::IntoBytes;
 use crate::lease::Lease;
 use crate::operation::{Cursor, Deleted, Page, Written, mismatch};
-use crate::txn_ordered::{answers, ordered};
+use crate::txn_ordered::{convert_results, ordered};
 
 /// The maximum number of comparisons and operations that nodes can be configured to accept in one transaction.
 const OPERATIONS_MAX: usize = 100_000;
@@ -468,10 +468,11 @@ impl Txn {
         };
         match self.client.write(operation, self.timeout).await? {
             Response::Transaction { revision, result } if self.in_order => {
-                let result = answers(&self.transaction, result.into_inner()).ok_or_else(|| {
-                    let answer = Response::Session { id: 0 };
-                    mismatch("a transaction", &answer, Effect::Unknown)
-                })?;
+                let result =
+                    convert_results(&self.transaction, result.into_inner()).ok_or_else(|| {
+                        let unexpected = Response::Session { id: 0 };
+                        mismatch("a transaction", &unexpected, Effect::Unknown)
+                    })?;
                 committed(revision, result, &self.transaction)
             }
             Response::Transaction { revision, result } => {
@@ -495,8 +496,8 @@ fn check_count(transaction: &Transaction) -> Result<()> {
     Err(Error::new(ErrorKind::TooLarge, Effect::None, message, "split it"))
 }
 
-fn committed(revision: u64, result: TransactionResult, asked: &Transaction) -> Result<Committed> {
-    let operations = if result.succeeded { &asked.then } else { &asked.otherwise };
+fn committed(revision: u64, result: TransactionResult, request: &Transaction) -> Result<Committed> {
+    let operations = if result.succeeded { &request.then } else { &request.otherwise };
     let results = result.results.into_iter().zip(operations).map(|(response, operation)| {
         Ok(match response {
             Response::Written { revision, previous } => {
@@ -509,7 +510,7 @@ fn committed(revision: u64, result: TransactionResult, asked: &Transaction) -> R
             Response::Page { revision, items, more } => {
                 let next = match (operation, items.last()) {
                     (TransactionOperation::Range { range, reverse, .. }, Some(last)) if more => {
-                        Some(Cursor::behind(&last.key, range.clone(), *reverse, revision))
+                        Some(Cursor::after(&last.key, range.clone(), *reverse, revision))
                     }
                     _ => None,
                 };
@@ -518,8 +519,8 @@ fn committed(revision: u64, result: TransactionResult, asked: &Transaction) -> R
             Response::Count { count, .. } => OperationResult::Count(count),
             Response::Transaction { revision, result } => {
                 let TransactionOperation::Transaction(nested) = operation else {
-                    let answer = Response::Transaction { revision, result };
-                    return Err(mismatch("an operation", &answer, Effect::Unknown));
+                    let unexpected = Response::Transaction { revision, result };
+                    return Err(mismatch("an operation", &unexpected, Effect::Unknown));
                 };
                 OperationResult::Transaction(committed(revision, result.into_inner(), nested)?)
             }
@@ -553,7 +554,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_transaction_that_no_node_accepts_is_refused_before_it_is_sent() {
+    fn rejects_oversized_transaction_locally() {
         let of = |count| Transaction {
             then: vec![TransactionOperation::Get { key: Bytes::from("k") }; count],
             ..Transaction::default()

@@ -59,15 +59,18 @@ fn operation(operation: &TransactionOperation) -> Vec<OrderedOperation> {
 }
 
 /// Converts the results of [`ordered`] back to those of the original transaction. Returns `None` if one is missing.
-pub(crate) fn answers(asked: &Transaction, result: TransactionResult) -> Option<TransactionResult> {
+pub(crate) fn convert_results(
+    original: &Transaction,
+    result: TransactionResult,
+) -> Option<TransactionResult> {
     let TransactionResult { succeeded, results } = result;
-    let operations = if succeeded { &asked.then } else { &asked.otherwise };
+    let operations = if succeeded { &original.then } else { &original.otherwise };
     let mut ordered = results.into_iter();
-    let results = operations.iter().map(|operation| answer(operation, &mut ordered));
+    let results = operations.iter().map(|operation| convert_result(operation, &mut ordered));
     Some(TransactionResult { succeeded, results: results.collect::<Option<_>>()? })
 }
 
-fn answer(
+fn convert_result(
     operation: &TransactionOperation,
     ordered: &mut vec::IntoIter<Response>,
 ) -> Option<Response> {
@@ -81,9 +84,9 @@ fn answer(
             Response::Deleted { revision, count, previous: items.pop() }
         }
         (TransactionOperation::Transaction(nested), Response::Transaction { revision, result }) => {
-            let result = Nested::new(answers(nested, result.into_inner())?);
+            let result = Nested::new(convert_results(nested, result.into_inner())?);
             Response::Transaction { revision, result }
         }
-        (_, answer) => answer,
+        (_, convert_result) => convert_result,
     })
 }

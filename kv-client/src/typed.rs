@@ -256,7 +256,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
             }
             _ => return Ok(None),
         };
-        match self.client.put(key, bytes).in_place_of(&found).await? {
+        match self.client.put(key, bytes).replacing(&found).await? {
             Conditional::Applied(written) => Ok(Some(written.revision)),
             Conditional::Refused { .. } => Ok(None),
         }
@@ -289,7 +289,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
             let value = next(old.map(|old| old.value));
             let put = self.client.put(&full, self.encode(&full, &value)?);
             let put = match &found {
-                Some(found) => put.in_place_of(found),
+                Some(found) => put.replacing(found),
                 None => put.if_absent(),
             };
             match put.await? {
@@ -349,7 +349,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
         let this = self.clone();
         let events = self.client.watch(prefix(&self.prefix)).with_initial_state().resync().open();
         events.flat_map(move |event| {
-            let told: Vec<Result<TypedEvent<T>>> = match event {
+            let converted: Vec<Result<TypedEvent<T>>> = match event {
                 Err(error) => vec![Err(error)],
                 Ok(WatchEvent::Progress { .. }) => Vec::new(),
                 Ok(WatchEvent::State { items, .. }) => {
@@ -367,7 +367,7 @@ impl<T: Serialize + DeserializeOwned, C: Codec> Typed<T, C> {
                     changes.iter().map(each).collect()
                 }
             };
-            futures::stream::iter(told)
+            futures::stream::iter(converted)
         })
     }
 }

@@ -10,13 +10,13 @@ use raft_rpc::{AdminRequest, AdminResponse, NodeStatus};
 use crate::cluster::{Cluster, ClusterStatus, NodeReport};
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::health::Contact;
-use crate::members::strange;
+use crate::members::unexpected_admin_response;
 
 /// The first release that supports each level, from level 1, as in `level.rs` of `kv-server`.
 const RELEASES: [&str; 4] = ["0.1.0", "0.2.0", "0.3.0", "0.4.0"];
 
 /// The failure of a member that was not contacted, because the client has no endpoint for it.
-pub(crate) const NOT_ASKED: &str = "not contacted, as it is not among the endpoints";
+pub(crate) const NOT_CONTACTED: &str = "not contacted, as it is not among the endpoints";
 
 /// A member that prevents the level from being raised.
 ///
@@ -94,7 +94,7 @@ impl Cluster {
     pub async fn raise_level(&self, level: u16) -> Result<u16> {
         match self.administer(AdminRequest::RaiseLevel { to: level }).await {
             Ok(AdminResponse::LevelRaised { level }) => Ok(level),
-            Ok(other) => Err(strange(other)),
+            Ok(other) => Err(unexpected_admin_response(other)),
             Err(error)
                 if error.kind() == ErrorKind::Refused || error.effect() == Effect::Unknown =>
             {
@@ -128,8 +128,8 @@ pub(crate) fn next_level(
         return (possible, Vec::new());
     }
     let release = first_release(possible).or_else(|| {
-        let knows = |node: &&NodeReport| highest(node.levels.as_ref()) >= Some(possible);
-        nodes.iter().find(knows)?.release.as_deref()
+        let supports = |node: &&NodeReport| highest(node.levels.as_ref()) >= Some(possible);
+        nodes.iter().find(supports)?.release.as_deref()
     });
     let blocked = nodes.iter().filter_map(|node| {
         let (id, reason) = (node.id?, blocked_by(node, possible, release, leader)?);
@@ -155,7 +155,7 @@ fn blocked_by(
     {
         return Some(if node.is_up() {
             "it is up, but its release is unknown: add its address to the endpoints".to_owned()
-        } else if failure == NOT_ASKED || node.contact == Contact::Misaddressed {
+        } else if failure == NOT_CONTACTED || node.contact == Contact::Misaddressed {
             failure.clone()
         } else {
             format!(
@@ -191,11 +191,11 @@ mod tests {
             status: Ok(status(id, raft_rpc::Role::Follower, 5, Some(1))),
             release: Some(release.to_owned()),
             levels: Some(1..=newest),
-            ..NodeReport::silent(&format!("h:333{id}"), "")
+            ..NodeReport::unreachable(&format!("h:333{id}"), "")
         }
     }
 
-    fn silent(id: u64, failure: &str) -> NodeReport {
+    fn unreachable(id: u64, failure: &str) -> NodeReport {
         let status = Err(failure.to_owned());
         NodeReport { status, release: None, levels: None, ..node(id, "", 0) }
     }
@@ -207,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_has_the_release_that_the_server_names() {
+    fn releases_match_the_server() {
         for (number, release) in (1..).zip(RELEASES) {
             assert_eq!(first_release(number), Some(release));
             let level = kv_server::level::Level::new(number).expect("not 0");
@@ -218,14 +218,19 @@ mod tests {
     }
 
     #[test]
-    fn members_that_are_too_old_or_silent_block_a_level() {
+    fn old_or_unreachable_members_block_a_level() {
         let new = [node(1, "0.2.0", 2), node(2, "0.2.1", 2)];
         assert_eq!(next(1, &new), (2, Vec::new()));
         assert_eq!(next(2, &new), (2, Vec::new()), "already at that level");
 
         let [first, second] = new;
-        let mixed =
-            [first, second, node(3, "0.1.0", 1), silent(4, "refused"), silent(5, NOT_ASKED)];
+        let mixed = [
+            first,
+            second,
+            node(3, "0.1.0", 1),
+            unreachable(4, "refused"),
+            unreachable(5, NOT_CONTACTED),
+        ];
         let (possible, blocked) = next(1, &mixed);
         assert_eq!(possible, 2);
         let text = |id, text: &str| (id, text.to_owned());
@@ -237,19 +242,19 @@ mod tests {
                     4,
                     "no answer (refused): start it, or remove it with `kvctl members remove 4`"
                 ),
-                text(5, NOT_ASKED),
+                text(5, NOT_CONTACTED),
             ]
         );
     }
 
     #[test]
-    fn a_dead_node_blocks_nothing_if_there_is_no_higher_level() {
-        assert_eq!(next(1, &[node(1, "0.1.0", 1), silent(2, "refused")]), (1, Vec::new()));
-        assert_eq!(next(0, &[silent(2, "refused")]), (0, Vec::new()));
+    fn no_blockers_without_a_higher_level() {
+        assert_eq!(next(1, &[node(1, "0.1.0", 1), unreachable(2, "refused")]), (1, Vec::new()));
+        assert_eq!(next(0, &[unreachable(2, "refused")]), (0, Vec::new()));
     }
 
     #[test]
-    fn levels_are_reached_one_after_the_other() {
+    fn next_level_is_the_highest_common_one() {
         let nodes = [node(1, "0.5.1", 5), node(2, "0.4.0", 4)];
         assert_eq!(next(1, &nodes), (4, Vec::new()), "both support level 4");
         let (possible, blocked) = next(4, &nodes);
@@ -259,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn the_leader_has_to_be_connected_to_everybody() {
+    fn disconnected_member_blocks_a_level() {
         let peer = |id, connected| PeerStatus { id, connected, changes: 1 };
         let peers = vec![peer(2, true), peer(3, false)];
         let leader = NodeStatus { peers, ..status(1, raft_rpc::Role::Leader, 5, Some(1)) };

@@ -20,7 +20,7 @@ use crate::keys::only;
 use crate::operation::mismatch;
 
 /// If nothing changes, a node responds after this time, to show that it is alive.
-const QUIET: Duration = Duration::from_secs(10);
+const POLL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A builder for a watch. Created by [`Client::watch`].
 ///
@@ -134,18 +134,20 @@ impl Client {
     }
 
     /// Waits until the key that was created at this revision is deleted.
-    pub(crate) async fn gone(&self, key: &Bytes, created: u64) -> Result<()> {
-        let is_it =
+    pub(crate) async fn wait_for_deletion(&self, key: &Bytes, created: u64) -> Result<()> {
+        let is_same_key =
             |found: Option<&KeyValue>| found.is_some_and(|it| it.create_revision == created);
         let mut watch = Watching::new(self.watch(only(key)));
         loop {
-            watch.seen = Some(self.revision_patiently().await?);
-            if !is_it(patiently(|| self.get(key).into_future()).await?.as_ref()) {
+            watch.seen = Some(self.revision_with_retry().await?);
+            if !is_same_key(retry_transient(|| self.get(key).into_future()).await?.as_ref()) {
                 return Ok(());
             }
             loop {
                 match watch.changes().await {
-                    Ok(changes) if changes.iter().any(|change| !is_it(change.now.as_ref())) => {
+                    Ok(changes)
+                        if changes.iter().any(|change| !is_same_key(change.now.as_ref())) =>
+                    {
                         return Ok(());
                     }
                     Ok(_still_there) => {}
@@ -295,7 +297,7 @@ impl Watching {
             let event = if self.watch.initial_state {
                 self.state().await?
             } else {
-                WatchEvent::Progress { revision: self.watch.client.revision_patiently().await? }
+                WatchEvent::Progress { revision: self.watch.client.revision_with_retry().await? }
             };
             self.seen = Some(event.revision());
             return Ok(vec![event]);
@@ -307,7 +309,7 @@ impl Watching {
                 self.seen = Some(state.revision());
                 return Ok(vec![state]);
             }
-            answer => answer?,
+            result => result?,
         };
         let seen = self.seen.unwrap_or_default();
         let mut events: Vec<WatchEvent> = Vec::new();
@@ -334,14 +336,14 @@ impl Watching {
             return Err(recreated());
         }
         let after = self.seen.unwrap_or_default();
-        let wait = if after < self.watch.settled { Duration::ZERO } else { QUIET };
-        let question = WatchRequest {
+        let wait = if after < self.watch.settled { Duration::ZERO } else { POLL_TIMEOUT };
+        let request = WatchRequest {
             ranges: self.watch.ranges.clone(),
             after,
             previous: self.watch.previous,
             wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
         };
-        match client.changes(question, QUIET).await {
+        match client.changes(request, POLL_TIMEOUT).await {
             Ok(Response::Changes { revision, changes }) => {
                 self.seen = Some(revision);
                 Ok(changes)
@@ -361,7 +363,7 @@ impl Watching {
     /// Reads the current state of the ranges, at one revision.
     async fn state(&self) -> Result<WatchEvent> {
         let client = &self.watch.client;
-        let revision = client.revision_patiently().await?;
+        let revision = client.revision_with_retry().await?;
         let mut items = Vec::new();
         for range in &self.watch.ranges {
             let first = client.range(range.clone());
@@ -379,7 +381,7 @@ impl Watching {
 }
 
 /// Returns whether an error is transient. A watch retries those without a deadline.
-pub(crate) fn passes(error: &Error) -> bool {
+pub(crate) fn is_transient(error: &Error) -> bool {
     error.is_retryable() || error.kind() == ErrorKind::OutcomeUnknown
 }
 
@@ -389,14 +391,14 @@ fn was_missed(error: &Error) -> bool {
 }
 
 /// Retries a request until there is a response or a permanent error.
-pub(crate) async fn patiently<T, F>(ask: impl Fn() -> F) -> Result<T>
+pub(crate) async fn retry_transient<T, F>(request: impl Fn() -> F) -> Result<T>
 where
     F: Future<Output = Result<T>>,
 {
     loop {
-        match ask().await {
-            Err(error) if passes(&error) => {}
-            answer => return answer,
+        match request().await {
+            Err(error) if is_transient(&error) => {}
+            result => return result,
         }
     }
 }

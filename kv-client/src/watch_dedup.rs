@@ -13,39 +13,39 @@ use raft_rpc::{Response, WatchRequest};
 
 use crate::error::Result;
 
-type Answer = BoxFuture<'static, Result<Response>>;
+type Pending = BoxFuture<'static, Result<Response>>;
 
 /// The watch requests in flight.
 #[derive(Debug, Default)]
-pub(crate) struct Questions(Mutex<HashMap<WatchRequest, WeakShared<Answer>>>);
+pub(crate) struct WatchDedup(Mutex<HashMap<WatchRequest, WeakShared<Pending>>>);
 
-impl Questions {
-    /// Returns the response to a request, calling `ask` to send it unless an identical one is in flight. Cancel safe.
-    pub(crate) fn ask(
+impl WatchDedup {
+    /// Returns the response to a request, calling `get_or_send` to send it unless an identical one is in flight. Cancel safe.
+    pub(crate) fn get_or_send(
         self: &Arc<Self>,
-        question: WatchRequest,
-        ask: impl FnOnce() -> Answer,
-    ) -> Shared<Answer> {
-        let mut under_way = self.0.lock();
-        if let Some(answer) = under_way.get(&question).and_then(WeakShared::upgrade) {
-            return answer;
+        request: WatchRequest,
+        get_or_send: impl FnOnce() -> Pending,
+    ) -> Shared<Pending> {
+        let mut in_flight = self.0.lock();
+        if let Some(response) = in_flight.get(&request).and_then(WeakShared::upgrade) {
+            return response;
         }
-        let (answer, over) = (ask(), Over(Arc::clone(self), question.clone()));
-        let answer = async move {
-            let answer = answer.await;
-            drop(over);
-            answer
+        let (response, guard) = (get_or_send(), Unregister(Arc::clone(self), request.clone()));
+        let response = async move {
+            let response = response.await;
+            drop(guard);
+            response
         };
-        let answer = answer.boxed().shared();
-        under_way.extend(answer.downgrade().map(|weak| (question, weak)));
-        answer
+        let response = response.boxed().shared();
+        in_flight.extend(response.downgrade().map(|weak| (request, weak)));
+        response
     }
 }
 
 /// A guard that unregisters a request when it completes, or when its last watcher is dropped.
-struct Over(Arc<Questions>, WatchRequest);
+struct Unregister(Arc<WatchDedup>, WatchRequest);
 
-impl Drop for Over {
+impl Drop for Unregister {
     fn drop(&mut self) {
         self.0.0.lock().remove(&self.1);
     }
@@ -58,34 +58,34 @@ mod tests {
 
     use super::*;
 
-    fn question(after: u64) -> WatchRequest {
+    fn request(after: u64) -> WatchRequest {
         WatchRequest { ranges: vec![crate::all()], after, previous: false, wait_ms: 0 }
     }
 
     #[tokio::test]
-    async fn the_same_question_is_asked_once_until_it_is_answered() {
-        let (questions, asked) = (Arc::new(Questions::default()), Arc::new(AtomicU64::new(0)));
-        let ask = |after| {
-            questions.ask(question(after), || {
-                let number = asked.fetch_add(1, Ordering::Relaxed);
+    async fn identical_requests_share_a_response() {
+        let (watch_dedup, sent) = (Arc::new(WatchDedup::default()), Arc::new(AtomicU64::new(0)));
+        let get_or_send = |after| {
+            watch_dedup.get_or_send(request(after), || {
+                let number = sent.fetch_add(1, Ordering::Relaxed);
                 async move { Ok(Response::Session { id: number }) }.boxed()
             })
         };
-        let (first, same, other) = (ask(1), ask(1), ask(2));
+        let (first, same, other) = (get_or_send(1), get_or_send(1), get_or_send(2));
         assert_eq!(first.await, same.await, "the response is shared");
         assert_eq!(other.await, Ok(Response::Session { id: 1 }));
-        assert_eq!(ask(1).await, Ok(Response::Session { id: 2 }), "it is sent again");
-        assert!(questions.0.lock().is_empty(), "completed requests are removed");
+        assert_eq!(get_or_send(1).await, Ok(Response::Session { id: 2 }), "it is sent again");
+        assert!(watch_dedup.0.lock().is_empty(), "completed requests are removed");
     }
 
     #[test]
-    fn a_question_is_forgotten_with_the_last_who_wants_to_know() {
-        let questions = Arc::new(Questions::default());
-        let ask = || questions.ask(question(1), || pending().boxed());
-        let (first, second) = (ask(), ask());
+    fn request_is_dropped_with_last_watcher() {
+        let watch_dedup = Arc::new(WatchDedup::default());
+        let get_or_send = || watch_dedup.get_or_send(request(1), || pending().boxed());
+        let (first, second) = (get_or_send(), get_or_send());
         drop(first);
-        assert_eq!(questions.0.lock().len(), 1, "one watcher remains");
+        assert_eq!(watch_dedup.0.lock().len(), 1, "one watcher remains");
         drop(second);
-        assert!(questions.0.lock().is_empty());
+        assert!(watch_dedup.0.lock().is_empty());
     }
 }

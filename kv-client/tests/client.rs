@@ -36,7 +36,7 @@ fn failure<T: std::fmt::Debug>(result: Result<T>) -> Error {
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_was_put_is_read_back_with_its_history() -> Result<()> {
+async fn reads_back_values_and_history() -> Result<()> {
     let fake = Fake::new(4);
     let kv = client(&fake, &[1, 2, 3, 4]).await;
     let first = kv.put("key-01", "content 01").await?;
@@ -56,7 +56,7 @@ async fn what_was_put_is_read_back_with_its_history() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_condition_that_does_not_hold_is_an_answer_with_what_is_there() -> Result<()> {
+async fn failed_condition_returns_current_value() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     assert!(kv.put("job", "mine").if_absent().await?.is_applied(), "the key is absent");
@@ -74,7 +74,7 @@ async fn a_condition_that_does_not_hold_is_an_answer_with_what_is_there() -> Res
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_whose_answer_was_lost_is_sent_again_with_its_tag_and_applied_once() -> Result<()> {
+async fn retried_write_is_applied_once() -> Result<()> {
     let fake = Fake::new(3);
     fake.script(1, [Act::ApplyAndCut]);
     fake.script(
@@ -94,7 +94,7 @@ async fn a_write_whose_answer_was_lost_is_sent_again_with_its_tag_and_applied_on
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_hint_is_followed_at_once_and_remembered() -> Result<()> {
+async fn follows_and_remembers_leader_hint() -> Result<()> {
     let fake = Fake::new(3);
     fake.lead(0);
     let kv = client(&fake, &[1, 2, 3]).await;
@@ -110,12 +110,12 @@ async fn a_hint_is_followed_at_once_and_remembered() -> Result<()> {
     kv.put("key", "value").await?;
     assert_eq!(start.elapsed(), Duration::ZERO, "no pause before following");
     kv.put("key", "value 2").await?;
-    assert_eq!(fake.asked(), [1, 3, 3]);
+    assert_eq!(fake.contacted(), [1, 3, 3]);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn nodes_that_point_at_one_another_are_asked_with_pauses_until_the_deadline() {
+async fn redirect_loop_backs_off() {
     let fake = Fake::new(2);
     fake.lead(0);
     let kv = client(&fake, &[1, 2]).await;
@@ -127,25 +127,25 @@ async fn nodes_that_point_at_one_another_are_asked_with_pauses_until_the_deadlin
     // Use a read, which needs no session registration.
     let error = failure(kv.get("key").await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::NoLeader, Effect::None));
-    let asked = fake.asked().len();
-    assert!((10..300).contains(&asked), "{asked} attempts in 5 s");
+    let contacted = fake.contacted().len();
+    assert!((10..300).contains(&contacted), "{contacted} attempts in 5 s");
 }
 
 #[tokio::test(start_paused = true)]
-async fn the_leader_is_found_without_being_told() -> Result<()> {
+async fn finds_leader_without_a_hint() -> Result<()> {
     let fake = Fake::new(4);
     fake.lead(3);
     let kv = client(&fake, &[1, 2, 3, 4]).await;
     kv.put("a", "1").await?;
     kv.put("b", "2").await?;
     kv.get("a").await?;
-    let asked = fake.asked();
-    assert_eq!(asked[1..], [3, 3], "later requests go to the leader: {asked:?}");
+    let contacted = fake.contacted();
+    assert_eq!(contacted[1..], [3, 3], "later requests go to the leader: {contacted:?}");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_a_call_ends_at_its_deadline_and_has_done_nothing() {
+async fn no_leader_fails_without_effect() {
     let fake = Fake::new(4);
     fake.lead(0);
     for node in [2, 3, 4] {
@@ -166,7 +166,7 @@ async fn without_a_leader_a_call_ends_at_its_deadline_and_has_done_nothing() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn without_a_leader_all_waiting_writers_learn_why() {
+async fn no_leader_is_reported_to_all_writers() {
     let fake = Fake::new(2);
     fake.lead(0);
     for node in [1, 2] {
@@ -180,7 +180,7 @@ async fn without_a_leader_all_waiting_writers_learn_why() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_came_back_is_used_again() -> Result<()> {
+async fn recovered_node_is_used_again() -> Result<()> {
     let fake = Fake::new(2);
     let kv = client(&fake, &[1, 2]).await;
     kv.put("key", "1").await?;
@@ -196,12 +196,12 @@ async fn a_node_that_came_back_is_used_again() -> Result<()> {
     }
     fake.cluster.seen.lock().clear();
     kv.put("key", "3").await?;
-    assert_eq!(fake.asked(), [1], "straight to the leader");
+    assert_eq!(fake.contacted(), [1], "straight to the leader");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn sessions_that_are_never_known_end_in_an_error_and_not_in_a_loop() {
+async fn session_replacement_is_bounded() {
     let fake = Fake::new(1);
     fake.always(1, Some(Act::Fail(WireError::SessionExpired { session: 1 })));
     let kv = client(&fake, &[1]).await;
@@ -210,7 +210,7 @@ async fn sessions_that_are_never_known_end_in_an_error_and_not_in_a_loop() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_election_is_waited_out() -> Result<()> {
+async fn retries_during_election() -> Result<()> {
     let fake = Fake::new(2);
     fake.lead(0);
     fake.script(1, vec![no_leader(1); 6]);
@@ -222,7 +222,7 @@ async fn an_election_is_waited_out() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn nobody_listening_is_unavailable_without_effect() {
+async fn unreachable_cluster_fails_without_effect() {
     let fake = Fake::new(2);
     fake.kill(1);
     fake.kill(2);
@@ -235,7 +235,7 @@ async fn nobody_listening_is_unavailable_without_effect() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn overload_is_waited_out_as_long_as_the_node_asks() -> Result<()> {
+async fn honours_retry_after() -> Result<()> {
     let fake = Fake::new(1);
     let overloaded = WireError::Overloaded { node: 1, retry_after_ms: 200 };
     fake.script(1, [Act::Fail(overloaded.clone())]);
@@ -257,7 +257,7 @@ async fn overload_is_waited_out_as_long_as_the_node_asks() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_without_an_answer_is_unknown_and_a_read_is_not() -> Result<()> {
+async fn timeout_is_unknown_only_for_writes() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "registers the session").await?;
@@ -277,7 +277,7 @@ async fn a_write_without_an_answer_is_unknown_and_a_read_is_not() -> Result<()> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn once_unknown_only_an_answer_of_the_store_settles_a_write() -> Result<()> {
+async fn unknown_outcome_survives_later_errors() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "registers the session").await?;
@@ -291,7 +291,7 @@ async fn once_unknown_only_an_answer_of_the_store_settles_a_write() -> Result<()
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_refused_change_of_members_is_told_so_even_if_an_earlier_attempt_is_unknown() {
+async fn refused_member_change_keeps_its_reason() {
     let fake = Fake::new(2);
     let kv = client(&fake, &[1, 2]).await;
     let reason = "learner 3 is still catching up".to_owned();
@@ -304,7 +304,7 @@ async fn a_refused_change_of_members_is_told_so_even_if_an_earlier_attempt_is_un
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_expired_session_is_replaced_if_the_write_was_never_sent_before() -> Result<()> {
+async fn expired_session_is_replaced_on_first_attempt() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "1").await?;
@@ -321,7 +321,7 @@ async fn an_expired_session_is_replaced_if_the_write_was_never_sent_before() -> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_failed_storage_leaves_a_write_unknown_and_a_read_asks_another_node() -> Result<()> {
+async fn storage_error_fails_over_reads_and_leaves_writes_unknown() -> Result<()> {
     let fake = Fake::new(2);
     let storage = |node| Act::Fail(WireError::Storage { node, reason: "sync failed".into() });
     let kv = client(&fake, &[1, 2]).await;
@@ -335,7 +335,7 @@ async fn a_failed_storage_leaves_a_write_unknown_and_a_read_asks_another_node() 
 }
 
 #[tokio::test(start_paused = true)]
-async fn what_is_too_large_is_refused_once_with_the_nodes_limit() -> Result<()> {
+async fn oversized_value_is_not_retried() -> Result<()> {
     let fake = Fake::with_limits(1, 100, 10);
     let kv = client(&fake, &[1]).await;
     let error = failure(kv.put("key", vec![0; 101]).await);
@@ -344,16 +344,16 @@ async fn what_is_too_large_is_refused_once_with_the_nodes_limit() -> Result<()> 
         error.to_string(),
         "value is 101 bytes, limit is 100 bytes (limits.value on node 1)"
     );
-    assert_eq!(fake.asked().len(), 1);
+    assert_eq!(fake.contacted().len(), 1);
     // A value above the highest configurable limit is not sent at all.
     let error = failure(kv.put("key", vec![0; (16 << 20) + 1]).await);
     assert_eq!(error.kind(), ErrorKind::TooLarge);
-    assert_eq!(fake.asked().len(), 1);
+    assert_eq!(fake.contacted().len(), 1);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn with_one_endpoint_every_request_goes_to_that_node() -> Result<()> {
+async fn single_endpoint_gets_all_requests() -> Result<()> {
     let fake = Fake::new(4);
     fake.lead(1);
     let kv = client(&fake, &[3]).await;
@@ -370,25 +370,25 @@ async fn with_one_endpoint_every_request_goes_to_that_node() -> Result<()> {
         })],
     );
     kv.get("key").await?;
-    assert_eq!(fake.asked(), [3; 5]);
+    assert_eq!(fake.contacted(), [3; 5]);
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn members_are_used_only_if_their_discovery_is_asked_for() -> Result<()> {
+async fn discovery_finds_the_leader() -> Result<()> {
     let fake = Fake::new(3);
     fake.lead(2);
     let kv = builder(&fake, &[1]).await.discover(true).connect().await?;
     kv.put("key", "value").await?;
     kv.put("key", "value").await?;
-    assert_eq!(fake.asked(), [2, 2], "the leader was discovered");
+    assert_eq!(fake.contacted(), [2, 2], "the leader was discovered");
     let status = kv.cluster().status().await?;
     assert_eq!((status.leader, status.healthy, status.nodes.len()), (Some(2), true, 3));
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn calls_at_the_same_time_share_batches_and_a_lone_call_waits_for_nobody() -> Result<()> {
+async fn batches_concurrent_calls_without_delay() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     let start = Instant::now();
@@ -411,7 +411,7 @@ async fn calls_at_the_same_time_share_batches_and_a_lone_call_waits_for_nobody()
 }
 
 #[tokio::test(start_paused = true)]
-async fn large_answers_make_small_batches_and_small_ones_large() -> Result<()> {
+async fn read_batches_adapt_to_response_size() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("large", vec![b'v'; 1 << 20]).await?;
@@ -432,7 +432,7 @@ async fn large_answers_make_small_batches_and_small_ones_large() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_held_write_does_not_hold_up_reads_or_other_writes() -> Result<()> {
+async fn slow_write_does_not_block_other_calls() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "value").await?;
@@ -449,7 +449,7 @@ async fn a_held_write_does_not_hold_up_reads_or_other_writes() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn more_writers_than_the_window_all_get_their_turn_within_it() -> Result<()> {
+async fn writes_stay_within_the_window() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     let puts = (0..3000).map(|number| kv.put(format!("key-{number}"), "v").into_future());
@@ -464,7 +464,7 @@ async fn more_writers_than_the_window_all_get_their_turn_within_it() -> Result<(
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_dropped_write_frees_its_number() -> Result<()> {
+async fn dropped_write_frees_its_sequence_number() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "1").await?;
@@ -482,7 +482,7 @@ async fn a_dropped_write_frees_its_number() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_frozen_leader_is_left_for_another_node_with_the_same_tag() -> Result<()> {
+async fn fails_over_from_frozen_leader() -> Result<()> {
     let fake = Fake::new(3);
     let kv = client(&fake, &[1, 2, 3]).await;
     kv.put("key", "1").await?;
@@ -497,8 +497,7 @@ async fn a_frozen_leader_is_left_for_another_node_with_the_same_tag() -> Result<
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_that_answers_pings_but_not_requests_is_left_after_a_third_of_the_time() -> Result<()>
-{
+async fn fails_over_from_node_that_only_answers_pings() -> Result<()> {
     // A follower that has forwarded its requests to a frozen leader behaves like this.
     let fake = Fake::new(2);
     fake.lead(0);
@@ -516,7 +515,7 @@ async fn a_node_that_answers_pings_but_not_requests_is_left_after_a_third_of_the
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_waits_for_a_slow_leader_instead_of_starting_over() -> Result<()> {
+async fn write_waits_for_slow_leader() -> Result<()> {
     let fake = Fake::new(3);
     let kv = client(&fake, &[1, 2, 3]).await;
     kv.put("key", "1").await?;
@@ -531,7 +530,7 @@ async fn a_write_waits_for_a_slow_leader_instead_of_starting_over() -> Result<()
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_attempt_limit_moves_a_write_on_with_its_tag() -> Result<()> {
+async fn attempt_timeout_retries_with_same_tag() -> Result<()> {
     let fake = Fake::new(2);
     let limit = Duration::from_millis(300);
     let kv = builder(&fake, &[1, 2]).await.attempt_timeout(limit).connect_lazily()?;
@@ -547,17 +546,17 @@ async fn an_attempt_limit_moves_a_write_on_with_its_tag() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_answer_counts_although_the_connection_ends_right_behind_it() -> Result<()> {
+async fn response_before_close_is_delivered() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     fake.script(1, [Act::ApplyAndClose]);
     assert_eq!(kv.put("key", "1").await?.revision, 2);
-    assert_eq!(fake.asked(), [1], "the write was not sent again");
+    assert_eq!(fake.contacted(), [1], "the write was not sent again");
     Ok(())
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_client_survives_its_nodes_restart() -> Result<()> {
+async fn survives_node_restart() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "1").await?;
@@ -571,7 +570,7 @@ async fn a_client_survives_its_nodes_restart() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_listing_of_many_pages_is_one_view_however_the_store_changes_meanwhile() -> Result<()> {
+async fn pages_share_one_revision() -> Result<()> {
     let fake = Fake::with_limits(1, 1 << 20, 10);
     let kv = client(&fake, &[1]).await;
     for number in 0..35 {
@@ -605,7 +604,7 @@ async fn a_listing_of_many_pages_is_one_view_however_the_store_changes_meanwhile
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_session_read_asks_for_what_the_client_has_seen() -> Result<()> {
+async fn session_read_requires_last_seen_revision() -> Result<()> {
     let fake = Fake::new(1);
     let kv = builder(&fake, &[1]).await.consistency(Consistency::Session).connect().await?;
     let written = kv.put("key", "value").await?;
@@ -617,7 +616,7 @@ async fn a_session_read_asks_for_what_the_client_has_seen() -> Result<()> {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_read_that_is_too_stale_everywhere_fails_after_each_node_was_asked_once() {
+async fn too_stale_read_tries_each_node_once() {
     let fake = Fake::new(3);
     for node in 1..=3 {
         let error = WireError::TooStale { node, age_ms: 900, max_age_ms: 100 };
@@ -627,11 +626,11 @@ async fn a_read_that_is_too_stale_everywhere_fails_after_each_node_was_asked_onc
     let stale = Consistency::Stale { max_age: Some(Duration::from_millis(100)) };
     let error = failure(kv.get("key").consistency(stale).await);
     assert_eq!((error.kind(), error.effect()), (ErrorKind::TooStale, Effect::None));
-    assert_eq!(fake.asked().len(), 3);
+    assert_eq!(fake.contacted().len(), 3);
 }
 
 #[tokio::test(start_paused = true)]
-async fn endpoints_are_checked_before_anything_is_dialled() {
+async fn rejects_malformed_endpoints() {
     for bad in ["", "localhost", "localhost:0", "localhost:99999", ":3331", "a b:1"] {
         let error = failure(Client::builder().endpoints([bad]).connect_lazily());
         assert_eq!(error.kind(), ErrorKind::BadInput, "{bad:?}");
@@ -641,7 +640,7 @@ async fn endpoints_are_checked_before_anything_is_dialled() {
 }
 
 #[test]
-fn futures_are_send_and_errors_travel() {
+fn futures_and_errors_are_send() {
     fn send<T: Send + 'static>(_: Option<T>) {}
     fn error<T: std::error::Error + Send + Sync + 'static>() {}
     send::<<kv_client::operation::Put as IntoFuture>::IntoFuture>(None);
@@ -651,7 +650,7 @@ fn futures_are_send_and_errors_travel() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_on_a_frozen_leader_moves_to_the_next_one_as_soon_as_it_leads() {
+async fn write_moves_to_new_leader_promptly() {
     let fake = Fake::new(3);
     let kv = client(&fake, &[1, 2, 3]).await;
     kv.put("k", "before").await.expect("written");
@@ -671,7 +670,7 @@ async fn a_write_on_a_frozen_leader_moves_to_the_next_one_as_soon_as_it_leads() 
 }
 
 #[tokio::test]
-async fn members_that_come_and_go_are_learned() {
+async fn discovery_tracks_membership_changes() {
     let fake = Fake::new(4);
     let kv = builder(&fake, &[1, 2]).await.discover(true).connect().await.expect("connected");
     kv.put("k", "1").await.expect("written");
@@ -681,9 +680,9 @@ async fn members_that_come_and_go_are_learned() {
     kv.cluster().remove(2).await.expect("removed");
     fake.lead(3);
     kv.cluster().status().await.expect("answered");
-    let before = fake.asked().len();
+    let before = fake.contacted().len();
     for _ in 0..8 {
         kv.put("k", "2").await.expect("written");
     }
-    assert!(fake.asked()[before..].iter().all(|node| *node > 2), "{:?}", fake.asked());
+    assert!(fake.contacted()[before..].iter().all(|node| *node > 2), "{:?}", fake.contacted());
 }

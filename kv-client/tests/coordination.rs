@@ -9,33 +9,33 @@ use kv_server::testing::run;
 use tokio::time::timeout;
 
 /// Much longer than any successful step, and much shorter than the leases.
-const LIMIT: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const LONG: Duration = Duration::from_secs(600);
 
 /// Waits until the queues of all locks have `count` entries in total.
-async fn in_line(kv: &Client, count: u64) -> Result<()> {
+async fn wait_for_entries(kv: &Client, count: u64) -> Result<()> {
     while kv.count(prefix("__lock/")).await?.count != count {}
     Ok(())
 }
 
 #[test]
-fn who_stops_waiting_for_a_lock_is_in_nobodys_way() {
+fn cancelled_waiter_leaves_the_queue() {
     run(async |kv| {
         let holder = kv.lock("nightly").acquire().await?;
         let lock = kv.lock("nightly").ttl(LONG);
         let waiting = tokio::spawn(lock.acquire());
-        in_line(&kv, 2).await?;
+        wait_for_entries(&kv, 2).await?;
         waiting.abort();
         assert!(waiting.await.is_err_and(|error| error.is_cancelled()), "it was cancelled");
-        timeout(LIMIT, in_line(&kv, 1)).await??;
+        timeout(TIMEOUT, wait_for_entries(&kv, 1)).await??;
         holder.release().await?;
-        timeout(LIMIT, kv.lock("nightly").acquire()).await??;
+        timeout(TIMEOUT, kv.lock("nightly").acquire()).await??;
         Ok(())
     });
 }
 
 #[test]
-fn a_holder_learns_that_somebody_has_removed_its_lock() {
+fn holder_notices_broken_lock() {
     run(async |kv| {
         let guard = kv.lock("nightly").ttl(LONG).acquire().await?;
         // Other clients that join and leave the queue do not affect the holder.
@@ -43,14 +43,14 @@ fn a_holder_learns_that_somebody_has_removed_its_lock() {
         assert!(timeout(Duration::from_millis(200), guard.lost()).await.is_err(), "it is held");
         assert!(!guard.is_lost(), "it is held");
         kv.delete(prefix("__lock/")).await?;
-        timeout(LIMIT, guard.lost()).await?;
+        timeout(TIMEOUT, guard.lost()).await?;
         assert!(guard.is_lost(), "the lock is broken");
         Ok(())
     });
 }
 
 #[test]
-fn many_watches_do_not_keep_a_programs_own_writes_waiting() {
+fn many_watches_do_not_block_writes() {
     run(async |kv| {
         let begin = kv.revision().await? + 1;
         let mut watching = tokio::task::JoinSet::new();
@@ -78,7 +78,7 @@ fn many_watches_do_not_keep_a_programs_own_writes_waiting() {
 }
 
 #[test]
-fn a_watch_from_a_revision_that_is_gone_names_that_revision() {
+fn compacted_watch_reports_requested_revision() {
     run(async |kv| {
         let first = kv.put("job/1", "new").await?.revision;
         let last = kv.put("job/1", "done").await?.revision;
@@ -93,7 +93,7 @@ fn a_watch_from_a_revision_that_is_gone_names_that_revision() {
 }
 
 #[test]
-fn a_range_within_a_transaction_says_where_it_goes_on() {
+fn range_in_transaction_returns_a_cursor() {
     run(async |kv| {
         for key in ["a", "b", "c"] {
             kv.put(key, "old").await?;
@@ -115,7 +115,7 @@ fn a_range_within_a_transaction_says_where_it_goes_on() {
 
 #[test]
 #[cfg(feature = "typed")]
-fn a_changed_value_keeps_the_lease_of_its_key_below_level_2_too() {
+fn updates_keep_the_lease() {
     run(async |kv| {
         let lease = kv.lease(LONG).await?;
         let ages = kv.typed::<u32>("age/");

@@ -13,13 +13,13 @@ use tokio::sync::Semaphore;
 
 /// The exit code and output of a run.
 #[derive(Debug)]
-struct Ended {
+struct Outcome {
     code: i32,
     stdout: Vec<u8>,
     stderr: String,
 }
 
-impl Ended {
+impl Outcome {
     fn text(&self) -> &str {
         std::str::from_utf8(&self.stdout).expect("text")
     }
@@ -46,10 +46,10 @@ fn command(endpoints: &[String], arguments: &[&str]) -> Command {
 }
 
 /// Runs `kvctl` with this standard input, off the runtime's threads.
-async fn run_with(endpoints: &[String], arguments: &[&str], input: &[u8]) -> Ended {
+async fn run_with(endpoints: &[String], arguments: &[&str], input: &[u8]) -> Outcome {
     let mut command = command(endpoints, arguments);
     let input = input.to_vec();
-    let ended = tokio::task::spawn_blocking(move || {
+    let outcome = tokio::task::spawn_blocking(move || {
         let mut child = command.spawn().expect("kvctl starts");
         let mut stdin = child.stdin.take().expect("piped");
         let writer = std::thread::spawn(move || drop(stdin.write_all(&input)));
@@ -57,15 +57,15 @@ async fn run_with(endpoints: &[String], arguments: &[&str], input: &[u8]) -> End
         drop(writer.join());
         output
     });
-    let output = ended.await.expect("not cancelled");
-    Ended {
+    let output = outcome.await.expect("not cancelled");
+    Outcome {
         code: output.status.code().expect("not killed"),
         stdout: output.stdout,
         stderr: String::from_utf8_lossy(&output.stderr).into_owned(),
     }
 }
 
-async fn run(endpoints: &[String], arguments: &[&str]) -> Ended {
+async fn run(endpoints: &[String], arguments: &[&str]) -> Outcome {
     run_with(endpoints, arguments, b"").await
 }
 
@@ -85,7 +85,7 @@ fn jsonl(rows: impl IntoIterator<Item = (String, String)>) -> Vec<u8> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_stores_every_line_and_later_lines_of_a_key_win() {
+async fn import_stores_last_line_of_each_key() {
     let (fake, at) = cluster(3).await;
     // Half of the lines belong to three keys, so most of them are queued behind an earlier one.
     let rows: Vec<(String, String)> = (0..2000)
@@ -114,9 +114,9 @@ async fn import_stores_every_line_and_later_lines_of_a_key_win() {
         ("-", &compressed),
     ] {
         assert_eq!(run(&at, &["--yes", "del", "--prefix", ""]).await.code, 0);
-        let ended = run_with(&at, &["-o", "json", "import", source], input).await;
-        assert_eq!(ended.code, 0, "{ended:?}");
-        let summary = ended.json();
+        let outcome = run_with(&at, &["-o", "json", "import", source], input).await;
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        let summary = outcome.json();
         assert_eq!((&summary["written"], &summary["skipped"]), (&json!(2000), &json!(0)));
         assert!(summary["seconds"].is_number(), "{summary}");
         assert_eq!(fake.contents(), expected, "from {source}");
@@ -124,7 +124,7 @@ async fn import_stores_every_line_and_later_lines_of_a_key_win() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delayed_line_still_takes_effect_before_the_next_line_of_its_key() {
+async fn import_preserves_order_per_key() {
     let (fake, at) = cluster(1).await;
     let row = |key: &str, value: &str| (key.to_owned(), value.to_owned());
     let text = jsonl([row("hot", "1"), row("other", "x"), row("hot", "2"), row("hot", "3")]);
@@ -136,7 +136,7 @@ async fn a_delayed_line_still_takes_effect_before_the_next_line_of_its_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_goes_on_over_lost_answers_elections_and_overload() {
+async fn import_retries_transient_failures() {
     let (fake, at) = cluster(3).await;
     let rows: Vec<(String, String)> =
         (0..3000).map(|number| (format!("row/{number}"), number.to_string())).collect();
@@ -146,16 +146,16 @@ async fn import_goes_on_over_lost_answers_elections_and_overload() {
     fake.script(2, vec![no_leader(2); 300]);
     let overloaded = WireError::Overloaded { node: 3, retry_after_ms: 5 };
     fake.script(3, vec![Act::Fail(overloaded); 300]);
-    let ended =
+    let outcome =
         run_with(&at, &["-o", "json", "--timeout", "500ms", "import", "-"], &jsonl(rows)).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
-    assert_eq!(ended.json()["written"], 3000);
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    assert_eq!(outcome.json()["written"], 3000);
     assert_eq!(fake.contents().len(), 3000);
     assert_eq!(fake.applied(), 3000, "every line took effect once");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_stops_at_a_bad_line_with_file_line_and_reason() {
+async fn import_stops_at_invalid_line() {
     let (fake, at) = cluster(1).await;
     let mut text = jsonl((0..100).map(|number| (format!("a/{number:03}"), "v".to_owned())));
     text.extend_from_slice(b"{\"key\":\"b\",\"value\":5}\n");
@@ -165,28 +165,28 @@ async fn import_stops_at_a_bad_line_with_file_line_and_reason() {
     std::fs::write(&file, &text).expect("written");
     let path = file.to_str().expect("utf-8");
 
-    let ended = run(&at, &["-o", "json", "import", path]).await;
-    assert_eq!(ended.code, 2, "{ended:?}");
-    assert_eq!(ended.json()["written"], 100, "the summary is still printed");
-    let error = ended.error();
+    let outcome = run(&at, &["-o", "json", "import", path]).await;
+    assert_eq!(outcome.code, 2, "{outcome:?}");
+    assert_eq!(outcome.json()["written"], 100, "the summary is still printed");
+    let error = outcome.error();
     assert_eq!(error["kind"], "bad_input");
-    let said = format!("{path} line 101: \"value\" must be a string, not a number");
-    assert_eq!(error["error"], json!(said));
+    let message = format!("{path} line 101: \"value\" must be a string, not a number");
+    assert_eq!(error["error"], json!(message));
     assert_eq!(fake.contents().len(), 100, "all lines before it and none after");
 
-    let ended = run(&at, &["-o", "json", "import", "--skip-bad", path]).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
-    let summary = ended.json();
+    let outcome = run(&at, &["-o", "json", "import", "--skip-bad", path]).await;
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let summary = outcome.json();
     assert_eq!((&summary["written"], &summary["skipped"]), (&json!(200), &json!(1)));
-    assert!(ended.stderr.contains("line 101"), "{}", ended.stderr);
+    assert!(outcome.stderr.contains("line 101"), "{}", outcome.stderr);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_takes_what_an_editor_marks_and_says_what_anything_else_is() {
+async fn import_skips_bom_and_detects_other_formats() {
     let (fake, at) = cluster(1).await;
     let marked = [&b"\xef\xbb\xbf"[..], b"{\"key\":\"first\",\"value\":\"1\"}\n"].concat();
-    let ended = run_with(&at, &["-o", "json", "import", "--skip-bad", "-"], &marked).await;
-    assert_eq!((ended.code, &ended.json()["written"]), (0, &json!(1)), "{ended:?}");
+    let outcome = run_with(&at, &["-o", "json", "import", "--skip-bad", "-"], &marked).await;
+    assert_eq!((outcome.code, &outcome.json()["written"]), (0, &json!(1)), "{outcome:?}");
     assert_eq!(fake.value("first"), Some(Bytes::from("1")));
 
     let snapshot = b"{\"format\":\"kv-snapshot\",\"version\":1}\n\
@@ -194,37 +194,37 @@ async fn import_takes_what_an_editor_marks_and_says_what_anything_else_is() {
     let array = br#"[{"key":"first","value":"old"}]"#;
     for (file, hint) in [(&snapshot[..], "kvctl snapshot restore"), (array, "jq -c")] {
         // Not even the valid lines are imported.
-        let ended = run_with(&at, &["-o", "json", "import", "--skip-bad", "-"], file).await;
-        assert_eq!(ended.code, 2, "{ended:?}");
-        let error = ended.error();
+        let outcome = run_with(&at, &["-o", "json", "import", "--skip-bad", "-"], file).await;
+        assert_eq!(outcome.code, 2, "{outcome:?}");
+        let error = outcome.error();
         assert!(error["hint"].as_str().is_some_and(|it| it.contains(hint)), "{error}");
     }
     assert_eq!(fake.value("first"), Some(Bytes::from("1")), "nothing was imported");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_leaves_keys_out_that_had_a_lease() {
+async fn import_skips_leased_keys() {
     let (fake, at) = cluster(1).await;
     let file = br#"{"key":"worker/7","value":"here","lease":57}
 {"key":"__lock/nightly/0000000000000039","value":""}
 {"key":"city/Delft","value":"NL","lease":0}
 "#;
-    let ended = run_with(&at, &["-o", "json", "import", "-"], file).await;
-    let summary = ended.json();
-    assert_eq!((ended.code, &summary["written"], &summary["leased"]), (0, &json!(1), &json!(2)));
-    assert!(ended.stderr.contains("2 rows left out"), "{}", ended.stderr);
+    let outcome = run_with(&at, &["-o", "json", "import", "-"], file).await;
+    let summary = outcome.json();
+    assert_eq!((outcome.code, &summary["written"], &summary["leased"]), (0, &json!(1), &json!(2)));
+    assert!(outcome.stderr.contains("2 rows left out"), "{}", outcome.stderr);
     assert_eq!(fake.contents().len(), 1, "neither key becomes permanent");
-    let ended = run_with(&at, &["-o", "json", "import", "--permanent", "-"], file).await;
-    assert_eq!((&ended.json()["written"], &ended.json()["leased"]), (&json!(2), &json!(1)));
+    let outcome = run_with(&at, &["-o", "json", "import", "--permanent", "-"], file).await;
+    assert_eq!((&outcome.json()["written"], &outcome.json()["leased"]), (&json!(2), &json!(1)));
     assert_eq!(fake.value("worker/7"), Some(Bytes::from("here")), "--permanent imports it");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_an_answer_is_told_early_that_there_is_none() {
+async fn outage_is_reported_early() {
     let (fake, at) = cluster(1).await;
     fake.kill(1);
     let mut child = command(&at, &["watch", "--prefix", ""]).spawn().expect("kvctl starts");
-    let said = tokio::task::spawn_blocking(move || {
+    let message = tokio::task::spawn_blocking(move || {
         let mut line = String::new();
         let mut stderr = BufReader::new(child.stderr.take().expect("piped"));
         stderr.read_line(&mut line).expect("text");
@@ -232,50 +232,53 @@ async fn who_waits_for_an_answer_is_told_early_that_there_is_none() {
         child.wait().expect("it ends");
         line
     });
-    let said = said.await.expect("not cancelled");
-    assert!(said.starts_with("no answer yet, still trying: ") && said.contains(&at[0]), "{said}");
+    let message = message.await.expect("not cancelled");
+    assert!(
+        message.starts_with("no answer yet, still trying: ") && message.contains(&at[0]),
+        "{message}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn import_of_a_value_that_the_cluster_refuses_exits_4_and_names_the_line() {
+async fn import_of_oversized_value_exits_4() {
     let fake = Fake::with_limits(1, 10, 100);
     let at = fake.listen().await;
     let text = jsonl([("a".to_owned(), "v".to_owned()), ("b".to_owned(), "v".repeat(11))]);
-    let ended = run_with(&at, &["-o", "json", "import", "-"], &text).await;
-    assert_eq!(ended.code, 4, "{ended:?}");
-    let error = ended.error();
+    let outcome = run_with(&at, &["-o", "json", "import", "-"], &text).await;
+    assert_eq!(outcome.code, 4, "{outcome:?}");
+    let error = outcome.error();
     assert_eq!(error["kind"], "too_large");
     assert_eq!(
         error["error"],
         "standard input line 2: value is 11 bytes, limit is 10 bytes (limits.value on node 1)"
     );
-    let ended = run_with(&at, &["import", "--skip-bad", "-"], &text).await;
-    assert_eq!((ended.code, ended.text()), (0, "1\n"));
+    let outcome = run_with(&at, &["import", "--skip-bad", "-"], &text).await;
+    assert_eq!((outcome.code, outcome.text()), (0, "1\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_that_lost_the_cluster_exits_3() {
+async fn import_during_outage_exits_3() {
     let (fake, at) = cluster(2).await;
     fake.kill(1);
     fake.kill(2);
     let text = jsonl([("a".to_owned(), "v".to_owned())]);
     let arguments = ["-o", "json", "--timeout", "100ms", "import", "--patience", "300ms", "-"];
-    let ended = run_with(&at, &arguments, &text).await;
-    assert_eq!(ended.code, 3, "{ended:?}");
-    assert_eq!(ended.json()["written"], 0);
+    let outcome = run_with(&at, &arguments, &text).await;
+    assert_eq!(outcome.code, 3, "{outcome:?}");
+    assert_eq!(outcome.json()["written"], 0);
     // The exit code is the same if a line may have been stored, since running it again is safe.
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
     fake.script(1, [Act::ApplyAndCut]);
     fake.always(1, None);
     fake.script(1, vec![Act::Fail(WireError::NoLeader { node: 1 }); 10_000]);
-    let ended = run_with(&at, &arguments, &text).await;
-    assert_eq!(ended.code, 3, "{ended:?}");
-    assert_eq!(ended.error()["effect"], "unknown");
+    let outcome = run_with(&at, &arguments, &text).await;
+    assert_eq!(outcome.code, 3, "{outcome:?}");
+    assert_eq!(outcome.error()["effect"], "unknown");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_export_prints_import_reads_back_byte_for_byte() {
+async fn export_and_import_round_trip() {
     let fake = Fake::with_limits(1, 1 << 20, 7);
     let at = fake.listen().await;
     let mut text = jsonl((0..50).map(|number| (format!("k/{number:03}"), "wärme\t\n".to_owned())));
@@ -300,114 +303,114 @@ async fn what_export_prints_import_reads_back_byte_for_byte() {
 /// A running `kvctl pipe`.
 struct Pipe {
     child: Child,
-    answers: BufReader<std::process::ChildStdout>,
+    responses: BufReader<std::process::ChildStdout>,
 }
 
 impl Pipe {
     fn start(endpoints: &[String]) -> Self {
         let mut child = command(endpoints, &["pipe"]).spawn().expect("kvctl starts");
-        let answers = BufReader::new(child.stdout.take().expect("piped"));
-        Self { child, answers }
+        let responses = BufReader::new(child.stdout.take().expect("piped"));
+        Self { child, responses }
     }
 
-    fn ask(&mut self, line: &str) {
+    fn send(&mut self, line: &str) {
         let stdin = self.child.stdin.as_mut().expect("open");
         writeln!(stdin, "{line}").expect("read");
         stdin.flush().expect("read");
     }
 
-    fn answer(&mut self) -> String {
+    fn response(&mut self) -> String {
         let mut line = String::new();
-        self.answers.read_line(&mut line).expect("an answer");
+        self.responses.read_line(&mut line).expect("an answer");
         line.trim_end().to_owned()
     }
 
     fn end(mut self) -> (i32, String) {
         drop(self.child.stdin.take());
         let mut rest = String::new();
-        self.answers.read_to_string(&mut rest).expect("the rest");
+        self.responses.read_to_string(&mut rest).expect("the rest");
         (self.child.wait().expect("ends").code().expect("not killed"), rest)
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pipe_answers_in_the_order_of_completion_and_waits_for_the_rest_at_the_end() {
+async fn pipe_responds_in_order_of_completion() {
     let (fake, at) = cluster(1).await;
     let gate = Arc::new(Semaphore::new(0));
-    let ended = tokio::task::spawn_blocking(move || {
+    let outcome = tokio::task::spawn_blocking(move || {
         let mut pipe = Pipe::start(&at);
-        pipe.ask(r#"{"id":0,"op":"put","key":"session","value":"registered"}"#);
-        pipe.answer();
+        pipe.send(r#"{"id":0,"op":"put","key":"session","value":"registered"}"#);
+        pipe.response();
         fake.script(1, [Act::Hold(Arc::clone(&gate))]);
-        pipe.ask(r#"{"id":1,"op":"put","key":"slow","value":"1"}"#);
+        pipe.send(r#"{"id":1,"op":"put","key":"slow","value":"1"}"#);
         // Wait until the write has reached the node, so that it gets the scripted hold rather than the read.
-        while fake.asked().len() < 2 {
+        while fake.contacted().len() < 2 {
             std::thread::yield_now();
         }
-        pipe.ask(r#"{"id":2,"op":"get","key":"session"}"#);
-        assert!(pipe.answer().starts_with("{\"id\":2,"), "the quick one first");
+        pipe.send(r#"{"id":2,"op":"get","key":"session"}"#);
+        assert!(pipe.response().starts_with("{\"id\":2,"), "the quick one first");
         drop(pipe.child.stdin.take());
         gate.add_permits(1);
         pipe.end()
     });
-    let (code, rest) = ended.await.expect("not cancelled");
+    let (code, rest) = outcome.await.expect("not cancelled");
     assert_eq!((code, rest.as_str()), (0, "{\"id\":1,\"result\":\"ok\",\"revision\":3}\n"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_range_of_pipe_goes_on_where_it_ended_and_as_the_store_was() {
+async fn pipe_range_continues_at_same_revision() {
     let (_fake, at) = cluster(1).await;
     let mut pipe = Pipe::start(&at);
-    let mut ask = |request: Value| -> Value {
-        pipe.ask(&request.to_string());
-        serde_json::from_str(&pipe.answer()).expect("JSON")
+    let mut send = |request: Value| -> Value {
+        pipe.send(&request.to_string());
+        serde_json::from_str(&pipe.response()).expect("JSON")
     };
     for key in ["a", "b", "c"] {
-        ask(json!({"op": "put", "key": key, "value": "old"}));
+        send(json!({"op": "put", "key": key, "value": "old"}));
     }
-    let mut answer = ask(json!({"op": "range", "prefix": "", "limit": 2}));
-    assert_eq!(answer["more"], true, "{answer}");
-    ask(json!({"op": "put", "key": "c", "value": "new"}));
-    let mut request = answer["next"].take();
+    let mut response = send(json!({"op": "range", "prefix": "", "limit": 2}));
+    assert_eq!(response["more"], true, "{response}");
+    send(json!({"op": "put", "key": "c", "value": "new"}));
+    let mut request = response["next"].take();
     request["op"] = "range".into();
-    let rest = ask(request);
+    let rest = send(request);
     assert_eq!(rest["result"][0]["value"], "old", "{rest}");
     assert_eq!((&rest["more"], rest.get("next")), (&json!(false), None), "{rest}");
     assert_eq!(pipe.end().0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pipe_tells_the_effect_and_keeps_to_the_time_of_each_request() {
+async fn pipe_reports_effect_after_timeout() {
     let (fake, at) = cluster(1).await;
-    let ended = tokio::task::spawn_blocking(move || {
+    let outcome = tokio::task::spawn_blocking(move || {
         let mut pipe = Pipe::start(&at);
-        pipe.ask(r#"{"id":0,"op":"put","key":"session","value":"registered"}"#);
-        pipe.answer();
+        pipe.send(r#"{"id":0,"op":"put","key":"session","value":"registered"}"#);
+        pipe.response();
         fake.script(1, [Act::Never]);
-        pipe.ask(r#"{"id":1,"op":"put","key":"a","value":"1","timeout_ms":100}"#);
-        let answer: Value = serde_json::from_str(&pipe.answer()).expect("json");
+        pipe.send(r#"{"id":1,"op":"put","key":"a","value":"1","timeout_ms":100}"#);
+        let response: Value = serde_json::from_str(&pipe.response()).expect("json");
         assert_eq!(
-            (&answer["id"], &answer["kind"], &answer["effect"]),
+            (&response["id"], &response["kind"], &response["effect"]),
             (&json!(1), &json!("outcome_unknown"), &json!("unknown"))
         );
         fake.script(1, vec![Act::Fail(WireError::NoLeader { node: 1 }); 1000]);
-        pipe.ask(r#"{"id":2,"op":"put","key":"a","value":"1","timeout_ms":100}"#);
-        let answer: Value = serde_json::from_str(&pipe.answer()).expect("json");
+        pipe.send(r#"{"id":2,"op":"put","key":"a","value":"1","timeout_ms":100}"#);
+        let response: Value = serde_json::from_str(&pipe.response()).expect("json");
         assert_eq!(
-            (&answer["id"], &answer["kind"], &answer["effect"]),
+            (&response["id"], &response["kind"], &response["effect"]),
             (&json!(2), &json!("no_leader"), &json!("none"))
         );
         pipe.end()
     });
-    assert_eq!(ended.await.expect("not cancelled").0, 0);
+    assert_eq!(outcome.await.expect("not cancelled").0, 0);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_shows_all_members_and_its_exit_code_says_whether_they_work() {
+async fn status_reports_members_and_health() {
     let (fake, at) = cluster(4).await;
-    let ended = run(&at, &["-o", "json", "status"]).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
-    let document = ended.json();
+    let outcome = run(&at, &["-o", "json", "status"]).await;
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let document = outcome.json();
     assert_eq!(document["leader"], 1);
     assert_eq!((&document["term"], &document["healthy"]), (&json!(5), &json!(true)));
     assert_eq!(
@@ -429,20 +432,20 @@ async fn status_shows_all_members_and_its_exit_code_says_whether_they_work() {
     assert_eq!(document["healthy"], true, "three of four");
 
     fake.kill(4);
-    let ended = run(&at, &["-o", "json", "status"]).await;
-    assert_eq!((ended.code, &ended.json()["healthy"]), (6, &json!(false)), "two of four");
+    let outcome = run(&at, &["-o", "json", "status"]).await;
+    assert_eq!((outcome.code, &outcome.json()["healthy"]), (6, &json!(false)), "two of four");
 
     fake.kill(1);
     fake.kill(2);
-    let ended = run(&at, &["-o", "json", "status"]).await;
-    assert_eq!(ended.code, 3, "{ended:?}");
-    let document = ended.json();
+    let outcome = run(&at, &["-o", "json", "status"]).await;
+    assert_eq!(outcome.code, 3, "{outcome:?}");
+    let document = outcome.json();
     assert_eq!((&document["leader"], &document["nodes"][0]["id"]), (&Value::Null, &Value::Null));
     assert_eq!(run(&at, &["status"]).await.code, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn status_of_one_endpoint_shows_the_whole_cluster_and_can_wait_for_a_leader() {
+async fn status_discovers_members_and_waits_for_leader() {
     let (fake, at) = cluster(3).await;
     fake.lead(0);
     assert_eq!(run(&at[..1], &["status"]).await.code, 6, "no leader");
@@ -451,28 +454,28 @@ async fn status_of_one_endpoint_shows_the_whole_cluster_and_can_wait_for_a_leade
         tokio::spawn(async move { run(&at[..1], &["-o", "json", "status", "--wait", "20s"]).await })
     };
     fake.lead(2);
-    let ended = waiting.await.expect("not cancelled");
-    assert_eq!(ended.code, 0, "{ended:?}");
-    let document = ended.json();
+    let outcome = waiting.await.expect("not cancelled");
+    assert_eq!(outcome.code, 0, "{outcome:?}");
+    let document = outcome.json();
     assert_eq!(document["leader"], 2);
     assert_eq!(document["nodes"].as_array().map(Vec::len), Some(3));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_upgrade_waits_for_nodes_that_are_old_or_away_and_names_them() {
+async fn upgrade_names_blocking_nodes() {
     let (fake, at) = cluster(3).await;
     // A node of release 0.1.0, which would close the connection on an unknown request.
     fake.install(3, "0.1.0", (6, 6));
     fake.kill(2);
-    let ended = run(&at, &["upgrade"]).await;
-    assert_eq!((ended.code, ended.stderr.as_str()), (6, "level 2 is blocked by nodes 2, 3\n"));
-    let ended = run(&at, &["-o", "json", "upgrade"]).await;
-    assert_eq!((ended.code, ended.stderr.as_str()), (6, ""));
-    let document = ended.json();
+    let outcome = run(&at, &["upgrade"]).await;
+    assert_eq!((outcome.code, outcome.stderr.as_str()), (6, "level 2 is blocked by nodes 2, 3\n"));
+    let outcome = run(&at, &["-o", "json", "upgrade"]).await;
+    assert_eq!((outcome.code, outcome.stderr.as_str()), (6, ""));
+    let document = outcome.json();
     assert_eq!((&document["level"], &document["possible"]), (&json!(1), &json!(2)));
-    let [away, old] = [&document["blocked"][0], &document["blocked"][1]];
-    assert_eq!(away["id"], 2);
-    assert!(away["reason"].as_str().is_some_and(|it| it.starts_with("no answer (")), "{away}");
+    let [down, old] = [&document["blocked"][0], &document["blocked"][1]];
+    assert_eq!(down["id"], 2);
+    assert!(down["reason"].as_str().is_some_and(|it| it.starts_with("no answer (")), "{down}");
     let reason = "release 0.1.0 supports levels up to 1: install 0.2.0 or newer";
     assert_eq!(*old, json!({"id": 3, "reason": reason}));
     let release = env!("CARGO_PKG_VERSION");
@@ -485,35 +488,35 @@ async fn an_upgrade_waits_for_nodes_that_are_old_or_away_and_names_them() {
         ])
     );
     assert_eq!(run(&at, &["-o", "json", "status"]).await.json()["level_blocked"][1], *old);
-    let said = run(&at, &["status"]).await.stderr;
-    assert!(!said.contains("level"), "nothing can be done yet: {said}");
-    assert!(said.starts_with("voters: 2 of 3 up"), "{said}");
+    let message = run(&at, &["status"]).await.stderr;
+    assert!(!message.contains("level"), "nothing can be done yet: {message}");
+    assert!(message.starts_with("voters: 2 of 3 up"), "{message}");
 
     // A blocked upgrade fails without a prompt.
-    let ended = run(&at, &["-o", "json", "upgrade", "finish"]).await;
-    assert_eq!(ended.code, 4, "{ended:?}");
-    assert_eq!(ended.error()["error"], format!("node 3: {reason}"));
+    let outcome = run(&at, &["-o", "json", "upgrade", "finish"]).await;
+    assert_eq!(outcome.code, 4, "{outcome:?}");
+    assert_eq!(outcome.error()["error"], format!("node 3: {reason}"));
 
     fake.install(3, release, (6, 7));
     fake.revive(2);
-    let ended = run(&at, &["upgrade"]).await;
-    assert_eq!(ended.code, 0, "{ended:?}");
+    let outcome = run(&at, &["upgrade"]).await;
+    assert_eq!(outcome.code, 0, "{outcome:?}");
     let status = run(&at, &["status"]).await;
     let reminder = "level 2 is supported by all nodes; to switch to it: kvctl upgrade finish\n";
-    assert_eq!((ended.stderr.as_str(), status.stderr.as_str()), (reminder, reminder));
+    assert_eq!((outcome.stderr.as_str(), status.stderr.as_str()), (reminder, reminder));
     assert_eq!(run(&at, &["upgrade", "finish"]).await.code, 2, "there is no terminal to confirm");
     assert_eq!(run(&at, &["upgrade", "finish", "--yes"]).await.text(), "2\n");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn failures_have_their_exit_codes_and_forms() {
+async fn failures_have_exit_codes_and_hints() {
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
     // No leader: exit 3, nothing applied.
     fake.always(1, Some(Act::Fail(WireError::NoLeader { node: 1 })));
-    let ended = run(&at, &["-o", "json", "--timeout", "100ms", "put", "k", "v"]).await;
-    assert_eq!(ended.code, 3, "{ended:?}");
-    let error = ended.error();
+    let outcome = run(&at, &["-o", "json", "--timeout", "100ms", "put", "k", "v"]).await;
+    assert_eq!(outcome.code, 3, "{outcome:?}");
+    let error = outcome.error();
     assert_eq!((&error["kind"], &error["effect"]), (&json!("no_leader"), &json!("none")));
     assert_eq!(error["retryable"], true);
     assert!(error["hint"].as_str().is_some_and(|hint| hint.contains("kvctl status")), "{error}");
@@ -521,37 +524,37 @@ async fn failures_have_their_exit_codes_and_forms() {
     // A lost response: exit 5.
     fake.always(1, None);
     fake.script(1, [Act::Never]);
-    let ended = run(&at, &["--timeout", "300ms", "put", "k", "v"]).await;
-    assert_eq!(ended.code, 5, "{ended:?}");
-    assert!(ended.stderr.starts_with("error: write outcome unknown: "), "{ended:?}");
-    assert!(ended.stderr.contains("\nhint: "), "{ended:?}");
+    let outcome = run(&at, &["--timeout", "300ms", "put", "k", "v"]).await;
+    assert_eq!(outcome.code, 5, "{outcome:?}");
+    assert!(outcome.stderr.starts_with("error: write outcome unknown: "), "{outcome:?}");
+    assert!(outcome.stderr.contains("\nhint: "), "{outcome:?}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nodes_without_a_common_protocol_version_are_told_at_once_with_what_to_install() {
+async fn protocol_mismatch_fails_immediately() {
     let (fake, at) = cluster(1).await;
     fake.install(1, "2.1.0", (90, 91));
     let release = env!("CARGO_PKG_VERSION");
     // The test would hang if the error depended on the deadline.
-    let ended = run(&at, &["get", "key", "--timeout", "1h", "-o", "json"]).await;
-    assert_eq!(ended.code, 3, "{ended:?}");
-    let said = json!({
+    let outcome = run(&at, &["get", "key", "--timeout", "1h", "-o", "json"]).await;
+    assert_eq!(outcome.code, 3, "{outcome:?}");
+    let message = json!({
         "error": format!("{} (release 2.1.0) speaks protocol versions 90 to 91, this kvctl ({release}) 6 to 9", at[0]),
         "kind": "protocol",
         "effect": "none",
         "retryable": false,
         "hint": "install kvctl 2.0 or newer",
     });
-    assert_eq!(ended.error(), said);
+    assert_eq!(outcome.error(), message);
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_interrupted_command_exits_130() {
+async fn sigint_exits_130() {
     let (_fake, at) = cluster(1).await;
     let code = tokio::task::spawn_blocking(move || {
         let mut pipe = Pipe::start(&at);
-        pipe.ask(r#"{"id":1,"op":"get","key":"a"}"#);
-        pipe.answer();
+        pipe.send(r#"{"id":1,"op":"get","key":"a"}"#);
+        pipe.response();
         let id = pipe.child.id().to_string();
         let sent = Command::new("kill").args(["-INT", &id]).status().expect("kill runs");
         assert!(sent.success(), "the signal is sent");
@@ -572,9 +575,9 @@ async fn bench_measures_verifies_and_cleans_up() {
         let mut arguments =
             vec!["-o", "json", "bench", workload, "--seconds", "1", "--clients", "16"];
         arguments.extend_from_slice(more);
-        let ended = run(&at, &arguments).await;
-        assert_eq!(ended.code, 0, "{ended:?}");
-        let document = ended.json();
+        let outcome = run(&at, &arguments).await;
+        assert_eq!(outcome.code, 0, "{outcome:?}");
+        let document = outcome.json();
         let fields: Vec<&str> =
             document.as_object().expect("an object").keys().map(String::as_str).collect();
         assert_eq!(fields.len(), 16, "{fields:?}");
@@ -589,11 +592,12 @@ async fn bench_measures_verifies_and_cleans_up() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn bench_finds_out_that_acknowledged_writes_are_gone() {
+async fn bench_detects_lost_writes() {
     let (fake, at) = cluster(1).await;
     assert_eq!(run(&at, &["put", "session", "registered"]).await.code, 0);
     fake.always(1, Some(Act::Lie));
-    let ended = run(&at, &["-o", "json", "bench", "put", "--seconds", "1", "--clients", "2"]).await;
-    assert_eq!(ended.code, 6, "{ended:?}");
-    assert!(ended.stderr.contains("was acknowledged last"), "{}", ended.stderr);
+    let outcome =
+        run(&at, &["-o", "json", "bench", "put", "--seconds", "1", "--clients", "2"]).await;
+    assert_eq!(outcome.code, 6, "{outcome:?}");
+    assert!(outcome.stderr.contains("was acknowledged last"), "{}", outcome.stderr);
 }

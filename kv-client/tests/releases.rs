@@ -21,7 +21,7 @@ fn failure<T: std::fmt::Debug>(result: Result<T>) -> Error {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_node_without_a_common_protocol_version_is_left_alone() -> Result<()> {
+async fn incompatible_node_is_skipped() -> Result<()> {
     let fake = Fake::new(2);
     fake.lead(0);
     fake.install(1, "2.1.0", (90, 91));
@@ -41,7 +41,7 @@ async fn a_node_without_a_common_protocol_version_is_left_alone() -> Result<()> 
 }
 
 #[tokio::test(start_paused = true)]
-async fn if_no_node_has_a_common_protocol_version_every_call_says_so_at_once() -> Result<()> {
+async fn calls_fail_immediately_if_all_nodes_are_incompatible() -> Result<()> {
     let fake = Fake::new(2);
     for node in [1, 2] {
         fake.install(node, "2.1.0", (90, 91));
@@ -75,7 +75,7 @@ async fn if_no_node_has_a_common_protocol_version_every_call_says_so_at_once() -
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_write_whose_node_comes_back_with_another_protocol_is_unknown_at_once() -> Result<()> {
+async fn write_is_unknown_if_node_returns_incompatible() -> Result<()> {
     let fake = Fake::new(1);
     let kv = client(&fake, &[1]).await;
     kv.put("key", "1").await?;

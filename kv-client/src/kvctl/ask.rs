@@ -6,7 +6,7 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{narrate, sanitize};
 
 /// Fails unless standard input is a terminal, where the user could confirm `what`.
-pub(crate) fn possible(what: &str) -> Result<(), Failure> {
+pub(crate) fn ensure_interactive(what: &str) -> Result<(), Failure> {
     if io::stdin().is_terminal() {
         return Ok(());
     }
@@ -14,21 +14,21 @@ pub(crate) fn possible(what: &str) -> Result<(), Failure> {
 }
 
 /// Prompts for confirmation. Unless the user confirms, prints `otherwise` and fails with exit code 1.
-pub(crate) async fn agreed(question: &str, otherwise: &str) -> Result<(), Failure> {
+pub(crate) async fn confirm(question: &str, otherwise: &str) -> Result<(), Failure> {
     let mut error_output = io::stderr().lock();
     write!(error_output, "{} [y/N] ", sanitize(question))
         .and_then(|()| error_output.flush())
         .map_err(|error| Failure::io("standard error", error))?;
     drop(error_output);
-    let answer = tokio::task::spawn_blocking(|| {
+    let reply = tokio::task::spawn_blocking(|| {
         let mut line = String::new();
         io::stdin().lock().read_line(&mut line).map(|_| line)
     });
-    let answer = match answer.await {
+    let reply = match reply.await {
         Ok(line) => line.map_err(|error| Failure::io("standard input", error))?,
         Err(error) => return Err(Failure::io("standard input", io::Error::other(error))),
     };
-    if matches!(answer.trim(), "y" | "Y" | "yes") {
+    if matches!(reply.trim(), "y" | "Y" | "yes") {
         return Ok(());
     }
     narrate(otherwise);

@@ -12,7 +12,7 @@ pub(crate) enum Failure {
     /// A check found a problem: exit 6. The report has already been printed.
     Problem,
     /// No node responded: exit 3. The report has already been printed.
-    NobodyAnswered,
+    NoResponse,
     /// Bad usage or input, detected locally.
     Usage { message: String, hint: String },
     /// A failed write.
@@ -70,7 +70,7 @@ impl Failure {
             Self::OutputClosed => 0,
             Self::No => 1,
             Self::Usage { .. } => 2,
-            Self::NobodyAnswered | Self::Import(_) => 3,
+            Self::NoResponse | Self::Import(_) => 3,
             Self::Write(error) | Self::Read(error) | Self::Line { error, .. } => code_of(error),
             Self::Problem | Self::BadFile { .. } => 6,
             Self::Io { .. } => 7,
@@ -100,7 +100,7 @@ impl Failure {
         match self {
             Self::No
             | Self::Problem
-            | Self::NobodyAnswered
+            | Self::NoResponse
             | Self::OutputClosed
             | Self::Command(_)
             | Self::Interrupted => None,

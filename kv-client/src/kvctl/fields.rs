@@ -6,7 +6,7 @@ use bytes::Bytes;
 use serde_json::{Map, Value};
 
 use crate::KeyRange;
-use crate::kvctl::text_file::unmarked;
+use crate::kvctl::text_file::strip_bom;
 
 /// The fields of an object. Each is taken once, so that any remaining field can be reported as unexpected.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ pub(crate) struct Fields(Map<String, Value>);
 impl Fields {
     /// Parses a JSON object. Fails for any other input.
     pub(crate) fn parse(text: &[u8]) -> Result<Self, String> {
-        let parsed: Value = serde_json::from_slice(unmarked(text)).map_err(|error| {
+        let parsed: Value = serde_json::from_slice(strip_bom(text)).map_err(|error| {
             format!("not JSON: {}", error.to_string().replace("line 1 column", "column"))
         })?;
         let Value::Object(fields) = parsed else {
@@ -171,25 +171,25 @@ mod tests {
     }
 
     #[test]
-    fn a_field_of_the_wrong_kind_is_named() {
-        for (text, said) in [
+    fn reports_wrong_types() {
+        for (text, message) in [
             (r#"{"a":5}"#, "\"a\" must be a string, not a number"),
             (r#"{"a":null}"#, "\"a\" must be a string, not null"),
             (r#"{"a":"a","a_base64":"YQ=="}"#, "both \"a\" and \"a_base64\" are given"),
             (r#"{"a_base64":[]}"#, "\"a_base64\" must be a string, not a list"),
         ] {
-            assert_eq!(fields(text).bytes("a"), Err(said.to_owned()));
+            assert_eq!(fields(text).bytes("a"), Err(message.to_owned()));
         }
         assert!(fields(r#"{"a_base64":"?"}"#).bytes("a").is_err(), "not base64");
-        let said = |text| fields(text).number("a").unwrap_err();
-        assert_eq!(said(r#"{"a":-1}"#), "\"a\" must be a whole number, 0 or more, not -1");
-        assert_eq!(said(r#"{"a":"1"}"#), "\"a\" must be a number, not a string");
-        let said = fields(r#"{"a":1}"#).flag("a").unwrap_err();
-        assert_eq!(said, "\"a\" must be true or false, not a number");
+        let message = |text| fields(text).number("a").unwrap_err();
+        assert_eq!(message(r#"{"a":-1}"#), "\"a\" must be a whole number, 0 or more, not -1");
+        assert_eq!(message(r#"{"a":"1"}"#), "\"a\" must be a number, not a string");
+        let message = fields(r#"{"a":1}"#).flag("a").unwrap_err();
+        assert_eq!(message, "\"a\" must be true or false, not a number");
     }
 
     #[test]
-    fn what_is_missing_and_what_is_left_is_named() {
+    fn reports_missing_and_unexpected_fields() {
         let mut found = fields(r#"{"limit":null,"valeu":""}"#);
         assert_eq!(found.number("limit"), Ok(None));
         let missing = found.required("value", Fields::bytes);
@@ -199,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_a_prefix_or_its_ends() {
+    fn range_is_a_prefix_or_bounds() {
         let range = |text| fields(text).range();
         assert_eq!(range("{}"), Ok(None));
         assert_eq!(range(r#"{"prefix":"a"}"#), Ok(Some(crate::prefix("a"))));

@@ -101,7 +101,7 @@ pub(crate) fn exported(item: &KeyValue) -> Object {
 }
 
 /// Returns the request fields that continue a range after a partial response.
-pub(crate) fn going_on(next: &Cursor) -> Object {
+pub(crate) fn continuation(next: &Cursor) -> Object {
     let rest = next.rest();
     let from = Object::new().with_bytes("from", &rest.start);
     let bounds = match &rest.end {
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_not_utf8_travel_as_base64_each_field_by_itself() {
+    fn invalid_utf8_is_base64_per_field() {
         let line = exported(&key_value(b"k\xff", "wärme\n".as_bytes())).to_line();
         assert_eq!(line, r#"{"key_base64":"a/8=","value":"wärme\n"}"#);
         let mut parsed = Fields::parse(line.as_bytes()).unwrap();
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn every_byte_string_comes_back_as_it_was() {
+    fn all_bytes_round_trip() {
         for byte in 0..=u8::MAX {
             let value = [b'x', byte];
             let line = exported(&key_value(b"k", &value)).to_line();

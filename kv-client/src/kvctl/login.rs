@@ -35,20 +35,20 @@ pub(crate) fn credentials(global: &Global) -> Result<Option<Credentials>, Failur
         Some(file) => read(&file)?,
         None => BTreeMap::new(),
     };
-    Ok(tokens.get(&place(global)).map(Credentials::token))
+    Ok(tokens.get(&cluster_key(global)).map(Credentials::token))
 }
 
 /// Returns the credentials of `user`, with the password from `--password-file` or from a prompt.
 pub(crate) fn password_of(global: &Global, user: &str) -> Result<Credentials, Failure> {
     let password = match &global.password_file {
-        Some(file) => password_in(file)?,
+        Some(file) => read_password_file(file)?,
         None => ask(&format!("Password of {user}"))?,
     };
     Ok(Credentials::password(user, password))
 }
 
 /// Returns the first line of a file, without its line ending.
-fn password_in(file: &Path) -> Result<String, Failure> {
+fn read_password_file(file: &Path) -> Result<String, Failure> {
     let text =
         fs::read_to_string(file).map_err(|error| Failure::io(file.display().to_string(), error))?;
     Ok(text.trim_start_matches('\u{feff}').lines().next().unwrap_or_default().to_owned())
@@ -64,11 +64,11 @@ pub(crate) fn remember(global: &Global, token: Option<String>) -> Result<(), Fai
         return Err(Failure::usage("there is no place for the login", hint));
     };
     let mut tokens = read(&file)?;
-    let before = match token {
-        Some(token) => tokens.insert(place(global), token.clone()) != Some(token),
-        None => tokens.remove(&place(global)).is_some(),
+    let has_changed = match token {
+        Some(token) => tokens.insert(cluster_key(global), token.clone()) != Some(token),
+        None => tokens.remove(&cluster_key(global)).is_some(),
     };
-    if before { write(&file, &tokens) } else { Ok(()) }
+    if has_changed { write(&file, &tokens) } else { Ok(()) }
 }
 
 /// Updates the stored token if a node has renewed it.
@@ -80,7 +80,7 @@ pub(crate) fn renew(global: &Global, credentials: &Credentials) {
     }
 }
 
-fn place(global: &Global) -> String {
+fn cluster_key(global: &Global) -> String {
     global.endpoints.join(",")
 }
 

@@ -50,13 +50,13 @@ pub fn main() -> ExitCode {
         }
     };
     // `lock` handles signals itself, to release the lock first.
-    let ends_itself = matches!(cli.command, Command::Lock(_));
+    let handles_signals = matches!(cli.command, Command::Lock(_));
     let ended = runtime.block_on(async {
         tokio::select! {
             // Poll the command first, in case it handles the interruption.
             biased;
             ended = commands::run(cli) => ended,
-            interrupted = tokio::signal::ctrl_c(), if !ends_itself => match interrupted {
+            interrupted = tokio::signal::ctrl_c(), if !handles_signals => match interrupted {
                 Ok(()) => Err(Failure::Interrupted),
                 Err(error) => Err(Failure::io("cannot wait for signals", error)),
             },
@@ -77,8 +77,8 @@ pub fn main() -> ExitCode {
 
 /// Prints a parser error, and returns the exit code: 0 for help and version, 2 otherwise.
 fn usage(error: &clap::Error) -> ExitCode {
-    let is_answer = matches!(error.kind(), UsageKind::DisplayHelp | UsageKind::DisplayVersion);
-    if !is_answer && asks_for_json() {
+    let is_help = matches!(error.kind(), UsageKind::DisplayHelp | UsageKind::DisplayVersion);
+    if !is_help && wants_json() {
         let text = error.to_string();
         // The paragraphs are: the error, an optional tip, the usage, and a pointer to the help.
         let mut paragraphs = text
@@ -96,13 +96,13 @@ fn usage(error: &clap::Error) -> ExitCode {
         print_error(&report, true);
     } else if error.print().is_err() {
         // The output was closed.
-        return ExitCode::from(if is_answer { 0 } else { 2 });
+        return ExitCode::from(if is_help { 0 } else { 2 });
     }
-    ExitCode::from(if is_answer { 0 } else { 2 })
+    ExitCode::from(if is_help { 0 } else { 2 })
 }
 
 /// Returns whether the arguments, which could not be parsed, select JSON output.
-fn asks_for_json() -> bool {
+fn wants_json() -> bool {
     let arguments: Vec<_> = std::env::args_os().collect();
     arguments.iter().any(|argument| argument == "-ojson" || argument == "--output=json")
         || arguments

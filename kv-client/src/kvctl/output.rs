@@ -39,15 +39,15 @@ impl Output {
     ///
     /// # Errors
     /// The format is raw, which only `get` supports.
-    pub(crate) fn new(asked: Option<Format>) -> Result<Self, Failure> {
-        if asked == Some(Format::Raw) {
+    pub(crate) fn new(format: Option<Format>) -> Result<Self, Failure> {
+        if format == Some(Format::Raw) {
             return Err(Failure::usage(
                 "-o raw is for get only",
                 "use plain or json; they are exact too",
             ));
         }
         let fallback = if io::stdout().is_terminal() { Format::Table } else { Format::Plain };
-        Ok(Self::with_format(asked.unwrap_or(fallback)))
+        Ok(Self::with_format(format.unwrap_or(fallback)))
     }
 
     pub(crate) fn with_format(format: Format) -> Self {
@@ -123,8 +123,8 @@ impl Output {
             table.add_row(row);
         }
         let last = header.len().saturating_sub(1);
-        for (place, column) in table.column_iter_mut().enumerate() {
-            column.set_padding((0, if place == last { 0 } else { 2 }));
+        for (index, column) in table.column_iter_mut().enumerate() {
+            column.set_padding((0, if index == last { 0 } else { 2 }));
         }
         self.styled_line(&table.trim_fmt())
     }
@@ -159,7 +159,7 @@ pub(crate) async fn output_closed() {
         loop {
             match rustix::event::poll(&mut watched, None) {
                 Err(Errno::INTR) => {}
-                told => break told.is_ok(),
+                result => break result.is_ok(),
             }
         }
     });
@@ -286,7 +286,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plain_escapes_what_would_break_lines_and_fields_and_nothing_else() {
+    fn escapes_separators_and_invalid_utf8() {
         assert_eq!(escape(b"a\tb\nc\\d\r"), "a\\tb\\nc\\\\d\\r");
         assert_eq!(escape("Warīsān ✓".as_bytes()), "Warīsān ✓");
         assert_eq!(escape(b"x\xff\xfey"), "x\\xff\\xfey");
@@ -295,7 +295,7 @@ mod tests {
     }
 
     #[test]
-    fn different_bytes_never_look_the_same_in_plain() {
+    fn escaping_is_unambiguous() {
         let literal = escape(b"\\xff");
         let byte = escape(b"\xff");
         assert_ne!(literal, byte);
@@ -303,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn long_cells_are_cut_and_say_so() {
+    fn long_cells_are_truncated() {
         let cut = cell(&[b'v'; 500]);
         assert!(cut.ends_with("… (500 bytes)"), "{cut}");
     }

@@ -20,10 +20,10 @@ use tokio::signal::unix::{self, SignalKind};
 use tokio::time::{Instant, sleep};
 
 /// How long to wait after SIGKILL. Processes of other users cannot be killed.
-const KILLED: Duration = Duration::from_secs(1);
+const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How often to poll whether the group is empty. The kernel only reports the exit of direct children.
-const LOOK: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// A running command, with all descendants that remain in its group.
 pub(crate) struct ProcessGroup {
@@ -155,13 +155,13 @@ impl ProcessGroup {
         // A stopped process handles SIGTERM only after SIGCONT.
         self.signal(Signal::CONT);
         while !self.is_gone()? {
-            if Instant::now() >= until + KILLED {
+            if Instant::now() >= until + KILL_TIMEOUT {
                 break;
             }
             if Instant::now() >= until {
                 self.signal(Signal::KILL);
             }
-            sleep(LOOK).await;
+            sleep(POLL_INTERVAL).await;
         }
         Ok(())
     }
@@ -198,16 +198,16 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn what_a_command_has_started_ends_with_it() {
+    async fn children_terminate_with_the_command() {
         let mut group = started("sleep 600 & echo begun; wait").await;
-        let begun = Instant::now();
-        group.end(begun + Duration::from_secs(60)).await.unwrap();
+        let started = Instant::now();
+        group.end(started + Duration::from_secs(60)).await.unwrap();
         assert_eq!(test_kill_process_group(group.id), Err(Errno::SRCH), "the group is empty");
-        assert!(begun.elapsed() < Duration::from_secs(30), "does not wait for the deadline");
+        assert!(started.elapsed() < Duration::from_secs(30), "does not wait for the deadline");
     }
 
     #[tokio::test]
-    async fn who_does_not_end_when_asked_is_killed_in_time() {
+    async fn ignored_sigterm_leads_to_sigkill() {
         let mut group = started("trap '' TERM; echo begun; while :; do sleep 0.1; done").await;
         let until = Instant::now() + Duration::from_millis(300);
         group.end(until).await.unwrap();
@@ -216,7 +216,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_command_that_has_ended_leaves_its_exit_code() {
+    async fn returns_the_exit_code() {
         let mut group = started("echo begun; exit 9").await;
         let Change::Ended(ended) = group.next().await.unwrap() else {
             panic!("it was not suspended")

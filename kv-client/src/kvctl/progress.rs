@@ -34,7 +34,7 @@ pub(crate) fn aside(print: impl FnOnce()) {
 /// A progress bar, drawn only on a terminal and cleared when dropped.
 pub(crate) struct Progress {
     total: Option<u64>,
-    begun: Instant,
+    started: Instant,
     is_possible: bool,
     bar: OnceLock<ProgressBar>,
 }
@@ -43,7 +43,7 @@ impl Progress {
     /// Creates a bar for `total` bytes or other steps, or a spinner if the total is unknown.
     pub(crate) fn new(total: Option<u64>) -> Self {
         let is_possible = moves_cursor(&io::stderr());
-        Self { total, begun: Instant::now(), is_possible, bar: OnceLock::new() }
+        Self { total, started: Instant::now(), is_possible, bar: OnceLock::new() }
     }
 
     /// Creates a spinner for a command that streams its results. It is hidden if they go to the terminal.
@@ -57,7 +57,7 @@ impl Progress {
     pub(crate) fn show(&self, steps: u64, done: u64, things: &str) {
         let Some(bar) = self.bar() else { return };
         bar.set_position(steps);
-        let elapsed = self.begun.elapsed().as_millis().max(1);
+        let elapsed = self.started.elapsed().as_millis().max(1);
         let rate = u128::from(done) * 1000 / elapsed;
         bar.set_message(format!("{done} {things}, {rate} {things}/s"));
     }
@@ -70,7 +70,7 @@ impl Progress {
     }
 
     fn bar(&self) -> Option<&ProgressBar> {
-        let is_due = self.is_possible && self.begun.elapsed() >= SHOWN_AFTER;
+        let is_due = self.is_possible && self.started.elapsed() >= SHOWN_AFTER;
         is_due.then(|| self.bar.get_or_init(|| self.make()))
     }
 
@@ -82,7 +82,7 @@ impl Progress {
         // The templates are valid constants.
         let style = ProgressStyle::with_template(template)
             .unwrap_or_else(|_invalid| ProgressStyle::default_bar());
-        let bar = bar.with_style(style).with_elapsed(self.begun.elapsed());
+        let bar = bar.with_style(style).with_elapsed(self.started.elapsed());
         *SHOWN.lock() = Some(bar.clone());
         bar
     }

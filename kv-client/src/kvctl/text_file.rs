@@ -18,7 +18,7 @@ const COMPRESSED: [(&[u8], &str, &str); 3] =
     [(b"\x1f\x8b", "gzip", "zcat"), (b"\xfd7zXZ\0", "xz", "xzcat"), (b"BZh", "bzip2", "bzcat")];
 
 /// Strips a leading byte order mark.
-pub(crate) fn unmarked(text: &[u8]) -> &[u8] {
+pub(crate) fn strip_bom(text: &[u8]) -> &[u8] {
     text.strip_prefix(BYTE_ORDER_MARK).unwrap_or(text)
 }
 
@@ -60,7 +60,7 @@ pub(crate) fn other_format(first: &[u8], path: &Path) -> Option<Other> {
 
 /// Detects delimited text from a file's first line.
 pub(crate) fn looks_like_csv(first: &[u8], path: &Path) -> Option<Other> {
-    let first = unmarked(first);
+    let first = strip_bom(first);
     let separator = [',', ';', '\t'].into_iter().find(|it| first.contains(&(*it as u8)))?;
     if first.starts_with(b"{") || std::str::from_utf8(first).is_err() {
         return None;
@@ -91,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_lines_of_json_is_named_with_a_command_that_makes_it_so() {
+    fn other_formats_get_a_conversion_hint() {
         for (first, command) in [
             (&b"\x1f\x8b\x08\x00"[..], "zcat 'my keys' |"),
             (b"\xfd7zXZ\0\0", "xzcat 'my keys' |"),
@@ -108,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn columns_are_made_objects_by_their_separator() {
+    fn csv_hint_uses_the_separator() {
         let hint = |first: &[u8]| looks_like_csv(first, Path::new("-")).map(|it| it.hint);
         assert!(
             hint(b"a;1\n")
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_of_json_are_left_to_the_import_good_or_bad() {
+    fn json_lines_get_no_hint() {
         for first in [
             &b"{\"key\":\"a\",\"value\":\"1\"}"[..],
             b"{\"format\":\"kv-snapshots\"}",

@@ -96,8 +96,8 @@ impl<T> Conditional<T> {
 }
 
 /// Returns the error for an unexpected response. If the request was a write, it may have taken effect.
-pub(crate) fn mismatch(asked: &str, answer: &Response, effect: Effect) -> Error {
-    let got = match answer {
+pub(crate) fn mismatch(request: &str, response: &Response, effect: Effect) -> Error {
+    let got = match response {
         Response::Session { .. } => "a session",
         Response::Written { .. } => "the answer of a put",
         Response::Deleted { .. } => "the answer of a delete",
@@ -114,7 +114,7 @@ pub(crate) fn mismatch(asked: &str, answer: &Response, effect: Effect) -> Error 
     Error::new(
         ErrorKind::Protocol,
         effect,
-        format!("unexpected answer to {asked}: {got}"),
+        format!("unexpected answer to {request}: {got}"),
         "the client and the node are incompatible; check their versions",
     )
 }

@@ -136,7 +136,7 @@ impl Put {
 
     /// Replaces a value that was read before, if it has not changed since then. The key keeps its lease.
     #[cfg(any(feature = "cli", feature = "typed"))]
-    pub(crate) fn in_place_of(self, found: &KeyValue) -> ConditionalPut {
+    pub(crate) fn replacing(self, found: &KeyValue) -> ConditionalPut {
         let put = if found.lease == 0 { self } else { self.lease_id(found.lease) };
         put.if_revision(found.mod_revision)
     }
@@ -339,7 +339,7 @@ impl Put {
                     Some(Response::Value { found, .. }) if !succeeded => {
                         Ok(Response::Refused { revision, current: found })
                     }
-                    Some(answer) => Ok(answer),
+                    Some(response) => Ok(response),
                     None => Ok(Response::Written { revision, previous: None }),
                 }
             }

@@ -50,8 +50,8 @@ impl Cursor {
     }
 
     /// Returns the position after the last item of a page.
-    pub(crate) fn behind(last: &Bytes, range: KeyRange, reverse: bool, revision: u64) -> Self {
-        Self { rest: rest_behind(range, last, reverse), reverse, revision }
+    pub(crate) fn after(last: &Bytes, range: KeyRange, reverse: bool, revision: u64) -> Self {
+        Self { rest: rest_after(range, last, reverse), reverse, revision }
     }
 
     /// Returns the rest of the range.
@@ -237,7 +237,7 @@ impl Range {
         let revision = revision.unwrap_or(read_at);
         let next = match (more, items.last()) {
             (false, _) => None,
-            (true, Some(last)) => Some(Cursor::behind(&last.key, range, reverse, revision)),
+            (true, Some(last)) => Some(Cursor::after(&last.key, range, reverse, revision)),
             (true, None) => {
                 return Err(Error::new(
                     ErrorKind::Protocol,
@@ -252,7 +252,7 @@ impl Range {
 }
 
 /// Returns the rest of `range` after `last`.
-fn rest_behind(range: KeyRange, last: &Bytes, reverse: bool) -> KeyRange {
+fn rest_after(range: KeyRange, last: &Bytes, reverse: bool) -> KeyRange {
     if reverse {
         return KeyRange { start: range.start, end: Some(last.clone()) };
     }
@@ -444,10 +444,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_listing_goes_on_right_behind_its_last_key_in_both_directions() {
+    fn range_continues_after_last_key() {
         let range = crate::between("a", "z");
         let last = Bytes::from_static(b"m");
-        assert_eq!(rest_behind(range.clone(), &last, false), crate::between(b"m\0", "z"));
-        assert_eq!(rest_behind(range, &last, true), crate::between("a", "m"));
+        assert_eq!(rest_after(range.clone(), &last, false), crate::between(b"m\0", "z"));
+        assert_eq!(rest_after(range, &last, true), crate::between("a", "m"));
     }
 }

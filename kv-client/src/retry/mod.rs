@@ -44,12 +44,12 @@ use crate::connection::Link;
 use crate::endpoints::{Directory, Endpoint};
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::incompatible::recreated;
-use crate::job::{Answer, Job, Lane, Stage, Ticket};
+use crate::job::{Job, Lane, Stage, Ticket, WireResult};
 use crate::session::{Sessions, Tag};
 use crate::transport::{has_secret, secret_withheld};
 
 /// Redirections followed without a pause. Two nodes that redirect to each other must not cause a tight loop.
-const REDIRECTIONS_AT_ONCE: u32 = 3;
+const IMMEDIATE_REDIRECTS_MAX: u32 = 3;
 
 /// An attempt has at most this fraction of the call's time before another node is tried: the first one may be waiting for a
 /// leader that hangs, while the others have elected a new one.
@@ -90,10 +90,10 @@ pub(crate) async fn write(
             Ok(Ok(tag)) => tag,
             // There was not enough time left to register a session.
             Ok(Err(error)) if error.kind() == ErrorKind::Timeout => {
-                return Err(not_begun(directory, sessions, deadline));
+                return Err(not_started_error(directory, sessions, deadline));
             }
             Ok(Err(error)) => return Err(error),
-            Err(_elapsed) => return Err(not_begun(directory, sessions, deadline)),
+            Err(_elapsed) => return Err(not_started_error(directory, sessions, deadline)),
         };
         let mut call = Call::new(directory, Lane::Write, deadline);
         let ended = call.run(|| {
@@ -117,7 +117,7 @@ pub(crate) async fn write(
 }
 
 /// Returns the error for a write that got no session, or no sequence number, before its deadline.
-fn not_begun(directory: &Directory, sessions: &Sessions, deadline: Deadline) -> Error {
+fn not_started_error(directory: &Directory, sessions: &Sessions, deadline: Deadline) -> Error {
     if sessions.is_registered() {
         return Error::new(
             ErrorKind::Timeout,
@@ -298,16 +298,16 @@ impl<'a> Call<'a> {
             }
             self.needed = request.since();
             let (position, endpoint) = self.directory.route(self.lane, self.avoid, self.needed);
-            if self.directory.looks_around() {
+            if self.directory.has_alternatives() {
                 self.directory.check_leader(&endpoint);
             }
             let (link, has_secret) = (endpoint.link(), has_secret(&request));
             let next = match self.attempt(position, link, request).await {
-                Attempt::Answered(Ok(response)) => {
-                    self.directory.heard();
+                Attempt::Response(Ok(response)) => {
+                    self.directory.record_response();
                     return Ok(response);
                 }
-                Attempt::Answered(Err(error)) => self.judge(position, error)?,
+                Attempt::Response(Err(error)) => self.handle_error(position, error)?,
                 Attempt::Failed { sent: false } if has_secret && link.is_exposed() => {
                     return Err(CallError::Failed(
                         self.settled(secret_withheld(&endpoint.address)),
@@ -316,17 +316,17 @@ impl<'a> Call<'a> {
                 Attempt::Failed { sent } => {
                     self.connection_failed(position, &endpoint, link, sent)?
                 }
-                Attempt::LimitPassed { sent } => {
-                    self.no_answer(&endpoint, sent);
-                    self.elsewhere(position)
+                Attempt::TimedOut { sent } => {
+                    self.record_timeout(&endpoint, sent);
+                    self.fail_over(position)
                 }
                 Attempt::Overtaken { sent } => {
-                    self.no_answer(&endpoint, sent);
+                    self.record_timeout(&endpoint, sent);
                     self.avoid = Some(position);
                     Next::Now
                 }
-                Attempt::DeadlinePassed { sent } => {
-                    self.no_answer(&endpoint, sent);
+                Attempt::DeadlineExceeded { sent } => {
+                    self.record_timeout(&endpoint, sent);
                     return Err(CallError::Failed(self.final_error()));
                 }
             };
@@ -340,8 +340,8 @@ impl<'a> Call<'a> {
                 return Err(CallError::Failed(self.final_error()));
             }
             self.tried = 0;
-            if let Some(reason) = self.last.silence() {
-                self.directory.silent(reason);
+            if let Some(reason) = self.last.outage() {
+                self.directory.record_outage(reason);
             }
             sleep_until(until).await;
         }
@@ -353,7 +353,7 @@ impl<'a> Call<'a> {
         let stays = may_be_overtaken && self.lane == Lane::Write;
         let attempt_limit = if stays { self.deadline.attempt } else { self.attempt_limit };
         let ticket = Arc::new(Ticket::default());
-        let (reply, answer) = oneshot::channel();
+        let (reply, received) = oneshot::channel();
         let job = Job {
             request,
             deadline: self.deadline.at,
@@ -362,22 +362,22 @@ impl<'a> Call<'a> {
             ticket: Arc::clone(&ticket),
             reply,
         };
-        let mut answered = pin!(async {
+        let mut completion = pin!(async {
             link.submit(self.lane, job).await;
-            answer.await
+            received.await
         });
         let mut was_queued = false;
         // The time for this attempt starts here.
         let mut since = Instant::now();
-        let mut batches_answered = link.batches_answered();
+        let mut batches_completed = link.batches_completed();
         if may_be_overtaken {
             // Nearly every attempt ends here, at the cost of a single timer.
             let limit = attempt_limit.map_or(self.deadline.at, |limit| since + limit);
             let until = Directory::slow_at().min(limit).min(self.deadline.at);
-            match timeout_at(until, &mut answered).await {
-                Ok(Ok(answer)) => return Attempt::Answered(answer),
+            match timeout_at(until, &mut completion).await {
+                Ok(Ok(received)) => return Attempt::Response(received),
                 Ok(Err(_dropped)) => {
-                    return Attempt::Failed { sent: ticket.give_up() == Stage::Sent };
+                    return Attempt::Failed { sent: ticket.cancel() == Stage::Sent };
                 }
                 Err(_elapsed) => {}
             }
@@ -388,33 +388,33 @@ impl<'a> Call<'a> {
             let until = limit.map_or(self.deadline.at, |limit| limit.min(self.deadline.at));
             let waited = tokio::select! {
                 biased;
-                waited = timeout_at(until, &mut answered) => waited,
+                waited = timeout_at(until, &mut completion) => waited,
                 () = &mut overtaken, if may_be_overtaken => {
-                    return Attempt::Overtaken { sent: ticket.give_up() == Stage::Sent };
+                    return Attempt::Overtaken { sent: ticket.cancel() == Stage::Sent };
                 }
             };
             match waited {
-                Ok(Ok(answer)) => return Attempt::Answered(answer),
+                Ok(Ok(received)) => return Attempt::Response(received),
                 Ok(Err(_dropped)) => {
-                    return Attempt::Failed { sent: ticket.give_up() == Stage::Sent };
+                    return Attempt::Failed { sent: ticket.cancel() == Stage::Sent };
                 }
                 Err(_elapsed) if until < self.deadline.at => {
-                    let answered_now = link.batches_answered();
+                    let completed_now = link.batches_completed();
                     match ticket.stage() {
                         // The node is working through the backlog of this client; another one would not be
                         // faster.
-                        Stage::Queued if answered_now != batches_answered => was_queued = true,
+                        Stage::Queued if completed_now != batches_completed => was_queued = true,
                         // The request was sent in the meantime, so the attempt's timeout starts now.
                         Stage::Sent if was_queued => was_queued = false,
                         Stage::Queued | Stage::Sent => {
-                            return Attempt::LimitPassed { sent: ticket.give_up() == Stage::Sent };
+                            return Attempt::TimedOut { sent: ticket.cancel() == Stage::Sent };
                         }
                     }
-                    batches_answered = answered_now;
+                    batches_completed = completed_now;
                     since = Instant::now();
                 }
                 Err(_elapsed) => {
-                    return Attempt::DeadlinePassed { sent: ticket.give_up() == Stage::Sent };
+                    return Attempt::DeadlineExceeded { sent: ticket.cancel() == Stage::Sent };
                 }
             }
         }
@@ -431,43 +431,43 @@ impl<'a> Call<'a> {
         let failure = link.failure();
         if sent {
             let name = endpoint.name();
-            self.note_unknown(|| format!("connection to {name} lost after sending: {failure}"));
+            self.record_unknown(|| format!("connection to {name} lost after sending: {failure}"));
             // The response to the whole batch may have been too large for a frame. In a batch of its own, the request
             // does not depend on others.
             self.alone = true;
         }
-        if let Some(error) = self.directory.nobody_knows(self.needed) {
+        if let Some(error) = self.directory.unsupported_error(self.needed) {
             return Err(CallError::Failed(self.settled(error)));
         }
         if !sent && link.is_older_than(self.needed) {
             // The node is healthy, and remains in use for other requests.
-            return Ok(self.pass_over(position));
+            return Ok(self.skip_endpoint(position));
         }
         self.last = Failure::Connection(failure);
-        Ok(self.elsewhere(position))
+        Ok(self.fail_over(position))
     }
 
     /// Moves on to another endpoint: at once while some are untried, then after a pause.
-    fn elsewhere(&mut self, position: usize) -> Next {
+    fn fail_over(&mut self, position: usize) -> Next {
         self.directory.failed(position);
-        self.pass_over(position)
+        self.skip_endpoint(position)
     }
 
-    /// Like [`Self::elsewhere`], but the endpoint remains in use for other calls.
-    fn pass_over(&mut self, position: usize) -> Next {
+    /// Like [`Self::fail_over`], but the endpoint remains in use for other calls.
+    fn skip_endpoint(&mut self, position: usize) -> Next {
         self.avoid = Some(position);
         self.tried += 1;
         if self.tried < self.directory.len() { Next::Now } else { Next::Pause }
     }
 
     /// Decides what to do about an error returned by a node.
-    fn judge(&mut self, position: usize, error: WireError) -> Result<Next, CallError> {
+    fn handle_error(&mut self, position: usize, error: WireError) -> Result<Next, CallError> {
         let next = match &error {
             WireError::NotLeader { hint, hint_addr, .. } => {
                 let elsewhere = self.directory.redirected(position, *hint, hint_addr.as_deref());
                 self.avoid = None;
                 self.redirections += 1;
-                if elsewhere && self.redirections <= REDIRECTIONS_AT_ONCE {
+                if elsewhere && self.redirections <= IMMEDIATE_REDIRECTS_MAX {
                     Next::Now
                 } else {
                     // The hint is missing or outdated: this node may know more soon, or another one may know more
@@ -488,19 +488,19 @@ impl<'a> Call<'a> {
             WireError::ChangeRefused { retry_after_ms: after @ 1.., .. } => {
                 Next::After(Duration::from_millis(u64::from(*after)))
             }
-            WireError::ShuttingDown { .. } => self.elsewhere(position),
+            WireError::ShuttingDown { .. } => self.fail_over(position),
             // The node closes the connection, and the next one logs in again.
             WireError::LoginRefused { .. } => Next::Pause,
             WireError::Timeout { .. } => Next::Pause,
             WireError::OutcomeUnknown { reason, node } => {
                 let text = format!("{reason} (node {node})");
-                self.note_unknown(|| text);
-                self.elsewhere(position)
+                self.record_unknown(|| text);
+                self.fail_over(position)
             }
             WireError::Storage { .. } => {
                 let text = error.to_string();
-                self.note_unknown(|| text);
-                self.elsewhere(position)
+                self.record_unknown(|| text);
+                self.fail_over(position)
             }
             WireError::TooStale { .. } => {
                 self.tried += 1;
@@ -516,7 +516,7 @@ impl<'a> Call<'a> {
                     None if self.is_write => CallError::SessionExpired,
                     None => CallError::Failed(self.wire_error(&error)),
                     Some(_) => {
-                        self.note_unknown(String::new);
+                        self.record_unknown(String::new);
                         self.last = Failure::Wire(error);
                         CallError::Failed(self.final_error())
                     }
@@ -545,16 +545,16 @@ impl<'a> Call<'a> {
     }
 
     /// Records that an attempt got no response in time, if the request was sent at all.
-    fn no_answer(&mut self, endpoint: &Endpoint, sent: bool) {
+    fn record_timeout(&mut self, endpoint: &Endpoint, sent: bool) {
         if !sent {
             return;
         }
         let name = endpoint.name();
-        self.note_unknown(|| format!("no answer from {name}"));
+        self.record_unknown(|| format!("no answer from {name}"));
         self.last = Failure::Waiting { endpoint: name };
     }
 
-    fn note_unknown(&mut self, reason: impl FnOnce() -> String) {
+    fn record_unknown(&mut self, reason: impl FnOnce() -> String) {
         if self.is_write {
             self.unknown.get_or_insert_with(reason);
         }
@@ -574,7 +574,7 @@ fn names_revision(request: &Request) -> bool {
 
 /// The outcome of an attempt.
 enum Attempt {
-    Answered(Answer),
+    Response(WireResult),
     /// The connection failed or could not be established.
     Failed {
         sent: bool,
@@ -584,10 +584,10 @@ enum Attempt {
         sent: bool,
     },
     /// The attempt timed out.
-    LimitPassed {
+    TimedOut {
         sent: bool,
     },
-    DeadlinePassed {
+    DeadlineExceeded {
         sent: bool,
     },
 }
@@ -605,7 +605,7 @@ mod tests {
     use crate::Client;
 
     /// Sends a request that was introduced by protocol version 7 to nodes 1 to `count`.
-    async fn ask(fake: &Fake, count: u64) -> Result<Response> {
+    async fn raise_level(fake: &Fake, count: u64) -> Result<Response> {
         let kv = Client::builder()
             .connector(fake.connector().await)
             .endpoints((1..=count).map(|id| fake.address(id)))
@@ -615,16 +615,16 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_request_of_a_later_version_goes_to_a_node_that_knows_it() {
+    async fn newer_request_skips_old_nodes() {
         let fake = Fake::new(3);
         fake.install(1, "0.1.0", (6, 6));
         fake.install(2, "0.1.0", (6, 6));
         let start = Instant::now();
         let raised = Response::Admin(AdminResponse::LevelRaised { level: 2 });
-        assert_eq!(ask(&fake, 3).await, Ok(raised));
-        assert_eq!(fake.asked(), [3], "although node 1 is the leader");
+        assert_eq!(raise_level(&fake, 3).await, Ok(raised));
+        assert_eq!(fake.contacted(), [3], "although node 1 is the leader");
 
-        let error = ask(&fake, 2).await.expect_err("no node supports it");
+        let error = raise_level(&fake, 2).await.expect_err("no node supports it");
         assert_eq!((error.kind(), error.effect()), (ErrorKind::Unsupported, Effect::None));
         let text = "node 1 (node-1:3330) runs release 0.1.0, which cannot do this";
         assert_eq!(error.to_string(), text);
@@ -633,7 +633,7 @@ mod tests {
 
         // Node 3 supports it, and could come back.
         fake.kill(3);
-        let error = ask(&fake, 3).await.expect_err("it does not come back");
+        let error = raise_level(&fake, 3).await.expect_err("it does not come back");
         assert_eq!((error.kind(), error.to_string()), (ErrorKind::Unsupported, text.to_owned()));
         assert!(start.elapsed() > Duration::from_secs(4), "retries until the deadline");
     }

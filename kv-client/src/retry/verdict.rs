@@ -19,7 +19,7 @@ pub(super) enum Failure {
 
 impl Failure {
     /// Returns the reason if this failure indicates an outage.
-    pub(super) fn silence(&self) -> Option<String> {
+    pub(super) fn outage(&self) -> Option<String> {
         match self {
             Self::Connection(reason) => Some(reason.clone()),
             Self::Wire(error @ (WireError::NoLeader { .. } | WireError::NotLeader { .. })) => {
@@ -61,7 +61,7 @@ impl Call<'_> {
         // Only if no node could be used at all is it worth reporting that some are too old, or belong to another cluster.
         let is_final =
             |error: &Error| matches!(error.kind(), ErrorKind::AnotherCluster | ErrorKind::Denied);
-        let another_cluster = || self.directory.foreign().filter(is_final);
+        let another_cluster = || self.directory.incompatible().filter(is_final);
         if let Failure::NoneYet | Failure::Connection(_) = self.last
             && let Some(error) = self.directory.too_old(self.needed).or_else(another_cluster)
         {

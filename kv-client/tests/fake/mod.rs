@@ -25,7 +25,7 @@ use tokio::net::TcpListener;
 use tokio::sync::{Notify, Semaphore};
 
 /// Transactions, leases and watches are tested with real nodes.
-const REAL: &str = "the fake does not support this request";
+const NEEDS_REAL_NODE: &str = "the fake does not support this request";
 
 /// A scripted fault for one request.
 #[derive(Clone, Debug)]
@@ -180,7 +180,7 @@ impl Fake {
             | AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases
             | AdminRequest::Access
-            | AdminRequest::AccessBackup => unreachable!("{REAL}"),
+            | AdminRequest::AccessBackup => unreachable!("{NEEDS_REAL_NODE}"),
         };
         for change in changes {
             let mut members = self.members();
@@ -273,7 +273,7 @@ impl Fake {
     }
 
     /// Replaces the cluster with an empty one at the same addresses.
-    pub(crate) fn make_anew(&self, cluster: ClusterId) {
+    pub(crate) fn recreate(&self, cluster: ClusterId) {
         *self.cluster.store.lock() = Store::new();
         let mut identity = self.cluster.identity.lock();
         *identity = (cluster, identity.1 + 1000);
@@ -314,7 +314,7 @@ impl Fake {
     }
 
     /// Returns the node that received each request, in order, excluding session registrations.
-    pub(crate) fn asked(&self) -> Vec<u64> {
+    pub(crate) fn contacted(&self) -> Vec<u64> {
         self.cluster
             .seen
             .lock()
@@ -406,15 +406,15 @@ impl Kv for Handler {
         _context: tarpc::context::Context,
         batch: Vec<TimedRequest>,
     ) -> Vec<Result<Response, WireError>> {
-        self.thaw().await;
+        self.block_if_frozen().await;
         let writes =
             batch.iter().filter(|timed| matches!(timed.request, Request::Write(_))).count();
         self.fake.cluster.batches.lock().push((writes, batch.len() - writes));
-        join_all(batch.into_iter().map(|request| self.one(request))).await
+        join_all(batch.into_iter().map(|request| self.handle(request))).await
     }
 
     async fn status(self, _context: tarpc::context::Context) -> NodeStatus {
-        self.thaw().await;
+        self.block_if_frozen().await;
         let cluster = &self.fake.cluster;
         let leader = cluster.leader.load(Ordering::SeqCst);
         let members = self.fake.members();
@@ -449,7 +449,7 @@ impl Kv for Handler {
     }
 
     async fn ping(self, _context: tarpc::context::Context) {
-        self.thaw().await;
+        self.block_if_frozen().await;
     }
 
     async fn login(
@@ -468,13 +468,13 @@ impl Kv for Handler {
 
 impl Handler {
     /// Blocks for ever if the node is frozen.
-    async fn thaw(&self) {
+    async fn block_if_frozen(&self) {
         if self.fake.node(self.id).frozen.load(Ordering::SeqCst) {
             std::future::pending::<()>().await;
         }
     }
 
-    async fn one(&self, request: TimedRequest) -> Result<Response, WireError> {
+    async fn handle(&self, request: TimedRequest) -> Result<Response, WireError> {
         if let Request::Admin(AdminRequest::Inspect { .. }) = request.request {
             return Err(WireError::Timeout { node: self.id });
         }
@@ -561,7 +561,7 @@ impl Handler {
                 drop(store);
                 self.fake.administer(request, revision).map(Response::Admin)
             }
-            Request::Watch(_) => unreachable!("{REAL}"),
+            Request::Watch(_) => unreachable!("{NEEDS_REAL_NODE}"),
         }
     }
 }

@@ -6,15 +6,15 @@ use std::ops::Bound;
 use bytes::Bytes;
 use raft_rpc::{Condition, KeyRange, KeyValue, Response, WireError, WriteOperation, WriteRequest};
 
-use super::{REAL, Store};
+use super::{NEEDS_REAL_NODE, Store};
 
 impl Store {
     pub(super) fn new() -> Self {
         Self { revision: 1, next_session: 100, ..Self::default() }
     }
 
-    pub(super) fn read_revision(&self, asked: Option<u64>, node: u64) -> Result<u64, WireError> {
-        match asked {
+    pub(super) fn read_revision(&self, wanted: Option<u64>, node: u64) -> Result<u64, WireError> {
+        match wanted {
             Some(requested) if requested > self.revision => {
                 Err(WireError::FutureRevision { node, requested, current: self.revision })
             }
@@ -123,7 +123,7 @@ impl Store {
             | WriteOperation::Access(_)
             | WriteOperation::Ordered(_)
             | WriteOperation::GrantLeaseAs { .. }
-            | WriteOperation::Import(_) => unreachable!("{REAL}"),
+            | WriteOperation::Import(_) => unreachable!("{NEEDS_REAL_NODE}"),
         }
     }
 

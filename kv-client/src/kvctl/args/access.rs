@@ -74,23 +74,23 @@ pub(crate) enum Role {
         role: String,
     },
     /// Add a permission to a role.
-    Allow(Permitted),
+    Allow(RolePermission),
     /// Remove a permission from a role; it must be given exactly as it was allowed.
-    Deny(Permitted),
+    Deny(RolePermission),
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Permitted {
+pub(crate) struct RolePermission {
     /// Role name.
     pub(crate) role: String,
     #[command(flatten)]
-    pub(crate) asked: Asked,
+    pub(crate) args: PermissionArgs,
 }
 
 #[derive(Args, Debug)]
-pub(crate) struct Asked {
+pub(crate) struct PermissionArgs {
     /// Kind of permission.
-    pub(crate) what: What,
+    pub(crate) what: PermissionKind,
     /// Key prefix, for read and write only; '' for all keys.
     #[arg(value_name = "PREFIX", required_if_eq_any([("what", "read"), ("what", "write")]))]
     pub(crate) keys: Option<OsString>,
@@ -100,7 +100,7 @@ pub(crate) struct Asked {
 }
 
 #[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum What {
+pub(crate) enum PermissionKind {
     /// Read keys and their history.
     Read,
     /// Write keys.
@@ -123,7 +123,7 @@ pub(crate) enum Auth {
         #[arg(value_name = "USER")]
         name: String,
         /// Kind of permission.
-        what: What,
+        what: PermissionKind,
         /// Key, for read and write only.
         #[arg(required_if_eq_any([("what", "read"), ("what", "write")]))]
         key: Option<OsString>,

@@ -24,7 +24,9 @@ use raft_rpc::Connector;
 
 use crate::Credentials;
 
-pub(crate) use self::access::{Asked, Auth, NewSecret, Permitted, Role, User, What};
+pub(crate) use self::access::{
+    Auth, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
+};
 pub(crate) use self::cluster::{Addresses, Bench, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{Export, FromEtcd, Import, Restore, Snapshot};
@@ -488,7 +490,7 @@ fn try_parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
 /// # Errors
 /// Those of [`Parser::try_parse_from`].
 pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
-    const STAND_IN: &str = "a value\u{1}";
+    const PLACEHOLDER: &str = "a value\u{1}";
     let parsed = try_parse(&arguments);
     if !parsed.as_ref().is_err_and(|error| error.kind() == UsageKind::DisplayHelp) {
         return parsed;
@@ -498,10 +500,10 @@ pub(crate) fn parse(mut arguments: Vec<OsString>) -> Result<Cli, clap::Error> {
         if word != "--help" && !word.as_encoded_bytes().starts_with(b"-h") {
             continue;
         }
-        arguments[at] = STAND_IN.into();
+        arguments[at] = PLACEHOLDER.into();
         if let Ok(mut cli) = try_parse(&arguments)
             && let Command::Put(put) = &mut cli.command
-            && put.value.as_ref().is_some_and(|value| value == STAND_IN)
+            && put.value.as_ref().is_some_and(|value| value == PLACEHOLDER)
         {
             put.value = Some(word);
             return Ok(cli);
@@ -549,7 +551,7 @@ mod tests {
     }
 
     #[test]
-    fn the_definitions_hold_together() {
+    fn definitions_are_consistent() {
         command().debug_assert();
     }
 
@@ -567,7 +569,7 @@ mod tests {
     }
 
     #[test]
-    fn values_may_begin_with_a_hyphen_and_options_still_count() {
+    fn values_may_start_with_a_hyphen() {
         assert_eq!(put(&["put", "k", "-5"]).value, Some("-5".into()));
         assert_eq!(put(&["put", "k", "-"]).value, Some("-".into()));
         assert_eq!(put(&["put", "k", "--weird"]).value, Some("--weird".into()));
@@ -587,7 +589,7 @@ mod tests {
     }
 
     #[test]
-    fn contradictions_are_refused() {
+    fn rejects_conflicting_arguments() {
         for line in [
             &["put", "k"][..],
             &["put", "k", "v", "--file", "f"],
@@ -623,7 +625,7 @@ mod tests {
     }
 
     #[test]
-    fn commands_have_the_names_that_other_tools_give_them() {
+    fn accepts_aliases() {
         assert_eq!(put(&["set", "k", "v"]).value, Some("v".into()));
         for line in [&["ls", "p"][..], &["rm", "k"], &["delete", "k"], &["get", "k1", "k2"]] {
             assert!(parse(line).is_ok(), "{line:?}");
@@ -631,7 +633,7 @@ mod tests {
     }
 
     #[test]
-    fn stale_takes_its_age_only_with_an_equals_sign() {
+    fn stale_age_requires_equals_sign() {
         let stale = |line: &[&str]| match parse(line) {
             Ok(Cli { command: Command::Get(get), .. }) => get.stale.stale,
             other => panic!("{line:?} is a get: {other:?}"),

@@ -4,7 +4,7 @@ use clap::builder::StyledStr;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 /// Commands of other tools, and their equivalents in `kvctl`.
-const SAME: [(&str, &str); 30] = [
+const EQUIVALENTS: [(&str, &str); 30] = [
     ("backup", "kvctl snapshot save FILE"),
     ("dump", "kvctl snapshot save FILE"),
     ("elect", "kvctl lock"),
@@ -55,7 +55,7 @@ pub(super) fn with_tip(mut error: clap::Error) -> clap::Error {
 
 fn tip(name: &str) -> Option<String> {
     let name = name.to_lowercase();
-    if let Some((_, same)) = SAME.iter().find(|(other, _)| *other == name) {
+    if let Some((_, same)) = EQUIVALENTS.iter().find(|(other, _)| *other == name) {
         return Some(format!("use {same}"));
     }
     // Users of redis-cli often type commands in upper case.
@@ -67,8 +67,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tip_is_for_names_that_are_none_here() {
-        for (name, _) in SAME {
+    fn tips_cover_only_unknown_commands() {
+        for (name, _) in EQUIVALENTS {
             assert!(super::super::command().find_subcommand(name).is_none(), "{name} exists");
         }
         assert_eq!(tip("scan").as_deref(), Some("use kvctl range"));

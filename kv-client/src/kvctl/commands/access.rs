@@ -10,7 +10,9 @@ use raft_rpc::{OPERATOR, READER, ROOT};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::{builder, client, connect};
-use crate::kvctl::args::{Asked, Auth, Format, Global, NewSecret, Permitted, Role, User, What};
+use crate::kvctl::args::{
+    Auth, Format, Global, NewSecret, PermissionArgs, PermissionKind, Role, RolePermission, User,
+};
 use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -48,11 +50,11 @@ pub(crate) fn log_out(global: &Global) -> Result<(), Failure> {
 }
 
 /// Returns a user's new secret and, if it was generated, the key to print once.
-fn new_secret(asked: &NewSecret, name: &str) -> Result<(Secret, Option<String>), Failure> {
-    if asked.no_password {
+fn new_secret(args: &NewSecret, name: &str) -> Result<(Secret, Option<String>), Failure> {
+    if args.no_password {
         return Ok((Secret::None, None));
     }
-    if !asked.generate {
+    if !args.generate {
         return Ok((Secret::Password(login::ask(&format!("New password of {name}"))?), None));
     }
     let mut random = [0; 32];
@@ -64,10 +66,10 @@ fn new_secret(asked: &NewSecret, name: &str) -> Result<(Secret, Option<String>),
     Ok((Secret::Key(key.clone()), Some(key)))
 }
 
-pub(crate) async fn user(global: &Global, asked: User) -> Result<(), Failure> {
+pub(crate) async fn user(global: &Global, args: User) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let access = client(global)?.access();
-    let changed = match asked {
+    let changed = match args {
         User::List => {
             let report = access.report().await.map_err(Failure::Read)?;
             return list_users(output, &report);
@@ -155,19 +157,19 @@ fn list_users(mut output: Output, report: &AccessReport) -> Result<(), Failure> 
     Ok(())
 }
 
-pub(crate) async fn role(global: &Global, asked: Role) -> Result<(), Failure> {
+pub(crate) async fn role(global: &Global, args: Role) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
     let access = client(global)?.access();
-    let changed = match asked {
+    let changed = match args {
         Role::List => {
             let report = access.report().await.map_err(Failure::Read)?;
             return list_roles(output, &report);
         }
         Role::Add { role } => access.add_role(role).await,
         Role::Remove { role } => access.remove_role(role).await,
-        Role::Allow(Permitted { role, asked }) => access.allow(role, permission(asked)?).await,
-        Role::Deny(Permitted { role, asked }) => {
-            let permission = permission(asked)?;
+        Role::Allow(RolePermission { role, args }) => access.allow(role, permission(args)?).await,
+        Role::Deny(RolePermission { role, args }) => {
+            let permission = permission(args)?;
             check_deny(&access.report().await.map_err(Failure::Read)?, &role, &permission)?;
             access.deny(role, permission).await
         }
@@ -217,11 +219,14 @@ fn overlap(a: &Permission, b: &Permission) -> bool {
 }
 
 /// Fails if keys are given with a permission that applies to the whole cluster.
-fn check_scope(what: What, has_keys: bool) -> Result<(), Failure> {
+fn check_scope(what: PermissionKind, has_keys: bool) -> Result<(), Failure> {
     let name = match what {
-        What::Operate if has_keys => "operate",
-        What::Admin if has_keys => "admin",
-        What::Read | What::Write | What::Operate | What::Admin => return Ok(()),
+        PermissionKind::Operate if has_keys => "operate",
+        PermissionKind::Admin if has_keys => "admin",
+        PermissionKind::Read
+        | PermissionKind::Write
+        | PermissionKind::Operate
+        | PermissionKind::Admin => return Ok(()),
     };
     Err(Failure::usage(
         format!(
@@ -231,17 +236,17 @@ fn check_scope(what: What, has_keys: bool) -> Result<(), Failure> {
     ))
 }
 
-fn permission(asked: Asked) -> Result<Permission, Failure> {
-    check_scope(asked.what, asked.keys.is_some())?;
+fn permission(args: PermissionArgs) -> Result<Permission, Failure> {
+    check_scope(args.what, args.keys.is_some())?;
     let keys = || {
-        let keys = asked.keys.unwrap_or_default().into_vec();
-        if asked.exact { only(keys) } else { prefix(keys) }
+        let keys = args.keys.unwrap_or_default().into_vec();
+        if args.exact { only(keys) } else { prefix(keys) }
     };
-    Ok(match asked.what {
-        What::Read => Permission::Read(keys()),
-        What::Write => Permission::Write(keys()),
-        What::Operate => Permission::Operate,
-        What::Admin => Permission::Admin,
+    Ok(match args.what {
+        PermissionKind::Read => Permission::Read(keys()),
+        PermissionKind::Write => Permission::Write(keys()),
+        PermissionKind::Operate => Permission::Operate,
+        PermissionKind::Admin => Permission::Admin,
     })
 }
 
@@ -288,14 +293,14 @@ fn list_roles(mut output: Output, report: &AccessReport) -> Result<(), Failure> 
     output.flush()
 }
 
-pub(crate) async fn auth(global: &Global, asked: Auth) -> Result<(), Failure> {
+pub(crate) async fn auth(global: &Global, args: Auth) -> Result<(), Failure> {
     let access = client(global)?.access();
-    match asked {
+    match args {
         Auth::Enable => enable(global, access).await,
         Auth::Disable => {
             if !global.yes {
-                ask::possible("let everybody do everything")?;
-                ask::agreed(
+                ask::ensure_interactive("let everybody do everything")?;
+                ask::confirm(
                     "Let everybody do everything who can reach a node?",
                     "nothing was changed",
                 )
@@ -314,10 +319,10 @@ pub(crate) async fn auth(global: &Global, asked: Auth) -> Result<(), Failure> {
                 ));
             };
             let mut output = Output::new(global.output)?;
-            let (answer, text) = explain(&report, found, what, &key);
+            let (is_allowed, text) = explain(&report, found, what, &key);
             output.line(&text)?;
             output.flush()?;
-            if answer { Ok(()) } else { Err(Failure::No) }
+            if is_allowed { Ok(()) } else { Err(Failure::No) }
         }
     }
 }
@@ -347,15 +352,20 @@ async fn enable(global: &Global, mut access: Access) -> Result<(), Failure> {
 }
 
 /// Returns whether a user has a permission, and the reason.
-fn explain(report: &AccessReport, user: &UserReport, what: What, key: &[u8]) -> (bool, String) {
+fn explain(
+    report: &AccessReport,
+    user: &UserReport,
+    what: PermissionKind,
+    key: &[u8],
+) -> (bool, String) {
     let has = |range: &KeyRange| {
         *range.start <= *key && range.end.as_ref().is_none_or(|end| **end > *key)
     };
     let permits = |permission: &&Permission| match (what, permission) {
-        (What::Read, Permission::Read(range)) | (What::Write, Permission::Write(range)) => {
-            has(range)
-        }
-        (What::Operate, Permission::Operate) | (What::Admin, Permission::Admin) => true,
+        (PermissionKind::Read, Permission::Read(range))
+        | (PermissionKind::Write, Permission::Write(range)) => has(range),
+        (PermissionKind::Operate, Permission::Operate)
+        | (PermissionKind::Admin, Permission::Admin) => true,
         (
             _,
             Permission::Read(_) | Permission::Write(_) | Permission::Operate | Permission::Admin,
@@ -366,17 +376,17 @@ fn explain(report: &AccessReport, user: &UserReport, what: What, key: &[u8]) -> 
     let mut text = String::new();
     let reason =
         own.clone().find_map(|(role, permissions)| Some((role, permissions.iter().find(permits)?)));
-    let answer = reason.is_some() || !report.enabled;
+    let is_allowed = reason.is_some() || !report.enabled;
     let written = match reason {
         Some((role, permission)) => write!(text, "yes: role {role} permits to {permission}"),
-        None if answer => {
+        None if is_allowed => {
             write!(text, "yes: everybody may do everything until `kvctl auth enable`")
         }
         None if user.roles.is_empty() => write!(text, "no: {} has no role", user.name),
         None => write!(text, "no: none of its roles permits that: {}", user.roles.join(", ")),
     };
     written.expect("a string grows");
-    (answer, text)
+    (is_allowed, text)
 }
 
 #[cfg(test)]
@@ -385,24 +395,39 @@ mod tests {
     use crate::RoleReport;
 
     #[test]
-    fn an_explanation_names_the_role() {
+    fn explain_names_the_role() {
         let mut report = AccessReport::default();
         let permissions = vec![Permission::Read(prefix("a/"))];
         report.roles.push(RoleReport { name: "builds".to_owned(), permissions });
         let roles = vec!["builds".to_owned(), OPERATOR.to_owned()];
         let user = UserReport { name: "ci".to_owned(), roles, has_secret: true };
-        let told =
+        let explained =
             |report: &AccessReport, what, key: &str| explain(report, &user, what, key.as_bytes());
         let open = "yes: everybody may do everything until `kvctl auth enable`".to_owned();
-        assert_eq!(told(&report, What::Write, "a/1"), (true, open));
+        assert_eq!(explained(&report, PermissionKind::Write, "a/1"), (true, open));
         report.enabled = true;
-        for (what, key, answer, text) in [
-            (What::Read, "a/1", true, "yes: role builds permits to read a/*"),
-            (What::Read, "b", false, "no: none of its roles permits that: builds, operator"),
-            (What::Write, "a/1", false, "no: none of its roles permits that: builds, operator"),
-            (What::Operate, "", true, "yes: role operator permits to operate the cluster"),
+        for (what, key, is_allowed, text) in [
+            (PermissionKind::Read, "a/1", true, "yes: role builds permits to read a/*"),
+            (
+                PermissionKind::Read,
+                "b",
+                false,
+                "no: none of its roles permits that: builds, operator",
+            ),
+            (
+                PermissionKind::Write,
+                "a/1",
+                false,
+                "no: none of its roles permits that: builds, operator",
+            ),
+            (
+                PermissionKind::Operate,
+                "",
+                true,
+                "yes: role operator permits to operate the cluster",
+            ),
         ] {
-            assert_eq!(told(&report, what, key), (answer, text.to_owned()));
+            assert_eq!(explained(&report, what, key), (is_allowed, text.to_owned()));
         }
     }
 }

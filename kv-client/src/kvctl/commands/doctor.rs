@@ -14,7 +14,7 @@ use crate::kvctl::output::{Emphasis, Output, escape};
 use crate::{ClusterStatus, NodeReport, Role};
 
 /// A node that lacks more entries than this is lagging.
-const BEHIND: u64 = 10_000;
+const LAG_MAX: u64 = 10_000;
 /// The time in which nodes usually notice a failure and elect a leader.
 const SETTLE_TIME: Duration = Duration::from_secs(1);
 
@@ -73,8 +73,8 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
             }
         }
     }
-    let is_sick = findings.iter().any(|finding| finding.is_problem);
-    if !is_sick && output.format() != Format::Json {
+    let has_problems = findings.iter().any(|finding| finding.is_problem);
+    if !has_problems && output.format() != Format::Json {
         let nodes = status.nodes.len();
         output.line(&format!(
             "nothing is wrong with {nodes} {}",
@@ -82,8 +82,8 @@ pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
         ))?;
     }
     output.flush()?;
-    match (status.anyone_answered(), is_sick) {
-        (false, _) => Err(Failure::NobodyAnswered),
+    match (status.anyone_answered(), has_problems) {
+        (false, _) => Err(Failure::NoResponse),
         (true, true) => Err(Failure::Problem),
         (true, false) => Ok(()),
     }
@@ -102,9 +102,9 @@ fn examine(status: &ClusterStatus) -> Vec<Finding> {
     found.extend(compare_settings(status));
     found.extend(compare_clocks(status));
     found.extend(examine_certificates(status));
-    found.extend(pass_advice_on(status));
+    found.extend(collect_advice(status));
     for blocker in &status.level_blocked {
-        let (what, fix) = halves(&blocker.reason, "kvctl upgrade");
+        let (what, fix) = split_fix(&blocker.reason, "kvctl upgrade");
         found.push(Finding::advice(format!("node {}: {what}", blocker.id), fix));
     }
     if status.can_raise_level() {
@@ -175,7 +175,7 @@ fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
         let Some(id) = node.id else { continue };
         if let Some(hint) = &node.details.client_addr_hint {
             let hint = escape(hint.as_bytes());
-            let (what, fix) = halves(&hint, "kvctl members move --help");
+            let (what, fix) = split_fix(&hint, "kvctl members move --help");
             found.push(Finding::advice(format!("node {id}: {what}"), fix));
         } else {
             hidden.push(id);
@@ -191,12 +191,12 @@ fn examine_client_addresses(status: &ClusterStatus) -> Vec<Finding> {
 }
 
 /// Splits a message of the form `problem: fix`. Without a colon, the fix is `otherwise`.
-fn halves<'a>(sentence: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
+fn split_fix<'a>(sentence: &'a str, otherwise: &'a str) -> (&'a str, &'a str) {
     sentence.split_once(": ").unwrap_or((sentence, otherwise))
 }
 
 fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
-    let problems = overview::own_problems(status, report);
+    let problems = overview::root_problems(status, report);
     let address = escape(report.client_addr.as_bytes());
     let Some(id) = report.id else {
         let fix = "check the addresses: --endpoints, KVCTL_ENDPOINTS";
@@ -211,20 +211,20 @@ fn examine_node(status: &ClusterStatus, report: &NodeReport) -> Vec<Finding> {
         return vec![Finding::problem(what, fix)];
     }
     // These messages include their own fix.
-    let told = problems.into_iter().map(|problem| {
-        let (what, fix) = halves(&problem, "kvctl status -v says more");
+    let reported = problems.into_iter().map(|problem| {
+        let (what, fix) = split_fix(&problem, "kvctl status -v says more");
         Finding::problem(format!("node {id}: {what}"), fix)
     });
-    let mut found: Vec<Finding> = told.collect();
+    let mut found: Vec<Finding> = reported.collect();
     let Ok(node) = &report.status else { return found };
     let newest =
         status.nodes.iter().filter_map(|it| Some(it.status.as_ref().ok()?.commit_index)).max();
     let lacks = newest.unwrap_or(0).saturating_sub(node.last_index);
-    if lacks > BEHIND {
+    if lacks > LAG_MAX {
         let fix =
             "compare its disk and its network with those of the others; it catches up by itself";
         found.push(Finding::problem(format!("node {id} lacks {lacks} entries"), fix));
-    } else if node.role == Role::Learner && report.is_sound() {
+    } else if node.role == Role::Learner && report.is_healthy() {
         let what = format!("node {id} has no vote, though it keeps up");
         found.push(Finding::advice(what, format!("kvctl members promote {id} --wait 60s")));
     }
@@ -253,9 +253,11 @@ fn examine_voters(status: &ClusterStatus) -> Option<Finding> {
 }
 
 /// Groups the nodes by value. Returns `None` if they all agree.
-fn different<T: Ord>(told: impl Iterator<Item = (u64, T)>) -> Option<BTreeMap<T, Vec<u64>>> {
+fn group_if_different<T: Ord>(
+    reported: impl Iterator<Item = (u64, T)>,
+) -> Option<BTreeMap<T, Vec<u64>>> {
     let mut all: BTreeMap<T, Vec<u64>> = BTreeMap::new();
-    for (id, value) in told {
+    for (id, value) in reported {
         all.entry(value).or_default().push(id);
     }
     (all.len() > 1).then_some(all)
@@ -272,15 +274,16 @@ fn nodes(ids: &[u64]) -> String {
 }
 
 fn compare_settings(status: &ClusterStatus) -> Vec<Finding> {
-    let told = || status.nodes.iter().filter_map(|node| Some((node.id?, &node.details.settings)));
+    let reported =
+        || status.nodes.iter().filter_map(|node| Some((node.id?, &node.details.settings)));
     let names: BTreeSet<&String> =
-        told().flat_map(|(_, settings)| settings).map(|(name, _)| name).collect();
+        reported().flat_map(|(_, settings)| settings).map(|(name, _)| name).collect();
     let differing = names.into_iter().filter_map(|name| {
         let value = |(id, settings): (u64, &Vec<(String, String)>)| {
             let found = settings.iter().find(|(known, _)| known == name);
             found.map(|(_, value)| (id, value.clone()))
         };
-        Some((name, different(told().filter_map(value))?))
+        Some((name, group_if_different(reported().filter_map(value))?))
     });
     differing
         .map(|(name, values)| {
@@ -297,11 +300,11 @@ fn compare_settings(status: &ClusterStatus) -> Vec<Finding> {
 
 /// Reports clock skew, which affects times in logs, the age of locks and the expiry of tokens, but not consistency.
 fn compare_clocks(status: &ClusterStatus) -> Option<Finding> {
-    const MUCH_MS: i64 = 1_000;
+    const SKEW_MAX_MS: i64 = 1_000;
     let ahead = status.nodes.iter().filter_map(|node| Some((node.clock_ahead_ms?, node.id?)));
     let (first, last) = (ahead.clone().min()?, ahead.max()?);
     let apart = last.0 - first.0;
-    (apart > MUCH_MS).then(|| {
+    (apart > SKEW_MAX_MS).then(|| {
         let what = format!(
             "the clock of node {} is {} s ahead of that of node {}",
             last.1,
@@ -313,16 +316,16 @@ fn compare_clocks(status: &ClusterStatus) -> Option<Finding> {
 }
 
 fn examine_certificates(status: &ClusterStatus) -> Option<Finding> {
-    let told = status.nodes.iter().filter(|node| node.details.unix_ms > 0);
-    let told = told.filter_map(|node| Some((node.id?, node.details.has_certificate)));
-    let differ = different(told)?;
+    let reported = status.nodes.iter().filter(|node| node.details.unix_ms > 0);
+    let reported = reported.filter_map(|node| Some((node.id?, node.details.has_certificate)));
+    let differ = group_if_different(reported)?;
     let without = differ.get(&false)?;
     let what = format!("{} takes no TLS, unlike the others", nodes(without));
     Some(Finding::advice(what, "give it a certificate: kvctl tls node"))
 }
 
 /// Reports the nodes' own advice, merging duplicates.
-fn pass_advice_on(status: &ClusterStatus) -> Vec<Finding> {
+fn collect_advice(status: &ClusterStatus) -> Vec<Finding> {
     let mut all: Vec<(&String, Vec<u64>)> = Vec::new();
     for node in &status.nodes {
         for advice in &node.advice {
@@ -335,7 +338,7 @@ fn pass_advice_on(status: &ClusterStatus) -> Vec<Finding> {
     all.into_iter()
         .map(|(advice, ids)| {
             let advice = escape(advice.as_bytes());
-            let (what, fix) = halves(&advice, "kvctl status -v says more");
+            let (what, fix) = split_fix(&advice, "kvctl status -v says more");
             Finding::advice(format!("{}: {what}", nodes(&ids)), fix)
         })
         .collect()
@@ -344,12 +347,12 @@ fn pass_advice_on(status: &ClusterStatus) -> Vec<Finding> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::tests::{answers, status};
+    use crate::cluster::tests::{from_statuses, status};
     use crate::{NodeStatus, StorageState};
 
     /// Returns four voters led by node 1; those that are not `up` do not respond.
     fn cluster(up: [bool; 4]) -> ClusterStatus {
-        answers((1..).zip(up).map(|(id, up)| {
+        from_statuses((1..).zip(up).map(|(id, up)| {
             let role = if id == 1 { Role::Leader } else { Role::Follower };
             (id, up.then(|| status(id, role, 5, Some(1))))
         }))
@@ -362,7 +365,7 @@ mod tests {
     const EVEN: &str = "4 voters survive the failure of 1, as 3 do: add or remove one: kvctl members add, kvctl members remove";
 
     /// Formats the findings, marking problems with `!` and omitting the advice about an even number of voters.
-    fn told(status: &ClusterStatus) -> Vec<String> {
+    fn reported(status: &ClusterStatus) -> Vec<String> {
         let line = |it: Finding| {
             format!("{}{}: {}", if it.is_problem { "!" } else { "" }, it.what, it.fix)
         };
@@ -370,23 +373,23 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_cluster_gets_no_diagnosis() {
-        assert_eq!(told(&cluster([true; 4])), Vec::<String>::new());
+    fn healthy_cluster_has_no_findings() {
+        assert_eq!(reported(&cluster([true; 4])), Vec::<String>::new());
     }
 
     #[test]
-    fn each_fault_is_named_with_its_remedy() {
-        let down = told(&cluster([true, true, true, false]));
+    fn reports_each_fault_with_a_fix() {
+        let down = reported(&cluster([true, true, true, false]));
         let expected = "!node 4 at h:3334 does not answer: refused: start it, or replace it: kvctl members add, kvctl members replace 4 NEW";
         assert_eq!(down, [expected]);
         let candidate = |id| (id, (id <= 2).then(|| status(id, Role::PreCandidate, 5, None)));
-        let lost = told(&answers((1..=4).map(candidate)));
+        let lost = reported(&from_statuses((1..=4).map(candidate)));
         assert!(lost[0].starts_with("!nothing can be written: 2 of 4 up"), "{lost:?}");
         assert!(lost[0].contains("kv-server recover") && lost.len() == 3, "{lost:?}");
 
         let mut differ = cluster([true; 4]);
         change(&mut differ, 3, |node| node.state_hash = "ff".to_owned());
-        let differ = told(&differ);
+        let differ = reported(&differ);
         assert!(differ[0].starts_with("!the data of nodes (1, 2, 4) and (3) differ"), "{differ:?}");
 
         let mut full = cluster([true; 4]);
@@ -394,25 +397,26 @@ mod tests {
             node.storage = StorageState::Full;
             node.alarms = vec!["the disk is full: delete files".to_owned()];
         });
-        let full = told(&full);
+        let full = reported(&full);
         assert!(full.contains(&"!node 2: the disk is full: delete files".to_owned()), "{full:?}");
 
         let mut behind = cluster([true; 4]);
         for (id, last) in [(1, 50_000), (2, 50_000), (3, 100), (4, 50_000)] {
             change(&mut behind, id, |node| (node.commit_index, node.last_index) = (last, last));
         }
-        let behind = told(&behind);
+        let behind = reported(&behind);
         assert!(behind[0].starts_with("!node 3 lacks 49900 entries"), "{behind:?}");
     }
 
     #[test]
-    fn recovery_is_not_suggested_without_evidence_of_a_lost_quorum() {
+    fn suggests_recovery_only_after_quorum_loss() {
         let with_storage = |storage| {
             let mut status = cluster([true; 4]);
             (1..=4).for_each(|id| change(&mut status, id, |node| node.storage = storage));
             status
         };
-        let electing = answers((1..=4).map(|id| (id, Some(status(id, Role::Candidate, 5, None)))));
+        let electing =
+            from_statuses((1..=4).map(|id| (id, Some(status(id, Role::Candidate, 5, None)))));
         let mut moved = electing.clone();
         moved.nodes.iter_mut().for_each(|node| node.details.is_misaddressed = true);
         for (status, expected) in [
@@ -422,26 +426,29 @@ mod tests {
             (electing, "4 of 4 up, but no leader"),
             (moved, "at their registered addresses"),
         ] {
-            let told = told(&status);
-            assert!(told[0].contains(expected) && !told.concat().contains("recover"), "{told:?}");
+            let reported = reported(&status);
+            assert!(
+                reported[0].contains(expected) && !reported.concat().contains("recover"),
+                "{reported:?}"
+            );
         }
     }
 
     #[test]
-    fn what_could_be_better_is_no_problem() {
+    fn advice_is_not_a_problem() {
         let even = examine(&cluster([true; 4]));
         assert_eq!((even.len(), even[0].is_problem), (1, false), "{even:?}");
         let mut two = cluster([true; 4]);
         two.nodes.truncate(2);
-        assert!(told(&two)[0].starts_with("!there are two voters"), "two voters are a problem");
+        assert!(reported(&two)[0].starts_with("!there are two voters"), "two voters are a problem");
         let mut learner = cluster([true; 4]);
         change(&mut learner, 4, |node| node.role = Role::Learner);
         learner.nodes[3].voter = Some(false);
         let expected = "node 4 has no vote, though it keeps up: kvctl members promote 4 --wait 60s";
-        assert_eq!(told(&learner), [expected]);
+        assert_eq!(reported(&learner), [expected]);
     }
     #[test]
-    fn nodes_are_compared_with_each_other() {
+    fn reports_differences_between_nodes() {
         let mut status = cluster([true; 4]);
         for node in &mut status.nodes {
             let election = if node.id == Some(3) { "1s" } else { "300ms" };
@@ -457,6 +464,6 @@ mod tests {
             "node 2 takes no TLS, unlike the others: give it a certificate: kvctl tls node",
             "nodes 1, 2, 3 and 4: the disk is small: buy a larger one",
         ];
-        assert_eq!(told(&status), expected);
+        assert_eq!(reported(&status), expected);
     }
 }

@@ -30,19 +30,19 @@ impl Usage {
     }
 }
 
-pub(crate) async fn du(global: &Global, asked: Du) -> Result<(), Failure> {
+pub(crate) async fn du(global: &Global, args: Du) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let below = asked.prefix.as_deref().map_or(0, |prefix: &OsStr| prefix.as_bytes().len());
-    let range = prefix_range(asked.prefix.as_deref());
-    let mut items = kv.range(range).consistency(consistency(&asked.stale)).stream();
+    let below = args.prefix.as_deref().map_or(0, |prefix: &OsStr| prefix.as_bytes().len());
+    let range = prefix_range(args.prefix.as_deref());
+    let mut items = kv.range(range).consistency(consistency(&args.stale)).stream();
     let progress = Progress::new(None);
     let mut usage: BTreeMap<Vec<u8>, Usage> = BTreeMap::new();
     let mut total = Usage::default();
     while let Some(found) = items.next().await {
         let found = found.map_err(Failure::Read)?;
         let size = Usage { keys: 1, bytes: (found.key.len() + found.value.len()) as u64 };
-        let group = group(&found.key, below, asked.depth);
+        let group = group(&found.key, below, args.depth);
         match usage.get_mut(group) {
             Some(sum) => sum.add(size),
             None => drop(usage.insert(group.to_vec(), size)),
@@ -85,7 +85,7 @@ pub(crate) async fn du(global: &Global, asked: Du) -> Result<(), Failure> {
 /// its trailing `/`. The part after the last `/` is not a level, so sibling keys are counted together.
 fn group(key: &[u8], below: usize, depth: u32) -> &[u8] {
     let ends = key.iter().enumerate().skip(below).filter(|(_, byte)| **byte == b'/');
-    let end = ends.take(depth as usize).last().map_or(below, |(place, _)| place + 1);
+    let end = ends.take(depth as usize).last().map_or(below, |(index, _)| index + 1);
     key.get(..end).unwrap_or(key)
 }
 
@@ -105,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_counted_by_their_levels() {
+    fn groups_keys_by_depth() {
         let counted = |key: &'static str, below, depth| {
             String::from_utf8(group(key.as_bytes(), below, depth).to_vec()).unwrap()
         };

@@ -12,15 +12,15 @@ use crate::kvctl::json::exported;
 use crate::kvctl::output::{Output, narrate};
 use crate::kvctl::progress::{Progress, SHOWN_EVERY};
 
-pub(crate) async fn export(global: &Global, asked: Export) -> Result<(), Failure> {
+pub(crate) async fn export(global: &Global, args: Export) -> Result<(), Failure> {
     if !matches!(global.output, None | Some(Format::Json)) {
         return Err(Failure::usage("export always prints JSON lines", "omit -o"));
     }
     let mut output = Output::with_format(Format::Json);
     let kv = client(global)?;
     let mut operation =
-        kv.range(prefix_range(asked.prefix.as_deref())).consistency(consistency(&asked.stale));
-    if let Some(revision) = asked.revision {
+        kv.range(prefix_range(args.prefix.as_deref())).consistency(consistency(&args.stale));
+    if let Some(revision) = args.revision {
         operation = operation.at(revision);
     }
     let mut items = operation.stream();

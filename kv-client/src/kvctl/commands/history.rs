@@ -8,7 +8,7 @@ use bytes::Bytes;
 use futures::StreamExt as _;
 use tokio::process::Command;
 
-use super::watch::tell;
+use super::watch::emit_change;
 use super::{bytes, client, prefix_range};
 use crate::kvctl::args::{Diff, Format, Global};
 use crate::kvctl::failure::Failure;
@@ -69,35 +69,35 @@ pub(crate) async fn log(global: &Global, key: OsString) -> Result<(), Failure> {
     })
     .await?;
     for change in &all {
-        tell(&mut output, None, change, false).await?;
+        emit_change(&mut output, None, change, false).await?;
     }
     output.flush()?;
     if all.is_empty() { Err(Failure::No) } else { Ok(()) }
 }
 
 /// Prints the differences between two revisions. Keys that were changed back are not listed.
-pub(crate) async fn diff(global: &Global, asked: Diff) -> Result<(), Failure> {
+pub(crate) async fn diff(global: &Global, args: Diff) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let to = match asked.to {
+    let to = match args.to {
         Some(to) => to,
         None => kv.revision().await.map_err(Failure::Read)?,
     };
-    let range = prefix_range(asked.prefix.as_deref());
+    let range = prefix_range(args.prefix.as_deref());
     // Report a revision that cannot be read, even if nothing has changed.
-    for revision in [asked.from, to] {
+    for revision in [args.from, to] {
         let read = kv.range(range.clone()).limit(1).keys_only().at(revision);
         drop(read.await.map_err(Failure::Read)?);
     }
-    if asked.from > to {
-        let message = format!("revision {} is newer than {to}", asked.from);
+    if args.from > to {
+        let message = format!("revision {} is newer than {to}", args.from);
         return Err(Failure::usage(
             message,
             "give the older revision first: kvctl diff OLDER [NEWER]",
         ));
     }
     let mut changed: BTreeMap<Bytes, (Option<KeyValue>, Change)> = BTreeMap::new();
-    changes_between(&kv, range, asked.from, to, |change| {
+    changes_between(&kv, range, args.from, to, |change| {
         let first = change.previous.clone();
         let before = changed.remove(&change.key).map_or(first, |(before, _last)| before);
         changed.insert(change.key.clone(), (before, change));
@@ -112,7 +112,7 @@ pub(crate) async fn diff(global: &Global, asked: Diff) -> Result<(), Failure> {
         }
         differs = true;
         change.previous = before;
-        tell(&mut output, None, &change, true).await?;
+        emit_change(&mut output, None, &change, true).await?;
     }
     output.flush()?;
     if differs { Err(Failure::No) } else { Ok(()) }
@@ -148,7 +148,7 @@ pub(crate) async fn edit(global: &Global, key: OsString) -> Result<(), Failure> 
     }
     let put = kv.put(&key, after);
     let stored = match &found {
-        Some(found) => put.in_place_of(found).await,
+        Some(found) => put.replacing(found).await,
         None => put.if_absent().await,
     };
     match stored.map_err(Failure::Write)? {

@@ -37,7 +37,7 @@ use crate::kvctl::json::Object;
 use crate::kvctl::lines::{self, Found, LINE_BYTES_MAX, Lines};
 use crate::kvctl::output::{Output, narrate};
 use crate::kvctl::progress::Progress;
-use crate::kvctl::text_file::{Other, looks_like_csv, other_format, unmarked};
+use crate::kvctl::text_file::{Other, looks_like_csv, other_format, strip_bom};
 use crate::lock::lock_of;
 
 /// The number of lines to read ahead of the puts.
@@ -53,7 +53,7 @@ struct Line {
 
 /// A message from the file thread.
 #[derive(Debug)]
-enum Read1 {
+enum Message {
     Line(Line),
     /// An invalid line.
     Bad {
@@ -76,12 +76,12 @@ struct Counts {
     leased: u64,
 }
 
-pub(crate) async fn import(global: &Global, asked: Import) -> Result<(), Failure> {
-    let Import { file, etcd, skip_bad, permanent, .. } = asked;
-    let Some(file) = file else { return super::etcd::import(global, etcd, asked.patience).await };
+pub(crate) async fn import(global: &Global, args: Import) -> Result<(), Failure> {
+    let Import { file, etcd, skip_bad, permanent, .. } = args;
+    let Some(file) = file else { return super::etcd::import(global, etcd, args.patience).await };
     let mut output = Output::new(global.output)?;
     let name = lines::name(&file);
-    let settings = builder(global).timeout(asked.patience).attempt_timeout(global.timeout);
+    let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
     let source = Lines::open(&file).map_err(|error| Failure::io(name.clone(), error))?;
     let progress = Progress::new(source.bytes());
@@ -95,7 +95,7 @@ pub(crate) async fn import(global: &Global, asked: Import) -> Result<(), Failure
         kv,
         name,
         skip_bad,
-        concurrency: asked.concurrency as usize,
+        concurrency: args.concurrency as usize,
         counts: Counts::default(),
         waiting: HashMap::new(),
         queued: 0,
@@ -158,9 +158,9 @@ struct Run {
 }
 
 /// A completed put.
-type Ended = (Line, Result<(), Error>);
+type Completed = (Line, Result<(), Error>);
 
-fn store(kv: Client, line: Line) -> BoxFuture<'static, Ended> {
+fn store(kv: Client, line: Line) -> BoxFuture<'static, Completed> {
     Box::pin(async move {
         let result = put(&kv, &line).await;
         (line, result)
@@ -185,23 +185,23 @@ async fn put(kv: &Client, line: &Line) -> Result<(), Error> {
 impl Run {
     async fn work(
         &mut self,
-        mut lines: mpsc::Receiver<Read1>,
+        mut lines: mpsc::Receiver<Message>,
         progress: &Progress,
         bytes_read: &AtomicU64,
     ) -> Result<(), Failure> {
-        let mut puts: FuturesUnordered<BoxFuture<'static, Ended>> = FuturesUnordered::new();
+        let mut puts: FuturesUnordered<BoxFuture<'static, Completed>> = FuturesUnordered::new();
         let mut stop: Option<Failure> = None;
         // After a failed put, nothing more is sent, not even queued lines.
         let mut refused = false;
         let mut reading = true;
         loop {
             // Queued lines count too, so that memory stays bounded.
-            let room = puts.len() + self.queued < self.concurrency;
+            let has_capacity = puts.len() + self.queued < self.concurrency;
             tokio::select! {
                 biased;
                 Some(ended) = puts.next(), if !puts.is_empty() => {
                     let key = ended.0.key.clone();
-                    if let Err(failure) = self.judge(ended) {
+                    if let Err(failure) = self.record_result(ended) {
                         stop.get_or_insert(failure);
                         refused = true;
                     }
@@ -210,27 +210,27 @@ impl Run {
                     }
                     progress.show(bytes_read.load(Ordering::Relaxed), self.counts.written, "rows");
                 }
-                read = lines.recv(), if reading && room && stop.is_none() => match read {
+                read = lines.recv(), if reading && has_capacity && stop.is_none() => match read {
                     None => reading = false,
-                    Some(Read1::Line(line)) => {
-                        if let Some(behind) = self.waiting.get_mut(&line.key) {
-                            behind.push_back(line);
+                    Some(Message::Line(line)) => {
+                        if let Some(queue) = self.waiting.get_mut(&line.key) {
+                            queue.push_back(line);
                             self.queued += 1;
                         } else {
                             self.waiting.insert(line.key.clone(), VecDeque::new());
                             puts.push(store(self.kv.clone(), line));
                         }
                     }
-                    Some(Read1::Bad { number, reason }) => {
+                    Some(Message::Bad { number, reason }) => {
                         if let Err(failure) = self.bad_line(number, &reason, None) {
                             stop = Some(failure);
                         }
                     }
-                    Some(Read1::Leased) => self.counts.leased += 1,
-                    Some(Read1::Other(Other { what, hint })) => {
+                    Some(Message::Leased) => self.counts.leased += 1,
+                    Some(Message::Other(Other { what, hint })) => {
                         stop = Some(Failure::usage(format!("{} is {what}", self.name), hint));
                     }
-                    Some(Read1::Failed(error)) => {
+                    Some(Message::Failed(error)) => {
                         stop = Some(Failure::io(self.name.clone(), error));
                     }
                 },
@@ -253,7 +253,7 @@ impl Run {
         next
     }
 
-    fn judge(&mut self, (line, result): Ended) -> Result<(), Failure> {
+    fn record_result(&mut self, (line, result): Completed) -> Result<(), Failure> {
         match result {
             Ok(()) => {
                 self.counts.written += 1;
@@ -307,7 +307,7 @@ struct Reading {
 
 impl Reading {
     /// Parses and sends lines until the file ends or the receiver is dropped.
-    fn run(mut self, sender: &mpsc::Sender<Read1>) {
+    fn run(mut self, sender: &mpsc::Sender<Message>) {
         let mut buffer = Vec::new();
         let mut is_first = true;
         loop {
@@ -315,17 +315,17 @@ impl Reading {
             let other = is_first.then(|| self.other(&buffer)).flatten();
             let read = match (found, other) {
                 (Ok(Found::End), _) => return,
-                (Ok(_), Some(other)) => Read1::Other(other),
+                (Ok(_), Some(other)) => Message::Other(other),
                 (Ok(Found::TooLong), None) => {
                     let reason = format!("longer than {LINE_BYTES_MAX} bytes");
-                    Read1::Bad { number: self.lines.number(), reason }
+                    Message::Bad { number: self.lines.number(), reason }
                 }
-                (Ok(Found::Line), None) if unmarked(&buffer).trim_ascii().is_empty() => continue,
+                (Ok(Found::Line), None) if strip_bom(&buffer).trim_ascii().is_empty() => continue,
                 (Ok(Found::Line), None) => self.line(&buffer),
-                (Err(error), _) => Read1::Failed(error),
+                (Err(error), _) => Message::Failed(error),
             };
             is_first = false;
-            let last = matches!(read, Read1::Failed(_) | Read1::Other(_));
+            let last = matches!(read, Message::Failed(_) | Message::Other(_));
             if sender.blocking_send(read).is_err() || last {
                 return;
             }
@@ -338,20 +338,24 @@ impl Reading {
             .or_else(|| looks_like_csv(first, &self.file).filter(|_| !self.skip_bad))
     }
 
-    fn line(&self, line: &[u8]) -> Read1 {
+    fn line(&self, line: &[u8]) -> Message {
         let number = self.lines.number();
         match parse(line) {
             Ok(Parsed { key, value, leased }) => {
-                let is_left_out = is_left_out(&key, leased, self.permanent);
-                if is_left_out { Read1::Leased } else { Read1::Line(Line { number, key, value }) }
+                let is_skipped = is_skipped(&key, leased, self.permanent);
+                if is_skipped {
+                    Message::Leased
+                } else {
+                    Message::Line(Line { number, key, value })
+                }
             }
-            Err(reason) => Read1::Bad { number, reason },
+            Err(reason) => Message::Bad { number, reason },
         }
     }
 }
 
 /// Returns whether to skip a key because, without its lease, it would never expire.
-pub(super) fn is_left_out(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
+pub(super) fn is_skipped(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
     // Without a lease, an entry in the queue of a lock would block that lock for ever.
     had_lease && !permanent || lock_of(key).is_some()
 }
@@ -389,7 +393,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_is_a_key_and_a_value_in_text_or_base64() {
+    fn parses_text_and_base64_lines() {
         let pair = |key: &'static [u8], value: &'static str, leased| {
             Ok(Parsed { key: Bytes::from_static(key), value: value.into(), leased })
         };
@@ -402,7 +406,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_with_a_line_is_said() {
+    fn invalid_lines_have_a_reason() {
         assert_eq!(
             reason("{\"key\":\"a\",\"value\":5}"),
             "\"value\" must be a string, not a number"

@@ -176,7 +176,7 @@ pub(crate) async fn get(global: &Global, mut get: Get) -> Result<(), Failure> {
     }
     let read = read.with_revision().await.map_err(Failure::Read)?;
     let Some(found) = read.found else {
-        tell_missing("no such key");
+        report_missing("no such key");
         return Err(Failure::No);
     };
     let mut output = Output::with_format(global.output.unwrap_or(Format::Plain));
@@ -212,14 +212,14 @@ fn print_several(output: &mut Output, all: Vec<Option<KeyValue>>) -> Result<(), 
     }
     output.flush()?;
     if missing > 0 {
-        tell_missing(&format!("{missing} of {} keys do not exist", all.len()));
+        report_missing(&format!("{missing} of {} keys do not exist", all.len()));
         return Err(Failure::No);
     }
     Ok(())
 }
 
 /// Reports a missing key on a terminal. Scripts rely on the exit code.
-fn tell_missing(text: &str) {
+fn report_missing(text: &str) {
     if io::stderr().is_terminal() {
         narrate(text);
     }
@@ -258,11 +258,11 @@ pub(crate) async fn del(global: &Global, del: Del) -> Result<(), Failure> {
 /// Asks for confirmation, with the number of keys.
 async fn confirm(kv: &Client, prefix: &std::ffi::OsStr) -> Result<(), Failure> {
     let shown = escape(prefix.as_bytes());
-    ask::possible(&format!("delete all keys with prefix \"{shown}\""))?;
+    ask::ensure_interactive(&format!("delete all keys with prefix \"{shown}\""))?;
     let counting = kv.count(prefix_range(Some(prefix))).into_future();
     let found = waiting("counting keys", counting).await.map_err(Failure::Read)?;
     let question = format!("delete {} with prefix \"{shown}\"?", counted(found.count, "key"));
-    ask::agreed(&question, "nothing was deleted").await
+    ask::confirm(&question, "nothing was deleted").await
 }
 
 pub(crate) async fn compact(global: &Global, revision: u64) -> Result<(), Failure> {

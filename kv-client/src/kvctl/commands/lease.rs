@@ -10,10 +10,10 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::Output;
 
-pub(crate) async fn lease(global: &Global, asked: Lease) -> Result<(), Failure> {
+pub(crate) async fn lease(global: &Global, args: Lease) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    match asked {
+    match args {
         Lease::Grant { ttl, id } => {
             let grant = kv.lease(ttl);
             let grant = if let Some(id) = id { grant.id(id) } else { grant };

@@ -31,20 +31,20 @@ use crate::{KeyValue, LockGuard};
 /// The maximum time between SIGTERM and SIGKILL.
 const GRACE: Duration = Duration::from_secs(5);
 
-pub(crate) async fn lock(global: &Global, asked: Lock) -> Result<(), Failure> {
-    if asked.list {
+pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
+    if args.list {
         return locks::locks(global, None).await;
     }
-    if let Some(name) = asked.broken.clone() {
+    if let Some(name) = args.broken.clone() {
         return locks::locks(global, Some(Locks::Break { name })).await;
     }
-    let Some(name) = asked.name.clone() else {
+    let Some(name) = args.name.clone() else {
         return Err(Failure::usage("no lock was named", "kvctl lock --help"));
     };
     let mut output = Output::new(global.output)?;
     let mut stop = StopSignals::listen()?;
-    let guard = acquire(global, &asked, &name, &mut stop).await?;
-    let Some((program, arguments)) = asked.command.split_first() else {
+    let guard = acquire(global, &args, &name, &mut stop).await?;
+    let Some((program, arguments)) = args.command.split_first() else {
         output.line(&match output.format() {
             Format::Json => Object::new().with("fence", guard.fence()).to_line(),
             Format::Plain | Format::Raw | Format::Table => guard.fence().to_string(),
@@ -64,7 +64,7 @@ pub(crate) async fn lock(global: &Global, asked: Lock) -> Result<(), Failure> {
         Ok(group) => run(group, &guard, &mut stop).await,
         Err(error) => Err(Failure::NotRun { command: program.display().to_string(), error }),
     };
-    let ttl = asked.ttl;
+    let ttl = args.ttl;
     // Return the command's exit code even if the cluster is unavailable.
     if let Err(error) = guard.release().await {
         narrate(&format!(
@@ -78,31 +78,34 @@ pub(crate) async fn lock(global: &Global, asked: Lock) -> Result<(), Failure> {
 /// Acquires the lock, reporting the current holder while waiting.
 async fn acquire(
     global: &Global,
-    asked: &Lock,
+    args: &Lock,
     name: &OsStr,
     stop: &mut StopSignals,
 ) -> Result<LockGuard, Failure> {
     let name = super::bytes(name.to_owned());
     let shown = escape(&name);
-    let lock = client(global)?.lock(name).ttl(asked.ttl).value(introduction(asked));
+    let lock = client(global)?.lock(name).ttl(args.ttl).value(identify(args));
     let waits = Notify::new();
-    let mut told = None;
-    let tell = |before: &[KeyValue]| {
+    let mut reported = None;
+    let on_wait = |before: &[KeyValue]| {
         waits.notify_one();
         if let [holder, others @ ..] = before
-            && told.replace(holder.create_revision) != Some(holder.create_revision)
+            && reported.replace(holder.create_revision) != Some(holder.create_revision)
         {
             let others = match others.len() {
                 0 => String::new(),
                 count => format!(", {count} more waiting ahead"),
             };
-            narrate(&format!("waiting for lock {shown}, held by {}{others}", who(&holder.value)));
+            narrate(&format!(
+                "waiting for lock {shown}, held by {}{others}",
+                describe_client(&holder.value)
+            ));
         }
     };
-    let given_up = async {
+    let cancelled = async {
         let too_long = async {
             waits.notified().await;
-            match asked.wait {
+            match args.wait {
                 Some(wait) => sleep(wait).await,
                 None => std::future::pending().await,
             }
@@ -112,9 +115,9 @@ async fn acquire(
             () = too_long => Failure::No,
         }
     };
-    let acquired = lock.acquire_unless(given_up, tell).await.map_err(Failure::Write)?;
+    let acquired = lock.acquire_unless(cancelled, on_wait).await.map_err(Failure::Write)?;
     acquired.inspect_err(|failure| {
-        if let (Failure::No, Some(wait)) = (failure, asked.wait) {
+        if let (Failure::No, Some(wait)) = (failure, args.wait) {
             let waited = humantime::format_duration(wait);
             narrate(&format!(
                 "lock {shown} was still held after {waited}; `kvctl locks` shows by whom"
@@ -167,20 +170,20 @@ async fn run(
 }
 
 /// Returns the lock value that identifies this process to other clients.
-fn introduction(asked: &Lock) -> String {
+fn identify(args: &Lock) -> String {
     let host = rustix::system::uname();
     let object = Object::new()
         .with("host", &*host.nodename().to_string_lossy())
         .with("process", std::process::id())
         .with("since", humantime::format_rfc3339_seconds(SystemTime::now()).to_string());
-    match asked.command.first() {
+    match args.command.first() {
         Some(program) => object.with("command", &*program.to_string_lossy()).to_line(),
         None => object.to_line(),
     }
 }
 
-/// Describes a holder or waiter, given a value from [`introduction`] or one that another program chose.
-pub(super) fn who(value: &Bytes) -> String {
+/// Describes a holder or waiter, given a value from [`identify`] or one that another program chose.
+pub(super) fn describe_client(value: &Bytes) -> String {
     match client_and_time(value) {
         (client, Some(since)) => format!("{client}, requested at {since}"),
         (client, None) => client,
@@ -189,9 +192,9 @@ pub(super) fn who(value: &Bytes) -> String {
 
 /// Parses a lock value into a description of the client and, if present, the time of its request.
 pub(super) fn client_and_time(value: &Bytes) -> (String, Option<String>) {
-    let said = serde_json::from_slice::<Value>(value).unwrap_or_default();
-    let text = |name: &str| said.get(name).and_then(Value::as_str).map(|it| escape(it.as_bytes()));
-    let process = said.get("process").and_then(Value::as_u64);
+    let json = serde_json::from_slice::<Value>(value).unwrap_or_default();
+    let text = |name: &str| json.get(name).and_then(Value::as_str).map(|it| escape(it.as_bytes()));
+    let process = json.get("process").and_then(Value::as_u64);
     match (text("host"), process, text("since")) {
         (Some(host), Some(process), since @ Some(_)) => {
             let command = text("command").map_or_else(String::new, |it| format!(" ({it})"));
@@ -254,8 +257,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_holds_a_lock_is_told_in_words_whoever_it_is() {
-        let asked = Lock {
+    fn describes_any_lock_holder() {
+        let args = Lock {
             name: Some("nightly".into()),
             list: false,
             broken: None,
@@ -263,11 +266,14 @@ mod tests {
             wait: None,
             command: vec!["./backup.sh".into(), "--password=x".into()],
         };
-        let told = who(&introduction(&asked).into());
+        let reported = describe_client(&identify(&args).into());
         let begins = format!("process {} (./backup.sh) on ", std::process::id());
-        assert!(told.starts_with(&begins) && told.contains(", requested at 20"), "{told}");
-        assert_eq!(who(&"10.0.0.7:80".into()), "10.0.0.7:80");
-        assert_eq!(who(&"\u{1b}[2J".into()), "\\x1b[2J", "controls are escaped");
-        assert_eq!(who(&Bytes::new()), "an unnamed client");
+        assert!(
+            reported.starts_with(&begins) && reported.contains(", requested at 20"),
+            "{reported}"
+        );
+        assert_eq!(describe_client(&"10.0.0.7:80".into()), "10.0.0.7:80");
+        assert_eq!(describe_client(&"\u{1b}[2J".into()), "\\x1b[2J", "controls are escaped");
+        assert_eq!(describe_client(&Bytes::new()), "an unnamed client");
     }
 }

@@ -5,57 +5,57 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use super::client;
-use super::lock::{client_and_time, who};
+use super::lock::{client_and_time, describe_client};
 use crate::kvctl::args::{Format, Global, Locks};
 use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, cell, escape, narrate};
-use crate::lock::lines;
+use crate::lock::queues;
 use crate::{Client, ErrorKind};
 
 pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {
     let kv = client(global)?;
     match step {
         None => list(global, &kv).await,
-        Some(Locks::Break { name }) => take(global, &kv, name).await,
+        Some(Locks::Break { name }) => break_lock(global, &kv, name).await,
     }
 }
 
 async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let lines = lines(kv).await.map_err(Failure::Read)?;
+    let queues = queues(kv).await.map_err(Failure::Read)?;
     let leases = kv.leases().await.map_err(Failure::Read)?;
     let left: BTreeMap<u64, u64> = leases.iter().map(|it| (it.lease, it.left_ms)).collect();
     let mut rows = Vec::new();
-    for (name, line) in &lines {
-        for (ahead, place) in line.iter().enumerate() {
+    for (name, line) in &queues {
+        for (ahead, entry) in line.iter().enumerate() {
             let state = if ahead == 0 { "held" } else { "waiting" };
             // An entry without a lease stays until the lock is broken.
-            let left_ms = left.get(&place.lease).copied();
+            let left_ms = left.get(&entry.lease).copied();
             match output.format() {
                 Format::Json => output.line(
                     &Object::new()
                         .with_bytes("lock", name)
                         .with("state", state)
-                        .with("fence", place.create_revision)
-                        .with("lease", place.lease)
+                        .with("fence", entry.create_revision)
+                        .with("lease", entry.lease)
                         .with("left_ms", left_ms)
-                        .with_bytes("value", &place.value)
+                        .with_bytes("value", &entry.value)
                         .to_line(),
                 )?,
                 Format::Plain | Format::Raw => output.line(&format!(
                     "{}\t{state}\t{}\t{}",
                     escape(name),
-                    place.create_revision,
-                    escape(&place.value)
+                    entry.create_revision,
+                    escape(&entry.value)
                 ))?,
                 Format::Table => {
                     let left = left_ms.map_or_else(
                         || "never".to_owned(),
-                        |ms| humantime::format_duration(seconds_above(ms)).to_string(),
+                        |ms| humantime::format_duration(ceil_seconds(ms)).to_string(),
                     );
-                    let (client, since) = client_and_time(&place.value);
+                    let (client, since) = client_and_time(&entry.value);
                     let since = since.unwrap_or_else(|| "-".to_owned());
                     rows.push(vec![cell(name), state.to_owned(), client, since, left]);
                 }
@@ -69,25 +69,25 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
 }
 
 /// Rounds up to whole seconds.
-fn seconds_above(milliseconds: u64) -> Duration {
+fn ceil_seconds(milliseconds: u64) -> Duration {
     Duration::from_secs(milliseconds.div_ceil(1000))
 }
 
 /// Breaks a lock, and prints the revision at which it was released.
-async fn take(global: &Global, kv: &Client, name: OsString) -> Result<(), Failure> {
+async fn break_lock(global: &Global, kv: &Client, name: OsString) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let name = super::bytes(name);
     let shown = escape(&name);
-    let lines = lines(kv).await.map_err(Failure::Read)?;
-    let line = lines.into_iter().find(|(lock, _line)| *lock == name);
+    let queues = queues(kv).await.map_err(Failure::Read)?;
+    let line = queues.into_iter().find(|(lock, _line)| *lock == name);
     let Some(holder) = line.and_then(|(_lock, line)| line.into_iter().next()) else {
         narrate(&format!("lock {shown} is not held"));
         return Err(Failure::No);
     };
     if !global.yes {
-        ask::possible(&format!("break lock {shown}"))?;
-        let question = format!("break lock {shown}, held by {}?", who(&holder.value));
-        ask::agreed(&question, "the lock was not broken").await?;
+        ask::ensure_interactive(&format!("break lock {shown}"))?;
+        let question = format!("break lock {shown}, held by {}?", describe_client(&holder.value));
+        ask::confirm(&question, "the lock was not broken").await?;
     }
     // Revoke the lease, so that even a holder that does not watch its key notices.
     let revoked = match holder.lease {

@@ -15,11 +15,11 @@ use crate::kvctl::progress::{Progress, waiting};
 /// The retry interval while a learner catches up.
 const POLL: Duration = Duration::from_millis(100);
 
-pub(crate) async fn members(global: &Global, asked: Members) -> Result<(), Failure> {
+pub(crate) async fn members(global: &Global, args: Members) -> Result<(), Failure> {
     let output = Output::new(global.output)?;
     let kv = client(global)?;
     let cluster = kv.cluster();
-    let done = match asked {
+    let done = match args {
         Members::List => {
             let found = cluster.members().await.map_err(Failure::Read)?;
             return list(output, &found);
@@ -30,9 +30,11 @@ pub(crate) async fn members(global: &Global, asked: Members) -> Result<(), Failu
                 Err(error) => Err(not_added(&kv, error, &addresses).await),
             };
         }
-        Members::Promote { id, wait } => patiently(wait, async || cluster.promote(id).await).await,
+        Members::Promote { id, wait } => {
+            retry_while_refused(wait, async || cluster.promote(id).await).await
+        }
         Members::Replace { id, by, wait } => {
-            patiently(wait, async || cluster.replace(id, by).await).await
+            retry_while_refused(wait, async || cluster.replace(id, by).await).await
         }
         Members::Demote { id } => cluster.demote(id).await,
         Members::Remove { id } => cluster.remove(id).await,
@@ -45,7 +47,7 @@ pub(crate) async fn members(global: &Global, asked: Members) -> Result<(), Failu
 }
 
 /// Retries `change` for up to `wait` while it is refused or its outcome is unknown.
-async fn patiently(
+async fn retry_while_refused(
     wait: Option<Duration>,
     change: impl AsyncFn() -> crate::Result<crate::Members>,
 ) -> crate::Result<crate::Members> {

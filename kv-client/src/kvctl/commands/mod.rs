@@ -39,7 +39,7 @@ use crate::kvctl::args::{Bounds, Cli, Command, Global, Stale};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::login::{credentials, renew};
 use crate::kvctl::output::escape;
-use crate::kvctl::silence::tell_of_silence;
+use crate::kvctl::silence::report_outages;
 
 /// Runs the parsed command.
 pub(crate) async fn run(cli: Cli) -> Result<(), Failure> {
@@ -61,30 +61,30 @@ async fn perform(global: &Global, command: Command) -> Result<(), Failure> {
         Command::Get(get) => keys::get(global, get).await,
         Command::Del(del) => keys::del(global, del).await,
         Command::Range(range) => range::range(global, range).await,
-        Command::Du(asked) => du::du(global, asked).await,
+        Command::Du(args) => du::du(global, args).await,
         Command::Txn { file } => txn::txn(global, file).await,
-        Command::Watch(asked) => watch::watch(global, asked).await,
-        Command::Lease(asked) => lease::lease(global, asked).await,
-        Command::Lock(asked) => lock::lock(global, asked).await,
+        Command::Watch(args) => watch::watch(global, args).await,
+        Command::Lease(args) => lease::lease(global, args).await,
+        Command::Lock(args) => lock::lock(global, args).await,
         Command::Locks { step } => locks::locks(global, step).await,
         Command::Log { key } => history::log(global, key).await,
-        Command::Diff(asked) => history::diff(global, asked).await,
+        Command::Diff(args) => history::diff(global, args).await,
         Command::Edit { key } => history::edit(global, key).await,
         Command::Compact { revision } => keys::compact(global, revision).await,
         Command::Import(import) => import::import(global, import).await,
         Command::Export(export) => export::export(global, export).await,
-        Command::Snapshot(asked) => snapshot::snapshot(global, asked).await,
+        Command::Snapshot(args) => snapshot::snapshot(global, args).await,
         Command::Pipe => pipe::pipe(global).await,
         Command::Status(status) => status::status(global, status).await,
         Command::Top { once } => top::top(global, once).await,
-        Command::Tls(asked) => tls::tls(global, asked).await,
+        Command::Tls(args) => tls::tls(global, args).await,
         Command::Login { name } => access::log_in(global, name).await,
         Command::Logout => access::log_out(global),
-        Command::User(asked) => access::user(global, asked).await,
-        Command::Role(asked) => access::role(global, asked).await,
-        Command::Auth(asked) => access::auth(global, asked).await,
+        Command::User(args) => access::user(global, args).await,
+        Command::Role(args) => access::role(global, args).await,
+        Command::Auth(args) => access::auth(global, args).await,
         Command::Doctor => doctor::doctor(global).await,
-        Command::Members(asked) => members::members(global, asked).await,
+        Command::Members(args) => members::members(global, args).await,
         Command::Upgrade { step } => upgrade::upgrade(global, step).await,
         Command::TransferLeader { node } => members::transfer_leader(global, node).await,
         Command::Bench(bench) => bench::bench(global, bench).await,
@@ -147,7 +147,7 @@ fn bare_builder(global: &Global) -> ClientBuilder {
 
 fn builder(global: &Global) -> ClientBuilder {
     bare_builder(global)
-        .of_kvctl()
+        .for_kvctl()
         .endpoints(global.endpoints.iter().map(|endpoint| endpoint.trim()))
         .timeout(global.timeout)
         .discover(global.discover)
@@ -161,7 +161,7 @@ fn client(global: &Global) -> Result<Client, Failure> {
 /// Creates a lazy client that reports an outage while its requests are still being retried.
 fn connect(builder: ClientBuilder) -> Result<Client, Error> {
     let kv = builder.connect_lazily()?;
-    drop(tokio::spawn(tell_of_silence(kv.clone())));
+    drop(tokio::spawn(report_outages(kv.clone())));
     Ok(kv)
 }
 

@@ -33,8 +33,8 @@ pub(super) fn print(
         }
         None => output.fact("leader", Emphasis::Alarm, "none")?,
     }
-    let is_whole = status.healthy && status.voters().all(NodeReport::is_sound);
-    let emphasis = if is_whole { Emphasis::None } else { Emphasis::Alarm };
+    let is_intact = status.healthy && status.voters().all(NodeReport::is_healthy);
+    let emphasis = if is_intact { Emphasis::None } else { Emphasis::Alarm };
     output.fact("voters", emphasis, &quorum(status))?;
     if let Some((emphasis, text)) = agreement(status) {
         output.fact("data", emphasis, &text)?;
@@ -43,14 +43,14 @@ pub(super) fn print(
         output.fact("problem", Emphasis::Alarm, impairment)?;
     }
     output.line("")?;
-    let newest = answers(status).map(|(_, node)| node.commit_index).max().unwrap_or(0);
+    let newest = statuses(status).map(|(_, node)| node.commit_index).max().unwrap_or(0);
     output.emphasized_table(&NODES, status.nodes.iter().map(|node| row(status, node, newest)))?;
     if verbose {
         return print_details(output, status);
     }
     // The table may cut off the command that fixes it.
     for report in status.nodes.iter().filter(|node| is_misaddressed(node)) {
-        for problem in own_problems(status, report) {
+        for problem in root_problems(status, report) {
             output.line(&format!("node {}: {problem}", id(report)))?;
         }
     }
@@ -105,7 +105,7 @@ pub(super) fn quorum(status: &ClusterStatus) -> String {
     }
 }
 
-fn answers(status: &ClusterStatus) -> impl Iterator<Item = (&NodeReport, &NodeStatus)> {
+fn statuses(status: &ClusterStatus) -> impl Iterator<Item = (&NodeReport, &NodeStatus)> {
     status.nodes.iter().filter_map(|node| Some((node, node.status.as_ref().ok()?)))
 }
 
@@ -128,16 +128,16 @@ fn agreement(status: &ClusterStatus) -> Option<(Emphasis, String)> {
         return Some((Emphasis::Alarm, "INCONSISTENT: the divergence check has failed".to_owned()));
     }
     let hashes = status.state_hashes();
-    let answered = answers(status).filter(|(report, _)| !report.is_redacted()).count();
+    let compared = statuses(status).filter(|(report, _)| !report.is_redacted()).count();
     let (_, newest) = hashes.last_key_value()?;
     let same = newest.values().map(Vec::len).sum::<usize>();
-    let nodes = if answered == 1 { "node" } else { "nodes" };
+    let nodes = if compared == 1 { "node" } else { "nodes" };
     Some((
         Emphasis::None,
-        match answered - same {
+        match compared - same {
             0 => format!("identical on {same} {nodes}"),
-            1 => format!("identical on {same} of {answered} {nodes}; 1 is catching up"),
-            late => format!("identical on {same} of {answered} {nodes}; {late} are catching up"),
+            1 => format!("identical on {same} of {compared} {nodes}; 1 is catching up"),
+            late => format!("identical on {same} of {compared} {nodes}; {late} are catching up"),
         },
     ))
 }
@@ -149,13 +149,13 @@ fn id(node: &NodeReport) -> String {
 /// Returns a node's row. `newest` is the highest known commit index.
 fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, Vec<String>) {
     let address = escape(report.client_addr.as_bytes());
-    let problems = own_problems(status, report);
+    let problems = root_problems(status, report);
     let (emphasis, role, behind) = match &report.status {
         Err(_) if report.is_up() => (Emphasis::None, "up", "-".to_owned()),
         Err(_) if is_misaddressed(report) => (Emphasis::Alarm, "cut off", "-".to_owned()),
         Err(_) => (Emphasis::Alarm, "down", "-".to_owned()),
         Ok(node) => {
-            let emphasis = match (report.is_sound(), report.id == status.leader) {
+            let emphasis = match (report.is_healthy(), report.id == status.leader) {
                 (false, _) => Emphasis::Alarm,
                 (true, true) => Emphasis::Strong,
                 (true, false) => Emphasis::None,
@@ -167,7 +167,7 @@ fn row(status: &ClusterStatus, report: &NodeReport, newest: u64) -> (Emphasis, V
 }
 
 /// Returns a node's problems, except for lost connections to nodes that are down.
-pub(super) fn own_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
+pub(super) fn root_problems(status: &ClusterStatus, report: &NodeReport) -> Vec<String> {
     let is_down = |id: u64| {
         status.nodes.iter().any(|it| it.id == Some(id) && (!it.is_up() || is_misaddressed(it)))
     };
@@ -224,7 +224,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
         row
     };
     let header = ["node", "term", "last entry", "committed", "applied", "revision", "storage"];
-    output.table(&header, answers(status).map(log).collect())?;
+    output.table(&header, statuses(status).map(log).collect())?;
     output.line("")?;
     let counters = |(report, node): (&NodeReport, &NodeStatus)| {
         let connected = node.peers.iter().filter(|peer| peer.connected).count();
@@ -239,7 +239,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
     };
     let header =
         ["node", "peers up", "connection changes", "elections", "role changes", "forwarded"];
-    output.table(&header, answers(status).map(counters).collect())?;
+    output.table(&header, statuses(status).map(counters).collect())?;
     // The first table may have truncated these.
     for report in &status.nodes {
         for problem in problems(report) {
@@ -253,7 +253,7 @@ fn print_details(output: &mut Output, status: &ClusterStatus) -> Result<(), Fail
 mod tests {
     use super::*;
     use crate::Role;
-    use crate::cluster::tests::{answers as cluster, status};
+    use crate::cluster::tests::{from_statuses as cluster, status};
 
     /// Returns voters led by node 1, each with its applied index and state hash, or `None` if it does not respond.
     fn nodes<const N: usize>(applied: [Option<(u64, &str)>; N]) -> ClusterStatus {
@@ -269,19 +269,22 @@ mod tests {
     }
 
     #[test]
-    fn nodes_are_compared_where_they_have_applied_the_same() {
-        let said = |status: &ClusterStatus| agreement(status).map(|(_, text)| text);
+    fn compares_hashes_at_the_same_index() {
+        let text_of = |status: &ClusterStatus| agreement(status).map(|(_, text)| text);
         let same = nodes([Some((9, "a")), Some((9, "a")), None]);
-        assert_eq!(said(&same).as_deref(), Some("identical on 2 nodes"));
+        assert_eq!(text_of(&same).as_deref(), Some("identical on 2 nodes"));
         let late = nodes([Some((9, "a")), Some((9, "a")), Some((7, "b"))]);
         let text = "identical on 2 of 3 nodes; 1 is catching up";
-        assert_eq!(said(&late).as_deref(), Some(text));
+        assert_eq!(text_of(&late).as_deref(), Some(text));
         let different = nodes([Some((9, "a")), Some((9, "b")), Some((9, "a"))]);
-        assert_eq!(said(&different).as_deref(), Some("INCONSISTENT: nodes (1, 3) and (2) differ"));
+        assert_eq!(
+            text_of(&different).as_deref(),
+            Some("INCONSISTENT: nodes (1, 3) and (2) differ")
+        );
     }
 
     #[test]
-    fn times_are_told_in_a_unit_that_suits_them() {
+    fn durations_use_a_coarse_unit() {
         for (seconds, text) in [
             (0, "0 s"),
             (119, "119 s"),
@@ -296,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn why_a_node_is_down_is_said_in_few_words() {
+    fn shortens_connection_failures() {
         let refused = "cannot connect to h:1: Connection refused (os error 111)";
         assert_eq!(short(refused, "h:1"), "Connection refused");
         assert_eq!(short("no answer in time", "h:1"), "no answer in time");

@@ -23,11 +23,11 @@ use super::{builder, connect};
 use crate::kvctl::args::{Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
-use crate::kvctl::json::{Object, going_on, item};
+use crate::kvctl::json::{Object, continuation, item};
 use crate::kvctl::output::sanitize_json;
 
 /// The maximum number of requests in flight.
-const UNDER_WAY: usize = 1024;
+const IN_FLIGHT_MAX: usize = 1024;
 /// The longest line in bytes: the largest value in its longest JSON form.
 const LINE_BYTES_MAX: usize = 100 << 20;
 
@@ -43,18 +43,18 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
         return Err(Failure::usage("pipe always prints JSON", "omit -o"));
     }
     let kv = connect(builder(global)).map_err(Failure::Read)?;
-    let (input_sender, mut input) = mpsc::channel(UNDER_WAY);
-    let (answers, answer_receiver) = mpsc::channel(UNDER_WAY);
+    let (input_sender, mut input) = mpsc::channel(IN_FLIGHT_MAX);
+    let (responses, response_receiver) = mpsc::channel(IN_FLIGHT_MAX);
     let (writer_ended, mut written) = oneshot::channel();
-    let permits = Arc::new(Semaphore::new(UNDER_WAY));
+    let permits = Arc::new(Semaphore::new(IN_FLIGHT_MAX));
     spawn("pipe input", move || read_lines(&permits, &input_sender))?;
     spawn("pipe output", move || {
         // The receiver is gone only if the command has already exited.
-        drop(writer_ended.send(write_lines(answer_receiver)));
+        drop(writer_ended.send(write_lines(response_receiver)));
     })?;
 
-    let mut answers = Some(answers);
-    let mut under_way = FuturesUnordered::new();
+    let mut responses = Some(responses);
+    let mut in_flight = FuturesUnordered::new();
     let mut reading = true;
     let mut input_failed = None;
     loop {
@@ -66,10 +66,10 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
                 ended.map_err(Failure::output)?;
                 return input_failed.map_or(Ok(()), Err);
             }
-            Some((line, permit)) = under_way.next(), if !under_way.is_empty() => {
-                if let Some(answers) = &answers {
+            Some((line, permit)) = in_flight.next(), if !in_flight.is_empty() => {
+                if let Some(responses) = &responses {
                     // If the channel is closed, the next iteration sees the writer's result.
-                    if answers.send(line).await.is_ok() {
+                    if responses.send(line).await.is_ok() {
                         drop(permit);
                     }
                 }
@@ -77,8 +77,8 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
             next = input.recv(), if reading => match next {
                 Some(Input { line: Ok(line), read_at, permit }) => {
                     let (kv, timeout) = (kv.clone(), global.timeout);
-                    under_way.push(async move {
-                        (answer(&kv, &line, read_at, timeout).await, permit)
+                    in_flight.push(async move {
+                        (response(&kv, &line, read_at, timeout).await, permit)
                     });
                 }
                 Some(Input { line: Err(error), .. }) => {
@@ -88,9 +88,9 @@ pub(crate) async fn pipe(global: &Global) -> Result<(), Failure> {
                 None => reading = false,
             },
         }
-        if !reading && under_way.is_empty() {
+        if !reading && in_flight.is_empty() {
             // The writer exits once it has drained the channel.
-            answers = None;
+            responses = None;
         }
     }
 }
@@ -128,12 +128,12 @@ fn read_lines(permits: &Arc<Semaphore>, sender: &mpsc::Sender<Input>) {
     }
 }
 
-fn write_lines(mut answers: mpsc::Receiver<String>) -> io::Result<()> {
+fn write_lines(mut responses: mpsc::Receiver<String>) -> io::Result<()> {
     let mut out = io::BufWriter::with_capacity(64 * 1024, io::stdout().lock());
-    while let Some(line) = answers.blocking_recv() {
+    while let Some(line) = responses.blocking_recv() {
         out.write_all(sanitize_json(&line).as_bytes())?;
         out.write_all(b"\n")?;
-        while let Ok(line) = answers.try_recv() {
+        while let Ok(line) = responses.try_recv() {
             out.write_all(sanitize_json(&line).as_bytes())?;
             out.write_all(b"\n")?;
         }
@@ -159,7 +159,7 @@ struct Request {
     consistency: Consistency,
 }
 
-async fn answer(kv: &Client, line: &[u8], read_at: Instant, timeout: Duration) -> String {
+async fn response(kv: &Client, line: &[u8], read_at: Instant, timeout: Duration) -> String {
     let (id, request) = match parse(line) {
         Ok(parsed) => parsed,
         Err((id, reason)) => {
@@ -174,7 +174,7 @@ async fn answer(kv: &Client, line: &[u8], read_at: Instant, timeout: Duration) -
     let left = request.timeout.unwrap_or(timeout).saturating_sub(read_at.elapsed());
     let object = Object::new().with("id", id);
     match perform(kv, request, left, object.clone()).await {
-        Ok(answer) => answer.to_line(),
+        Ok(response) => response.to_line(),
         Err(error) => object
             .with("error", error.to_string())
             .with("kind", error.kind().as_str())
@@ -187,13 +187,13 @@ async fn perform(
     kv: &Client,
     request: Request,
     timeout: Duration,
-    answer: Object,
+    response: Object,
 ) -> Result<Object, Error> {
     let Request { operation, consistency, .. } = request;
     Ok(match operation {
         Operation::Put { key, value } => {
             let written = kv.put(key, value).timeout(timeout).await?;
-            answer.with("result", "ok").with("revision", written.revision)
+            response.with("result", "ok").with("revision", written.revision)
         }
         Operation::Get { key, revision } => {
             let get = kv.get(key).consistency(consistency).timeout(timeout);
@@ -202,15 +202,15 @@ async fn perform(
                 None => get,
             };
             let read = get.with_revision().await?;
-            let answer = match &read.found {
-                Some(found) => answer.with_bytes("result", &found.value),
-                None => answer.with("result", Value::Null),
+            let response = match &read.found {
+                Some(found) => response.with_bytes("result", &found.value),
+                None => response.with("result", Value::Null),
             };
-            answer.with("revision", read.revision)
+            response.with("revision", read.revision)
         }
         Operation::Delete { key } => {
             let deleted = kv.delete(key).timeout(timeout).await?;
-            answer.with("result", deleted.count > 0).with("revision", deleted.revision)
+            response.with("result", deleted.count > 0).with("revision", deleted.revision)
         }
         Operation::Cas { key, value, expect } => {
             let put = kv.put(key, value).timeout(timeout);
@@ -220,10 +220,10 @@ async fn perform(
             };
             match put.await? {
                 Conditional::Applied(written) => {
-                    answer.with("result", true).with("revision", written.revision)
+                    response.with("result", true).with("revision", written.revision)
                 }
                 Conditional::Refused { revision, .. } => {
-                    answer.with("result", false).with("revision", revision)
+                    response.with("result", false).with("revision", revision)
                 }
             }
         }
@@ -239,13 +239,13 @@ async fn perform(
             };
             let page = page.await?;
             let items = page.items.iter().map(|found| item(found, false)).collect();
-            let answer = answer
+            let response = response
                 .with_list("result", items)
                 .with("more", page.next.is_some())
                 .with("revision", page.revision);
             match page.next {
-                Some(next) => answer.with_object("next", Some(going_on(&next))),
-                None => answer,
+                Some(next) => response.with_object("next", Some(continuation(&next))),
+                None => response,
             }
         }
     })
@@ -255,13 +255,13 @@ async fn perform(
 fn parse(line: &[u8]) -> Result<(Value, Request), (Value, String)> {
     let mut fields = Fields::parse(line).map_err(|reason| (Value::Null, reason))?;
     let id = fields.value("id").unwrap_or(Value::Null);
-    match understand(fields) {
+    match parse_request(fields) {
         Ok(request) => Ok((id, request)),
         Err(reason) => Err((id, reason)),
     }
 }
 
-fn understand(mut fields: Fields) -> Result<Request, String> {
+fn parse_request(mut fields: Fields) -> Result<Request, String> {
     let op = fields.text("op")?.ok_or("missing \"op\": expected put, get, delete, cas or range")?;
     let timeout = fields.number("timeout_ms")?.map(Duration::from_millis);
     let consistency = match fields.text("consistency")?.as_deref() {
@@ -325,7 +325,7 @@ mod tests {
     }
 
     #[test]
-    fn every_operation_is_understood() {
+    fn parses_operations() {
         let (id, request) = parsed(r#"{"id":1,"op":"put","key":"a","value":"b","timeout_ms":20}"#);
         assert_eq!(id, json!(1));
         assert_eq!(request.timeout, Some(Duration::from_millis(20)));
@@ -342,7 +342,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cas_must_say_what_it_expects() {
+    fn cas_requires_expect() {
         let (_, request) = parsed(r#"{"id":1,"op":"cas","key":"a","value":"b","expect":null}"#);
         let expected = Operation::Cas { key: "a".into(), value: "b".into(), expect: None };
         assert_eq!(request.operation, expected);
@@ -355,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_lines_are_named_without_an_id_and_bad_requests_with_theirs() {
+    fn errors_include_the_id_if_known() {
         assert_eq!(refused("{").0, Value::Null);
         assert_eq!(refused("[]").0, Value::Null);
         for (line, word) in [

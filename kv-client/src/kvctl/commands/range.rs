@@ -24,14 +24,14 @@ pub(super) fn plain(found: &KeyValue) -> String {
     format!("{}\t{}", escape(&found.key), escape(&found.value))
 }
 
-pub(crate) async fn range(global: &Global, asked: Range) -> Result<(), Failure> {
+pub(crate) async fn range(global: &Global, args: Range) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = client(global)?;
-    let consistency = consistency(&asked.stale);
-    let range = bounds_range(asked.bounds)?;
-    if asked.count {
+    let consistency = consistency(&args.stale);
+    let range = bounds_range(args.bounds)?;
+    if args.count {
         let operation = kv.count(range).consistency(consistency);
-        let operation = match asked.revision {
+        let operation = match args.revision {
             Some(revision) => operation.at(revision),
             None => operation,
         };
@@ -46,20 +46,20 @@ pub(crate) async fn range(global: &Global, asked: Range) -> Result<(), Failure> 
         })?;
         return output.flush();
     }
-    if asked.limit == Some(0) {
+    if args.limit == Some(0) {
         return output.flush();
     }
     let mut operation = kv.range(range).consistency(consistency);
-    if let Some(limit) = asked.limit {
+    if let Some(limit) = args.limit {
         operation = operation.limit(limit);
     }
-    if let Some(revision) = asked.revision {
+    if let Some(revision) = args.revision {
         operation = operation.at(revision);
     }
-    if asked.keys_only {
+    if args.keys_only {
         operation = operation.keys_only();
     }
-    if asked.reverse {
+    if args.reverse {
         operation = operation.reverse();
     }
     let mut items = operation.stream();
@@ -72,12 +72,12 @@ pub(crate) async fn range(global: &Global, asked: Range) -> Result<(), Failure> 
             progress.show(0, count, "keys");
         }
         match output.format() {
-            Format::Json => output.line(&item(&found, asked.keys_only).to_line())?,
-            Format::Plain | Format::Raw if asked.keys_only => output.line(&escape(&found.key))?,
+            Format::Json => output.line(&item(&found, args.keys_only).to_line())?,
+            Format::Plain | Format::Raw if args.keys_only => output.line(&escape(&found.key))?,
             Format::Plain | Format::Raw => output.line(&plain(&found))?,
             Format::Table => {
                 let mut row = row(&found);
-                if asked.keys_only {
+                if args.keys_only {
                     row.remove(1);
                 }
                 rows.push(row);
@@ -87,7 +87,7 @@ pub(crate) async fn range(global: &Global, asked: Range) -> Result<(), Failure> 
     drop(progress);
     if output.format() == Format::Table {
         let header: &[&str] =
-            if asked.keys_only { &["key", "revision", "version"] } else { &HEADER };
+            if args.keys_only { &["key", "revision", "version"] } else { &HEADER };
         output.table(header, rows)?;
     }
     output.flush()

@@ -18,13 +18,13 @@ use crate::kvctl::progress::Progress;
 use crate::{Client, ClusterStatus, NodeReport};
 
 /// The maximum lag of a voter.
-const BEHIND_MAX: Duration = Duration::from_secs(1);
+const LAG_MAX: Duration = Duration::from_secs(1);
 
 /// The result of the check, with its reason.
 #[derive(PartialEq, Eq, Debug)]
 enum Verdict {
     Safe(String),
-    Not(String),
+    Unsafe(String),
 }
 
 /// Prints the verdict for `node`. With `wait`, polls until a restart is safe.
@@ -37,12 +37,12 @@ pub(super) async fn restart(
     let until = wait.map(|wait| Instant::now() + wait);
     let progress = Progress::new(None);
     let verdict = loop {
-        let verdict = judge(kv, node).await?;
+        let verdict = check_restart(kv, node).await?;
         let is_final = matches!(verdict, Verdict::Safe(_));
         if is_final || until.is_none_or(|until| Instant::now() + POLL >= until) {
             break verdict;
         }
-        if let Verdict::Not(reason) = &verdict {
+        if let Verdict::Unsafe(reason) = &verdict {
             progress.wait(reason);
         }
         sleep(POLL).await;
@@ -50,7 +50,7 @@ pub(super) async fn restart(
     drop(progress);
     let (is_safe, words, reason) = match &verdict {
         Verdict::Safe(reason) => (true, "safe", reason),
-        Verdict::Not(reason) => (false, "not now", reason),
+        Verdict::Unsafe(reason) => (false, "not now", reason),
     };
     output.line(&match output.format() {
         Format::Json => Object::new()
@@ -64,8 +64,8 @@ pub(super) async fn restart(
     if is_safe { Ok(()) } else { Err(Failure::Problem) }
 }
 
-/// Polls for up to [`BEHIND_MAX`] until enough voters have reached the initial commit index.
-async fn judge(kv: &Client, node: u64) -> Result<Verdict, Failure> {
+/// Polls for up to [`LAG_MAX`] until enough voters have reached the initial commit index.
+async fn check_restart(kv: &Client, node: u64) -> Result<Verdict, Failure> {
     let first = kv.cluster().status().await.map_err(Failure::Read)?;
     if !first.nodes.iter().any(|it| it.id == Some(node)) {
         let hint = "`kvctl members list` shows all members";
@@ -73,11 +73,11 @@ async fn judge(kv: &Client, node: u64) -> Result<Verdict, Failure> {
     }
     let index = first.nodes.iter().filter_map(commit_index).max().unwrap_or(0);
     // Not earlier: unreachable addresses can delay the first report by more than the limit.
-    let begun = Instant::now();
+    let started = Instant::now();
     let mut status = first;
     loop {
         let verdict = without(&status, node, index);
-        if matches!(verdict, Verdict::Safe(_)) || begun.elapsed() >= BEHIND_MAX {
+        if matches!(verdict, Verdict::Safe(_)) || started.elapsed() >= LAG_MAX {
             return Ok(verdict);
         }
         sleep(POLL).await;
@@ -96,40 +96,40 @@ fn without(status: &ClusterStatus, node: u64, index: u64) -> Verdict {
     let lacks = |it: &NodeReport| {
         it.status.as_ref().map_or(index, |status| index.saturating_sub(status.last_index))
     };
-    let is_sound = |it: &NodeReport| it.is_reachable() && it.is_sound();
-    let ready = others().filter(|it| is_sound(it) && lacks(it) == 0);
+    let is_healthy = |it: &NodeReport| it.is_reachable() && it.is_healthy();
+    let ready = others().filter(|it| is_healthy(it) && lacks(it) == 0);
     let ready: Vec<String> = ready.filter_map(|it| it.id).map(|id| id.to_string()).collect();
     if status.leader.is_none() {
-        return Verdict::Not("the cluster has no leader".to_owned());
+        return Verdict::Unsafe("the cluster has no leader".to_owned());
     }
     // A diverged node is about to restart by itself, and needs the others for its repair.
     if let Some(reason) = impairment(status).filter(|_| status.health() == Health::Diverged) {
-        return Verdict::Not(reason.to_owned());
+        return Verdict::Unsafe(reason.to_owned());
     }
     if ready.len() >= needed {
-        let hands_over = match status.leader == Some(node) {
+        let transfer = match status.leader == Some(node) {
             true => format!("; node {node} leads and hands over first"),
             false => String::new(),
         };
-        return Verdict::Safe(format!("{} keep the quorum{hands_over}", listed(&ready)));
+        return Verdict::Safe(format!("{} keep the quorum{transfer}", listed(&ready)));
     }
     // Report a lagging node first: it catches up by itself, whereas an unhealthy one needs an operator.
-    let away = others().find(|it| !is_sound(it));
-    let behind = others().filter(|it| is_sound(it) && lacks(it) > 0).min_by_key(|it| lacks(it));
+    let unhealthy = others().find(|it| !is_healthy(it));
+    let behind = others().filter(|it| is_healthy(it) && lacks(it) > 0).min_by_key(|it| lacks(it));
     let id = |it: &NodeReport| it.id.unwrap_or_default();
-    Verdict::Not(match (behind, away) {
+    Verdict::Unsafe(match (behind, unhealthy) {
         (Some(behind), _) => {
             format!("node {} lacks {} entries; try again soon", id(behind), lacks(behind))
         }
-        (None, Some(away)) => match &away.status {
-            Ok(_impaired) => format!("node {} has a problem: kvctl doctor", id(away)),
-            Err(_failure) if away.is_up() => {
-                format!("the progress of node {} is unknown: add it to --endpoints", id(away))
+        (None, Some(unhealthy)) => match &unhealthy.status {
+            Ok(_impaired) => format!("node {} has a problem: kvctl doctor", id(unhealthy)),
+            Err(_failure) if unhealthy.is_up() => {
+                format!("the progress of node {} is unknown: add it to --endpoints", id(unhealthy))
             }
-            Err(problem) if is_misaddressed(away) => {
-                format!("node {}: {}", id(away), escape(problem.as_bytes()))
+            Err(problem) if is_misaddressed(unhealthy) => {
+                format!("node {}: {}", id(unhealthy), escape(problem.as_bytes()))
             }
-            Err(_failure) => format!("node {} does not answer: start it first", id(away)),
+            Err(_failure) => format!("node {} does not answer: start it first", id(unhealthy)),
         },
         (None, None) => format!("of {} voters {needed} are needed", status.voters().count()),
     })
@@ -147,12 +147,12 @@ fn listed(ids: &[String]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::tests::{answers, status};
+    use crate::cluster::tests::{from_statuses, status};
     use crate::{NodeStatus, Role, StorageState};
 
     /// Returns four voters led by node 1, with these last indexes; `None` if the node does not respond.
     fn cluster(ends: [Option<u64>; 4]) -> ClusterStatus {
-        answers((1..).zip(ends).map(|(id, end)| {
+        from_statuses((1..).zip(ends).map(|(id, end)| {
             let role = if id == 1 { Role::Leader } else { Role::Follower };
             let node = |last_index| NodeStatus { last_index, ..status(id, role, 5, Some(1)) };
             (id, end.map(node))
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn the_others_have_to_be_a_quorum_that_keeps_up() {
+    fn restart_requires_an_up_to_date_quorum() {
         let all = cluster([Some(900), Some(900), Some(901), Some(900)]);
         assert_eq!(without(&all, 2, 900), Verdict::Safe("1, 3 and 4 keep the quorum".to_owned()));
         let leader = "2, 3 and 4 keep the quorum; node 1 leads and hands over first".to_owned();
@@ -168,25 +168,25 @@ mod tests {
 
         let behind = cluster([Some(900), Some(900), Some(400), Some(900)]);
         let reason = "node 3 lacks 500 entries; try again soon".to_owned();
-        assert_eq!(without(&behind, 2, 900), Verdict::Not(reason));
+        assert_eq!(without(&behind, 2, 900), Verdict::Unsafe(reason));
         assert!(
             matches!(without(&behind, 3, 900), Verdict::Safe(_)),
             "the lagging node is not needed"
         );
 
-        let away = cluster([Some(900), Some(900), Some(900), None]);
+        let unhealthy = cluster([Some(900), Some(900), Some(900), None]);
         let reason = "node 4 does not answer: start it first".to_owned();
-        assert_eq!(without(&away, 2, 900), Verdict::Not(reason));
-        assert!(matches!(without(&away, 4, 900), Verdict::Safe(_)), "it is already down");
+        assert_eq!(without(&unhealthy, 2, 900), Verdict::Unsafe(reason));
+        assert!(matches!(without(&unhealthy, 4, 900), Verdict::Safe(_)), "it is already down");
     }
 
     #[test]
-    fn who_cannot_vote_or_store_keeps_no_quorum() {
+    fn unhealthy_voters_do_not_count() {
         let mut status = cluster([Some(900); 4]);
         if let Ok(node) = &mut status.nodes[3].status {
             node.storage = StorageState::Full;
         }
         let reason = "node 4 has a problem: kvctl doctor".to_owned();
-        assert_eq!(without(&status, 2, 900), Verdict::Not(reason));
+        assert_eq!(without(&status, 2, 900), Verdict::Unsafe(reason));
     }
 }

@@ -18,14 +18,14 @@ use crate::kvctl::progress::Progress;
 /// The polling interval for `--wait`.
 pub(super) const POLL: Duration = Duration::from_millis(50);
 
-pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure> {
+pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     // Discover members that are not among the endpoints.
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
-    if let Some(node) = asked.restart {
-        return restart(&mut output, &kv, node, asked.wait).await;
+    if let Some(node) = args.restart {
+        return restart(&mut output, &kv, node, args.wait).await;
     }
-    let until = asked.wait.map(|wait| Instant::now() + wait);
+    let until = args.wait.map(|wait| Instant::now() + wait);
     let progress = Progress::new(None);
     let status = loop {
         let status = kv.cluster().report().await;
@@ -39,11 +39,11 @@ pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure
     match output.format() {
         Format::Json => output.line(&document(&status).to_line())?,
         Format::Plain | Format::Raw => print_plain(&mut output, &status)?,
-        Format::Table => overview::print(&mut output, &status, asked.verbose)?,
+        Format::Table => overview::print(&mut output, &status, args.verbose)?,
     }
     output.flush()?;
     // The table and the JSON document already include this.
-    if output.format() == Format::Plain && status.voters().any(|node| !node.is_sound()) {
+    if output.format() == Format::Plain && status.voters().any(|node| !node.is_healthy()) {
         narrate(&format!("voters: {}", overview::quorum(&status)));
     }
     if let Some(impairment) =
@@ -55,7 +55,7 @@ pub(crate) async fn status(global: &Global, asked: Status) -> Result<(), Failure
         upgrade::remind(&output, &status);
     }
     if !status.anyone_answered() {
-        return Err(Failure::NobodyAnswered);
+        return Err(Failure::NoResponse);
     }
     if status.healthy { Ok(()) } else { Err(Failure::Problem) }
 }

@@ -13,9 +13,9 @@ use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{Output, escape};
 
-pub(crate) async fn tls(global: &Global, asked: Tls) -> Result<(), Failure> {
-    match asked {
-        Tls::Init { .. } | Tls::Node { .. } | Tls::User { .. } => make(global, asked).await,
+pub(crate) async fn tls(global: &Global, args: Tls) -> Result<(), Failure> {
+    match args {
+        Tls::Init { .. } | Tls::Node { .. } | Tls::User { .. } => make(global, args).await,
         Tls::Require => require(global).await,
         Tls::Optional => client(global)?.access().require_tls(false).await.map_err(Failure::Write),
     }
@@ -54,17 +54,17 @@ async fn require(global: &Global) -> Result<(), Failure> {
     if !clients.is_empty() && !global.yes {
         let clients = Vec::from_iter(clients).join(", ");
         let what = format!("refuse clients that have used no TLS within the last hour ({clients})");
-        ask::possible(&what)?;
+        ask::ensure_interactive(&what)?;
         let question = format!("Without TLS within the last hour: {clients}. Refuse them?");
-        ask::agreed(&question, "nothing was changed").await?;
+        ask::confirm(&question, "nothing was changed").await?;
     }
     client(global)?.access().require_tls(true).await.map_err(Failure::Write)
 }
 
 /// Creates a CA or certificates, and prints their paths.
-async fn make(global: &Global, asked: Tls) -> Result<(), Failure> {
+async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let made = match asked {
+    let made = match args {
         Tls::Init { directory } => {
             let status = client(global)?.cluster().status().await.map_err(Failure::Read)?;
             let authority = Authority::create(&directory.path).map_err(unusable)?;

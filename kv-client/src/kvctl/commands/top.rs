@@ -20,7 +20,7 @@ use crate::{Credentials, Effect, Error, ErrorKind};
 const INTERVAL: Duration = Duration::from_secs(1);
 /// Well within the lifetime of a token, which nodes renew once half of its hour has passed.
 const TOKEN_RENEWAL: Duration = Duration::from_secs(600);
-const ANSWER_BYTES_MAX: u64 = 4 << 20;
+const RESPONSE_BYTES_MAX: u64 = 4 << 20;
 /// Moves the cursor to the top left, and clears the screen.
 const CLEAR: &str = "\x1b[H\x1b[J";
 const HEADER: [&str; 9] = [
@@ -37,7 +37,7 @@ const HEADER: [&str; 9] = [
 
 /// The fields of `/cluster.json` that this command uses.
 #[derive(Deserialize)]
-struct Told {
+struct ClusterView {
     leader: Option<u64>,
     problem: Option<String>,
     revision: u64,
@@ -90,12 +90,12 @@ pub(crate) async fn top(global: &Global, once: bool) -> Result<(), Failure> {
         if Instant::now() >= renew_at {
             (token, renew_at) = (log_in(global).await?, Instant::now() + TOKEN_RENEWAL);
         }
-        let text = ask(global, token.as_deref()).await?;
+        let text = fetch_cluster(global, token.as_deref()).await?;
         if output.format() == Format::Json {
             output.line(&text)?;
             return output.flush();
         }
-        let told = serde_json::from_str::<Told>(&text).map_err(|error| {
+        let cluster = serde_json::from_str::<ClusterView>(&text).map_err(|error| {
             let hint = "is this the client port of a node?";
             Failure::Read(Error::new(ErrorKind::Protocol, Effect::None, error.to_string(), hint))
         })?;
@@ -103,9 +103,9 @@ pub(crate) async fn top(global: &Global, once: bool) -> Result<(), Failure> {
             output.bytes(CLEAR.as_bytes())?;
         }
         match output.format() {
-            Format::Table => print(&mut output, &told)?,
+            Format::Table => print(&mut output, &cluster)?,
             Format::Plain | Format::Raw | Format::Json => {
-                let mut lines = told.nodes.iter().map(|node| row(node).1.join("\t"));
+                let mut lines = cluster.nodes.iter().map(|node| row(node).1.join("\t"));
                 lines.try_for_each(|line| output.line(&line))?;
             }
         }
@@ -125,16 +125,17 @@ async fn log_in(global: &Global) -> Result<Option<String>, Failure> {
     Ok(global.credentials.as_ref().and_then(Credentials::latest_token))
 }
 
-fn print(output: &mut Output, told: &Told) -> Result<(), Failure> {
-    let leader = told.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
+fn print(output: &mut Output, cluster: &ClusterView) -> Result<(), Failure> {
+    let leader =
+        cluster.leader.map_or_else(|| "none".to_owned(), |leader| format!("node {leader}"));
     output.fact("leader", Emphasis::Strong, &leader)?;
-    output.fact("revision", Emphasis::None, &told.revision.to_string())?;
-    if let Some(problem) = &told.problem {
+    output.fact("revision", Emphasis::None, &cluster.revision.to_string())?;
+    if let Some(problem) = &cluster.problem {
         output.fact("problem", Emphasis::Alarm, &escape(problem.as_bytes()))?;
     }
     output.line("")?;
-    output.emphasized_table(&HEADER, told.nodes.iter().map(row))?;
-    for node in &told.nodes {
+    output.emphasized_table(&HEADER, cluster.nodes.iter().map(row))?;
+    for node in &cluster.nodes {
         for alarm in node.view.iter().flat_map(|view| &view.alarms) {
             output.line(&format!("node {}: {}", node.id, escape(alarm.text.as_bytes())))?;
         }
@@ -161,7 +162,7 @@ fn row(node: &Node) -> (Emphasis, Vec<String>) {
 }
 
 /// Fetches `/cluster.json` from the first endpoint that serves it.
-async fn ask(global: &Global, token: Option<&str>) -> Result<String, Failure> {
+async fn fetch_cluster(global: &Global, token: Option<&str>) -> Result<String, Failure> {
     let transport = Transport::new(global.connector.clone(), global.allow_plaintext_secrets);
     let mut reason = "there are no endpoints".to_owned();
     for endpoint in &global.endpoints {
@@ -209,9 +210,9 @@ async fn fetch(
     );
     let mut stream = connector.connect(endpoint).await?;
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.take(ANSWER_BYTES_MAX).read_to_string(&mut answer).await?;
-    match answer.split_once("\r\n\r\n") {
+    let mut response = String::new();
+    stream.take(RESPONSE_BYTES_MAX).read_to_string(&mut response).await?;
+    match response.split_once("\r\n\r\n") {
         Some((head, body)) if head.starts_with("HTTP/1.1 200 ") => Ok(body.to_owned()),
         Some((_head, body)) => Err(io::Error::other(body.trim().to_owned())),
         None => Err(io::Error::other("it does not speak HTTP")),

@@ -7,9 +7,9 @@ use super::client;
 use crate::kvctl::args::{Format, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::fields::Fields;
-use crate::kvctl::json::{Object, going_on, item};
+use crate::kvctl::json::{Object, continuation, item};
 use crate::kvctl::output::{Output, cell, escape};
-use crate::kvctl::text_file::unmarked;
+use crate::kvctl::text_file::strip_bom;
 use crate::transaction::{
     Committed, Operation, OperationResult, Subject, count, delete, delete_range, each_of, either,
     get, key, put, range,
@@ -33,7 +33,7 @@ struct Parsed {
 pub(crate) async fn txn(global: &Global, file: Option<PathBuf>) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let text = read(file)?;
-    let text = unmarked(&text);
+    let text = strip_bom(&text);
     let parsed = match text.trim_ascii_start().first() {
         Some(b'{') => Fields::parse(text).and_then(from_json),
         _ => from_lines(text),
@@ -77,10 +77,10 @@ fn committed(done: &Committed) -> Object {
         }
         OperationResult::Page(page) => {
             let items = page.items.iter().map(|it| item(it, false)).collect();
-            let answer = Object::new().with_list("items", items);
+            let object = Object::new().with_list("items", items);
             match &page.next {
-                Some(next) => answer.with_object("next", Some(going_on(next))),
-                None => answer,
+                Some(next) => object.with_object("next", Some(continuation(next))),
+                None => object,
             }
         }
         OperationResult::Count(count) => Object::new().with("count", *count),
@@ -181,7 +181,7 @@ fn key_word(text: &str) -> Result<(String, &str), String> {
 }
 
 /// Rejects trailing words, which usually indicate an unquoted key with spaces.
-fn nothing_behind(rest: &str) -> Result<(), String> {
+fn expect_end(rest: &str) -> Result<(), String> {
     if rest.is_empty() {
         return Ok(());
     }
@@ -196,8 +196,8 @@ fn comparison_line(line: &str) -> Result<Compare, String> {
     let (name, rest) = key_word(line)?;
     let subject = key(name);
     match word(rest) {
-        ("absent", rest) => nothing_behind(rest).map(|()| subject.absent()),
-        ("exists", rest) => nothing_behind(rest).map(|()| subject.exists()),
+        ("absent", rest) => expect_end(rest).map(|()| subject.absent()),
+        ("exists", rest) => expect_end(rest).map(|()| subject.exists()),
         ("=", value) => Ok(subject.value(value)),
         ("revision", revision) => Ok(subject.revision(number(revision)?)),
         ("version", version) => Ok(subject.version_is(crate::Relation::Equal, number(version)?)),
@@ -222,7 +222,7 @@ fn operation_line(line: &str) -> Result<Operation, String> {
         // The value is taken verbatim, because it may contain quotes.
         return Ok(put(name, value));
     }
-    nothing_behind(value)?;
+    expect_end(value)?;
     Ok(match operation {
         "del" => delete(name),
         "get" => get(name),
@@ -233,9 +233,9 @@ fn operation_line(line: &str) -> Result<Operation, String> {
 
 fn from_json(mut fields: Fields) -> Result<Parsed, String> {
     let mut parsed = Parsed::default();
-    for (place, comparison) in (1..).zip(fields.objects("when")?) {
+    for (position, comparison) in (1..).zip(fields.objects("when")?) {
         let compare = comparison.and_then(json_comparison);
-        parsed.when.push(compare.map_err(|error| format!("comparison {place}: {error}"))?);
+        parsed.when.push(compare.map_err(|error| format!("comparison {position}: {error}"))?);
     }
     parsed.then = json_operations(&mut fields, "then")?;
     parsed.otherwise = json_operations(&mut fields, "otherwise")?;
@@ -284,9 +284,9 @@ fn json_comparison(mut fields: Fields) -> Result<Compare, String> {
 
 fn json_operations(fields: &mut Fields, name: &str) -> Result<Vec<Operation>, String> {
     let mut operations = Vec::new();
-    for (place, operation) in (1..).zip(fields.objects(name)?) {
+    for (position, operation) in (1..).zip(fields.objects(name)?) {
         let operation = operation.and_then(json_operation);
-        operations.push(operation.map_err(|error| format!("\"{name}\" {place}: {error}"))?);
+        operations.push(operation.map_err(|error| format!("\"{name}\" {position}: {error}"))?);
     }
     Ok(operations)
 }
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn lines_and_json_say_the_same() {
+    fn lines_and_json_are_equivalent() {
         let text = "# take the job\nin order\nif jobs/1 absent\nif mode = on and on\nif x revision 7\n\
                     then put jobs/1 mine, all mine\nthen del old\nelse get jobs/1\n";
         let (lines, json) = (
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_with_spaces_stands_in_quotes_and_a_value_is_as_it_is() {
+    fn keys_are_unquoted_and_values_verbatim() {
         let text = r#"if 'report 2025' exists
             then put "my \"key\"" "a JSON string",  and more
             then put it's "x
@@ -382,8 +382,8 @@ mod tests {
     }
 
     #[test]
-    fn what_makes_no_sense_is_named_with_its_place() {
-        for (text, said) in [
+    fn errors_include_the_position() {
+        for (text, expected) in [
             ("then del report 2025", "line 1: unexpected \"2025\""),
             ("else get a b", "line 1: unexpected \"b\""),
             ("then count a b", "line 1: unexpected \"b\""),
@@ -396,9 +396,9 @@ mod tests {
             ("if k revision x", "line 1: invalid number \"x\""),
         ] {
             let error = lines(text).unwrap_err();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
-        for (text, said) in [
+        for (text, expected) in [
             (r#"{"when":[{"key":"k"}]}"#, "comparison 1: expected one of"),
             (
                 r#"{"then":[{"op":"get","key":"k"},{"op":"put","key":"k"}]}"#,
@@ -412,7 +412,7 @@ mod tests {
             (r#"{"than":[]}"#, "unexpected field \"than\""),
         ] {
             let error = json(text).unwrap_err();
-            assert!(error.starts_with(said), "{error}");
+            assert!(error.starts_with(expected), "{error}");
         }
     }
 }

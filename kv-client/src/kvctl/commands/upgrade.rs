@@ -21,7 +21,7 @@ pub(crate) async fn upgrade(global: &Global, step: Option<UpgradeStep>) -> Resul
         None => show(output, &status),
         Some(UpgradeStep::Finish) => {
             let level = if status.level_possible > status.level {
-                agree(global, &status).await?;
+                confirm_level(global, &status).await?;
                 let raised = kv.cluster().raise_level(status.level_possible).await;
                 raised.map_err(Failure::Write)?
             } else {
@@ -126,7 +126,7 @@ fn conclusion(status: &ClusterStatus) -> String {
 }
 
 /// Explains that raising the level rules out a downgrade, and asks for confirmation.
-async fn agree(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
+async fn confirm_level(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
     let level = status.level_possible;
     let is_too_old =
         |node: &&NodeReport| node.levels.as_ref().is_some_and(|levels| *levels.end() < level);
@@ -146,10 +146,10 @@ async fn agree(global: &Global, status: &ClusterStatus) -> Result<(), Failure> {
         narrate(&format!("raising the cluster to level {level}; {older} can no longer be used"));
         return Ok(());
     }
-    ask::possible(&format!("raise the cluster to level {level}"))?;
+    ask::ensure_interactive(&format!("raise the cluster to level {level}"))?;
     let question =
         format!("raise the cluster to level {level}? Then {older} can no longer be used.");
-    ask::agreed(&question, "nothing was changed").await
+    ask::confirm(&question, "nothing was changed").await
 }
 
 fn print_level(mut output: Output, level: u16) -> Result<(), Failure> {

@@ -16,26 +16,26 @@ use crate::kvctl::json::{Object, item};
 use crate::kvctl::output::{Output, escape, narrate, output_closed};
 use crate::{Change, KeyValue, WatchEvent, only};
 
-pub(crate) async fn watch(global: &Global, asked: Watch) -> Result<(), Failure> {
+pub(crate) async fn watch(global: &Global, args: Watch) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let range = match asked.key {
+    let range = match args.key {
         Some(key) => only(bytes(key)),
-        None => prefix_range(asked.prefix.as_deref()),
+        None => prefix_range(args.prefix.as_deref()),
     };
     let mut watch = client(global)?.watch(range);
-    if let Some(revision) = asked.from_revision {
+    if let Some(revision) = args.from_revision {
         watch = watch.from_revision(revision);
     }
-    if asked.initial {
+    if args.initial {
         watch = watch.with_initial_state();
     }
-    if asked.prev {
+    if args.prev {
         watch = watch.previous();
     }
     let mut events = watch.open();
     // The first event gives the starting revision. Later progress events are printed only in JSON.
-    let mut begun = asked.from_revision.is_some();
-    if let Some(revision) = asked.from_revision {
+    let mut started = args.from_revision.is_some();
+    if let Some(revision) = args.from_revision {
         progress(&mut output, revision - 1, false)?;
         output.flush()?;
     }
@@ -49,18 +49,19 @@ pub(crate) async fn watch(global: &Global, asked: Watch) -> Result<(), Failure> 
         match event.map_err(Failure::Read)? {
             WatchEvent::State { revision, items } => {
                 for found in items {
-                    tell(&mut output, asked.exec.as_ref(), &as_change(found), asked.prev).await?;
+                    emit_change(&mut output, args.exec.as_ref(), &as_change(found), args.prev)
+                        .await?;
                 }
-                progress(&mut output, revision, !begun)?;
+                progress(&mut output, revision, !started)?;
             }
             WatchEvent::Changes { changes, .. } => {
                 for change in changes {
-                    tell(&mut output, asked.exec.as_ref(), &change, asked.prev).await?;
+                    emit_change(&mut output, args.exec.as_ref(), &change, args.prev).await?;
                 }
             }
-            WatchEvent::Progress { revision } => progress(&mut output, revision, !begun)?,
+            WatchEvent::Progress { revision } => progress(&mut output, revision, !started)?,
         }
-        begun = true;
+        started = true;
         output.flush()?;
     }
 }
@@ -82,7 +83,7 @@ fn progress(output: &mut Output, revision: u64, is_first: bool) -> Result<(), Fa
 }
 
 /// Prints a change, or passes it to the `exec` command.
-pub(super) async fn tell(
+pub(super) async fn emit_change(
     output: &mut Output,
     exec: Option<&OsString>,
     change: &Change,

@@ -84,12 +84,12 @@ pub(super) async fn revoked(kv: &Client, tally: &Tally) -> Result<u64, Unverifie
 pub(super) fn watched(tally: &Tally, watchers: &[Seen]) -> Result<u64, Unverified> {
     let Some(first) = watchers.first() else { return Ok(0) };
     // A write whose response was lost may or may not have taken effect.
-    let is_whole = if tally.errors == 0 {
+    let is_complete = if tally.errors == 0 {
         *first == tally.acknowledged
     } else {
         first.count >= tally.acknowledged.count
     };
-    match watchers.iter().find(|seen| !is_whole || *seen != first) {
+    match watchers.iter().find(|seen| !is_complete || *seen != first) {
         Some(seen) => Err(Unverified::Mismatch(format!(
             "a watcher saw {} writes, which are not the {} that were acknowledged",
             seen.count, tally.acknowledged.count

@@ -37,12 +37,12 @@ const PRELOAD_CONCURRENCY: usize = 256;
 /// Longer latencies are clamped to this value.
 const LATENCY_MAX_US: u64 = 600_000_000;
 
-pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> {
+pub(crate) async fn bench(global: &Global, args: Bench) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let Cluster { endpoints, members, addresses } = reachable(global).await?;
-    let watchers = if asked.workload == Workload::Watch { asked.watchers } else { 0 };
-    let busy = asked.clients.max(watchers).max(asked.leases);
-    let connections = asked.connections.unwrap_or(CONNECTIONS).min(busy) as usize;
+    let watchers = if args.workload == Workload::Watch { args.watchers } else { 0 };
+    let busy = args.clients.max(watchers).max(args.leases);
+    let connections = args.connections.unwrap_or(CONNECTIONS).min(busy) as usize;
     let clients = (0..connections)
         .map(|number| {
             let endpoint = endpoints[number % endpoints.len()].clone();
@@ -50,18 +50,18 @@ pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> 
         })
         .collect::<Result<Vec<Client>, _>>()
         .map_err(Failure::Read)?;
-    let callers = u64::from(asked.clients);
+    let callers = u64::from(args.clients);
     let keys = Arc::new(Keys::new(run_name(), callers, KEYS_MIN.div_ceil(callers)));
     narrate(&format!(
         "{} clients, {connections} connections to {} of {members} nodes, {} keys",
-        asked.clients,
+        args.clients,
         endpoints.len().min(connections),
         keys.count(),
     ));
 
-    let everyone = builder(global).connect_lazily().map_err(Failure::Read)?;
+    let cluster_client = builder(global).connect_lazily().map_err(Failure::Read)?;
     let measured = tokio::select! {
-        measured = measure(&asked, &keys, &clients, &addresses) => measured,
+        measured = measure(&args, &keys, &clients, &addresses) => measured,
         _interrupted = tokio::signal::ctrl_c() => {
             narrate(&format!(
                 "interrupted; to delete its keys: kvctl --yes del --prefix {}",
@@ -71,13 +71,14 @@ pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> 
         }
     };
     let checked = match &measured {
-        Ok(measured) => verify(&asked, &everyone, &keys, measured).await,
+        Ok(measured) => verify(&args, &cluster_client, &keys, measured).await,
         Err(_) => Ok(0),
     };
-    if asked.keep {
+    if args.keep {
         narrate(&format!("keys kept with prefix {}", keys.prefix()));
     } else {
-        let removed = everyone.delete(prefix(keys.prefix())).timeout(Duration::from_secs(30)).await;
+        let removed =
+            cluster_client.delete(prefix(keys.prefix())).timeout(Duration::from_secs(30)).await;
         if let Err(error) = removed {
             narrate(&format!("cannot delete the keys with prefix {}: {error}", keys.prefix()));
         }
@@ -88,7 +89,7 @@ pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> 
         Err(check::Unverified::Mismatch(text)) => (0, Some(text)),
         Err(check::Unverified::Failed(error)) => return Err(Failure::Read(error)),
     };
-    report(&mut output, &asked, connections, members, &measured, verified)?;
+    report(&mut output, &args, connections, members, &measured, verified)?;
     if let Some(text) = mismatch {
         narrate(&format!("error: {text}"));
         return Err(Failure::Problem);
@@ -102,17 +103,17 @@ pub(crate) async fn bench(global: &Global, asked: Bench) -> Result<(), Failure> 
 
 /// Verifies the acknowledged requests, and returns how many items were checked.
 async fn verify(
-    asked: &Bench,
+    args: &Bench,
     kv: &Client,
     keys: &Keys,
     measured: &Measured,
 ) -> Result<u64, check::Unverified> {
     let tally = &measured.tally;
-    match asked.workload {
+    match args.workload {
         Workload::Lease => check::revoked(kv, tally).await,
         Workload::Watch => check::watched(tally, &measured.watchers),
         Workload::Put | Workload::Get | Workload::Mixed | Workload::Range | Workload::Txn => {
-            check::read_back(kv, keys, tally, preloads(asked.workload)).await
+            check::read_back(kv, keys, tally, preloads(args.workload)).await
         }
     }
 }
@@ -130,16 +131,16 @@ struct Cluster {
 async fn reachable(global: &Global) -> Result<Cluster, Failure> {
     let kv = builder(global).connect_lazily().map_err(Failure::Read)?;
     let status = kv.cluster().status().await.map_err(Failure::Read)?;
-    let answered = |endpoint: &String| {
+    let is_reachable = |endpoint: &String| {
         status.nodes.iter().any(|node| node.is_reachable() && node.client_addr == *endpoint)
     };
     let given: Vec<String> = global.endpoints.iter().map(|it| it.trim().to_owned()).collect();
-    let mut endpoints: Vec<String> = given.iter().filter(|it| answered(it)).cloned().collect();
+    let mut endpoints: Vec<String> = given.iter().filter(|it| is_reachable(it)).cloned().collect();
     let leads = |endpoint: &String| {
         status.nodes.iter().any(|node| node.id == status.leader && node.client_addr == *endpoint)
     };
-    if let Some(place) = endpoints.iter().position(leads) {
-        endpoints.rotate_left(place);
+    if let Some(index) = endpoints.iter().position(leads) {
+        endpoints.rotate_left(index);
     }
     if endpoints.is_empty() {
         // The endpoints differ from the members' registered addresses, so use all of them.
@@ -177,37 +178,37 @@ struct Measured {
 }
 
 async fn measure(
-    asked: &Bench,
+    args: &Bench,
     keys: &Arc<Keys>,
     clients: &[Client],
     addresses: &[String],
 ) -> Result<Measured, Failure> {
-    if preloads(asked.workload) {
-        worker::preload(keys, clients, asked.value_bytes as usize, PRELOAD_CONCURRENCY)
+    if preloads(args.workload) {
+        worker::preload(keys, clients, args.value_bytes as usize, PRELOAD_CONCURRENCY)
             .await
             .map_err(Failure::Write)?;
     }
-    let held = leases::hold(asked.leases, clients).await.map_err(Failure::Write)?;
+    let held = leases::hold(args.leases, clients).await.map_err(Failure::Write)?;
     let servers = Servers::find(addresses.iter().map(String::as_str));
     let histogram = || {
         Histogram::new_with_bounds(1, LATENCY_MAX_US, 3).map_err(|error| {
             Failure::usage(format!("cannot create the histogram: {error}"), "report this as a bug")
         })
     };
-    let begun = Instant::now();
-    let watchers = if asked.workload == Workload::Watch {
-        let begin = Watchers::begin(asked.watchers, clients, keys.prefix(), begun, histogram()?);
+    let started = Instant::now();
+    let watchers = if args.workload == Workload::Watch {
+        let begin = Watchers::begin(args.watchers, clients, keys.prefix(), started, histogram()?);
         Some(begin.await.map_err(Failure::Read)?)
     } else {
         None
     };
     let used_before = servers.as_ref().and_then(Servers::used_us);
     let start = Instant::now();
-    let until = start + Duration::from_secs(u64::from(asked.seconds));
-    let workers: Vec<_> = (0..u64::from(asked.clients))
+    let until = start + Duration::from_secs(u64::from(args.seconds));
+    let workers: Vec<_> = (0..u64::from(args.clients))
         .zip(clients.iter().cycle())
         .map(|(caller, client)| {
-            let worker = Worker::new(caller, client.clone(), Arc::clone(keys), asked, begun);
+            let worker = Worker::new(caller, client.clone(), Arc::clone(keys), args, started);
             tokio::spawn(worker.run(until))
         })
         .collect();
@@ -236,7 +237,7 @@ async fn measure(
 
 fn report(
     output: &mut Output,
-    asked: &Bench,
+    args: &Bench,
     connections: usize,
     members: usize,
     measured: &Measured,
@@ -246,7 +247,7 @@ fn report(
     if let Some(error) = &tally.first_error {
         narrate(&format!("first error: {error}"));
     }
-    let workload = match asked.workload {
+    let workload = match args.workload {
         Workload::Put => "put",
         Workload::Get => "get",
         Workload::Mixed => "mixed",
@@ -267,10 +268,10 @@ fn report(
     if output.format() == Format::Json {
         let object = Object::new()
             .with("workload", workload)
-            .with("clients", asked.clients)
+            .with("clients", args.clients)
             .with("connections", connections)
             .with("nodes", members)
-            .with("value_bytes", asked.value_bytes)
+            .with("value_bytes", args.value_bytes)
             .with("seconds", rounded(seconds))
             .with("ops", tally.ops)
             .with("ops_per_s", rounded(per_second))
@@ -286,7 +287,7 @@ fn report(
             0 => object,
             watchers => object.with("watchers", watchers),
         };
-        let object = match asked.leases {
+        let object = match args.leases {
             0 => object,
             leases => object.with("leases", leases).with("leases_lost", *leases_lost),
         };
@@ -313,10 +314,10 @@ fn report(
             server_cpu_us_per_op.map_or_else(|| "unknown".to_owned(), |used| format!("{used} µs")),
         ),
         ("verified", verified.to_string()),
-        ("leases lost", format!("{leases_lost} of {}", asked.leases)),
+        ("leases lost", format!("{leases_lost} of {}", args.leases)),
     ];
     if is_table {
-        let is_asked = |name: &str| asked.leases > 0 || name != "leases lost";
+        let is_asked = |name: &str| args.leases > 0 || name != "leases lost";
         let rows = rows.into_iter().filter(|(name, _)| is_asked(name));
         let rows = rows.map(|(name, value)| vec![name.to_owned(), value]).collect();
         output.table(&["measure", "value"], rows)?;

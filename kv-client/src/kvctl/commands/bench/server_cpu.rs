@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lines_of_proc_are_understood() {
+    fn parses_proc_lines() {
         let line = "   3: 0100007F:0D03 00000000:0000 0A 00000000:00000000 00:00000000 00000000  1000        0 77123 1 0000000000000000 100 0 0 10 0";
         assert_eq!(listening(line), Some((3331, "77123")));
         assert_eq!(listening(&line.replace(" 0A ", " 01 ")), None, "connected, not listening");
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn only_processes_of_this_machine_are_found_and_all_or_none() {
+    fn finds_all_local_servers_or_none() {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
         let ours = listener.local_addr().expect("bound").to_string();
         let servers = Servers::find([ours.as_str()].into_iter()).expect("this process");

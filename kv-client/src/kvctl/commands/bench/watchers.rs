@@ -45,12 +45,12 @@ pub(super) struct Watchers {
 
 impl Watchers {
     /// Starts `count` watchers of the prefix `below`, spread over the clients, and waits until all of them receive
-    /// events. `begun` is the start of the run.
+    /// events. `started` is the start of the run.
     pub(super) async fn begin(
         count: u32,
         clients: &[Client],
         below: &str,
-        begun: Instant,
+        started: Instant,
         latencies: Histogram<u64>,
     ) -> Result<Self, Error> {
         let (last, _) = watch::channel(None);
@@ -79,7 +79,7 @@ impl Watchers {
                     }
                     revision = event.revision();
                     let WatchEvent::Changes { changes, .. } = event else { continue };
-                    let now = micros_since(begun);
+                    let now = micros_since(started);
                     for value in changes.iter().filter_map(|change| change.now.as_ref()) {
                         if let Some((caller, write)) = write_of(&value.value) {
                             seen.add(caller, write);
@@ -123,8 +123,8 @@ fn died() -> Error {
 }
 
 /// Returns the microseconds since the start of the run, at least 1.
-pub(super) fn micros_since(begun: Instant) -> u64 {
-    u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX).max(1)
+pub(super) fn micros_since(started: Instant) -> u64 {
+    u64::try_from(started.elapsed().as_micros()).unwrap_or(u64::MAX).max(1)
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_has_seen_other_writes_has_another_sum() {
+    fn checksum_detects_different_writes() {
         let seen = |writes: &[(u64, u64)]| {
             let mut seen = Seen::default();
             writes.iter().for_each(|(caller, write)| seen.add(*caller, *write));

@@ -119,7 +119,7 @@ pub(super) struct Worker {
     read_percent: u64,
     random: Random,
     /// The start of the run.
-    begun: Instant,
+    started: Instant,
     /// The number of the last write.
     writes: u64,
     /// The lease that was granted last, until it is revoked.
@@ -132,17 +132,17 @@ impl Worker {
         caller: u64,
         client: Client,
         keys: Arc<Keys>,
-        asked: &Bench,
-        begun: Instant,
+        args: &Bench,
+        started: Instant,
     ) -> Self {
         let per_caller = usize::try_from(keys.per_caller).unwrap_or(usize::MAX);
         Self {
             client,
-            workload: asked.workload,
-            value_bytes: asked.value_bytes as usize,
-            read_percent: u64::from(asked.read_percent),
+            workload: args.workload,
+            value_bytes: args.value_bytes as usize,
+            read_percent: u64::from(args.read_percent),
             random: Random::new(caller + 1),
-            begun,
+            started,
             writes: 0,
             lease: None,
             part: Part {
@@ -188,7 +188,7 @@ impl Worker {
     fn next_write(&mut self) -> u64 {
         self.writes += 1;
         if self.workload == Workload::Watch {
-            self.writes = self.writes.max(micros_since(self.begun));
+            self.writes = self.writes.max(micros_since(self.started));
         }
         self.writes
     }
@@ -199,8 +199,8 @@ impl Worker {
         let key = self.keys.key(self.part.caller, number);
         let value = value(self.part.caller, write, self.value_bytes);
         let result = self.client.put(key, value).await;
-        let place = usize::try_from(number).unwrap_or(usize::MAX);
-        if let Some(last) = self.part.written.get_mut(place) {
+        let index = usize::try_from(number).unwrap_or(usize::MAX);
+        if let Some(last) = self.part.written.get_mut(index) {
             match &result {
                 Ok(_) => *last = LastWrite { acknowledged: write, ..LastWrite::default() },
                 Err(error) => last.uncertain |= error.effect() == Effect::Unknown,
@@ -218,26 +218,26 @@ impl Worker {
         let first = self.random.below(self.keys.per_caller);
         let numbers = (0..SWAPPED_KEYS.min(self.keys.per_caller))
             .map(|next| (first + next) % self.keys.per_caller);
-        let places: Vec<(usize, Bytes)> = numbers
+        let targets: Vec<(usize, Bytes)> = numbers
             .map(|number| {
                 (usize::try_from(number).unwrap_or(usize::MAX), self.keys.key(caller, number))
             })
             .collect();
         let write = self.next_write();
         let value = value(caller, write, self.value_bytes);
-        let known = |place: &usize| self.part.written.get(*place).copied().unwrap_or_default();
+        let known = |index: &usize| self.part.written.get(*index).copied().unwrap_or_default();
         let swapped = self
             .client
             .txn()
             // A key that does not exist has revision 0.
-            .when(places.iter().map(|(place, name)| key(name).revision(known(place).revision)))
-            .then(places.iter().map(|(_, name)| put(name, &value)))
-            .otherwise(places.iter().map(|(_, name)| get(name)))
+            .when(targets.iter().map(|(index, name)| key(name).revision(known(index).revision)))
+            .then(targets.iter().map(|(_, name)| put(name, &value)))
+            .otherwise(targets.iter().map(|(_, name)| get(name)))
             .commit()
             .await;
         let mut explained = false;
-        for (at, (place, _name)) in places.iter().enumerate() {
-            let Some(last) = self.part.written.get_mut(*place) else { continue };
+        for (at, (index, _name)) in targets.iter().enumerate() {
+            let Some(last) = self.part.written.get_mut(*index) else { continue };
             match &swapped {
                 Ok(done) if done.succeeded => {
                     let revision = done.revision;
@@ -358,7 +358,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_value_names_its_write_and_has_its_length() {
+    fn value_encodes_its_write() {
         for bytes in [16, 17, 256, 1001] {
             let value = value(3, 77, bytes);
             assert_eq!(value.len(), bytes);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn no_two_callers_share_a_key() {
+    fn callers_have_disjoint_keys() {
         let keys = Keys::new("run".into(), 3, 4);
         let mut all: Vec<Bytes> = (0..3)
             .flat_map(|caller| (0..4).map(move |number| (caller, number)))

@@ -16,18 +16,18 @@ struct Ours<'a> {
     kv: &'a Client,
     revision: u64,
     next: Option<Cursor>,
-    is_begun: bool,
+    is_started: bool,
 }
 
 impl Ours<'_> {
     async fn page(&mut self) -> Result<Vec<KeyValue>, Failure> {
         let range = self.kv.range(all());
-        let range = match (self.next.take(), self.is_begun) {
+        let range = match (self.next.take(), self.is_started) {
             (Some(next), _) => range.from(next),
             (None, false) => range.at(self.revision),
             (None, true) => return Ok(Vec::new()),
         };
-        self.is_begun = true;
+        self.is_started = true;
         let page = range.await.map_err(Failure::Read)?;
         self.next = page.next;
         Ok(page.items)
@@ -40,7 +40,7 @@ pub(super) async fn compare(
     kv: &Client,
     revision: u64,
 ) -> Result<Result<u64, String>, Failure> {
-    let mut ours = Ours { kv, revision, next: None, is_begun: false };
+    let mut ours = Ours { kv, revision, next: None, is_started: false };
     let (mut here, mut there) = (VecDeque::new(), VecDeque::new());
     let (mut last, mut count) = (Some(Bytes::new()), 0);
     loop {

@@ -12,15 +12,15 @@ use crate::kvctl::failure::Failure;
 use crate::{Client, ErrorKind, KEY_BYTES_MAX};
 
 /// The approximate size of one import command.
-const BYTES: usize = 1 << 20;
+const BATCH_BYTES: usize = 1 << 20;
 /// The overhead of a change, in addition to its key and value.
 const CHANGE_BYTES: usize = 64;
 /// Keys in messages are truncated to this length.
 const KEY_BYTES_SHOWN: usize = 200;
 /// How often to check whether renewals are due. A lease with a short TTL may be added at any time.
-const LOOK: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The maximum interval between renewals, so that each lease has nearly its full TTL when the import ends.
-const RENEWED: Duration = Duration::from_secs(10);
+const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
 /// The copied leases and their TTLs. The import keeps them alive, because their owners are still connected to etcd.
 type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
@@ -46,8 +46,9 @@ impl Drop for Copy {
 async fn renew(kv: Client, leases: Leases) {
     let mut renewed = Instant::now();
     loop {
-        tokio::time::sleep(LOOK).await;
-        let pause = leases.lock().values().fold(RENEWED, |pause, ttl| pause.min(*ttl / 4));
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let pause =
+            leases.lock().values().fold(RENEWAL_INTERVAL_MAX, |pause, ttl| pause.min(*ttl / 4));
         if renewed.elapsed() < pause {
             continue;
         }
@@ -124,7 +125,7 @@ impl Copy {
     /// Buffers the changes of one revision, which are sorted by key.
     pub(super) async fn add(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
         let more: usize = changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum();
-        if self.bytes + more > BYTES {
+        if self.bytes + more > BATCH_BYTES {
             self.store(0).await?;
         }
         self.bytes += more;
@@ -141,13 +142,13 @@ impl Copy {
             return Ok(());
         }
         let oldest = self.oldest.min(last);
-        let answer =
+        let response =
             self.send(Import { after: self.stored, changes, revision: last, oldest }).await?;
-        if let Response::Written { .. } = answer {
+        if let Response::Written { .. } = response {
             self.stored = last;
             return Ok(());
         }
-        let revision = if let Response::Refused { revision, .. } = answer { revision } else { 0 };
+        let revision = if let Response::Refused { revision, .. } = response { revision } else { 0 };
         Err(Failure::refused(
             format!("somebody wrote to this cluster at revision {revision}"),
             "import into a new cluster again, and keep programs away from it until the end",
@@ -164,8 +165,8 @@ impl Copy {
         let largest =
             import.changes.iter().max_by_key(|it| (it.key.len() > KEY_BYTES_MAX, bytes(it)));
         let largest = largest.map(|it| (it.revision, it.key.clone()));
-        let answer = self.kv.write(WriteOperation::Import(import), None).await;
-        answer.map_err(|error| match largest {
+        let response = self.kv.write(WriteOperation::Import(import), None).await;
+        response.map_err(|error| match largest {
             Some((revision, mut key)) if error.kind() == ErrorKind::TooLarge => {
                 let cut = if key.len() > KEY_BYTES_SHOWN { "…" } else { "" };
                 key.truncate(KEY_BYTES_SHOWN);

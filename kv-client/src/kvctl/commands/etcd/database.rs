@@ -17,7 +17,7 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::progress::Progress;
 
 /// The number of revisions to read ahead.
-const AHEAD: usize = 256;
+const READ_AHEAD: usize = 256;
 
 /// The compaction revision and the leases of a database.
 struct Meta {
@@ -52,7 +52,7 @@ fn read(
 ) -> io::Result<()> {
     let Some(bucket) = database.bucket("key")? else { return Ok(()) };
     let (mut revision, mut changes) = (0, BTreeMap::<Bytes, Change>::new());
-    let mut hand_over = |changes: &mut BTreeMap<Bytes, Change>| {
+    let mut emit = |changes: &mut BTreeMap<Bytes, Change>| {
         let changes: Vec<Change> = std::mem::take(changes).into_values().collect();
         if changes.is_empty() {
             return Ok(());
@@ -62,13 +62,13 @@ fn read(
     database.each(&bucket, |place, value| {
         let change = records::change(place, value)?;
         if change.revision != revision {
-            hand_over(&mut changes)?;
+            emit(&mut changes)?;
             revision = change.revision;
         }
         changes.insert(change.key.clone(), change);
         Ok(())
     })?;
-    hand_over(&mut changes)
+    emit(&mut changes)
 }
 
 /// Returns the revision with the longest key and the one with the most bytes. A cluster that accepts these accepts all.
@@ -134,7 +134,7 @@ pub(super) async fn copy(verified: Verified, copy: &mut Copy) -> Result<(), Fail
         copy.add_lease(lease.id.cast_unsigned(), ttl).await?;
     }
     copy.set_oldest(meta.oldest);
-    let (sender, mut revisions) = mpsc::channel(AHEAD);
+    let (sender, mut revisions) = mpsc::channel(READ_AHEAD);
     let reading = tokio::task::spawn_blocking(move || {
         read(&database, |changes| {
             sender.blocking_send(changes).map_err(|_gone| io::ErrorKind::BrokenPipe.into())

@@ -14,47 +14,47 @@ use crate::kvctl::failure::Failure;
 use crate::kvctl::output::narrate;
 
 /// How often to poll etcd's revision.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// How often to report progress.
-const TOLD: Duration = Duration::from_secs(1);
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) async fn follow(
     source: &mut Source,
     copy: &mut Copy,
     idle: Duration,
 ) -> Result<(), Failure> {
-    let mut told = Instant::now();
+    let mut reported_at = Instant::now();
     // etcd's latest revision, and when it was first seen.
     let (mut newest, mut since) = (copy.revision(), Instant::now());
     loop {
         let mut watch = source.watch(copy.revision() + 1).await?;
-        let (mut events, mut looked) = (Vec::new(), Instant::now());
+        let (mut events, mut polled_at) = (Vec::new(), Instant::now());
         loop {
-            match timeout(LOOK, watch.next()).await {
-                Err(_nothing_came) => {}
-                Ok(Ok(Some(answer))) if answer.canceled => {
+            match timeout(POLL_INTERVAL, watch.next()).await {
+                Err(_elapsed) => {}
+                Ok(Ok(Some(response))) if response.canceled => {
                     return Err(Failure::refused(
                         format!("the etcd has compacted revision {}", copy.revision() + 1),
                         "import into a new cluster again",
                     ));
                 }
-                Ok(Ok(Some(answer))) => {
-                    events.extend(answer.events);
+                Ok(Ok(Some(response))) => {
+                    events.extend(response.events);
                     // A fragment is followed by the rest of its revision.
-                    if !answer.fragment {
+                    if !response.fragment {
                         take(source, copy, std::mem::take(&mut events)).await?;
                     }
                 }
                 // Resume the watch on a new stream.
                 Ok(Ok(None) | Err(_)) => break,
             }
-            if looked.elapsed() < LOOK {
+            if polled_at.elapsed() < POLL_INTERVAL {
                 continue;
             }
-            looked = Instant::now();
+            polled_at = Instant::now();
             let theirs = source.revision().await?;
-            if told.elapsed() >= TOLD {
-                told = Instant::now();
+            if reported_at.elapsed() >= REPORT_INTERVAL {
+                reported_at = Instant::now();
                 let behind = theirs.saturating_sub(copy.revision());
                 narrate(&format!("at revision {}, {behind} behind", copy.revision()));
             }
@@ -98,7 +98,7 @@ pub(super) async fn match_leases(source: &mut Source, copy: &Copy) -> Result<(),
 
 async fn take_lease(source: &mut Source, copy: &Copy, id: u64) -> Result<(), Failure> {
     if !copy.has_lease(id)
-        && let Some(ttl) = source.time_of_lease(id).await?
+        && let Some(ttl) = source.lease_ttl(id).await?
     {
         copy.add_lease(id, ttl).await?;
     }

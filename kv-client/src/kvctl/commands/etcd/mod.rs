@@ -34,53 +34,53 @@ const FIRST_REVISION: u64 = 1;
 
 pub(crate) async fn import(
     global: &Global,
-    asked: FromEtcd,
+    args: FromEtcd,
     patience: Duration,
 ) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
-    let begun_at = kv.revision().await.map_err(Failure::Read)?;
-    let mut copy = Copy::new(kv.clone(), begun_at);
-    if let Some(path) = &asked.from_etcd_snapshot {
-        check_new(begun_at)?;
+    let initial_revision = kv.revision().await.map_err(Failure::Read)?;
+    let mut copy = Copy::new(kv.clone(), initial_revision);
+    if let Some(path) = &args.from_etcd_snapshot {
+        check_new(initial_revision)?;
         let input = Input::open(path.clone()).await?;
         let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
         let verified = database::verify(file, &input.name).await?;
-        let access = plan_access(global, &kv, &asked, &verified.access).await?;
+        let access = plan_access(global, &kv, &args, &verified.access).await?;
         database::copy(verified, &mut copy).await?;
         import_access(access).await?;
-        return tell(&mut output, copy.revision(), None);
+        return print_result(&mut output, copy.revision(), None);
     }
-    let mut source = Source::new(&asked, global.timeout, global.allow_plaintext_secrets)?;
-    let resumes = begun_at != FIRST_REVISION
-        && asked.follow
-        && compare::compare(&mut source, &kv, begun_at).await?.is_ok();
+    let mut source = Source::new(&args, global.timeout, global.allow_plaintext_secrets)?;
+    let resumes = initial_revision != FIRST_REVISION
+        && args.follow
+        && compare::compare(&mut source, &kv, initial_revision).await?.is_ok();
     if resumes {
-        narrate(&format!("going on after revision {begun_at}"));
+        narrate(&format!("going on after revision {initial_revision}"));
         copy.adopt_leases().await?;
     } else {
-        check_new(begun_at)?;
+        check_new(initial_revision)?;
     }
     // A resumed import needs the database too: nothing else has the password hashes.
-    let file = source.database(&asked.temp.clone().unwrap_or_else(std::env::temp_dir)).await?;
+    let file = source.database(&args.temp.clone().unwrap_or_else(std::env::temp_dir)).await?;
     let verified = database::verify(file, "the database of the etcd").await?;
-    let access = plan_access(global, &kv, &asked, &verified.access).await?;
+    let access = plan_access(global, &kv, &args, &verified.access).await?;
     if !resumes {
         database::copy(verified, &mut copy).await?;
     }
-    if !asked.follow {
+    if !args.follow {
         import_access(access).await?;
-        return tell(&mut output, copy.revision(), None);
+        return print_result(&mut output, copy.revision(), None);
     }
     narrate(&format!("copied up to revision {}; following", copy.revision()));
-    follow::follow(&mut source, &mut copy, asked.idle).await?;
+    follow::follow(&mut source, &mut copy, args.idle).await?;
     let revision = copy.revision();
     match compare::compare(&mut source, &kv, revision).await? {
         Ok(keys) => {
             follow::match_leases(&mut source, &copy).await?;
             import_access(access).await?;
-            tell(&mut output, revision, Some(keys))
+            print_result(&mut output, revision, Some(keys))
         }
         Err(key) => {
             narrate(&format!("the stores differ at revision {revision}: key {key}"));
@@ -93,18 +93,18 @@ pub(crate) async fn import(
 async fn plan_access(
     global: &Global,
     kv: &Client,
-    asked: &FromEtcd,
+    args: &FromEtcd,
     found: &Converted,
 ) -> Result<Option<AccessRestore>, Failure> {
     let mut backup = found.backup.clone();
     // A migration leaves enabling authentication to the operator: it may have to be resumed, and clients that send etcd their
     // passwords without TLS would be locked out.
-    let is_migration = asked.from_etcd_snapshot.is_none();
-    if is_migration || asked.skip_users {
+    let is_migration = args.from_etcd_snapshot.is_none();
+    if is_migration || args.skip_users {
         warn_if_exposed(kv, &SavedAccess::Omitted { enabled: backup.enabled }).await?;
         (backup.enabled, backup.requires_tls) = (false, false);
     }
-    if asked.skip_users {
+    if args.skip_users {
         return Ok(None);
     }
     for warning in &found.warnings {
@@ -137,7 +137,7 @@ fn check_new(revision: u64) -> Result<(), Failure> {
 }
 
 /// Prints the result. `keys` is the number of keys, if the stores were compared.
-fn tell(output: &mut Output, revision: u64, keys: Option<u64>) -> Result<(), Failure> {
+fn print_result(output: &mut Output, revision: u64, keys: Option<u64>) -> Result<(), Failure> {
     let line = match (output.format(), keys) {
         (Format::Json, None) => Object::new().with("revision", revision).to_line(),
         (Format::Json, Some(keys)) => Object::new()

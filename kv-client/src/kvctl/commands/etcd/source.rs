@@ -24,18 +24,18 @@ use crate::transport::{Transport, secret_withheld};
 use crate::{Effect, Error, ErrorKind, Io};
 
 /// The page size. It is small, because values may be large.
-const KEYS: i64 = 200;
+const PAGE_KEYS: i64 = 200;
 /// etcd's notation for an unbounded range.
 const ALL: &[u8] = b"\0";
 /// The delay after all endpoints have failed.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 pub(super) struct Source {
     endpoints: Vec<String>,
     transport: Transport,
     login: Option<AuthenticateRequest>,
     /// How long to keep reconnecting after a failure.
-    patience: Duration,
+    retry_timeout: Duration,
     /// The index of the current or next endpoint, modulo their number.
     at: usize,
     channel: Option<Channel>,
@@ -49,19 +49,19 @@ fn failed(endpoint: &str, error: &CallError) -> Failure {
 
 impl Source {
     pub(super) fn new(
-        asked: &FromEtcd,
-        patience: Duration,
+        args: &FromEtcd,
+        retry_timeout: Duration,
         allow_plaintext_secrets: bool,
     ) -> Result<Self, Failure> {
         let unusable = |error: TlsError| Failure::usage(error.to_string(), "see `etcdctl --help`");
-        let identity = asked.etcd_cert.as_deref().zip(asked.etcd_key.as_deref());
+        let identity = args.etcd_cert.as_deref().zip(args.etcd_key.as_deref());
         let identity = identity.map(|(cert, key)| Identity::read(cert, key)).transpose();
         let identity = identity.map_err(unusable)?;
         let tls =
-            asked.etcd_cacert.as_deref().map(|ca| TlsConnector::to_etcd(ca, identity.as_ref()));
+            args.etcd_cacert.as_deref().map(|ca| TlsConnector::to_etcd(ca, identity.as_ref()));
         let tls = tls.transpose().map_err(unusable)?;
         let is_encrypted = |it: &String| it.starts_with("https://");
-        if tls.is_none() && asked.from_etcd.iter().any(is_encrypted) {
+        if tls.is_none() && args.from_etcd.iter().any(is_encrypted) {
             let hint = "give the authority that signs its certificates";
             return Err(Failure::usage("https:// needs --etcd-cacert", hint));
         }
@@ -69,7 +69,7 @@ impl Source {
             let address = it.trim().trim_start_matches("http://").trim_start_matches("https://");
             address.trim_end_matches('/').to_owned()
         };
-        let login = match (&asked.etcd_user, &asked.etcd_password_file) {
+        let login = match (&args.etcd_user, &args.etcd_password_file) {
             (Some(name), Some(file)) => {
                 let text = std::fs::read_to_string(file);
                 let text = text.map_err(|error| Failure::io(file.display().to_string(), error))?;
@@ -79,9 +79,9 @@ impl Source {
             }
             _ => None,
         };
-        let endpoints = asked.from_etcd.iter().map(endpoint).collect();
+        let endpoints = args.from_etcd.iter().map(endpoint).collect();
         let transport = Transport::new(tls.map(|tls| Arc::new(tls) as _), allow_plaintext_secrets);
-        Ok(Self { endpoints, transport, login, patience, at: 0, channel: None })
+        Ok(Self { endpoints, transport, login, retry_timeout, at: 0, channel: None })
     }
 
     fn endpoint(&self) -> &str {
@@ -113,7 +113,7 @@ impl Source {
         let Some(login) = &self.login else { return Ok(channel) };
         let method = "etcdserverpb.Auth/Authenticate";
         match channel.ask::<AuthenticateResponse>(method, login).await {
-            Ok(answer) => channel.with_token(&answer.token),
+            Ok(response) => channel.with_token(&response.token),
             // No token is needed.
             Err(error) if error.message.contains("authentication is not enabled") => Ok(channel),
             Err(error) => Err(error),
@@ -125,7 +125,7 @@ impl Source {
         &mut self,
         call: impl AsyncFn(&Channel) -> Result<T, CallError>,
     ) -> Result<T, Failure> {
-        let until = Instant::now() + self.patience;
+        let until = Instant::now() + self.retry_timeout;
         loop {
             let channel = match &self.channel {
                 Some(channel) => Ok(channel.clone()),
@@ -152,7 +152,7 @@ impl Source {
                     }
                     self.at += 1;
                     if self.at.is_multiple_of(self.endpoints.len()) {
-                        tokio::time::sleep(PAUSE).await;
+                        tokio::time::sleep(RETRY_DELAY).await;
                     }
                 }
                 Err(error) => return Err(failed(self.endpoint(), &error)),
@@ -191,7 +191,7 @@ impl Source {
         let request = RangeRequest {
             key: [after, ALL].concat().into(),
             range_end: Bytes::from_static(ALL),
-            limit: KEYS,
+            limit: PAGE_KEYS,
             revision: revision.cast_signed(),
             ..RangeRequest::default()
         };
@@ -224,20 +224,20 @@ impl Source {
     }
 
     /// Returns the TTL of a lease, or `None` if it no longer exists.
-    pub(super) async fn time_of_lease(&mut self, id: u64) -> Result<Option<Duration>, Failure> {
+    pub(super) async fn lease_ttl(&mut self, id: u64) -> Result<Option<Duration>, Failure> {
         let request = LeaseTimeToLiveRequest { id: id.cast_signed(), keys: false };
         let method = "etcdserverpb.Lease/LeaseTimeToLive";
-        let answer: LeaseTimeToLiveResponse =
+        let response: LeaseTimeToLiveResponse =
             self.with(async |channel| channel.ask(method, &request).await).await?;
-        let granted = Duration::from_secs(answer.granted_ttl.unsigned_abs());
-        Ok((answer.ttl >= 0).then_some(granted))
+        let granted = Duration::from_secs(response.granted_ttl.unsigned_abs());
+        Ok((response.ttl >= 0).then_some(granted))
     }
 
     pub(super) async fn leases(&mut self) -> Result<BTreeSet<u64>, Failure> {
         let method = "etcdserverpb.Lease/LeaseLeases";
-        let answer: LeaseLeasesResponse =
+        let response: LeaseLeasesResponse =
             self.with(async |channel| channel.ask(method, &Nothing {}).await).await?;
-        Ok(answer.leases.into_iter().map(|it| it.id.cast_unsigned()).collect())
+        Ok(response.leases.into_iter().map(|it| it.id.cast_unsigned()).collect())
     }
 }
 
@@ -260,7 +260,7 @@ mod tests {
                 name: "root".to_owned(),
                 password: "secret".to_owned(),
             }),
-            patience: Duration::ZERO,
+            retry_timeout: Duration::ZERO,
             at: 0,
             channel: None,
         };

@@ -34,7 +34,7 @@ impl Batches {
         let (sender, batches) = mpsc::channel(BATCHES_AHEAD);
         drop(tokio::task::spawn_blocking(move || {
             // If the receiver is gone, the command has already failed.
-            let _heard = match send(&mut reader, first, wanted, &sender) {
+            let _sent = match send(&mut reader, first, wanted, &sender) {
                 Ok(()) => true,
                 Err(failure) => sender.blocking_send(Err(failure)).is_ok(),
             };
@@ -78,6 +78,6 @@ fn send(
         next = reader.next()?;
     }
     // If the receiver is gone, the command has already failed.
-    let _heard = sender.blocking_send(Ok(Batch { keys, end: reader.totals() })).is_ok();
+    let _sent = sender.blocking_send(Ok(Batch { keys, end: reader.totals() })).is_ok();
     Ok(())
 }

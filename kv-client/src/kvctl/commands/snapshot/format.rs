@@ -281,17 +281,17 @@ impl Reader {
     fn check_totals(&self, mut last: Fields) -> Result<Totals, String> {
         let checksum = Checksum(self.hash.digest());
         let (keys, leases) = (self.keys, self.leases.len() as u64);
-        let (said_keys, said_leases) =
+        let (stated_keys, stated_leases) =
             (last.required("keys", Fields::number)?, last.required("leases", Fields::number)?);
-        if (said_keys, said_leases) != (keys, leases) {
+        if (stated_keys, stated_leases) != (keys, leases) {
             return Err(format!(
-                "expected {said_keys} keys and {said_leases} leases, found {keys} and {leases}"
+                "expected {stated_keys} keys and {stated_leases} leases, found {keys} and {leases}"
             ));
         }
-        let said = last.required("xxh3", Fields::text)?;
-        if said != checksum.to_string() {
+        let stated = last.required("xxh3", Fields::text)?;
+        if stated != checksum.to_string() {
             return Err(format!(
-                "checksum mismatch, the file was changed: expected {said}, found {checksum}"
+                "checksum mismatch, the file was changed: expected {stated}, found {checksum}"
             ));
         }
         Ok(Totals { keys, leases, checksum })
@@ -373,20 +373,20 @@ mod tests {
     fn read(bytes: &[u8]) -> Result<(Head, Vec<Record>, Totals), String> {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(file.path(), bytes).unwrap();
-        let said = |failure: Failure| {
+        let stated = |failure: Failure| {
             assert_eq!(failure.exit_code(), 6, "{failure:?}");
             failure.report().unwrap().error.replace(&lines::name(file.path()), "FILE")
         };
-        let mut reader = Reader::open(file.path()).map_err(said)?;
+        let mut reader = Reader::open(file.path()).map_err(stated)?;
         let mut found = Vec::new();
-        while let Some(record) = reader.next().map_err(said)? {
+        while let Some(record) = reader.next().map_err(stated)? {
             found.push(record);
         }
         Ok((reader.head().clone(), found, reader.totals().unwrap()))
     }
 
     #[test]
-    fn what_was_written_is_read_and_the_lines_are_those_documented() {
+    fn round_trips_in_the_documented_format() {
         let (bytes, totals) = written();
         assert_eq!(read(&bytes), Ok((head(), records(), totals)));
         let plain = zstd::decode_all(&*bytes).unwrap();
@@ -408,20 +408,20 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_was_cut_anywhere_is_refused() {
+    fn rejects_any_truncation() {
         let (bytes, _) = written();
         let plain = zstd::decode_all(&*bytes).unwrap();
         for whole in [bytes, plain] {
             // The final newline is optional.
             for cut in 0..whole.len() - 1 {
-                let said = read(&whole[..cut]).expect_err("cut");
-                assert!(said.starts_with("FILE line "), "cut to {cut}: {said}");
+                let stated = read(&whole[..cut]).expect_err("cut");
+                assert!(stated.starts_with("FILE line "), "cut to {cut}: {stated}");
             }
         }
     }
 
     #[test]
-    fn no_flipped_bit_goes_unseen() {
+    fn detects_flipped_bits() {
         let (bytes, totals) = written();
         let plain = zstd::decode_all(&*bytes).unwrap();
         for whole in [bytes, plain] {
@@ -439,14 +439,14 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_said_with_its_line() {
+    fn errors_include_the_line_number() {
         let plain = String::from_utf8(zstd::decode_all(&*written().0).unwrap()).unwrap();
-        let said = |from: &str, to: &str| {
+        let stated = |from: &str, to: &str| {
             assert!(plain.contains(from), "{from}");
             read(plain.replacen(from, to, 1).as_bytes()).expect_err("changed")
         };
         assert_eq!(
-            said("\"version\":1", "\"version\":3"),
+            stated("\"version\":1", "\"version\":3"),
             "FILE line 1: snapshot version 3 is not supported, only up to 2: use a newer kvctl"
         );
         assert_eq!(
@@ -454,16 +454,16 @@ mod tests {
             Err("FILE line 1: not a kvctl snapshot".to_owned())
         );
         assert_eq!(
-            said("\"lease\":57}", "\"lease\":58}"),
+            stated("\"lease\":57}", "\"lease\":58}"),
             "FILE line 3: its lease 58 is not in the snapshot"
         );
-        assert!(said("\"value\":\"1\"", "\"value\":\"2\"").contains("the file was changed"));
+        assert!(stated("\"value\":\"1\"", "\"value\":\"2\"").contains("the file was changed"));
         assert_eq!(
-            said("\"keys\":3", "\"keys\":4"),
+            stated("\"keys\":3", "\"keys\":4"),
             "FILE line 6: expected 4 keys and 1 leases, found 3 and 1"
         );
         let longer = read((plain.clone() + "{}\n").as_bytes()).expect_err("longer");
         assert_eq!(longer, "FILE line 7: unexpected data after the last line");
-        assert!(said("b\\n", "").ends_with("keys are out of order"));
+        assert!(stated("b\\n", "").ends_with("keys are out of order"));
     }
 }

@@ -28,25 +28,25 @@ use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, counted, narrate};
 use crate::kvctl::progress::{Progress, SHOWN_EVERY};
 
-pub(crate) async fn snapshot(global: &Global, asked: Snapshot) -> Result<(), Failure> {
-    match asked {
+pub(crate) async fn snapshot(global: &Global, args: Snapshot) -> Result<(), Failure> {
+    match args {
         Snapshot::Save { file, force, patience } => save::save(global, file, force, patience).await,
         Snapshot::Verify { file } => verify(global, file).await,
-        Snapshot::Restore(asked) if asked.keys.is_empty() && asked.prefixes.is_empty() => {
-            restore::restore(global, asked).await
+        Snapshot::Restore(args) if args.keys.is_empty() && args.prefixes.is_empty() => {
+            restore::restore(global, args).await
         }
-        Snapshot::Restore(asked) => selected::restore(global, asked).await,
+        Snapshot::Restore(args) => selected::restore(global, args).await,
     }
 }
 
 async fn verify(global: &Global, file: PathBuf) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let Verified { head, totals, bytes } = blocking(move || read_all(Reader::open(&file)?)).await?;
     narrate(&format!("saved {} from cluster {}", head.created, head.cluster_id));
     narrate(&head.access.describe());
     let origin = Object::new().with("cluster_id", head.cluster_id).with("created", head.created);
-    let done = Done { revision: head.revision, totals, bytes, elapsed: begun.elapsed() };
+    let done = Done { revision: head.revision, totals, bytes, elapsed: started.elapsed() };
     done.print(&mut output, "valid", origin.and(head.access.summary()))
 }
 

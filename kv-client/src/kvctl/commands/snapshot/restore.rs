@@ -31,14 +31,14 @@ use crate::transaction::{Operation, delete, delete_range, each_of, key, put};
 use crate::{Client, Error, ErrorKind, KeyRange, KeyValue, Lease, all, between, starting_at};
 
 /// The maximum number of batches in flight: enough that the next one is ready while the cluster syncs.
-const BATCHES_UNDER_WAY: usize = 8;
+const BATCHES_IN_FLIGHT: usize = 8;
 /// The maximum number of lease grants in flight.
-const LEASES_UNDER_WAY: usize = 256;
+const LEASES_IN_FLIGHT: usize = 256;
 
-pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failure> {
-    let Restore { file, margin, patience, skip_users, .. } = asked;
+pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failure> {
+    let Restore { file, margin, patience, skip_users, .. } = args;
     let mut output = Output::new(global.output)?;
-    let begun = Instant::now();
+    let started = Instant::now();
     let input = Input::open(file).await?;
     let reader = Reader::rewind(&input)?;
     let Verified { head, totals, bytes } = blocking(move || read_all(reader)).await?;
@@ -59,7 +59,7 @@ pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failu
             narrate("users and roles are restored last, so they do not protect the keys yet");
         }
     })?;
-    let done = Done { revision, totals, bytes, elapsed: begun.elapsed() };
+    let done = Done { revision, totals, bytes, elapsed: started.elapsed() };
     done.print(&mut output, "restored", Object::new())
 }
 
@@ -109,10 +109,10 @@ impl Restoring {
                 let page = self.kv.range(left.clone()).keys_only();
                 let page = page.limit(BATCH_KEYS as u64).await.map_err(Failure::Read)?;
                 let Some(last) = page.items.last() else { break };
-                let behind = [&*last.key, &[0]].concat();
-                let part = KeyRange { start: left.start, end: Some(behind.clone().into()) };
+                let after = [&*last.key, &[0]].concat();
+                let part = KeyRange { start: left.start, end: Some(after.clone().into()) };
                 self.write([delete_range(part)]).await?;
-                left.start = behind.into();
+                left.start = after.into();
             }
         }
         Ok(())
@@ -158,7 +158,7 @@ impl Restoring {
                 let granted = self.kv.lease(ttl).keep_alive().into_future();
                 async move { granted.await.map(|lease| (id, lease)) }
             })
-            .buffer_unordered(LEASES_UNDER_WAY)
+            .buffer_unordered(LEASES_IN_FLIGHT)
             .try_collect()
             .await
             .map_err(failed)?;
@@ -181,16 +181,16 @@ impl Restoring {
             };
             keys.into_iter().map(put_again).collect()
         };
-        let mut under_way = JoinSet::new();
+        let mut in_flight = JoinSet::new();
         let mut stored = 0;
         loop {
             let batch = batches.next().await?;
             if let Some(totals) = batch.end {
                 unchanged(totals, expected)?;
             }
-            let others_max = if batch.end.is_some() { 0 } else { BATCHES_UNDER_WAY - 1 };
-            while under_way.len() > others_max
-                && let Some(ended) = under_way.join_next().await
+            let others_max = if batch.end.is_some() { 0 } else { BATCHES_IN_FLIGHT - 1 };
+            while in_flight.len() > others_max
+                && let Some(ended) = in_flight.join_next().await
             {
                 ended.map_err(|died| Failure::io("storing keys", io::Error::other(died)))??;
             }
@@ -201,7 +201,7 @@ impl Restoring {
                 return self.finish(operations).await;
             }
             let this = self.clone();
-            under_way.spawn(async move { this.write(operations).await });
+            in_flight.spawn(async move { this.write(operations).await });
         }
     }
 }

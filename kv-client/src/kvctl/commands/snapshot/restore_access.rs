@@ -21,7 +21,7 @@ const OPEN_WARNING: &str = "warning: authentication is disabled here, so the key
 pub(crate) struct AccessRestore {
     kv: Client,
     backup: AccessBackup,
-    /// Whether the cluster required TLS before the restore.
+    /// True if the cluster required TLS before the restore.
     had_required_tls: bool,
 }
 

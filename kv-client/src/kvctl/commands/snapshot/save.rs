@@ -35,7 +35,7 @@ pub(super) async fn save(
     if !force && !global.yes && !is_standard(&file) {
         may_replace(&file).await?;
     }
-    let begun = Instant::now();
+    let started = Instant::now();
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Read)?;
     let done = |saved: &Saved| {
@@ -44,7 +44,7 @@ pub(super) async fn save(
             revision: saved.head.revision,
             totals: saved.totals,
             bytes: saved.bytes,
-            elapsed: begun.elapsed(),
+            elapsed: started.elapsed(),
         }
     };
     let path = file.clone();
@@ -59,7 +59,7 @@ pub(super) async fn save(
     let folder = directory(&file);
     std::fs::metadata(folder).map_err(|error| Failure::io(folder.display().to_string(), error))?;
     let failed = |error| Failure::io(file.display().to_string(), error);
-    let (saved, written) = copy(&kv, beside(&file).map_err(failed)?, failed).await?;
+    let (saved, written) = copy(&kv, temp_file_beside(&file).map_err(failed)?, failed).await?;
     keep(written, &file).map_err(failed)?;
     done(&saved).print(&mut output, "saved", saved.head.access.summary())
 }
@@ -98,7 +98,7 @@ async fn may_replace(file: &Path) -> Result<(), Failure> {
     if !is_interactive || !file.is_file() {
         return Ok(());
     }
-    ask::agreed(&format!("overwrite {}?", file.display()), "nothing was saved").await
+    ask::confirm(&format!("overwrite {}?", file.display()), "nothing was saved").await
 }
 
 /// Writes the snapshot to `out`.
@@ -143,21 +143,21 @@ async fn copy<W: Write>(
     Ok((Saved { head, totals, bytes: counting.bytes }, counting.out))
 }
 
-/// Creates a temporary file next to `place`, with mode 0600: a snapshot holds password hashes.
-fn beside(place: &Path) -> io::Result<NamedTempFile> {
-    if std::fs::metadata(place).is_ok_and(|there| !there.is_file()) {
+/// Creates a temporary file next to `target`, with mode 0600: a snapshot holds password hashes.
+fn temp_file_beside(target: &Path) -> io::Result<NamedTempFile> {
+    if std::fs::metadata(target).is_ok_and(|existing| !existing.is_file()) {
         return Err(io::Error::new(
             io::ErrorKind::AlreadyExists,
             "exists and is not a regular file",
         ));
     }
-    tempfile::Builder::new().prefix(".kvctl-").tempfile_in(directory(place))
+    tempfile::Builder::new().prefix(".kvctl-").tempfile_in(directory(target))
 }
 
-fn keep(file: NamedTempFile, place: &Path) -> io::Result<()> {
+fn keep(file: NamedTempFile, target: &Path) -> io::Result<()> {
     file.as_file().sync_all()?;
-    file.persist(place)?;
-    File::open(directory(place))?.sync_all()
+    file.persist(target)?;
+    File::open(directory(target))?.sync_all()
 }
 
 fn directory(file: &Path) -> &Path {

@@ -17,7 +17,7 @@ use super::restore::{failed, unchanged};
 use super::{Done, Input, warn_if_exposed};
 use crate::kvctl::args::{Global, Restore};
 use crate::kvctl::ask;
-use crate::kvctl::commands::import::is_left_out;
+use crate::kvctl::commands::import::is_skipped;
 use crate::kvctl::commands::{builder, bytes, connect};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -26,33 +26,30 @@ use crate::kvctl::progress::Progress;
 use crate::transaction::{key, put};
 use crate::{Client, KeyRange, KeyValue, only, prefix};
 
-pub(super) async fn restore(global: &Global, asked: Restore) -> Result<(), Failure> {
+pub(super) async fn restore(global: &Global, args: Restore) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let begun = Instant::now();
-    let input = Input::open(asked.file).await?;
-    let settings = builder(global).timeout(asked.patience).attempt_timeout(global.timeout);
+    let started = Instant::now();
+    let input = Input::open(args.file).await?;
+    let settings = builder(global).timeout(args.patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
-    let run = Run {
-        kv,
-        selection: Selection::new(asked.keys, asked.prefixes),
-        permanent: asked.permanent,
-    };
+    let run =
+        Run { kv, selection: Selection::new(args.keys, args.prefixes), permanent: args.permanent };
     let (head, totals, plan) = run.plan(&input).await?;
     warn_if_exposed(&run.kv, &head.access).await?;
     if plan.overwritten > 0 && !global.yes {
         let overwrite = format!("overwrite {}", counted(plan.overwritten, "existing key"));
-        ask::possible(&overwrite)?;
+        ask::ensure_interactive(&overwrite)?;
         let question = format!("{overwrite} with the snapshot of {}?", head.created);
-        ask::agreed(&question, "nothing was changed").await?;
+        ask::confirm(&question, "nothing was changed").await?;
     }
     let (revision, done) = run.write(&input, totals).await.inspect_err(|_failure| {
         narrate("the restore may be incomplete: run the same command again");
     })?;
-    run.tell(&done, revision);
-    let more = Object::new().with("unchanged", done.same).with("leased", done.left_out);
+    run.report(&done, revision);
+    let more = Object::new().with("unchanged", done.same).with("leased", done.skipped);
     let totals = Totals { keys: done.written, leases: 0, ..totals };
     let bytes = input.bytes();
-    Done { revision, totals, bytes, elapsed: begun.elapsed() }.document(&mut output, more)?;
+    Done { revision, totals, bytes, elapsed: started.elapsed() }.document(&mut output, more)?;
     if done.written + done.same > 0 { Ok(()) } else { Err(Failure::No) }
 }
 
@@ -91,7 +88,7 @@ struct Counts {
     overwritten: u64,
     /// Keys that already have the saved value.
     same: u64,
-    left_out: u64,
+    skipped: u64,
 }
 
 /// A key of the snapshot, and the lease that it has in the cluster; 0 for none.
@@ -177,38 +174,38 @@ impl Run {
         counts: &mut Counts,
     ) -> Result<Vec<Change>, Failure> {
         let selected = keys.len();
-        keys.retain(|it| !is_left_out(&it.key, it.lease > 0, self.permanent));
-        counts.left_out += (selected - keys.len()) as u64;
-        let there = self.kv.get_many(keys.iter().map(|it| &it.key)).await.map_err(failed)?;
+        keys.retain(|it| !is_skipped(&it.key, it.lease > 0, self.permanent));
+        counts.skipped += (selected - keys.len()) as u64;
+        let current = self.kv.get_many(keys.iter().map(|it| &it.key)).await.map_err(failed)?;
         let mut changes = Vec::new();
-        for (wanted, there) in keys.into_iter().zip(there) {
-            if there.as_ref().is_some_and(|there| there.value == wanted.value) {
+        for (wanted, current) in keys.into_iter().zip(current) {
+            if current.as_ref().is_some_and(|current| current.value == wanted.value) {
                 counts.same += 1;
                 continue;
             }
             counts.written += 1;
-            counts.overwritten += u64::from(there.is_some());
-            changes.push((wanted, there.map_or(0, |there| there.lease)));
+            counts.overwritten += u64::from(current.is_some());
+            changes.push((wanted, current.map_or(0, |current| current.lease)));
         }
         Ok(changes)
     }
 
-    fn tell(&self, done: &Counts, revision: u64) {
-        let Counts { written, same, left_out, .. } = *done;
+    fn report(&self, done: &Counts, revision: u64) {
+        let Counts { written, same, skipped, .. } = *done;
         if written > 0 {
             narrate(&format!("restored {} at revision {revision}", counted(written, "key")));
         }
         if same > 0 {
             narrate(&format!("left {} unchanged, with the same value", counted(same, "key")));
         }
-        match left_out {
+        match skipped {
             0 => {}
             _ if self.permanent => {
-                narrate(&format!("skipped {left_out} entries of locks"));
+                narrate(&format!("skipped {skipped} entries of locks"));
             }
             _ => narrate(&format!(
                 "skipped {} that had a lease: --permanent restores keys without their lease",
-                counted(left_out, "key")
+                counted(skipped, "key")
             )),
         }
     }
