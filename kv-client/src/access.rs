@@ -1,8 +1,8 @@
 //! Management of users, roles and authentication.
 
 use raft_rpc::{
-    AccessChange, AccessReport, AdminRequest, AdminResponse, Permission, Response, Secret,
-    WriteOperation,
+    AccessChange, AccessReport, AdminRequest, AdminResponse, Permission, Redacted, Response,
+    Secret, WriteOperation,
 };
 
 use crate::client::Client;
@@ -186,6 +186,35 @@ impl Access {
     /// [`ErrorKind::Refused`] if no user has the role `root`; and those of any write.
     pub async fn enable(&self) -> Result<()> {
         self.change(AccessChange::Enable { token_key: Vec::new() }).await
+    }
+
+    /// Replaces the key that signs tokens, which invalidates all of them. Clients with a password or key log in again by
+    /// themselves; those with only a token need a new one. Requires [feature level](crate::ClusterStatus::level) 4.
+    ///
+    /// ```
+    /// # kv_server::testing::run_on(1, async |cluster| {
+    /// # let (kv, endpoints) = (cluster.client(), cluster.endpoints());
+    /// use kv_client::{Client, Credentials, ErrorKind};
+    ///
+    /// # kv.access().add_user("admin", kv_client::Secret::Key("secret".to_owned())).await?;
+    /// # kv.access().grant("admin", "root").await?;
+    /// # kv.access().enable().await?;
+    /// let builder = Client::builder().endpoints(endpoints);
+    /// let credentials = Credentials::password("admin", "secret");
+    /// let kv = builder.clone().credentials(credentials.clone()).connect().await?;
+    /// let leaked = credentials.latest_token().ok_or("the client has logged in")?;
+    ///
+    /// kv.access().rotate_token_key().await?;
+    /// let error = builder.credentials(Credentials::token(leaked)).connect().await.expect_err("it is invalid");
+    /// assert_eq!(error.kind(), ErrorKind::Denied);
+    /// # Ok(()) });
+    /// ```
+    ///
+    /// # Errors
+    /// [`ErrorKind::Unsupported`] below feature level 4; and those of any write.
+    pub async fn rotate_token_key(&self) -> Result<()> {
+        // The node generates the key.
+        self.change(AccessChange::RotateTokenKey { token_key: Redacted::new(Vec::new()) }).await
     }
 
     /// Disables authentication. Users and roles are kept.

@@ -241,3 +241,16 @@ fn controls_do_not_reach_the_terminal() {
         Ok(())
     });
 }
+
+#[test]
+fn rotate_key_invalidates_tokens_but_not_passwords() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.enable_auth().await;
+        shell.run("kvctl login alice < password; kvctl put key value", 0).await;
+        shell.run(&format!("{AS_ALICE} auth rotate-key"), 0).await;
+        shell.expect("kvctl get key", 4, "log in again").await;
+        shell.expect(&format!("{AS_ALICE} get key"), 0, "value").await;
+        Ok(())
+    });
+}

@@ -102,6 +102,7 @@ spawnable! { |kv, key, keys|
     kv.access().allow(key, Permission::Admin);
     kv.access().deny(key, Permission::Admin);
     kv.access().enable();
+    kv.access().rotate_token_key();
     kv.access().disable();
     kv.access().require_tls(true);
 }

@@ -117,6 +117,8 @@ pub(crate) enum Auth {
     Enable,
     /// Disable authentication; users and roles are kept.
     Disable,
+    /// Replace the key that signs tokens, which invalidates all logins.
+    RotateKey,
     /// Show whether a user has a permission, and through which role; exit code 1 if not.
     Explain {
         /// User name; anonymous for unauthenticated clients.

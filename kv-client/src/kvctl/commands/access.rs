@@ -308,6 +308,7 @@ pub(crate) async fn auth(global: &Global, args: Auth) -> Result<(), Failure> {
             }
             access.disable().await.map_err(Failure::Write)
         }
+        Auth::RotateKey => access.rotate_token_key().await.map_err(Failure::Write),
         Auth::Explain { name, what, key } => {
             check_scope(what, key.is_some())?;
             let report = access.report().await.map_err(Failure::Read)?;
