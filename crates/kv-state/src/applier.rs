@@ -17,7 +17,7 @@
 
 use std::sync::Arc;
 
-use kv_types::{AccessChange, AdminResponse, Response, WireError};
+use kv_types::{AdminResponse, Response, WireError};
 use lsm_store::{Error, Op, Position, Run, SequenceNumber, Store, formats::Formats};
 use raft_core::{Entry, LogIndex, LogPos};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -26,6 +26,8 @@ use crate::{
     ApplyError, DATA, LiveStore, META, StateReader,
     access::{Access, Author, Keys, LiveAccess, NOBODY, Need, UserId, leases_used},
     answers::{Told, fits, key_of},
+    audit::{AppliedCommand, AuditScope},
+    auditor::Auditor,
     chunk::{Placed, Slots, decode, needs_value},
     command::{Command, Operation},
     damage::is_damage,
@@ -87,8 +89,7 @@ pub struct Applier {
     pub(crate) access: Arc<Access>,
     /// The same as everybody else sees it.
     pub(crate) live_access: LiveAccess,
-    /// Changes of users and roles that were not told yet, with who made them.
-    pub(crate) access_news: Vec<(UserId, AccessChange)>,
+    pub(crate) auditor: Auditor,
     /// Checks that were not told yet.
     pub(crate) checks: RecentChecks,
     /// Who has asked for the command that is being applied.
@@ -151,7 +152,7 @@ impl Applier {
             leases,
             access,
             live_access,
-            access_news: Vec::new(),
+            auditor: Auditor::default(),
             checks: RecentChecks::default(),
             user: NOBODY,
             recent,
@@ -218,9 +219,14 @@ impl Applier {
         std::mem::take(&mut self.lease_news)
     }
 
-    /// The changes of users and roles that were applied since the last time, each with who made it.
-    pub fn take_access_news(&mut self) -> Vec<(UserId, AccessChange)> {
-        std::mem::take(&mut self.access_news)
+    /// Sets which of the commands applied from now on are audited.
+    pub const fn set_audit_scope(&mut self, scope: AuditScope) {
+        self.auditor.scope = scope;
+    }
+
+    /// Returns the audit records since the last call, in log order. Unless auditing is off, call it after every job.
+    pub fn take_audit(&mut self) -> Vec<AppliedCommand> {
+        std::mem::take(&mut self.auditor.published)
     }
 
     /// Whether an [`ApplyJob`] has to wait, since the engine has no room for what it writes. To be asked before
@@ -370,6 +376,7 @@ impl Applier {
             self.live_access.publish(Arc::clone(&self.access));
         }
         run.publish()?;
+        self.auditor.publish();
         self.recent.publish(self.changes.take(), self.state.revision);
         // What a transaction has read is read again for its answer, also if a compaction came right after it.
         let answers = told.into_iter().map(|told| self.answer(told)).collect();
@@ -453,6 +460,8 @@ impl Applier {
             self.state.fold(placed.index, &placed.body, &change);
             return Ok(wants_previous.map(|_| Told::Now(Err(denied))));
         }
+        let previous_revision = self.state.revision;
+        self.auditor.begin(placed, &self.access);
         let effect = match operation {
             Operation::RegisterSession => {
                 let evicted = self.sessions.register(placed.index.0, self.user, now_ms);
@@ -490,6 +499,7 @@ impl Applier {
                 None,
             ),
         };
+        self.finish_audit(operation, &effect, previous_revision);
         if let (Some(tag), Some(reply)) = (*tag, effect.reply) {
             self.sessions.remember(tag, reply);
         }

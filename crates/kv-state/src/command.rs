@@ -12,7 +12,7 @@
 //!               11 raise revision                                                              version 3
 //!               12 raise level   13 update   14 extend leases                                  version 4
 //!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
-//!               23 scan rows   24 access, for changes that need level 4                        version 6
+//!               23 scan rows   24 access, for changes that need level 4   26 origin            version 6
 //! put           condition | key | value
 //! delete        condition | key
 //! delete range  start | has end u8 (0, 1) | [end]
@@ -29,6 +29,7 @@
 //! check         node u64 | log index u64 | state hash u64
 //! scan rows     node u64 | start
 //! signed        version u8 | 16 u8 | user u32 | epoch u64 | any other command, of this user
+//! origin        version u8 | 26 u8 | node u64 | length u8 | protocol | length u8 | address | a signed or plain command
 //! key, value, start, end, bytes    length u32 | that many bytes
 //! ```
 //!
@@ -40,6 +41,8 @@
 mod checks;
 #[path = "command_classify.rs"]
 mod classify;
+#[path = "command_envelope.rs"]
+mod envelope;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::{
@@ -51,7 +54,7 @@ use serde::{Serialize, de::DeserializeOwned};
 use crate::{
     access::{Author, check_change, level_of},
     fields::{
-        condition_len, get_bytes, get_condition, get_flag, get_leases, get_range, get_u8, get_u64,
+        condition_len, get_bytes, get_condition, get_flag, get_leases, get_range, get_u64,
         put_bytes, put_condition, put_len, put_range,
     },
     import::check_import,
@@ -68,6 +71,8 @@ pub use self::classify::stamp_of;
 pub use self::classify::{
     changes_leases, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
 };
+pub(crate) use self::envelope::origin_of;
+pub use self::envelope::{Origin, set_tag, sign, with_origin};
 
 /// The newest version of commands that this program applies.
 pub const COMMAND_VERSION: u8 = 6;
@@ -82,9 +87,6 @@ pub const STAMP_BYTES: usize = 8;
 const HEADER_BYTES: usize = 1 + 1 + TAG_BYTES;
 /// Session, sequence number, and the lowest that is not acknowledged.
 const TAG_BYTES: usize = 8 + 8 + 8;
-
-/// What a signature adds.
-const SIGNATURE_BYTES: usize = 1 + 1 + 4 + 8;
 
 const KIND_REGISTER: u8 = 1;
 const KIND_PUT: u8 = 2;
@@ -110,6 +112,7 @@ const KIND_SCAN_ROWS: u8 = 23;
 const KIND_ACCESS_V6: u8 = 24;
 /// Reserved for `DiskReport`, which is forwarded like a command but never logged.
 pub const KIND_DISK_REPORT: u8 = 25;
+const KIND_ORIGIN: u8 = 26;
 
 /// A command, its bytes shared with the entry it came from.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -346,19 +349,6 @@ fn get_as_on_the_wire<T: DeserializeOwned>(
     Ok(body)
 }
 
-/// The same command, asked for by `author`.
-#[must_use]
-pub fn sign(command: &[u8], author: Author) -> Bytes {
-    let mut out = BytesMut::with_capacity(SIGNATURE_BYTES + command.len());
-    // The first byte decides which level the whole command needs.
-    out.put_u8(version_of(KIND_SIGNED).max(command.first().copied().unwrap_or_default()));
-    out.put_u8(KIND_SIGNED);
-    out.put_u32_le(author.user);
-    out.put_u64_le(author.epoch);
-    out.put_slice(command);
-    out.freeze()
-}
-
 /// The command that lets go of everything older than a revision, as the leader decides it.
 #[must_use]
 pub fn compact(revision: u64) -> Bytes {
@@ -515,24 +505,7 @@ pub(crate) fn check_value(value: &Bytes) -> Result<(), CommandError> {
 /// [`CommandError`]: what is wrong with the bytes.
 pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
     let input = &mut bytes;
-    let version = get_u8(input, "version")?;
-    if version > COMMAND_VERSION {
-        return Err(CommandError::UnknownVersion { found: version, supported: COMMAND_VERSION });
-    }
-    if version == 0 {
-        return Err(CommandError::Malformed { field: "version" });
-    }
-    let kind = get_u8(input, "kind")?;
-    if kind == KIND_SIGNED {
-        let user =
-            input.try_get_u32_le().map_err(|_short| CommandError::Malformed { field: "user" })?;
-        let epoch = get_u64(input, "epoch")?;
-        let signed = decode(bytes)?;
-        if signed.author.is_some() {
-            return Err(CommandError::Malformed { field: "signature: there are two" });
-        }
-        return Ok(Command { author: Some(Author { user, epoch }), ..signed });
-    }
+    let (author, kind) = envelope::open(input)?;
     let session = get_u64(input, "session")?;
     let sequence = get_u64(input, "sequence")?;
     let lowest_unacknowledged = get_u64(input, "lowest unacknowledged sequence")?;
@@ -602,7 +575,7 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
     if !input.is_empty() {
         return Err(CommandError::Malformed { field: "end: bytes are left" });
     }
-    Ok(Command { author: None, tag, operation })
+    Ok(Command { author, tag, operation })
 }
 
 fn header(kind: u8, tag: Option<SessionTag>, body_len: usize) -> BytesMut {

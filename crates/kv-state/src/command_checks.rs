@@ -4,7 +4,8 @@ use bytes::{BufMut as _, Bytes};
 use raft_core::{Body, Entry};
 
 use super::{
-    CommandError, KIND_CHECK, KIND_SCAN_ROWS, Operation, STAMP_BYTES, decode_stamped, header,
+    CommandError, KIND_CHECK, KIND_SCAN_ROWS, Operation, classify::kind_of_body, decode_stamped,
+    header,
 };
 use crate::fields::{get_bytes, get_u64, put_bytes};
 
@@ -66,7 +67,7 @@ pub fn scan_rows(scan: &RowScan) -> Bytes {
 /// Returns the scan in `entry`, without decoding commands of other kinds.
 pub(crate) fn row_scan_of(entry: &Entry) -> Option<RowScan> {
     if let Body::Command(body) = &entry.body
-        && body.get(STAMP_BYTES + 1) == Some(&KIND_SCAN_ROWS)
+        && kind_of_body(body) == KIND_SCAN_ROWS
         && let Ok((_stamp, command)) = decode_stamped(body.clone())
         && let Operation::ScanRows(scan) = command.operation
     {

@@ -108,7 +108,11 @@ impl Applier {
                 );
                 self.row.clone()
             }));
-            if now.is_none() {
+            if now.is_some() {
+                self.auditor.record_put(key, lease);
+            } else {
+                self.auditor.record_delete(key);
+                self.auditor.count_deleted(1);
                 slots.set(key, None);
             }
         }

@@ -21,6 +21,8 @@
 
 pub mod access;
 mod answers;
+pub mod audit;
+mod auditor;
 pub mod damage;
 pub mod identity;
 pub mod jobs;

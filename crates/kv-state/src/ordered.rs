@@ -165,6 +165,7 @@ impl Applier {
                     self.remove_range(run, slots, &rest, &mut removed)?;
                 }
             }
+            self.auditor.record_delete_range(range, removed.count - others);
             course.removed.push(removed.count - others + *named);
         }
         let mut puts = Vec::new();
@@ -181,6 +182,7 @@ impl Applier {
             match &named.now {
                 Some(now) => puts.push(Put::of_row(key, now, before)),
                 None => {
+                    self.auditor.record_delete(key);
                     let rows: Vec<_> = before.into_iter().map(|row| (key.clone(), row)).collect();
                     self.remove(run, slots, &rows, &mut removed)?;
                 }

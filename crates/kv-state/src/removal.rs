@@ -188,6 +188,7 @@ impl Applier {
             }
         };
         removed.revision = Some(revision);
+        self.auditor.count_deleted(rows.len() as u64);
         removed.count += rows.len() as u64;
         removed.hash =
             rows.iter().fold(removed.hash, |hash, (key, _)| xxh3_64_with_seed(key, hash));

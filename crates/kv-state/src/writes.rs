@@ -126,6 +126,7 @@ impl Applier {
             return Ok(self.refused(before));
         }
         let Some(row) = before.clone() else { return Ok(self.deleted(0, 0, None)) };
+        self.auditor.record_delete(&slots.keys[slot]);
         let rows = [(slots.keys[slot].clone(), row)];
         self.remove(run, slots, &rows, &mut Removed::default())?;
         Ok(self.deleted(1, 0, before))
@@ -139,6 +140,7 @@ impl Applier {
     ) -> Result<Effect, ApplyError> {
         let mut removed = Removed::default();
         self.remove_range(run, slots, range, &mut removed)?;
+        self.auditor.record_delete_range(range, removed.count);
         Ok(self.deleted(removed.count, removed.hash, None))
     }
 
@@ -176,12 +178,14 @@ impl Applier {
                 TransactionOperation::Delete { key, .. } => {
                     if let Some(row) = transaction::row(run, key)? {
                         let row = self.as_previous(row);
+                        self.auditor.record_delete(key);
                         self.remove(run, slots, &[(key.clone(), row)], &mut removed)?;
                     }
                 }
                 TransactionOperation::DeleteRange { range } => {
                     let others = removed.count;
                     self.remove_range(run, slots, range, &mut removed)?;
+                    self.auditor.record_delete_range(range, removed.count - others);
                     course.removed.push(removed.count - others);
                 }
                 TransactionOperation::Get { .. }
@@ -368,6 +372,7 @@ impl Applier {
     /// Makes the row of a value in `self.row`. Returns what changes about the leases it hangs on.
     fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
         let lease = put.header.lease;
+        self.auditor.record_put(put.key, lease);
         put.header.encode_with(put.value, &mut self.row);
         let left = put.before.as_ref().map_or(0, |row| row.header.lease);
         if left == lease {

@@ -43,7 +43,6 @@ impl Applier {
         }
         write_rows(run, &rows)?;
         self.access = Arc::new(access);
-        self.access_news.push((self.user, change.clone()));
         Ok(accepted(self.state.revision))
     }
 

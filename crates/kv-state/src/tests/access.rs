@@ -9,27 +9,27 @@ use crate::{
 };
 
 /// Applies commands, each signed by its author.
-struct Signed {
-    applier: Applier,
+pub(super) struct Signed {
+    pub(super) applier: Applier,
     index: u64,
 }
 
 impl Signed {
-    fn new(vfs: &MemVfs) -> Self {
+    pub(super) fn new(vfs: &MemVfs) -> Self {
         Self { applier: open(vfs, 1, 1 << 20), index: 0 }
     }
 
-    fn epoch(&self) -> u64 {
+    pub(super) fn epoch(&self) -> u64 {
         self.applier.access.epoch()
     }
 
-    fn ask(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
+    pub(super) fn ask(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
         let command = command::encode(request);
         let command = author.map_or_else(|| command.clone(), |it| command::sign(&command, it));
         self.apply(&command, command::returns_previous(request))
     }
 
-    fn apply(&mut self, command: &[u8], return_previous: bool) -> Answer {
+    pub(super) fn apply(&mut self, command: &[u8], return_previous: bool) -> Answer {
         self.index += 1;
         let mut body = BytesMut::new();
         command::stamp_into(0, command, &mut body);
@@ -40,17 +40,17 @@ impl Signed {
         self.applier.handle(job).1.pop().expect("somebody waits").1
     }
 
-    fn write(&mut self, author: Option<Author>, operation: WriteOperation) -> Answer {
+    pub(super) fn write(&mut self, author: Option<Author>, operation: WriteOperation) -> Answer {
         self.ask(author, &WriteRequest { tag: None, operation })
     }
 
-    fn change(&mut self, change: AccessChange) {
+    pub(super) fn change(&mut self, change: AccessChange) {
         let author = Author { user: SUPERUSER, epoch: self.epoch() };
         self.write(Some(author), WriteOperation::Access(change)).expect("it is possible");
     }
 
     /// Alice is root, and ci may read and write a.
-    fn enabled() -> Self {
+    pub(super) fn enabled() -> Self {
         let mut store = Self::new(&MemVfs::new(1));
         let (alice, ci) = ("alice".to_owned(), "ci".to_owned());
         let a = || KeyRange { start: "a".into(), end: Some("b".into()) };
@@ -71,9 +71,9 @@ impl Signed {
     }
 }
 
-const CI: UserId = 2;
+pub(super) const CI: UserId = 2;
 
-fn put(key: &'static str) -> WriteOperation {
+pub(super) fn put(key: &'static str) -> WriteOperation {
     WriteOperation::Put {
         key: key.into(),
         value: "v".into(),

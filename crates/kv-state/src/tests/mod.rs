@@ -1,8 +1,10 @@
 //! The state machine against a model, and across crashes at every point of apply.
 
 mod access;
+mod audit;
 mod cost;
 mod digest;
+mod envelope;
 mod events;
 mod generator;
 mod model;
