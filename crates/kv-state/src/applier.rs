@@ -455,6 +455,11 @@ impl Applier {
                 }));
             }
         }
+        // After deduplication: keys that were attached since do not concern a retry.
+        let unauthorized = match unauthorized {
+            None => self.authorize_lease_keys(run, operation)?,
+            denied => denied,
+        };
         if let Some(denied) = unauthorized {
             let change = StateChange { outcome: outcome::DENIED, ..StateChange::default() };
             self.state.fold(placed.index, &placed.body, &change);

@@ -132,7 +132,9 @@ pub(crate) fn get_transaction(input: &mut Bytes) -> Result<Transaction, CommandE
 
 fn get_nested(input: &mut Bytes, levels: u32) -> Result<Transaction, CommandError> {
     let Some(levels) = levels.checked_sub(1) else {
-        return Err(CommandError::Malformed { field: "transaction: too many within one another" });
+        return Err(CommandError::Malformed {
+            field: "transaction: nested more than 8 levels deep",
+        });
     };
     let count = get_len(input, "number of comparisons")?;
     let when = (0..count).map(|_| get_compare(input)).collect::<Result<_, _>>()?;

@@ -5,8 +5,8 @@
 
 use kv_types::{
     AccessChange, Check, Compare, CompareKeys, Condition, GetRequest, Import, KeyRange,
-    OrderedOperation, OrderedTransaction, RangeRequest, Request, Transaction, TransactionOperation,
-    Update, WatchRequest, WireError, WriteOperation, WriteRequest,
+    NESTING_MAX, OrderedOperation, OrderedTransaction, RangeRequest, Request, Transaction,
+    TransactionOperation, Update, WatchRequest, WireError, WriteOperation, WriteRequest,
 };
 
 use crate::{
@@ -161,6 +161,10 @@ impl Limits {
     }
 
     fn check_ordered(&self, node: u64, asked: &OrderedTransaction) -> Result<(), WireError> {
+        // A read-only transaction is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
+        if !asked.only_reads() {
+            check_depth(asked.depth())?;
+        }
         self.check_count(node, asked.operation_count())?;
         let bytes = self.check_ordered_operations(node, asked)?;
         self.check_size(node, "transaction", bytes)
@@ -193,6 +197,7 @@ impl Limits {
     }
 
     fn check_transaction(&self, node: u64, transaction: &Transaction) -> Result<(), WireError> {
+        check_depth(transaction.depth())?;
         self.check_count(node, transaction.operation_count())?;
         let bytes = self.check_operations(node, transaction)?;
         self.check_size(node, "transaction", bytes)?;
@@ -284,6 +289,13 @@ fn check_key_range(node: u64, range: &KeyRange) -> Result<(), WireError> {
     Ok(())
 }
 
+fn check_depth(depth: u32) -> Result<(), WireError> {
+    if depth <= NESTING_MAX {
+        return Ok(());
+    }
+    bad(&format!("transactions are nested {depth} levels deep, limit is {NESTING_MAX}"))
+}
+
 fn check_revision(revision: Option<u64>) -> Result<(), WireError> {
     match revision {
         Some(0) => bad("revisions start at 1"),
@@ -308,7 +320,7 @@ fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) ->
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kv_types::{Consistency, Projection, SessionTag};
+    use kv_types::{Consistency, Nested, Projection, SessionTag};
 
     use super::*;
 
@@ -359,6 +371,33 @@ mod tests {
         assert_eq!(error, "transaction is 6 bytes, limit is 5 (limits.transaction on node 2)");
         let error = check(&["a", "b", "c"]).unwrap_err().to_string();
         assert!(error.ends_with("limit is 2 (limits.operations on node 2)"), "{error}");
+    }
+
+    #[test]
+    fn deep_nesting_names_the_limit() {
+        let check =
+            |operation| Limits::default().check_write(1, &WriteRequest { tag: None, operation });
+        let plain = |depth| {
+            WriteOperation::Transaction((1..depth).fold(Transaction::default(), |inner, _| {
+                let otherwise = vec![TransactionOperation::Transaction(Nested::new(inner))];
+                Transaction { otherwise, ..Transaction::default() }
+            }))
+        };
+        let ordered = |depth, then| {
+            let innermost = OrderedTransaction { then, ..OrderedTransaction::default() };
+            WriteOperation::Ordered((1..depth).fold(innermost, |inner, _| {
+                let then = vec![OrderedOperation::Transaction(Nested::new(inner))];
+                OrderedTransaction { then, ..OrderedTransaction::default() }
+            }))
+        };
+        let delete = || vec![OrderedOperation::Delete(KeyRange::prefix("a"))];
+        for accepted in [plain(8), ordered(8, delete()), ordered(49, Vec::new())] {
+            assert_eq!(check(accepted), Ok(()));
+        }
+        for rejected in [plain(9), ordered(9, delete())] {
+            let error = check(rejected).unwrap_err().to_string();
+            assert!(error.ends_with("nested 9 levels deep, limit is 8"), "{error}");
+        }
     }
 
     #[test]

@@ -24,11 +24,11 @@ pub const RESTORE_MARKER: &str = "__restore";
 /// The highest bcrypt cost that nodes verify. It takes about a second of a core, and each further step doubles that.
 pub const BCRYPT_COST_MAX: u32 = 14;
 
-/// Returns whether a user or role can have this name.
+/// Returns whether a user or role can have this name. A colon requires feature level 4.
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
     (1..=64).contains(&name.len())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_@+".contains(&it))
+        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_@+:".contains(&it))
 }
 
 /// Returns the cost of a bcrypt hash, or `None` if it is not a well-formed one.
@@ -208,6 +208,11 @@ pub enum AccessChange {
         /// How to apply them.
         mode: RestoreMode,
     },
+    /// Replaces the token signing key, which invalidates all tokens.
+    RotateTokenKey {
+        /// The new key; the node that receives the request fills it in.
+        token_key: Redacted<Vec<u8>>,
+    },
 }
 
 /// The audit log prints this. It is not derived because the key in `Enable` is a plain `Vec` in the public API.
@@ -238,6 +243,9 @@ impl fmt::Debug for AccessChange {
             }
             Self::InitTokenKey { token_key } => {
                 f.debug_struct("InitTokenKey").field("token_key", token_key).finish()
+            }
+            Self::RotateTokenKey { token_key } => {
+                f.debug_struct("RotateTokenKey").field("token_key", token_key).finish()
             }
             Self::Restore { backup, mode } => {
                 f.debug_struct("Restore").field("backup", backup).field("mode", mode).finish()

@@ -173,6 +173,46 @@ pub struct KeyRange {
     pub end: Option<Bytes>,
 }
 
+impl KeyRange {
+    /// Returns the range of all keys that start with `prefix`.
+    #[must_use]
+    pub fn prefix(prefix: impl Into<Bytes>) -> Self {
+        let start: Bytes = prefix.into();
+        let mut end = start.to_vec();
+        // Trailing 0xff bytes cannot be incremented. Without any other byte, the range has no end.
+        while let Some(last) = end.pop() {
+            if let Some(next) = last.checked_add(1) {
+                end.push(next);
+                return Self { start, end: Some(end.into()) };
+            }
+        }
+        Self { start, end: None }
+    }
+
+    /// Returns whether `key` is in the range.
+    #[inline]
+    #[must_use]
+    pub fn contains(&self, key: &[u8]) -> bool {
+        *self.start <= *key && self.end.as_deref().is_none_or(|end| key < end)
+    }
+
+    /// Returns whether the range ends at or before its start.
+    #[inline]
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.end.as_ref().is_some_and(|end| *end <= self.start)
+    }
+
+    /// Returns the only key of a range such as [`only`](crate::only) creates, or `None` for any other range.
+    #[inline]
+    #[must_use]
+    pub fn single_key(&self) -> Option<&Bytes> {
+        let is_single = self.end.as_deref()?.strip_suffix(&[0])? == self.start;
+        // Keys are never empty.
+        (is_single && !self.start.is_empty()).then_some(&self.start)
+    }
+}
+
 /// How fresh a read must be.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Consistency {
@@ -315,6 +355,7 @@ pub enum Response {
         /// The revision of its writes; if it wrote nothing, the store's revision.
         revision: u64,
         /// Whether its comparisons held, and the answers.
+        #[serde(deserialize_with = "crate::transaction::nested_result")]
         result: Nested<TransactionResult>,
     },
     /// A lease has begun.
@@ -489,4 +530,37 @@ pub struct PeerStatus {
     pub connected: bool,
     /// How often that changed since the node started.
     pub changes: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn range(start: &'static [u8], end: Option<&'static [u8]>) -> KeyRange {
+        KeyRange { start: start.into(), end: end.map(Bytes::from) }
+    }
+
+    #[test]
+    fn prefix_ranges() {
+        assert_eq!(KeyRange::prefix("a/"), range(b"a/", Some(b"a0")));
+        assert_eq!(KeyRange::prefix(&b"a\xff"[..]), range(b"a\xff", Some(b"b")));
+        assert_eq!(KeyRange::prefix(&b"\xff"[..]), range(b"\xff", None));
+        assert_eq!(KeyRange::prefix(""), range(b"", None));
+    }
+
+    #[test]
+    fn ranges_are_half_open() {
+        let contains = [b"a", b"b", b"c", b"d"].map(|key| range(b"b", Some(b"d")).contains(key));
+        assert_eq!(contains, [false, true, true, false]);
+        assert!(range(b"b", None).contains(b"z") && !range(b"b", None).is_empty());
+        assert!(range(b"b", Some(b"b")).is_empty() && range(b"b", Some(b"a")).is_empty());
+    }
+
+    #[test]
+    fn single_key_ranges() {
+        assert_eq!(range(b"a", Some(b"a\0")).single_key(), Some(&Bytes::from("a")));
+        for other in [range(b"a", None), range(b"a", Some(b"b\0")), range(b"", Some(b"\0"))] {
+            assert_eq!(other.single_key(), None, "{other:?}");
+        }
+    }
 }

@@ -47,6 +47,16 @@ impl OrderedTransaction {
         };
         self.when.len() + self.operations().map(count).sum::<usize>()
     }
+
+    /// Returns the nesting depth, which is 1 without nested transactions. The limit is [`NESTING_MAX`](crate::NESTING_MAX).
+    #[must_use]
+    pub fn depth(&self) -> u32 {
+        let depth = |operation: &OrderedOperation| {
+            let OrderedOperation::Transaction(nested) = operation else { return 0 };
+            nested.depth()
+        };
+        1 + self.operations().map(depth).max().unwrap_or(0)
+    }
 }
 
 /// An operation of a transaction in order. If one cannot be done, since a key or a lease is missing, nothing is.

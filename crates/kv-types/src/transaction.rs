@@ -40,6 +40,16 @@ impl Transaction {
         };
         self.when.len() + self.then.iter().chain(&self.otherwise).map(count).sum::<usize>()
     }
+
+    /// Returns the nesting depth, which is 1 without nested transactions. The limit is [`NESTING_MAX`].
+    #[must_use]
+    pub fn depth(&self) -> u32 {
+        let depth = |operation: &TransactionOperation| {
+            let TransactionOperation::Transaction(nested) = operation else { return 0 };
+            nested.depth()
+        };
+        1 + self.then.iter().chain(&self.otherwise).map(depth).max().unwrap_or(0)
+    }
 }
 
 /// A comparison.
@@ -194,16 +204,31 @@ impl<T: Serialize> Serialize for Nested<T> {
 
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Nested<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let Some(_level) = Level::enter() else {
-            return Err(D::Error::custom(format!(
-                "transactions stand more than {NESTING_MAX} deep"
-            )));
-        };
-        T::deserialize(deserializer).map(Self::new)
+        // The outermost transaction is not nested.
+        deserialize_nested(deserializer, NESTING_MAX - 1)
     }
 }
 
-/// How many are being read within one another on this thread: a decoder has no other place for it.
+/// Deserializes the result in a response. Unlike in a request, the outermost level is [`Nested`] too.
+pub(crate) fn nested_result<'de, D: Deserializer<'de>>(
+    deserializer: D,
+) -> Result<Nested<TransactionResult>, D::Error> {
+    deserialize_nested(deserializer, NESTING_MAX)
+}
+
+fn deserialize_nested<'de, T: DeserializeOwned, D: Deserializer<'de>>(
+    deserializer: D,
+    limit: u32,
+) -> Result<Nested<T>, D::Error> {
+    let Some(_level) = Level::enter(limit) else {
+        return Err(D::Error::custom(format!(
+            "transactions are nested more than {NESTING_MAX} levels deep"
+        )));
+    };
+    T::deserialize(deserializer).map(Nested::new)
+}
+
+/// A guard for one level of nesting. The depth is thread-local because serde offers no other place for it.
 struct Level;
 
 thread_local! {
@@ -211,10 +236,8 @@ thread_local! {
 }
 
 impl Level {
-    fn enter() -> Option<Self> {
-        // The outermost is not nested.
-        let fits = LEVELS.get() + 1 < NESTING_MAX;
-        fits.then(|| {
+    fn enter(limit: u32) -> Option<Self> {
+        (LEVELS.get() < limit).then(|| {
             LEVELS.set(LEVELS.get() + 1);
             Self
         })
@@ -249,6 +272,19 @@ mod tests {
         // Two bytes a level, from somebody who means harm.
         let endless: Vec<u8> = [0, 1, 5].repeat(100_000);
         assert!(postcard::from_bytes::<Transaction>(&endless).is_err());
+    }
+
+    #[test]
+    fn the_response_to_the_deepest_transaction_decodes() {
+        let decodes = |depth| {
+            let response = (0..depth).fold(Response::Compacted { oldest: 1 }, |inner, _| {
+                let result = TransactionResult { succeeded: true, results: vec![inner] };
+                Response::Transaction { revision: 1, result: Nested::new(result) }
+            });
+            postcard::from_bytes::<Response>(&postcard::to_allocvec(&response).unwrap()).is_ok()
+        };
+        assert!(decodes(NESTING_MAX));
+        assert!(!decodes(NESTING_MAX + 1));
     }
 
     #[test]

@@ -50,5 +50,6 @@ pub(super) fn changes() -> Vec<AccessChange> {
         restore(RestoreMode::DryRun),
         restore(RestoreMode::Apply),
         restore(RestoreMode::Finish { claim: "claim".to_owned() }),
+        AccessChange::RotateTokenKey { token_key: Redacted::new(vec![1, 2, 3]) },
     ]
 }

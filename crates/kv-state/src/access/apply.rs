@@ -1,15 +1,18 @@
 //! Applies changes of users and roles to the store.
 
-use std::sync::Arc;
+use std::{ops::Bound, sync::Arc};
 
-use kv_types::{AccessChange, KeyRange, RESTORE_MARKER, Redacted, RestoreMode};
+use kv_types::{AccessChange, KeyRange, RESTORE_MARKER, Redacted, RestoreMode, WireError};
 use lsm_store::Run;
 
-use super::Unchanged;
+use super::{Keys, Need, Unchanged, leases_used};
 use crate::{
-    ApplyError,
+    ApplyError, META,
     applier::{Applier, Effect, outcome, write_rows},
     chunk::Slots,
+    command::Operation,
+    lease::{ATTACHMENT_BYTES, attachment, behind_attachments},
+    level::Level,
     session::Reply,
     state::StateChange,
     successor, transaction,
@@ -23,7 +26,7 @@ impl Applier {
         index: u64,
         change: &AccessChange,
     ) -> Result<Effect, ApplyError> {
-        let (access, rows) = match self.access.changed(index, change) {
+        let (access, rows) = match self.access.changed(index, change, self.state.level) {
             Ok(changed) => changed,
             Err(why) => return Ok(rejected(why)),
         };
@@ -44,6 +47,46 @@ impl Applier {
         write_rows(run, &rows)?;
         self.access = Arc::new(access);
         Ok(accepted(self.state.revision))
+    }
+
+    /// Denies an operation that revokes a lease, or attaches a key to it, unless the user may write all keys of that lease.
+    pub(crate) fn authorize_lease_keys(
+        &self,
+        run: &Run,
+        operation: &Operation,
+    ) -> Result<Option<WireError>, ApplyError> {
+        if self.state.level < Level::FOUR || !self.access.is_enabled() {
+            return Ok(None);
+        }
+        let mut leases = leases_used(operation);
+        let everything = KeyRange::prefix("");
+        if leases.is_empty()
+            || self.access.permits(self.user, Need::Write(Keys::Range(&everything)))
+        {
+            return Ok(None);
+        }
+        leases.sort_unstable();
+        leases.dedup();
+        for lease in leases {
+            if self.leases.exists(lease) && !self.may_write_keys_of(run, lease)? {
+                return Ok(Some(self.access.lease_denied(self.node, self.user, lease)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes one seek per permitted range, however many keys the lease has.
+    fn may_write_keys_of(&self, run: &Run, lease: u64) -> Result<bool, ApplyError> {
+        let (first, end) = (attachment(lease, b""), behind_attachments(lease));
+        let mut iter = run.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
+        let mut is_valid = iter.seek_to_first()?;
+        while is_valid {
+            let key = iter.key().get(ATTACHMENT_BYTES..).unwrap_or_default();
+            let Some(range) = self.access.writable_range(self.user, key) else { return Ok(false) };
+            let Some(range_end) = &range.end else { break };
+            is_valid = iter.seek(&attachment(lease, range_end))?;
+        }
+        Ok(true)
     }
 
     /// Discards the token signing key, which release 0.3.0 wrote to the audit log.

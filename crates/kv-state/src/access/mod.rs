@@ -28,8 +28,8 @@ use lsm_store::coding::{DecodeError, Reader};
 use parking_lot::RwLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-use self::needs::covers;
-use crate::{applier::MetaRow, command::Operation, row::take_format};
+use self::needs::{covers, furthest};
+use crate::{applier::MetaRow, command::Operation, level::Level, row::take_format};
 
 pub use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
 pub use self::validate::{check_change, level_of};
@@ -111,6 +111,9 @@ pub(crate) enum Unchanged {
     TooMany = 6,
     BuiltIn = 7,
     NotRestoring = 8,
+    RoleNotGranted = 9,
+    PermissionNotGranted = 10,
+    EmptyRange = 11,
 }
 
 impl Unchanged {
@@ -124,6 +127,9 @@ impl Unchanged {
             6 => Self::TooMany,
             7 => Self::BuiltIn,
             8 => Self::NotRestoring,
+            9 => Self::RoleNotGranted,
+            10 => Self::PermissionNotGranted,
+            11 => Self::EmptyRange,
             _ => return None,
         })
     }
@@ -147,26 +153,39 @@ impl Unchanged {
             ),
             Self::BuiltIn => format!("{user}{role} is always there and cannot be changed so"),
             Self::NotRestoring => "this restore was taken over by another one".to_owned(),
+            Self::RoleNotGranted => format!(
+                "user {user} does not have the role {role}: `kvctl user list` shows its roles"
+            ),
+            Self::PermissionNotGranted => format!(
+                "role {role} does not have exactly this permission: remove one as `kvctl role list` shows it; \
+                 to narrow a range, allow the parts to keep and then remove the whole"
+            ),
+            Self::EmptyRange => {
+                "the range has no keys: its end must come after its start".to_owned()
+            }
         }
     }
 }
 
 /// The user and the role that a change is about; empty if there is none.
-fn subjects(change: &AccessChange) -> (&str, &str) {
+const fn subjects(change: &AccessChange) -> (&str, &str) {
     match change {
         AccessChange::AddUser { user, .. }
         | AccessChange::RemoveUser { user }
         | AccessChange::SetSecret { user, .. }
-        | AccessChange::SignOut { user } => (user, ""),
-        AccessChange::Grant { user, role } | AccessChange::Revoke { user, role } => (user, role),
+        | AccessChange::SignOut { user } => (user.as_str(), ""),
+        AccessChange::Grant { user, role } | AccessChange::Revoke { user, role } => {
+            (user.as_str(), role.as_str())
+        }
         AccessChange::AddRole { role }
         | AccessChange::RemoveRole { role }
         | AccessChange::Allow { role, .. }
-        | AccessChange::Deny { role, .. } => ("", role),
+        | AccessChange::Deny { role, .. } => ("", role.as_str()),
         AccessChange::Enable { .. }
         | AccessChange::Disable
         | AccessChange::RequireTls(_)
         | AccessChange::InitTokenKey { .. }
+        | AccessChange::RotateTokenKey { .. }
         | AccessChange::Restore { .. } => ("", ""),
     }
 }
@@ -257,6 +276,27 @@ impl Access {
         }
     }
 
+    /// Returns the furthest-reaching range with `key` that a user may write.
+    pub(crate) fn writable_range(&self, user: UserId, key: &[u8]) -> Option<&KeyRange> {
+        let ranges = self.permissions(user).filter_map(|permission| match permission {
+            Permission::Write(range) => Some(range),
+            Permission::Read(_) | Permission::Operate | Permission::Admin => None,
+        });
+        furthest(ranges, key)
+    }
+
+    /// Returns the error for a lease with keys that a user may not write. It names no key, since the user may not know them.
+    pub fn lease_denied(&self, node: u64, user: UserId, lease: u64) -> WireError {
+        let name = self.user_by_id(user).map_or("a user that was removed", |(name, _user)| name);
+        WireError::Denied {
+            node,
+            reason: format!(
+                "{name} may not use lease {lease}, which has keys that {name} may not write"
+            ),
+            advice: "use a lease of your own, or ask an administrator".to_owned(),
+        }
+    }
+
     /// The first need of an operation that is not permitted.
     pub(crate) fn missing<'a>(&self, user: UserId, operation: &'a Operation) -> Option<Need<'a>> {
         needs(operation).into_iter().find(|need| !self.permits(user, *need))
@@ -330,9 +370,20 @@ impl Access {
         &self,
         index: u64,
         change: &AccessChange,
+        level: Level,
     ) -> Result<(Self, Vec<MetaRow>), Unchanged> {
         let mut next = self.clone();
         let mut rows = next.change(change)?;
+        if level >= Level::FOUR {
+            self.check_effective(change)?;
+            // Enabling authentication again must not invalidate all tokens.
+            if matches!(change, AccessChange::Enable { .. })
+                && self.is_enabled()
+                && !self.needs_token_key()
+            {
+                next.settings.token_key.clone_from(&self.settings.token_key);
+            }
+        }
         let has_root = next
             .users
             .iter()
@@ -342,6 +393,34 @@ impl Access {
         }
         rows.push(next.begin_epoch(index));
         Ok((next, rows))
+    }
+
+    /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
+    fn check_effective(&self, change: &AccessChange) -> Result<(), Unchanged> {
+        let has_role = |user, role| self.user(user).is_some_and(|it| it.roles.contains(role));
+        let has_permission = |role, permission| {
+            self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
+        };
+        Err(match change {
+            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Unchanged::NoRole,
+            AccessChange::Revoke { user, role } if !has_role(user, role) => {
+                Unchanged::RoleNotGranted
+            }
+            AccessChange::Deny { role, permission } if !has_permission(role, permission) => {
+                Unchanged::PermissionNotGranted
+            }
+            AccessChange::Allow {
+                permission: Permission::Read(range) | Permission::Write(range),
+                ..
+            } if range.is_empty() => Unchanged::EmptyRange,
+            AccessChange::SignOut { user } if user == ANONYMOUS => Unchanged::BuiltIn,
+            _ => return Ok(()),
+        })
+    }
+
+    fn role_exists(&self, role: &str) -> bool {
+        built_in(role).is_some() || self.roles.contains_key(role)
     }
 
     /// Advances the epoch, and returns the settings row to write.
@@ -385,7 +464,7 @@ impl Access {
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::Grant { user, role } => {
-                if built_in(role).is_none() && !self.roles.contains_key(role) {
+                if !self.role_exists(role) {
                     return Err(Unchanged::NoRole);
                 }
                 let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
@@ -403,7 +482,7 @@ impl Access {
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::AddRole { role } => {
-                if built_in(role).is_some() || self.roles.contains_key(role) {
+                if self.role_exists(role) {
                     return Err(Unchanged::RoleExists);
                 }
                 if self.roles.len() >= ROLES_MAX {
@@ -447,6 +526,10 @@ impl Access {
                 if self.token_key().is_empty() {
                     self.settings.token_key.clone_from(token_key);
                 }
+                Ok(Vec::new())
+            }
+            AccessChange::RotateTokenKey { token_key } => {
+                self.settings.token_key.clone_from(token_key);
                 Ok(Vec::new())
             }
             AccessChange::Restore { backup, .. } => self.restore(backup),

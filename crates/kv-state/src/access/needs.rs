@@ -36,7 +36,7 @@ pub(super) fn covers<'a>(
 ) -> bool {
     let (start, end) = match keys {
         Keys::One(key) => {
-            return ranges.clone().any(|range| reaches_beyond(range, key));
+            return ranges.clone().any(|range| range.contains(key));
         }
         Keys::Range(range) => (&*range.start, range.end.as_deref()),
     };
@@ -46,16 +46,7 @@ pub(super) fn covers<'a>(
         if end.is_some_and(|end| end <= covered) {
             return true;
         }
-        // The range that has the next key and goes furthest.
-        let next = ranges.clone().filter(|range| reaches_beyond(range, covered));
-        let Some(furthest) = next.max_by(|a, b| match (&a.end, &b.end) {
-            (None, None) => std::cmp::Ordering::Equal,
-            (None, Some(_)) => std::cmp::Ordering::Greater,
-            (Some(_), None) => std::cmp::Ordering::Less,
-            (Some(a), Some(b)) => a.cmp(b),
-        }) else {
-            return false;
-        };
+        let Some(furthest) = furthest(ranges.clone(), covered) else { return false };
         match &furthest.end {
             Some(end) => covered = end,
             None => return true,
@@ -63,9 +54,12 @@ pub(super) fn covers<'a>(
     }
 }
 
-/// Whether a range has this key.
-fn reaches_beyond(range: &KeyRange, key: &[u8]) -> bool {
-    *range.start <= *key && range.end.as_ref().is_none_or(|end| **end > *key)
+/// Returns the range with the greatest end among those that contain `key`.
+pub(super) fn furthest<'a>(
+    ranges: impl Iterator<Item = &'a KeyRange>,
+    key: &[u8],
+) -> Option<&'a KeyRange> {
+    ranges.filter(|range| range.contains(key)).max_by_key(|range| (range.end.is_none(), &range.end))
 }
 
 /// Everything that has to be permitted for an operation. What it does to leases is another matter: see `Applier::authorize`.

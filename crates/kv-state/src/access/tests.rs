@@ -10,7 +10,7 @@ fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
 /// What becomes of a store without users.
 fn access(changes: &[AccessChange]) -> Access {
     (1..).zip(changes).fold(Access::default(), |access, (index, change)| {
-        access.changed(index, change).expect("it is possible").0
+        access.changed(index, change, Level::FOUR).expect("it is possible").0
     })
 }
 
@@ -79,10 +79,10 @@ fn whoever_has_no_login_may_do_what_the_user_anonymous_may() {
     let before = access(&[add_user("alice"), grant("alice", ROOT)]);
     let need = Need::Read(Keys::One(b"a"));
     assert!(before.permits(NOBODY, need), "everybody may do everything at first");
-    let (closed, _) = before.changed(9, &enable()).unwrap();
+    let (closed, _) = before.changed(9, &enable(), Level::FOUR).unwrap();
     assert!(!closed.permits(NOBODY, need) && !closed.permits(NOBODY, Need::Something));
     assert!(closed.permits(SUPERUSER, Need::Admin));
-    let (open, _) = closed.changed(10, &grant(ANONYMOUS, READER)).unwrap();
+    let (open, _) = closed.changed(10, &grant(ANONYMOUS, READER), Level::FOUR).unwrap();
     assert!(open.permits(NOBODY, need) && !open.permits(NOBODY, Need::Write(Keys::One(b"a"))));
     assert!(!open.permits(NOBODY, Need::Identity(ANONYMOUS)), "nobody is that user");
 }
@@ -104,7 +104,7 @@ fn rows_bring_users_and_roles_back() {
         AccessChange::RequireTls(true),
     ];
     for (index, change) in (1..).zip(changes) {
-        let (next, changed) = current.changed(index, &change).unwrap();
+        let (next, changed) = current.changed(index, &change, Level::FOUR).unwrap();
         current = next;
         for (key, row) in changed {
             match row {
@@ -128,20 +128,22 @@ fn rows_bring_users_and_roles_back() {
 #[test]
 fn nobody_can_lock_everybody_out() {
     let access = example();
-    let refused = |change: AccessChange| access.changed(99, &change).unwrap_err();
+    let refused = |change: AccessChange| access.changed(99, &change, Level::FOUR).unwrap_err();
     let (alice, root) = ("alice".to_owned(), ROOT.to_owned());
     let last = AccessChange::Revoke { user: alice.clone(), role: root.clone() };
     assert_eq!(refused(last), Unchanged::LastRoot);
     assert_eq!(refused(AccessChange::RemoveUser { user: alice }), Unchanged::LastRoot);
     assert_eq!(refused(AccessChange::RemoveRole { role: root }), Unchanged::BuiltIn);
     let without_root = self::access(&[add_user("ci"), grant(ANONYMOUS, ROOT)]);
-    assert_eq!(without_root.changed(9, &enable()).unwrap_err(), Unchanged::LastRoot);
+    assert_eq!(without_root.changed(9, &enable(), Level::FOUR).unwrap_err(), Unchanged::LastRoot);
 }
 
 #[test]
 fn what_cannot_be_done_is_refused_by_name() {
     let access = example();
-    let reason = |change: AccessChange| access.changed(99, &change).unwrap_err().reason(&change);
+    let reason = |change: AccessChange| {
+        access.changed(99, &change, Level::FOUR).unwrap_err().reason(&change)
+    };
     assert_eq!(reason(add_user("ci")), "there is a user ci already");
     assert_eq!(reason(grant("bob", ROOT)), "there is no user bob");
     assert_eq!(reason(grant("ci", "x")), "there is no role x");
@@ -149,7 +151,7 @@ fn what_cannot_be_done_is_refused_by_name() {
     assert_eq!(reason(again), "there is a role reader already");
     let fixed = allow(OPERATOR, Permission::Admin);
     assert_eq!(reason(fixed), "operator is always there and cannot be changed so");
-    for number in 1..=7 {
+    for number in 1..=11 {
         assert_eq!(Unchanged::from_number(number).map(|it| it as u64), Some(number));
     }
 }
@@ -198,4 +200,51 @@ fn only_hashes_and_plain_names_are_logged() {
         assert!(check_change(&grant("ci", name)).is_err() || name.is_empty(), "{name:?}");
     }
     assert!(check_change(&AccessChange::Enable { token_key: vec![1] }).is_err());
+}
+
+#[test]
+fn ineffective_changes_fail_from_level_four() {
+    let revoke = |role: &str| AccessChange::Revoke { user: "ci".to_owned(), role: role.to_owned() };
+    let deny = |end| {
+        let permission = Permission::Read(keys("a", Some(end)));
+        AccessChange::Deny { role: "builds".to_owned(), permission }
+    };
+    for (change, expected) in [
+        (revoke("bilds"), Some(Unchanged::NoRole)),
+        (revoke(READER), Some(Unchanged::RoleNotGranted)),
+        (deny("b"), Some(Unchanged::PermissionNotGranted)),
+        (allow("builds", Permission::Write(keys("b", Some("a")))), Some(Unchanged::EmptyRange)),
+        (AccessChange::SignOut { user: ANONYMOUS.to_owned() }, Some(Unchanged::BuiltIn)),
+        (revoke("builds"), None),
+        (deny("c"), None),
+        (grant("ci", "builds"), None),
+        (allow("builds", Permission::Read(keys("a", Some("c")))), None),
+    ] {
+        assert_eq!(example().changed(99, &change, Level::FOUR).err(), expected, "{change:?}");
+        assert_eq!(example().changed(99, &change, Level::THREE).err(), None, "{change:?}");
+    }
+}
+
+#[test]
+fn only_rotation_replaces_the_token_key_of_an_enabled_cluster() {
+    let key_after = |access: &Access, change, level| {
+        access.changed(99, change, level).unwrap().0.token_key()[0]
+    };
+    let again = AccessChange::Enable { token_key: vec![8; 32] };
+    let rotate = AccessChange::RotateTokenKey { token_key: Redacted::new(vec![9; 32]) };
+    assert_eq!(key_after(&example(), &again, Level::THREE), 8);
+    assert_eq!(key_after(&example(), &again, Level::FOUR), 7);
+    assert_eq!(key_after(&example(), &rotate, Level::FOUR), 9);
+    let (disabled, _) = example().changed(98, &AccessChange::Disable, Level::FOUR).unwrap();
+    assert_eq!(key_after(&disabled, &again, Level::FOUR), 8);
+    assert_eq!(level_of(&rotate), Level::FOUR);
+    assert!(example().missing(id(&example(), "ci"), &Operation::Access(rotate)).is_some());
+}
+
+#[test]
+fn a_colon_in_a_name_requires_level_four() {
+    for change in [add_user("system:apiserver"), grant("ci", "system:masters")] {
+        assert_eq!((check_change(&change), level_of(&change)), (Ok(()), Level::FOUR));
+    }
+    assert_eq!(level_of(&add_user("apiserver")), Level::THREE);
 }

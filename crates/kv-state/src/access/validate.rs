@@ -13,8 +13,15 @@ const NOT_HASHED: &str = "a secret that is not hashed";
 
 /// Returns the feature level that a change requires.
 pub const fn level_of(change: &AccessChange) -> Level {
+    let (user, role) = subjects(change);
+    // Older nodes reject such names.
+    if has_colon(user.as_bytes()) || has_colon(role.as_bytes()) {
+        return Level::FOUR;
+    }
     match change {
-        AccessChange::InitTokenKey { .. } | AccessChange::Restore { .. } => Level::FOUR,
+        AccessChange::InitTokenKey { .. }
+        | AccessChange::RotateTokenKey { .. }
+        | AccessChange::Restore { .. } => Level::FOUR,
         // Older nodes would store a bcrypt hash, but could not verify it.
         AccessChange::AddUser { secret: Secret::Hash(hash), .. }
         | AccessChange::SetSecret { secret: Secret::Hash(hash), .. }
@@ -38,6 +45,16 @@ pub const fn level_of(change: &AccessChange) -> Level {
     }
 }
 
+const fn has_colon(mut name: &[u8]) -> bool {
+    while let [first, rest @ ..] = name {
+        if *first == b':' {
+            return true;
+        }
+        name = rest;
+    }
+    false
+}
+
 /// Checks that a change can be logged: its names are valid and its secrets are hashed.
 pub fn check_change(change: &AccessChange) -> Result<(), &'static str> {
     match change {
@@ -52,7 +69,9 @@ pub fn check_change(change: &AccessChange) -> Result<(), &'static str> {
             check_permission(permission)?;
         }
         AccessChange::Enable { token_key } => return check_token_key(token_key),
-        AccessChange::InitTokenKey { token_key } => return check_token_key(token_key.expose()),
+        AccessChange::InitTokenKey { token_key } | AccessChange::RotateTokenKey { token_key } => {
+            return check_token_key(token_key.expose());
+        }
         AccessChange::Restore { backup, .. } => return check_backup(backup),
         AccessChange::Disable | AccessChange::RequireTls(_) => return Ok(()),
         AccessChange::RemoveUser { .. }

@@ -199,3 +199,45 @@ fn a_restore_enables_authentication_only_together_with_releasing_its_claim() {
     assert_eq!(store.applier.access.backup(), backup);
     assert!(store.applier.access.needs_token_key());
 }
+
+#[test]
+fn using_a_lease_requires_write_permission_on_its_keys_from_level_four() {
+    let attach = |key: &'static str| Update { key: key.into(), lease: 7, ..Update::default() };
+    let uses = [
+        WriteOperation::Update(Growing(attach("a3"))),
+        WriteOperation::Ordered(OrderedTransaction {
+            otherwise: vec![OrderedOperation::Put(attach("a3"))],
+            ..OrderedTransaction::default()
+        }),
+        WriteOperation::RevokeLease { lease: 7 },
+    ];
+    for (level, keys, is_allowed) in [
+        (Level::FOUR, &["a1", "a2", "c"][..], true),
+        (Level::FOUR, &["a1", "a2", "b", "c"], false),
+        (Level::FOUR, &["A", "a1"], false),
+        (Level::FOUR, &["a1", "c", "d"], false),
+        (Level::THREE, &["a1", "b"], true),
+    ] {
+        let mut store = Signed::enabled();
+        while store.applier.state.level < level {
+            store.apply(&command::raise_level(store.applier.state.level.next()), false).unwrap();
+        }
+        let permission = Permission::Write(KeyRange::prefix("c"));
+        store.change(AccessChange::Allow { role: "a".to_owned(), permission });
+        // The lease has no owner, like one from before authentication was enabled.
+        let author = |user| Some(Author { user, epoch: store.epoch() });
+        let (anonymous, root, ci) = (author(NOBODY), author(1), author(CI));
+        store.write(anonymous, WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 }).unwrap();
+        for key in keys {
+            store.write(root, WriteOperation::Update(Growing(attach(key)))).unwrap();
+        }
+        for operation in uses.clone() {
+            let response = store.write(ci, operation);
+            assert_eq!(
+                (response.is_ok(), is_denied(&response)),
+                (is_allowed, !is_allowed),
+                "{keys:?}"
+            );
+        }
+    }
+}
