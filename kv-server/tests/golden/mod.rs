@@ -1,8 +1,6 @@
 //! A node that release 0.1.0 ran and that was killed: this program does with its log what that one did. How the
 //! data was made stands in `data/0.1.0/README.md`.
 
-mod release_0_3;
-
 use std::{path::Path, sync::Arc};
 
 use kv_server::{

@@ -8,6 +8,7 @@ mod envelope;
 mod events;
 mod generator;
 mod model;
+mod release_0_3;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -42,6 +43,10 @@ use crate::{
 const NODE: u64 = 7;
 
 fn open(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
+    open_with(vfs, boot, memtable_bytes, &Limits { page_bytes: 400, ..Limits::default() })
+}
+
+fn open_with(vfs: &MemVfs, boot: u64, memtable_bytes: usize, limits: &Limits) -> Applier {
     let options = Options {
         uid_seed: boot,
         memtable_bytes,
@@ -52,8 +57,7 @@ fn open(vfs: &MemVfs, boot: u64, memtable_bytes: usize) -> Applier {
     let identity = IdentityFile::for_tests(Arc::clone(&vfs), Path::new("/data"));
     let home = StoreHome::new(vfs, Path::new("/data/store"));
     let store = home.open(options, Executor::Inline, LogPos::default()).unwrap();
-    let limits = Limits { page_bytes: 400, ..Limits::default() };
-    Applier::open(NODE, store, &limits, identity).unwrap()
+    Applier::open(NODE, store, limits, identity).unwrap()
 }
 
 /// A logged command, and what its caller wants to know.

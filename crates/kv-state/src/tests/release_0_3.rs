@@ -1,20 +1,23 @@
 //! Replays a log that release 0.3.0 applied: every entry must have the same response, events and state hash today.
-//! `data/0.3.0/README.md` describes the recording.
+//! `tests/data/README.md` describes the recording.
 
-use std::{collections::BTreeSet, mem::discriminant};
+use std::mem::discriminant;
 
-use bytes::Bytes;
-use kv_server::{
-    replica::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
-    state_machine::command::{self, STAMP_BYTES},
-};
-use lsm_store::vfs::MemVfs;
-use raft_core::{Body, Entry, LogIndex, LogPos, Term};
-use raft_rpc::{Change, KeyRange, Response, WatchRequest};
+use super::*;
+use crate::{command::STAMP_BYTES, jobs::Applied};
 
-use super::{State, open, state};
+const LOG: &[u8] = include_bytes!("../../tests/data/log-0.3.0.txt.zst");
 
-const LOG: &[u8] = include_bytes!("../data/0.3.0/log.txt.zst");
+/// The state after an entry: its index, the hash and the revision.
+type State = (u64, u64, u64);
+
+const fn state(applied: &Applied) -> State {
+    (applied.index.0, applied.state_hash, applied.revision)
+}
+
+fn open() -> Applier {
+    open_with(&MemVfs::new(1), 1, 1 << 20, &Limits::default())
+}
 
 /// A log entry and its effects in release 0.3.0.
 struct Record {
@@ -68,15 +71,15 @@ fn the_log_has_every_command_kind() {
 
 #[test]
 fn every_entry_has_the_same_response_events_and_state_hash() {
-    let mut parts = open(&MemVfs::new(1));
+    let mut applier = open();
     for record in records() {
-        let (entry, before) = (record.entry(), parts.applier.applied().revision);
+        let (entry, before) = (record.entry(), applier.applied().revision);
         let index = entry.pos.index;
         let context = format!("{index:?}: {:?}", command::decode_stamped(record.body));
         let waiter = |_| ApplyWaiter { index, return_previous: true, waiter: () };
         let waiters = record.response.iter().map(waiter).collect();
         let (done, mut responses) =
-            parts.applier.handle(ApplyJob::Entries { entries: [entry].into(), waiters });
+            applier.handle(ApplyJob::Entries { entries: [entry].into(), waiters });
         let ApplyDone::Applied(applied) = done else { panic!("{context}: {done:?}") };
         assert_eq!(state(&applied), record.state, "{context}");
 
@@ -86,7 +89,7 @@ fn every_entry_has_the_same_response_events_and_state_hash() {
             (found, old) => assert_eq!(found, old, "{context}"),
         }
 
-        let watched = parts.state_reader.changes(&WatchRequest {
+        let watched = applier.reader().changes(&WatchRequest {
             ranges: vec![KeyRange { start: Bytes::new(), end: None }],
             after: before.max(applied.oldest_revision),
             previous: true,
@@ -103,7 +106,7 @@ fn every_entry_has_the_same_response_events_and_state_hash() {
 fn the_state_hash_does_not_depend_on_batching() {
     let records = records();
     for length in [7, records.len()] {
-        let mut applier = open(&MemVfs::new(1)).applier;
+        let mut applier = open();
         for batch in records.chunks(length) {
             let entries = batch.iter().map(Record::entry).collect();
             let (done, _) =
