@@ -5,7 +5,8 @@ use kv_types::{KeyValue, Response, WireError};
 
 use crate::{
     access::Unchanged, applier::Applier, command::Operation, jobs::Answer,
-    limits::TRANSACTION_BYTES_MAX, response_size, session::Reply, transaction::Course,
+    limits::TRANSACTION_BYTES_MAX, response_size, session::Reply, transaction::TxnTrace,
+    txn_view::Txn,
 };
 
 /// An answer, or what is still missing for it.
@@ -18,7 +19,7 @@ pub(crate) enum Told {
         operation: Operation,
         return_previous: bool,
         /// What is known of a transaction.
-        course: Course,
+        trace: TxnTrace,
     },
 }
 
@@ -34,8 +35,8 @@ impl Applier {
     pub(crate) fn answer(&self, told: Told) -> Answer {
         match told {
             Told::Now(answer) => answer,
-            Told::FromHistory { reply, operation, return_previous, course } => {
-                self.answer_from_history(reply, &operation, return_previous, &course)
+            Told::FromHistory { reply, operation, return_previous, trace } => {
+                self.answer_from_history(reply, &operation, return_previous, &trace)
             }
         }
     }
@@ -46,7 +47,7 @@ impl Applier {
         reply: Reply,
         operation: &Operation,
         return_previous: bool,
-        course: &Course,
+        trace: &TxnTrace,
     ) -> Answer {
         let reader = &self.reader;
         if let Reply::Transacted { revision, wrote } = reply {
@@ -54,11 +55,8 @@ impl Applier {
                 let is_rejected = !wrote && matches!(error, WireError::TooLarge { .. });
                 if is_rejected { error } else { self.lost_answer(revision, error) }
             };
-            if let Operation::Transaction(asked) = operation {
-                return reader.transaction(asked, revision, wrote, course).map_err(lost);
-            }
-            if let Operation::Ordered(asked) = operation {
-                return reader.ordered(asked, revision, wrote, course).map_err(lost);
+            if let Some(txn) = Txn::of(operation) {
+                return reader.txn_response(txn, revision, wrote, trace).map_err(lost);
             }
         }
         let at = match reply {

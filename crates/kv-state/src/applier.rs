@@ -43,7 +43,8 @@ use crate::{
     row::Row,
     session::{Reply, SessionTable, Verdict},
     state::{FIRST_REVISION, State, StateChange},
-    transaction::Course,
+    transaction::TxnTrace,
+    txn_view::Txn,
 };
 
 /// How often a run is tried while the engine says it is stalled; each try waits for a while itself.
@@ -119,7 +120,7 @@ pub(crate) struct Effect {
     /// The key before, for answers.
     pub(crate) before: Option<Row>,
     /// What is known of a transaction.
-    pub(crate) course: Course,
+    pub(crate) trace: TxnTrace,
 }
 
 impl Applier {
@@ -444,7 +445,7 @@ impl Applier {
                         reply,
                         operation: operation.clone(),
                         return_previous,
-                        course: Course::default(),
+                        trace: TxnTrace::default(),
                     },
                     (_, Some(refusal)) => Told::Now(Err(refusal)),
                     (_, None) => Told::Now(Err(WireError::BadSequence {
@@ -483,8 +484,12 @@ impl Applier {
                 self.delete(run, slots, slots.slot(at), condition)?
             }
             Operation::DeleteRange { range } => self.delete_range(run, slots, range)?,
-            Operation::Transaction(transaction) => self.transact(run, slots, transaction)?,
-            Operation::Ordered(transaction) => self.transact_in_order(run, slots, transaction)?,
+            Operation::Transaction(transaction) => {
+                self.transact(run, slots, Txn::Snapshot(transaction))?
+            }
+            Operation::Ordered(transaction) => {
+                self.transact(run, slots, Txn::Ordered(transaction))?
+            }
             Operation::GrantLease { ttl_ms } => {
                 let lease = self.leases.free_id(placed.index.0);
                 self.grant(run, lease, *ttl_ms)?
@@ -526,7 +531,7 @@ impl Applier {
                     reply,
                     operation: operation.clone(),
                     return_previous,
-                    course: effect.course,
+                    trace: effect.trace,
                 };
             }
             let shown = effect
@@ -616,7 +621,7 @@ impl Applier {
 
 impl Effect {
     pub(crate) fn of(change: StateChange, reply: Option<Reply>) -> Self {
-        Self { change, reply, before: None, course: Course::default() }
+        Self { change, reply, before: None, trace: TxnTrace::default() }
     }
 
     pub(crate) fn of_ids(outcome: u64, ids: &[u64]) -> Self {

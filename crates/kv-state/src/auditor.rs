@@ -99,7 +99,7 @@ impl Applier {
         }
         record.outcome = match effect.reply {
             Some(Reply::Refused { .. }) => refusal(operation),
-            Some(Reply::Transacted { .. }) if effect.course.decisions.first() == Some(&false) => {
+            Some(Reply::Transacted { .. }) if effect.trace.decisions.first() == Some(&false) => {
                 AuditOutcome::ConditionFailed
             }
             Some(Reply::Transacted { .. }) | None => AuditOutcome::Applied,

@@ -46,8 +46,8 @@ mod envelope;
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::{
-    AccessChange, Condition, Import, KeyRange, OrderedTransaction, SessionTag, Transaction, Update,
-    WriteOperation, WriteRequest,
+    AccessChange, Check, CompareKeys, Condition, Import, KeyRange, OrderedTransaction, SessionTag,
+    Transaction, Update, WriteOperation, WriteRequest,
 };
 use serde::{Serialize, de::DeserializeOwned};
 
@@ -60,9 +60,9 @@ use crate::{
     import::check_import,
     lease::{LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN},
     level::Level,
-    limits::{KEY_BYTES_MAX, VALUE_BYTES_MAX},
-    ordered::check_ordered,
-    transaction_codec::{check_transaction, get_transaction, put_transaction},
+    limits::{KEY_BYTES_MAX, OPERATIONS_MAX, VALUE_BYTES_MAX},
+    transaction_codec::{get_transaction, put_transaction, written_twice},
+    txn_view::{Part, Txn, TxnOp},
 };
 
 pub(crate) use self::checks::row_scan_of;
@@ -465,9 +465,9 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         Operation::GrantLeaseAs { .. } => {
             Err(CommandError::Malformed { field: "lease: an id, and 500 ms to 285 years" })
         }
-        Operation::Ordered(transaction) => check_ordered(&transaction),
+        Operation::Ordered(transaction) => check_txn(Txn::Ordered(&transaction)),
         Operation::Import(import) => check_import(&import),
-        Operation::Transaction(transaction) => check_transaction(&transaction),
+        Operation::Transaction(transaction) => check_txn(Txn::Snapshot(&transaction)),
         Operation::Put { key, value, condition: _ } => {
             check_key(&key)?;
             check_value(&value)
@@ -482,6 +482,51 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         }
         // The leader makes it itself, once it knows that every member can follow.
         Operation::RaiseLevel { .. } => Err(CommandError::Malformed { field: "kind" }),
+    }
+}
+
+/// The maximum number of ranges that an ordered transaction deletes: each is compared with all keys that it names.
+const RANGE_DELETES_MAX: usize = 1_000;
+
+fn check_txn(txn: Txn<'_>) -> Result<(), CommandError> {
+    let malformed = |field| Err(CommandError::Malformed { field });
+    let mut range_deletes = 0;
+    for (index, part) in txn.parts().enumerate() {
+        if index == OPERATIONS_MAX {
+            return malformed("transaction: more than 100,000 operations");
+        }
+        match part {
+            Part::Compare(compare) => {
+                if let CompareKeys::One(key) = &compare.keys {
+                    check_key(key)?;
+                }
+                if let Check::Value(_relation, value) = &compare.check {
+                    check_value(value)?;
+                }
+            }
+            Part::Op(TxnOp::Put(put)) => {
+                check_key(put.key)?;
+                check_value(put.value)?;
+                if put.has_condition {
+                    return malformed("put: its condition is a comparison of the transaction");
+                }
+            }
+            Part::Op(TxnOp::Delete { key, .. } | TxnOp::Get(key)) => check_key(key)?,
+            Part::Op(TxnOp::DeleteRange(_)) => range_deletes += 1,
+            Part::Op(TxnOp::Range(read)) if read.revision == Some(0) => {
+                return malformed("revision: they begin at 1");
+            }
+            Part::Op(TxnOp::Range(_) | TxnOp::Nested(_)) => {}
+        }
+    }
+    match txn {
+        Txn::Snapshot(txn) if written_twice(txn).is_some() => {
+            malformed("transaction: a key is written twice")
+        }
+        Txn::Ordered(_) if range_deletes > RANGE_DELETES_MAX => {
+            malformed("transaction: it deletes more than 1,000 ranges")
+        }
+        Txn::Snapshot(_) | Txn::Ordered(_) => Ok(()),
     }
 }
 

@@ -9,10 +9,7 @@
 use std::ops::Bound;
 
 use bytes::Bytes;
-use kv_types::{
-    Check, Compare, CompareKeys, KeyRange, OrderedOperation, OrderedTransaction, Projection,
-    Transaction, TransactionOperation, WireError,
-};
+use kv_types::{Check, CompareKeys, KeyRange, Projection, WireError};
 use lsm_store::{View, perf};
 
 use crate::{
@@ -21,9 +18,9 @@ use crate::{
     lease::{ATTACHMENT_BYTES, attachment, behind_attachments},
     limits::{PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX},
     listing::Listing,
-    play::only_key,
     response_size::item_bytes,
-    transaction::{self, Course},
+    transaction::{self, TxnTrace},
+    txn_view::{Mode, Part, RangeOp, Txn, TxnOp},
 };
 
 /// A transaction that accesses at most this many single keys is not measured.
@@ -88,6 +85,18 @@ impl Scan {
     fn all(range: &KeyRange) -> Self {
         Self { range: range.clone(), revision: None, limit: None, is_paged: false, check: None }
     }
+
+    fn of(read: RangeOp<'_>, mode: Mode) -> Self {
+        let RangeOp { range, revision, limit, reverse, projection } = read;
+        let limit = match (mode, projection) {
+            (Mode::Snapshot, Projection::Count) => limit,
+            (Mode::Snapshot, _) => limit.into_iter().chain([PAGE_ITEMS_MAX as u64]).min(),
+            // Counts and reverse reads walk the whole range, whatever their limit.
+            (Mode::Ordered, _) => limit.filter(|_| !reverse && projection != Projection::Count),
+        };
+        let is_paged = mode == Mode::Snapshot && projection == Projection::KeyValues;
+        Self { revision, limit, is_paged, ..Self::all(range) }
+    }
 }
 
 /// A command whose cost depends on the stored data.
@@ -105,15 +114,12 @@ impl Footprint {
         }
         // A malformed command is rejected when it is proposed.
         let operation = command::decode(command.clone()).ok()?.operation;
-        let mut steps = Vec::new();
-        #[expect(clippy::wildcard_enum_match_arm, reason = "other commands name all their keys")]
-        match &operation {
-            Operation::DeleteRange { range } => steps.push(Step::DeleteRange(range.clone())),
-            Operation::RevokeLease { lease } => steps.push(Step::RevokeLease(*lease)),
-            Operation::Transaction(transaction) => add_transaction(transaction, &mut steps),
-            Operation::Ordered(transaction) => add_ordered(transaction, &mut steps),
-            _ => {}
-        }
+        let steps: Vec<Step> = match (&operation, Txn::of(&operation)) {
+            (_, Some(txn)) => txn.parts().filter_map(|part| Step::of(part, txn.mode())).collect(),
+            (Operation::DeleteRange { range }, _) => vec![Step::DeleteRange(range.clone())],
+            (Operation::RevokeLease { lease }, _) => vec![Step::RevokeLease(*lease)],
+            _ => return None,
+        };
         let values = steps.iter().filter(|it| matches!(it, Step::Key { is_returned: true, .. }));
         let is_cheap = steps.len() <= CHEAP_KEYS_MAX
             && values.count() <= CHEAP_VALUES_MAX
@@ -165,9 +171,7 @@ impl Footprint {
         let (mut ranges, mut is_split) = (0_usize, false);
         for step in &self.steps {
             match step {
-                Step::Key { key, .. } => {
-                    is_split |= *key >= deleted.start && ends_after(deleted, key);
-                }
+                Step::Key { key, .. } => is_split |= deleted.contains(key),
                 Step::Scan(Scan { range, .. }) | Step::DeleteRange(range) => {
                     let overlaps =
                         ends_after(range, &deleted.start) && ends_after(deleted, &range.start);
@@ -181,14 +185,8 @@ impl Footprint {
 
     /// Builds the response that a transaction would get now, to see whether it fits.
     fn check_response(&self, reader: &StateReader, revision: u64) -> Result<(), WireError> {
-        let course = Course::default();
-        let response = if let Operation::Transaction(transaction) = &self.operation {
-            reader.transaction(transaction, revision, false, &course)
-        } else if let Operation::Ordered(transaction) = &self.operation {
-            reader.ordered(transaction, revision, false, &course)
-        } else {
-            return Ok(());
-        };
+        let Some(txn) = Txn::of(&self.operation) else { return Ok(()) };
+        let response = reader.txn_response(txn, revision, false, &TxnTrace::default());
         match response {
             Err(error @ WireError::TooLarge { .. }) => Err(error),
             // The applier reports other failures, such as a compacted revision, in log order.
@@ -197,66 +195,28 @@ impl Footprint {
     }
 }
 
-fn add_comparisons(when: &[Compare], steps: &mut Vec<Step>) {
-    steps.extend(when.iter().map(|compare| match &compare.keys {
-        CompareKeys::One(key) => Step::Key { key: key.clone(), is_returned: false },
-        CompareKeys::Range(range) => {
-            Step::Scan(Scan { check: Some(compare.check.clone()), ..Scan::all(range) })
-        }
-    }));
-}
-
-fn add_transaction(transaction: &Transaction, steps: &mut Vec<Step>) {
-    add_comparisons(&transaction.when, steps);
-    for operation in transaction.then.iter().chain(&transaction.otherwise) {
-        let step = match operation {
-            TransactionOperation::Put { key, return_previous, .. }
-            | TransactionOperation::Delete { key, return_previous } => {
-                Step::Key { key: key.clone(), is_returned: *return_previous }
-            }
-            TransactionOperation::Get { key } => Step::Key { key: key.clone(), is_returned: true },
-            TransactionOperation::DeleteRange { range } => Step::DeleteRange(range.clone()),
-            TransactionOperation::Range { range, limit, projection, .. } => {
-                let page = (*projection != Projection::Count).then_some(PAGE_ITEMS_MAX as u64);
-                let limit = page.into_iter().chain(*limit).min();
-                let is_paged = *projection == Projection::KeyValues;
-                Step::Scan(Scan { limit, is_paged, ..Scan::all(range) })
-            }
-            TransactionOperation::Transaction(nested) => {
-                add_transaction(nested, steps);
-                continue;
-            }
-        };
-        steps.push(step);
-    }
-}
-
-fn add_ordered(transaction: &OrderedTransaction, steps: &mut Vec<Step>) {
-    add_comparisons(&transaction.when, steps);
-    for operation in transaction.operations() {
-        let step = match operation {
-            OrderedOperation::Put(update) => {
-                Step::Key { key: update.key.clone(), is_returned: update.return_previous }
-            }
-            OrderedOperation::Delete(range) => match only_key(range) {
-                Some(key) => Step::Key { key: key.clone(), is_returned: false },
-                None => Step::DeleteRange(range.clone()),
-            },
-            OrderedOperation::Read(read) => match (only_key(&read.range), read.revision) {
-                (Some(key), None) => Step::Key { key: key.clone(), is_returned: true },
-                (_, revision) => {
-                    // Counts and reverse reads walk the whole range, whatever their limit.
-                    let stops_early = !read.reverse && read.projection != Projection::Count;
-                    let limit = read.limit.filter(|_| stops_early);
-                    Step::Scan(Scan { revision, limit, ..Scan::all(&read.range) })
+impl Step {
+    fn of(part: Part<'_>, mode: Mode) -> Option<Self> {
+        let key = |key: &Bytes, is_returned| Self::Key { key: key.clone(), is_returned };
+        Some(match part {
+            Part::Compare(compare) => match &compare.keys {
+                CompareKeys::One(compared) => key(compared, false),
+                CompareKeys::Range(range) => {
+                    Self::Scan(Scan { check: Some(compare.check.clone()), ..Scan::all(range) })
                 }
             },
-            OrderedOperation::Transaction(nested) => {
-                add_ordered(nested, steps);
-                continue;
+            Part::Op(TxnOp::Put(put)) => key(put.key, put.return_previous),
+            Part::Op(TxnOp::Delete { key: deleted, return_previous }) => {
+                key(deleted, return_previous)
             }
-        };
-        steps.push(step);
+            Part::Op(TxnOp::Get(read)) => key(read, true),
+            Part::Op(TxnOp::DeleteRange(range)) => Self::DeleteRange(range.clone()),
+            Part::Op(TxnOp::Range(read)) => match (mode, read.range.single_key(), read.revision) {
+                (Mode::Ordered, Some(single), None) => key(single, true),
+                _ => Self::Scan(Scan::of(read, mode)),
+            },
+            Part::Op(TxnOp::Nested(_)) => return None,
+        })
     }
 }
 

@@ -188,7 +188,7 @@ impl StateReader {
         };
         let (mut stored, mut bytes) = (Vec::new(), 0);
         for range in &request.ranges {
-            if range.end.as_ref().is_some_and(|end| *end <= range.start) {
+            if range.is_empty() {
                 continue;
             }
             let (lower, upper) = bounds(range);

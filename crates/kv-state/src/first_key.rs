@@ -1,11 +1,14 @@
-//! What a command is about, in a word.
+//! The key that represents a command in the slow-request log.
 
 use bytes::Bytes;
-use kv_types::{Compare, CompareKeys, OrderedOperation, TransactionOperation};
+use kv_types::CompareKeys;
 
-use crate::command::{Operation, decode};
+use crate::{
+    command::{Operation, decode},
+    txn_view::{PutOp, RangeOp, Txn, TxnOp},
+};
 
-/// The key that a command is about, or the first that it names. For people.
+/// Returns the first key that a command names, for diagnostics.
 pub fn first_key(command: Bytes) -> Option<Bytes> {
     let operation = decode(command).ok()?.operation;
     if let Some((key, _condition)) = operation.on_one_key() {
@@ -14,30 +17,15 @@ pub fn first_key(command: Bytes) -> Option<Bytes> {
     if let Operation::DeleteRange { range } = operation {
         return Some(range.start);
     }
-    let compared = |when: Vec<Compare>| {
-        when.into_iter().next().map(|compare| match compare.keys {
-            CompareKeys::One(key) => key,
-            CompareKeys::Range(range) => range.start,
-        })
+    let txn = Txn::of(&operation)?;
+    let key = match txn.comparisons().first().map(|compare| &compare.keys) {
+        Some(CompareKeys::One(key)) => key,
+        Some(CompareKeys::Range(range)) => &range.start,
+        None => match txn.branch(true).next()? {
+            TxnOp::Put(PutOp { key, .. }) | TxnOp::Delete { key, .. } | TxnOp::Get(key) => key,
+            TxnOp::DeleteRange(range) | TxnOp::Range(RangeOp { range, .. }) => &range.start,
+            TxnOp::Nested(_) => return None,
+        },
     };
-    if let Operation::Ordered(transaction) = operation {
-        return compared(transaction.when).or_else(|| {
-            match transaction.then.into_iter().next()? {
-                OrderedOperation::Put(update) => Some(update.key),
-                OrderedOperation::Delete(range) => Some(range.start),
-                OrderedOperation::Read(read) => Some(read.range.start),
-                OrderedOperation::Transaction(_) => None,
-            }
-        });
-    }
-    let Operation::Transaction(transaction) = operation else { return None };
-    compared(transaction.when).or_else(|| match transaction.then.into_iter().next()? {
-        TransactionOperation::Put { key, .. }
-        | TransactionOperation::Delete { key, .. }
-        | TransactionOperation::Get { key } => Some(key),
-        TransactionOperation::DeleteRange { range } | TransactionOperation::Range { range, .. } => {
-            Some(range.start)
-        }
-        TransactionOperation::Transaction(_) => None,
-    })
+    Some(key.clone())
 }

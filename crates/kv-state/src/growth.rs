@@ -3,11 +3,12 @@
 //! Everything else frees space, is needed to do so (sessions, permissions), or keeps the cluster running.
 
 use bytes::Bytes;
-use kv_types::{
-    AccessChange, OrderedOperation, OrderedTransaction, Transaction, TransactionOperation, Update,
-};
+use kv_types::AccessChange;
 
-use crate::command::{self, Operation};
+use crate::{
+    command::{self, Operation},
+    txn_view::{PutOp, Txn},
+};
 
 /// Kubernetes compacts only after it has stored the revision under this key. etcd rejects that put when it is full, and so
 /// needs an operator to recover.
@@ -24,8 +25,8 @@ pub fn adds_data(command: &Bytes) -> bool {
         | Operation::GrantLeaseAs { .. }
         | Operation::Access(AccessChange::Restore { .. })
         | Operation::Import(_) => true,
-        Operation::Transaction(transaction) => puts(transaction),
-        Operation::Ordered(transaction) => ordered_puts(transaction),
+        Operation::Transaction(txn) => Txn::Snapshot(txn).all_puts().next().is_some(),
+        Operation::Ordered(txn) => !Txn::Ordered(txn).all_puts().all(announces_compaction),
         Operation::RegisterSession
         | Operation::Delete { .. }
         | Operation::DeleteRange { .. }
@@ -42,25 +43,6 @@ pub fn adds_data(command: &Bytes) -> bool {
     })
 }
 
-fn puts(transaction: &Transaction) -> bool {
-    transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
-        TransactionOperation::Put { .. } => true,
-        TransactionOperation::Transaction(nested) => puts(nested),
-        TransactionOperation::Delete { .. }
-        | TransactionOperation::DeleteRange { .. }
-        | TransactionOperation::Get { .. }
-        | TransactionOperation::Range { .. } => false,
-    })
-}
-
-fn ordered_puts(transaction: &OrderedTransaction) -> bool {
-    transaction.then.iter().chain(&transaction.otherwise).any(|operation| match operation {
-        OrderedOperation::Put(put) => !announces_compaction(put),
-        OrderedOperation::Transaction(nested) => ordered_puts(nested),
-        OrderedOperation::Delete(_) | OrderedOperation::Read(_) => false,
-    })
-}
-
-fn announces_compaction(put: &Update) -> bool {
+fn announces_compaction(put: PutOp<'_>) -> bool {
     put.key == KUBERNETES_COMPACTION_KEY && put.value.len() <= REVISION_DIGITS && !put.keep_value
 }

@@ -61,6 +61,8 @@ mod state;
 mod tests;
 mod transaction;
 mod transaction_codec;
+mod txn_response;
+mod txn_view;
 mod writes;
 
 use lsm_store::{Keep, PartitionId, PartitionOptions};
@@ -76,6 +78,7 @@ pub use export::{Export, Exported};
 pub use first_key::first_key;
 pub use growth::adds_data;
 pub use lease::{LEASES_MAX, LONG_TTL_MS_MAX, LeaseNews, TTL_MS_MAX, TTL_MS_MIN};
+pub use limits::OPERATIONS_MAX;
 pub(crate) use listing::Listings;
 pub use live_store::{LiveStore, StoreHome};
 pub use reader::StateReader;
@@ -84,7 +87,7 @@ pub use recent::matches;
 pub use session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX};
 pub use state::FIRST_REVISION;
 pub use state::level_of;
-pub use transaction_codec::{OPERATIONS_MAX, successor, written_twice};
+pub use transaction_codec::{successor, written_twice};
 
 /// Keys and values; the sequence number is the store's revision, and history is kept.
 pub const DATA: PartitionId = PartitionId(0);

@@ -9,6 +9,9 @@ pub const VALUE_BYTES_MAX: usize = 16 << 20;
 /// No setting allows more keys and values in a transaction, in bytes.
 pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
+/// The maximum number of operations and comparisons in a transaction, including nested ones.
+pub const OPERATIONS_MAX: usize = 100_000;
+
 /// Most items of a page.
 pub const PAGE_ITEMS_MAX: usize = 65_536;
 

@@ -1,323 +1,206 @@
-//! Transactions in order: how they are applied, and answered.
+//! The execution of transactions of both wire types.
 //!
-//! 1. [`Play`] does them without writing. The first operation that cannot be done is the answer, and nothing has happened.
-//! 2. Ranges are removed, but for the keys that the transaction names; then these get what they came to.
-//! 3. Who waits is answered from history by playing them once more, unless the answer shows nothing of any key.
+//! 1. The comparisons select the operations.
+//! 2. These run against a [`WriteSet`]. The first one that fails aborts the transaction, and nothing is written.
+//! 3. The write set is committed: first the deletes, then the puts by ordinal. That is also the order of the watch events.
+//!
+//! The response is built afterwards, from history.
 
-use kv_types::{
-    Check, CompareKeys, Condition, KeyRange, Nested, OrderedOperation, OrderedRead,
-    OrderedTransaction, Projection, Response, TransactionResult, Update, WireError,
-};
-use lsm_store::{Run, SequenceNumber, View};
+use bytes::Bytes;
+use kv_types::{KeyRange, Projection};
+use lsm_store::{Op, Run, SequenceNumber};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
-    ApplyError, DATA, StateReader,
-    applier::{Applier, Effect},
+    ApplyError, DATA,
+    applier::{Applier, Effect, outcome, write_rows},
     chunk::Slots,
-    command::{CommandError, check_key, check_value},
-    jobs::Answer,
     level::Level,
     limits::TRANSACTION_BYTES_MAX,
-    play::{Play, Undone, only_key},
-    reader::{answer_bytes, bounds},
+    play::{AbortReason, Deletion, KeyWrite, WriteSet},
+    reader::answer_bytes,
     removal::Removed,
-    response_size::{self, item_bytes},
+    response_size::item_bytes,
+    row::Row,
     session::Reply,
     spans::{Spans, without_keys},
-    transaction::{self, Before, Course, CourseSoFar},
-    transaction_codec::OPERATIONS_MAX,
-    writes::Put,
+    state::StateChange,
+    transaction::{self, TxnTrace},
+    txn_view::{Mode, Txn, TxnOp},
+    writes::{Put, no_lease},
 };
 
-/// Most ranges that a transaction removes: each is compared with all keys that it names.
-const REMOVALS_MAX: usize = 1_000;
-
-/// Checks what every node has to be able to apply.
-pub(crate) fn check_ordered(transaction: &OrderedTransaction) -> Result<(), CommandError> {
-    if transaction.operation_count() > OPERATIONS_MAX {
-        return Err(CommandError::Malformed { field: "transaction: more than 100,000 operations" });
-    }
-    let mut removals = 0;
-    check_fields(transaction, &mut removals)?;
-    if removals > REMOVALS_MAX {
-        let field = "transaction: it deletes more than 1,000 ranges";
-        return Err(CommandError::Malformed { field });
-    }
-    Ok(())
-}
-
-fn check_fields(
-    transaction: &OrderedTransaction,
-    removals: &mut usize,
-) -> Result<(), CommandError> {
-    for compare in &transaction.when {
-        if let CompareKeys::One(key) = &compare.keys {
-            check_key(key)?;
-        }
-        if let Check::Value(_relation, value) = &compare.check {
-            check_value(value)?;
-        }
-    }
-    for operation in transaction.operations() {
-        match operation {
-            OrderedOperation::Put(update) => {
-                check_key(&update.key)?;
-                check_value(&update.value)?;
-                if update.condition != Condition::Always {
-                    let field = "put: its condition is a comparison of the transaction";
-                    return Err(CommandError::Malformed { field });
-                }
-            }
-            OrderedOperation::Delete(range) => *removals += usize::from(only_key(range).is_none()),
-            OrderedOperation::Read(read) if read.revision == Some(0) => {
-                return Err(CommandError::Malformed { field: "revision: they begin at 1" });
-            }
-            OrderedOperation::Read(_) => {}
-            OrderedOperation::Transaction(nested) => check_fields(nested, removals)?,
-        }
-    }
-    Ok(())
-}
-
-/// Adds the operations that are to be done, in their order, and how each transaction was decided.
-fn choose<'t>(
-    transaction: &'t OrderedTransaction,
-    before: &impl Before,
-    chosen: &mut Vec<&'t OrderedOperation>,
-    course: &mut Course,
-) -> Result<bool, ApplyError> {
-    let succeeded = transaction::succeeds(&transaction.when, before)?;
-    course.decisions.push(succeeded);
-    for operation in branch(transaction, succeeded) {
-        if let OrderedOperation::Transaction(nested) = operation {
-            choose(nested, before, chosen, course)?;
-        } else {
-            chosen.push(operation);
-        }
-    }
-    Ok(succeeded)
-}
-
-fn branch(transaction: &OrderedTransaction, succeeded: bool) -> &[OrderedOperation] {
-    if succeeded { &transaction.then } else { &transaction.otherwise }
-}
-
 impl Applier {
-    pub(crate) fn transact_in_order(
+    pub(crate) fn transact(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
-        transaction: &OrderedTransaction,
+        txn: Txn<'_>,
     ) -> Result<Effect, ApplyError> {
-        let (mut chosen, mut course) = (Vec::new(), Course::default());
-        let succeeded = choose(transaction, run, &mut chosen, &mut course)?;
-        let mut play = Play::new(self.state.revision);
-        let (limits_response, mut response_bytes) = (self.state.level >= Level::FOUR, 0);
-        for operation in chosen {
-            match operation {
-                OrderedOperation::Put(update) => {
-                    let lease = update.lease;
-                    if lease > 0 && !update.keep_lease && !self.leases.exists(lease) {
-                        return Ok(self.undone(Reply::NoLease { lease }));
-                    }
-                    match play.put(run, update)? {
-                        Ok(Some(previous)) if update.return_previous => {
-                            response_bytes += item_bytes(&update.key, &previous.value);
-                        }
-                        Ok(_) => {}
-                        Err(Undone::NoKey) => return Ok(self.refused(None)),
-                        Err(Undone::TooLarge { bytes }) => {
-                            return Ok(self.undone(Reply::TooLarge { bytes: bytes as u64 }));
-                        }
-                    }
-                }
-                OrderedOperation::Delete(range) => match only_key(range) {
-                    Some(key) => drop(play.remove(run, key)?),
-                    None => play.remove_range(range),
-                },
-                OrderedOperation::Read(read) => {
-                    let (current, oldest) = (self.state.revision, self.state.floor());
-                    match read.revision {
-                        Some(requested) if requested > current => {
-                            return Ok(self.undone(Reply::Future { requested, current }));
-                        }
-                        Some(requested) if requested < oldest => {
-                            return Ok(self.undone(Reply::Past { requested, oldest }));
-                        }
-                        None if limits_response && read.projection != Projection::Count => {
-                            response_bytes += answer_bytes(&play.read(run, read)?);
-                        }
-                        Some(_) | None => {}
-                    }
-                }
-                OrderedOperation::Transaction(_) => {}
-            }
-            if limits_response && response_bytes > TRANSACTION_BYTES_MAX {
-                return Ok(self.undone(Reply::ResponseTooLarge { bytes: response_bytes as u64 }));
-            }
+        let (mut ops, mut trace) = (Vec::new(), TxnTrace::default());
+        let succeeded = transaction::select(txn, run, &mut ops, &mut trace)?;
+        let mut writes = WriteSet::new(self.state.revision);
+        match (self.execute(run, &ops, txn.mode(), &mut writes)?, txn.mode()) {
+            (None, _) => {}
+            // The two modes have always hashed a missing lease differently.
+            (Some(Reply::NoLease { lease }), Mode::Snapshot) => return Ok(no_lease(lease)),
+            (Some(reply), _) => return Ok(Effect { reply: Some(reply), ..self.refused(None) }),
         }
-        let (mut removed, mut gone) = (Removed::default(), Spans::default());
-        for (range, named) in &play.removals {
-            let others = removed.count;
-            for part in gone.add(range) {
-                let keys = play.named.range::<[u8], _>(bounds(&part));
-                for rest in without_keys(part.clone(), keys.map(|(key, _named)| key)) {
-                    self.remove_range(run, slots, &rest, &mut removed)?;
+
+        let before = self.state.revision;
+        let (mut removed, mut done) = (Removed::default(), Spans::default());
+        for deletion in writes.deletions(txn.mode()) {
+            match deletion {
+                Deletion::Key(key) => {
+                    if let Some(row) = self.previous_row(run, key, &writes.keys[key])? {
+                        self.auditor.record_delete(key);
+                        self.remove(run, slots, &[(key.clone(), row)], &mut removed)?;
+                    }
+                }
+                Deletion::Range { range, named } => {
+                    let earlier = removed.count;
+                    for part in unnamed_parts(&writes, done.add(range)) {
+                        self.remove_range(run, slots, &part, &mut removed)?;
+                    }
+                    self.auditor.record_delete_range(range, removed.count - earlier);
+                    trace.deleted_counts.push(removed.count - earlier + named);
                 }
             }
-            self.auditor.record_delete_range(range, removed.count - others);
-            course.removed.push(removed.count - others + *named);
         }
         let mut puts = Vec::new();
-        for (key, named) in &play.named {
-            let Some(before) = &named.before else {
-                puts.extend(named.now.as_ref().map(|now| Put::of_row(key, now, None)));
-                continue;
-            };
-            // Only those who watch are shown the value.
-            let before = match self.changes {
-                Some(_) => transaction::row(run, key)?.map(|row| self.as_previous(row)),
-                None => Some(before.clone()),
-            };
-            match &named.now {
-                Some(now) => puts.push(Put::of_row(key, now, before)),
-                None => {
-                    self.auditor.record_delete(key);
-                    let rows: Vec<_> = before.into_iter().map(|row| (key.clone(), row)).collect();
-                    self.remove(run, slots, &rows, &mut removed)?;
-                }
+        for (key, write) in &writes.keys {
+            if let Some(row) = &write.now {
+                puts.push(Put::of_row(key, row, self.previous_row(run, key, write)?));
             }
         }
-        puts.sort_by_key(|put| put.header.ordinal);
-        if puts.is_empty() && removed.revision.is_none() && play.has_written() {
-            // It has removed what it had put itself: that has a revision too.
-            let revision = self.next_revision();
-            run.apply(DATA, SequenceNumber(revision), &[])?;
-            removed.revision = Some(revision);
-        }
-        self.finish_transaction(run, slots, (&puts, &removed), (succeeded, course))
-    }
-}
+        puts.sort_unstable_by_key(|put| put.header.ordinal);
+        // A transaction that deletes what it has put takes a revision too, although no key changes.
+        let is_idle = puts.is_empty() && (removed.revision.is_some() || !writes.has_written());
+        let others =
+            if is_idle { removed.hash } else { self.commit_puts(run, slots, &puts, &removed)? };
 
-/// Answers a transaction.
-struct Replay<'a> {
-    reader: &'a StateReader,
-    /// The state before it.
-    view: View,
-    play: Play,
-    course: CourseSoFar<'a>,
-    /// Whether the answer shows anything of a key.
-    reads: bool,
-    wrote: bool,
-    bytes: usize,
-}
-
-impl StateReader {
-    /// The answer to a transaction that only reads, as of now.
-    pub fn read_in_order(&self, transaction: &OrderedTransaction) -> Answer {
-        let (_view, revision) = self.newest();
-        self.ordered(transaction, revision, false, &Course::default())
+        let revision = self.state.revision;
+        let change = StateChange {
+            outcome: outcome::TRANSACTED,
+            revision,
+            count: puts.len() as u64 + removed.count,
+            others,
+            version: u64::from(succeeded),
+            ..StateChange::default()
+        };
+        let reply = Reply::Transacted { revision, wrote: revision > before };
+        Ok(Effect { change, reply: Some(reply), before: None, trace })
     }
 
-    /// As [`StateReader::transaction`], of one in order.
-    pub(crate) fn ordered(
+    /// Runs the operations against `writes`. Returns the reply if the transaction aborts.
+    fn execute<'t>(
         &self,
-        transaction: &OrderedTransaction,
-        revision: u64,
-        wrote: bool,
-        course: &Course,
-    ) -> Answer {
-        let before = revision - u64::from(wrote);
-        let mut replay = Replay {
-            reader: self,
-            view: self.past(before)?,
-            play: Play::new(before),
-            course: course.iter(),
-            reads: shows(transaction),
-            wrote,
-            bytes: 0,
-        };
-        let result = replay.answer(transaction)?;
-        Ok(Response::Transaction { revision, result: Nested::new(result) })
-    }
-}
-
-/// Whether the answer has more than revisions.
-fn shows(transaction: &OrderedTransaction) -> bool {
-    transaction.operations().any(|operation| match operation {
-        OrderedOperation::Put(update) => update.return_previous,
-        OrderedOperation::Delete(_) | OrderedOperation::Read(_) => true,
-        OrderedOperation::Transaction(nested) => shows(nested),
-    })
-}
-
-impl Replay<'_> {
-    fn answer(&mut self, transaction: &OrderedTransaction) -> Result<TransactionResult, WireError> {
-        let succeeded = match self.course.decisions.next() {
-            Some(succeeded) => *succeeded,
-            None => {
-                let succeeded = transaction::succeeds(&transaction.when, &self.view);
-                succeeded.map_err(|error| self.reader.storage(&error))?
-            }
-        };
-        let mut results = Vec::new();
-        for operation in branch(transaction, succeeded) {
-            let response = match operation {
-                OrderedOperation::Put(update) => self.put(update),
-                OrderedOperation::Delete(range) => self.delete(range),
-                OrderedOperation::Read(read) => self.read(read),
-                OrderedOperation::Transaction(nested) => {
-                    let result = Nested::new(self.answer(nested)?);
-                    Ok(Response::Transaction { revision: self.play.revision, result })
+        run: &Run,
+        ops: &[TxnOp<'t>],
+        mode: Mode,
+        writes: &mut WriteSet<'t>,
+    ) -> Result<Option<Reply>, ApplyError> {
+        let (limits_response, mut response_bytes) = (self.state.level >= Level::FOUR, 0);
+        let size = |key: &Bytes, row: Option<Row>| row.map_or(0, |row| item_bytes(key, &row.value));
+        let (current, oldest) = (self.state.revision, self.state.floor());
+        for op in ops {
+            response_bytes += match *op {
+                TxnOp::Put(put)
+                    if put.lease > 0 && !put.keep_lease && !self.leases.exists(put.lease) =>
+                {
+                    return Ok(Some(Reply::NoLease { lease: put.lease }));
                 }
-            }?;
-            self.bytes += answer_bytes(&response);
-            // A read is cut short at the ordinary limit, so only the sum may exceed that.
-            response_size::check(self.reader.node, answer_bytes(&response), false)?;
-            response_size::check(self.reader.node, self.bytes, self.wrote)?;
-            results.push(response);
+                TxnOp::Put(put) => match writes.put(run, put)? {
+                    Ok(previous) => size(put.key, previous.filter(|_| put.return_previous)),
+                    Err(AbortReason::KeyNotFound) => {
+                        return Ok(Some(Reply::Refused { revision: current }));
+                    }
+                    Err(AbortReason::TooLarge { bytes }) => {
+                        return Ok(Some(Reply::TooLarge { bytes: bytes as u64 }));
+                    }
+                },
+                TxnOp::Delete { key, return_previous } => {
+                    size(key, writes.delete(run, key)?.filter(|_| return_previous))
+                }
+                TxnOp::DeleteRange(range) => {
+                    writes.delete_range(range);
+                    0
+                }
+                TxnOp::Get(key) if limits_response => size(key, transaction::row(run, key)?),
+                TxnOp::Range(read) => match read.revision {
+                    Some(requested) if requested > current => {
+                        return Ok(Some(Reply::Future { requested, current }));
+                    }
+                    Some(requested) if requested < oldest => {
+                        return Ok(Some(Reply::Past { requested, oldest }));
+                    }
+                    None if limits_response
+                        && mode == Mode::Ordered
+                        && read.projection != Projection::Count =>
+                    {
+                        answer_bytes(&writes.read(run, read)?)
+                    }
+                    // History and page sizes differ between nodes, so these reads must not decide the outcome.
+                    Some(_) | None => 0,
+                },
+                TxnOp::Get(_) | TxnOp::Nested(_) => 0,
+            };
+            if limits_response && response_bytes > TRANSACTION_BYTES_MAX {
+                return Ok(Some(Reply::ResponseTooLarge { bytes: response_bytes as u64 }));
+            }
         }
-        Ok(TransactionResult { succeeded, results })
+        Ok(None)
     }
 
-    fn put(&mut self, update: &Update) -> Answer {
-        let mut previous = None;
-        if self.reads {
-            let put = self.play.put(&self.view, update);
-            // It was done, so it can be.
-            previous = put.map_err(|error| self.reader.storage(&error))?.ok().flatten();
-        }
-        self.play.write();
-        let previous = previous.filter(|_| update.return_previous);
-        let previous = previous.map(|row| row.key_value(update.key.clone()));
-        Ok(Response::Written { revision: self.play.revision, previous })
-    }
-
-    fn delete(&mut self, range: &KeyRange) -> Answer {
-        let (play, view) = (&mut self.play, &self.view);
-        let count = match (only_key(range), self.course.removed.as_slice()) {
-            (Some(key), _) => play.remove(view, key).map(u64::from),
-            (None, []) => play.count(view, range),
-            (None, [count, ..]) => Ok(*count),
+    /// Returns the row of a key before the transaction, with its value only if watch events need it.
+    fn previous_row(
+        &mut self,
+        run: &Run,
+        key: &Bytes,
+        write: &KeyWrite,
+    ) -> Result<Option<Row>, ApplyError> {
+        let row = match &write.before {
+            Some(_) if !write.is_cached && self.changes.is_some() => transaction::row(run, key)?,
+            row => row.clone(),
         };
-        let count = count.map_err(|error| self.reader.storage(&error))?;
-        if only_key(range).is_none() {
-            self.course.removed.next();
-            play.remove_range(range);
-        }
-        if count > 0 {
-            play.write();
-        }
-        Ok(Response::Deleted { revision: play.revision, count, previous: None })
+        Ok(row.map(|row| self.as_previous(row)))
     }
 
-    fn read(&self, read: &OrderedRead) -> Answer {
-        let found = match read.revision {
-            // Apply has checked the revision, and a compaction later in the same batch must not cost a write its response.
-            Some(revision) if self.wrote => self.play.read_past(&self.reader.past(revision)?, read),
-            Some(revision) => self.play.read_past(&self.reader.view_of(revision)?, read),
-            None => self.play.read(&self.view, read),
-        };
-        found.map_err(|error| self.reader.storage(&error))
+    /// Writes the puts in the revision of the deletes, or in a new one. Returns the hash over the deleted keys and the new rows.
+    fn commit_puts(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        puts: &[Put<'_>],
+        removed: &Removed,
+    ) -> Result<u64, ApplyError> {
+        let revision = removed.revision.unwrap_or_else(|| self.next_revision());
+        let (mut rows, mut meta, mut hash) =
+            (Vec::with_capacity(puts.len()), Vec::new(), removed.hash);
+        for put in puts {
+            meta.append(&mut self.encode_row(put));
+            hash = xxh3_64_with_seed(&self.row, hash);
+            rows.push(self.row.clone());
+        }
+        let ops = puts.iter().zip(&rows).map(|(put, row)| Op::Put { key: put.key, value: row });
+        let ops: Vec<Op<'_>> = ops.collect();
+        match removed.revision {
+            Some(_begun) => run.apply_more(DATA, &ops)?,
+            None => run.apply(DATA, SequenceNumber(revision), &ops)?,
+        }
+        write_rows(run, &meta)?;
+        for Put { key, value, header, before } in puts {
+            let row = Row { header: *header, mod_revision: revision, value: Bytes::clone(value) };
+            self.tell(revision, key, Some(&row), before.as_ref());
+            slots.set(key, Some(row));
+        }
+        Ok(hash)
     }
+}
+
+/// Cuts the keys of the write set out of `ranges`: those are committed individually.
+fn unnamed_parts(writes: &WriteSet<'_>, ranges: Vec<KeyRange>) -> impl Iterator<Item = KeyRange> {
+    ranges.into_iter().flat_map(|range| {
+        without_keys(range.clone(), writes.keys_in(&range).map(|(key, _write)| key))
+    })
 }

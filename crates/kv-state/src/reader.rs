@@ -7,15 +7,12 @@
 use std::{ops::Bound, sync::Arc, time::Instant};
 
 use bytes::{Bytes, BytesMut};
-use kv_types::{
-    GetRequest, KeyRange, KeyValue, Nested, Projection, RangeRequest, Response, Transaction,
-    TransactionOperation, TransactionResult, WireError,
-};
+use kv_types::{GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response, WireError};
 use lsm_store::{Error, Iter, SequenceNumber, View};
 use raft_core::LogIndex;
 
 use crate::{
-    ApplyError, DATA, FIRST_REVISION, Listings, LiveStore, META,
+    DATA, FIRST_REVISION, Listings, LiveStore, META,
     access::LiveAccess,
     jobs::{Answer, Applied},
     lease::attachment,
@@ -24,7 +21,7 @@ use crate::{
     response_size,
     row::Row,
     state::State,
-    transaction::{self, Course, CourseSoFar},
+    txn_view::RangeOp,
 };
 
 /// What an item of a page costs beside its key and value, in bytes.
@@ -47,16 +44,6 @@ impl Copies {
         self.0.extend_from_slice(bytes);
         self.0.split().freeze()
     }
-}
-
-/// A page of a range, at a known revision.
-struct PageOf<'a> {
-    /// When nobody waits for it any more.
-    until: Option<Instant>,
-    range: &'a KeyRange,
-    limit: Option<u64>,
-    reverse: bool,
-    projection: Projection,
 }
 
 /// Reads the applied state. Cheap to clone; any number of threads may read at once, without waiting for the applier.
@@ -163,17 +150,23 @@ impl StateReader {
     /// The same, as long as it does not take longer than `until`.
     pub fn range_until(&self, request: &RangeRequest, until: Option<Instant>) -> Answer {
         let At { view, revision } = self.at(request.revision)?;
-        let wanted = PageOf {
+        let RangeRequest { ref range, limit, reverse, projection, .. } = *request;
+        self.page(
+            &view,
+            revision,
+            RangeOp { range, revision: None, limit, reverse, projection },
             until,
-            range: &request.range,
-            limit: request.limit,
-            reverse: request.reverse,
-            projection: request.projection,
-        };
-        self.page(&view, revision, &wanted)
+        )
     }
 
-    fn page(&self, view: &View, revision: u64, request: &PageOf<'_>) -> Answer {
+    /// Reads one page from `view`, which shows `revision`.
+    pub(crate) fn page(
+        &self,
+        view: &View,
+        revision: u64,
+        request: RangeOp<'_>,
+        until: Option<Instant>,
+    ) -> Answer {
         let limit = request.limit.unwrap_or(u64::MAX);
         let mut iter = self.iter(view, request.range)?;
         let advance = |iter: &mut Iter, first: bool| {
@@ -189,7 +182,7 @@ impl StateReader {
             let mut count = 0;
             while count < limit && advance(&mut iter, count == 0)? {
                 count += 1;
-                self.check_time(request.until, count)?;
+                self.check_time(until, count)?;
             }
             return Ok(Response::Count { revision, count });
         }
@@ -215,85 +208,9 @@ impl StateReader {
             let key = copies.copy(iter.key());
             bytes += key.len() + row.value.len() + ITEM_OVERHEAD_BYTES;
             items.push(row.key_value(key));
-            self.check_time(request.until, items.len() as u64)?;
+            self.check_time(until, items.len() as u64)?;
         }
         Ok(Response::Page { revision, items, more })
-    }
-
-    /// The answer to a transaction that was applied, `revision` being the store's after it, and its own if it `wrote`. What
-    /// it compared and read is read again, as it was before, as far as `course` does not tell.
-    pub(crate) fn transaction(
-        &self,
-        transaction: &Transaction,
-        revision: u64,
-        wrote: bool,
-        course: &Course,
-    ) -> Answer {
-        let before = revision - u64::from(wrote);
-        let view = self.past(before)?;
-        let (mut bytes, mut course) = (0, course.iter());
-        let revisions = (before, revision);
-        let result = self.decided(transaction, &view, revisions, &mut course, &mut bytes)?;
-        Ok(Response::Transaction { revision, result: Nested::new(result) })
-    }
-
-    fn decided(
-        &self,
-        transaction: &Transaction,
-        view: &View,
-        (before, revision): (u64, u64),
-        course: &mut CourseSoFar<'_>,
-        bytes: &mut usize,
-    ) -> Result<TransactionResult, WireError> {
-        let failed = |error: ApplyError| self.storage(&error);
-        let succeeded = match course.decisions.next() {
-            Some(succeeded) => *succeeded,
-            None => transaction::succeeds(&transaction.when, view).map_err(failed)?,
-        };
-        let mut results = Vec::new();
-        let show = |key: &Bytes, wanted: bool| match wanted {
-            true => Ok(self.row_in(view, key)?.map(|row| row.key_value(key.clone()))),
-            false => Ok(None),
-        };
-        for operation in transaction::branch(transaction, succeeded) {
-            let response = match operation {
-                TransactionOperation::Put { key, return_previous, .. } => {
-                    Response::Written { revision, previous: show(key, *return_previous)? }
-                }
-                TransactionOperation::Delete { key, return_previous } => {
-                    let found = show(key, true)?;
-                    let count = u64::from(found.is_some());
-                    let previous = found.filter(|_| *return_previous);
-                    Response::Deleted { revision, count, previous }
-                }
-                TransactionOperation::DeleteRange { range } => {
-                    let count = match course.removed.next() {
-                        Some(count) => *count,
-                        None => transaction::count(view, range).map_err(failed)?,
-                    };
-                    Response::Deleted { revision, count, previous: None }
-                }
-                TransactionOperation::Get { key } => {
-                    Response::Value { revision: before, found: show(key, true)? }
-                }
-                TransactionOperation::Range { range, limit, reverse, projection } => {
-                    let (limit, reverse, projection) = (*limit, *reverse, *projection);
-                    self.page(
-                        view,
-                        before,
-                        &PageOf { until: None, range, limit, reverse, projection },
-                    )?
-                }
-                TransactionOperation::Transaction(nested) => {
-                    let result = self.decided(nested, view, (before, revision), course, bytes)?;
-                    Response::Transaction { revision, result: Nested::new(result) }
-                }
-            };
-            *bytes += answer_bytes(&response);
-            response_size::check(self.node, *bytes, revision > before)?;
-            results.push(response);
-        }
-        Ok(TransactionResult { succeeded, results })
     }
 
     /// The keys that hang on a lease, in their order.

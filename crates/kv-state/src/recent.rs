@@ -134,9 +134,7 @@ impl Recent {
 
 /// Whether a key is in one of these ranges.
 pub fn matches(ranges: &[KeyRange], key: &[u8]) -> bool {
-    ranges
-        .iter()
-        .any(|range| range.start <= *key && range.end.as_ref().is_none_or(|end| *key < **end))
+    ranges.iter().any(|range| range.contains(key))
 }
 
 fn bytes(change: &Change) -> usize {

@@ -4,15 +4,12 @@
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
 //! may have compacted when it replays its log, and pages, whose size is a setting. [`WRITTEN_BYTES_MAX`] leaves room for those.
 
-use kv_types::{Response, TransactionOperation, WireError};
-use lsm_store::Run;
+use kv_types::{Response, WireError};
 
 use crate::{
-    ApplyError,
     jobs::Answer,
     limits::TRANSACTION_BYTES_MAX,
     reader::{ITEM_OVERHEAD_BYTES, answer_bytes},
-    transaction,
 };
 
 /// The `what` of [`WireError::TooLarge`] for a response.
@@ -35,26 +32,6 @@ pub(crate) fn too_large(node: u64, size: u64) -> WireError {
 pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), WireError> {
     let limit = if wrote { WRITTEN_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
     if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64)) }
-}
-
-/// Returns the size of the single keys that `operations` return, if it exceeds the limit.
-pub(crate) fn excess(
-    run: &Run,
-    operations: &[&TransactionOperation],
-) -> Result<Option<u64>, ApplyError> {
-    let mut bytes = 0;
-    for operation in operations {
-        if let TransactionOperation::Get { key }
-        | TransactionOperation::Put { key, return_previous: true, .. }
-        | TransactionOperation::Delete { key, return_previous: true } = operation
-        {
-            bytes += transaction::row(run, key)?.map_or(0, |row| item_bytes(key, &row.value));
-            if bytes > TRANSACTION_BYTES_MAX {
-                return Ok(Some(bytes as u64));
-            }
-        }
-    }
-    Ok(None)
 }
 
 /// Makes the responses to a batch fit one frame, by replacing the surplus with an error that the caller retries. A retried write

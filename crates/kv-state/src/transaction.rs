@@ -1,39 +1,31 @@
-//! What a transaction comes to, by the state before it.
+//! Comparisons and branch selection, which always see the state before the transaction.
 //!
-//! The applier asks for what is to be done ([`decide`]); who waits for an answer gets it by the same decision once more,
-//! from history ([`StateReader`](crate::StateReader)), the first time as well as for a repetition.
+//! The applier selects the operations with [`select`]. A retry has no [`TxnTrace`], so its response repeats the comparisons on
+//! history.
 
-use std::{ops::Bound, slice};
-
-use kv_types::{Check, Compare, CompareKeys, KeyRange, Transaction, TransactionOperation};
+use kv_types::{Check, Compare, CompareKeys, KeyRange};
 use lsm_store::{Error, Found, Iter, Run, View};
 
-use crate::{ApplyError, DATA, reader::bounds, row::Row};
+use crate::{
+    ApplyError, DATA,
+    reader::bounds,
+    row::Row,
+    txn_view::{Txn, TxnOp},
+};
 
-/// What is known of a transaction since it was applied, so that its answer needs not find it out again: how it and those
-/// within it were decided, and how many keys each of its ranges has removed. Empty for one that is repeated later.
+/// Results of executing a transaction, which save work when its response is built. Empty for a retry.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Course {
+pub(crate) struct TxnTrace {
+    /// Whether the comparisons held, for the transaction and then each nested one that was reached.
     pub(crate) decisions: Vec<bool>,
-    pub(crate) removed: Vec<u64>,
+    /// The number of keys that each range delete removed.
+    pub(crate) deleted_counts: Vec<u64>,
 }
 
-/// How far an answer has come in a [`Course`].
-pub(crate) struct CourseSoFar<'a> {
-    pub(crate) decisions: slice::Iter<'a, bool>,
-    pub(crate) removed: slice::Iter<'a, u64>,
-}
-
-impl Course {
-    pub(crate) fn iter(&self) -> CourseSoFar<'_> {
-        CourseSoFar { decisions: self.decisions.iter(), removed: self.removed.iter() }
-    }
-}
-
-/// The state before a transaction: what a run has come to, or history.
+/// A source of rows: the current run, or a view of history.
 pub(crate) trait Before {
     fn find(&self, key: &[u8]) -> Result<Option<Found>, Error>;
-    fn walk(&self, bounds: (Bound<&[u8]>, Bound<&[u8]>)) -> Result<Iter, Error>;
+    fn walk(&self, range: &KeyRange) -> Result<Iter, Error>;
 }
 
 impl Before for Run {
@@ -41,7 +33,8 @@ impl Before for Run {
         self.get(DATA, key)
     }
 
-    fn walk(&self, (lower, upper): (Bound<&[u8]>, Bound<&[u8]>)) -> Result<Iter, Error> {
+    fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
+        let (lower, upper) = bounds(range);
         self.iter(DATA, lower, upper)
     }
 }
@@ -51,26 +44,26 @@ impl Before for View {
         self.get(DATA, key)
     }
 
-    fn walk(&self, (lower, upper): (Bound<&[u8]>, Bound<&[u8]>)) -> Result<Iter, Error> {
+    fn walk(&self, range: &KeyRange) -> Result<Iter, Error> {
+        let (lower, upper) = bounds(range);
         self.iter(DATA, lower, upper)
     }
 }
 
-/// Whether all comparisons hold; adds the operations that are to be done, in their order, those of transactions within
-/// it in their place.
-pub(crate) fn decide<'t>(
-    transaction: &'t Transaction,
+/// Appends the operations to execute, with nested transactions flattened. Returns whether the comparisons hold.
+pub(crate) fn select<'t>(
+    txn: Txn<'t>,
     before: &impl Before,
-    chosen: &mut Vec<&'t TransactionOperation>,
-    course: &mut Course,
+    selected: &mut Vec<TxnOp<'t>>,
+    trace: &mut TxnTrace,
 ) -> Result<bool, ApplyError> {
-    let succeeded = succeeds(&transaction.when, before)?;
-    course.decisions.push(succeeded);
-    for operation in branch(transaction, succeeded) {
-        if let TransactionOperation::Transaction(nested) = operation {
-            decide(nested, before, chosen, course)?;
+    let succeeded = succeeds(txn.comparisons(), before)?;
+    trace.decisions.push(succeeded);
+    for op in txn.branch(succeeded) {
+        if let TxnOp::Nested(nested) = op {
+            select(nested, before, selected, trace)?;
         } else {
-            chosen.push(operation);
+            selected.push(op);
         }
     }
     Ok(succeeded)
@@ -86,11 +79,6 @@ pub(crate) fn succeeds(when: &[Compare], before: &impl Before) -> Result<bool, A
     Ok(true)
 }
 
-/// What is done then.
-pub(crate) fn branch(transaction: &Transaction, succeeded: bool) -> &[TransactionOperation] {
-    if succeeded { &transaction.then } else { &transaction.otherwise }
-}
-
 pub(crate) fn row(before: &impl Before, key: &[u8]) -> Result<Option<Row>, ApplyError> {
     let found = before.find(key)?;
     let row = found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose();
@@ -103,10 +91,10 @@ pub(crate) fn rows(
     range: &KeyRange,
     mut each: impl FnMut(&[u8], Row) -> bool,
 ) -> Result<(), ApplyError> {
-    if range.end.as_ref().is_some_and(|end| *end <= range.start) {
+    if range.is_empty() {
         return Ok(());
     }
-    let mut iter = before.walk(bounds(range))?;
+    let mut iter = before.walk(range)?;
     let mut there = iter.seek_to_first()?;
     while there {
         let row = Row::decode(&iter.value_bytes(), iter.sequence().0);
@@ -117,16 +105,6 @@ pub(crate) fn rows(
         there = iter.next()?;
     }
     Ok(())
-}
-
-/// How many keys a range has.
-pub(crate) fn count(before: &impl Before, range: &KeyRange) -> Result<u64, ApplyError> {
-    let mut count = 0;
-    rows(before, range, |_key, _row| {
-        count += 1;
-        true
-    })?;
-    Ok(count)
 }
 
 fn holds(compare: &Compare, before: &impl Before) -> Result<bool, ApplyError> {

@@ -21,14 +21,11 @@ use kv_types::{
 };
 
 use crate::{
-    command::{CommandError, check_key, check_value},
+    command::CommandError,
     fields::{
         get_bytes, get_flag, get_len, get_range, get_u8, get_u64, put_bytes, put_len, put_range,
     },
 };
-
-/// Most operations and comparisons of a transaction, those within others counted.
-pub const OPERATIONS_MAX: usize = 100_000;
 
 pub(crate) fn put_transaction(out: &mut BytesMut, transaction: &Transaction) {
     put_len(out, transaction.when.len());
@@ -210,47 +207,10 @@ fn get_operation(input: &mut Bytes, levels: u32) -> Result<TransactionOperation,
     })
 }
 
-/// Checks what every node has to be able to apply: keys, values, number, and that no key is written twice.
-pub(crate) fn check_transaction(transaction: &Transaction) -> Result<(), CommandError> {
-    if transaction.operation_count() > OPERATIONS_MAX {
-        return Err(CommandError::Malformed { field: "transaction: more than 100,000 operations" });
-    }
-    check_fields(transaction)?;
-    match written(transaction) {
-        Ok(_all) => Ok(()),
-        Err(_key) => Err(CommandError::Malformed { field: "transaction: a key is written twice" }),
-    }
-}
-
 /// A key that two operations write which may both happen, if there is one.
 #[must_use]
 pub fn written_twice(transaction: &Transaction) -> Option<Bytes> {
     written(transaction).err()
-}
-
-fn check_fields(transaction: &Transaction) -> Result<(), CommandError> {
-    for compare in &transaction.when {
-        if let CompareKeys::One(key) = &compare.keys {
-            check_key(key)?;
-        }
-        if let Check::Value(_relation, value) = &compare.check {
-            check_value(value)?;
-        }
-    }
-    for operation in transaction.then.iter().chain(&transaction.otherwise) {
-        match operation {
-            TransactionOperation::Put { key, value, .. } => {
-                check_key(key)?;
-                check_value(value)?;
-            }
-            TransactionOperation::Delete { key, .. } | TransactionOperation::Get { key } => {
-                check_key(key)?;
-            }
-            TransactionOperation::Transaction(nested) => check_fields(nested)?,
-            TransactionOperation::DeleteRange { .. } | TransactionOperation::Range { .. } => {}
-        }
-    }
-    Ok(())
 }
 
 /// Keys from the first up to, not including, the second; `None`: to the end.
@@ -308,12 +268,10 @@ pub fn successor(key: &[u8]) -> Bytes {
 
 #[cfg(test)]
 mod tests {
-    use kv_types::{WriteOperation, WriteRequest};
-
-    use kv_types::KeyRange;
+    use kv_types::{KeyRange, WriteOperation, WriteRequest};
 
     use super::*;
-    use crate::command;
+    use crate::{command, limits::OPERATIONS_MAX};
 
     fn put(key: &'static str) -> TransactionOperation {
         let (key, value) = (Bytes::from(key), Bytes::from_static(b"v"));

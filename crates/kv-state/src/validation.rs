@@ -4,9 +4,8 @@
 //! settings. An exceeded limit is a typed error that names the setting, never a closed socket.
 
 use kv_types::{
-    AccessChange, Check, Compare, CompareKeys, Condition, GetRequest, Import, KeyRange,
-    NESTING_MAX, OrderedOperation, OrderedTransaction, RangeRequest, Request, Transaction,
-    TransactionOperation, Update, WatchRequest, WireError, WriteOperation, WriteRequest,
+    AccessChange, Check, CompareKeys, Condition, GetRequest, Import, KeyRange, NESTING_MAX,
+    RangeRequest, Request, WatchRequest, WireError, WriteOperation, WriteRequest,
 };
 
 use crate::{
@@ -14,7 +13,8 @@ use crate::{
     access::check_change,
     command::{REVISION_RAISED_MAX, encode},
     limits::{KEY_BYTES_MAX, Limits},
-    written_twice,
+    transaction_codec::written_twice,
+    txn_view::{Mode, Part, PutOp, Txn, TxnOp},
 };
 
 impl Limits {
@@ -63,14 +63,16 @@ impl Limits {
                 self.check_condition(node, condition)
             }
             WriteOperation::Update(update) => {
-                self.check_update(node, update)?;
+                self.check_put(node, PutOp::from(&update.0))?;
                 self.check_condition(node, &update.condition)
             }
             WriteOperation::DeleteRange { range } => check_key_range(node, range),
-            WriteOperation::Transaction(transaction) => self.check_transaction(node, transaction),
+            WriteOperation::Transaction(transaction) => {
+                self.check_txn(node, Txn::Snapshot(transaction))
+            }
             WriteOperation::GrantLease { ttl_ms: TTL_MS_MIN..=TTL_MS_MAX } => Ok(()),
             WriteOperation::GrantLease { .. } => bad("a lease lives 500 ms to 366 days"),
-            WriteOperation::Ordered(transaction) => self.check_ordered(node, transaction),
+            WriteOperation::Ordered(transaction) => self.check_txn(node, Txn::Ordered(transaction)),
             WriteOperation::GrantLeaseAs { lease: 0, .. } => bad("leases are numbered from 1"),
             WriteOperation::GrantLeaseAs { ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX, .. } => Ok(()),
             WriteOperation::GrantLeaseAs { .. } => bad("a lease lives 500 ms to 285 years"),
@@ -120,13 +122,13 @@ impl Limits {
         request.ranges.iter().try_for_each(|range| check_key_range(node, range))
     }
 
-    fn check_update(&self, node: u64, update: &Update) -> Result<(), WireError> {
-        check_key(node, &update.key)?;
-        self.check_value(node, update.value.len())?;
-        if update.keep_value && !update.value.is_empty() {
+    fn check_put(&self, node: u64, put: PutOp<'_>) -> Result<(), WireError> {
+        check_key(node, put.key)?;
+        self.check_value(node, put.value.len())?;
+        if put.keep_value && !put.value.is_empty() {
             return bad("a value is given and the old one is kept");
         }
-        if update.keep_lease && update.lease > 0 {
+        if put.keep_lease && put.lease > 0 {
             return bad("a lease is given and the old one is kept");
         }
         Ok(())
@@ -160,96 +162,53 @@ impl Limits {
         self.check_size(node, "import", bytes)
     }
 
-    fn check_ordered(&self, node: u64, asked: &OrderedTransaction) -> Result<(), WireError> {
-        // A read-only transaction is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
-        if !asked.only_reads() {
-            check_depth(asked.depth())?;
+    fn check_txn(&self, node: u64, txn: Txn<'_>) -> Result<(), WireError> {
+        match txn {
+            Txn::Snapshot(txn) => check_depth(txn.depth())?,
+            // It is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
+            Txn::Ordered(txn) if txn.only_reads() => {}
+            Txn::Ordered(txn) => check_depth(txn.depth())?,
         }
-        self.check_count(node, asked.operation_count())?;
-        let bytes = self.check_ordered_operations(node, asked)?;
-        self.check_size(node, "transaction", bytes)
+        self.check_count(node, txn.parts().count())?;
+        let bytes = txn.parts().map(|part| self.check_part(node, part, txn.mode()));
+        self.check_size(node, "transaction", bytes.sum::<Result<_, _>>()?)?;
+        if let Txn::Snapshot(txn) = txn
+            && let Some(key) = written_twice(txn)
+        {
+            let key = key.escape_ascii();
+            return bad(&format!(
+                "key {key} is written twice in a transaction: all its writes happen at once"
+            ));
+        }
+        Ok(())
     }
 
-    /// Returns the bytes of keys and values.
-    fn check_ordered_operations(
-        &self,
-        node: u64,
-        asked: &OrderedTransaction,
-    ) -> Result<usize, WireError> {
-        let mut bytes = self.check_comparisons(node, &asked.when)?;
-        for operation in asked.operations() {
-            match operation {
-                OrderedOperation::Put(update) => {
-                    self.check_update(node, update)?;
-                    bytes += update.key.len() + update.value.len();
+    /// Returns the bytes that count towards the size of the transaction.
+    fn check_part(&self, node: u64, part: Part<'_>, mode: Mode) -> Result<usize, WireError> {
+        match part {
+            Part::Compare(compare) => {
+                match &compare.keys {
+                    CompareKeys::One(key) => check_key(node, key)?,
+                    CompareKeys::Range(range) => check_key_range(node, range)?,
                 }
-                OrderedOperation::Delete(range) => check_key_range(node, range)?,
-                OrderedOperation::Read(read) => {
-                    check_key_range(node, &read.range)?;
-                    check_revision(read.revision)?;
-                }
-                OrderedOperation::Transaction(nested) => {
-                    bytes += self.check_ordered_operations(node, nested)?;
-                }
+                let Check::Value(_relation, value) = &compare.check else { return Ok(0) };
+                self.check_value(node, value.len()).map(|()| value.len())
             }
+            Part::Op(TxnOp::Put(put)) => {
+                self.check_put(node, put).map(|()| put.key.len() + put.value.len())
+            }
+            Part::Op(TxnOp::Delete { key, .. } | TxnOp::Get(key)) => {
+                check_key(node, key)?;
+                // On the wire, an ordered transaction deletes a key as a range, and ranges do not count.
+                Ok(if mode == Mode::Ordered { 0 } else { key.len() })
+            }
+            Part::Op(TxnOp::DeleteRange(range)) => check_key_range(node, range).map(|()| 0),
+            Part::Op(TxnOp::Range(read)) => {
+                check_key_range(node, read.range)?;
+                check_revision(read.revision).map(|()| 0)
+            }
+            Part::Op(TxnOp::Nested(_)) => Ok(0),
         }
-        Ok(bytes)
-    }
-
-    fn check_transaction(&self, node: u64, transaction: &Transaction) -> Result<(), WireError> {
-        check_depth(transaction.depth())?;
-        self.check_count(node, transaction.operation_count())?;
-        let bytes = self.check_operations(node, transaction)?;
-        self.check_size(node, "transaction", bytes)?;
-        match written_twice(transaction) {
-            Some(key) => {
-                let key = key.escape_ascii();
-                bad(&format!(
-                    "key {key} is written twice in a transaction: all its writes happen at once"
-                ))
-            }
-            None => Ok(()),
-        }
-    }
-
-    /// Returns the bytes of keys and values.
-    fn check_comparisons(&self, node: u64, when: &[Compare]) -> Result<usize, WireError> {
-        let mut bytes = 0;
-        for compare in when {
-            match &compare.keys {
-                CompareKeys::One(key) => check_key(node, key)?,
-                CompareKeys::Range(range) => check_key_range(node, range)?,
-            }
-            if let Check::Value(_relation, value) = &compare.check {
-                self.check_value(node, value.len())?;
-                bytes += value.len();
-            }
-        }
-        Ok(bytes)
-    }
-
-    /// Returns the bytes of keys and values.
-    fn check_operations(&self, node: u64, transaction: &Transaction) -> Result<usize, WireError> {
-        let mut bytes = self.check_comparisons(node, &transaction.when)?;
-        for operation in transaction.then.iter().chain(&transaction.otherwise) {
-            match operation {
-                TransactionOperation::Put { key, value, .. } => {
-                    check_key(node, key)?;
-                    self.check_value(node, value.len())?;
-                    bytes += key.len() + value.len();
-                }
-                TransactionOperation::Delete { key, .. } | TransactionOperation::Get { key } => {
-                    check_key(node, key)?;
-                    bytes += key.len();
-                }
-                TransactionOperation::DeleteRange { range }
-                | TransactionOperation::Range { range, .. } => check_key_range(node, range)?,
-                TransactionOperation::Transaction(nested) => {
-                    bytes += self.check_operations(node, nested)?;
-                }
-            }
-        }
-        Ok(bytes)
     }
 
     fn check_value(&self, node: u64, size: usize) -> Result<(), WireError> {
@@ -320,7 +279,10 @@ fn too_large(node: u64, what: &str, size: usize, limit: usize, setting: &str) ->
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
-    use kv_types::{Consistency, Nested, Projection, SessionTag};
+    use kv_types::{
+        Consistency, Nested, OrderedOperation, OrderedTransaction, Projection, SessionTag,
+        Transaction, TransactionOperation,
+    };
 
     use super::*;
 

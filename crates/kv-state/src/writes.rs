@@ -4,9 +4,8 @@
 //! hang on leases, and the changes for those who watch.
 
 use bytes::Bytes;
-use kv_types::{Change, Condition, KeyRange, Transaction, TransactionOperation, Update};
+use kv_types::{Change, Condition, KeyRange, Update};
 use lsm_store::{Op, Run, SequenceNumber};
-use xxhash_rust::xxh3::xxh3_64_with_seed;
 
 use crate::{
     ApplyError, DATA,
@@ -15,19 +14,18 @@ use crate::{
     lease::{LeaseNews, attachment, lease_key},
     level::Level,
     removal::Removed,
-    response_size,
     row::{Row, RowHeader},
     session::Reply,
     state::StateChange,
-    transaction::{self, Course, decide},
+    transaction::{self, TxnTrace},
 };
 
 /// A value to be stored.
 pub(crate) struct Put<'a> {
-    key: &'a Bytes,
-    value: &'a Bytes,
+    pub(crate) key: &'a Bytes,
+    pub(crate) value: &'a Bytes,
     pub(crate) header: RowHeader,
-    before: Option<Row>,
+    pub(crate) before: Option<Row>,
 }
 
 impl<'a> Put<'a> {
@@ -83,7 +81,7 @@ impl Applier {
             },
             reply: Some(Reply::Written { revision }),
             before,
-            course: Course::default(),
+            trace: TxnTrace::default(),
         })
     }
 
@@ -142,114 +140,6 @@ impl Applier {
         self.remove_range(run, slots, range, &mut removed)?;
         self.auditor.record_delete_range(range, removed.count);
         Ok(self.deleted(removed.count, removed.hash, None))
-    }
-
-    pub(crate) fn transact(
-        &mut self,
-        run: &mut Run,
-        slots: &mut Slots,
-        transaction: &Transaction,
-    ) -> Result<Effect, ApplyError> {
-        let (mut chosen, mut course) = (Vec::new(), Course::default());
-        let succeeded = decide(transaction, run, &mut chosen, &mut course)?;
-        let missing = chosen.iter().find_map(|operation| {
-            let TransactionOperation::Put { lease, .. } = operation else { return None };
-            Some(*lease).filter(|lease| *lease > 0 && !self.leases.exists(*lease))
-        });
-        if let Some(lease) = missing {
-            return Ok(no_lease(lease));
-        }
-        if self.state.level >= Level::FOUR
-            && let Some(bytes) = response_size::excess(run, &chosen)?
-        {
-            return Ok(self.undone(Reply::ResponseTooLarge { bytes }));
-        }
-        // No key is written twice, so it does not matter what comes first.
-        let (mut puts, mut removed) = (Vec::new(), Removed::default());
-        let revision = self.state.revision + 1;
-        for operation in chosen {
-            match operation {
-                TransactionOperation::Put { key, value, lease, .. } => {
-                    let before = transaction::row(run, key)?.map(|row| self.as_previous(row));
-                    let ordinal = puts.len() as u64;
-                    let header = RowHeader::after(before.as_ref(), revision, *lease, ordinal);
-                    puts.push(Put { key, value, header, before });
-                }
-                TransactionOperation::Delete { key, .. } => {
-                    if let Some(row) = transaction::row(run, key)? {
-                        let row = self.as_previous(row);
-                        self.auditor.record_delete(key);
-                        self.remove(run, slots, &[(key.clone(), row)], &mut removed)?;
-                    }
-                }
-                TransactionOperation::DeleteRange { range } => {
-                    let others = removed.count;
-                    self.remove_range(run, slots, range, &mut removed)?;
-                    self.auditor.record_delete_range(range, removed.count - others);
-                    course.removed.push(removed.count - others);
-                }
-                TransactionOperation::Get { .. }
-                | TransactionOperation::Range { .. }
-                | TransactionOperation::Transaction(_) => {}
-            }
-        }
-        self.finish_transaction(run, slots, (&puts, &removed), (succeeded, course))
-    }
-
-    /// Writes the puts of a transaction that has removed something before, or not.
-    pub(crate) fn finish_transaction(
-        &mut self,
-        run: &mut Run,
-        slots: &mut Slots,
-        (puts, removed): (&[Put<'_>], &Removed),
-        (succeeded, course): (bool, Course),
-    ) -> Result<Effect, ApplyError> {
-        let (count, mut others) = (puts.len() as u64 + removed.count, removed.hash);
-        let wrote = !puts.is_empty() || removed.revision.is_some();
-        if !puts.is_empty() {
-            let revision = removed.revision.unwrap_or_else(|| self.next_revision());
-            let mut rows = Vec::with_capacity(puts.len());
-            let mut meta = Vec::new();
-            for put in puts {
-                meta.append(&mut self.encode_row(put));
-                others = xxh3_64_with_seed(&self.row, others);
-                rows.push(self.row.clone());
-            }
-            let ops = puts.iter().zip(&rows);
-            let ops: Vec<Op<'_>> =
-                ops.map(|(put, row)| Op::Put { key: put.key, value: row }).collect();
-            match removed.revision {
-                Some(_begun) => run.apply_more(DATA, &ops)?,
-                None => run.apply(DATA, SequenceNumber(revision), &ops)?,
-            }
-            write_rows(run, &meta)?;
-            for put in puts {
-                let Put { key, value, header, before } = put;
-                let row =
-                    Row { header: *header, mod_revision: revision, value: Bytes::clone(value) };
-                self.tell(revision, key, Some(&row), before.as_ref());
-                slots.set(key, Some(row));
-            }
-        }
-        let revision = self.state.revision;
-        Ok(Effect {
-            change: StateChange {
-                outcome: outcome::TRANSACTED,
-                revision,
-                count,
-                others,
-                version: u64::from(succeeded),
-                ..StateChange::default()
-            },
-            reply: Some(Reply::Transacted { revision, wrote }),
-            before: None,
-            course,
-        })
-    }
-
-    /// Nothing has happened, for this reason.
-    pub(crate) fn undone(&self, reply: Reply) -> Effect {
-        Effect { reply: Some(reply), ..self.refused(None) }
     }
 
     pub(crate) fn grant(
@@ -370,7 +260,7 @@ impl Applier {
     }
 
     /// Makes the row of a value in `self.row`. Returns what changes about the leases it hangs on.
-    fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
+    pub(crate) fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
         let lease = put.header.lease;
         self.auditor.record_put(put.key, lease);
         put.header.encode_with(put.value, &mut self.row);
@@ -426,7 +316,7 @@ impl Applier {
             change: StateChange { outcome: outcome::REFUSED, revision, ..StateChange::default() },
             reply: Some(Reply::Refused { revision }),
             before,
-            course: Course::default(),
+            trace: TxnTrace::default(),
         }
     }
 
@@ -442,7 +332,7 @@ impl Applier {
             },
             reply: Some(Reply::Deleted { revision, count }),
             before,
-            course: Course::default(),
+            trace: TxnTrace::default(),
         }
     }
 }
@@ -452,7 +342,7 @@ pub(crate) fn detached(key: &[u8], lease: u64) -> Option<MetaRow> {
     (lease > 0).then(|| (attachment(lease, key), None))
 }
 
-fn no_lease(lease: u64) -> Effect {
+pub(crate) fn no_lease(lease: u64) -> Effect {
     let effect = Effect::of_ids(outcome::LEASE_UNKNOWN, &[lease]);
     Effect { reply: Some(Reply::NoLease { lease }), ..effect }
 }

@@ -1,11 +1,11 @@
 //! What has to be permitted for each operation.
 
-use kv_types::{
-    AccessChange, Compare, CompareKeys, Condition, KeyRange, OrderedOperation, OrderedTransaction,
-    Transaction, TransactionOperation, Update,
-};
+use kv_types::{AccessChange, CompareKeys, Condition, KeyRange, OrderedTransaction, Update};
 
-use crate::command::Operation;
+use crate::{
+    command::Operation,
+    txn_view::{Part, PutOp, Txn, TxnOp},
+};
 
 /// Keys that somebody wants to read or write.
 #[derive(Clone, Copy, Debug)]
@@ -77,12 +77,8 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
         | Operation::Delete { key, condition }
         | Operation::Update(Update { key, condition, .. }) => on_one(key, condition),
         Operation::DeleteRange { range } => vec![Need::Write(Keys::Range(range))],
-        Operation::Transaction(transaction) => {
-            let mut needs = vec![Need::Something];
-            needs_of_transaction(transaction, &mut needs);
-            needs
-        }
-        Operation::Ordered(transaction) => needs_of_ordered(transaction),
+        Operation::Transaction(txn) => needs_of_txn(Txn::Snapshot(txn)),
+        Operation::Ordered(txn) => needs_of_txn(Txn::Ordered(txn)),
         Operation::RegisterSession
         | Operation::GrantLease { .. }
         | Operation::GrantLeaseAs { .. }
@@ -103,88 +99,47 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
     }
 }
 
-fn need_of_compare(compare: &Compare) -> Need<'_> {
-    Need::Read(match &compare.keys {
-        CompareKeys::One(key) => Keys::One(key),
-        CompareKeys::Range(range) => Keys::Range(range),
-    })
+/// Returns the permissions that an ordered transaction requires.
+pub fn needs_of_ordered(transaction: &OrderedTransaction) -> Vec<Need<'_>> {
+    needs_of_txn(Txn::Ordered(transaction))
 }
 
-/// Everything that has to be permitted for a transaction in order.
-pub fn needs_of_ordered(transaction: &OrderedTransaction) -> Vec<Need<'_>> {
+fn needs_of_txn(txn: Txn<'_>) -> Vec<Need<'_>> {
     let mut needs = vec![Need::Something];
-    add_needs_of_ordered(transaction, &mut needs);
+    for part in txn.parts() {
+        match part {
+            Part::Compare(compare) => needs.push(Need::Read(match &compare.keys {
+                CompareKeys::One(key) => Keys::One(key),
+                CompareKeys::Range(range) => Keys::Range(range),
+            })),
+            Part::Op(
+                TxnOp::Put(PutOp { key, return_previous, .. })
+                | TxnOp::Delete { key, return_previous },
+            ) => {
+                needs.push(Need::Write(Keys::One(key)));
+                needs.extend(return_previous.then_some(Need::Read(Keys::One(key))));
+            }
+            Part::Op(TxnOp::DeleteRange(range)) => needs.push(Need::Write(Keys::Range(range))),
+            Part::Op(TxnOp::Get(key)) => needs.push(Need::Read(Keys::One(key))),
+            Part::Op(TxnOp::Range(read)) => needs.push(Need::Read(Keys::Range(read.range))),
+            Part::Op(TxnOp::Nested(_)) => {}
+        }
+    }
     needs
 }
 
-fn add_needs_of_ordered<'a>(transaction: &'a OrderedTransaction, needs: &mut Vec<Need<'a>>) {
-    needs.extend(transaction.when.iter().map(need_of_compare));
-    for operation in transaction.operations() {
-        match operation {
-            OrderedOperation::Put(update) => {
-                needs.push(Need::Write(Keys::One(&update.key)));
-                if update.return_previous {
-                    needs.push(Need::Read(Keys::One(&update.key)));
-                }
-            }
-            OrderedOperation::Delete(range) => needs.push(Need::Write(Keys::Range(range))),
-            OrderedOperation::Read(read) => needs.push(Need::Read(Keys::Range(&read.range))),
-            OrderedOperation::Transaction(nested) => add_needs_of_ordered(nested, needs),
-        }
-    }
-}
-
-fn needs_of_transaction<'a>(transaction: &'a Transaction, needs: &mut Vec<Need<'a>>) {
-    needs.extend(transaction.when.iter().map(need_of_compare));
-    for operation in transaction.then.iter().chain(&transaction.otherwise) {
-        match operation {
-            TransactionOperation::Put { key, return_previous, .. }
-            | TransactionOperation::Delete { key, return_previous } => {
-                needs.push(Need::Write(Keys::One(key)));
-                if *return_previous {
-                    needs.push(Need::Read(Keys::One(key)));
-                }
-            }
-            TransactionOperation::DeleteRange { range } => {
-                needs.push(Need::Write(Keys::Range(range)));
-            }
-            TransactionOperation::Get { key } => needs.push(Need::Read(Keys::One(key))),
-            TransactionOperation::Range { range, .. } => needs.push(Need::Read(Keys::Range(range))),
-            TransactionOperation::Transaction(nested) => needs_of_transaction(nested, needs),
-        }
-    }
-}
-
-/// The leases that an operation attaches keys to, or ends.
+/// Returns the leases that an operation attaches keys to, or revokes.
 pub fn leases_used(operation: &Operation) -> Vec<u64> {
-    fn of_transaction(transaction: &Transaction, leases: &mut Vec<u64>) {
-        for operation in transaction.then.iter().chain(&transaction.otherwise) {
-            match operation {
-                TransactionOperation::Put { lease, .. } => leases.push(*lease),
-                TransactionOperation::Transaction(nested) => of_transaction(nested, leases),
-                TransactionOperation::Delete { .. }
-                | TransactionOperation::DeleteRange { .. }
-                | TransactionOperation::Get { .. }
-                | TransactionOperation::Range { .. } => {}
-            }
-        }
-    }
-    fn of_ordered(transaction: &OrderedTransaction, leases: &mut Vec<u64>) {
-        for operation in transaction.operations() {
-            match operation {
-                OrderedOperation::Put(update) => leases.push(update.lease),
-                OrderedOperation::Transaction(nested) => of_ordered(nested, leases),
-                OrderedOperation::Delete(_) | OrderedOperation::Read(_) => {}
-            }
-        }
+    fn of_txn(txn: Txn<'_>) -> impl Iterator<Item = u64> {
+        txn.all_puts().map(|put| put.lease).filter(|lease| *lease > 0)
     }
     let mut leases = Vec::new();
     match operation {
         Operation::Update(Update { lease, .. }) | Operation::RevokeLease { lease } => {
-            leases.push(*lease);
+            leases.extend((*lease > 0).then_some(*lease));
         }
-        Operation::Transaction(transaction) => of_transaction(transaction, &mut leases),
-        Operation::Ordered(transaction) => of_ordered(transaction, &mut leases),
+        Operation::Transaction(txn) => leases.extend(of_txn(Txn::Snapshot(txn))),
+        Operation::Ordered(txn) => leases.extend(of_txn(Txn::Ordered(txn))),
         Operation::RegisterSession
         | Operation::Put { .. }
         | Operation::Delete { .. }
@@ -202,6 +157,5 @@ pub fn leases_used(operation: &Operation) -> Vec<u64> {
         | Operation::Check(_)
         | Operation::ScanRows(_) => {}
     }
-    leases.retain(|lease| *lease > 0);
     leases
 }

@@ -107,10 +107,7 @@ fn records_list_exactly_the_written_keys() {
             assert_eq!(summary.deleted_count, deleted.len() as u64, "{context}");
             assert!(summary.deleted.iter().all(|key| deleted.contains(key)), "{context}");
             summary.deleted_ranges.extend(summary.deleted.iter().map(only));
-            let is_listed = |key: &Bytes| {
-                let mut ranges = summary.deleted_ranges.iter();
-                ranges.any(|it| it.start <= *key && it.end.as_ref().is_none_or(|end| key < end))
-            };
+            let is_listed = |key: &Bytes| summary.deleted_ranges.iter().any(|it| it.contains(key));
             assert!(summary.kind == "lease" || deleted.iter().all(is_listed), "{context}");
         }
     }

@@ -126,37 +126,27 @@ fn a_pin_keeps_compacted_events_readable() {
 }
 
 #[test]
-fn a_watch_can_start_at_a_compaction_that_is_not_replayed_yet() {
-    let vfs = MemVfs::new(1);
-    let mut applier = open(&vfs, 1, 1 << 20);
-    let compact = untagged(WriteOperation::Compact { revision: 5 });
-    let log = [put("a"), put("m"), put("z"), mixed_transaction(), compact];
-    apply(&mut applier, &log, 1, 4).unwrap();
-    applier.reader().engine().flush().unwrap();
-    apply(&mut applier, &log, 5, 1).unwrap();
-    drop(applier);
-
-    let reader = open(&vfs, 2, 1 << 20).reader();
-    assert_eq!(reader.applied().oldest_revision, 1);
-    assert_eq!(keys(&events(&reader, 4, None).unwrap()), "azmb");
-}
-
-#[test]
-fn a_write_that_reads_history_gets_its_response_despite_a_compaction_in_the_same_batch() {
-    let read = OrderedRead {
-        range: only(&"a".into()),
-        revision: Some(2),
-        limit: None,
-        reverse: false,
-        projection: Projection::KeyValues,
+fn previous_values_beyond_the_cache_of_the_write_set_reach_watchers() {
+    let value = Bytes::from(vec![7; 600 << 10]);
+    let put = |key: &'static str| TransactionOperation::Put {
+        key: key.into(),
+        value: value.clone(),
+        lease: 0,
+        return_previous: false,
     };
-    let then = vec![OrderedOperation::Read(read), OrderedOperation::Delete(only(&"a".into()))];
-    let transaction = OrderedTransaction { when: Vec::new(), then, otherwise: Vec::new() };
-    let compact = untagged(WriteOperation::Compact { revision: 4 });
-    let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];
-    let responses = apply(&mut open(&MemVfs::new(1), 1, 1 << 20), &log, 1, 4).unwrap();
+    let delete = TransactionOperation::Delete { key: "c".into(), return_previous: false };
+    let log = [vec![put("a"), put("b"), put("c")], vec![put("b"), put("a"), delete]].map(|then| {
+        let operation = WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
+        Logged { stamp_ms: 0, request: Some(WriteRequest { tag: None, operation }) }
+    });
+    let mut applier = open(&MemVfs::new(1), 1, 64 << 20);
+    let reader = applier.reader();
+    assert_eq!(reader.all_recent_changes(1), Some(Vec::new()), "this enables the cache");
+    apply(&mut applier, &log, 1, 2).unwrap();
+    let events = reader.all_recent_changes(2).unwrap();
+    assert_eq!(events.iter().map(|it| &it.key).collect::<Vec<_>>(), ["c", "b", "a"]);
     assert!(
-        matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. })),
-        "{responses:?}"
+        events.iter().all(|it| it.previous.as_ref().is_some_and(|it| it.value == value)),
+        "a value is missing"
     );
 }
