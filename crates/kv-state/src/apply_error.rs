@@ -3,7 +3,7 @@
 use lsm_store::{Error, coding::DecodeError};
 use raft_core::{LogIndex, LogPos};
 
-use crate::{command::CommandError, level::UnknownLevel, small_file::SmallFileError};
+use crate::{command::CommandError, datadir::small_file::SmallFileError, level::UnknownLevel};
 
 /// Why the state machine cannot go on, or cannot start.
 #[derive(Debug, thiserror::Error)]

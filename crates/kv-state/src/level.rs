@@ -18,10 +18,10 @@
 
 use std::fmt;
 
-use kv_types::{Levels, Request, WireError, WriteOperation, WriteRequest};
+use kv_types::{AccessChange, Levels, Request, Secret, WireError, WriteOperation, WriteRequest};
 use lsm_store::formats::Formats;
 
-use crate::access::level_of;
+use crate::user::subjects;
 
 /// This program's release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
@@ -152,6 +152,50 @@ pub const fn needed(request: &Request) -> Level {
         | Request::Admin(_)
         | Request::Watch(_) => Level::ONE,
     }
+}
+
+/// Returns the feature level that a change requires.
+pub const fn level_of(change: &AccessChange) -> Level {
+    let (user, role) = subjects(change);
+    // Older nodes reject such names.
+    if has_colon(user.as_bytes()) || has_colon(role.as_bytes()) {
+        return Level::FOUR;
+    }
+    match change {
+        AccessChange::InitTokenKey { .. }
+        | AccessChange::RotateTokenKey { .. }
+        | AccessChange::Restore { .. } => Level::FOUR,
+        // Older nodes would store a bcrypt hash, but could not verify it.
+        AccessChange::AddUser { secret: Secret::Hash(hash), .. }
+        | AccessChange::SetSecret { secret: Secret::Hash(hash), .. }
+            if matches!(hash.as_bytes(), [b'$', b'2', ..]) =>
+        {
+            Level::FOUR
+        }
+        AccessChange::AddUser { .. }
+        | AccessChange::SetSecret { .. }
+        | AccessChange::RemoveUser { .. }
+        | AccessChange::SignOut { .. }
+        | AccessChange::Grant { .. }
+        | AccessChange::Revoke { .. }
+        | AccessChange::AddRole { .. }
+        | AccessChange::RemoveRole { .. }
+        | AccessChange::Allow { .. }
+        | AccessChange::Deny { .. }
+        | AccessChange::Enable { .. }
+        | AccessChange::Disable
+        | AccessChange::RequireTls(_) => Level::THREE,
+    }
+}
+
+const fn has_colon(mut name: &[u8]) -> bool {
+    while let [first, rest @ ..] = name {
+        if *first == b':' {
+            return true;
+        }
+        name = rest;
+    }
+    false
 }
 
 /// Whether a write that needs `needed` may be made where `in_force` is the level.

@@ -19,86 +19,44 @@
 //! 4. Everything above the engine's durable position is applied again from the log after a restart, with
 //!    the same result; nothing here syncs on the way of a write.
 
-pub mod access;
-mod answers;
+mod apply;
+mod apply_error;
 pub mod audit;
-mod auditor;
+pub mod command;
 pub mod damage;
-pub mod identity;
+mod datadir;
 pub mod jobs;
+mod keys;
 pub mod level;
 pub mod limits;
-pub mod small_file;
-mod validation;
-
-mod applier;
-mod apply_error;
-mod chunk;
-pub mod command;
-mod cost;
-mod digest;
-mod events;
-mod export;
-mod fields;
-mod first_key;
-mod growth;
-mod import;
-pub mod lease;
-mod listing;
-mod live_store;
-mod loaded;
-mod ordered;
-mod play;
-mod reader;
-mod recent;
-mod removal;
-pub mod response_size;
-mod row;
-mod session;
-mod spans;
-mod state;
+mod model;
+mod read;
 #[cfg(test)]
 mod tests;
-mod transaction;
-mod transaction_codec;
-mod txn_response;
-mod txn_view;
-mod writes;
+mod txn;
+mod user;
+mod validation;
 
-use lsm_store::{Keep, PartitionId, PartitionOptions};
-
-pub use access::{Author, NOBODY, SUPERUSER, UserId};
-pub use answers::is_response_lost;
-pub use applier::Applier;
+pub use apply::{applier::Applier, response::is_response_lost};
 pub use apply_error::ApplyError;
-pub use cost::{Budget, Footprint};
-pub use digest::{Checked, Digest, Slice};
-pub use events::HistoryPin;
-pub use export::{Export, Exported};
-pub use first_key::first_key;
-pub use growth::adds_data;
-pub use lease::{LEASES_MAX, LONG_TTL_MS_MAX, LeaseNews, TTL_MS_MAX, TTL_MS_MIN};
-pub use limits::OPERATIONS_MAX;
-pub(crate) use listing::Listings;
-pub use live_store::{LiveStore, StoreHome};
-pub use reader::StateReader;
-pub use reader::answer_bytes;
-pub use recent::matches;
-pub use session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX};
-pub use state::FIRST_REVISION;
-pub use state::level_of;
-pub use transaction_codec::{successor, written_twice};
-
-/// Keys and values; the sequence number is the store's revision, and history is kept.
-pub const DATA: PartitionId = PartitionId(0);
-
-/// Sessions and leases; only the newest version is kept.
-pub(crate) const META: PartitionId = PartitionId(1);
-
-/// The partitions of the engine, in the order of their ids.
-pub fn partitions() -> Vec<PartitionOptions> {
-    vec![
-        PartitionOptions { name: "data".to_owned(), keep: Keep::All },
-        PartitionOptions { name: "meta".to_owned(), keep: Keep::NewestOnly },
-    ]
-}
+pub use command::{first_key::first_key, growth::adds_data, transaction_codec::written_twice};
+pub use datadir::{identity, small_file};
+pub use keys::{matches, successor};
+pub use limits::{LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN};
+pub use model::{
+    access, lease,
+    lease::{LEASES_MAX, LeaseNews},
+    live_store::{LiveStore, StoreHome},
+    partitions::{DATA, partitions},
+    session::{EVICTED, IDLE_MAX_MS, OUTSTANDING_MAX, SESSIONS_MAX},
+    state::{FIRST_REVISION, level_of},
+};
+pub use read::{
+    cost::{Budget, Footprint},
+    digest::{Checked, Digest, Slice},
+    events::HistoryPin,
+    export::{Export, Exported},
+    reader::{StateReader, answer_bytes},
+    response_size,
+};
+pub use user::{Author, NOBODY, SUPERUSER, UserId};

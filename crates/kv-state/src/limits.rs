@@ -12,6 +12,15 @@ pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 /// The maximum number of operations and comparisons in a transaction, including nested ones.
 pub const OPERATIONS_MAX: usize = 100_000;
 
+/// The shortest time a lease may be given, in milliseconds: shorter ones would end by a slow network.
+pub const TTL_MS_MIN: u64 = 500;
+
+/// The longest, in milliseconds: a year.
+pub const TTL_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1000;
+
+/// The longest of those whose id a client chooses, in milliseconds: what etcd takes.
+pub const LONG_TTL_MS_MAX: u64 = 9_000_000_000_000;
+
 /// Most items of a page.
 pub const PAGE_ITEMS_MAX: usize = 65_536;
 

@@ -9,12 +9,14 @@ use kv_types::{
 };
 
 use crate::{
-    LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN,
-    access::check_change,
-    command::{REVISION_RAISED_MAX, encode},
-    limits::{KEY_BYTES_MAX, Limits},
-    transaction_codec::written_twice,
-    txn_view::{Mode, Part, PutOp, Txn, TxnOp},
+    command::{
+        REVISION_RAISED_MAX,
+        access_change::check_change,
+        encode,
+        transaction_codec::written_twice,
+        txn_view::{Mode, Part, PutOp, Txn, TxnOp},
+    },
+    limits::{KEY_BYTES_MAX, LONG_TTL_MS_MAX, Limits, TTL_MS_MAX, TTL_MS_MIN},
 };
 
 impl Limits {

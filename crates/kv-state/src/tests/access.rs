@@ -4,8 +4,8 @@ use kv_types::{AccessChange, Permission, RESTORE_MARKER, ROOT, Redacted, Restore
 
 use super::*;
 use crate::{
-    access::{Author, NOBODY, SUPERUSER, UserId},
     level::Level,
+    user::{Author, NOBODY, SUPERUSER, UserId},
 };
 
 /// Applies commands, each signed by its author.

@@ -8,8 +8,8 @@ use super::{
     *,
 };
 use crate::{
-    Author,
     audit::{Action, AppliedCommand, AuditOutcome, AuditScope, WriteSummary},
+    user::Author,
 };
 
 fn audited(mut store: Signed, scope: AuditScope) -> Signed {

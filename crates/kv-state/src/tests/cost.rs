@@ -1,7 +1,10 @@
 //! Limits on the work and the response of one command.
 
 use super::*;
-use crate::{Budget, Footprint, level::Level};
+use crate::{
+    level::Level,
+    read::cost::{Budget, Footprint},
+};
 
 const BUDGET: Budget = Budget {
     read_entries: 100,

@@ -3,7 +3,11 @@
 use lsm_store::{Op, PartitionId, Position, SequenceNumber, View};
 
 use super::*;
-use crate::{DATA, META, Slice, command::RowScan};
+use crate::{
+    command::RowScan,
+    model::partitions::{DATA, META},
+    read::digest::Slice,
+};
 
 fn scan() -> RowScan {
     RowScan { node: NODE, start: Bytes::new() }

@@ -4,10 +4,13 @@ use kv_types::{AccessChange, Redacted};
 
 use super::*;
 use crate::{
-    Author, Footprint, adds_data,
-    command::{Origin, RowScan, StateCheck, set_tag, sign, with_origin},
-    first_key,
+    command::{
+        Origin, RowScan, StateCheck, first_key::first_key, growth::adds_data, set_tag, sign,
+        with_origin,
+    },
     level::Level,
+    read::cost::Footprint,
+    user::Author,
 };
 
 const TAG: SessionTag = SessionTag { session: 3, sequence: 2, lowest_unacknowledged: 1 };

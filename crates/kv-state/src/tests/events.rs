@@ -3,7 +3,7 @@
 use lsm_store::Store;
 
 use super::*;
-use crate::HistoryPin;
+use crate::read::events::HistoryPin;
 
 fn request(after: u64) -> WatchRequest {
     let ranges = vec![KeyRange { start: Bytes::new(), end: None }];

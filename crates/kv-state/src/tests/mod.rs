@@ -35,7 +35,7 @@ use super::{
     Applier, IDLE_MAX_MS, LEASES_MAX, LONG_TTL_MS_MAX, StateReader, StoreHome, command, partitions,
 };
 use crate::{
-    identity::IdentityFile,
+    datadir::identity::IdentityFile,
     jobs::{Answer, ApplyDone, ApplyJob, ApplyWaiter},
     limits::Limits,
 };
@@ -233,7 +233,10 @@ fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
             if let Some(WriteRequest { operation: WriteOperation::DeleteRange { range }, .. }) =
                 log.get(ahead - 1).and_then(|logged| logged.request.as_ref())
             {
-                let listing = super::listing::Listing::of(&reader.newest().0, range, |_, _| true);
+                let listing =
+                    crate::read::delete_prefetch::Listing::of(&reader.newest().0, range, |_, _| {
+                        true
+                    });
                 reader.listings().insert(listing.unwrap().unwrap());
                 removed += 1;
             }

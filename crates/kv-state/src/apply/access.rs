@@ -1,0 +1,124 @@
+//! Applies changes of users and roles to the store.
+
+use std::{ops::Bound, sync::Arc};
+
+use kv_types::{AccessChange, KeyRange, RESTORE_MARKER, RestoreMode, WireError};
+use lsm_store::Run;
+
+use crate::{
+    apply::{
+        applier::{Applier, Effect, outcome},
+        chunk::Slots,
+    },
+    apply_error::ApplyError,
+    command::Operation,
+    keys::successor,
+    level::Level,
+    model::{
+        access::{Keys, Need, Unchanged, leases_used},
+        lease::{ATTACHMENT_BYTES, attachment, behind_attachments},
+        partitions::{META, write_rows},
+        session::Reply,
+        state::StateChange,
+    },
+    txn::compare,
+};
+
+impl Applier {
+    pub(crate) fn change_access(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        index: u64,
+        change: &AccessChange,
+    ) -> Result<Effect, ApplyError> {
+        let (access, rows) = match self.access.changed(index, change, self.state.level) {
+            Ok(changed) => changed,
+            Err(why) => return Ok(rejected(why)),
+        };
+        if let AccessChange::Restore { mode, .. } = change {
+            match mode {
+                RestoreMode::DryRun => return Ok(accepted(self.state.revision)),
+                RestoreMode::Apply => {}
+                RestoreMode::Finish { claim } => {
+                    let end = Some(successor(RESTORE_MARKER.as_bytes()));
+                    let marker = KeyRange { start: RESTORE_MARKER.into(), end };
+                    if compare::row(run, &marker.start)?.is_none_or(|row| row.value != *claim) {
+                        return Ok(rejected(Unchanged::NotRestoring));
+                    }
+                    self.delete_range(run, slots, &marker)?;
+                }
+            }
+        }
+        write_rows(run, &rows)?;
+        self.access = Arc::new(access);
+        Ok(accepted(self.state.revision))
+    }
+
+    /// Denies an operation that revokes a lease, or attaches a key to it, unless the user may write all keys of that lease.
+    pub(crate) fn authorize_lease_keys(
+        &self,
+        run: &Run,
+        operation: &Operation,
+    ) -> Result<Option<WireError>, ApplyError> {
+        if self.state.level < Level::FOUR || !self.access.is_enabled() {
+            return Ok(None);
+        }
+        let mut leases = leases_used(operation);
+        let everything = KeyRange::prefix("");
+        if leases.is_empty()
+            || self.access.permits(self.user, Need::Write(Keys::Range(&everything)))
+        {
+            return Ok(None);
+        }
+        leases.sort_unstable();
+        leases.dedup();
+        for lease in leases {
+            if self.leases.exists(lease) && !self.may_write_keys_of(run, lease)? {
+                return Ok(Some(self.access.lease_denied(self.node, self.user, lease)));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Takes one seek per permitted range, however many keys the lease has.
+    fn may_write_keys_of(&self, run: &Run, lease: u64) -> Result<bool, ApplyError> {
+        let (first, end) = (attachment(lease, b""), behind_attachments(lease));
+        let mut iter = run.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
+        let mut is_valid = iter.seek_to_first()?;
+        while is_valid {
+            let key = iter.key().get(ATTACHMENT_BYTES..).unwrap_or_default();
+            let Some(range) = self.access.writable_range(self.user, key) else { return Ok(false) };
+            let Some(range_end) = &range.end else { break };
+            is_valid = iter.seek(&attachment(lease, range_end))?;
+        }
+        Ok(true)
+    }
+
+    /// Discards the token signing key, which release 0.3.0 wrote to the audit log.
+    ///
+    /// This is part of the entry that raises the level, so no crash can leave the key valid at level 4. Apply has no
+    /// randomness, so the leader proposes the new key separately (`server/access/token_key.rs`).
+    pub(crate) fn discard_token_key(
+        &mut self,
+        run: &mut Run,
+        index: u64,
+    ) -> Result<(), ApplyError> {
+        if !self.access.token_key().is_empty() {
+            write_rows(run, &[Arc::make_mut(&mut self.access).discard_token_key(index)])?;
+        }
+        Ok(())
+    }
+}
+
+fn accepted(revision: u64) -> Effect {
+    let change = StateChange { outcome: outcome::ACCESS_CHANGED, ..StateChange::default() };
+    Effect::of(change, Some(Reply::Written { revision }))
+}
+
+fn rejected(why: Unchanged) -> Effect {
+    let why = why as u64;
+    let change =
+        StateChange { outcome: outcome::ACCESS_CHANGED, count: why, ..StateChange::default() };
+    Effect::of(change, Some(Reply::Unchanged { why }))
+}

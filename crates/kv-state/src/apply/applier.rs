@@ -1,0 +1,643 @@
+//! [`Applier`]: the one owner of the state. A committed chunk becomes one run of the engine.
+//!
+//! ```text
+//! decode all ─► begin run ─► resolve the distinct keys (one multi_get)
+//!     per command: session check → condition → next revision → batch → reply → state hash
+//! session rows, if a memtable is about to freeze ─► publish once ─► raise floor and formats ─► answers
+//! ```
+//!
+//! Why session rows wait for the freeze: everything above a flush is replayed from the log, so a row is
+//! needed on disk only once the flush would cut its past off.
+//!
+//! A snapshot of another node replaces the engine in the same order: between two runs, and with it
+//! everything that is kept in memory of the state.
+//!
+//! A failure of the engine, or a command this program does not know, stops the state machine for good:
+//! its callers are told `Storage` (effect unknown), and so is everyone after them.
+
+use std::sync::Arc;
+
+use kv_types::{AdminResponse, Response, WireError};
+use lsm_store::{Error, Position, Run, SequenceNumber, Store, formats::Formats};
+use raft_core::{Entry, LogIndex, LogPos};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{
+    apply::{
+        auditor::Auditor,
+        checks::RecentChecks,
+        chunk::{Placed, Slots, decode, needs_value},
+        response::{Told, fits, key_of},
+    },
+    apply_error::ApplyError,
+    audit::{AppliedCommand, AuditScope},
+    command::{Command, Operation, txn_view::Txn},
+    damage::is_damage,
+    datadir::identity::IdentityFile,
+    jobs::{Answer, Applied, ApplyDone, ApplyJob, ApplyWaiter},
+    level::Level,
+    limits::Limits,
+    model::{
+        access::{Access, Keys, LiveAccess, Need, leases_used},
+        lease::{LeaseNews, LeaseTable},
+        live_store::LiveStore,
+        loaded::Loaded,
+        partitions::{DATA, write_rows},
+        row::Row,
+        session::{Reply, SessionTable, Verdict},
+        state::{FIRST_REVISION, State, StateChange},
+    },
+    read::{
+        delete_prefetch::Listings,
+        digest::Checked,
+        event_cache::{Noted, Recent},
+        reader::StateReader,
+    },
+    txn::compare::TxnTrace,
+    user::{Author, NOBODY, UserId},
+};
+
+/// How often a run is tried while the engine says it is stalled; each try waits for a while itself.
+const STALLS_MAX: u32 = 10;
+
+/// Outcomes as they enter the state hash; never renumbered.
+pub(crate) mod outcome {
+    pub(crate) const REGISTERED: u64 = 1;
+    pub(crate) const WRITTEN: u64 = 2;
+    pub(crate) const DELETED: u64 = 3;
+    pub(crate) const REFUSED: u64 = 4;
+    pub(crate) const TICKED: u64 = 5;
+    pub(crate) const REPEATED: u64 = 6;
+    pub(crate) const SESSION_UNKNOWN: u64 = 7;
+    pub(crate) const OUT_OF_ORDER: u64 = 8;
+    pub(crate) const TRANSACTED: u64 = 9;
+    pub(crate) const LEASED: u64 = 10;
+    pub(crate) const LEASE_UNKNOWN: u64 = 11;
+    pub(crate) const LEASES_ENDED: u64 = 12;
+    pub(crate) const COMPACTED: u64 = 13;
+    pub(crate) const RAISED: u64 = 14;
+    pub(crate) const LEVEL_RAISED: u64 = 15;
+    pub(crate) const LEASES_EXTENDED: u64 = 16;
+    pub(crate) const ACCESS_CHANGED: u64 = 17;
+    pub(crate) const DENIED: u64 = 18;
+    pub(crate) const CHECKED: u64 = 19;
+    pub(crate) const IMPORTED: u64 = 20;
+}
+
+/// Applies committed entries to the engine. Owned by one thread.
+#[derive(Debug)]
+pub struct Applier {
+    pub(crate) node: u64,
+    /// The engine this writes to: the one in force.
+    store: Store,
+    live: LiveStore,
+    pub(crate) reader: StateReader,
+    pub(crate) state: State,
+    sessions: SessionTable,
+    pub(crate) leases: LeaseTable,
+    /// What became of leases and was not told yet.
+    pub(crate) lease_news: Vec<LeaseNews>,
+    pub(crate) access: Arc<Access>,
+    /// The same as everybody else sees it.
+    pub(crate) live_access: LiveAccess,
+    pub(crate) auditor: Auditor,
+    /// Checks that were not told yet.
+    pub(crate) checks: RecentChecks,
+    /// Who has asked for the command that is being applied.
+    pub(crate) user: UserId,
+    /// Keys of ranges that are about to be deleted.
+    pub(crate) listings: Listings,
+    recent: Recent,
+    /// Changes of the run under way, if somebody watches.
+    pub(crate) changes: Option<Noted>,
+    /// The floor that is in force in the engine.
+    floor: u64,
+    /// The version of its formats that is in force there.
+    formats: Formats,
+    /// It names a level before the state has it.
+    identity: IdentityFile,
+    /// What is answered since nothing is applied any more.
+    failed: Option<ApplyDone>,
+    /// The bytes of the row being written; kept for its capacity.
+    pub(crate) row: Vec<u8>,
+}
+
+/// What a command did.
+pub(crate) struct Effect {
+    pub(crate) change: StateChange,
+    /// What the session remembers.
+    pub(crate) reply: Option<Reply>,
+    /// The key before, for answers.
+    pub(crate) before: Option<Row>,
+    /// What is known of a transaction.
+    pub(crate) trace: TxnTrace,
+}
+
+impl Applier {
+    pub fn open(
+        node: u64,
+        live: LiveStore,
+        limits: &Limits,
+        identity: IdentityFile,
+    ) -> Result<Self, ApplyError> {
+        let store = Store::clone(&live.now());
+        let Loaded { state, sessions, leases, access } = Loaded::from(&store)?;
+        let live_access = LiveAccess::default();
+        live_access.publish(Arc::clone(&access));
+        live_access.replace_leases(leases.owners());
+        let recent = Recent::default();
+        recent.reset(state.revision);
+        let reader =
+            StateReader::new(node, live.clone(), recent.clone(), live_access.clone(), limits);
+        Ok(Self {
+            node,
+            listings: reader.listings().clone(),
+            reader,
+            floor: store.floor(DATA).0,
+            formats: store.formats(),
+            store,
+            live,
+            state,
+            sessions,
+            lease_news: leases.all().into(),
+            leases,
+            access,
+            live_access,
+            auditor: Auditor::default(),
+            checks: RecentChecks::default(),
+            user: NOBODY,
+            recent,
+            changes: None,
+            identity,
+            failed: None,
+            row: Vec::new(),
+        })
+    }
+
+    /// Reads of the state this applies to.
+    pub fn reader(&self) -> StateReader {
+        self.reader.clone()
+    }
+
+    /// The state in numbers.
+    #[must_use]
+    pub fn applied(&self) -> Applied {
+        self.state.applied(LogIndex(self.store.durable_position().index))
+    }
+
+    /// Does one job and says who gets which answer. Reads the engine; syncs only when history is let
+    /// go of.
+    ///
+    /// After the first [`ApplyDone::Failed`] every later job fails too.
+    pub fn handle<W>(&mut self, job: ApplyJob<W>) -> (ApplyDone, Vec<(W, Answer)>) {
+        let (entries, waiters) = match job {
+            ApplyJob::Entries { entries, waiters } => (entries, waiters),
+            ApplyJob::Flush => {
+                let flushed = |this: &mut Self| {
+                    this.add_session_rows()?;
+                    match this.store.start_flush() {
+                        // It is tried again by itself.
+                        Err(Error::NoSpace { .. }) => Ok(()),
+                        Err(error) if error.is_full_disk() => Ok(()),
+                        started => Ok(started?),
+                    }
+                };
+                return (self.attempt(flushed), Vec::new());
+            }
+            ApplyJob::Adopt { at } => return (self.attempt(|this| this.adopt(at)), Vec::new()),
+        };
+        if let Some(failure) = &self.failed {
+            let reason = failure.reason().to_owned();
+            let answers = self.refuse(waiters, &reason);
+            return (failure.clone(), answers);
+        }
+        let result = self.apply_and_pin(&entries, &waiters);
+        match result {
+            Ok(answers) => {
+                let answers = waiters.into_iter().map(|waiting| waiting.waiter).zip(answers);
+                (ApplyDone::Applied(self.applied()), answers.collect())
+            }
+            Err(error) => {
+                let failure = self.fail(&error);
+                (failure, self.refuse(waiters, &error.to_string()))
+            }
+        }
+    }
+
+    /// What became of leases since the last time, at first all there are:
+    /// `ConsensusInput::Leases`, to be given before the result of the job.
+    pub fn take_lease_news(&mut self) -> Vec<LeaseNews> {
+        std::mem::take(&mut self.lease_news)
+    }
+
+    /// Sets which of the commands applied from now on are audited.
+    pub const fn set_audit_scope(&mut self, scope: AuditScope) {
+        self.auditor.scope = scope;
+    }
+
+    /// Returns the audit records since the last call, in log order. Unless auditing is off, call it after every job.
+    pub fn take_audit(&mut self) -> Vec<AppliedCommand> {
+        std::mem::take(&mut self.auditor.published)
+    }
+
+    /// Whether an [`ApplyJob`] has to wait, since the engine has no room for what it writes. To be asked before
+    /// each; the answer changes by itself when there is space on the disk again.
+    #[must_use]
+    pub fn waits_for_space(&self) -> bool {
+        self.store.waits_for_space()
+    }
+
+    /// Nothing is applied any more.
+    fn fail(&mut self, error: &ApplyError) -> ApplyDone {
+        let reason = error.to_string();
+        let failure = match error {
+            ApplyError::Engine(error) if is_damage(error) => {
+                // Looked at again and recorded, so that the next start knows of it. If it was a fault of the memory,
+                // the next start finds nothing.
+                let _recorded = self.store.damage().is_ok();
+                ApplyDone::Damaged { reason }
+            }
+            // The next start sees it too, and mends it.
+            ApplyError::SnapshotMissing { .. } => ApplyDone::Damaged { reason },
+            ApplyError::Engine(_)
+            | ApplyError::Level(_)
+            | ApplyError::Mark(_)
+            | ApplyError::Command { .. }
+            | ApplyError::Row { .. }
+            | ApplyError::SessionsBehind { .. } => ApplyDone::Failed { reason },
+        };
+        self.failed = Some(failure.clone());
+        failure
+    }
+
+    fn refuse<W>(&self, waiters: Vec<ApplyWaiter<W>>, reason: &str) -> Vec<(W, Answer)> {
+        let error = WireError::Storage { node: self.node, reason: reason.to_owned() };
+        waiters.into_iter().map(|waiting| (waiting.waiter, Err(error.clone()))).collect()
+    }
+
+    /// Does what nobody waits for.
+    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ApplyError>) -> ApplyDone {
+        if let Some(failure) = &self.failed {
+            return failure.clone();
+        }
+        match work(self) {
+            Ok(()) => ApplyDone::Applied(self.applied()),
+            Err(error) => self.fail(&error),
+        }
+    }
+
+    /// Takes over the snapshot that waits beside the engine. Readers see the old state or the new one.
+    fn adopt(&mut self, at: LogPos) -> Result<(), ApplyError> {
+        let home = self.live.home();
+        let Some(staged) = home.staged(at)? else {
+            let dir = home.dir.display().to_string();
+            return Err(ApplyError::SnapshotMissing { at, dir });
+        };
+        let store = self.store.clone().adopt(staged)?;
+        let loaded = Loaded::from(&store)?;
+        (self.state, self.sessions, self.leases) = (loaded.state, loaded.sessions, loaded.leases);
+        self.lease_news.extend(self.leases.all());
+        self.access = loaded.access;
+        self.live_access.publish(Arc::clone(&self.access));
+        self.live_access.replace_leases(self.leases.owners());
+        self.floor = store.floor(DATA).0;
+        self.formats = store.formats();
+        self.store = store.clone();
+        self.live.replace(store);
+        self.recent.reset(self.state.revision);
+        Ok(())
+    }
+
+    /// The end of a node that was asked to stop: brings everything applied into tables, waits for that,
+    /// and releases the engine, so that the next start replays nothing.
+    ///
+    /// # Errors
+    /// What failed; the log still holds everything.
+    pub fn close(mut self) -> Result<(), ApplyError> {
+        if self.failed.is_none() {
+            self.add_session_rows()?;
+            self.store.flush()?;
+        }
+        Ok(self.store.close()?)
+    }
+
+    /// Writes the sessions that changed since the last freeze beside the position they belong to: a flush
+    /// cuts off the past from which they could be replayed.
+    fn add_session_rows(&mut self) -> Result<(), Error> {
+        if !self.sessions.is_dirty() {
+            return Ok(());
+        }
+        let mut run = self.store.begin_addendum()?;
+        write_rows(&mut run, &self.sessions.take_dirty_rows())?;
+        run.publish()
+    }
+
+    /// Applies `entries` as one run. The answers are in the order of `waiters`.
+    pub fn apply<W>(
+        &mut self,
+        entries: &[Entry],
+        waiters: &[ApplyWaiter<W>],
+    ) -> Result<Vec<Answer>, ApplyError> {
+        let (Some(first), Some(last)) = (entries.first(), entries.last()) else {
+            return Ok(Vec::new());
+        };
+        assert!(
+            first.pos.index == self.state.pos.index.next(),
+            "entries from {} on were to be applied, {} is applied",
+            first.pos.index,
+            self.state.pos.index
+        );
+        let commands = decode(entries, self.identity.newest_level())?;
+        self.changes = self.recent.is_wanted().then(Noted::default);
+        let mut run = self.begin_run(Position {
+            index: last.pos.index.0,
+            term: last.pos.term.0,
+            extra: Vec::new(),
+        })?;
+        let needs_value = needs_value(&commands, waiters);
+        let mut slots = Slots::resolve(&commands, &run, &needs_value, |row| self.as_previous(row))?;
+        let mut told = Vec::with_capacity(waiters.len());
+        let mut waiting = waiters.iter().peekable();
+        for (at, placed) in commands.iter().enumerate() {
+            let waiter = waiting.next_if(|waiter| waiter.index == placed.index);
+            let answer = self.apply_command(
+                &mut run,
+                &mut slots,
+                at,
+                placed,
+                waiter.map(|w| w.return_previous),
+            )?;
+            told.extend(answer);
+        }
+        assert!(
+            told.len() == waiters.len(),
+            "{} of {} callers wait for entries that are not commands of this chunk",
+            waiters.len() - told.len(),
+            waiters.len()
+        );
+        self.state.pos = last.pos;
+        self.state.session_changes = self.sessions.changes();
+        self.state.sessions = self.sessions.len();
+        if self.store.freeze_is_due() {
+            write_rows(&mut run, &self.sessions.take_dirty_rows())?;
+        }
+        run.set_extra(self.state.extra())?;
+        // Before the data: what was written after a permission was withdrawn is never read by it.
+        if self.live_access.epoch() != self.access.epoch() {
+            self.live_access.publish(Arc::clone(&self.access));
+        }
+        run.publish()?;
+        self.auditor.publish();
+        self.recent.publish(self.changes.take(), self.state.revision);
+        // What a transaction has read is read again for its answer, also if a compaction came right after it.
+        let answers = told.into_iter().map(|told| self.answer(told)).collect();
+        self.raise_floor()?;
+        self.raise_formats()?;
+        Ok(answers)
+    }
+
+    fn begin_run(&self, position: Position) -> Result<Run, Error> {
+        let mut stalls = 0;
+        loop {
+            match self.store.begin_promised_run(position.clone()) {
+                Err(Error::Stalled { .. }) if stalls < STALLS_MAX => stalls += 1,
+                result => return result,
+            }
+        }
+    }
+
+    /// Applies one command. Returns an answer if somebody waits for it (`wants_previous` is there).
+    fn apply_command(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        at: usize,
+        placed: &Placed,
+        wants_previous: Option<bool>,
+    ) -> Result<Option<Told>, ApplyError> {
+        let now_ms = self.state.cluster_time_ms.max(placed.stamp_ms);
+        self.state.cluster_time_ms = now_ms;
+        let Command { author, tag, operation } = &placed.command;
+        self.user = author.map_or(NOBODY, |author| author.user);
+        let unauthorized = self.authorize(*author, operation);
+        let wants_previous = wants_previous.map(|it| it && self.may_read_what(*author, operation));
+        let state = &mut self.state;
+        if let Some(tag) = *tag {
+            let (outcome, reply, refusal) = match self.sessions.check(tag, self.user, now_ms) {
+                Verdict::New => (0, None, None),
+                Verdict::Repeat(reply) => (outcome::REPEATED, Some(reply), None),
+                Verdict::Unknown => {
+                    let refusal = WireError::SessionExpired { session: tag.session };
+                    (outcome::SESSION_UNKNOWN, None, Some(refusal))
+                }
+                Verdict::OutOfOrder(reason) => {
+                    let refusal = WireError::BadSequence {
+                        session: tag.session,
+                        sequence: tag.sequence,
+                        reason: reason.to_owned(),
+                    };
+                    (outcome::OUT_OF_ORDER, None, Some(refusal))
+                }
+            };
+            if outcome != 0 {
+                state.fold(
+                    placed.index,
+                    &placed.body,
+                    &StateChange { outcome, ..StateChange::default() },
+                );
+                return Ok(wants_previous.map(|return_previous| match (reply, refusal) {
+                    (Some(_), _) if unauthorized.is_some() => {
+                        let reason = "it was applied, but its answer is not permitted any more";
+                        let reason = reason.to_owned();
+                        Told::Now(Err(WireError::OutcomeUnknown { node: self.node, reason }))
+                    }
+                    (Some(reply), _) if fits(reply, operation) => Told::FromHistory {
+                        reply,
+                        operation: operation.clone(),
+                        return_previous,
+                        trace: TxnTrace::default(),
+                    },
+                    (_, Some(refusal)) => Told::Now(Err(refusal)),
+                    (_, None) => Told::Now(Err(WireError::BadSequence {
+                        session: tag.session,
+                        sequence: tag.sequence,
+                        reason: "it was another operation before".to_owned(),
+                    })),
+                }));
+            }
+        }
+        // After deduplication: keys that were attached since do not concern a retry.
+        let unauthorized = match unauthorized {
+            None => self.authorize_lease_keys(run, operation)?,
+            denied => denied,
+        };
+        if let Some(denied) = unauthorized {
+            let change = StateChange { outcome: outcome::DENIED, ..StateChange::default() };
+            self.state.fold(placed.index, &placed.body, &change);
+            return Ok(wants_previous.map(|_| Told::Now(Err(denied))));
+        }
+        let previous_revision = self.state.revision;
+        self.auditor.begin(placed, &self.access);
+        let effect = match operation {
+            Operation::RegisterSession => {
+                let evicted = self.sessions.register(placed.index.0, self.user, now_ms);
+                Effect::of_ids(outcome::REGISTERED, &evicted)
+            }
+            Operation::Tick => {
+                let expired = self.sessions.expire(now_ms);
+                Effect::of_ids(outcome::TICKED, &expired)
+            }
+            Operation::Put { value, condition, .. } => {
+                self.put(run, slots, slots.slot(at), value, condition)?
+            }
+            Operation::Delete { condition, .. } => {
+                self.delete(run, slots, slots.slot(at), condition)?
+            }
+            Operation::DeleteRange { range } => self.delete_range(run, slots, range)?,
+            Operation::Transaction(transaction) => {
+                self.transact(run, slots, Txn::Snapshot(transaction))?
+            }
+            Operation::Ordered(transaction) => {
+                self.transact(run, slots, Txn::Ordered(transaction))?
+            }
+            Operation::GrantLease { ttl_ms } => {
+                let lease = self.leases.free_id(placed.index.0);
+                self.grant(run, lease, *ttl_ms)?
+            }
+            Operation::GrantLeaseAs { lease, ttl_ms } => self.grant(run, *lease, *ttl_ms)?,
+            Operation::Import(import) => self.import(run, slots, import)?,
+            Operation::RevokeLease { lease } => self.revoke(run, slots, *lease)?,
+            Operation::EndLeases { leases } => self.end_leases(run, slots, leases)?,
+            Operation::ExtendLeases { leases } => self.extend_leases(run, leases)?,
+            Operation::Compact { revision } => self.compact(*revision),
+            Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
+            Operation::RaiseLevel { level, .. } => self.raise_level(run, placed.index.0, *level)?,
+            Operation::Update(update) => self.update(run, slots, slots.slot(at), update)?,
+            Operation::Access(change) => self.change_access(run, slots, placed.index.0, change)?,
+            Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
+                StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
+                None,
+            ),
+        };
+        self.finish_audit(operation, &effect, previous_revision);
+        if let (Some(tag), Some(reply)) = (*tag, effect.reply) {
+            self.sessions.remember(tag, reply);
+        }
+        self.state.fold(placed.index, &placed.body, &effect.change);
+        if let Operation::Check(check) = *operation {
+            let (index, hash) = (placed.index.0, self.state.hash);
+            self.checks.push(Checked::Report { index, hash, check });
+        }
+        Ok(wants_previous.map(|return_previous| {
+            let Some(reply) = effect.reply else {
+                if let Operation::RaiseLevel { .. } = operation {
+                    let level = self.state.level.get();
+                    return Told::Now(Ok(Response::Admin(AdminResponse::LevelRaised { level })));
+                }
+                return Told::Now(Ok(Response::Session { id: placed.index.0 }));
+            };
+            if let Reply::Transacted { .. } = reply {
+                return Told::FromHistory {
+                    reply,
+                    operation: operation.clone(),
+                    return_previous,
+                    trace: effect.trace,
+                };
+            }
+            let shown = effect
+                .before
+                .filter(|_row| return_previous || matches!(reply, Reply::Refused { .. }));
+            let shown = shown.map(|row| row.key_value(key_of(operation)));
+            Told::Now(self.answer_now(reply, operation, shown))
+        }))
+    }
+
+    /// Why an operation is not permitted, if so. The node that took it has looked already: again only if users or roles have
+    /// changed since.
+    fn authorize(&self, author: Option<Author>, operation: &Operation) -> Option<WireError> {
+        if !self.access.is_enabled() {
+            return None;
+        }
+        let is_checked = match author {
+            Some(author) => author.epoch == self.access.epoch(),
+            // The leader lets go of history by itself.
+            None => matches!(operation, Operation::Compact { .. }),
+        };
+        if !is_checked && let Some(need) = self.access.missing(self.user, operation) {
+            return Some(self.access.denied(self.node, self.user, need));
+        }
+        let is_foreign = |lease: &u64| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
+        let foreign = leases_used(operation).into_iter().find(is_foreign)?;
+        if self.access.permits(self.user, Need::Operate) {
+            return None;
+        }
+        Some(self.access.denied(self.node, self.user, Need::Lease(foreign)))
+    }
+
+    /// Whether the previous value of the key may still be shown.
+    fn may_read_what(&self, author: Option<Author>, operation: &Operation) -> bool {
+        let is_checked = author.is_some_and(|author| author.epoch == self.access.epoch());
+        is_checked
+            || operation.on_one_key().is_none_or(|(key, _condition)| {
+                self.access.permits(self.user, Need::Read(Keys::One(key)))
+            })
+    }
+
+    /// From the next entry on everything may be as `level` permits. A level that is in force already, or one that
+    /// leaves another out, changes nothing: two leaders may have logged the same.
+    fn raise_level(&mut self, run: &mut Run, index: u64, level: u16) -> Result<Effect, ApplyError> {
+        let next = self.state.level.next();
+        if level == next.get() {
+            self.identity.raise_level(next)?;
+            self.state.level = next;
+            if next == Level::FOUR {
+                self.discard_token_key(run, index)?;
+            }
+        }
+        let count = self.state.level.get().into();
+        let change =
+            StateChange { outcome: outcome::LEVEL_RAISED, count, ..StateChange::default() };
+        Ok(Effect::of(change, None))
+    }
+
+    /// The level says in which version the engine writes its files. An engine that missed the raise itself, because its
+    /// disk was full or because it came with a snapshot, is told at the next run.
+    fn raise_formats(&mut self) -> Result<(), Error> {
+        let formats = self.state.level.formats();
+        if formats > self.formats {
+            match self.store.set_formats(formats) {
+                Err(Error::NoSpace { .. }) => return Ok(()),
+                raised => raised?,
+            }
+            self.formats = formats;
+        }
+        Ok(())
+    }
+
+    /// Passes the compaction revision on to the engine. The deletes of that revision stay, because a watch may start there.
+    fn raise_floor(&mut self) -> Result<(), Error> {
+        let floor = self.state.floor();
+        if floor > FIRST_REVISION && floor > self.floor {
+            match self.store.set_floor_keeping_deletes(DATA, SequenceNumber(floor)) {
+                // The next run tries again.
+                Err(Error::NoSpace { .. }) => return Ok(()),
+                raised => raised?,
+            }
+            self.floor = floor;
+        }
+        Ok(())
+    }
+}
+
+impl Effect {
+    pub(crate) fn of(change: StateChange, reply: Option<Reply>) -> Self {
+        Self { change, reply, before: None, trace: TxnTrace::default() }
+    }
+
+    pub(crate) fn of_ids(outcome: u64, ids: &[u64]) -> Self {
+        let others = ids.iter().fold(0, |hash, id| xxh3_64_with_seed(&id.to_le_bytes(), hash));
+        let count = ids.len() as u64;
+        let change = StateChange { outcome, count, others, ..StateChange::default() };
+        Self::of(change, None)
+    }
+}

@@ -1,0 +1,165 @@
+//! [`Auditor`]: collects the audit records while commands are applied.
+
+use bytes::Bytes;
+use kv_types::{AccessChange, Condition, KeyRange, ROOT, RestoreMode, Update};
+
+use crate::{
+    apply::{
+        applier::{Applier, Effect},
+        chunk::Placed,
+    },
+    audit::{Action, AppliedCommand, AuditOutcome, AuditScope, WriteSummary},
+    command::{Command, Operation, STAMP_BYTES, origin_of},
+    model::{access::Access, session::Reply},
+    user::{NOBODY, SUPERUSER},
+};
+
+#[derive(Debug, Default)]
+pub(crate) struct Auditor {
+    pub(crate) scope: AuditScope,
+    /// The record of the command being applied, if it is audited.
+    current: Option<AppliedCommand>,
+    /// Records of the current run, which are lost if it fails.
+    unpublished: Vec<AppliedCommand>,
+    pub(crate) published: Vec<AppliedCommand>,
+}
+
+impl Auditor {
+    /// Starts the record of a command that is about to be executed, if it is in scope.
+    pub(crate) fn begin(&mut self, placed: &Placed, access: &Access) {
+        if self.scope == AuditScope::Off {
+            return;
+        }
+        let Some(action) = action_of(&placed.command.operation, self.scope) else { return };
+        let origin = placed.body.get(STAMP_BYTES..).and_then(origin_of);
+        if origin.is_none() && is_internal(&placed.command) {
+            return;
+        }
+        let user = match placed.command.author.map_or(NOBODY, |author| author.user) {
+            SUPERUSER => ROOT.to_owned(),
+            id => access.user_by_id(id).map_or_else(|| format!("#{id}"), |it| it.0.to_owned()),
+        };
+        let (index, outcome) = (placed.index.0, AuditOutcome::Applied);
+        self.current =
+            Some(AppliedCommand { index, user, origin, action, revision: None, outcome });
+    }
+
+    fn summary(&mut self) -> Option<&mut WriteSummary> {
+        match &mut self.current.as_mut()?.action {
+            Action::Write(summary) => Some(summary),
+            Action::Access(_) => None,
+        }
+    }
+
+    pub(crate) fn record_put(&mut self, key: &Bytes, lease: u64) {
+        if let Some(summary) = self.summary() {
+            summary.put.push(key.clone());
+            summary.lease = summary.lease.or((lease > 0).then_some(lease));
+        }
+    }
+
+    /// Records a key that is deleted by name. [`Auditor::count_deleted`] counts it.
+    pub(crate) fn record_delete(&mut self, key: &Bytes) {
+        if let Some(summary) = self.summary() {
+            summary.deleted.push(key.clone());
+        }
+    }
+
+    /// Records a range from which `count` keys were deleted.
+    pub(crate) fn record_delete_range(&mut self, range: &KeyRange, count: u64) {
+        if let Some(summary) = self.summary().filter(|_| count > 0) {
+            summary.deleted_ranges.push(range.clone());
+        }
+    }
+
+    pub(crate) fn count_deleted(&mut self, count: u64) {
+        if let Some(summary) = self.summary() {
+            summary.deleted_count += count;
+        }
+    }
+
+    /// Releases the records of a run that has been published.
+    pub(crate) fn publish(&mut self) {
+        self.published.append(&mut self.unpublished);
+    }
+}
+
+impl Applier {
+    /// Completes the current record, if there is one.
+    pub(crate) fn finish_audit(
+        &mut self,
+        operation: &Operation,
+        effect: &Effect,
+        previous_revision: u64,
+    ) {
+        let Some(mut record) = self.auditor.current.take() else { return };
+        record.revision = Some(self.state.revision).filter(|it| *it > previous_revision);
+        if let (Action::Write(summary), Some(Reply::Leased { lease })) =
+            (&mut record.action, effect.reply)
+        {
+            summary.lease = Some(lease);
+        }
+        record.outcome = match effect.reply {
+            Some(Reply::Refused { .. }) => refusal(operation),
+            Some(Reply::Transacted { .. }) if effect.trace.decisions.first() == Some(&false) => {
+                AuditOutcome::ConditionFailed
+            }
+            Some(Reply::Transacted { .. }) | None => AuditOutcome::Applied,
+            Some(reply) => match self.answer_now(reply, operation, None) {
+                Ok(_) => AuditOutcome::Applied,
+                Err(error) => AuditOutcome::Rejected(error.to_string()),
+            },
+        };
+        self.auditor.unpublished.push(record);
+    }
+}
+
+/// Returns the action to record, or `None` if the operation is out of scope.
+fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
+    let (kind, lease) = match operation {
+        Operation::Access(AccessChange::Restore { mode: RestoreMode::DryRun, .. })
+        | Operation::RegisterSession
+        | Operation::Tick
+        | Operation::EndLeases { .. }
+        | Operation::ExtendLeases { .. }
+        | Operation::RaiseLevel { .. }
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => return None,
+        Operation::Access(change) => return Some(Action::Access(change.clone())),
+        Operation::Put { .. } | Operation::Update(_) => ("put", None),
+        Operation::Delete { .. } => ("delete", None),
+        Operation::DeleteRange { .. } => ("delete_range", None),
+        Operation::Transaction(_) | Operation::Ordered(_) => ("transaction", None),
+        Operation::GrantLease { .. } => ("lease", None),
+        Operation::GrantLeaseAs { lease, .. } | Operation::RevokeLease { lease } => {
+            ("lease", Some(*lease))
+        }
+        Operation::Compact { .. } | Operation::RaiseRevision { .. } => ("compact", None),
+        Operation::Import(_) => ("admin", None),
+    };
+    (scope == AuditScope::Writes)
+        .then(|| Action::Write(WriteSummary { kind, lease, ..WriteSummary::default() }))
+}
+
+/// Returns whether a command without an origin is the leader's own, although clients can issue its kind too.
+fn is_internal(Command { author, tag, operation }: &Command) -> bool {
+    let is_compaction = matches!(operation, Operation::Compact { .. }) && author.is_none();
+    let is_first_key = matches!(operation, Operation::Access(AccessChange::InitTokenKey { .. }))
+        && author.is_none_or(|author| author.user == SUPERUSER);
+    tag.is_none() && (is_compaction || is_first_key)
+}
+
+/// Explains a [`Reply::Refused`], which also stands for failures other than that of a condition.
+fn refusal(operation: &Operation) -> AuditOutcome {
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the others only have conditions")]
+    let reason = match operation {
+        Operation::Update(Update { condition: Condition::Always, .. }) | Operation::Ordered(_) => {
+            "key not found"
+        }
+        Operation::GrantLeaseAs { .. } => "the lease already exists",
+        Operation::RaiseRevision { .. } => "the store has keys, or has reached that revision",
+        Operation::Import(_) => "the store is at another revision",
+        _ => return AuditOutcome::ConditionFailed,
+    };
+    AuditOutcome::Rejected(reason.to_owned())
+}

@@ -1,0 +1,105 @@
+//! Changes that were made in another store, at the revisions that they had there.
+
+use kv_types::{Change, Import};
+use lsm_store::{Op, Run, SequenceNumber};
+use xxhash_rust::xxh3::xxh3_64_with_seed;
+
+use crate::{
+    apply::{
+        applier::{Applier, Effect, outcome},
+        chunk::Slots,
+        writes::detached,
+    },
+    apply_error::ApplyError,
+    model::{
+        lease::attachment,
+        partitions::{DATA, MetaRow, write_rows},
+        row::{Row, RowHeader},
+        session::Reply,
+        state::StateChange,
+    },
+    txn::compare,
+};
+
+impl Applier {
+    pub(crate) fn import(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        import: &Import,
+    ) -> Result<Effect, ApplyError> {
+        if import.after != self.state.revision {
+            return Ok(self.refused(None));
+        }
+        // There may be gaps between the revisions, which only history can tell from what was forgotten.
+        self.changes = None;
+        let mut others = 0;
+        for changes in import.changes.chunk_by(|a, b| a.revision == b.revision) {
+            others = self.import_revision(run, slots, changes, others)?;
+        }
+        if import.revision > self.state.revision {
+            run.apply(DATA, SequenceNumber(import.revision), &[])?;
+            self.state.revision = import.revision;
+        }
+        let revision = self.state.revision;
+        self.state.compacted = self.state.compacted.max(import.oldest.min(revision));
+        let count = import.changes.len() as u64;
+        let change = StateChange {
+            outcome: outcome::IMPORTED,
+            revision,
+            count,
+            others,
+            ..StateChange::default()
+        };
+        Ok(Effect::of(change, Some(Reply::Written { revision })))
+    }
+
+    /// Returns the hash over everything that was imported so far.
+    fn import_revision(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        changes: &[Change],
+        mut hash: u64,
+    ) -> Result<u64, ApplyError> {
+        let Some(revision) = changes.first().map(|change| change.revision) else { return Ok(hash) };
+        let (mut rows, mut meta) = (Vec::with_capacity(changes.len()), Vec::<MetaRow>::new());
+        for (ordinal, Change { key, now, .. }) in (0..).zip(changes) {
+            let left = compare::row(run, key)?.map_or(0, |row| row.header.lease);
+            let lease = now.as_ref().map_or(0, |now| now.lease);
+            if left != lease {
+                meta.extend(detached(key, left));
+                // An old version may name one that had ended when the copy was made.
+                if self.leases.exists(lease) {
+                    meta.push((attachment(lease, key), Some(Vec::new())));
+                }
+            }
+            rows.push(now.as_ref().map(|now| {
+                let (create_revision, version) = (now.create_revision, now.version);
+                let header = RowHeader { create_revision, version, lease, ordinal };
+                header.encode_with(&now.value, &mut self.row);
+                hash = xxh3_64_with_seed(&self.row, hash);
+                slots.set(
+                    key,
+                    Some(Row { header, mod_revision: revision, value: now.value.clone() }),
+                );
+                self.row.clone()
+            }));
+            if now.is_some() {
+                self.auditor.record_put(key, lease);
+            } else {
+                self.auditor.record_delete(key);
+                self.auditor.count_deleted(1);
+                slots.set(key, None);
+            }
+        }
+        let ops = changes.iter().zip(&rows).map(|(change, row)| match row {
+            Some(row) => Op::Put { key: &change.key, value: row },
+            None => Op::Delete { key: &change.key },
+        });
+        run.apply(DATA, SequenceNumber(revision), &ops.collect::<Vec<_>>())?;
+        write_rows(run, &meta)?;
+        self.state.revision = revision;
+        Ok(hash)
+    }
+}

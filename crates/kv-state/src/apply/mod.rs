@@ -1,0 +1,12 @@
+//! The applier, which is the only writer of the state.
+
+mod access;
+pub(crate) mod applier;
+mod auditor;
+mod checks;
+mod chunk;
+mod delete;
+mod execute;
+mod import;
+pub(crate) mod response;
+mod writes;

@@ -1,0 +1,226 @@
+//! What callers are told: at once, or from history, once what their command did is visible.
+
+use bytes::Bytes;
+use kv_types::{KeyValue, Response, WireError};
+
+use crate::{
+    apply::applier::Applier,
+    command::{Operation, txn_view::Txn},
+    jobs::Answer,
+    limits::TRANSACTION_BYTES_MAX,
+    model::{access::Unchanged, session::Reply},
+    read::response_size,
+    txn::compare::TxnTrace,
+};
+
+/// An answer, or what is still missing for it.
+pub(crate) enum Told {
+    Now(Answer),
+    /// What the answer shows is read from history, once the run is published: that of a transaction, or of a repeated
+    /// command.
+    FromHistory {
+        reply: Reply,
+        operation: Operation,
+        return_previous: bool,
+        /// What is known of a transaction.
+        trace: TxnTrace,
+    },
+}
+
+/// The start of the reason of an `OutcomeUnknown` that no retry can resolve. The wire protocol has no other way to mark it.
+const APPLIED: &str = "applied at revision";
+
+/// Returns whether a write took effect although its response cannot be built.
+pub fn is_response_lost(error: &WireError) -> bool {
+    matches!(error, WireError::OutcomeUnknown { reason, .. } if reason.starts_with(APPLIED))
+}
+
+impl Applier {
+    pub(crate) fn answer(&self, told: Told) -> Answer {
+        match told {
+            Told::Now(answer) => answer,
+            Told::FromHistory { reply, operation, return_previous, trace } => {
+                self.answer_from_history(reply, &operation, return_previous, &trace)
+            }
+        }
+    }
+
+    /// The first answer of a command, again: what it shows of the key is read as of then.
+    fn answer_from_history(
+        &self,
+        reply: Reply,
+        operation: &Operation,
+        return_previous: bool,
+        trace: &TxnTrace,
+    ) -> Answer {
+        let reader = &self.reader;
+        if let Reply::Transacted { revision, wrote } = reply {
+            let lost = |error| {
+                let is_rejected = !wrote && matches!(error, WireError::TooLarge { .. });
+                if is_rejected { error } else { self.lost_answer(revision, error) }
+            };
+            if let Some(txn) = Txn::of(operation) {
+                return reader.txn_response(txn, revision, wrote, trace).map_err(lost);
+            }
+        }
+        let at = match reply {
+            Reply::Refused { revision } => Some(revision),
+            Reply::Written { revision } | Reply::Deleted { revision, count: 1 }
+                if return_previous =>
+            {
+                Some(revision - 1)
+            }
+            Reply::Written { .. }
+            | Reply::Deleted { .. }
+            | Reply::Transacted { .. }
+            | Reply::Leased { .. }
+            | Reply::NoLease { .. }
+            | Reply::Compacted { .. }
+            | Reply::Future { .. }
+            | Reply::Unchanged { .. }
+            | Reply::Past { .. }
+            | Reply::TooLarge { .. }
+            | Reply::ResponseTooLarge { .. } => None,
+        };
+        let shown = match at {
+            Some(at) => self.reader.get_at(&key_of(operation), at),
+            None => Ok(None),
+        };
+        match (shown, reply) {
+            (Ok(shown), _) => self.answer_now(reply, operation, shown),
+            (Err(error), Reply::Written { revision } | Reply::Deleted { revision, .. }) => {
+                Err(self.lost_answer(revision, error))
+            }
+            (Err(error), _) => Err(error),
+        }
+    }
+
+    /// What took effect cannot be answered any more: what the answer shows is not there.
+    fn lost_answer(&self, revision: u64, error: WireError) -> WireError {
+        let reason = if let WireError::Compacted { oldest, .. } = error {
+            format!(
+                "{APPLIED} {revision}, but what was there before is compacted; oldest readable is {oldest}"
+            )
+        } else if let WireError::TooLarge { size, limit, .. } = error {
+            format!(
+                "{APPLIED} {revision}, but its answer has {size} bytes, and at most {limit} can be sent"
+            )
+        } else {
+            return error;
+        };
+        WireError::OutcomeUnknown { node: self.node, reason }
+    }
+
+    pub(crate) fn answer_now(
+        &self,
+        reply: Reply,
+        operation: &Operation,
+        shown: Option<KeyValue>,
+    ) -> Answer {
+        Ok(match reply {
+            Reply::Written { revision } => Response::Written { revision, previous: shown },
+            Reply::Deleted { revision, count } => {
+                Response::Deleted { revision, count, previous: shown }
+            }
+            Reply::Refused { revision } => Response::Refused { revision, current: shown },
+            Reply::Leased { lease } => {
+                let (Operation::GrantLease { ttl_ms } | Operation::GrantLeaseAs { ttl_ms, .. }) =
+                    operation
+                else {
+                    return Ok(Response::Lease { lease, ttl_ms: 0 });
+                };
+                Response::Lease { lease, ttl_ms: *ttl_ms }
+            }
+            Reply::Compacted { oldest } => Response::Compacted { oldest },
+            Reply::NoLease { lease } => return Err(WireError::LeaseNotFound { lease }),
+            Reply::Unchanged { why } => {
+                let known = Unchanged::from_number(why);
+                let reason = match (known, operation) {
+                    (Some(unchanged), Operation::Access(change)) => unchanged.reason(change),
+                    _ => "users and roles were not changed".to_owned(),
+                };
+                return Err(WireError::ChangeRefused {
+                    node: self.node,
+                    reason,
+                    retry_after_ms: 0,
+                });
+            }
+            Reply::Future { requested, current } => {
+                return Err(WireError::FutureRevision { node: self.node, requested, current });
+            }
+            Reply::Past { requested, oldest } => {
+                return Err(WireError::Compacted { requested, oldest });
+            }
+            Reply::TooLarge { bytes } => {
+                return Err(WireError::TooLarge {
+                    node: self.node,
+                    what: "transaction, with the values that it keeps,".to_owned(),
+                    size: bytes,
+                    limit: TRANSACTION_BYTES_MAX as u64,
+                    setting: "fixed".to_owned(),
+                });
+            }
+            Reply::ResponseTooLarge { bytes } => {
+                return Err(response_size::too_large(self.node, bytes));
+            }
+            Reply::Transacted { revision, .. } => {
+                let reason = format!("{APPLIED} {revision} as another operation");
+                return Err(WireError::OutcomeUnknown { node: self.node, reason });
+            }
+        })
+    }
+}
+
+/// Whether a remembered reply can be one of this operation.
+pub(crate) const fn fits(reply: Reply, operation: &Operation) -> bool {
+    match operation {
+        Operation::Put { .. } | Operation::RaiseRevision { .. } | Operation::Import(_) => {
+            matches!(reply, Reply::Written { .. } | Reply::Refused { .. })
+        }
+        Operation::Update(_) => {
+            matches!(reply, Reply::Written { .. } | Reply::Refused { .. } | Reply::NoLease { .. })
+        }
+        Operation::Delete { .. } => matches!(reply, Reply::Deleted { .. } | Reply::Refused { .. }),
+        Operation::DeleteRange { .. } => matches!(reply, Reply::Deleted { .. }),
+        Operation::Transaction(_) => {
+            matches!(
+                reply,
+                Reply::Transacted { .. } | Reply::NoLease { .. } | Reply::ResponseTooLarge { .. }
+            )
+        }
+        Operation::Ordered(_) => matches!(
+            reply,
+            Reply::Transacted { .. }
+                | Reply::NoLease { .. }
+                | Reply::Refused { .. }
+                | Reply::Future { .. }
+                | Reply::Past { .. }
+                | Reply::TooLarge { .. }
+                | Reply::ResponseTooLarge { .. }
+        ),
+        Operation::GrantLease { .. } => {
+            matches!(reply, Reply::Leased { .. } | Reply::NoLease { .. })
+        }
+        Operation::GrantLeaseAs { .. } => {
+            matches!(reply, Reply::Leased { .. } | Reply::NoLease { .. } | Reply::Refused { .. })
+        }
+        Operation::RevokeLease { .. } => {
+            matches!(reply, Reply::Deleted { .. } | Reply::NoLease { .. })
+        }
+        Operation::Access(_) => matches!(reply, Reply::Written { .. } | Reply::Unchanged { .. }),
+        Operation::Compact { .. } => {
+            matches!(reply, Reply::Compacted { .. } | Reply::Future { .. })
+        }
+        Operation::RegisterSession
+        | Operation::Tick
+        | Operation::EndLeases { .. }
+        | Operation::ExtendLeases { .. }
+        | Operation::RaiseLevel { .. }
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => false,
+    }
+}
+
+pub(crate) fn key_of(operation: &Operation) -> Bytes {
+    operation.on_one_key().map(|(key, _condition)| key.clone()).unwrap_or_default()
+}

@@ -1,0 +1,362 @@
+//! What each command does to the engine, within the run of its chunk.
+//!
+//! Whoever changes a key keeps three things up to date beside it: the rows of the chunk's keys ([`Slots`]), the keys that
+//! hang on leases, and the changes for those who watch.
+
+use bytes::Bytes;
+use kv_types::{Change, Condition, KeyRange, Update};
+use lsm_store::{Op, Run, SequenceNumber};
+
+use crate::{
+    apply::{
+        applier::{Applier, Effect, outcome},
+        chunk::Slots,
+        delete::Removed,
+    },
+    apply_error::ApplyError,
+    level::Level,
+    model::{
+        lease::{LeaseNews, attachment, lease_key},
+        partitions::{DATA, MetaRow, write_meta, write_rows},
+        row::{Row, RowHeader},
+        session::Reply,
+        state::StateChange,
+    },
+    txn::compare::{self, TxnTrace},
+};
+
+/// A value to be stored.
+pub(crate) struct Put<'a> {
+    pub(crate) key: &'a Bytes,
+    pub(crate) value: &'a Bytes,
+    pub(crate) header: RowHeader,
+    pub(crate) before: Option<Row>,
+}
+
+impl<'a> Put<'a> {
+    /// The key becomes this row.
+    pub(crate) const fn of_row(key: &'a Bytes, row: &'a Row, before: Option<Row>) -> Self {
+        Self { key, value: &row.value, header: row.header, before }
+    }
+}
+
+impl Applier {
+    pub(crate) fn put(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        value: &Bytes,
+        condition: &Condition,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        if !holds(condition, before.as_ref()) {
+            return Ok(self.refused(before));
+        }
+        self.store(run, slots, slot, value, 0)
+    }
+
+    /// Writes a value, attached to a lease or to none, in a revision of its own.
+    fn store(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        value: &Bytes,
+        lease: u64,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        let revision = self.next_revision();
+        let header = RowHeader::after(before.as_ref(), revision, lease, 0);
+        let put = Put { key: &slots.keys[slot], value, header, before: before.clone() };
+        let meta = self.encode_row(&put);
+        let op = Op::Put { key: put.key, value: &self.row };
+        run.apply(DATA, SequenceNumber(revision), &[op])?;
+        write_rows(run, &meta)?;
+        let row = Row { header, mod_revision: revision, value: value.clone() };
+        self.tell(revision, put.key, Some(&row), before.as_ref());
+        slots.rows[slot] = Some(row);
+        Ok(Effect {
+            change: StateChange {
+                outcome: outcome::WRITTEN,
+                revision,
+                create_revision: header.create_revision,
+                version: header.version,
+                ..StateChange::default()
+            },
+            reply: Some(Reply::Written { revision }),
+            before,
+            trace: TxnTrace::default(),
+        })
+    }
+
+    /// A put that can keep the value or the lease of the key.
+    pub(crate) fn update(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        update: &Update,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        if !holds(&update.condition, before.as_ref()) || update.keep_value && before.is_none() {
+            return Ok(self.refused(before));
+        }
+        let lease = match &before {
+            Some(row) if update.keep_lease => row.header.lease,
+            None if update.keep_lease => 0,
+            Some(_) | None => update.lease,
+        };
+        if lease > 0 && !self.leases.exists(lease) {
+            return Ok(no_lease(lease));
+        }
+        let value = match &before {
+            Some(row) if update.keep_value => row.value.clone(),
+            Some(_) | None => update.value.clone(),
+        };
+        self.store(run, slots, slot, &value, lease)
+    }
+
+    pub(crate) fn delete(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        slot: usize,
+        condition: &Condition,
+    ) -> Result<Effect, ApplyError> {
+        let before = slots.rows[slot].clone();
+        if !holds(condition, before.as_ref()) {
+            return Ok(self.refused(before));
+        }
+        let Some(row) = before.clone() else { return Ok(self.deleted(0, 0, None)) };
+        self.auditor.record_delete(&slots.keys[slot]);
+        let rows = [(slots.keys[slot].clone(), row)];
+        self.remove(run, slots, &rows, &mut Removed::default())?;
+        Ok(self.deleted(1, 0, before))
+    }
+
+    pub(crate) fn delete_range(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        range: &KeyRange,
+    ) -> Result<Effect, ApplyError> {
+        let mut removed = Removed::default();
+        self.remove_range(run, slots, range, &mut removed)?;
+        self.auditor.record_delete_range(range, removed.count);
+        Ok(self.deleted(removed.count, removed.hash, None))
+    }
+
+    pub(crate) fn grant(
+        &mut self,
+        run: &mut Run,
+        lease: u64,
+        ttl_ms: u64,
+    ) -> Result<Effect, ApplyError> {
+        if self.leases.exists(lease) {
+            return Ok(self.refused(None));
+        }
+        if self.leases.is_full() {
+            return Ok(no_lease(lease));
+        }
+        let row = self.leases.begin(lease, ttl_ms, self.user);
+        self.live_access.lease_begins(lease, self.user);
+        self.lease_news.push(LeaseNews::Granted { lease, ttl_ms });
+        if self.state.level >= Level::TWO {
+            self.extend(run, &[lease])?;
+        } else {
+            write_meta(run, &[Op::Put { key: &lease_key(lease), value: &row }])?;
+        }
+        let effect = Effect::of_ids(outcome::LEASED, &[lease]);
+        Ok(Effect { reply: Some(Reply::Leased { lease }), ..effect })
+    }
+
+    pub(crate) fn revoke(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        lease: u64,
+    ) -> Result<Effect, ApplyError> {
+        if !self.leases.exists(lease) {
+            return Ok(no_lease(lease));
+        }
+        let count = self.end_lease(run, slots, lease)?;
+        Ok(self.deleted(count, lease, None))
+    }
+
+    /// The leader has found that nobody keeps them alive.
+    pub(crate) fn end_leases(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+        leases: &[u64],
+    ) -> Result<Effect, ApplyError> {
+        let mut ended = Vec::new();
+        for lease in leases {
+            if self.leases.exists(*lease) {
+                self.end_lease(run, slots, *lease)?;
+                ended.push(*lease);
+            }
+        }
+        let mut effect = Effect::of_ids(outcome::LEASES_ENDED, &ended);
+        effect.change.revision = self.state.revision;
+        Ok(effect)
+    }
+
+    /// The leader has found that somebody keeps them alive.
+    pub(crate) fn extend_leases(
+        &mut self,
+        run: &mut Run,
+        leases: &[u64],
+    ) -> Result<Effect, ApplyError> {
+        let extended = self.extend(run, leases)?;
+        Ok(Effect::of_ids(outcome::LEASES_EXTENDED, &extended))
+    }
+
+    /// Gives leases a later bound. Returns those there are.
+    fn extend(&mut self, run: &mut Run, leases: &[u64]) -> Result<Vec<u64>, ApplyError> {
+        let (mut bounds, mut rows) = (Vec::new(), Vec::new());
+        for lease in leases {
+            let extended = self.leases.extend(*lease, self.state.cluster_time_ms);
+            let Some((bound_ms, row)) = extended else { continue };
+            bounds.push((*lease, bound_ms));
+            rows.push((lease_key(*lease), Some(row)));
+        }
+        write_rows(run, &rows)?;
+        let extended = bounds.iter().map(|(lease, _bound)| *lease).collect();
+        self.lease_news.push(LeaseNews::Bounds(bounds));
+        Ok(extended)
+    }
+
+    pub(crate) fn compact(&mut self, requested: u64) -> Effect {
+        let current = self.state.revision;
+        let reply = if requested > current {
+            Reply::Future { requested, current }
+        } else {
+            self.state.compacted = self.state.compacted.max(requested);
+            Reply::Compacted { oldest: self.state.floor() }
+        };
+        let revision = self.state.compacted;
+        let change =
+            StateChange { outcome: outcome::COMPACTED, revision, ..StateChange::default() };
+        Effect::of(change, Some(reply))
+    }
+
+    /// The store takes over what another one held: from now on its revisions are above all that the other has given out,
+    /// and who asks about one of those is told that it is compacted.
+    pub(crate) fn raise(&mut self, run: &mut Run, revision: u64) -> Result<Effect, ApplyError> {
+        let everything = KeyRange { start: Bytes::new(), end: None };
+        let mut has_keys = false;
+        compare::rows(run, &everything, |_key, _row| {
+            has_keys = true;
+            false
+        })?;
+        if has_keys || revision <= self.state.revision {
+            return Ok(self.refused(None));
+        }
+        // The revision is the engine's number, also where nothing is written under it.
+        run.apply(DATA, SequenceNumber(revision), &[])?;
+        self.state.revision = revision;
+        self.state.compacted = revision;
+        // Who watches has to ask history, which refuses: nothing was noted between the two revisions.
+        self.changes = None;
+        let change = StateChange { outcome: outcome::RAISED, revision, ..StateChange::default() };
+        Ok(Effect::of(change, Some(Reply::Written { revision })))
+    }
+
+    /// Makes the row of a value in `self.row`. Returns what changes about the leases it hangs on.
+    pub(crate) fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
+        let lease = put.header.lease;
+        self.auditor.record_put(put.key, lease);
+        put.header.encode_with(put.value, &mut self.row);
+        let left = put.before.as_ref().map_or(0, |row| row.header.lease);
+        if left == lease {
+            return Vec::new();
+        }
+        let mut meta: Vec<MetaRow> = detached(put.key, left).into_iter().collect();
+        if lease > 0 {
+            meta.push((attachment(lease, put.key), Some(Vec::new())));
+        }
+        meta
+    }
+
+    /// What is kept of a row that is about to be replaced: its value only for those who watch, and no more of them than
+    /// they would be shown from memory.
+    pub(crate) fn as_previous(&mut self, row: Row) -> Row {
+        if self.changes.as_mut().is_some_and(|noted| noted.takes(row.value.len())) {
+            return row;
+        }
+        self.changes = None;
+        Row { value: Bytes::new(), ..row }
+    }
+
+    /// Notes a change for those who watch.
+    pub(crate) fn tell(
+        &mut self,
+        revision: u64,
+        key: &Bytes,
+        now: Option<&Row>,
+        before: Option<&Row>,
+    ) {
+        if let Some(noted) = &mut self.changes {
+            let show = |row: &Row| row.key_value(key.clone());
+            let (now, previous) = (now.map(show), before.map(show));
+            noted.push(Change { revision, key: key.clone(), now, previous });
+        }
+    }
+
+    pub(crate) fn next_revision(&mut self) -> u64 {
+        self.state.revision += 1;
+        assert!(
+            self.state.revision <= SequenceNumber::MAX.0,
+            "revision {} is above what the engine can number",
+            self.state.revision
+        );
+        self.state.revision
+    }
+
+    pub(crate) fn refused(&self, before: Option<Row>) -> Effect {
+        let revision = self.state.revision;
+        Effect {
+            change: StateChange { outcome: outcome::REFUSED, revision, ..StateChange::default() },
+            reply: Some(Reply::Refused { revision }),
+            before,
+            trace: TxnTrace::default(),
+        }
+    }
+
+    fn deleted(&self, count: u64, others: u64, before: Option<Row>) -> Effect {
+        let revision = self.state.revision;
+        Effect {
+            change: StateChange {
+                outcome: outcome::DELETED,
+                revision,
+                count,
+                others,
+                ..StateChange::default()
+            },
+            reply: Some(Reply::Deleted { revision, count }),
+            before,
+            trace: TxnTrace::default(),
+        }
+    }
+}
+
+/// What ends the attachment of a key to a lease.
+pub(crate) fn detached(key: &[u8], lease: u64) -> Option<MetaRow> {
+    (lease > 0).then(|| (attachment(lease, key), None))
+}
+
+pub(crate) fn no_lease(lease: u64) -> Effect {
+    let effect = Effect::of_ids(outcome::LEASE_UNKNOWN, &[lease]);
+    Effect { reply: Some(Reply::NoLease { lease }), ..effect }
+}
+
+fn holds(condition: &Condition, row: Option<&Row>) -> bool {
+    match condition {
+        Condition::Always => true,
+        Condition::Absent => row.is_none(),
+        Condition::Value(value) => row.is_some_and(|row| row.value == *value),
+        Condition::Revision(revision) => row.is_some_and(|row| row.mod_revision == *revision),
+    }
+}

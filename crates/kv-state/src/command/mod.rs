@@ -1,0 +1,550 @@
+//! Commands: what the log carries for the state machine, and their bytes.
+//!
+//! A command is encoded once, by the server node that got the request from the client; forwarding, the
+//! log of every node and apply see the same bytes. The leader stamps it with cluster time and logs both
+//! as one entry; term, index and length are in the entry's own header (`raft_core::codec`).
+//!
+//! ```text
+//! entry body    cluster time in ms u64 | command
+//! command       version u8 | kind u8 | session u64 | sequence u64 | lowest unacknowledged u64 | body
+//! kind          1 register session   2 put   3 delete   4 delete range   5 tick        version 1
+//!               6 transaction   7 grant lease   8 revoke lease   9 end leases   10 compact        version 2
+//!               11 raise revision                                                              version 3
+//!               12 raise level   13 update   14 extend leases                                  version 4
+//!               15 access   16 signed   17 check   18 ordered   19 grant lease as   20 import  version 5
+//!               23 scan rows   24 access, for changes that need level 4   26 origin            version 6
+//! put           condition | key | value
+//! delete        condition | key
+//! delete range  start | has end u8 (0, 1) | [end]
+//! condition     form u8: 0 always   1 absent   2 value: bytes   3 revision: u64
+//! grant lease   milliseconds u64
+//! grant lease as    lease u64 | milliseconds u64
+//! revoke lease  lease u64
+//! end leases, extend leases  count u32 | lease u64 …
+//! compact, raise revision    revision u64
+//! raise level   level u16 | the first release that knows it
+//! update        keeps value u8 | keeps lease u8 | lease u64 | condition | key | value
+//! transaction   see `transaction_codec`
+//! access, ordered, import    a change of users and roles, a transaction, changes of another store: as on the wire
+//! check         node u64 | log index u64 | state hash u64
+//! scan rows     node u64 | start
+//! signed        version u8 | 16 u8 | user u32 | epoch u64 | any other command, of this user
+//! origin        version u8 | 26 u8 | node u64 | length u8 | protocol | length u8 | address | a signed or plain command
+//! key, value, start, end, bytes    length u32 | that many bytes
+//! ```
+//!
+//! Little-endian; nothing may follow the last field. Without a session all three numbers are 0. The
+//! numbers of versions, kinds and forms never change their meaning. A node that meets a version it does
+//! not know while applying stops: going on would make it differ from the others.
+
+pub(crate) mod access_change;
+mod checks;
+mod classify;
+mod envelope;
+mod fields;
+pub(crate) mod first_key;
+pub(crate) mod growth;
+pub(crate) mod transaction_codec;
+pub(crate) mod txn_view;
+mod validate;
+
+use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
+use kv_types::{
+    AccessChange, Condition, Import, KeyRange, OrderedTransaction, SessionTag, Transaction, Update,
+    WriteOperation, WriteRequest,
+};
+use serde::{Serialize, de::DeserializeOwned};
+
+use crate::{
+    command::{
+        fields::{
+            condition_len, get_bytes, get_condition, get_flag, get_leases, get_range, get_u64,
+            put_bytes, put_condition, put_len, put_range,
+        },
+        transaction_codec::{get_transaction, put_transaction},
+    },
+    level::{Level, level_of},
+    user::Author,
+};
+
+pub(crate) use self::checks::row_scan_of;
+pub use self::checks::{RowScan, StateCheck, check_state, scan_rows};
+pub use self::classify::stamp_of;
+pub use self::classify::{
+    changes_leases, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
+};
+pub(crate) use self::envelope::origin_of;
+pub use self::envelope::{Origin, set_tag, sign, with_origin};
+pub use self::validate::validate;
+
+/// The newest version of commands that this program applies.
+pub const COMMAND_VERSION: u8 = 6;
+
+/// The highest revision that a store can be raised to. JSON has numbers up to 2^53 exactly; what is left below that
+/// lasts for centuries of writes.
+pub const REVISION_RAISED_MAX: u64 = (1 << 53) - (1 << 50);
+
+/// Bytes of the stamp before a command in an entry's body.
+pub const STAMP_BYTES: usize = 8;
+
+const HEADER_BYTES: usize = 1 + 1 + TAG_BYTES;
+/// Session, sequence number, and the lowest that is not acknowledged.
+const TAG_BYTES: usize = 8 + 8 + 8;
+
+const KIND_REGISTER: u8 = 1;
+const KIND_PUT: u8 = 2;
+const KIND_DELETE: u8 = 3;
+const KIND_DELETE_RANGE: u8 = 4;
+const KIND_TICK: u8 = 5;
+const KIND_TRANSACTION: u8 = 6;
+const KIND_GRANT_LEASE: u8 = 7;
+const KIND_REVOKE_LEASE: u8 = 8;
+const KIND_END_LEASES: u8 = 9;
+const KIND_COMPACT: u8 = 10;
+const KIND_RAISE_REVISION: u8 = 11;
+const KIND_RAISE_LEVEL: u8 = 12;
+const KIND_UPDATE: u8 = 13;
+const KIND_EXTEND_LEASES: u8 = 14;
+const KIND_ACCESS: u8 = 15;
+const KIND_SIGNED: u8 = 16;
+const KIND_CHECK: u8 = 17;
+const KIND_ORDERED: u8 = 18;
+const KIND_GRANT_LEASE_AS: u8 = 19;
+const KIND_IMPORT: u8 = 20;
+const KIND_SCAN_ROWS: u8 = 23;
+const KIND_ACCESS_V6: u8 = 24;
+/// Reserved for `DiskReport`, which is forwarded like a command but never logged.
+pub const KIND_DISK_REPORT: u8 = 25;
+const KIND_ORIGIN: u8 = 26;
+
+/// A command, its bytes shared with the entry it came from.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Command {
+    /// Who has asked for it, if the cluster has users.
+    pub author: Option<Author>,
+    /// Which write of which session it is.
+    pub tag: Option<SessionTag>,
+    /// What to do.
+    pub operation: Operation,
+}
+
+/// What a command does.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Operation {
+    /// Opens a session; its id is the entry's log index.
+    RegisterSession,
+    /// Stores a value.
+    Put {
+        /// The key.
+        key: Bytes,
+        /// The value.
+        value: Bytes,
+        /// Only if this holds.
+        condition: Condition,
+    },
+    /// Removes a key.
+    Delete {
+        /// The key.
+        key: Bytes,
+        /// Only if this holds.
+        condition: Condition,
+    },
+    /// Removes every key of a range.
+    DeleteRange {
+        /// Which keys.
+        range: KeyRange,
+    },
+    /// Nothing but the passing of cluster time: sessions that were idle for too long end.
+    Tick,
+    /// Compares, and does one list of operations or another.
+    Transaction(Transaction),
+    /// Begins a lease; its id is the entry's log index.
+    GrantLease {
+        /// How long it lives without being kept alive, in milliseconds.
+        ttl_ms: u64,
+    },
+    /// Ends a lease and removes its keys.
+    RevokeLease {
+        /// Which.
+        lease: u64,
+    },
+    /// The leader has found that nobody keeps these leases alive.
+    EndLeases {
+        /// Which.
+        leases: Vec<u64>,
+    },
+    /// These leases are being kept alive: the time after which they end whoever leads begins anew.
+    ExtendLeases {
+        /// Which.
+        leases: Vec<u64>,
+    },
+    /// Nothing older than this revision has to be readable.
+    Compact {
+        /// The oldest revision.
+        revision: u64,
+    },
+    /// A store without keys goes on at this revision, and nothing older can be read.
+    RaiseRevision {
+        /// The revision, above the store's.
+        revision: u64,
+    },
+    /// The log and the state may hold what this level permits, from the next entry on.
+    RaiseLevel {
+        /// The level, one above that of the state.
+        level: u16,
+        /// The first release that knows it.
+        release: String,
+    },
+    /// Stores a value, a lease, or both. Whether the previous value is wanted is not part of it.
+    Update(Update),
+    /// Changes users and roles.
+    Access(AccessChange),
+    /// Says what a node had at an earlier check, and changes nothing.
+    Check(StateCheck),
+    /// As a transaction, but each operation sees what those before it have done.
+    Ordered(OrderedTransaction),
+    /// Begins a lease with an id that a client has chosen.
+    GrantLeaseAs {
+        /// Its id.
+        lease: u64,
+        /// How long it lives without being kept alive, in milliseconds.
+        ttl_ms: u64,
+    },
+    /// Takes over changes of another store.
+    Import(Import),
+    /// Makes every node hash a slice of its rows, and changes nothing.
+    ScanRows(RowScan),
+}
+
+/// Bytes that are no command.
+#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum CommandError {
+    /// Written by a newer program.
+    #[error(
+        "a command of version {found}, this program applies up to {supported}: start the newer program"
+    )]
+    UnknownVersion {
+        /// Its version.
+        found: u8,
+        /// The newest this program applies.
+        supported: u8,
+    },
+    /// The bytes end inside a field, or a number stands where it has no meaning.
+    #[error("a command with a malformed {field}")]
+    Malformed {
+        /// Which field.
+        field: &'static str,
+    },
+}
+
+impl Operation {
+    /// The key that it is about, and the condition under which it is done; `None` if it is about several keys or none.
+    pub const fn on_one_key(&self) -> Option<(&Bytes, &Condition)> {
+        match self {
+            Self::Put { key, condition, .. }
+            | Self::Delete { key, condition }
+            | Self::Update(Update { key, condition, .. }) => Some((key, condition)),
+            Self::RegisterSession
+            | Self::DeleteRange { .. }
+            | Self::Tick
+            | Self::Transaction(_)
+            | Self::GrantLease { .. }
+            | Self::RevokeLease { .. }
+            | Self::EndLeases { .. }
+            | Self::ExtendLeases { .. }
+            | Self::Compact { .. }
+            | Self::RaiseRevision { .. }
+            | Self::RaiseLevel { .. }
+            | Self::Access(_)
+            | Self::Check(_)
+            | Self::ScanRows(_)
+            | Self::Ordered(_)
+            | Self::GrantLeaseAs { .. }
+            | Self::Import(_) => None,
+        }
+    }
+}
+
+/// A request in the state machine's encoding, for a `Proposal`.
+///
+/// Limits are checked before ([`Limits::check_write`](crate::limits::Limits::check_write)); whether the
+/// previous value is wanted is not part of it.
+#[must_use]
+pub fn encode(request: &WriteRequest) -> Bytes {
+    match &request.operation {
+        WriteOperation::RegisterSession => header(KIND_REGISTER, request.tag, 0).freeze(),
+        WriteOperation::Put { key, value, condition, .. } => {
+            let size = condition_len(condition) + 8 + key.len() + value.len();
+            let mut out = header(KIND_PUT, request.tag, size);
+            put_condition(&mut out, condition);
+            put_bytes(&mut out, key);
+            put_bytes(&mut out, value);
+            out.freeze()
+        }
+        WriteOperation::Delete { key, condition, .. } => {
+            let size = condition_len(condition) + 4 + key.len();
+            let mut out = header(KIND_DELETE, request.tag, size);
+            put_condition(&mut out, condition);
+            put_bytes(&mut out, key);
+            out.freeze()
+        }
+        WriteOperation::DeleteRange { range } => {
+            let size = 9 + range.start.len() + range.end.as_ref().map_or(0, Bytes::len);
+            let mut out = header(KIND_DELETE_RANGE, request.tag, size);
+            put_range(&mut out, range);
+            out.freeze()
+        }
+        WriteOperation::Transaction(transaction) => {
+            let mut out = header(KIND_TRANSACTION, request.tag, 0);
+            put_transaction(&mut out, transaction);
+            out.freeze()
+        }
+        WriteOperation::GrantLease { ttl_ms } => number(KIND_GRANT_LEASE, request.tag, *ttl_ms),
+        WriteOperation::RevokeLease { lease } => number(KIND_REVOKE_LEASE, request.tag, *lease),
+        WriteOperation::Compact { revision } => number(KIND_COMPACT, request.tag, *revision),
+        WriteOperation::RaiseRevision { revision } => {
+            number(KIND_RAISE_REVISION, request.tag, *revision)
+        }
+        WriteOperation::Update(update) => {
+            let size =
+                18 + condition_len(&update.condition) + update.key.len() + update.value.len();
+            let mut out = header(KIND_UPDATE, request.tag, size);
+            out.put_u8(u8::from(update.keep_value));
+            out.put_u8(u8::from(update.keep_lease));
+            out.put_u64_le(update.lease);
+            put_condition(&mut out, &update.condition);
+            put_bytes(&mut out, &update.key);
+            put_bytes(&mut out, &update.value);
+            out.freeze()
+        }
+        WriteOperation::Access(change) => {
+            let kind = if level_of(change) < Level::FOUR { KIND_ACCESS } else { KIND_ACCESS_V6 };
+            as_on_the_wire(kind, request.tag, change)
+        }
+        WriteOperation::Ordered(transaction) => {
+            as_on_the_wire(KIND_ORDERED, request.tag, transaction)
+        }
+        WriteOperation::GrantLeaseAs { lease, ttl_ms } => {
+            let mut out = header(KIND_GRANT_LEASE_AS, request.tag, 16);
+            out.put_u64_le(*lease);
+            out.put_u64_le(*ttl_ms);
+            out.freeze()
+        }
+        WriteOperation::Import(import) => as_on_the_wire(KIND_IMPORT, request.tag, import),
+    }
+}
+
+fn as_on_the_wire(kind: u8, tag: Option<SessionTag>, body: &impl Serialize) -> Bytes {
+    let body = postcard::to_stdvec(body).expect("numbers, texts and bytes can all be written");
+    let mut out = header(kind, tag, body.len());
+    out.put_slice(&body);
+    out.freeze()
+}
+
+fn get_as_on_the_wire<T: DeserializeOwned>(
+    input: &mut Bytes,
+    field: &'static str,
+) -> Result<T, CommandError> {
+    let read = postcard::take_from_bytes(input);
+    let (body, rest) = read.map_err(|_malformed| CommandError::Malformed { field })?;
+    let length = input.len() - rest.len();
+    input.advance(length);
+    Ok(body)
+}
+
+/// The command that lets go of everything older than a revision, as the leader decides it.
+#[must_use]
+pub fn compact(revision: u64) -> Bytes {
+    number(KIND_COMPACT, None, revision)
+}
+
+/// The command that raises the level to `level`, as the leader decides it.
+#[must_use]
+pub fn raise_level(level: Level) -> Bytes {
+    let release = level.release();
+    let mut out = header(KIND_RAISE_LEVEL, None, 6 + release.len());
+    out.put_u16_le(level.get());
+    put_bytes(&mut out, release.as_bytes());
+    out.freeze()
+}
+
+/// The command that ends leases which nobody keeps alive.
+#[must_use]
+pub fn end_leases(leases: &[u64]) -> Bytes {
+    numbers(KIND_END_LEASES, leases)
+}
+
+/// The command that says that leases are being kept alive.
+#[must_use]
+pub fn extend_leases(leases: &[u64]) -> Bytes {
+    numbers(KIND_EXTEND_LEASES, leases)
+}
+
+/// A command of the leader's own whose body is a list of leases.
+fn numbers(kind: u8, leases: &[u64]) -> Bytes {
+    let mut out = header(kind, None, 4 + 8 * leases.len());
+    put_len(&mut out, leases.len());
+    for lease in leases {
+        out.put_u64_le(*lease);
+    }
+    out.freeze()
+}
+
+/// Whether a request wants the previous value in its answer.
+#[must_use]
+pub const fn returns_previous(request: &WriteRequest) -> bool {
+    match &request.operation {
+        WriteOperation::Put { return_previous, .. }
+        | WriteOperation::Delete { return_previous, .. } => *return_previous,
+        WriteOperation::Update(update) => update.0.return_previous,
+        // What the operations of a transaction answer with is part of them.
+        WriteOperation::RegisterSession
+        | WriteOperation::DeleteRange { .. }
+        | WriteOperation::Transaction(_)
+        | WriteOperation::GrantLease { .. }
+        | WriteOperation::RevokeLease { .. }
+        | WriteOperation::Compact { .. }
+        | WriteOperation::RaiseRevision { .. }
+        | WriteOperation::Access(_)
+        | WriteOperation::Ordered(_)
+        | WriteOperation::GrantLeaseAs { .. }
+        | WriteOperation::Import(_) => false,
+    }
+}
+
+/// The command that lets cluster time pass.
+#[must_use]
+pub fn tick() -> Bytes {
+    header(KIND_TICK, None, 0).freeze()
+}
+
+/// Appends the body of an entry to `out`: the stamp and the command.
+pub fn stamp_into(cluster_time_ms: u64, command: &[u8], out: &mut BytesMut) {
+    out.put_u64_le(cluster_time_ms);
+    out.put_slice(command);
+}
+
+/// Reads an entry's body: the stamp and the command.
+///
+/// # Errors
+/// [`CommandError`]: what is wrong with the bytes.
+pub fn decode_stamped(mut body: Bytes) -> Result<(u64, Command), CommandError> {
+    let stamp = get_u64(&mut body, "cluster time")?;
+    Ok((stamp, decode(body)?))
+}
+
+/// Reads a command.
+///
+/// # Errors
+/// [`CommandError`]: what is wrong with the bytes.
+pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
+    let input = &mut bytes;
+    let (author, kind) = envelope::open(input)?;
+    let session = get_u64(input, "session")?;
+    let sequence = get_u64(input, "sequence")?;
+    let lowest_unacknowledged = get_u64(input, "lowest unacknowledged sequence")?;
+    let tag = match (session, sequence, lowest_unacknowledged) {
+        (0, 0, 0) => None,
+        (0, _, _) | (_, 0, _) => return Err(CommandError::Malformed { field: "session tag" }),
+        _ => Some(SessionTag { session, sequence, lowest_unacknowledged }),
+    };
+    let operation = match kind {
+        KIND_REGISTER if tag.is_none() => Operation::RegisterSession,
+        KIND_TICK if tag.is_none() => Operation::Tick,
+        KIND_REGISTER | KIND_TICK => return Err(CommandError::Malformed { field: "session tag" }),
+        KIND_PUT => {
+            let condition = get_condition(input)?;
+            let key = get_bytes(input, "key")?;
+            let value = get_bytes(input, "value")?;
+            Operation::Put { key, value, condition }
+        }
+        KIND_DELETE => {
+            let condition = get_condition(input)?;
+            Operation::Delete { key: get_bytes(input, "key")?, condition }
+        }
+        KIND_DELETE_RANGE => Operation::DeleteRange { range: get_range(input)? },
+        KIND_TRANSACTION => Operation::Transaction(get_transaction(input)?),
+        KIND_GRANT_LEASE => Operation::GrantLease { ttl_ms: get_u64(input, "lease")? },
+        KIND_REVOKE_LEASE => Operation::RevokeLease { lease: get_u64(input, "lease")? },
+        KIND_COMPACT => Operation::Compact { revision: get_u64(input, "revision")? },
+        KIND_RAISE_REVISION => Operation::RaiseRevision { revision: get_u64(input, "revision")? },
+        KIND_RAISE_LEVEL if tag.is_none() => {
+            let level = input
+                .try_get_u16_le()
+                .map_err(|_short| CommandError::Malformed { field: "level" })?;
+            let release = get_bytes(input, "release")?;
+            let release = String::from_utf8(release.into())
+                .map_err(|_not_text| CommandError::Malformed { field: "release" })?;
+            Operation::RaiseLevel { level, release }
+        }
+        KIND_UPDATE => {
+            let (keep_value, keep_lease) = (get_flag(input)?, get_flag(input)?);
+            Operation::Update(Update {
+                keep_value,
+                keep_lease,
+                lease: get_u64(input, "lease")?,
+                condition: get_condition(input)?,
+                key: get_bytes(input, "key")?,
+                value: get_bytes(input, "value")?,
+                return_previous: false,
+            })
+        }
+        KIND_END_LEASES if tag.is_none() => Operation::EndLeases { leases: get_leases(input)? },
+        KIND_EXTEND_LEASES if tag.is_none() => {
+            Operation::ExtendLeases { leases: get_leases(input)? }
+        }
+        KIND_CHECK if tag.is_none() => Operation::Check(StateCheck::decode(input)?),
+        KIND_SCAN_ROWS if tag.is_none() => Operation::ScanRows(RowScan::decode(input)?),
+        KIND_ACCESS | KIND_ACCESS_V6 => {
+            Operation::Access(get_as_on_the_wire(input, "change of access")?)
+        }
+        KIND_ORDERED => Operation::Ordered(get_as_on_the_wire(input, "transaction")?),
+        KIND_GRANT_LEASE_AS => Operation::GrantLeaseAs {
+            lease: get_u64(input, "lease")?,
+            ttl_ms: get_u64(input, "time of a lease")?,
+        },
+        KIND_IMPORT => Operation::Import(get_as_on_the_wire(input, "import")?),
+        _ => return Err(CommandError::Malformed { field: "kind" }),
+    };
+    if !input.is_empty() {
+        return Err(CommandError::Malformed { field: "end: bytes are left" });
+    }
+    Ok(Command { author, tag, operation })
+}
+
+fn header(kind: u8, tag: Option<SessionTag>, body_len: usize) -> BytesMut {
+    let mut out = BytesMut::with_capacity(HEADER_BYTES + body_len);
+    out.put_u8(version_of(kind));
+    out.put_u8(kind);
+    match tag {
+        Some(tag) => {
+            out.put_u64_le(tag.session);
+            out.put_u64_le(tag.sequence);
+            out.put_u64_le(tag.lowest_unacknowledged);
+        }
+        None => out.put_bytes(0, TAG_BYTES),
+    }
+    out
+}
+
+/// The version that brought a kind: older programs go on to understand what they know.
+const fn version_of(kind: u8) -> u8 {
+    match kind {
+        ..KIND_TRANSACTION => 1,
+        KIND_TRANSACTION..=KIND_COMPACT => 2,
+        KIND_RAISE_REVISION => 3,
+        KIND_RAISE_LEVEL..=KIND_EXTEND_LEASES => 4,
+        KIND_ACCESS..=KIND_IMPORT => 5,
+        _ => 6,
+    }
+}
+
+/// A command whose body is one number.
+fn number(kind: u8, tag: Option<SessionTag>, number: u64) -> Bytes {
+    let mut out = header(kind, tag, 8);
+    out.put_u64_le(number);
+    out.freeze()
+}
+
+#[cfg(test)]
+mod tests;

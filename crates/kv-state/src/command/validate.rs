@@ -1,0 +1,158 @@
+//! Checks that every node can apply a command, before it is logged.
+
+use bytes::Bytes;
+use kv_types::{Check, CompareKeys, Import};
+
+use super::{
+    CommandError, Operation, REVISION_RAISED_MAX,
+    access_change::check_change,
+    decode,
+    transaction_codec::written_twice,
+    txn_view::{Part, Txn, TxnOp},
+};
+use crate::{
+    level::Level,
+    limits::{
+        KEY_BYTES_MAX, LONG_TTL_MS_MAX, OPERATIONS_MAX, TTL_MS_MAX, TTL_MS_MIN, VALUE_BYTES_MAX,
+    },
+};
+
+/// Checks that every node can apply a command: before it is logged, whoever encoded it. A command that
+/// the state machine or the engine refuses would stop all nodes. Returns the level that permits it.
+///
+/// # Errors
+/// [`CommandError`]: what is wrong with the bytes, or which field is beyond the limits of the data model
+/// (not those of a node's settings).
+pub fn validate(bytes: Bytes) -> Result<Level, CommandError> {
+    let version = bytes.first().copied().unwrap_or_default();
+    check(decode(bytes)?.operation)?;
+    Ok(Level::of_command(version))
+}
+
+fn check(operation: Operation) -> Result<(), CommandError> {
+    match operation {
+        Operation::RegisterSession
+        | Operation::Tick
+        | Operation::DeleteRange { .. }
+        | Operation::RevokeLease { .. }
+        | Operation::EndLeases { .. }
+        | Operation::ExtendLeases { .. }
+        | Operation::Compact { .. }
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => Ok(()),
+        Operation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
+        Operation::RaiseRevision { .. } => {
+            Err(CommandError::Malformed { field: "revision: too high for a store to be raised to" })
+        }
+        Operation::GrantLease { ttl_ms: TTL_MS_MIN..=TTL_MS_MAX } => Ok(()),
+        Operation::GrantLease { .. } => {
+            Err(CommandError::Malformed { field: "lease: 500 ms to a year" })
+        }
+        Operation::GrantLeaseAs { lease: 1.., ttl_ms: TTL_MS_MIN..=LONG_TTL_MS_MAX } => Ok(()),
+        Operation::GrantLeaseAs { .. } => {
+            Err(CommandError::Malformed { field: "lease: an id, and 500 ms to 285 years" })
+        }
+        Operation::Ordered(transaction) => check_txn(Txn::Ordered(&transaction)),
+        Operation::Import(import) => check_import(&import),
+        Operation::Transaction(transaction) => check_txn(Txn::Snapshot(&transaction)),
+        Operation::Put { key, value, condition: _ } => {
+            check_key(&key)?;
+            check_value(&value)
+        }
+        Operation::Delete { key, condition: _ } => check_key(&key),
+        Operation::Update(update) => {
+            check_key(&update.key)?;
+            check_value(&update.value)
+        }
+        Operation::Access(change) => {
+            check_change(&change).map_err(|field| CommandError::Malformed { field })
+        }
+        // The leader makes it itself, once it knows that every member can follow.
+        Operation::RaiseLevel { .. } => Err(CommandError::Malformed { field: "kind" }),
+    }
+}
+
+/// The maximum number of ranges that an ordered transaction deletes: each is compared with all keys that it names.
+const RANGE_DELETES_MAX: usize = 1_000;
+
+fn check_txn(txn: Txn<'_>) -> Result<(), CommandError> {
+    let malformed = |field| Err(CommandError::Malformed { field });
+    let mut range_deletes = 0;
+    for (index, part) in txn.parts().enumerate() {
+        if index == OPERATIONS_MAX {
+            return malformed("transaction: more than 100,000 operations");
+        }
+        match part {
+            Part::Compare(compare) => {
+                if let CompareKeys::One(key) = &compare.keys {
+                    check_key(key)?;
+                }
+                if let Check::Value(_relation, value) = &compare.check {
+                    check_value(value)?;
+                }
+            }
+            Part::Op(TxnOp::Put(put)) => {
+                check_key(put.key)?;
+                check_value(put.value)?;
+                if put.has_condition {
+                    return malformed("put: its condition is a comparison of the transaction");
+                }
+            }
+            Part::Op(TxnOp::Delete { key, .. } | TxnOp::Get(key)) => check_key(key)?,
+            Part::Op(TxnOp::DeleteRange(_)) => range_deletes += 1,
+            Part::Op(TxnOp::Range(read)) if read.revision == Some(0) => {
+                return malformed("revision: they begin at 1");
+            }
+            Part::Op(TxnOp::Range(_) | TxnOp::Nested(_)) => {}
+        }
+    }
+    match txn {
+        Txn::Snapshot(txn) if written_twice(txn).is_some() => {
+            malformed("transaction: a key is written twice")
+        }
+        Txn::Ordered(_) if range_deletes > RANGE_DELETES_MAX => {
+            malformed("transaction: it deletes more than 1,000 ranges")
+        }
+        Txn::Snapshot(_) | Txn::Ordered(_) => Ok(()),
+    }
+}
+
+fn check_key(key: &Bytes) -> Result<(), CommandError> {
+    match key.len() {
+        1..=KEY_BYTES_MAX => Ok(()),
+        _ => Err(CommandError::Malformed { field: "key: 1 to 4,096 bytes" }),
+    }
+}
+
+fn check_value(value: &Bytes) -> Result<(), CommandError> {
+    match value.len() {
+        0..=VALUE_BYTES_MAX => Ok(()),
+        _ => Err(CommandError::Malformed { field: "value: at most 16 MiB" }),
+    }
+}
+
+/// Checks what every node has to be able to apply.
+fn check_import(import: &Import) -> Result<(), CommandError> {
+    let bad = |field| Err(CommandError::Malformed { field });
+    let mut last: (u64, Option<&Bytes>) = (import.after, None);
+    for change in &import.changes {
+        check_key(&change.key)?;
+        let is_later = change.revision > last.0
+            || last.1.is_some_and(|key| change.revision == last.0 && change.key > *key);
+        if !is_later {
+            return bad("import: changes are not in the order of revisions and keys");
+        }
+        last = (change.revision, Some(&change.key));
+        if let Some(now) = &change.now {
+            check_value(&now.value)?;
+            let created = 1..=change.revision;
+            if !created.contains(&now.create_revision) || now.version == 0 {
+                return bad("import: a key's numbers");
+            }
+        }
+    }
+    if import.revision < last.0 || import.revision > REVISION_RAISED_MAX {
+        return bad("import: revision");
+    }
+    Ok(())
+}

@@ -1,0 +1,26 @@
+//! Helpers for keys and key ranges.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use kv_types::KeyRange;
+
+/// The first key after this one.
+pub fn successor(key: &[u8]) -> Bytes {
+    [key, &[0]].concat().into()
+}
+
+/// The engine's bounds of a range; an empty or inverted one holds nothing.
+pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    let lower = match range.start.is_empty() {
+        true => Bound::Unbounded,
+        false => Bound::Included(&*range.start),
+    };
+    let upper = range.end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+    (lower, upper)
+}
+
+/// Whether a key is in one of these ranges.
+pub fn matches(ranges: &[KeyRange], key: &[u8]) -> bool {
+    ranges.iter().any(|range| range.contains(key))
+}

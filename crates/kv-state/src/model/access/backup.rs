@@ -1,0 +1,61 @@
+//! Backup and restore of users, roles and the auth state.
+
+use kv_types::{ANONYMOUS, AccessBackup, AccessChange, Secret, UserBackup};
+
+use super::{Access, PERMISSIONS_MAX, Unchanged};
+use crate::model::partitions::MetaRow;
+
+impl Access {
+    /// Returns everything except the token signing key, so that a backup cannot be used to forge tokens.
+    pub fn backup(&self) -> AccessBackup {
+        let users = self.users.iter().filter(|(name, _user)| self.is_configured(name));
+        let users = users.map(|(name, user)| UserBackup {
+            name: name.clone(),
+            hash: user.secret.clone(),
+            roles: user.roles.clone(),
+        });
+        AccessBackup {
+            enabled: self.settings.enabled,
+            requires_tls: self.settings.requires_tls,
+            users: users.collect(),
+            roles: self.report().roles,
+        }
+    }
+
+    /// Adds the missing users and roles. Existing ones are kept, so a restore cannot lock out the administrator who runs it.
+    pub(super) fn restore(&mut self, backup: &AccessBackup) -> Result<Vec<MetaRow>, Unchanged> {
+        let mut rows = Vec::new();
+        for role in &backup.roles {
+            if self.roles.contains_key(&role.name) {
+                continue;
+            }
+            if role.permissions.len() > PERMISSIONS_MAX {
+                return Err(Unchanged::TooMany);
+            }
+            self.change(&AccessChange::AddRole { role: role.name.clone() })?;
+            self.own_role(&role.name)?.permissions.clone_from(&role.permissions);
+            rows.push(self.role_row(&role.name));
+        }
+        for UserBackup { name, hash, roles } in &backup.users {
+            if self.is_configured(name) || name == ANONYMOUS && roles.is_empty() {
+                continue;
+            }
+            if name != ANONYMOUS {
+                let secret = Secret::Hash(hash.expose().clone());
+                self.change(&AccessChange::AddUser { user: name.clone(), secret })?;
+            }
+            for role in roles {
+                self.change(&AccessChange::Grant { user: name.clone(), role: role.clone() })?;
+            }
+            rows.push(self.user_row(name));
+        }
+        self.settings.enabled |= backup.enabled;
+        self.settings.requires_tls |= backup.requires_tls;
+        Ok(rows)
+    }
+
+    /// Returns whether a user exists. The anonymous user always does, so it counts only once it has a role.
+    fn is_configured(&self, name: &str) -> bool {
+        self.user(name).is_some_and(|user| name != ANONYMOUS || !user.roles.is_empty())
+    }
+}

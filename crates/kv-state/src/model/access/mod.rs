@@ -1,0 +1,645 @@
+//! Users, roles, and who may do what: a pure function of the log, like everything here.
+//!
+//! On disk, in the partition `meta`, each row a format (u8 = 1) and then the struct as `postcard` writes it:
+//!
+//! ```text
+//! "a"           settings
+//! "ar" | name   a role
+//! "au" | name   a user
+//! ```
+//!
+//! The *epoch* is the log index of the last change. Whoever checks a request remembers it, and has to look again only if it
+//! has changed.
+
+mod backup;
+mod needs;
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use arc_swap::ArcSwap;
+use bytes::Bytes;
+use kv_types::{
+    ANONYMOUS, AccessChange, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
+    RoleReport, Secret, UserReport, WireError,
+};
+use lsm_store::coding::{DecodeError, Reader};
+use parking_lot::RwLock;
+use serde::{Deserialize, Serialize, de::DeserializeOwned};
+
+use self::needs::{covers, furthest};
+use crate::{
+    command::Operation,
+    level::Level,
+    model::{partitions::MetaRow, row::take_format},
+    user::subjects,
+};
+
+pub use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
+pub use crate::command::access_change::check_change;
+pub use crate::level::level_of;
+pub use crate::user::{Author, NOBODY, SUPERUSER, UserId};
+
+/// The newest format of these rows that this program reads, and the one it writes.
+const FORMAT: u8 = 1;
+
+/// The first byte of all keys here.
+pub(crate) const ACCESS_PREFIX: u8 = b'a';
+const ROLE: u8 = b'r';
+const USER: u8 = b'u';
+
+/// Most users, roles, roles of a user, and permissions of a role.
+const USERS_MAX: usize = 10_000;
+const ROLES_MAX: usize = 1_000;
+const ROLES_OF_USER_MAX: usize = 100;
+const PERMISSIONS_MAX: usize = 1_000;
+/// An error names no more than this.
+const PERMISSIONS_SHOWN: usize = 5;
+
+/// All users and roles.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct Access {
+    settings: Settings,
+    users: BTreeMap<String, User>,
+    roles: BTreeMap<String, Role>,
+    names: BTreeMap<UserId, String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Settings {
+    epoch: u64,
+    enabled: bool,
+    requires_tls: bool,
+    last_user: UserId,
+    token_key: Redacted<Vec<u8>>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+pub struct User {
+    pub id: UserId,
+    /// Rises whenever all its logins end.
+    pub generation: u32,
+    /// The hash of its password or key; empty if it has none.
+    pub secret: Redacted<String>,
+    roles: Vec<String>,
+}
+
+#[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
+struct Role {
+    permissions: Vec<Permission>,
+}
+
+/// Why nothing was changed. The numbers are remembered with sessions and never change.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Unchanged {
+    UserExists = 1,
+    NoUser = 2,
+    RoleExists = 3,
+    NoRole = 4,
+    LastRoot = 5,
+    TooMany = 6,
+    BuiltIn = 7,
+    NotRestoring = 8,
+    RoleNotGranted = 9,
+    PermissionNotGranted = 10,
+    EmptyRange = 11,
+}
+
+impl Unchanged {
+    pub(crate) const fn from_number(number: u64) -> Option<Self> {
+        Some(match number {
+            1 => Self::UserExists,
+            2 => Self::NoUser,
+            3 => Self::RoleExists,
+            4 => Self::NoRole,
+            5 => Self::LastRoot,
+            6 => Self::TooMany,
+            7 => Self::BuiltIn,
+            8 => Self::NotRestoring,
+            9 => Self::RoleNotGranted,
+            10 => Self::PermissionNotGranted,
+            11 => Self::EmptyRange,
+            _ => return None,
+        })
+    }
+
+    /// For whoever has asked for `change`.
+    pub(crate) fn reason(self, change: &AccessChange) -> String {
+        let (user, role) = subjects(change);
+        match self {
+            Self::UserExists => format!("there is a user {user} already"),
+            Self::NoUser => format!("there is no user {user}"),
+            Self::RoleExists => format!("there is a role {role} already"),
+            Self::NoRole if matches!(change, AccessChange::Restore { .. }) => {
+                "a user in the backup has a role that does not exist".to_owned()
+            }
+            Self::NoRole => format!("there is no role {role}"),
+            Self::LastRoot => {
+                "nobody would have the role root: give it to another user first".to_owned()
+            }
+            Self::TooMany => format!(
+                "too many: at most {USERS_MAX} users with {ROLES_OF_USER_MAX} roles each, and {ROLES_MAX} roles with {PERMISSIONS_MAX} permissions each"
+            ),
+            Self::BuiltIn => format!("{user}{role} is always there and cannot be changed so"),
+            Self::NotRestoring => "this restore was taken over by another one".to_owned(),
+            Self::RoleNotGranted => format!(
+                "user {user} does not have the role {role}: `kvctl user list` shows its roles"
+            ),
+            Self::PermissionNotGranted => format!(
+                "role {role} does not have exactly this permission: remove one as `kvctl role list` shows it; \
+                 to narrow a range, allow the parts to keep and then remove the whole"
+            ),
+            Self::EmptyRange => {
+                "the range has no keys: its end must come after its start".to_owned()
+            }
+        }
+    }
+}
+
+impl Default for Access {
+    fn default() -> Self {
+        let users = BTreeMap::from([(ANONYMOUS.to_owned(), User::default())]);
+        let names = BTreeMap::from([(NOBODY, ANONYMOUS.to_owned())]);
+        Self { settings: Settings::default(), users, roles: BTreeMap::new(), names }
+    }
+}
+
+impl Access {
+    /// The log index of the last change; 0 if there was none.
+    pub const fn epoch(&self) -> u64 {
+        self.settings.epoch
+    }
+
+    /// Whether everybody may do only what their roles permit.
+    pub const fn is_enabled(&self) -> bool {
+        self.settings.enabled
+    }
+
+    /// Whether connections need TLS.
+    pub const fn requires_tls(&self) -> bool {
+        self.settings.requires_tls
+    }
+
+    /// Returns the token signing key, which is empty if there is none.
+    pub fn token_key(&self) -> &[u8] {
+        self.settings.token_key.expose()
+    }
+
+    /// Returns whether the leader has to install a token signing key: after the upgrade to level 4, or after a restore.
+    pub fn needs_token_key(&self) -> bool {
+        self.is_enabled() && self.token_key().is_empty()
+    }
+
+    pub fn user(&self, name: &str) -> Option<&User> {
+        self.users.get(name)
+    }
+
+    /// The user of this number, and its name.
+    pub fn user_by_id(&self, id: UserId) -> Option<(&str, &User)> {
+        let name = self.names.get(&id)?;
+        Some((name, self.users.get(name)?))
+    }
+
+    /// What the roles of a user permit.
+    pub(crate) fn permissions(&self, user: UserId) -> impl Iterator<Item = &Permission> + Clone {
+        let roles = self.user_by_id(user).into_iter().flat_map(|(_name, user)| &user.roles);
+        roles.flat_map(|role| match built_in(role) {
+            Some(permissions) => permissions,
+            None => self.roles.get(role).map_or(&[][..], |role| &role.permissions),
+        })
+    }
+
+    /// Whether a user may do what has this need.
+    pub fn permits(&self, user: UserId, need: Need<'_>) -> bool {
+        if !self.settings.enabled || user == SUPERUSER {
+            return true;
+        }
+        let permissions = self.permissions(user);
+        match need {
+            Need::Something => permissions.clone().next().is_some(),
+            Need::Read(keys) => covers(
+                permissions.filter_map(|permission| match permission {
+                    Permission::Read(range) => Some(range),
+                    Permission::Write(_) | Permission::Operate | Permission::Admin => None,
+                }),
+                keys,
+            ),
+            Need::Write(keys) => covers(
+                permissions.filter_map(|permission| match permission {
+                    Permission::Write(range) => Some(range),
+                    Permission::Read(_) | Permission::Operate | Permission::Admin => None,
+                }),
+                keys,
+            ),
+            Need::Operate => permissions.clone().any(|it| *it == Permission::Operate),
+            Need::Admin => permissions.clone().any(|it| *it == Permission::Admin),
+            Need::Identity(name) => {
+                user != NOBODY && self.names.get(&user).is_some_and(|own| own == name)
+                    || self.permits(user, Need::Admin)
+            }
+            // Only who has all leases can tell whose it is.
+            Need::Lease(_) => self.permits(user, Need::Operate),
+        }
+    }
+
+    /// Returns the furthest-reaching range with `key` that a user may write.
+    pub(crate) fn writable_range(&self, user: UserId, key: &[u8]) -> Option<&KeyRange> {
+        let ranges = self.permissions(user).filter_map(|permission| match permission {
+            Permission::Write(range) => Some(range),
+            Permission::Read(_) | Permission::Operate | Permission::Admin => None,
+        });
+        furthest(ranges, key)
+    }
+
+    /// Returns the error for a lease with keys that a user may not write. It names no key, since the user may not know them.
+    pub fn lease_denied(&self, node: u64, user: UserId, lease: u64) -> WireError {
+        let name = self.user_by_id(user).map_or("a user that was removed", |(name, _user)| name);
+        WireError::Denied {
+            node,
+            reason: format!(
+                "{name} may not use lease {lease}, which has keys that {name} may not write"
+            ),
+            advice: "use a lease of your own, or ask an administrator".to_owned(),
+        }
+    }
+
+    /// The first need of an operation that is not permitted.
+    pub(crate) fn missing<'a>(&self, user: UserId, operation: &'a Operation) -> Option<Need<'a>> {
+        needs(operation).into_iter().find(|need| !self.permits(user, *need))
+    }
+
+    /// What whoever may not do something is told.
+    pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> WireError {
+        let name = self.user_by_id(user).map_or("a user that was removed", |(name, _user)| name);
+        let range = |keys: Keys<'_>| match keys {
+            Keys::One(key) => KeyRange {
+                start: Bytes::copy_from_slice(key),
+                end: Some([key, b"\0"].concat().into()),
+            },
+            Keys::Range(range) => range.clone(),
+        };
+        let (what, of_kind): (String, fn(&Permission) -> bool) = match need {
+            Need::Something => ("use this cluster".to_owned(), |_| true),
+            Need::Read(keys) => {
+                let what = Permission::Read(range(keys)).to_string();
+                (what, |it| matches!(it, Permission::Read(_)))
+            }
+            Need::Write(keys) => {
+                let what = Permission::Write(range(keys)).to_string();
+                (what, |it| matches!(it, Permission::Write(_)))
+            }
+            Need::Operate => (Permission::Operate.to_string(), |_| false),
+            Need::Admin => (Permission::Admin.to_string(), |_| false),
+            Need::Identity(other) => (format!("change the secret of {other}"), |_| false),
+            Need::Lease(lease) => {
+                (format!("use lease {lease}, which belongs to another user"), |_| false)
+            }
+        };
+        let mut permitted: Vec<String> = self
+            .permissions(user)
+            .filter(|permission| of_kind(permission))
+            .take(PERMISSIONS_SHOWN + 1)
+            .map(ToString::to_string)
+            .collect();
+        if permitted.len() > PERMISSIONS_SHOWN {
+            permitted[PERMISSIONS_SHOWN] = "…".to_owned();
+        }
+        let advice = match (user, &*permitted) {
+            (NOBODY, _) => "log in: kvctl login".to_owned(),
+            (_, []) => "an administrator can permit it: kvctl role --help".to_owned(),
+            (_, permitted) => format!("{name} may {}", permitted.join(", ")),
+        };
+        WireError::Denied { node, reason: format!("{name} may not {what}"), advice }
+    }
+
+    /// As clients are told.
+    pub fn report(&self) -> AccessReport {
+        let users = self.users.iter().map(|(name, user)| UserReport {
+            name: name.clone(),
+            roles: user.roles.clone(),
+            has_secret: !user.secret.expose().is_empty(),
+        });
+        let roles = self.roles.iter().map(|(name, role)| RoleReport {
+            name: name.clone(),
+            permissions: role.permissions.clone(),
+        });
+        let mut report = AccessReport::default();
+        report.enabled = self.settings.enabled;
+        report.requires_tls = self.settings.requires_tls;
+        report.users = users.collect();
+        report.roles = roles.collect();
+        report
+    }
+
+    /// What a change at this log index makes of it, and the rows to write.
+    pub(crate) fn changed(
+        &self,
+        index: u64,
+        change: &AccessChange,
+        level: Level,
+    ) -> Result<(Self, Vec<MetaRow>), Unchanged> {
+        let mut next = self.clone();
+        let mut rows = next.change(change)?;
+        if level >= Level::FOUR {
+            self.check_effective(change)?;
+            // Enabling authentication again must not invalidate all tokens.
+            if matches!(change, AccessChange::Enable { .. })
+                && self.is_enabled()
+                && !self.needs_token_key()
+            {
+                next.settings.token_key.clone_from(&self.settings.token_key);
+            }
+        }
+        let has_root = next
+            .users
+            .iter()
+            .any(|(name, user)| name != ANONYMOUS && user.roles.iter().any(|role| role == ROOT));
+        if next.settings.enabled && !has_root {
+            return Err(Unchanged::LastRoot);
+        }
+        rows.push(next.begin_epoch(index));
+        Ok((next, rows))
+    }
+
+    /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
+    fn check_effective(&self, change: &AccessChange) -> Result<(), Unchanged> {
+        let has_role = |user, role| self.user(user).is_some_and(|it| it.roles.contains(role));
+        let has_permission = |role, permission| {
+            self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
+        };
+        Err(match change {
+            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Unchanged::NoRole,
+            AccessChange::Revoke { user, role } if !has_role(user, role) => {
+                Unchanged::RoleNotGranted
+            }
+            AccessChange::Deny { role, permission } if !has_permission(role, permission) => {
+                Unchanged::PermissionNotGranted
+            }
+            AccessChange::Allow {
+                permission: Permission::Read(range) | Permission::Write(range),
+                ..
+            } if range.is_empty() => Unchanged::EmptyRange,
+            AccessChange::SignOut { user } if user == ANONYMOUS => Unchanged::BuiltIn,
+            _ => return Ok(()),
+        })
+    }
+
+    fn role_exists(&self, role: &str) -> bool {
+        built_in(role).is_some() || self.roles.contains_key(role)
+    }
+
+    /// Discards the token signing key, and returns the settings row to write.
+    pub(crate) fn discard_token_key(&mut self, index: u64) -> MetaRow {
+        self.settings.token_key = Redacted::default();
+        self.begin_epoch(index)
+    }
+
+    /// Advances the epoch, and returns the settings row to write.
+    fn begin_epoch(&mut self, index: u64) -> MetaRow {
+        self.settings.epoch = index;
+        (vec![ACCESS_PREFIX], Some(encode(&self.settings)))
+    }
+
+    fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Unchanged> {
+        match change {
+            AccessChange::AddUser { user, secret } => {
+                if self.users.contains_key(user) {
+                    return Err(Unchanged::UserExists);
+                }
+                if self.users.len() >= USERS_MAX {
+                    return Err(Unchanged::TooMany);
+                }
+                self.settings.last_user += 1;
+                let id = self.settings.last_user;
+                let added = User { id, secret: stored(secret), ..User::default() };
+                self.users.insert(user.clone(), added);
+                self.names.insert(id, user.clone());
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::RemoveUser { user } if user == ANONYMOUS => Err(Unchanged::BuiltIn),
+            AccessChange::RemoveUser { user } => {
+                let removed = self.users.remove(user).ok_or(Unchanged::NoUser)?;
+                self.names.remove(&removed.id);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::SetSecret { user, .. } if user == ANONYMOUS => Err(Unchanged::BuiltIn),
+            AccessChange::SetSecret { user, secret } => {
+                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                changed.secret = stored(secret);
+                changed.generation = changed.generation.wrapping_add(1);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::SignOut { user } => {
+                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                changed.generation = changed.generation.wrapping_add(1);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::Grant { user, role } => {
+                if !self.role_exists(role) {
+                    return Err(Unchanged::NoRole);
+                }
+                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                if !changed.roles.contains(role) {
+                    if changed.roles.len() >= ROLES_OF_USER_MAX {
+                        return Err(Unchanged::TooMany);
+                    }
+                    changed.roles.push(role.clone());
+                }
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::Revoke { user, role } => {
+                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                changed.roles.retain(|own| own != role);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::AddRole { role } => {
+                if self.role_exists(role) {
+                    return Err(Unchanged::RoleExists);
+                }
+                if self.roles.len() >= ROLES_MAX {
+                    return Err(Unchanged::TooMany);
+                }
+                self.roles.insert(role.clone(), Role::default());
+                Ok(vec![self.role_row(role)])
+            }
+            AccessChange::RemoveRole { role } => {
+                self.own_role(role)?;
+                self.roles.remove(role);
+                let mut rows = vec![self.role_row(role)];
+                for (name, user) in &mut self.users {
+                    if user.roles.contains(role) {
+                        user.roles.retain(|own| own != role);
+                        rows.push((user_key(name), Some(encode(user))));
+                    }
+                }
+                Ok(rows)
+            }
+            AccessChange::Allow { role, permission } => {
+                let permissions = &mut self.own_role(role)?.permissions;
+                if !permissions.contains(permission) {
+                    if permissions.len() >= PERMISSIONS_MAX {
+                        return Err(Unchanged::TooMany);
+                    }
+                    permissions.push(permission.clone());
+                }
+                Ok(vec![self.role_row(role)])
+            }
+            AccessChange::Deny { role, permission } => {
+                self.own_role(role)?.permissions.retain(|own| own != permission);
+                Ok(vec![self.role_row(role)])
+            }
+            AccessChange::Enable { token_key } => {
+                self.settings.enabled = true;
+                self.settings.token_key = Redacted::new(token_key.clone());
+                Ok(Vec::new())
+            }
+            AccessChange::InitTokenKey { token_key } => {
+                if self.token_key().is_empty() {
+                    self.settings.token_key.clone_from(token_key);
+                }
+                Ok(Vec::new())
+            }
+            AccessChange::RotateTokenKey { token_key } => {
+                self.settings.token_key.clone_from(token_key);
+                Ok(Vec::new())
+            }
+            AccessChange::Restore { backup, .. } => self.restore(backup),
+            AccessChange::Disable => {
+                self.settings.enabled = false;
+                Ok(Vec::new())
+            }
+            AccessChange::RequireTls(requires_tls) => {
+                self.settings.requires_tls = *requires_tls;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// A role that can be changed.
+    fn own_role(&mut self, role: &str) -> Result<&mut Role, Unchanged> {
+        if built_in(role).is_some() {
+            return Err(Unchanged::BuiltIn);
+        }
+        self.roles.get_mut(role).ok_or(Unchanged::NoRole)
+    }
+
+    fn user_row(&self, name: &str) -> MetaRow {
+        (user_key(name), self.users.get(name).map(encode))
+    }
+
+    fn role_row(&self, name: &str) -> MetaRow {
+        ([&[ACCESS_PREFIX, ROLE], name.as_bytes()].concat(), self.roles.get(name).map(encode))
+    }
+
+    /// Takes over a row found in the store at a start.
+    pub(crate) fn load_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
+        let reader = Reader::new(key);
+        let name = |name: &[u8]| {
+            let text = std::str::from_utf8(name).map(str::to_owned);
+            text.map_err(|_invalid| reader.error("a name that is not UTF-8"))
+        };
+        match key {
+            [ACCESS_PREFIX] => self.settings = decode(row)?,
+            [ACCESS_PREFIX, ROLE, role @ ..] => {
+                self.roles.insert(name(role)?, decode(row)?);
+            }
+            [ACCESS_PREFIX, USER, user @ ..] => {
+                let (name, user): (_, User) = (name(user)?, decode(row)?);
+                self.names.insert(user.id, name.clone());
+                self.users.insert(name, user);
+            }
+            _ => return Err(reader.error("a key of the meta partition that nobody writes")),
+        }
+        Ok(())
+    }
+}
+
+fn user_key(name: &str) -> Vec<u8> {
+    [&[ACCESS_PREFIX, USER], name.as_bytes()].concat()
+}
+
+fn encode(row: &impl Serialize) -> Vec<u8> {
+    postcard::to_extend(row, vec![FORMAT]).expect("numbers, texts and lists can all be written")
+}
+
+fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
+    let mut reader = Reader::new(row);
+    take_format(&mut reader, FORMAT)?;
+    let (_format, rest) = row.split_at(1);
+    postcard::from_bytes(rest)
+        .map_err(|_malformed| reader.error("a malformed row of users and roles"))
+}
+
+/// Only hashes are logged ([`check_change`]).
+fn stored(secret: &Secret) -> Redacted<String> {
+    match secret {
+        Secret::Hash(hash) => Redacted::new(hash.clone()),
+        Secret::None | Secret::Password(_) | Secret::Key(_) => Redacted::default(),
+    }
+}
+
+/// What a role permits that is always there.
+fn built_in(role: &str) -> Option<&'static [Permission]> {
+    const ALL: KeyRange = KeyRange { start: Bytes::new(), end: None };
+    static ROOT_MAY: [Permission; 4] =
+        [Permission::Read(ALL), Permission::Write(ALL), Permission::Operate, Permission::Admin];
+    static OPERATOR_MAY: [Permission; 1] = [Permission::Operate];
+    static READER_MAY: [Permission; 1] = [Permission::Read(ALL)];
+    match role {
+        ROOT => Some(&ROOT_MAY),
+        OPERATOR => Some(&OPERATOR_MAY),
+        READER => Some(&READER_MAY),
+        _ => None,
+    }
+}
+
+/// What is applied, for everybody in the node.
+#[derive(Clone, Debug, Default)]
+pub struct LiveAccess(Arc<Live>);
+
+#[derive(Debug, Default)]
+struct Live {
+    now: ArcSwap<Access>,
+    /// The owners of leases that have one.
+    lease_owners: RwLock<BTreeMap<u64, UserId>>,
+}
+
+impl LiveAccess {
+    pub fn now(&self) -> Arc<Access> {
+        self.0.now.load_full()
+    }
+
+    /// See [`Access::epoch`].
+    pub fn epoch(&self) -> u64 {
+        self.0.now.load().epoch()
+    }
+
+    /// Whose lease it is, as far as this node has applied the log; [`NOBODY`]'s if it does not know it.
+    pub fn lease_owner(&self, lease: u64) -> UserId {
+        self.0.lease_owners.read().get(&lease).copied().unwrap_or(NOBODY)
+    }
+
+    pub(crate) fn publish(&self, access: Arc<Access>) {
+        self.0.now.store(access);
+    }
+
+    pub(crate) fn lease_begins(&self, lease: u64, owner: UserId) {
+        if owner != NOBODY {
+            self.0.lease_owners.write().insert(lease, owner);
+        }
+    }
+
+    pub(crate) fn lease_ends(&self, lease: u64) {
+        let has_owners = !self.0.lease_owners.read().is_empty();
+        if has_owners {
+            self.0.lease_owners.write().remove(&lease);
+        }
+    }
+
+    pub(crate) fn replace_leases(&self, owners: BTreeMap<u64, UserId>) {
+        *self.0.lease_owners.write() = owners;
+    }
+}
+
+#[cfg(test)]
+mod tests;

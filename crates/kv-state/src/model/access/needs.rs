@@ -1,0 +1,161 @@
+//! What has to be permitted for each operation.
+
+use kv_types::{AccessChange, CompareKeys, Condition, KeyRange, OrderedTransaction, Update};
+
+use crate::command::{
+    Operation,
+    txn_view::{Part, PutOp, Txn, TxnOp},
+};
+
+/// Keys that somebody wants to read or write.
+#[derive(Clone, Copy, Debug)]
+pub enum Keys<'a> {
+    One(&'a [u8]),
+    Range(&'a KeyRange),
+}
+
+/// What has to be permitted for a request.
+#[derive(Clone, Copy, Debug)]
+pub enum Need<'a> {
+    /// Anything at all.
+    Something,
+    Read(Keys<'a>),
+    Write(Keys<'a>),
+    Operate,
+    Admin,
+    /// To be this user, or else [`Need::Admin`].
+    Identity(&'a str),
+    /// To own this lease, or else [`Need::Operate`].
+    Lease(u64),
+}
+
+/// Whether all of `keys` are in some of `ranges`, perhaps a part in each.
+pub(super) fn covers<'a>(
+    ranges: impl Iterator<Item = &'a KeyRange> + Clone,
+    keys: Keys<'_>,
+) -> bool {
+    let (start, end) = match keys {
+        Keys::One(key) => {
+            return ranges.clone().any(|range| range.contains(key));
+        }
+        Keys::Range(range) => (&*range.start, range.end.as_deref()),
+    };
+    // No key is empty.
+    let mut covered = if start.is_empty() { b"\0" } else { start };
+    loop {
+        if end.is_some_and(|end| end <= covered) {
+            return true;
+        }
+        let Some(furthest) = furthest(ranges.clone(), covered) else { return false };
+        match &furthest.end {
+            Some(end) => covered = end,
+            None => return true,
+        }
+    }
+}
+
+/// Returns the range with the greatest end among those that contain `key`.
+pub(super) fn furthest<'a>(
+    ranges: impl Iterator<Item = &'a KeyRange>,
+    key: &[u8],
+) -> Option<&'a KeyRange> {
+    ranges.filter(|range| range.contains(key)).max_by_key(|range| (range.end.is_none(), &range.end))
+}
+
+/// Everything that has to be permitted for an operation. What it does to leases is another matter: see `Applier::authorize`.
+pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
+    let on_one = |key, condition: &Condition| {
+        let mut needs = vec![Need::Write(Keys::One(key))];
+        // Whoever is refused is told what the key holds.
+        if *condition != Condition::Always {
+            needs.push(Need::Read(Keys::One(key)));
+        }
+        needs
+    };
+    match operation {
+        Operation::Put { key, condition, .. }
+        | Operation::Delete { key, condition }
+        | Operation::Update(Update { key, condition, .. }) => on_one(key, condition),
+        Operation::DeleteRange { range } => vec![Need::Write(Keys::Range(range))],
+        Operation::Transaction(txn) => needs_of_txn(Txn::Snapshot(txn)),
+        Operation::Ordered(txn) => needs_of_txn(Txn::Ordered(txn)),
+        Operation::RegisterSession
+        | Operation::GrantLease { .. }
+        | Operation::GrantLeaseAs { .. }
+        | Operation::RevokeLease { .. } => {
+            vec![Need::Something]
+        }
+        Operation::Compact { .. } => vec![Need::Operate],
+        Operation::RaiseRevision { .. } | Operation::Import(_) => vec![Need::Admin],
+        Operation::Access(AccessChange::SetSecret { user, .. }) => vec![Need::Identity(user)],
+        Operation::Access(_) => vec![Need::Admin],
+        // The leader's own.
+        Operation::Tick
+        | Operation::EndLeases { .. }
+        | Operation::ExtendLeases { .. }
+        | Operation::RaiseLevel { .. }
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => Vec::new(),
+    }
+}
+
+/// Returns the permissions that an ordered transaction requires.
+pub fn needs_of_ordered(transaction: &OrderedTransaction) -> Vec<Need<'_>> {
+    needs_of_txn(Txn::Ordered(transaction))
+}
+
+fn needs_of_txn(txn: Txn<'_>) -> Vec<Need<'_>> {
+    let mut needs = vec![Need::Something];
+    for part in txn.parts() {
+        match part {
+            Part::Compare(compare) => needs.push(Need::Read(match &compare.keys {
+                CompareKeys::One(key) => Keys::One(key),
+                CompareKeys::Range(range) => Keys::Range(range),
+            })),
+            Part::Op(
+                TxnOp::Put(PutOp { key, return_previous, .. })
+                | TxnOp::Delete { key, return_previous },
+            ) => {
+                needs.push(Need::Write(Keys::One(key)));
+                needs.extend(return_previous.then_some(Need::Read(Keys::One(key))));
+            }
+            Part::Op(TxnOp::DeleteRange(range)) => needs.push(Need::Write(Keys::Range(range))),
+            Part::Op(TxnOp::Get(key)) => needs.push(Need::Read(Keys::One(key))),
+            Part::Op(TxnOp::Range(read)) => needs.push(Need::Read(Keys::Range(read.range))),
+            Part::Op(TxnOp::Nested(_)) => {}
+        }
+    }
+    needs
+}
+
+/// Returns the leases that an operation attaches keys to, or revokes.
+pub fn leases_used(operation: &Operation) -> Vec<u64> {
+    fn of_txn(txn: Txn<'_>) -> impl Iterator<Item = u64> {
+        txn.all_puts().map(|put| put.lease).filter(|lease| *lease > 0)
+    }
+    let mut leases = Vec::new();
+    match operation {
+        Operation::Update(Update { lease, .. }) | Operation::RevokeLease { lease } => {
+            leases.extend((*lease > 0).then_some(*lease));
+        }
+        Operation::Transaction(txn) => leases.extend(of_txn(Txn::Snapshot(txn))),
+        Operation::Ordered(txn) => leases.extend(of_txn(Txn::Ordered(txn))),
+        Operation::RegisterSession
+        | Operation::Put { .. }
+        | Operation::Delete { .. }
+        | Operation::DeleteRange { .. }
+        | Operation::Tick
+        | Operation::GrantLease { .. }
+        | Operation::GrantLeaseAs { .. }
+        | Operation::Import(_)
+        | Operation::EndLeases { .. }
+        | Operation::ExtendLeases { .. }
+        | Operation::Compact { .. }
+        | Operation::RaiseRevision { .. }
+        | Operation::RaiseLevel { .. }
+        | Operation::Access(_)
+        | Operation::Check(_)
+        | Operation::ScanRows(_) => {}
+    }
+    leases
+}

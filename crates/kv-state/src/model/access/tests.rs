@@ -1,0 +1,250 @@
+//! Who may do what, and how that is kept.
+
+use super::*;
+
+fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
+    let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());
+    KeyRange { start: bytes(start), end: end.map(bytes) }
+}
+
+/// What becomes of a store without users.
+fn access(changes: &[AccessChange]) -> Access {
+    (1..).zip(changes).fold(Access::default(), |access, (index, change)| {
+        access.changed(index, change, Level::FOUR).expect("it is possible").0
+    })
+}
+
+fn add_user(user: &str) -> AccessChange {
+    AccessChange::AddUser { user: user.to_owned(), secret: Secret::Hash("hash".to_owned()) }
+}
+
+fn grant(user: &str, role: &str) -> AccessChange {
+    AccessChange::Grant { user: user.to_owned(), role: role.to_owned() }
+}
+
+fn allow(role: &str, permission: Permission) -> AccessChange {
+    AccessChange::Allow { role: role.to_owned(), permission }
+}
+
+fn enable() -> AccessChange {
+    AccessChange::Enable { token_key: vec![7; 32] }
+}
+
+/// Alice is root, ci may read what is from a to e, in two parts, and write b.
+fn example() -> Access {
+    access(&[
+        add_user("alice"),
+        grant("alice", ROOT),
+        add_user("ci"),
+        AccessChange::AddRole { role: "builds".to_owned() },
+        allow("builds", Permission::Read(keys("a", Some("c")))),
+        allow("builds", Permission::Read(keys("b", Some("e")))),
+        allow("builds", Permission::Write(keys("b", Some("b\0")))),
+        grant("ci", "builds"),
+        enable(),
+    ])
+}
+
+fn id(access: &Access, user: &str) -> UserId {
+    access.user(user).unwrap().id
+}
+
+#[test]
+fn a_range_is_permitted_if_all_of_it_is() {
+    let access = example();
+    let ci = id(&access, "ci");
+    let may_read = |range: KeyRange| access.permits(ci, Need::Read(Keys::Range(&range)));
+    for (range, expected) in [
+        (keys("a", Some("c")), true),
+        (keys("a", Some("e")), true),
+        (keys("d", Some("e")), true),
+        (keys("a", Some("e\0")), false),
+        (keys("a", None), false),
+        (keys("", Some("b")), false),
+        (keys("Z", Some("a")), false),
+        (keys("x", Some("x")), true),
+        (keys("", Some("\0")), true),
+    ] {
+        assert_eq!(may_read(range.clone()), expected, "{range:?}");
+    }
+    let may = |need| access.permits(ci, need);
+    assert!(may(Need::Read(Keys::One(b"d"))) && !may(Need::Read(Keys::One(b"e"))));
+    assert!(may(Need::Write(Keys::One(b"b"))) && !may(Need::Write(Keys::One(b"b\0"))));
+    assert!(may(Need::Something) && !may(Need::Operate) && !may(Need::Admin));
+    assert!(may(Need::Identity("ci")) && !may(Need::Identity("alice")));
+}
+
+#[test]
+fn whoever_has_no_login_may_do_what_the_user_anonymous_may() {
+    let before = access(&[add_user("alice"), grant("alice", ROOT)]);
+    let need = Need::Read(Keys::One(b"a"));
+    assert!(before.permits(NOBODY, need), "everybody may do everything at first");
+    let (closed, _) = before.changed(9, &enable(), Level::FOUR).unwrap();
+    assert!(!closed.permits(NOBODY, need) && !closed.permits(NOBODY, Need::Something));
+    assert!(closed.permits(SUPERUSER, Need::Admin));
+    let (open, _) = closed.changed(10, &grant(ANONYMOUS, READER), Level::FOUR).unwrap();
+    assert!(open.permits(NOBODY, need) && !open.permits(NOBODY, Need::Write(Keys::One(b"a"))));
+    assert!(!open.permits(NOBODY, Need::Identity(ANONYMOUS)), "nobody is that user");
+}
+
+#[test]
+fn rows_bring_users_and_roles_back() {
+    let mut rows = BTreeMap::new();
+    let mut current = Access::default();
+    let revoke = AccessChange::RemoveRole { role: "extra".to_owned() };
+    let changes = [
+        add_user("alice"),
+        grant("alice", ROOT),
+        AccessChange::AddRole { role: "extra".to_owned() },
+        grant("alice", "extra"),
+        add_user("bob"),
+        revoke,
+        AccessChange::RemoveUser { user: "bob".to_owned() },
+        enable(),
+        AccessChange::RequireTls(true),
+    ];
+    for (index, change) in (1..).zip(changes) {
+        let (next, changed) = current.changed(index, &change, Level::FOUR).unwrap();
+        current = next;
+        for (key, row) in changed {
+            match row {
+                Some(row) => rows.insert(key, row),
+                None => rows.remove(&key),
+            };
+        }
+        let mut loaded = Access::default();
+        rows.iter().for_each(|(key, row)| loaded.load_row(key, row).unwrap());
+        assert_eq!(loaded, current, "after {change:?}");
+        assert_eq!(loaded.epoch(), index);
+    }
+    let (key, row) = rows.first_key_value().unwrap();
+    let mut newer = row.clone();
+    newer[0] = FORMAT + 1;
+    let mut loaded = Access::default();
+    assert_eq!(loaded.load_row(key, &newer).unwrap_err().what, crate::model::row::NEWER);
+    assert!(loaded.load_row(b"ax", row).is_err() && loaded.load_row(key, &row[..3]).is_err());
+}
+
+#[test]
+fn nobody_can_lock_everybody_out() {
+    let access = example();
+    let refused = |change: AccessChange| access.changed(99, &change, Level::FOUR).unwrap_err();
+    let (alice, root) = ("alice".to_owned(), ROOT.to_owned());
+    let last = AccessChange::Revoke { user: alice.clone(), role: root.clone() };
+    assert_eq!(refused(last), Unchanged::LastRoot);
+    assert_eq!(refused(AccessChange::RemoveUser { user: alice }), Unchanged::LastRoot);
+    assert_eq!(refused(AccessChange::RemoveRole { role: root }), Unchanged::BuiltIn);
+    let without_root = self::access(&[add_user("ci"), grant(ANONYMOUS, ROOT)]);
+    assert_eq!(without_root.changed(9, &enable(), Level::FOUR).unwrap_err(), Unchanged::LastRoot);
+}
+
+#[test]
+fn what_cannot_be_done_is_refused_by_name() {
+    let access = example();
+    let reason = |change: AccessChange| {
+        access.changed(99, &change, Level::FOUR).unwrap_err().reason(&change)
+    };
+    assert_eq!(reason(add_user("ci")), "there is a user ci already");
+    assert_eq!(reason(grant("bob", ROOT)), "there is no user bob");
+    assert_eq!(reason(grant("ci", "x")), "there is no role x");
+    let again = AccessChange::AddRole { role: READER.to_owned() };
+    assert_eq!(reason(again), "there is a role reader already");
+    let fixed = allow(OPERATOR, Permission::Admin);
+    assert_eq!(reason(fixed), "operator is always there and cannot be changed so");
+    for number in 1..=11 {
+        assert_eq!(Unchanged::from_number(number).map(|it| it as u64), Some(number));
+    }
+}
+
+#[test]
+fn a_removed_user_never_comes_back_under_its_number() {
+    let access =
+        access(&[add_user("a"), AccessChange::RemoveUser { user: "a".to_owned() }, add_user("a")]);
+    assert_eq!(id(&access, "a"), 2);
+    assert!(access.user_by_id(1).is_none());
+}
+
+#[test]
+fn a_refusal_says_who_may_not_do_what_and_what_else_is_permitted() {
+    let access = example();
+    let denied = |user, need| {
+        let WireError::Denied { reason, advice, .. } = access.denied(1, user, need) else {
+            panic!("it is denied")
+        };
+        format!("{reason}: {advice}")
+    };
+    let ci = id(&access, "ci");
+    assert_eq!(denied(ci, Need::Write(Keys::One(b"a"))), "ci may not write a: ci may write b");
+    assert_eq!(
+        denied(ci, Need::Operate),
+        "ci may not operate the cluster: an administrator can permit it: kvctl role --help"
+    );
+    assert_eq!(
+        denied(NOBODY, Need::Read(Keys::One(b"a"))),
+        "anonymous may not read a: log in: kvctl login"
+    );
+}
+
+#[test]
+fn only_hashes_and_plain_names_are_logged() {
+    let with = |secret| AccessChange::AddUser { user: "ci".to_owned(), secret };
+    assert!(check_change(&with(Secret::None)).is_ok());
+    assert!(check_change(&with(Secret::Hash("hash".to_owned()))).is_ok());
+    for secret in
+        [Secret::Password("a".to_owned()), Secret::Key("a".to_owned()), Secret::Hash(String::new())]
+    {
+        assert!(check_change(&with(secret)).is_err());
+    }
+    for name in ["", "a b", "a/b", "é", "a\n", &"a".repeat(65)] {
+        assert!(check_change(&add_user(name)).is_err(), "{name:?}");
+        assert!(check_change(&grant("ci", name)).is_err() || name.is_empty(), "{name:?}");
+    }
+    assert!(check_change(&AccessChange::Enable { token_key: vec![1] }).is_err());
+}
+
+#[test]
+fn ineffective_changes_fail_from_level_four() {
+    let revoke = |role: &str| AccessChange::Revoke { user: "ci".to_owned(), role: role.to_owned() };
+    let deny = |end| {
+        let permission = Permission::Read(keys("a", Some(end)));
+        AccessChange::Deny { role: "builds".to_owned(), permission }
+    };
+    for (change, expected) in [
+        (revoke("bilds"), Some(Unchanged::NoRole)),
+        (revoke(READER), Some(Unchanged::RoleNotGranted)),
+        (deny("b"), Some(Unchanged::PermissionNotGranted)),
+        (allow("builds", Permission::Write(keys("b", Some("a")))), Some(Unchanged::EmptyRange)),
+        (AccessChange::SignOut { user: ANONYMOUS.to_owned() }, Some(Unchanged::BuiltIn)),
+        (revoke("builds"), None),
+        (deny("c"), None),
+        (grant("ci", "builds"), None),
+        (allow("builds", Permission::Read(keys("a", Some("c")))), None),
+    ] {
+        assert_eq!(example().changed(99, &change, Level::FOUR).err(), expected, "{change:?}");
+        assert_eq!(example().changed(99, &change, Level::THREE).err(), None, "{change:?}");
+    }
+}
+
+#[test]
+fn only_rotation_replaces_the_token_key_of_an_enabled_cluster() {
+    let key_after = |access: &Access, change, level| {
+        access.changed(99, change, level).unwrap().0.token_key()[0]
+    };
+    let again = AccessChange::Enable { token_key: vec![8; 32] };
+    let rotate = AccessChange::RotateTokenKey { token_key: Redacted::new(vec![9; 32]) };
+    assert_eq!(key_after(&example(), &again, Level::THREE), 8);
+    assert_eq!(key_after(&example(), &again, Level::FOUR), 7);
+    assert_eq!(key_after(&example(), &rotate, Level::FOUR), 9);
+    let (disabled, _) = example().changed(98, &AccessChange::Disable, Level::FOUR).unwrap();
+    assert_eq!(key_after(&disabled, &again, Level::FOUR), 8);
+    assert_eq!(level_of(&rotate), Level::FOUR);
+    assert!(example().missing(id(&example(), "ci"), &Operation::Access(rotate)).is_some());
+}
+
+#[test]
+fn a_colon_in_a_name_requires_level_four() {
+    for change in [add_user("system:apiserver"), grant("ci", "system:masters")] {
+        assert_eq!((check_change(&change), level_of(&change)), (Ok(()), Level::FOUR));
+    }
+    assert_eq!(level_of(&add_user("apiserver")), Level::THREE);
+}

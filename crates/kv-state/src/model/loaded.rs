@@ -1,0 +1,67 @@
+//! What an engine holds of the state beside keys: read whole when it is opened or replaced.
+
+use std::{ops::Bound, sync::Arc};
+
+use lsm_store::Store;
+
+use crate::{
+    apply_error::ApplyError,
+    model::{
+        access::{ACCESS_PREFIX, Access},
+        lease::{LEASE_PREFIX, LeaseTable},
+        partitions::{DATA, META},
+        session::SessionTable,
+        state::State,
+    },
+};
+
+/// What is kept in memory of an engine's state.
+pub(crate) struct Loaded {
+    pub(crate) state: State,
+    pub(crate) sessions: SessionTable,
+    pub(crate) leases: LeaseTable,
+    pub(crate) access: Arc<Access>,
+}
+
+impl Loaded {
+    pub(crate) fn from(store: &Store) -> Result<Self, ApplyError> {
+        let mut state = State::load(&store.visible_position(), store.last_sequence(DATA).0)
+            .map_err(|source| ApplyError::Row { what: "the position", source })?;
+        let (mut sessions, mut leases) = (SessionTable::default(), LeaseTable::default());
+        let view = store.view();
+        let mut access = Access::default();
+        let (first, beyond) = ([ACCESS_PREFIX], [ACCESS_PREFIX + 1]);
+        let mut iter = view.iter(META, Bound::Included(&first), Bound::Excluded(&beyond))?;
+        let mut there = iter.seek_to_first()?;
+        while there {
+            access
+                .load_row(iter.key(), iter.value())
+                .map_err(|source| ApplyError::Row { what: "a user or a role", source })?;
+            there = iter.next()?;
+        }
+        // Which keys hang on a lease stands before all of these, and is looked up when it ends.
+        let first = [LEASE_PREFIX];
+        let mut iter = view.iter(META, Bound::Included(&first), Bound::Unbounded)?;
+        let mut there = iter.seek_to_first()?;
+        while there {
+            if iter.key().first() == Some(&LEASE_PREFIX) {
+                leases
+                    .load_row(iter.key(), iter.value())
+                    .map_err(|source| ApplyError::Row { what: "a lease", source })?;
+            } else {
+                sessions
+                    .load_row(iter.key(), iter.value())
+                    .map_err(|source| ApplyError::Row { what: "a session", source })?;
+            }
+            there = iter.next()?;
+        }
+        if sessions.changes() != state.session_changes {
+            return Err(ApplyError::SessionsBehind {
+                position: state.session_changes,
+                rows: sessions.changes(),
+            });
+        }
+        state.sessions = sessions.len();
+        Ok(Self { state, sessions, leases, access: Arc::new(access) })
+    }
+}

@@ -1,0 +1,343 @@
+//! The cost of a command, measured by the leader before it proposes the command.
+//!
+//! Commands are applied one at a time, so one that scans or deletes millions of keys would hold up every write after it. The
+//! leader therefore performs the command's reads on a view first, and rejects it if they exceed a [`Budget`]. The applier cannot
+//! make that decision: the cost includes tombstones and old versions, which differ from node to node.
+//!
+//! Both branches of a transaction are charged, since its comparisons may change before it is applied.
+
+use std::ops::Bound;
+
+use bytes::Bytes;
+use kv_types::{Check, CompareKeys, KeyRange, Projection, WireError};
+use lsm_store::{View, perf};
+
+use crate::{
+    command::{
+        self, Operation,
+        txn_view::{Mode, Part, RangeOp, Txn, TxnOp},
+    },
+    limits::{PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX},
+    model::{
+        lease::{ATTACHMENT_BYTES, attachment, behind_attachments},
+        partitions::META,
+    },
+    read::{delete_prefetch::Listing, reader::StateReader, response_size::item_bytes},
+    txn::compare::{self, TxnTrace},
+};
+
+/// A transaction that accesses at most this many single keys is not measured.
+const CHEAP_KEYS_MAX: usize = 256;
+/// The same for keys whose values it returns.
+const CHEAP_VALUES_MAX: usize = 8;
+/// Keys between two checks of the deadline.
+const DEADLINE_INTERVAL: u64 = 64;
+
+/// The most work that one command may cause.
+#[derive(Clone, Copy, Debug)]
+pub struct Budget {
+    /// Entries that reads and comparisons visit, tombstones and old versions included.
+    pub(crate) read_entries: u64,
+    pub(crate) read_bytes: usize,
+    pub(crate) deleted_keys: u64,
+    /// Deleted values are free: the applier takes the keys from a [`Listing`].
+    pub(crate) deleted_key_bytes: usize,
+    /// A deleted range with fewer bytes than this is cheap to read again, and gets no listing.
+    pub(crate) unlisted_bytes: usize,
+}
+
+impl Default for Budget {
+    /// Each limit amounts to at most about half a second of the apply thread.
+    fn default() -> Self {
+        Self {
+            read_entries: 3_000_000,
+            read_bytes: 512 << 20,
+            deleted_keys: 500_000,
+            deleted_key_bytes: 64 << 20,
+            unlisted_bytes: 16 << 20,
+        }
+    }
+}
+
+/// One access of a command to the store.
+#[derive(Debug)]
+enum Step {
+    /// Looks up a key, to compare, return, overwrite or delete it.
+    Key {
+        key: Bytes,
+        is_returned: bool,
+    },
+    Scan(Scan),
+    DeleteRange(KeyRange),
+    RevokeLease(u64),
+}
+
+/// A read of a range, and the conditions that end it early.
+#[derive(Debug)]
+struct Scan {
+    range: KeyRange,
+    revision: Option<u64>,
+    limit: Option<u64>,
+    /// Ends after one page of values.
+    is_paged: bool,
+    /// Ends at the first key that fails this comparison.
+    check: Option<Check>,
+}
+
+impl Scan {
+    fn all(range: &KeyRange) -> Self {
+        Self { range: range.clone(), revision: None, limit: None, is_paged: false, check: None }
+    }
+
+    fn of(read: RangeOp<'_>, mode: Mode) -> Self {
+        let RangeOp { range, revision, limit, reverse, projection } = read;
+        let limit = match (mode, projection) {
+            (Mode::Snapshot, Projection::Count) => limit,
+            (Mode::Snapshot, _) => limit.into_iter().chain([PAGE_ITEMS_MAX as u64]).min(),
+            // Counts and reverse reads walk the whole range, whatever their limit.
+            (Mode::Ordered, _) => limit.filter(|_| !reverse && projection != Projection::Count),
+        };
+        let is_paged = mode == Mode::Snapshot && projection == Projection::KeyValues;
+        Self { revision, limit, is_paged, ..Self::all(range) }
+    }
+}
+
+/// A command whose cost depends on the stored data.
+#[derive(Debug)]
+pub struct Footprint {
+    operation: Operation,
+    steps: Vec<Step>,
+}
+
+impl Footprint {
+    /// Returns `None` if the command is cheap whatever the store holds.
+    pub fn of(command: &Bytes) -> Option<Self> {
+        if !command::may_delete_ranges(command) {
+            return None;
+        }
+        // A malformed command is rejected when it is proposed.
+        let operation = command::decode(command.clone()).ok()?.operation;
+        let steps: Vec<Step> = match (&operation, Txn::of(&operation)) {
+            (_, Some(txn)) => txn.parts().filter_map(|part| Step::of(part, txn.mode())).collect(),
+            (Operation::DeleteRange { range }, _) => vec![Step::DeleteRange(range.clone())],
+            (Operation::RevokeLease { lease }, _) => vec![Step::RevokeLease(*lease)],
+            _ => return None,
+        };
+        let values = steps.iter().filter(|it| matches!(it, Step::Key { is_returned: true, .. }));
+        let is_cheap = steps.len() <= CHEAP_KEYS_MAX
+            && values.count() <= CHEAP_VALUES_MAX
+            && steps.iter().all(|step| matches!(step, Step::Key { .. }));
+        (!is_cheap).then_some(Self { operation, steps })
+    }
+
+    /// Measures the command against the current state, and lists the keys of the large ranges that it deletes.
+    ///
+    /// # Errors
+    /// `BadInput` if it exceeds the budget, `TooLarge` if its response would be, `Timeout` once `is_late`, or `Storage`.
+    pub fn check(
+        &self,
+        reader: &StateReader,
+        budget: Budget,
+        is_late: &dyn Fn() -> bool,
+    ) -> Result<(), WireError> {
+        let (view, revision) = reader.newest();
+        let mut meter = Meter { reader, view, budget, is_late, used: Usage::default() };
+        let mut listings = Vec::new();
+        for step in &self.steps {
+            match step {
+                Step::Key { key, .. } => meter.look_up(key)?,
+                Step::Scan(scan) => meter.scan(scan)?,
+                Step::RevokeLease(lease) => meter.revoke(*lease)?,
+                Step::DeleteRange(range) => {
+                    let (listing, usage) = meter.delete(range)?;
+                    let rescans = self.rescans(range);
+                    meter.read(usage.read_entries * rescans as u64, usage.read_bytes * rescans)?;
+                    listings.extend(listing.filter(|_| usage.read_bytes >= budget.unlisted_bytes));
+                }
+            }
+        }
+        if meter.used.read_bytes > TRANSACTION_BYTES_MAX {
+            self.check_response(reader, revision)?;
+        }
+        listings.into_iter().for_each(|listing| reader.listings().insert(listing));
+        Ok(())
+    }
+
+    /// Returns how often an ordered transaction may walk a range that it deletes: once for each other range that overlaps it,
+    /// and once if a single key splits it, which makes its listing useless.
+    fn rescans(&self, deleted: &KeyRange) -> usize {
+        if !matches!(self.operation, Operation::Ordered(_)) {
+            return 0;
+        }
+        let ends_after =
+            |range: &KeyRange, key: &Bytes| range.end.as_ref().is_none_or(|end| key < end);
+        let (mut ranges, mut is_split) = (0_usize, false);
+        for step in &self.steps {
+            match step {
+                Step::Key { key, .. } => is_split |= deleted.contains(key),
+                Step::Scan(Scan { range, .. }) | Step::DeleteRange(range) => {
+                    let overlaps =
+                        ends_after(range, &deleted.start) && ends_after(deleted, &range.start);
+                    ranges += usize::from(overlaps);
+                }
+                Step::RevokeLease(_) => {}
+            }
+        }
+        ranges.saturating_sub(1) + usize::from(is_split)
+    }
+
+    /// Builds the response that a transaction would get now, to see whether it fits.
+    fn check_response(&self, reader: &StateReader, revision: u64) -> Result<(), WireError> {
+        let Some(txn) = Txn::of(&self.operation) else { return Ok(()) };
+        let response = reader.txn_response(txn, revision, false, &TxnTrace::default());
+        match response {
+            Err(error @ WireError::TooLarge { .. }) => Err(error),
+            // The applier reports other failures, such as a compacted revision, in log order.
+            Ok(_) | Err(_) => Ok(()),
+        }
+    }
+}
+
+impl Step {
+    fn of(part: Part<'_>, mode: Mode) -> Option<Self> {
+        let key = |key: &Bytes, is_returned| Self::Key { key: key.clone(), is_returned };
+        Some(match part {
+            Part::Compare(compare) => match &compare.keys {
+                CompareKeys::One(compared) => key(compared, false),
+                CompareKeys::Range(range) => {
+                    Self::Scan(Scan { check: Some(compare.check.clone()), ..Scan::all(range) })
+                }
+            },
+            Part::Op(TxnOp::Put(put)) => key(put.key, put.return_previous),
+            Part::Op(TxnOp::Delete { key: deleted, return_previous }) => {
+                key(deleted, return_previous)
+            }
+            Part::Op(TxnOp::Get(read)) => key(read, true),
+            Part::Op(TxnOp::DeleteRange(range)) => Self::DeleteRange(range.clone()),
+            Part::Op(TxnOp::Range(read)) => match (mode, read.range.single_key(), read.revision) {
+                (Mode::Ordered, Some(single), None) => key(single, true),
+                _ => Self::Scan(Scan::of(read, mode)),
+            },
+            Part::Op(TxnOp::Nested(_)) => return None,
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Default)]
+struct Usage {
+    read_entries: u64,
+    read_bytes: usize,
+    deleted_keys: u64,
+    deleted_key_bytes: usize,
+    charges: u64,
+}
+
+/// A dry run of a command's steps, charged to a budget.
+struct Meter<'a> {
+    reader: &'a StateReader,
+    view: View,
+    budget: Budget,
+    is_late: &'a dyn Fn() -> bool,
+    used: Usage,
+}
+
+impl Meter<'_> {
+    fn look_up(&mut self, key: &[u8]) -> Result<(), WireError> {
+        let row = compare::row(&self.view, key).map_err(|error| self.reader.storage(&error))?;
+        self.read(1, row.map_or(0, |row| item_bytes(key, &row.value)))
+    }
+
+    fn scan(&mut self, scan: &Scan) -> Result<(), WireError> {
+        // A future revision may exist by the time the command is applied.
+        let past = scan.revision.and_then(|revision| self.reader.view_of(revision).ok());
+        let view = past.unwrap_or_else(|| self.view.clone());
+        let (start, mut charged) = (self.used, Ok(()));
+        let (walked, engine) = perf::measure(|| {
+            compare::rows(&view, &scan.range, |key, row| {
+                charged = self.read(1, item_bytes(key, &row.value));
+                let keys = self.used.read_entries - start.read_entries;
+                let bytes = self.used.read_bytes - start.read_bytes;
+                charged.is_ok()
+                    && scan.limit.is_none_or(|limit| keys <= limit)
+                    && !(scan.is_paged && bytes >= self.reader.page_bytes_max)
+                    && scan.check.as_ref().is_none_or(|it| compare::satisfies(it, Some(&row)))
+            })
+        });
+        walked.map_err(|error| self.reader.storage(&error))?;
+        charged?;
+        // Old versions can be much larger than the live ones, and are read from the same blocks.
+        let from_disk = usize::try_from(engine.bytes_read).unwrap_or(usize::MAX);
+        let skipped_bytes = from_disk.saturating_sub(self.used.read_bytes - start.read_bytes);
+        self.read(engine.versions_skipped + engine.deletes_skipped, skipped_bytes)
+    }
+
+    /// Charges the keys of a range as deleted. Returns them, and what it took to read them.
+    fn delete(&mut self, range: &KeyRange) -> Result<(Option<Listing>, Usage), WireError> {
+        let (view, mut usage, mut charged) = (self.view.clone(), Usage::default(), Ok(()));
+        let (listing, engine) = perf::measure(|| {
+            Listing::of(&view, range, |key, row| {
+                usage.read_entries += 1;
+                usage.read_bytes += item_bytes(key, row);
+                charged = self.delete_key(key.len());
+                charged.is_ok()
+            })
+        });
+        charged?;
+        usage.read_entries += engine.versions_skipped + engine.deletes_skipped;
+        usage.read_bytes = usage.read_bytes.max(usize::try_from(engine.bytes_read).unwrap_or(0));
+        Ok((listing.map_err(|error| self.reader.storage(&error))?, usage))
+    }
+
+    fn revoke(&mut self, lease: u64) -> Result<(), WireError> {
+        let reader = self.reader;
+        let failed = |error| reader.storage(&error);
+        let (first, end) = (attachment(lease, b""), behind_attachments(lease));
+        let iter = self.view.iter(META, Bound::Included(&first), Bound::Excluded(&end));
+        let mut iter = iter.map_err(failed)?;
+        let mut is_valid = iter.seek_to_first().map_err(failed)?;
+        while is_valid {
+            self.delete_key(iter.key().len().saturating_sub(ATTACHMENT_BYTES))?;
+            is_valid = iter.next().map_err(failed)?;
+        }
+        Ok(())
+    }
+
+    fn read(&mut self, entries: u64, bytes: usize) -> Result<(), WireError> {
+        let Budget { read_entries, read_bytes, .. } = self.budget;
+        self.used.read_entries += entries;
+        self.used.read_bytes += bytes;
+        if self.used.read_entries > read_entries || self.used.read_bytes > read_bytes {
+            let reason = format!(
+                "the transaction would read more than {read_entries} keys or {} MiB, uncompacted history included: \
+                 use fewer or smaller ranges, or read them outside the transaction",
+                read_bytes >> 20
+            );
+            return Err(WireError::BadInput { reason });
+        }
+        self.check_deadline()
+    }
+
+    fn delete_key(&mut self, key_bytes: usize) -> Result<(), WireError> {
+        let Budget { deleted_keys, deleted_key_bytes, .. } = self.budget;
+        self.used.deleted_keys += 1;
+        self.used.deleted_key_bytes += key_bytes;
+        if self.used.deleted_keys > deleted_keys || self.used.deleted_key_bytes > deleted_key_bytes
+        {
+            let reason = format!(
+                "the request would delete more than {deleted_keys} keys or {} MiB of key names: \
+                 delete them in smaller ranges, as `kvctl del --prefix` does",
+                deleted_key_bytes >> 20
+            );
+            return Err(WireError::BadInput { reason });
+        }
+        self.check_deadline()
+    }
+
+    fn check_deadline(&mut self) -> Result<(), WireError> {
+        self.used.charges += 1;
+        if self.used.charges.is_multiple_of(DEADLINE_INTERVAL) && (self.is_late)() {
+            return Err(WireError::Timeout { node: self.reader.node });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,117 @@
+//! Listings: the keys of a large range, collected before the range is deleted.
+//!
+//! To delete a range, the applier needs its keys and their leases. To find them it reads everything that is stored in the
+//! range, and meanwhile it applies nothing else. So before the leader proposes such a command, a reader lists the keys of
+//! its large ranges, and the applier reads only what has changed since.
+//!
+//! A listing only saves time. If it was evicted or its revision compacted, the applier reads the range, as followers always do.
+
+use std::{collections::VecDeque, sync::Arc};
+
+use kv_types::KeyRange;
+use lsm_store::{
+    FillCache, IterOptions, View,
+    coding::{DecodeError, Reader, put_varint},
+};
+use parking_lot::Mutex;
+
+use crate::{
+    apply_error::ApplyError,
+    keys::bounds,
+    model::{partitions::DATA, row::RowHeader},
+};
+
+/// Most bytes of all listings. The oldest make room: their commands may never have been logged.
+const LISTED_BYTES_MAX: usize = 64 << 20;
+const LISTINGS_MAX: usize = 1_024;
+
+/// Listings for commands that are about to be applied. Clones share them.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Listings(Arc<Mutex<VecDeque<Listing>>>);
+
+/// The keys of a range.
+#[derive(Debug)]
+pub(crate) struct Listing {
+    range: KeyRange,
+    /// The state that it shows.
+    pub(crate) revision: u64,
+    /// Of each key: how many bytes it shares with the one before, how many follow, these, and its lease.
+    keys: Vec<u8>,
+}
+
+/// Goes through the keys of a listing.
+pub(crate) struct Listed<'a> {
+    rest: Reader<'a>,
+    key: Vec<u8>,
+}
+
+impl Listings {
+    pub(crate) fn insert(&self, listing: Listing) {
+        let mut ready = self.0.lock();
+        ready.push_back(listing);
+        while ready.len() > LISTINGS_MAX
+            || ready.iter().map(|listing| listing.keys.len()).sum::<usize>() > LISTED_BYTES_MAX
+        {
+            ready.pop_front();
+        }
+    }
+
+    /// Removes and returns the newest listing of a range.
+    pub(crate) fn take(&self, range: &KeyRange) -> Option<Listing> {
+        let mut ready = self.0.lock();
+        let at = ready.iter().rposition(|listing| listing.range == *range)?;
+        ready.remove(at)
+    }
+}
+
+impl Listing {
+    /// Lists a range, passing each key and row to `visit`. Returns `None` as soon as that returns `false`.
+    pub(crate) fn of(
+        view: &View,
+        range: &KeyRange,
+        mut visit: impl FnMut(&[u8], &[u8]) -> bool,
+    ) -> Result<Option<Self>, ApplyError> {
+        let (lower, upper) = bounds(range);
+        let options = IterOptions::default().fill_cache(FillCache::Never);
+        let mut iter = view.iter_with(DATA, lower, upper, options)?;
+        let (mut keys, mut last) = (Vec::new(), Vec::new());
+        let mut there = iter.seek_to_first()?;
+        while there {
+            let key = iter.key();
+            if !visit(key, iter.value()) {
+                return Ok(None);
+            }
+            let (header, _value) = RowHeader::decode(iter.value())
+                .map_err(|source| ApplyError::Row { what: "a row", source })?;
+            let shared = key.iter().zip(&last).take_while(|(a, b)| a == b).count();
+            let rest = key.get(shared..).unwrap_or_default();
+            put_varint(&mut keys, shared as u64);
+            put_varint(&mut keys, rest.len() as u64);
+            keys.extend_from_slice(rest);
+            put_varint(&mut keys, header.lease);
+            last.truncate(shared);
+            last.extend_from_slice(rest);
+            there = iter.next()?;
+        }
+        Ok(Some(Self { range: range.clone(), revision: view.sequence(DATA).0, keys }))
+    }
+
+    pub(crate) fn keys(&self) -> Listed<'_> {
+        Listed { rest: Reader::new(self.keys.as_slice()), key: Vec::new() }
+    }
+}
+
+impl Listed<'_> {
+    /// The next key, with the lease that it is attached to, or 0.
+    pub(crate) fn next(&mut self) -> Result<Option<(&[u8], u64)>, DecodeError> {
+        if self.rest.is_empty() {
+            return Ok(None);
+        }
+        let shared = self.rest.varint()?;
+        self.key.truncate(usize::try_from(shared).unwrap_or(usize::MAX));
+        let length = self.rest.length()?;
+        self.key.extend_from_slice(self.rest.bytes(length)?);
+        let lease = self.rest.varint()?;
+        Ok(Some((&self.key, lease)))
+    }
+}

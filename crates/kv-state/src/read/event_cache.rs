@@ -1,0 +1,204 @@
+//! The last changes, kept in memory for those who watch.
+//!
+//! A watcher that keeps up is answered from here; one that is further behind from the engine's history. What is kept is
+//! bounded by its bytes, and nothing is kept while nobody has asked for long. Values are shared with the log's entries.
+
+use std::{
+    collections::VecDeque,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+};
+
+use kv_types::{Change, KeyRange};
+use parking_lot::RwLock;
+
+use crate::{keys::matches, read::events};
+
+/// Bytes of changes that are kept.
+const RECENT_BYTES: usize = 32 << 20;
+
+/// What a change costs beside its keys and values, in bytes.
+const OVERHEAD_BYTES: usize = 256;
+
+/// After so many publications without a question nobody watches any more.
+const UNWATCHED: u32 = 20_000;
+
+/// The changes of a run, as long as they are not more than would be kept.
+#[derive(Debug, Default)]
+pub(crate) struct Noted {
+    changes: Vec<Change>,
+    bytes: usize,
+}
+
+impl Noted {
+    /// Whether there is room for a value of `bytes` more; it counts as taken.
+    pub(crate) const fn takes(&mut self, bytes: usize) -> bool {
+        self.bytes = self.bytes.saturating_add(bytes);
+        self.bytes <= RECENT_BYTES
+    }
+
+    pub(crate) fn push(&mut self, change: Change) {
+        self.changes.push(change);
+    }
+}
+
+/// The last changes of a state. Clones share them.
+#[derive(Clone, Debug)]
+pub(crate) struct Recent {
+    ring: Arc<RwLock<Ring>>,
+    /// Publications since somebody asked.
+    unwatched: Arc<AtomicU32>,
+}
+
+impl Default for Recent {
+    fn default() -> Self {
+        Self { ring: Arc::default(), unwatched: Arc::new(AtomicU32::new(UNWATCHED)) }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Ring {
+    /// By rising revision.
+    changes: VecDeque<Change>,
+    bytes: usize,
+    /// All changes after this revision are here.
+    complete_after: u64,
+    /// The store's revision.
+    revision: u64,
+}
+
+impl Recent {
+    /// The state is another one, at `revision`.
+    pub(crate) fn reset(&self, revision: u64) {
+        *self.ring.write() = Ring { complete_after: revision, revision, ..Ring::default() };
+    }
+
+    /// Whether changes are to be noted.
+    pub(crate) fn is_wanted(&self) -> bool {
+        self.unwatched.load(Ordering::Relaxed) < UNWATCHED
+    }
+
+    /// These changes are visible to readers now, and the store is at `revision`; `None`: they were not noted.
+    pub(crate) fn publish(&self, noted: Option<Noted>, revision: u64) {
+        let Some(Noted { mut changes, .. }) = noted else { return self.reset(revision) };
+        changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(events::sort_applied);
+        self.unwatched.fetch_add(1, Ordering::Relaxed);
+        let mut ring = self.ring.write();
+        ring.revision = revision;
+        for change in changes {
+            ring.bytes += bytes(&change);
+            ring.changes.push_back(change);
+        }
+        while ring.bytes > RECENT_BYTES
+            && let Some(oldest) = ring.changes.pop_front()
+        {
+            ring.bytes -= bytes(&oldest);
+            // Others of the same revision may be left: they are not all.
+            ring.complete_after = ring.complete_after.max(oldest.revision);
+        }
+    }
+
+    /// The changes of `ranges` after a revision, and up to which one they are complete: whole revisions, until they are
+    /// more than so many bytes. `None` if something is not here any more.
+    pub(crate) fn after(
+        &self,
+        after: u64,
+        ranges: &[KeyRange],
+        bytes_max: usize,
+    ) -> Option<(Vec<Change>, u64)> {
+        self.unwatched.store(0, Ordering::Relaxed);
+        let ring = self.ring.read();
+        if after < ring.complete_after {
+            return None;
+        }
+        let from = ring.changes.partition_point(|change| change.revision <= after);
+        let (mut found, mut size): (Vec<Change>, usize) = (Vec::new(), 0);
+        for change in ring.changes.range(from..) {
+            if size > bytes_max
+                && let Some(last) = found.last()
+                && last.revision < change.revision
+            {
+                let upto = change.revision - 1;
+                return Some((found, upto));
+            }
+            if matches(ranges, &change.key) {
+                size += bytes(change);
+                found.push(change.clone());
+            }
+        }
+        Some((found, ring.revision.max(after)))
+    }
+}
+
+fn bytes(change: &Change) -> usize {
+    let of = |item: &Option<kv_types::KeyValue>| item.as_ref().map_or(0, |item| item.value.len());
+    OVERHEAD_BYTES + change.key.len() + of(&change.now) + of(&change.previous)
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+
+    use super::*;
+
+    fn change(revision: u64, key: &str) -> Change {
+        let key = Bytes::copy_from_slice(key.as_bytes());
+        Change { revision, key, now: None, previous: None }
+    }
+
+    fn noted(changes: Vec<Change>) -> Option<Noted> {
+        Some(Noted { changes, bytes: 0 })
+    }
+
+    fn range(start: &'static str, end: Option<&'static str>) -> KeyRange {
+        KeyRange { start: Bytes::from(start), end: end.map(Bytes::from) }
+    }
+
+    #[test]
+    fn a_watcher_gets_what_is_new_in_its_ranges_and_learns_how_far_that_is() {
+        let recent = Recent::default();
+        recent.reset(4);
+        assert!(!recent.is_wanted(), "nobody has ever asked");
+        recent.publish(noted(vec![change(5, "a"), change(6, "b"), change(6, "c")]), 6);
+        let all = [range("", None)];
+        let keys = |found: Option<(Vec<Change>, u64)>| {
+            found.map(|(changes, upto)| {
+                let keys: String = changes
+                    .iter()
+                    .map(|it| String::from_utf8_lossy(&it.key).into_owned())
+                    .collect();
+                (keys, upto)
+            })
+        };
+        assert_eq!(keys(recent.after(3, &all, 1 << 20)), None, "something may be missing");
+        assert_eq!(keys(recent.after(4, &all, 1 << 20)), Some(("abc".to_owned(), 6)));
+        assert_eq!(
+            keys(recent.after(5, &[range("b", Some("c"))], 1 << 20)),
+            Some(("b".to_owned(), 6))
+        );
+        assert_eq!(keys(recent.after(6, &all, 1 << 20)), Some((String::new(), 6)), "nothing new");
+        assert_eq!(
+            keys(recent.after(9, &all, 1 << 20)),
+            Some((String::new(), 9)),
+            "ahead of this node"
+        );
+        recent.publish(noted(vec![change(7, "d"), change(7, "e"), change(8, "f")]), 8);
+        let first = keys(recent.after(6, &all, 1));
+        assert_eq!(first, Some(("de".to_owned(), 7)), "a revision is never cut");
+    }
+
+    #[test]
+    fn what_is_kept_is_bounded_and_what_was_let_go_of_is_known() {
+        let recent = Recent::default();
+        let most = (RECENT_BYTES / (OVERHEAD_BYTES + 1)) as u64;
+        for revision in 1..=most + 10 {
+            recent.publish(noted(vec![change(revision, "k")]), revision);
+        }
+        let all = [range("", None)];
+        assert!(recent.after(9, &all, usize::MAX).is_none(), "too long ago");
+        let (left, upto) = recent.after(20, &all, usize::MAX).unwrap();
+        assert_eq!((left.len() as u64, upto), (most - 10, most + 10));
+    }
+}

@@ -1,0 +1,236 @@
+//! Watch events, read from the cache of recent events or from the engine's history.
+//!
+//! # Order
+//!
+//! The events of one revision have the same order from either source: deletes by key, then puts in the order of their
+//! transaction. That is all the order that history can reproduce, because a row stores its ordinal and a tombstone does not.
+//!
+//! # Compaction
+//!
+//! A watch may start at the compaction revision. The values that this revision replaced are gone, so its events from history
+//! have no previous value.
+
+use std::time::Instant;
+
+use bytes::Bytes;
+use kv_types::{Change, KeyRange, Response, WatchRequest, WireError};
+use lsm_store::{Error, SequenceNumber, View};
+
+use crate::{
+    jobs::Answer,
+    keys::bounds,
+    limits::TRANSACTION_BYTES_MAX,
+    model::{partitions::DATA, row::Row},
+    read::reader::StateReader,
+};
+
+/// The most revisions that one read of history covers.
+const REVISIONS_PER_READ: u64 = 10_000;
+
+/// The limit on the events of one revision: the old and new values of the largest transaction.
+const REVISION_BYTES_MAX: usize = 2 * TRANSACTION_BYTES_MAX;
+
+/// Keeps all events after a revision readable, even across a compaction. This delays the reclaiming of space, so hold it
+/// only briefly.
+#[derive(Clone, Debug)]
+pub struct HistoryPin {
+    view: View,
+    revision: u64,
+}
+
+/// An event from history, with the ordinal of its row; a delete has none.
+struct Stored {
+    change: Change,
+    ordinal: Option<u64>,
+}
+
+impl Stored {
+    fn position(&self) -> (u64, Option<u64>, &Bytes) {
+        (self.change.revision, self.ordinal, &self.change.key)
+    }
+}
+
+/// Orders the events of one revision as history would. The applier emits deletes first and puts by ordinal already.
+pub(crate) fn sort_applied(changes: &mut [Change]) {
+    let deletes = changes.partition_point(|change| change.now.is_none());
+    changes[..deletes].sort_unstable_by(|a, b| a.key.cmp(&b.key));
+}
+
+impl StateReader {
+    /// Returns the changes to some ranges after a revision, without waiting for any.
+    ///
+    /// # Errors
+    /// `Compacted` if changes after that revision may have been discarded; `Storage`.
+    pub fn changes(&self, request: &WatchRequest) -> Answer {
+        self.changes_until(request, None, None)
+    }
+
+    /// Like [`changes`](Self::changes), with a deadline and with access to the history that `pin` retains.
+    pub fn changes_until(
+        &self,
+        request: &WatchRequest,
+        pin: Option<&HistoryPin>,
+        deadline: Option<Instant>,
+    ) -> Answer {
+        let (changes, revision) = match self.recent_changes(request) {
+            Some(found) => found,
+            None => self.stored_changes(request, pin, deadline)?,
+        };
+        Ok(Response::Changes { revision, changes })
+    }
+
+    /// Returns the changes and the revision up to which they are complete, if the cache has them all.
+    pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
+        let WatchRequest { ranges, after, previous, .. } = request;
+        let (mut changes, upto) = self.recent.after(*after, ranges, self.page_bytes_max)?;
+        if !previous {
+            changes.iter_mut().for_each(|change| change.previous = None);
+        }
+        Some((changes, upto))
+    }
+
+    /// Returns the changes to all keys after a revision, if the cache has them all.
+    pub fn all_recent_changes(&self, after: u64) -> Option<Vec<Change>> {
+        let everything = [KeyRange { start: Bytes::new(), end: None }];
+        self.recent.after(after, &everything, usize::MAX).map(|(changes, _upto)| changes)
+    }
+
+    /// Pins the history after the current revision.
+    pub fn pin_history(&self) -> HistoryPin {
+        let (view, revision) = self.newest();
+        HistoryPin { view, revision }
+    }
+
+    /// Reads as many whole revisions from history as fit in a page.
+    fn stored_changes(
+        &self,
+        request: &WatchRequest,
+        pin: Option<&HistoryPin>,
+        deadline: Option<Instant>,
+    ) -> Result<(Vec<Change>, u64), WireError> {
+        let after = request.after;
+        let (newest, current) = self.newest();
+        if after >= current {
+            return Ok((Vec::new(), after));
+        }
+        // A pin on an engine that a snapshot has replaced does not reach the current revision.
+        let is_usable =
+            |pin: &&HistoryPin| pin.revision <= after && self.advance(pin, current).is_ok();
+        let base = match pin.filter(is_usable) {
+            Some(pin) => pin.clone(),
+            None => {
+                // After a restart, the engine's floor is ahead of the state's until the compaction is applied again.
+                let oldest = self.floor(&newest)?.max(self.engine().floor(DATA).0);
+                if after + 1 < oldest {
+                    return Err(WireError::Compacted { requested: after, oldest });
+                }
+                let revision = after.max(oldest);
+                HistoryPin { view: self.past(revision)?, revision }
+            }
+        };
+        let mut upto = current.min(after + REVISIONS_PER_READ);
+        let mut stored = loop {
+            match self.scan(&self.advance(&base, upto)?, request, upto - after == 1, deadline)? {
+                Some(stored) => break stored,
+                None => upto = after + (upto - after) / 2,
+            }
+        };
+        stored.sort_unstable_by(|a, b| a.position().cmp(&b.position()));
+        // The ranges of a request may overlap.
+        stored.dedup_by(|a, b| a.position() == b.position());
+        let mut changes = stored.into_iter().map(|stored| stored.change).collect();
+        if request.previous {
+            upto = self.add_previous(&base, &mut changes)?.unwrap_or(upto);
+        }
+        Ok((changes, upto))
+    }
+
+    /// Returns the state at a revision that is not below the pinned one.
+    fn advance(&self, pin: &HistoryPin, revision: u64) -> Result<View, WireError> {
+        if revision <= pin.revision {
+            return Ok(pin.view.clone());
+        }
+        pin.view.advance(DATA, SequenceNumber(revision)).map_err(|error| self.storage(&error))
+    }
+
+    /// Fills in the previous values. If they exceed a page, drops the later revisions and returns the last one that is left.
+    fn add_previous(
+        &self,
+        base: &HistoryPin,
+        changes: &mut Vec<Change>,
+    ) -> Result<Option<u64>, WireError> {
+        let first = changes.first().map(|change| change.revision);
+        let mut bytes = 0;
+        for change in changes.iter_mut().filter(|change| change.revision > base.revision) {
+            let revision = change.revision;
+            let row = self.row_in(&self.advance(base, revision - 1)?, &change.key)?;
+            change.previous = row.map(|row| row.key_value(change.key.clone()));
+            bytes += change.previous.as_ref().map_or(0, |item| item.value.len());
+            if bytes > self.page_bytes_max && Some(revision) != first {
+                changes.retain(|change| change.revision < revision);
+                return Ok(Some(revision - 1));
+            }
+            self.check_revision_size(bytes)?;
+        }
+        Ok(None)
+    }
+
+    /// Returns the requested events up to the revision of `view`, or `None` if they exceed a page and can be split.
+    fn scan(
+        &self,
+        view: &View,
+        request: &WatchRequest,
+        is_one_revision: bool,
+        deadline: Option<Instant>,
+    ) -> Result<Option<Vec<Stored>>, WireError> {
+        let from = request.after + 1;
+        let failed = |error: Error| {
+            if let Error::Compacted { floor, .. } = error {
+                return WireError::Compacted { requested: from, oldest: floor };
+            }
+            self.storage(&error)
+        };
+        let (mut stored, mut bytes) = (Vec::new(), 0);
+        for range in &request.ranges {
+            if range.is_empty() {
+                continue;
+            }
+            let (lower, upper) = bounds(range);
+            let mut versions =
+                view.changes(DATA, SequenceNumber(from), lower, upper).map_err(failed)?;
+            let mut is_valid = versions.seek_to_first().map_err(failed)?;
+            while is_valid {
+                let key = Bytes::copy_from_slice(versions.key());
+                let revision = versions.sequence().0;
+                let row = versions.value_bytes().map(|row| Row::decode(&row, revision));
+                let row = row.transpose().map_err(|error| self.storage(&error))?;
+                bytes += key.len() + row.as_ref().map_or(0, |row| row.value.len());
+                if bytes > self.page_bytes_max && !is_one_revision {
+                    return Ok(None);
+                }
+                self.check_revision_size(bytes)?;
+                self.check_time(deadline, stored.len() as u64 + 1)?;
+                let ordinal = row.as_ref().map(|row| row.header.ordinal);
+                let now = row.map(|row| row.key_value(key.clone()));
+                let change = Change { revision, key, now, previous: None };
+                stored.push(Stored { change, ordinal });
+                is_valid = versions.next().map_err(failed)?;
+            }
+        }
+        Ok(Some(stored))
+    }
+
+    /// A revision is never split, so its events must fit in one response.
+    fn check_revision_size(&self, bytes: usize) -> Result<(), WireError> {
+        if bytes <= REVISION_BYTES_MAX {
+            return Ok(());
+        }
+        Err(WireError::TooLarge {
+            node: self.node,
+            what: "what one revision has changed".to_owned(),
+            size: bytes as u64,
+            limit: REVISION_BYTES_MAX as u64,
+            setting: "fixed".to_owned(),
+        })
+    }
+}

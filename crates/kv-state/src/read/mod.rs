@@ -1,0 +1,11 @@
+//! Reads of the applied state, from any thread and without waiting for the applier.
+
+pub(crate) mod cost;
+pub(crate) mod delete_prefetch;
+pub(crate) mod digest;
+pub(crate) mod event_cache;
+pub(crate) mod events;
+pub(crate) mod export;
+pub(crate) mod reader;
+pub mod response_size;
+pub(crate) mod txn_response;

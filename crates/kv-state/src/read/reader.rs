@@ -1,0 +1,341 @@
+//! [`StateReader`]: reads of the applied state, from any thread, without waiting for the applier.
+//!
+//! A read takes a view of the engine (which shares no lock with the applier's work) and is answered from
+//! that one view: revision and data belong together. How fresh it has to be is the caller's concern: wait
+//! until the applied index is what the read needs, *then* call, since an earlier view may lack that entry.
+
+use std::{ops::Bound, sync::Arc, time::Instant};
+
+use bytes::{Bytes, BytesMut};
+use kv_types::{GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Response, WireError};
+use lsm_store::{Error, Iter, SequenceNumber, View};
+use raft_core::LogIndex;
+
+use crate::{
+    command::txn_view::RangeOp,
+    jobs::{Answer, Applied},
+    keys::bounds,
+    limits::{Limits, PAGE_ITEMS_MAX},
+    model::{
+        access::LiveAccess,
+        lease::attachment,
+        live_store::LiveStore,
+        partitions::{DATA, META},
+        row::Row,
+        state::{FIRST_REVISION, State},
+    },
+    read::{delete_prefetch::Listings, event_cache::Recent, response_size},
+};
+
+/// What an item of a page costs beside its key and value, in bytes.
+pub(crate) const ITEM_OVERHEAD_BYTES: usize = 48;
+
+/// A value of this length is shared with the engine, not copied.
+const SHARED_BYTES: usize = 4096;
+
+/// Copies of many small things, in few allocations.
+#[derive(Default)]
+struct Copies(BytesMut);
+
+impl Copies {
+    const CHUNK_BYTES: usize = 16 * 1024;
+
+    fn copy(&mut self, bytes: &[u8]) -> Bytes {
+        if self.0.capacity() < bytes.len() {
+            self.0 = BytesMut::with_capacity(Self::CHUNK_BYTES.max(bytes.len()));
+        }
+        self.0.extend_from_slice(bytes);
+        self.0.split().freeze()
+    }
+}
+
+/// Reads the applied state. Cheap to clone; any number of threads may read at once, without waiting for the applier.
+#[derive(Clone, Debug)]
+pub struct StateReader {
+    pub(crate) node: u64,
+    store: LiveStore,
+    listings: Listings,
+    pub(crate) recent: Recent,
+    access: LiveAccess,
+    pub(crate) page_bytes_max: usize,
+    page_items_max: usize,
+}
+
+/// A view and the revision it shows.
+struct At {
+    view: View,
+    revision: u64,
+}
+
+impl StateReader {
+    pub(crate) fn new(
+        node: u64,
+        store: LiveStore,
+        recent: Recent,
+        access: LiveAccess,
+        limits: &Limits,
+    ) -> Self {
+        Self {
+            node,
+            listings: Listings::default(),
+            store,
+            recent,
+            access,
+            page_bytes_max: limits.page_bytes,
+            page_items_max: PAGE_ITEMS_MAX,
+        }
+    }
+
+    /// Users and roles.
+    pub const fn access(&self) -> &LiveAccess {
+        &self.access
+    }
+
+    /// Lists the keys of large ranges before they are deleted.
+    pub(crate) const fn listings(&self) -> &Listings {
+        &self.listings
+    }
+
+    /// The state in numbers, as readers see it now: index, revision and hash belong together.
+    #[must_use]
+    #[expect(clippy::missing_panics_doc, reason = "the proof stands with the expectation")]
+    pub fn applied(&self) -> Applied {
+        let store = self.store.now();
+        let view = store.view();
+        let state = State::load(view.position(), view.sequence(DATA).0)
+            .expect("the position was read when the engine was opened, and this process wrote every later one");
+        state.applied(LogIndex(store.durable_position().index))
+    }
+
+    /// The engine that holds the state now.
+    pub fn engine(&self) -> Arc<lsm_store::Store> {
+        Arc::clone(&self.store.now())
+    }
+
+    /// Reads one key, as of now or of a revision. Says nothing about consistency: the caller has waited
+    /// until [`Applied::index`] or [`Applied::revision`] is what it needs. May read from disk.
+    ///
+    /// # Errors
+    /// `Compacted`, `FutureRevision`, `Storage`.
+    pub fn get(&self, request: &GetRequest) -> Answer {
+        let at = self.at(request.revision)?;
+        let found = self.row_in(&at.view, &request.key)?;
+        Ok(Response::Value {
+            revision: at.revision,
+            found: found.map(|row| row.key_value(request.key.clone())),
+        })
+    }
+
+    /// The same of now, unless it might have to wait for the disk.
+    pub fn get_in_memory(&self, request: &GetRequest) -> Option<Answer> {
+        if request.revision.is_some() {
+            return None;
+        }
+        let At { view, revision } = self.at(None).ok()?;
+        let found = view.get_in_memory(DATA, &request.key)?.ok()?;
+        let row =
+            found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose().ok()?;
+        let found = row.map(|row| row.key_value(request.key.clone()));
+        Some(Ok(Response::Value { revision, found }))
+    }
+
+    /// Reads a page of a range, or counts it; otherwise as [`StateReader::get`].
+    ///
+    /// A page ends at its limit, or when its keys and values exceed the page's byte limit; it holds at
+    /// least one item if there is any and the limit is not 0.
+    ///
+    /// # Errors
+    /// As [`StateReader::get`].
+    pub fn range(&self, request: &RangeRequest) -> Answer {
+        self.range_until(request, None)
+    }
+
+    /// The same, as long as it does not take longer than `until`.
+    pub fn range_until(&self, request: &RangeRequest, until: Option<Instant>) -> Answer {
+        let At { view, revision } = self.at(request.revision)?;
+        let RangeRequest { ref range, limit, reverse, projection, .. } = *request;
+        self.page(
+            &view,
+            revision,
+            RangeOp { range, revision: None, limit, reverse, projection },
+            until,
+        )
+    }
+
+    /// Reads one page from `view`, which shows `revision`.
+    pub(crate) fn page(
+        &self,
+        view: &View,
+        revision: u64,
+        request: RangeOp<'_>,
+        until: Option<Instant>,
+    ) -> Answer {
+        let limit = request.limit.unwrap_or(u64::MAX);
+        let mut iter = self.iter(view, request.range)?;
+        let advance = |iter: &mut Iter, first: bool| {
+            let moved = match (request.reverse, first) {
+                (false, true) => iter.seek_to_first(),
+                (false, false) => iter.next(),
+                (true, true) => iter.seek_to_last(),
+                (true, false) => iter.prev(),
+            };
+            moved.map_err(|error| self.storage(&error))
+        };
+        if request.projection == Projection::Count {
+            let mut count = 0;
+            while count < limit && advance(&mut iter, count == 0)? {
+                count += 1;
+                self.check_time(until, count)?;
+            }
+            return Ok(Response::Count { revision, count });
+        }
+        let (mut items, mut copies) = (Vec::<KeyValue>::new(), Copies::default());
+        let mut bytes = 0;
+        let mut more = false;
+        while advance(&mut iter, items.is_empty())? {
+            let full = bytes > 0 && bytes >= self.page_bytes_max;
+            if full || items.len() >= self.page_items_max || items.len() as u64 >= limit {
+                more = true;
+                break;
+            }
+            let stored = if iter.value().len() < SHARED_BYTES {
+                copies.copy(iter.value())
+            } else {
+                iter.value_bytes()
+            };
+            let mut row =
+                Row::decode(&stored, iter.sequence().0).map_err(|error| self.storage(&error))?;
+            if request.projection == Projection::KeysOnly {
+                row.value = Bytes::new();
+            }
+            let key = copies.copy(iter.key());
+            bytes += key.len() + row.value.len() + ITEM_OVERHEAD_BYTES;
+            items.push(row.key_value(key));
+            self.check_time(until, items.len() as u64)?;
+        }
+        Ok(Response::Page { revision, items, more })
+    }
+
+    /// The keys that hang on a lease, in their order.
+    pub fn keys_of_lease(&self, lease: u64) -> Result<Vec<Bytes>, WireError> {
+        let prefix = attachment(lease, b"");
+        let view = self.store.now().view();
+        let failed = |error: Error| self.storage(&error);
+        let mut iter =
+            view.iter(META, Bound::Included(&prefix), Bound::Unbounded).map_err(failed)?;
+        let mut there = iter.seek_to_first().map_err(failed)?;
+        let mut keys = Vec::new();
+        while there && let Some(key) = iter.key().strip_prefix(&*prefix) {
+            keys.push(Bytes::copy_from_slice(key));
+            there = iter.next().map_err(failed)?;
+        }
+        Ok(keys)
+    }
+
+    /// Looks at the clock at each `STEPS`th step.
+    pub(crate) fn check_time(&self, until: Option<Instant>, step: u64) -> Result<(), WireError> {
+        const STEPS: u64 = 256;
+        match until {
+            Some(until) if step.is_multiple_of(STEPS) && Instant::now() >= until => {
+                Err(WireError::Timeout { node: self.node })
+            }
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    /// The key as of `revision`, which has been applied and is still in the engine.
+    pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, WireError> {
+        Ok(self.row_in(&self.past(revision)?, key)?.map(|row| row.key_value(key.clone())))
+    }
+
+    pub(crate) fn row_in(&self, view: &View, key: &[u8]) -> Result<Option<Row>, WireError> {
+        let found = view.get(DATA, key).map_err(|error| self.storage(&error))?;
+        found
+            .map(|found| Row::decode(&found.value, found.sequence.0))
+            .transpose()
+            .map_err(|error| self.storage(&error))
+    }
+
+    fn at(&self, requested: Option<u64>) -> Result<At, WireError> {
+        let (newest, current) = self.newest();
+        let Some(requested) = requested else {
+            return Ok(At { view: newest, revision: current });
+        };
+        if requested > current {
+            return Err(WireError::FutureRevision { node: self.node, requested, current });
+        }
+        let oldest = self.floor(&newest)?;
+        if requested < oldest {
+            return Err(WireError::Compacted { requested, oldest });
+        }
+        Ok(At { view: self.past(requested)?, revision: requested })
+    }
+
+    /// The state as of a revision that can be read.
+    pub(crate) fn view_of(&self, revision: u64) -> Result<View, WireError> {
+        self.at(Some(revision)).map(|at| at.view)
+    }
+
+    /// The newest state, and its revision.
+    pub(crate) fn newest(&self) -> (View, u64) {
+        let view = self.store.now().view();
+        let revision = view.sequence(DATA).0.max(FIRST_REVISION);
+        (view, revision)
+    }
+
+    /// The state as of a revision that was applied, if the engine has it still: for a moment longer than it may be read.
+    pub(crate) fn past(&self, revision: u64) -> Result<View, WireError> {
+        let store = self.store.now();
+        let newest = store.view();
+        if newest.sequence(DATA) <= SequenceNumber(revision) {
+            return Ok(newest);
+        }
+        store.view_at(DATA, SequenceNumber(revision)).map_err(|error| {
+            if let Error::Compacted { floor, .. } = error {
+                return WireError::Compacted { requested: revision, oldest: floor };
+            }
+            self.storage(&error)
+        })
+    }
+
+    /// The oldest revision that can be read.
+    pub(crate) fn floor(&self, view: &View) -> Result<u64, WireError> {
+        let state = State::load(view.position(), view.sequence(DATA).0);
+        state.map(|state| state.floor()).map_err(|error| self.storage(&error))
+    }
+
+    fn iter(&self, view: &View, range: &KeyRange) -> Result<Iter, WireError> {
+        let (lower, upper) = bounds(range);
+        view.iter(DATA, lower, upper).map_err(|error| self.storage(&error))
+    }
+
+    pub(crate) fn storage(&self, error: &dyn std::fmt::Display) -> WireError {
+        WireError::Storage { node: self.node, reason: error.to_string() }
+    }
+}
+
+/// The bytes of an answer that are not bounded by its type. What is within a transaction's counts for itself.
+pub fn answer_bytes(response: &Response) -> usize {
+    let of = |item: &KeyValue| response_size::item_bytes(&item.key, &item.value);
+    match response {
+        Response::Written { previous: item, .. }
+        | Response::Deleted { previous: item, .. }
+        | Response::Refused { current: item, .. }
+        | Response::Value { found: item, .. } => item.as_ref().map_or(0, of),
+        Response::Page { items, .. } => items.iter().map(of).sum(),
+        Response::Changes { changes, .. } => changes
+            .iter()
+            .map(|change| {
+                change.key.len()
+                    + change.now.as_ref().map_or(0, of)
+                    + change.previous.as_ref().map_or(0, of)
+            })
+            .sum(),
+        Response::Session { .. }
+        | Response::Count { .. }
+        | Response::Admin(_)
+        | Response::Transaction { .. }
+        | Response::Lease { .. }
+        | Response::Compacted { .. } => 0,
+    }
+}

@@ -1,0 +1,60 @@
+//! Limits on the size of responses. A write must never take effect and then turn out to have a response that cannot be sent.
+//!
+//! The leader checks a transaction before it proposes it (`cost`). Since the data can grow in between, the applier checks again
+//! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
+//! may have compacted when it replays its log, and pages, whose size is a setting. [`WRITTEN_BYTES_MAX`] leaves room for those.
+
+use kv_types::{Response, WireError};
+
+use crate::{
+    jobs::Answer,
+    limits::TRANSACTION_BYTES_MAX,
+    read::reader::{ITEM_OVERHEAD_BYTES, answer_bytes},
+};
+
+/// The `what` of [`WireError::TooLarge`] for a response.
+pub const RESPONSE: &str = "answer";
+
+/// The largest response to a transaction that has already written. It fits the smallest client frame.
+const WRITTEN_BYTES_MAX: usize = kv_types::CLIENT_FRAME_BYTES - (4 << 20);
+
+/// Returns the size of a key and its value in a response.
+pub(crate) const fn item_bytes(key: &[u8], value: &[u8]) -> usize {
+    key.len() + value.len() + ITEM_OVERHEAD_BYTES
+}
+
+pub(crate) fn too_large(node: u64, size: u64) -> WireError {
+    let (what, setting) = (RESPONSE.to_owned(), "fixed".to_owned());
+    WireError::TooLarge { node, what, size, limit: TRANSACTION_BYTES_MAX as u64, setting }
+}
+
+/// Checks the size of a transaction's response while it is built.
+pub(crate) fn check(node: u64, bytes: usize, wrote: bool) -> Result<(), WireError> {
+    let limit = if wrote { WRITTEN_BYTES_MAX } else { TRANSACTION_BYTES_MAX };
+    if bytes <= limit { Ok(()) } else { Err(too_large(node, bytes as u64)) }
+}
+
+/// Makes the responses to a batch fit one frame, by replacing the surplus with an error that the caller retries. A retried write
+/// gets its original response from its session.
+pub fn fit_frame(node: u64, responses: &mut [Answer]) {
+    let mut total = 0;
+    for slot in responses {
+        let Ok(response) = slot else { continue };
+        let bytes = total_bytes(response);
+        if total == 0 || bytes == 0 || total + bytes <= TRANSACTION_BYTES_MAX {
+            total += bytes;
+        } else if let Response::Value { .. } | Response::Page { .. } | Response::Changes { .. } =
+            response
+        {
+            *slot = Err(WireError::Overloaded { node, retry_after_ms: 0 });
+        } else {
+            let reason = "the responses to its batch did not fit one frame".to_owned();
+            *slot = Err(WireError::OutcomeUnknown { node, reason });
+        }
+    }
+}
+
+fn total_bytes(response: &Response) -> usize {
+    let Response::Transaction { result, .. } = response else { return answer_bytes(response) };
+    result.results.iter().map(total_bytes).sum()
+}

@@ -1,0 +1,172 @@
+//! The responses to transactions, built from history.
+//!
+//! The applier only keeps the revision of a transaction. Its reads and previous values are read from the state before that
+//! revision, for the first response and for a retry alike.
+
+use std::slice;
+
+use kv_types::{KeyRange, Nested, OrderedTransaction, Response, TransactionResult, WireError};
+use lsm_store::View;
+
+use crate::{
+    apply_error::ApplyError,
+    command::txn_view::{Mode, PutOp, RangeOp, Txn, TxnOp},
+    jobs::Answer,
+    read::{
+        reader::{StateReader, answer_bytes},
+        response_size,
+    },
+    txn::{
+        compare::{self, TxnTrace},
+        write_set::WriteSet,
+    },
+};
+
+impl StateReader {
+    /// Executes a read-only transaction on the current state.
+    ///
+    /// # Errors
+    /// `Compacted` or `FutureRevision` for a read at another revision; `TooLarge`; `Storage`.
+    pub fn read_in_order(&self, transaction: &OrderedTransaction) -> Answer {
+        let (_view, revision) = self.newest();
+        self.txn_response(Txn::Ordered(transaction), revision, false, &TxnTrace::default())
+    }
+
+    /// Returns the response to an applied transaction. `revision` is the store's after it, and its own if it `wrote`.
+    pub(crate) fn txn_response(
+        &self,
+        txn: Txn<'_>,
+        revision: u64,
+        wrote: bool,
+        trace: &TxnTrace,
+    ) -> Answer {
+        let (before, mode) = (revision - u64::from(wrote), txn.mode());
+        let mut replay = Replay {
+            reader: self,
+            view: self.past(before)?,
+            mode,
+            before,
+            after: revision,
+            writes: WriteSet::new(before),
+            observes_puts: mode == Mode::Ordered && txn.all_ops().any(observes_state),
+            decisions: trace.decisions.iter(),
+            deleted_counts: trace.deleted_counts.iter(),
+            bytes: 0,
+        };
+        Ok(Response::Transaction { revision, result: Nested::new(replay.result(txn)?) })
+    }
+}
+
+/// Returns whether the response to an operation contains more than a revision.
+const fn observes_state(op: TxnOp<'_>) -> bool {
+    match op {
+        TxnOp::Put(put) => put.return_previous,
+        TxnOp::Delete { .. } | TxnOp::DeleteRange(_) | TxnOp::Get(_) | TxnOp::Range(_) => true,
+        TxnOp::Nested(_) => false,
+    }
+}
+
+/// A second run of a transaction, which only produces its response.
+struct Replay<'a> {
+    reader: &'a StateReader,
+    /// The state before the transaction.
+    view: View,
+    mode: Mode,
+    /// The store's revisions before and after the transaction.
+    before: u64,
+    after: u64,
+    writes: WriteSet<'a>,
+    /// Whether a put can affect the response to another operation. If not, it needs no lookup.
+    observes_puts: bool,
+    decisions: slice::Iter<'a, bool>,
+    deleted_counts: slice::Iter<'a, u64>,
+    /// The size of the response so far.
+    bytes: usize,
+}
+
+impl<'a> Replay<'a> {
+    fn result(&mut self, txn: Txn<'a>) -> Result<TransactionResult, WireError> {
+        let reader = self.reader;
+        let failed = |error: ApplyError| reader.storage(&error);
+        let succeeded = match self.decisions.next() {
+            Some(succeeded) => *succeeded,
+            None => compare::succeeds(txn.comparisons(), &self.view).map_err(failed)?,
+        };
+        let mut results = Vec::new();
+        for op in txn.branch(succeeded) {
+            let response = match op {
+                TxnOp::Put(put) => self.put(put).map_err(failed)?,
+                TxnOp::Delete { key, return_previous } => {
+                    let row = self.writes.delete(&self.view, key).map_err(failed)?;
+                    let count = u64::from(row.is_some());
+                    let previous =
+                        row.filter(|_| return_previous).map(|row| row.key_value(key.clone()));
+                    Response::Deleted { revision: self.revision(), count, previous }
+                }
+                TxnOp::DeleteRange(range) => self.delete_range(range).map_err(failed)?,
+                TxnOp::Get(key) => {
+                    let found =
+                        reader.row_in(&self.view, key)?.map(|row| row.key_value(key.clone()));
+                    Response::Value { revision: self.before, found }
+                }
+                TxnOp::Range(read) => self.range(read)?,
+                TxnOp::Nested(nested) => {
+                    let result = Nested::new(self.result(nested)?);
+                    Response::Transaction { revision: self.revision(), result }
+                }
+            };
+            let bytes = answer_bytes(&response);
+            if self.mode == Mode::Ordered {
+                // A read is cut short at the ordinary limit, so only the sum may exceed that.
+                response_size::check(reader.node, bytes, false)?;
+            }
+            self.bytes += bytes;
+            response_size::check(reader.node, self.bytes, self.after > self.before)?;
+            results.push(response);
+        }
+        Ok(TransactionResult { succeeded, results })
+    }
+
+    /// Returns the revision to report for a write. In ordered mode, it advances with the first effective one.
+    const fn revision(&self) -> u64 {
+        match self.mode {
+            Mode::Snapshot => self.after,
+            Mode::Ordered => self.writes.revision,
+        }
+    }
+
+    fn put(&mut self, put: PutOp<'a>) -> Result<Response, ApplyError> {
+        let mut previous = None;
+        if put.return_previous || self.observes_puts {
+            // Only the dry run of an unapplied transaction can abort here, and it only needs the size.
+            previous = self.writes.put(&self.view, put)?.ok().flatten();
+        }
+        self.writes.mark_written();
+        let previous =
+            previous.filter(|_| put.return_previous).map(|row| row.key_value(put.key.clone()));
+        Ok(Response::Written { revision: self.revision(), previous })
+    }
+
+    fn delete_range(&mut self, range: &'a KeyRange) -> Result<Response, ApplyError> {
+        let count = match self.deleted_counts.next() {
+            Some(count) => *count,
+            None => self.writes.count(&self.view, range)?,
+        };
+        self.writes.delete_range(range);
+        if count > 0 {
+            self.writes.mark_written();
+        }
+        Ok(Response::Deleted { revision: self.revision(), count, previous: None })
+    }
+
+    fn range(&self, read: RangeOp<'_>) -> Answer {
+        let response = match (self.mode, read.revision) {
+            (Mode::Snapshot, _) => return self.reader.page(&self.view, self.before, read, None),
+            (Mode::Ordered, None) => self.writes.read(&self.view, read),
+            (Mode::Ordered, Some(revision)) => {
+                WriteSet::new(self.writes.revision).read(&self.reader.view_of(revision)?, read)
+            }
+        };
+        response.map_err(|error| self.reader.storage(&error))
+    }
+}

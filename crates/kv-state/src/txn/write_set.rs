@@ -1,0 +1,282 @@
+//! [`WriteSet`]: a transaction's buffered writes, visible to its later reads.
+//!
+//! A key has only one version per revision, so nothing can be written until all operations have run. Buffering also lets a
+//! transaction abort without a trace.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    ops::Bound,
+};
+
+use bytes::Bytes;
+use kv_types::{KeyRange, KeyValue, Projection, Response};
+
+use crate::{
+    apply_error::ApplyError,
+    command::txn_view::{Mode, PutOp, RangeOp},
+    limits::TRANSACTION_BYTES_MAX,
+    model::row::{Row, RowHeader},
+    txn::{
+        compare::{self, Before},
+        range_set::Spans,
+    },
+};
+
+/// The limit on previous values that are cached for watch events. The others are read again if needed.
+const CACHED_BYTES_MAX: usize = 1 << 20;
+/// The least that a cached value counts, since it keeps a block of the engine alive.
+const CACHED_ROW_BYTES_MIN: usize = 4096;
+
+/// A key that an operation has put or deleted by name.
+#[derive(Debug)]
+pub(crate) struct KeyWrite {
+    /// The row before the transaction. Its value is empty unless `is_cached`.
+    pub(crate) before: Option<Row>,
+    pub(crate) is_cached: bool,
+    pub(crate) now: Option<Row>,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Deletion<'a> {
+    Key(&'a Bytes),
+    Range {
+        range: &'a KeyRange,
+        /// The number of its deleted keys that are in [`WriteSet::keys`].
+        named: u64,
+    },
+}
+
+/// The reason why a put aborts its transaction.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum AbortReason {
+    /// It keeps the value or the lease of a missing key. Outside a transaction, keeping the lease creates the key.
+    KeyNotFound,
+    /// The kept values are too large in total.
+    TooLarge { bytes: usize },
+}
+
+/// The writes of a transaction so far. Each method takes the state before the transaction.
+#[derive(Debug)]
+pub(crate) struct WriteSet<'a> {
+    /// The store's revision as the next operation sees it.
+    pub(crate) revision: u64,
+    /// The revision of the transaction, if it writes.
+    write_revision: u64,
+    pub(crate) keys: BTreeMap<&'a Bytes, KeyWrite>,
+    deleted_ranges: Spans,
+    /// In the order of the operations.
+    deletions: Vec<Deletion<'a>>,
+    puts: u64,
+    /// The size of the values that puts have kept.
+    kept_bytes: usize,
+    cached_bytes: usize,
+}
+
+impl<'a> WriteSet<'a> {
+    /// Creates an empty set on top of a store at `revision`.
+    pub(crate) fn new(revision: u64) -> Self {
+        Self {
+            revision,
+            write_revision: revision + 1,
+            keys: BTreeMap::new(),
+            deleted_ranges: Spans::default(),
+            deletions: Vec::new(),
+            puts: 0,
+            kept_bytes: 0,
+            cached_bytes: 0,
+        }
+    }
+
+    pub(crate) const fn mark_written(&mut self) {
+        self.revision = self.write_revision;
+    }
+
+    pub(crate) const fn has_written(&self) -> bool {
+        self.revision == self.write_revision
+    }
+
+    /// Returns the deletions in the order in which they must be applied. The state hash depends on it, so it must never change.
+    pub(crate) fn deletions(&self, mode: Mode) -> impl Iterator<Item = Deletion<'a>> {
+        // In ordered mode, all ranges come first, and then the keys that end up deleted, in key order.
+        let is_deferred =
+            move |it: &Deletion<'_>| mode == Mode::Ordered && matches!(it, Deletion::Key(_));
+        let keys = self
+            .keys
+            .iter()
+            .filter(move |(_key, write)| mode == Mode::Ordered && write.now.is_none());
+        let in_place = self.deletions.iter().copied().filter(move |it| !is_deferred(it));
+        in_place.chain(keys.map(|(key, _write)| Deletion::Key(key)))
+    }
+
+    /// Removes a key, and returns its current row.
+    fn take(&mut self, before: &impl Before, key: &'a Bytes) -> Result<Option<Row>, ApplyError> {
+        if let Some(write) = self.keys.get_mut(key) {
+            return Ok(write.now.take());
+        }
+        let found = compare::row(before, key)?;
+        self.cached_bytes +=
+            found.as_ref().map_or(0, |row| row.value.len().max(CACHED_ROW_BYTES_MIN));
+        let is_cached = self.cached_bytes <= CACHED_BYTES_MAX;
+        let kept = found
+            .clone()
+            .map(|row| if is_cached { row } else { Row { value: Bytes::new(), ..row } });
+        self.keys.insert(key, KeyWrite { before: kept, is_cached, now: None });
+        if found.is_none() || !self.deleted_ranges.contains(key) {
+            return Ok(found);
+        }
+        for deletion in &mut self.deletions {
+            if let Deletion::Range { range, named } = deletion
+                && range.contains(key)
+            {
+                *named += 1;
+                break;
+            }
+        }
+        Ok(None)
+    }
+
+    /// Stores a key, and returns its previous row.
+    pub(crate) fn put(
+        &mut self,
+        before: &impl Before,
+        put: PutOp<'a>,
+    ) -> Result<Result<Option<Row>, AbortReason>, ApplyError> {
+        let previous = self.take(before, put.key)?;
+        if previous.is_none() && (put.keep_value || put.keep_lease) {
+            return Ok(Err(AbortReason::KeyNotFound));
+        }
+        let value = previous.as_ref().filter(|_| put.keep_value).map(|row| row.value.clone());
+        self.kept_bytes += value.as_ref().map_or(0, Bytes::len);
+        if self.kept_bytes > TRANSACTION_BYTES_MAX {
+            return Ok(Err(AbortReason::TooLarge { bytes: self.kept_bytes }));
+        }
+        let lease =
+            previous.as_ref().filter(|_| put.keep_lease).map_or(put.lease, |row| row.header.lease);
+        let header = RowHeader::after(previous.as_ref(), self.write_revision, lease, self.puts);
+        let value = value.unwrap_or_else(|| put.value.clone());
+        let now = Some(Row { header, mod_revision: self.write_revision, value });
+        self.puts += 1;
+        self.mark_written();
+        if let Some(write) = self.keys.get_mut(put.key) {
+            write.now = now;
+        }
+        Ok(Ok(previous))
+    }
+
+    /// Deletes a key, and returns its previous row.
+    pub(crate) fn delete(
+        &mut self,
+        before: &impl Before,
+        key: &'a Bytes,
+    ) -> Result<Option<Row>, ApplyError> {
+        let previous = self.take(before, key)?;
+        if previous.is_some() {
+            self.deletions.push(Deletion::Key(key));
+            self.mark_written();
+        }
+        Ok(previous)
+    }
+
+    /// Deletes a range without reading it, so only named keys mark the set as written.
+    pub(crate) fn delete_range(&mut self, range: &'a KeyRange) {
+        let mut named = 0;
+        if !range.is_empty() {
+            self.deleted_ranges.add(range);
+            let writes = self.keys.range_mut::<Bytes, _>(key_bounds(range));
+            named = writes.filter_map(|(_key, write)| write.now.take()).count() as u64;
+        }
+        self.deletions.push(Deletion::Range { range, named });
+        if named > 0 {
+            self.mark_written();
+        }
+    }
+
+    /// Returns the named keys in a range that is not empty.
+    pub(crate) fn keys_in(&self, range: &KeyRange) -> impl Iterator<Item = (&'a Bytes, &KeyWrite)> {
+        self.keys.range::<Bytes, _>(key_bounds(range)).map(|(key, write)| (*key, write))
+    }
+
+    /// Goes through the keys of a range, as they are now, until `each` says that it has seen enough.
+    fn walk(
+        &self,
+        before: &impl Before,
+        range: &KeyRange,
+        mut each: impl FnMut(&[u8], &Row) -> bool,
+    ) -> Result<(), ApplyError> {
+        if range.is_empty() {
+            return Ok(());
+        }
+        let named = self.keys_in(range);
+        let mut named = named.filter_map(|(key, it)| Some((key, it.now.as_ref()?))).peekable();
+        let mut written = self.keys_in(range).map(|(key, _write)| key).peekable();
+        let mut is_overwritten = |key: &[u8]| {
+            while written.next_if(|own| ***own < *key).is_some() {}
+            written.peek().is_some_and(|own| ***own == *key) || self.deleted_ranges.contains(key)
+        };
+        let mut goes_on = true;
+        compare::rows(before, range, |key, row| {
+            while goes_on && let Some((own, now)) = named.next_if(|(own, _now)| ***own < *key) {
+                goes_on = each(own, now);
+            }
+            if goes_on && !is_overwritten(key) {
+                goes_on = each(key, &row);
+            }
+            goes_on
+        })?;
+        while goes_on && let Some((own, now)) = named.next() {
+            goes_on = each(own, now);
+        }
+        Ok(())
+    }
+
+    /// How many keys a range has now.
+    pub(crate) fn count(&self, before: &impl Before, range: &KeyRange) -> Result<u64, ApplyError> {
+        let mut count = 0;
+        self.walk(before, range, |_key, _row| {
+            count += 1;
+            true
+        })?;
+        Ok(count)
+    }
+
+    /// What a range has now; more than an answer may have is not read to the end.
+    pub(crate) fn read(
+        &self,
+        before: &impl Before,
+        read: RangeOp<'_>,
+    ) -> Result<Response, ApplyError> {
+        let RangeOp { range, limit, reverse, projection, .. } = read;
+        let (revision, limit) = (self.revision, limit.unwrap_or(u64::MAX));
+        if projection == Projection::Count {
+            let count = self.count(before, range)?.min(limit);
+            return Ok(Response::Count { revision, count });
+        }
+        let (mut items, mut bytes, mut more) = (VecDeque::<KeyValue>::new(), 0, false);
+        self.walk(before, range, |key, row| {
+            let is_full = items.len() as u64 >= limit;
+            more |= is_full;
+            if is_full && !reverse {
+                return false;
+            }
+            let mut item = row.key_value(Bytes::copy_from_slice(key));
+            if projection == Projection::KeysOnly {
+                item.value = Bytes::new();
+            }
+            bytes += item.key.len() + item.value.len();
+            items.push_back(item);
+            if is_full && let Some(first) = items.pop_front() {
+                bytes -= first.key.len() + first.value.len();
+            }
+            bytes <= TRANSACTION_BYTES_MAX
+        })?;
+        let mut items = Vec::from(items);
+        if reverse {
+            items.reverse();
+        }
+        Ok(Response::Page { revision, items, more })
+    }
+}
+
+fn key_bounds(range: &KeyRange) -> (Bound<&Bytes>, Bound<&Bytes>) {
+    (Bound::Included(&range.start), range.end.as_ref().map_or(Bound::Unbounded, Bound::Excluded))
+}
