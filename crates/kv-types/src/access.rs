@@ -1,7 +1,7 @@
-//! Users and roles: who may do what once the cluster asks for a login.
+//! Users, roles and permissions, which are enforced once authentication is enabled.
 //!
-//! A user has roles, and a role permissions. Whoever has not logged in is the user [`ANONYMOUS`]. Three roles are always
-//! there: [`ROOT`], [`OPERATOR`] and [`READER`].
+//! A user has roles, and a role has permissions. An unauthenticated client is the user [`ANONYMOUS`]. The roles [`ROOT`],
+//! [`OPERATOR`] and [`READER`] are built in.
 
 use std::fmt;
 
@@ -9,13 +9,13 @@ use serde::{Deserialize, Serialize};
 
 use crate::{KeyRange, Redacted};
 
-/// The user that everybody is who has not logged in.
+/// The user that unauthenticated clients act as.
 pub const ANONYMOUS: &str = "anonymous";
-/// The role that permits everything.
+/// The built-in role with all permissions.
 pub const ROOT: &str = "root";
-/// The role that permits to look after the cluster, and nothing of its keys.
+/// The built-in role for operating the cluster, without access to keys.
 pub const OPERATOR: &str = "operator";
-/// The role that permits to read all keys.
+/// The built-in role for reading all keys.
 pub const READER: &str = "reader";
 
 /// The key that marks a store whose restore from a snapshot is incomplete.
@@ -42,16 +42,16 @@ pub fn bcrypt_cost(hash: &str) -> Option<u32> {
     cost.parse().ok().filter(|cost| is_well_formed && (4..=31).contains(cost))
 }
 
-/// What a role may permit.
+/// A permission of a role.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub enum Permission {
-    /// To read these keys, and their history.
+    /// Read these keys and their history.
     Read(KeyRange),
-    /// To write these keys.
+    /// Write these keys.
     Write(KeyRange),
-    /// To see how the cluster is, and to change its members, leader and history.
+    /// Inspect the cluster, change its members and leader, and compact its history.
     Operate,
-    /// To change users, roles and whether connections need TLS.
+    /// Change users, roles and the TLS requirement.
     Admin,
 }
 
@@ -66,7 +66,7 @@ impl fmt::Display for Permission {
     }
 }
 
-/// A range as people read it.
+/// Formats a range for humans.
 struct Keys<'a>(&'a KeyRange);
 
 impl fmt::Display for Keys<'_> {
@@ -95,21 +95,21 @@ impl fmt::Display for Keys<'_> {
     }
 }
 
-/// By what a user is known.
+/// The secret that a user authenticates with.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub enum Secret {
-    /// By a certificate alone.
+    /// No secret: the user needs a client certificate.
     #[default]
     None,
-    /// A password. The node that receives it keeps only a hash, which takes long to compute.
+    /// A password. The receiving node replaces it with a slow hash.
     Password(String),
-    /// A random key of at least 128 bits, of which a quick hash is enough.
+    /// A random key of at least 128 bits, for which a fast hash suffices.
     Key(String),
-    /// A hash, as the nodes keep it.
+    /// An existing hash, in the form that nodes store.
     Hash(String),
 }
 
-/// Secrets get into no log.
+/// Hides the secret.
 impl fmt::Debug for Secret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
@@ -121,83 +121,83 @@ impl fmt::Debug for Secret {
     }
 }
 
-/// A change of users and roles.
+/// A change to users, roles or the auth state.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AccessChange {
-    /// There is a new user, without roles.
+    /// Adds a user without roles.
     AddUser {
-        /// Its name.
+        /// The user's name.
         user: String,
-        /// By what it is known.
+        /// The user's secret.
         secret: Secret,
     },
-    /// A user is gone, and logged out everywhere.
+    /// Removes a user, and invalidates the user's logins.
     RemoveUser {
-        /// Its name.
+        /// The user's name.
         user: String,
     },
-    /// A user is known by something else, and logged out everywhere.
+    /// Replaces a user's secret, and invalidates the user's logins.
     SetSecret {
-        /// Its name.
+        /// The user's name.
         user: String,
-        /// By what it is known.
+        /// The new secret.
         secret: Secret,
     },
-    /// A user is logged out everywhere.
+    /// Invalidates all logins of a user.
     SignOut {
-        /// Its name.
+        /// The user's name.
         user: String,
     },
-    /// A user gets a role.
+    /// Grants a role to a user. Granting it again succeeds.
     Grant {
         /// The user.
         user: String,
         /// The role.
         role: String,
     },
-    /// A user loses a role.
+    /// Revokes a role from a user. From feature level 4, this fails if the user does not have it.
     Revoke {
         /// The user.
         user: String,
         /// The role.
         role: String,
     },
-    /// There is a new role, without permissions.
+    /// Adds a role without permissions.
     AddRole {
-        /// Its name.
+        /// The role's name.
         role: String,
     },
-    /// A role is gone, and nobody has it any more.
+    /// Removes a role, and revokes it from all users.
     RemoveRole {
-        /// Its name.
+        /// The role's name.
         role: String,
     },
-    /// A role permits something more.
+    /// Adds a permission to a role. From feature level 4, this fails for an empty range.
     Allow {
         /// The role.
         role: String,
-        /// What.
+        /// The permission to add.
         permission: Permission,
     },
-    /// A role does not permit something any more.
+    /// Removes a permission from a role. From feature level 4, this fails if the role does not have it.
     Deny {
         /// The role.
         role: String,
-        /// What, exactly as it was permitted.
+        /// The permission, exactly as it was added.
         permission: Permission,
     },
-    /// From now on, everybody may do only what their roles permit.
+    /// Enables authentication. From feature level 4, enabling it again keeps the token signing key.
     Enable {
-        /// The key that signs logins, random; the node that receives this fills it in.
+        /// The random token signing key; the node that receives the request fills it in.
         token_key: Vec<u8>,
     },
-    /// Everybody may do everything again.
+    /// Disables authentication, so that every client may do everything.
     Disable,
-    /// Whether all nodes refuse connections without TLS.
+    /// Sets whether all nodes reject connections without TLS.
     RequireTls(bool),
     /// Installs a token signing key unless there is one. The leader proposes it.
     InitTokenKey {
-        /// The key; the node that receives this fills it in.
+        /// The key; the node that receives the request fills it in.
         token_key: Redacted<Vec<u8>>,
     },
     /// Adds the users and roles of a backup atomically, and enables authentication and mandatory TLS if the backup has them
@@ -215,7 +215,7 @@ pub enum AccessChange {
     },
 }
 
-/// The audit log prints this. It is not derived because the key in `Enable` is a plain `Vec` in the public API.
+/// Hides secrets. It is not derived because the key in `Enable` is a plain `Vec` in the public API.
 impl fmt::Debug for AccessChange {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -298,11 +298,11 @@ impl AccessBackup {
 /// A user in an [`AccessBackup`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UserBackup {
-    /// Its name.
+    /// The user's name.
     pub name: String,
-    /// The hash of its password or key; empty if it has none.
+    /// The hash of the password or key; empty if there is none.
     pub hash: Redacted<String>,
-    /// Its roles.
+    /// The user's roles.
     pub roles: Vec<String>,
 }
 
@@ -310,66 +310,66 @@ pub struct UserBackup {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct AccessReport {
-    /// Whether everybody may do only what their roles permit.
+    /// Whether authentication is enabled.
     pub enabled: bool,
-    /// Whether all nodes refuse connections without TLS.
+    /// Whether TLS is mandatory.
     pub requires_tls: bool,
-    /// All users, by name; [`ANONYMOUS`] is always there.
+    /// The users, sorted by name, always including [`ANONYMOUS`].
     pub users: Vec<UserReport>,
-    /// All roles, by name, but those that are always there.
+    /// The roles, sorted by name, except the built-in ones.
     pub roles: Vec<RoleReport>,
 }
 
 /// A user.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct UserReport {
-    /// Its name.
+    /// The user's name.
     pub name: String,
-    /// Its roles.
+    /// The user's roles.
     pub roles: Vec<String>,
-    /// Whether it has a password or a key. Every user may have a certificate.
+    /// Whether the user has a password or a key. Any user can also have a certificate.
     pub has_secret: bool,
 }
 
 /// A role.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RoleReport {
-    /// Its name.
+    /// The role's name.
     pub name: String,
-    /// What it permits.
+    /// The role's permissions.
     pub permissions: Vec<Permission>,
 }
 
-/// Who somebody is, and how that is shown: by a name and a secret, or by a token.
+/// Credentials: either a user name and a secret, or a token.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Login {
     /// The user's name; empty with a token.
     pub user: String,
-    /// Its password or key.
+    /// The password or key.
     pub secret: String,
-    /// What an earlier login was answered with.
+    /// The token from an earlier login.
     pub token: String,
 }
 
-/// Secrets get into no log.
+/// Hides the secret and the token.
 impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Login").field("user", &self.user).finish_non_exhaustive()
     }
 }
 
-/// The answer to a [`Login`].
+/// The response to a [`Login`].
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct LoggedIn {
     /// The user's name.
     pub user: String,
-    /// Shows any node who it is, without the secret.
+    /// A token that authenticates the user to any node.
     pub token: String,
-    /// For how long, in milliseconds.
+    /// The lifetime of the token in milliseconds.
     pub expires_in_ms: u64,
 }
 
-/// Neither do tokens.
+/// Hides the token.
 impl fmt::Debug for LoggedIn {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("LoggedIn").field("user", &self.user).finish_non_exhaustive()

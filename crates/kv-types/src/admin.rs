@@ -1,44 +1,43 @@
-//! What a node is told and says about the cluster itself: who belongs to it, who leads it.
+//! Requests that inspect or change the cluster itself, such as its membership and its leader.
 //!
-//! Asking again for what is so already is no error, so that a request whose answer was lost can be repeated.
+//! Requesting a state that already holds is not an error, so a request can be retried after its response was lost.
 
 use serde::{Deserialize, Serialize};
 
 use crate::{AccessBackup, AccessReport, Growing, Inspection, MemberStatus};
 
-/// What a client may ask about the cluster itself, and of it.
+/// An administrative request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AdminRequest {
-    /// Who belongs to it? Sees every change that was complete before the question.
+    /// Lists the members, reflecting every change that completed before the request.
     Members,
-    /// Change the membership, all of it at once.
+    /// Applies membership changes atomically.
     ChangeMembers {
-        /// What shall become of which nodes. Each is named at most once.
+        /// The changes. Each node may appear at most once.
         #[serde(deserialize_with = "crate::decode_budget::counted")]
         changes: Vec<MemberChange>,
     },
-    /// Let another voter lead.
+    /// Transfers leadership to another voter.
     TransferLeader {
-        /// Who leads until then, as the caller knows. If somebody else does already, and `to` names nobody,
-        /// nothing is left to be done.
+        /// The leader that the caller knows of. If another node already leads and `to` is `None`, nothing is done.
         from: Option<u64>,
-        /// Who shall lead; `None` for whoever has most of the log.
+        /// The new leader; `None` selects the voter with the most complete log.
         to: Option<u64>,
     },
-    /// Leases live their whole time again from now on.
+    /// Renews leases for a full TTL.
     KeepAlive {
-        /// Which.
+        /// The lease ids.
         #[serde(deserialize_with = "crate::decode_budget::counted")]
         leases: Vec<u64>,
     },
-    /// Which leases are there?
+    /// Lists the leases.
     Leases,
-    /// Let the log and the state hold what this level permits, if every member can apply it.
+    /// Raises the feature level, if every member supports the new one.
     RaiseLevel {
-        /// The level.
+        /// The new level.
         to: u16,
     },
-    /// Who may do what?
+    /// Lists the users and roles.
     Access,
     /// Returns the users, roles and auth state for a backup.
     AccessBackup,
@@ -54,77 +53,76 @@ pub enum AdminRequest {
     },
 }
 
-/// What becomes of one node.
+/// A membership change for one node.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// A new node begins to receive the log, without a vote. It gets an id that no node ever had.
+    /// Adds a learner, with an id that has never been used.
     Add {
-        /// Where its peers will reach it.
+        /// The address for peers.
         peer_addr: String,
-        /// Where clients will reach it.
+        /// The address for clients.
         client_addr: String,
     },
-    /// A member is reached elsewhere from now on.
+    /// Changes the addresses of a member.
     Move {
         /// The member.
         id: u64,
-        /// Where its peers reach it.
+        /// The new address for peers.
         peer_addr: String,
-        /// Where clients reach it.
+        /// The new address for clients.
         client_addr: String,
     },
-    /// A learner that keeps up with the log becomes a voter.
+    /// Promotes a learner that has caught up to a voter.
     Promote {
         /// The learner.
         id: u64,
     },
-    /// A voter becomes a learner.
+    /// Demotes a voter to a learner.
     Demote {
         /// The voter.
         id: u64,
     },
-    /// A member leaves for good.
+    /// Removes a member permanently.
     Remove {
         /// The member.
         id: u64,
     },
-    /// A learner that keeps up with the log becomes a voter in the place of another member, which leaves for
-    /// good.
+    /// Promotes a learner that has caught up, and permanently removes another member.
     Replace {
-        /// Who leaves.
+        /// The member to remove.
         remove: u64,
-        /// Who votes instead.
+        /// The learner to promote.
         promote: u64,
     },
 }
 
-/// The answer to an [`AdminRequest`].
+/// The response to an [`AdminRequest`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum AdminResponse {
-    /// The members: as asked for, or as a change that is complete has left them.
+    /// The current members, or the members after a completed change.
     Members {
-        /// The store's revision when they were looked up.
+        /// The store's revision at the time of the lookup.
         revision: u64,
-        /// All of them, by id.
+        /// The members, sorted by id.
         members: Vec<MemberStatus>,
     },
-    /// Leadership was handed over.
+    /// Leadership was transferred.
     HandedOver {
-        /// Who leads now, if that is known yet.
+        /// The new leader, if it is known yet.
         leader: Option<u64>,
-        /// The highest term known.
+        /// The highest known term.
         term: u64,
     },
-    /// Leases were kept alive.
+    /// Leases were renewed.
     KeptAlive {
-        /// How long each lives from now on, in the order of the request, in milliseconds; 0: it has ended.
+        /// The new TTLs in milliseconds, in request order; 0 for a lease that no longer exists.
         ttls_ms: Vec<u64>,
     },
-    /// The leases there are, by id.
+    /// All leases, sorted by id.
     Leases(Vec<LeaseStatus>),
-    /// The level is in force.
+    /// The requested feature level is active.
     LevelRaised {
-        /// The one in force: the one asked for, or a higher one.
+        /// The active level, which may be higher than requested.
         level: u16,
     },
     /// All users and roles.
@@ -138,10 +136,10 @@ pub enum AdminResponse {
 /// A lease.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct LeaseStatus {
-    /// Its id.
+    /// The lease id.
     pub lease: u64,
-    /// How long it lives without being kept alive, in milliseconds.
+    /// The granted TTL in milliseconds.
     pub ttl_ms: u64,
-    /// How long it still lives if nobody keeps it alive, in milliseconds.
+    /// The remaining TTL in milliseconds.
     pub left_ms: u64,
 }

@@ -1,8 +1,7 @@
-//! What a request of many tiny things may cost before anybody has looked at it.
+//! Bounds the memory that decoding a request can take before it is validated.
 //!
-//! An operation of a transaction takes three bytes on the wire and over a hundred in memory. So whoever reads a frame
-//! allows it a number of items by its length, and the lists of requests are read by [`counted`], which ends with an error
-//! beyond that.
+//! An operation of a transaction takes three bytes on the wire, but over a hundred in memory. So each frame gets a budget of
+//! list items according to its length, and decoding fails once the lists in it exceed that.
 
 use std::{cell::Cell, fmt, marker::PhantomData};
 
@@ -11,19 +10,19 @@ use serde::{
     de::{Error as _, SeqAccess, Visitor},
 };
 
-/// A frame may always hold so many: more than any node takes in a transaction.
+/// The base budget of a frame, which is more than any node accepts in a transaction.
 const ITEMS: usize = 128 * 1024;
-/// And one more for so many of its bytes: what a key and a value take at least where there are many.
+/// The frame bytes per additional item: about the least that a key and a value take in a large request.
 const BYTES_OF_ITEM: usize = 16;
-/// Room is made beforehand for no more than this.
+/// The maximum capacity to preallocate from an untrusted length.
 const ROOM_MAX: usize = 256;
 
 thread_local! {
-    /// How many may still come, while a frame is read on this thread: a decoder has no other place for it.
+    /// The remaining budget of the frame being decoded. It is thread-local because serde offers no other place for it.
     static LEFT: Cell<usize> = const { Cell::new(usize::MAX) };
 }
 
-/// Reads a frame of `length` bytes, with no more items than that allows.
+/// Runs `read` with the item budget for a frame of `length` bytes.
 pub fn read_frame<T>(length: usize, read: impl FnOnce() -> T) -> T {
     LEFT.set(ITEMS + length / BYTES_OF_ITEM);
     let read = read();
@@ -31,7 +30,7 @@ pub fn read_frame<T>(length: usize, read: impl FnOnce() -> T) -> T {
     read
 }
 
-/// Reads a list, counting what is in it: for `#[serde(deserialize_with)]`.
+/// Deserializes a list and charges its items to the budget. For use with `#[serde(deserialize_with)]`.
 pub(crate) fn counted<'de, D, T>(deserializer: D) -> Result<Vec<T>, D::Error>
 where
     D: Deserializer<'de>,

@@ -1,104 +1,104 @@
-//! Errors that cross the wire. Each says what happened and whether the request took effect.
+//! The errors on the wire. Each states what happened, and whether the request took effect.
 
 use serde::{Deserialize, Serialize};
 
 use crate::Since;
 
-/// Why a request was not answered with a [`Response`](crate::Response).
+/// The error that a node returns instead of a [`Response`](crate::Response).
 ///
-/// The order of the variants is the wire format and never changes. `node` is who says so.
+/// The order of the variants is the wire format, and never changes.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum WireError {
-    /// The node does not lead and could not hand the request on; ask `hint`. No effect.
+    /// The node is not the leader and could not forward the request; try `hint`. No effect.
     #[error("node {node} is not the leader")]
     NotLeader {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// The leader it knows of.
+        /// The leader, if known.
         hint: Option<u64>,
-        /// Where clients reach that leader.
+        /// The leader's client address.
         hint_addr: Option<String>,
     },
     /// No leader is known. No effect.
     #[error("node {node} knows of no leader")]
     NoLeader {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
     },
-    /// Too much is waiting; try again later. No effect.
+    /// The node's queues are full; retry later. No effect.
     #[error("node {node} is overloaded")]
     Overloaded {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// When to try again, in milliseconds.
+        /// The delay before a retry, in milliseconds.
         retry_after_ms: u32,
     },
-    /// The time ran out before the request was begun. No effect.
+    /// The timeout elapsed before the request was started. No effect.
     #[error("node {node} did not start the request in time")]
     Timeout {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
     },
-    /// The write was handed on, and its answer was lost: it may or may not take effect. A retry with the same tag is safe.
+    /// The write was dispatched, but its response was lost: it may or may not take effect. A retry with the same tag is safe.
     #[error("outcome unknown: {reason} (node {node})")]
     OutcomeUnknown {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// What happened.
+        /// The cause.
         reason: String,
     },
-    /// Something exceeds a limit. No effect.
+    /// A size limit was exceeded. No effect.
     #[error("{what} is {size} bytes, limit is {limit} ({setting} on node {node})")]
     TooLarge {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// What is too large: `key`, `value`, `request`.
+        /// The item that is too large, such as `key`, `value` or `request`.
         what: String,
-        /// Its size in bytes.
+        /// The size in bytes.
         size: u64,
         /// The limit in bytes.
         limit: u64,
-        /// The setting that holds the limit.
+        /// The name of the setting for the limit.
         setting: String,
     },
-    /// The request makes no sense. No effect.
+    /// The request is invalid. No effect.
     #[error("{reason}")]
     BadInput {
-        /// What is wrong with it.
+        /// A description of the problem.
         reason: String,
     },
-    /// The revision asked for was compacted. No effect.
+    /// The requested revision was compacted. No effect.
     #[error("revision {requested} was compacted; oldest readable is {oldest}")]
     Compacted {
-        /// What was asked for.
+        /// The requested revision.
         requested: u64,
-        /// What can be had.
+        /// The oldest readable revision.
         oldest: u64,
     },
-    /// The revision asked for is not there yet. No effect.
+    /// The requested revision does not exist yet. No effect.
     #[error("revision {requested} does not exist yet; node {node} is at {current}")]
     FutureRevision {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// What was asked for.
+        /// The requested revision.
         requested: u64,
-        /// What can be had.
+        /// The node's current revision.
         current: u64,
     },
-    /// The session is unknown or expired. For a first try no effect; for a retry unknown.
+    /// The session is unknown or expired. A first attempt has no effect; for a retry, the outcome is unknown.
     #[error("session {session} is unknown or expired")]
     SessionExpired {
-        /// Which.
+        /// The session id.
         session: u64,
     },
-    /// The tag's sequence was acknowledged by the client before, or runs too far ahead. No effect.
+    /// The sequence number was already acknowledged, or is too far ahead. No effect.
     #[error("write {sequence} of session {session} is out of order: {reason}")]
     BadSequence {
-        /// Which session.
+        /// The session id.
         session: u64,
-        /// Which write.
+        /// The sequence number.
         sequence: u64,
-        /// What is wrong.
+        /// A description of the problem.
         reason: String,
     },
     /// A stale read was refused: the node has not heard from a leader for too long. No effect.
@@ -106,94 +106,94 @@ pub enum WireError {
         "node {node} has not heard from a leader for {age_ms} ms, more than the {max_age_ms} ms allowed"
     )]
     TooStale {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// How long, in milliseconds.
+        /// The time since the last contact with a leader, in milliseconds.
         age_ms: u64,
-        /// How long was allowed.
+        /// The limit from the request.
         max_age_ms: u64,
     },
     /// The node is stopping. No effect.
     #[error("node {node} is shutting down")]
     ShuttingDown {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
     },
-    /// The node's storage failed. A read: no effect; a write: unknown.
+    /// The node's storage failed. For a write, the outcome is unknown.
     #[error("storage of node {node}: {reason}")]
     Storage {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// What failed.
+        /// The cause.
         reason: String,
     },
-    /// The members cannot be changed so, or leadership not handed over. No effect.
+    /// A membership change, leadership transfer or access change was refused. No effect.
     #[error("{reason}")]
     ChangeRefused {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// What speaks against it.
+        /// The reason for the refusal.
         reason: String,
-        /// If that passes by itself: when to try again, in milliseconds; else 0.
+        /// The delay before a retry in milliseconds, or 0 if the condition is not temporary.
         retry_after_ms: u32,
     },
-    /// The leader's disk is nearly full, so it takes no writes. No effect.
+    /// The leader's disk is nearly full, so it rejects writes. No effect.
     #[error("the disk of node {node} is full: {free} bytes free, {needed} needed")]
     NoSpace {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// Free for the node, in bytes.
+        /// The bytes available to the node.
         free: u64,
-        /// What has to be free before writes are taken again, in bytes.
+        /// The free bytes at which writes are accepted again.
         needed: u64,
     },
-    /// The lease does not exist, or has ended. No effect.
+    /// The lease does not exist, or has expired. No effect.
     #[error("lease {lease} does not exist or has expired")]
     LeaseNotFound {
-        /// Which.
+        /// The lease id.
         lease: u64,
     },
-    /// The cluster cannot do this yet: a node is too old, or the level too low. No effect.
+    /// The cluster does not support the request yet: a node is too old, or the feature level too low. No effect.
     #[error("{reason}")]
     Unsupported {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// What is missing.
+        /// The unmet requirement.
         reason: String,
-        /// What to do about it.
+        /// The remedy.
         advice: String,
     },
-    /// Who asks may not do this. No effect.
+    /// The client is not authorized. No effect.
     #[error("{reason}")]
     Denied {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// Who may not do what.
+        /// The user and the denied action.
         reason: String,
-        /// What is permitted, or how to get the permission.
+        /// The user's related permissions, or how to obtain the missing one.
         advice: String,
     },
-    /// A login is refused, or has ended. No effect.
+    /// Authentication failed, or the login is no longer valid. No effect.
     #[error("{reason}")]
     LoginRefused {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// Why.
+        /// The cause.
         reason: String,
-        /// When to try again, in milliseconds, if there were too many failures; else 0.
+        /// The delay before a retry in milliseconds after too many failures, or else 0.
         retry_after_ms: u32,
     },
 }
 
 impl WireError {
-    /// The same for a reader that speaks `version`: what it does not know is said with what it does.
+    /// Converts the error, if necessary, to the closest one that protocol `version` can represent.
     #[must_use]
     pub fn for_version(self, version: u16) -> Self {
         if self.since() <= version {
             return self;
         }
         match self {
-            // It has no effect and is final, as this one.
+            // `ChangeRefused` is also final and without effect.
             Self::Unsupported { node, reason, advice } | Self::Denied { node, reason, advice } => {
                 Self::ChangeRefused {
                     node,
@@ -230,7 +230,7 @@ mod tests {
     use super::*;
     use crate::OLDEST_VERSION;
 
-    /// The error whose number on the wire is `variant`, all its fields zero or empty; `None` if there is none.
+    /// Returns the error with this discriminant and zeroed fields, if there is one.
     fn error(variant: u8) -> Option<WireError> {
         let mut bytes = [0; 32];
         bytes[0] = variant;

@@ -1,4 +1,4 @@
-//! [`Growing`]: a struct that can get fields later.
+//! [`Growing`]: a wire struct that later releases can extend.
 
 use std::ops::Deref;
 
@@ -8,15 +8,15 @@ use serde::{
     ser::Error as _,
 };
 
-/// A struct that travels as a byte string, so that a later release can add fields at its end.
+/// A struct that is encoded as a byte string, so that a later release can append fields.
 ///
-/// Who knows fewer fields ignores the rest; who knows more reads zeros where they are missing: `0`, `false`, `None`,
-/// an empty list or text, the first variant of an enum. Fields are never removed, reordered or given another type.
+/// An older reader ignores the extra fields. A newer one reads missing fields as zero: `0`, `false`, `None`, an empty list
+/// or string, or the first variant of an enum. Fields must never be removed, reordered or change their type.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Growing<T>(pub T);
 
 impl<T> Growing<T> {
-    /// Takes the struct out.
+    /// Returns the wrapped struct.
     #[must_use]
     pub fn into_inner(self) -> T {
         self.0
@@ -46,7 +46,7 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for Growing<T> {
     }
 }
 
-/// Gives the bytes there are, then zeros for ever.
+/// Yields the input, followed by endless zeros.
 struct ZerosBehindTheEnd<'a> {
     left: &'a [u8],
 }
@@ -62,7 +62,7 @@ impl<'de> postcard::de_flavors::Flavor<'de> for ZerosBehindTheEnd<'de> {
     }
 
     fn try_take_n(&mut self, count: usize) -> postcard::Result<&'de [u8]> {
-        // A length that was read from real bytes has to be followed by as many.
+        // Only whole fields may be missing: a length from the input must be followed by its data.
         let (taken, rest) =
             self.left.split_at_checked(count).ok_or(postcard::Error::DeserializeUnexpectedEnd)?;
         self.left = rest;
@@ -114,7 +114,7 @@ mod tests {
             kind: Kind::Second,
             bytes: Bytes::from_static(b"ab"),
         });
-        // Something follows in the same message: it must not be read as a part of the struct.
+        // The byte after the struct must not be read as part of it.
         let from_new = postcard::to_allocvec(&(&new, 7_u8)).unwrap();
         let from_old = postcard::to_allocvec(&(&old, 7_u8)).unwrap();
         assert_eq!(postcard::from_bytes::<(Growing<Old>, u8)>(&from_new).unwrap(), (old, 7));

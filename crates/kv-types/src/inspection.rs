@@ -11,9 +11,9 @@ pub enum Inspection {
     Report(Box<Growing<SelfReport>>),
     /// The node completed a handshake, but its release cannot report over the peer port.
     Connected {
-        /// Its release.
+        /// The node's release.
         release: String,
-        /// Its feature levels.
+        /// The node's feature levels.
         levels: Levels,
     },
     /// The node is running, but is unreachable at its registered address: a description, a colon, and the remedy.
@@ -25,9 +25,9 @@ pub enum Inspection {
 /// Everything that a node reports about itself.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SelfReport {
-    /// Its response to `status`.
+    /// The response to `status`.
     pub status: NodeStatus,
-    /// Its response to `describe`.
+    /// The response to `describe`.
     pub description: Growing<NodeDescription>,
     /// The body of its `/node.json`, for the web console.
     pub node_json: String,

@@ -1,8 +1,7 @@
-//! The client service and its wire types: what a client may ask a node, and what it is told.
+//! The requests and responses of the client protocol.
 //!
-//! Calls on one connection are batched by the client: [`Kv::execute`] carries many requests, each
-//! with its own time limit, and answers them in the same order. The order of enum variants and of
-//! fields is the wire format (see `PROTOCOL.md`); golden bytes in `tests/golden.rs` hold it.
+//! A client batches the requests on a connection. Each has its own timeout, and the responses come back in the same order.
+//! The order of enum variants and fields is the wire format, which the golden tests of `raft-rpc` pin.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,58 +11,57 @@ use crate::{
     Transaction, TransactionResult,
 };
 
-/// The largest frame on a client port unless a configured request needs more, in bytes.
+/// The maximum frame size on a client port in bytes, unless the configured limits require more.
 pub const CLIENT_FRAME_BYTES: usize = 32 * 1024 * 1024;
 
-/// A request and how long its caller will still wait.
+/// A request with its timeout.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TimedRequest {
-    /// Remaining time in milliseconds; the server drops work past it.
+    /// The remaining time in milliseconds, after which the server drops the request.
     pub timeout_ms: u32,
-    /// What is asked.
+    /// The request.
     pub request: Request,
 }
 
-/// What a client may ask.
+/// A request from a client.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Request {
-    /// Change something.
+    /// Changes the store.
     Write(WriteRequest),
-    /// Read one key.
+    /// Reads one key.
     Get(GetRequest),
-    /// Read, or count, the keys of a range.
+    /// Reads or counts the keys in a range.
     Range(RangeRequest),
-    /// Ask about the cluster itself, or change it.
+    /// Inspects or changes the cluster itself.
     Admin(AdminRequest),
-    /// What has changed? Waits for something.
+    /// Waits for changes to keys.
     Watch(WatchRequest),
 }
 
-/// A write, with the tag that makes a retry harmless.
+/// A write, with the tag that makes retries idempotent.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct WriteRequest {
-    /// Which write of which session this is; `None` only for [`WriteOperation::RegisterSession`]
-    /// and for callers that accept that a retry may apply twice.
+    /// The session tag. Without one, a retry may be applied twice. [`WriteOperation::RegisterSession`] never has one.
     pub tag: Option<SessionTag>,
-    /// What to change.
+    /// The operation.
     pub operation: WriteOperation,
 }
 
-/// Names one write of one client session.
+/// The identity of one write within a client session.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct SessionTag {
-    /// The session, as given by [`WriteOperation::RegisterSession`].
+    /// The session id from [`WriteOperation::RegisterSession`].
     pub session: u64,
-    /// The write's number within the session, from 1.
+    /// The sequence number within the session, starting at 1.
     pub sequence: u64,
-    /// The client has the answers of all writes below this number; the server may forget them.
+    /// The client has received the responses to all writes below this number, so the server may discard them.
     pub lowest_unacknowledged: u64,
 }
 
-/// A change.
+/// An operation that changes the store.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum WriteOperation {
-    /// Opens a session; answered with [`Response::Session`].
+    /// Opens a session. Returns [`Response::Session`].
     RegisterSession,
     /// Stores a value.
     Put {
@@ -71,105 +69,105 @@ pub enum WriteOperation {
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// Store only if this holds.
+        /// The precondition.
         condition: Condition,
-        /// Answer with what was there before.
+        /// Whether to return the previous value.
         return_previous: bool,
     },
-    /// Removes a key.
+    /// Deletes a key.
     Delete {
         /// The key.
         key: Bytes,
-        /// Remove only if this holds.
+        /// The precondition.
         condition: Condition,
-        /// Answer with what was there before.
+        /// Whether to return the previous value.
         return_previous: bool,
     },
-    /// Removes every key of a range, in one revision.
+    /// Deletes all keys in a range, in one revision.
     DeleteRange {
         /// The range.
         range: KeyRange,
     },
-    /// Compares, and then does one thing or another; answered with [`Response::Transaction`].
+    /// Executes a transaction. Returns [`Response::Transaction`].
     Transaction(Transaction),
-    /// Begins a lease; answered with [`Response::Lease`].
+    /// Grants a lease. Returns [`Response::Lease`].
     GrantLease {
-        /// How long it lives without being kept alive, in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// Ends a lease and removes its keys, in one revision; answered with [`Response::Deleted`].
+    /// Revokes a lease and deletes its keys, in one revision. Returns [`Response::Deleted`].
     RevokeLease {
         /// The lease.
         lease: u64,
     },
-    /// Lets go of history: older revisions can no longer be read.
+    /// Compacts the history, so that older revisions can no longer be read.
     Compact {
-        /// The oldest revision that can still be read.
+        /// The oldest revision to keep.
         revision: u64,
     },
-    /// Moves a store without keys to a later revision, and lets go of everything before it, for what was in another
-    /// store; answered with [`Response::Written`].
+    /// Raises the revision of an empty store and compacts everything before it, so that it can replace another store.
+    /// Returns [`Response::Written`], or [`Response::Refused`] if the store has keys.
     RaiseRevision {
-        /// The store's revision from now on; refused if it is not above the present one, or there are keys.
+        /// The new revision. The request is refused unless it is above the current one.
         revision: u64,
     },
-    /// Stores a value, a lease, or both, and keeps the rest of what the key has; answered as a put.
+    /// Like a put, but can set a lease, and keep the key's value or lease.
     Update(Growing<Update>),
-    /// Changes users and roles; answered with [`Response::Written`] and the store's revision, which stays.
+    /// Changes users and roles. Returns [`Response::Written`] with the store's unchanged revision.
     Access(AccessChange),
-    /// As [`WriteOperation::Transaction`], but each operation sees what those before it have done. Refused if one needs the
-    /// value of a key that does not exist.
+    /// Like [`WriteOperation::Transaction`], but each operation sees the writes of earlier ones. It is refused if a put
+    /// keeps the value or the lease of a missing key.
     Ordered(OrderedTransaction),
-    /// Begins a lease with an id that the client has chosen; refused if there is one.
+    /// Grants a lease with an id that the client has chosen. It is refused if that lease exists.
     GrantLeaseAs {
-        /// Its id, not 0.
+        /// The lease id, which must not be 0.
         lease: u64,
-        /// How long it lives without being kept alive, in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// Takes over changes of another store; answered with [`Response::Written`].
+    /// Imports changes from another store. Returns [`Response::Written`].
     Import(Import),
 }
 
-/// A put that can keep a part of what the key has.
+/// A put that can keep the key's value or lease.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Update {
     /// The key.
     pub key: Bytes,
     /// The value, unless it is kept.
     pub value: Bytes,
-    /// Store only if this holds.
+    /// The precondition.
     pub condition: Condition,
-    /// Answer with what was there before.
+    /// Whether to return the previous value.
     pub return_previous: bool,
-    /// The lease the key is attached to from then on, unless it is kept; 0 for none.
+    /// The lease to attach the key to, unless the current one is kept; 0 for none.
     pub lease: u64,
-    /// The key keeps its value. Refused if it does not exist.
+    /// Whether to keep the current value. The put is refused if the key does not exist.
     pub keep_value: bool,
-    /// The key keeps its lease; a new key has none.
+    /// Whether to keep the current lease. A new key gets none, except in a transaction, which is refused.
     pub keep_lease: bool,
 }
 
-/// What must hold for a conditional write; otherwise it is answered with [`Response::Refused`].
+/// The precondition of a write. If it does not hold, the response is [`Response::Refused`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub enum Condition {
-    /// Nothing.
+    /// No precondition.
     #[default]
     Always,
     /// The key must not exist.
     Absent,
     /// The key must hold exactly these bytes.
     Value(Bytes),
-    /// The key's `mod_revision` must be this.
+    /// The key's `mod_revision` must equal this.
     Revision(u64),
 }
 
-/// Keys from `start` up to, not including, `end`, in bytewise order.
+/// The keys from `start` (inclusive) to `end` (exclusive), in bytewise order.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct KeyRange {
-    /// First key; empty means from the beginning.
+    /// The inclusive start; empty for the first key.
     pub start: Bytes,
-    /// Past the last key; `None` means to the end.
+    /// The exclusive end; `None` for no upper bound.
     pub end: Option<Bytes>,
 }
 
@@ -213,173 +211,173 @@ impl KeyRange {
     }
 }
 
-/// How fresh a read must be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Consistency {
     /// Sees every write that was acknowledged before the read began.
     Linearizable,
     /// Sees at least this revision.
     AtLeast(u64),
-    /// Whatever this node has applied.
+    /// Sees the state that this node has applied, however old.
     Stale {
-        /// Refuse if the node has not heard from a leader for longer than this, in milliseconds.
+        /// The read fails if the node has not heard from a leader for more than this many milliseconds.
         max_age_ms: Option<u64>,
     },
 }
 
-/// Read one key.
+/// A read of one key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct GetRequest {
     /// The key.
     pub key: Bytes,
-    /// As of this revision; `None` for the newest.
+    /// The revision to read at; `None` for the latest.
     pub revision: Option<u64>,
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
 }
 
-/// What a range read returns of each key.
+/// The data that a range read returns.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Projection {
-    /// Everything.
+    /// Keys, values and metadata.
     KeyValues,
-    /// Everything but the values, which are empty.
+    /// Keys and metadata, with empty values.
     KeysOnly,
-    /// Nothing but the number of keys.
+    /// Only the number of keys.
     Count,
 }
 
-/// Read a page of a range.
+/// A read of one page of a range.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct RangeRequest {
-    /// Which keys.
+    /// The range.
     pub range: KeyRange,
-    /// At most this many; a page also ends at the byte limit of a page.
+    /// The maximum number of keys. A page also ends at the node's size limit.
     pub limit: Option<u64>,
-    /// From the last key to the first.
+    /// Whether to read in descending order.
     pub reverse: bool,
-    /// What of each key.
+    /// The data to return.
     pub projection: Projection,
-    /// As of this revision; `None` for the newest.
+    /// The revision to read at; `None` for the latest.
     pub revision: Option<u64>,
-    /// How fresh.
+    /// The consistency level.
     pub consistency: Consistency,
 }
 
-/// Ask for the changes of keys after a revision. Whoever asks remembers how far it is: a node keeps nothing between two
-/// questions, so that any node can answer the next one.
+/// A long poll for the changes after a revision. The client tracks its own position and nodes keep no state between polls,
+/// so any node can serve the next one.
 #[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct WatchRequest {
-    /// Which keys; they may overlap.
+    /// The ranges to watch. They may overlap.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub ranges: Vec<KeyRange>,
-    /// Everything up to this revision is known.
+    /// The revision up to which the client has seen all changes.
     pub after: u64,
-    /// Tell also what each key held before.
+    /// Whether to include previous values.
     pub previous: bool,
-    /// Answer without a change when there was none for so long, in milliseconds.
+    /// The time in milliseconds after which an empty response is returned.
     pub wait_ms: u32,
 }
 
-/// A change of a key.
+/// A change to a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Change {
-    /// The revision that made it.
+    /// The revision of the change.
     pub revision: u64,
     /// The key.
     pub key: Bytes,
-    /// What it holds since; `None` if it was removed.
+    /// The new value; `None` if the key was deleted.
     pub now: Option<KeyValue>,
     /// The value before the change, if it was requested, existed and has not been compacted.
     pub previous: Option<KeyValue>,
 }
 
-/// The answer to a [`Request`].
+/// The response to a [`Request`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Response {
-    /// A session is open.
+    /// A session was opened.
     Session {
-        /// Its id.
+        /// The session id.
         id: u64,
     },
-    /// The value is stored.
+    /// The value was stored.
     Written {
         /// The revision of this write.
         revision: u64,
-        /// What was there before, if asked for.
+        /// The previous value, if it was requested.
         previous: Option<KeyValue>,
     },
-    /// Keys were removed, possibly none.
+    /// Zero or more keys were deleted.
     Deleted {
-        /// The revision of this write; if nothing was removed, the store's revision.
+        /// The revision of this write, or the store's revision if nothing was deleted.
         revision: u64,
-        /// How many keys.
+        /// The number of deleted keys.
         count: u64,
-        /// What was there before, if asked for.
+        /// The previous value, if it was requested.
         previous: Option<KeyValue>,
     },
-    /// The condition did not hold; nothing happened.
+    /// The precondition did not hold, and nothing changed.
     Refused {
-        /// The store's revision when it was evaluated.
+        /// The store's revision when the precondition was evaluated.
         revision: u64,
-        /// What the key holds.
+        /// The current value.
         current: Option<KeyValue>,
     },
-    /// One key, or its absence.
+    /// The result of reading one key.
     Value {
-        /// The store's revision the read was made at.
+        /// The revision of the read.
         revision: u64,
-        /// What the key holds.
+        /// The value; `None` if the key does not exist.
         found: Option<KeyValue>,
     },
     /// A page of a range.
     Page {
-        /// The store's revision the page was read at; ask for the next page as of this one.
+        /// The revision of the read. Request the next page at this revision.
         revision: u64,
-        /// The items, in the order asked for.
+        /// The items, in the requested order.
         items: Vec<KeyValue>,
         /// Whether more keys follow the last item.
         more: bool,
     },
-    /// A number of keys.
+    /// The result of counting a range.
     Count {
-        /// The store's revision the count was made at.
+        /// The revision of the read.
         revision: u64,
-        /// How many.
+        /// The number of keys.
         count: u64,
     },
-    /// About the cluster itself.
+    /// The response to an administrative request.
     Admin(AdminResponse),
-    /// What became of a transaction.
+    /// The result of a transaction.
     Transaction {
-        /// The revision of its writes; if it wrote nothing, the store's revision.
+        /// The revision of its writes, or the store's revision if it wrote nothing.
         revision: u64,
-        /// Whether its comparisons held, and the answers.
+        /// The branch taken, and the responses to its operations.
         #[serde(deserialize_with = "crate::transaction::nested_result")]
         result: Nested<TransactionResult>,
     },
-    /// A lease has begun.
+    /// A lease was granted.
     Lease {
-        /// Its id.
+        /// The lease id.
         lease: u64,
-        /// How long it lives without being kept alive, in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// History was let go of.
+    /// The history was compacted.
     Compacted {
         /// The oldest revision that can still be read.
         oldest: u64,
     },
-    /// What has changed.
+    /// The result of a watch.
     Changes {
-        /// Everything up to this revision is in this answer or an earlier one: ask again after it.
+        /// The revision up to which all changes have been returned. Use it as `after` in the next request.
         revision: u64,
-        /// By rising revision; all of one revision are in the same answer.
+        /// The changes, sorted by revision. A revision is never split across responses.
         changes: Vec<Change>,
     },
 }
 
-/// A key with its value and its history in numbers.
+/// A key with its value and metadata.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct KeyValue {
     /// The key.
@@ -390,134 +388,134 @@ pub struct KeyValue {
     pub create_revision: u64,
     /// The revision that last changed it.
     pub mod_revision: u64,
-    /// 1 at creation, one more at each change.
+    /// The number of puts since the key was created, starting at 1.
     pub version: u64,
-    /// The lease it hangs on; 0 for none.
+    /// The lease that the key is attached to; 0 for none.
     pub lease: u64,
 }
 
-/// The role of a node, as status shows it.
+/// The Raft role of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Role {
-    /// Follows, votes.
+    /// A voter that follows the leader.
     Follower,
-    /// Asks whether an election would succeed.
+    /// A voter that checks whether it could win an election.
     PreCandidate,
-    /// Runs in an election.
+    /// A voter that is standing for election.
     Candidate,
-    /// Leads.
+    /// The leader.
     Leader,
-    /// Follows without a vote.
+    /// A member without a vote.
     Learner,
-    /// Follows without a vote until it has again what it lost.
+    /// A member that does not vote until it has recovered the data that it lost.
     Quarantined,
-    /// Has stopped after a failed write.
+    /// A node that has stopped after a failed write.
     Halted,
 }
 
 /// The state of a node's storage.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum StorageState {
-    /// Works.
+    /// The storage is healthy.
     Ok,
     /// A table is damaged.
     Damaged,
-    /// Set aside.
+    /// The storage has been set aside.
     Quarantined,
-    /// No space.
+    /// The disk is full, or the quota is exhausted.
     Full,
-    /// The disk does not answer.
+    /// The disk is not responding.
     Stalled,
 }
 
-/// What a node knows of itself and the cluster.
+/// A node's view of itself and the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct NodeStatus {
-    /// Its id.
+    /// The node id.
     pub id: u64,
     /// The cluster's id, 32 hexadecimal digits.
     pub cluster_id: String,
-    /// The program's version.
+    /// The release that the node runs.
     pub version: String,
-    /// Its role.
+    /// The Raft role.
     pub role: Role,
-    /// Whether it is a voter.
+    /// Whether the node is a voter.
     pub voter: bool,
-    /// Its term.
+    /// The current term.
     pub term: u64,
-    /// The leader it knows of.
+    /// The leader, if known.
     pub leader: Option<u64>,
-    /// The store's revision here.
+    /// The store's revision on this node.
     pub revision: u64,
-    /// The last index of its log.
+    /// The last log index.
     pub last_index: u64,
-    /// Its commit index.
+    /// The commit index.
     pub commit_index: u64,
-    /// Its applied index.
+    /// The applied index.
     pub applied_index: u64,
     /// The hash over everything applied, 16 hexadecimal digits; equal on all nodes at equal indexes.
     pub state_hash: String,
-    /// Its storage.
+    /// The state of the storage.
     pub storage: StorageState,
-    /// What an operator should look at.
+    /// Problems that need an operator's attention.
     pub alarms: Vec<String>,
-    /// Elections this node began since it started.
+    /// The number of elections that the node has started since it booted.
     pub elections: u64,
-    /// Changes of its role since it started.
+    /// The number of role changes since it booted.
     pub role_changes: u64,
-    /// Changes of its connections to peers, either way, since it started.
+    /// The number of inbound and outbound peer connection changes since it booted.
     pub connection_changes: u64,
-    /// Client requests it handed to the leader since it started.
+    /// The number of client requests forwarded to the leader since it booted.
     pub forwarded: u64,
-    /// The members it knows of, itself included, by id.
+    /// The known members, including this node, sorted by id.
     pub members: Vec<MemberStatus>,
-    /// Its connections to its peers, by id.
+    /// The connections to peers, sorted by id.
     pub peers: Vec<PeerStatus>,
 }
 
-/// What a node says of itself beside its [`NodeStatus`].
+/// Information about a node in addition to its [`NodeStatus`].
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct NodeDescription {
-    /// The release of its program, as `0.2.0`.
+    /// The release that the node runs, such as `0.2.0`.
     pub release: String,
-    /// The levels it can apply, and the one in force where it stands in the log.
+    /// The supported and active feature levels.
     pub levels: Levels,
-    /// For how many milliseconds it has led without a break; 0 if it does not lead, or its release does not say.
+    /// The milliseconds since the node became leader; 0 if it is not the leader, or its release does not report this.
     pub leads_for_ms: u64,
-    /// What could be better about it, though nothing is wrong: sentences that say after a colon what to do.
+    /// Recommendations that do not indicate a fault. Each is a description, a colon, and the remedy.
     pub advice: Vec<String>,
-    /// Settings that should be the same on all nodes: name and value.
+    /// The names and values of settings that should be equal on all nodes.
     pub settings: Vec<(String, String)>,
-    /// Its time of day, in milliseconds since 1970; 0 if its release does not say.
+    /// The node's clock in milliseconds since the Unix epoch; 0 if its release does not report this.
     pub unix_ms: u64,
-    /// Whether it has a certificate.
+    /// Whether the node has a TLS certificate.
     pub has_certificate: bool,
-    /// Nodes whose connections to it are not encrypted.
+    /// The peers that are connected without TLS.
     pub plain_peers: Vec<u64>,
-    /// The same of clients, also of those that have left within the last hour.
+    /// The clients that are connected without TLS, or were within the last hour.
     pub plain_clients: Vec<String>,
-    /// Whether its disk has more free space than the reserve. If so, [`StorageState::Full`] refers to the quota.
+    /// Whether the disk has more free space than the reserve. If so, [`StorageState::Full`] refers to the quota.
     pub has_disk_space: bool,
-    /// Whether its data differs from another node's, and is not confirmed by a majority.
+    /// Whether the node's data differs from another node's, and is not confirmed by a majority.
     pub is_diverged: bool,
-    /// Whether its store holds an incomplete snapshot restore.
+    /// Whether the store holds an incomplete snapshot restore.
     pub is_restoring: bool,
-    /// Whether its peers cannot connect to it at its registered address.
+    /// Whether peers cannot connect to the node at its registered address.
     pub is_misaddressed: bool,
-    /// Advice for the case that its registered client address fails; set if it listens on a different one.
+    /// Advice for when the registered client address fails; set if the node listens on a different one.
     pub client_addr_hint: Option<String>,
 }
 
 /// A member of the cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct MemberStatus {
-    /// Its id.
+    /// The node id.
     pub id: u64,
-    /// Where its peers reach it.
+    /// The address for peers.
     pub peer_addr: String,
-    /// Where clients reach it.
+    /// The address for clients.
     pub client_addr: String,
-    /// Whether it is a voter.
+    /// Whether the member is a voter.
     pub voter: bool,
 }
 
@@ -526,9 +524,9 @@ pub struct MemberStatus {
 pub struct PeerStatus {
     /// The peer's id.
     pub id: u64,
-    /// Whether the connection stands.
+    /// Whether the connection is established.
     pub connected: bool,
-    /// How often that changed since the node started.
+    /// The number of connects and disconnects since the node booted.
     pub changes: u64,
 }
 

@@ -1,34 +1,34 @@
-//! Transactions in order: each operation sees what those before it have done.
+//! Ordered transactions, in which each operation sees the writes of earlier ones, as in etcd.
 //!
-//! A [`Transaction`](crate::Transaction) does everything at once, so its reads see the state before it, and no key is
-//! written twice. Here the order counts, and the last write of a key is the one that stays.
+//! In a [`Transaction`](crate::Transaction), all reads see the state before it, and no key is written twice. Here a key may
+//! be written repeatedly, and the last write wins.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::{Change, Compare, KeyRange, Nested, Projection, Update};
 
-/// Comparisons, which see the state before it, and what to do if all of them hold, or if one does not.
+/// A transaction whose operations execute in order. Its comparisons see the state before it.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct OrderedTransaction {
-    /// What is compared; nothing: it always holds.
+    /// The comparisons. An empty list always holds.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub when: Vec<Compare>,
-    /// Done if all comparisons hold.
+    /// The operations to execute if all comparisons hold.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub then: Vec<OrderedOperation>,
-    /// Done if one does not.
+    /// The operations to execute otherwise.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub otherwise: Vec<OrderedOperation>,
 }
 
 impl OrderedTransaction {
-    /// Both lists of operations.
+    /// Returns the operations of both branches.
     pub fn operations(&self) -> impl Iterator<Item = &OrderedOperation> {
         self.then.iter().chain(&self.otherwise)
     }
 
-    /// Whether nothing can be written by it.
+    /// Returns whether no branch can write.
     #[must_use]
     pub fn only_reads(&self) -> bool {
         self.operations().all(|operation| match operation {
@@ -38,7 +38,7 @@ impl OrderedTransaction {
         })
     }
 
-    /// How many comparisons and operations it has, those of transactions within it included.
+    /// Returns the number of comparisons and operations, including nested ones.
     #[must_use]
     pub fn operation_count(&self) -> usize {
         let count = |operation: &OrderedOperation| {
@@ -59,49 +59,49 @@ impl OrderedTransaction {
     }
 }
 
-/// An operation of a transaction in order. If one cannot be done, since a key or a lease is missing, nothing is.
+/// An operation of an ordered transaction. If one fails because a key or a lease is missing, the transaction has no effect.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum OrderedOperation {
-    /// Stores a value, a lease, or both. What has to hold for that is said by comparisons, not by its condition.
+    /// Stores a value, a lease, or both. Its `condition` must be `Always`: use comparisons instead.
     Put(Update),
-    /// Removes every key of a range.
+    /// Deletes all keys in a range.
     Delete(KeyRange),
-    /// Reads or counts the keys of a range: all that are wanted, not a page.
+    /// Reads or counts the keys in a range, without paging.
     Read(OrderedRead),
-    /// Compares the state before the whole transaction, and decides anew.
+    /// A nested transaction. Its comparisons see the state before the outermost one.
     Transaction(Nested<OrderedTransaction>),
 }
 
-/// A read within a transaction in order.
+/// A read in an ordered transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct OrderedRead {
-    /// Which keys.
+    /// The range.
     pub range: KeyRange,
-    /// As of this revision, before the transaction; `None`: as the operations before it have left them.
+    /// A revision before the transaction to read at; `None` to see the writes of earlier operations.
     pub revision: Option<u64>,
-    /// At most this many.
+    /// The maximum number of keys.
     pub limit: Option<u64>,
-    /// From the last key to the first.
+    /// Whether to read in descending order.
     pub reverse: bool,
-    /// What of each key.
+    /// The data to return.
     pub projection: Projection,
 }
 
-/// Changes that were made in another store, which this one takes over with the revisions they had there.
+/// Changes from another store, which keep their revisions when they are imported.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Import {
-    /// This store's revision; refused if it is another one, since somebody else has written then.
+    /// The expected revision of this store. A mismatch means that another client has written, and the import is refused.
     pub after: u64,
-    /// By rising revision, all above `after`. What keys held before is not needed.
+    /// The changes, sorted by revision and key, all above `after`. Previous values are not needed.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub changes: Vec<Change>,
-    /// This store's revision from then on: that of the last change, or a later one.
+    /// The store's revision afterwards, at least that of the last change.
     pub revision: u64,
-    /// The oldest revision that can be read from then on, unless a later one is the oldest already.
+    /// The compaction revision afterwards, unless the store's is already higher.
     pub oldest: u64,
 }
 
-/// The range that has nothing but this key.
+/// Returns the range that contains only `key`.
 #[must_use]
 pub fn only(key: &Bytes) -> KeyRange {
     KeyRange { start: key.clone(), end: Some([key, &[0][..]].concat().into()) }

@@ -1,10 +1,10 @@
-//! Which protocol version brought each message, so that no end of a connection is sent what it cannot read: one
-//! unknown variant, and it closes the connection with everything under way on it.
+//! The protocol version that introduced each message. A peer must never be sent a variant that it does not know, because it
+//! would close the connection and fail every request in flight.
 //!
-//! Every enum that travels is matched without `_`: whoever adds a variant is asked for its version here. Structs are
-//! not listed, since they never change; those that do travel as [`Growing`](crate::Growing).
+//! Every enum on the wire is matched without `_`, so a new variant does not compile until it has a version. Structs are not
+//! listed: they never change, unless they are wrapped in [`Growing`](crate::Growing).
 //!
-//! The codecs ask on connections that speak an older version than the newest, and nowhere else.
+//! The codecs check this only on connections that use an older version than the newest.
 
 use raft_core::{Message, VoteKind};
 
@@ -15,12 +15,12 @@ use crate::{
     TransactionOperation, WireError, WriteOperation,
 };
 
-/// A message, or a part of one, that knows the protocol version that brought it.
+/// A message, or part of one, that knows which protocol version introduced it.
 pub trait Since {
-    /// The oldest version whose speakers can read all of it.
+    /// Returns the oldest protocol version that can represent the whole value.
     fn since(&self) -> u16;
 
-    /// Says the errors in it as a speaker of `version` can read them.
+    /// Replaces any errors in the value with equivalents that protocol `version` can represent.
     fn translate_errors(&mut self, _version: u16) {}
 }
 
@@ -336,7 +336,6 @@ impl Since for WireError {
     }
 }
 
-/// An answer.
 impl Since for Result<Response, WireError> {
     fn since(&self) -> u16 {
         match self {

@@ -1,104 +1,104 @@
-//! How a node that lacks more than the log still has fetches a snapshot of the state from another.
+//! The protocol by which a node fetches a snapshot, when the entries it needs are no longer in the log.
 //!
 //! ```text
 //! receiver                                          sender
-//!   │ Describe { at_least, begun } ──────────────────► makes a snapshot, or has one
+//!   │ Describe { at_least, begun } ──────────────────► creates a snapshot, or reuses one
 //!   │◄──────────── Description { id, position, … }     │
 //!   │ Read { id, table 0: the store's description } ──►│
-//!   │ Read { id, table, offset } ─────────────────────►│   one after the other, from where it stopped
+//!   │ Read { id, table, offset } ─────────────────────►│   sequentially, from the last offset
 //!   │◄──────────────────── Chunk { bytes, digest }     │
 //! ```
 //!
-//! The receiver asks for every piece, so it goes on where it was after any break of the connection or end of
-//! either process, as long as the sender still has that snapshot.
+//! The receiver requests every chunk, so it can resume after a disconnect or a restart of either process, as long as the
+//! sender still has the snapshot.
 
 use bytes::Bytes;
 use raft_core::{LogIndex, LogPos};
 use serde::{Deserialize, Serialize};
 
-/// The table that stands for the store's own description of its tables.
+/// The table id of the store's description, which lists the other tables.
 pub const DESCRIPTION_TABLE: u128 = 0;
 
-/// What a receiver asks.
+/// A request from the receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SnapshotAsk {
-    /// Which snapshot is there? One is made if none will do.
+    /// Describes a snapshot, creating one if none is suitable.
     Describe {
-        /// It has to cover this.
+        /// The index that the snapshot must cover.
         at_least: LogIndex,
-        /// The receiver has a part of this one, and would rather go on with it.
+        /// A snapshot that the receiver has partly fetched, and would prefer to resume.
         begun: Option<u128>,
     },
-    /// Some bytes of a table.
+    /// Reads a chunk of a table.
     Read {
         /// The snapshot.
         snapshot: u128,
         /// The table, or [`DESCRIPTION_TABLE`].
         table: u128,
-        /// The first byte.
+        /// The offset of the first byte.
         offset: u64,
-        /// Not more than this; there may be fewer though the table goes on.
+        /// The maximum chunk size. A shorter chunk does not imply the end of the table.
         max_bytes: u32,
     },
 }
 
-/// The answer to a [`SnapshotAsk`].
+/// The response to a [`SnapshotAsk`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum SnapshotPart {
-    /// To `Describe`.
+    /// The response to `Describe`.
     Description(SnapshotDescription),
-    /// To `Read`.
+    /// The response to `Read`.
     Chunk(SnapshotChunk),
 }
 
-/// What consensus has to know of a snapshot, and how to ask for the rest.
+/// The metadata of a snapshot.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotDescription {
-    /// Names it in every `Read`.
+    /// The id to pass to `Read`.
     pub id: u128,
-    /// The last log entry it covers.
+    /// The last log entry that the snapshot covers.
     pub pos: LogPos,
-    /// The membership in force there, in the encoding of [`raft_core::codec`].
+    /// The membership at that entry, encoded with [`raft_core::codec`].
     pub membership: Bytes,
-    /// The index of the entry that brought it.
+    /// The index of the entry that established the membership.
     pub membership_at: LogIndex,
-    /// Length of [`DESCRIPTION_TABLE`] in bytes.
+    /// The size of [`DESCRIPTION_TABLE`] in bytes.
     pub description_bytes: u64,
 }
 
-/// Some bytes of a table.
+/// A chunk of a table.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct SnapshotChunk {
-    /// From the offset asked for. At least one.
+    /// At least one byte, starting at the requested offset.
     pub bytes: Bytes,
-    /// XXH3-64 of them. The seed is the lower half of the table's number plus the offset, so that bytes of another
-    /// place do not pass.
+    /// The XXH3-64 of the bytes. The seed is the lower half of the table id plus the offset, so a misplaced chunk fails
+    /// verification.
     pub digest: u64,
 }
 
-/// Why a question about a snapshot is not answered.
+/// The error for a [`SnapshotAsk`].
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize, thiserror::Error)]
 pub enum SnapshotRefusal {
-    /// None can be made now, or the node is busy; asking again later may succeed.
+    /// The node is busy, or cannot create a snapshot now. A retry may succeed.
     #[error("node {node} has no snapshot now: {reason}")]
     NotNow {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// Why.
+        /// The cause.
         reason: String,
     },
-    /// That snapshot, or that part of one, is not there, or not any more: ask for a description.
+    /// The snapshot or the requested part does not exist, or no longer does. Start again with `Describe`.
     #[error("node {node} has no such snapshot any more")]
     Unknown {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
     },
-    /// The snapshot cannot be sent, because a file of it is damaged: which, and where.
+    /// A file of the snapshot is damaged.
     #[error("the snapshot of node {node} is damaged and not sent: {reason}")]
     Damaged {
-        /// Who says so.
+        /// The node that reports the error.
         node: u64,
-        /// The file and what is wrong with it.
+        /// The file and the damage.
         reason: String,
     },
 }

@@ -1,8 +1,7 @@
-//! Transactions: comparisons, then one of two lists of operations, all at once.
+//! Transactions: comparisons that select one of two lists of operations, executed atomically.
 //!
-//! Everything that a transaction compares and reads it sees as it was before the transaction; everything that it
-//! writes gets one revision. Transactions may stand within transactions, [`NESTING_MAX`] deep: more is refused while the
-//! bytes are read, so that nobody can make a node's stack overflow.
+//! All comparisons and reads see the state before the transaction, and all writes share one revision. Transactions can be
+//! nested up to [`NESTING_MAX`] levels. The decoder enforces that, so that no request can overflow a node's stack.
 
 use std::{cell::Cell, ops::Deref};
 
@@ -13,25 +12,25 @@ use serde::{
 
 use crate::{KeyRange, Projection, Response};
 
-/// How deep transactions may stand within one another; one that has none within it is 1 deep.
+/// The maximum nesting depth. A transaction without nested ones has depth 1.
 pub const NESTING_MAX: u32 = 8;
 
-/// Comparisons, and what to do if all of them hold, or if one does not.
+/// A list of comparisons, and the operations to execute depending on their result.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Transaction {
-    /// What is compared; nothing: it always holds.
+    /// The comparisons. An empty list always holds.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub when: Vec<Compare>,
-    /// Done if all comparisons hold.
+    /// The operations to execute if all comparisons hold.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub then: Vec<TransactionOperation>,
-    /// Done if one does not.
+    /// The operations to execute otherwise.
     #[serde(deserialize_with = "crate::decode_budget::counted")]
     pub otherwise: Vec<TransactionOperation>,
 }
 
 impl Transaction {
-    /// How many comparisons and operations it has, those of transactions within it included.
+    /// Returns the number of comparisons and operations, including nested ones.
     #[must_use]
     pub fn operation_count(&self) -> usize {
         let count = |operation: &TransactionOperation| {
@@ -55,13 +54,14 @@ impl Transaction {
 /// A comparison.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct Compare {
-    /// Which keys: it has to hold for each that exists. If none does, it is as if there was one whose numbers are all 0.
+    /// The keys. The check must hold for each existing one; if there is none, it is applied to a missing key, whose
+    /// revisions, version and lease are 0.
     pub keys: CompareKeys,
-    /// What has to hold.
+    /// The predicate.
     pub check: Check,
 }
 
-/// What a comparison is about.
+/// The keys that a comparison applies to.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum CompareKeys {
     /// One key.
@@ -70,40 +70,40 @@ pub enum CompareKeys {
     Range(KeyRange),
 }
 
-/// What has to hold for a key.
+/// A predicate on a key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Check {
-    /// It exists.
+    /// The key exists.
     Exists,
-    /// It does not exist.
+    /// The key does not exist.
     Absent,
-    /// Its value; never holds for a key that does not exist.
+    /// Compares the value. It never holds for a missing key.
     Value(Relation, Bytes),
-    /// The number of changes since it was created.
+    /// Compares the version.
     Version(Relation, u64),
-    /// The revision that created it.
+    /// Compares the revision that created the key.
     CreateRevision(Relation, u64),
-    /// The revision that last changed it.
+    /// Compares the revision that last modified the key.
     ModRevision(Relation, u64),
-    /// The lease it hangs on.
+    /// Compares the id of the key's lease.
     Lease(Relation, u64),
 }
 
-/// How two things have to stand to each other: the key's on the left.
+/// A comparison operator, with the key's attribute on the left.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum Relation {
     /// Equal.
     Equal,
     /// Not equal.
     NotEqual,
-    /// The key's is less; bytes are compared bytewise.
+    /// Less than. Values are compared bytewise.
     Less,
-    /// The key's is greater.
+    /// Greater than.
     Greater,
 }
 
 impl Relation {
-    /// Whether it holds.
+    /// Returns whether `left` has this relation to `right`.
     #[must_use]
     pub fn holds<T: Ord + ?Sized>(self, left: &T, right: &T) -> bool {
         match self {
@@ -115,7 +115,7 @@ impl Relation {
     }
 }
 
-/// An operation of a transaction. No two that may both happen write the same key.
+/// An operation of a transaction. Two operations that can both execute must not write the same key.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub enum TransactionOperation {
     /// Stores a value.
@@ -124,19 +124,19 @@ pub enum TransactionOperation {
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// The lease the key hangs on from now on; 0 for none.
+        /// The lease to attach the key to; 0 for none.
         lease: u64,
-        /// Answer with what was there before.
+        /// Whether to return the previous value.
         return_previous: bool,
     },
-    /// Removes a key.
+    /// Deletes a key.
     Delete {
         /// The key.
         key: Bytes,
-        /// Answer with what was there before.
+        /// Whether to return the previous value.
         return_previous: bool,
     },
-    /// Removes every key of a range.
+    /// Deletes all keys in a range.
     DeleteRange {
         /// The range.
         range: KeyRange,
@@ -146,42 +146,42 @@ pub enum TransactionOperation {
         /// The key.
         key: Bytes,
     },
-    /// Reads or counts the keys of a range; a page ends as any other.
+    /// Reads one page of a range, or counts its keys.
     Range {
-        /// Which keys.
+        /// The range.
         range: KeyRange,
-        /// At most this many.
+        /// The maximum number of keys.
         limit: Option<u64>,
-        /// From the last key to the first.
+        /// Whether to read in descending order.
         reverse: bool,
-        /// What of each key.
+        /// The data to return.
         projection: Projection,
     },
-    /// Compares and decides anew.
+    /// A nested transaction.
     Transaction(Nested<Transaction>),
 }
 
-/// What became of a transaction.
+/// The result of a transaction.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct TransactionResult {
     /// Whether all comparisons held.
     pub succeeded: bool,
-    /// The answers to the operations that were done, in their order.
+    /// The responses to the executed operations, in order.
     pub results: Vec<Response>,
 }
 
-/// Something that may hold others of its kind: reading it ends with an error beyond [`NESTING_MAX`].
+/// A box for recursive types, whose deserialization fails beyond [`NESTING_MAX`] levels.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Nested<T>(Box<T>);
 
 impl<T> Nested<T> {
-    /// Puts it within another.
+    /// Boxes a value.
     #[must_use]
     pub fn new(inner: T) -> Self {
         Self(Box::new(inner))
     }
 
-    /// Takes it out.
+    /// Returns the boxed value.
     #[must_use]
     pub fn into_inner(self) -> T {
         *self.0
@@ -269,7 +269,7 @@ mod tests {
             let deep = postcard::to_allocvec(&nested(NESTING_MAX + 1)).unwrap();
             assert!(postcard::from_bytes::<Transaction>(&deep).is_err());
         }
-        // Two bytes a level, from somebody who means harm.
+        // A hostile request needs only three bytes per level.
         let endless: Vec<u8> = [0, 1, 5].repeat(100_000);
         assert!(postcard::from_bytes::<Transaction>(&endless).is_err());
     }

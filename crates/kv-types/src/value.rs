@@ -1,4 +1,4 @@
-//! Values that are text, or a number written as text.
+//! Accessors for values that hold text.
 
 use std::fmt::Display;
 use std::str::{self, FromStr};
@@ -7,10 +7,10 @@ use bytes::Bytes;
 
 use crate::KeyValue;
 
-/// A value is not what its reader expected.
+/// The error for a value that cannot be parsed as the expected type.
 ///
 /// ```
-/// # let found = raft_rpc::KeyValue {
+/// # let found = kv_types::KeyValue {
 /// #     key: "retries".into(),
 /// #     value: "three".into(),
 /// #     create_revision: 2,
@@ -29,18 +29,18 @@ pub struct ValueError {
 }
 
 impl KeyValue {
-    /// The value as text.
+    /// Returns the value as a string.
     ///
     /// # Errors
-    /// It is not UTF-8.
+    /// The value is not UTF-8.
     pub fn text(&self) -> Result<&str, ValueError> {
         str::from_utf8(&self.value).map_err(|error| self.error(format!("text: {error}")))
     }
 
-    /// The value as a number, or as anything else that is read from text.
+    /// Parses the value as a number, or any other [`FromStr`] type.
     ///
     /// # Errors
-    /// It is something else.
+    /// The value is not UTF-8, or not a valid `T`.
     pub fn parse<T: FromStr<Err: Display>>(&self) -> Result<T, ValueError> {
         self.text()?.parse().map_err(|error| {
             let name = std::any::type_name::<T>();

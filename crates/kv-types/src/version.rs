@@ -1,26 +1,25 @@
-//! Versions: what the two ends of a connection agree on, and what the replicated state is written for.
+//! Protocol versions and feature levels.
 //!
 //! ```text
-//! protocol version   of one connection: the lower of what both ends speak at most
-//! level              of the whole cluster: what its log and its state may hold; an operator raises it
+//! protocol version   per connection: the highest that both ends support
+//! feature level      per cluster: the commands and formats in use; an operator raises it
 //! ```
 //!
-//! A message of a version that the other end does not speak is never sent: [`Since`](crate::Since) says which brought
-//! each.
+//! A node never sends a message that the other end's version lacks. [`Since`](crate::Since) gives the version of each.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// The oldest protocol version this release speaks. Until release 2.0 that is the one of release 0.1.0.
+/// The oldest protocol version that this release supports. Until release 2.0, it is that of release 0.1.0.
 pub const OLDEST_VERSION: u16 = 6;
-/// The newest protocol version this release speaks.
+/// The newest protocol version that this release supports.
 pub const NEWEST_VERSION: u16 = 9;
 
-/// The release of a program that names none.
+/// The release to assume for a peer that does not report one.
 pub const UNNAMED_RELEASE: &str = "0.1.0";
 
-/// The first release that speaks a protocol version of this program.
+/// Returns the first release that supports a protocol version.
 #[must_use]
 pub const fn first_release(version: u16) -> &'static str {
     match version {
@@ -32,29 +31,29 @@ pub const fn first_release(version: u16) -> &'static str {
 }
 const _: () = assert!(NEWEST_VERSION == 9, "name the release of a new version above");
 
-/// The protocol versions that one end of a connection speaks.
+/// The protocol versions that one end of a connection supports.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Versions {
-    /// The oldest.
+    /// The oldest version.
     pub lowest: u16,
-    /// The newest.
+    /// The newest version.
     pub highest: u16,
 }
 
 impl Versions {
-    /// Those of this release.
+    /// The versions of this release.
     pub const OURS: Self = Self { lowest: OLDEST_VERSION, highest: NEWEST_VERSION };
-    /// Those of a release that names none: 0.1.0.
+    /// The versions of release 0.1.0, which does not report any.
     pub const UNNAMED: Self = Self { lowest: 6, highest: 6 };
 
-    /// The version that two ends speak with each other, if there is one.
+    /// Returns the highest version that both ends support, if there is one.
     #[must_use]
     pub fn common(self, other: Self) -> Option<u16> {
         let version = self.highest.min(other.highest);
         (version >= self.lowest && version >= other.lowest).then_some(version)
     }
 
-    /// Of two ends without a common version: the version of each that is nearest to the other.
+    /// Returns each end's version that is closest to the other's, for ends without a common version.
     #[must_use]
     pub const fn nearest(self, other: Self) -> (u16, u16) {
         if self.highest < other.lowest {
@@ -75,19 +74,19 @@ impl fmt::Display for Versions {
     }
 }
 
-/// The levels that a node can apply, and the one that its state has.
+/// The feature levels of a node.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Levels {
-    /// The oldest it can apply.
+    /// The lowest supported level.
     pub lowest: u16,
-    /// The newest it can apply.
+    /// The highest supported level.
     pub highest: u16,
-    /// The one in force where it stands in the log.
+    /// The active level at the node's applied index.
     pub in_force: u16,
 }
 
 impl Levels {
-    /// Those of a release that names none: 0.1.0.
+    /// The levels of release 0.1.0, which does not report any.
     pub const UNNAMED: Self = Self { lowest: 1, highest: 1, in_force: 1 };
 }
 
