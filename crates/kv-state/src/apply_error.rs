@@ -1,56 +1,56 @@
-//! [`ApplyError`]: why the state machine cannot go on.
+//! [`ApplyError`]: fatal errors of the state machine.
 
 use lsm_store::{Error, coding::DecodeError};
 use raft_core::{LogIndex, LogPos};
 
 use crate::{command::CommandError, datadir::small_file::SmallFileError, level::UnknownLevel};
 
-/// Why the state machine cannot go on, or cannot start.
+/// An error that stops the state machine, or prevents it from starting.
 #[derive(Debug, thiserror::Error)]
 pub enum ApplyError {
     /// The engine failed.
     #[error(transparent)]
     Engine(#[from] Error),
-    /// An entry is not a command this program applies.
+    /// An entry cannot be decoded.
     #[error("entry {index} of the log: {source}")]
     Command {
-        /// Where.
+        /// The index of the entry.
         index: LogIndex,
-        /// What is wrong with it.
+        /// The decoding error.
         source: CommandError,
     },
-    /// The cluster is at a level that this program does not know.
+    /// The cluster is at a feature level that this release does not support.
     #[error(transparent)]
     Level(#[from] UnknownLevel),
-    /// The data directory cannot be marked with a level.
+    /// A new feature level cannot be recorded in the data directory.
     #[error(transparent)]
     Mark(#[from] SmallFileError),
-    /// Bytes in the engine are not this program's.
+    /// Data in the engine cannot be decoded.
     #[error("{what} in the engine cannot be read: {source}")]
     Row {
-        /// Which bytes.
+        /// The kind of data.
         what: &'static str,
-        /// What is wrong with them.
+        /// The decoding error.
         source: DecodeError,
     },
-    /// The rows of sessions do not belong to the engine's position.
+    /// The session rows do not match the engine's position.
     #[error(
         "the engine's position saw {position} changes of sessions, the rows of sessions {rows}: retries could apply twice"
     )]
     SessionsBehind {
-        /// Changes according to the position.
+        /// The number of session changes according to the position.
         position: u64,
-        /// Changes according to the rows.
+        /// The number of session changes according to the rows.
         rows: u64,
     },
-    /// The log on disk begins after a snapshot that is not there.
+    /// The log starts after a snapshot that is missing or incomplete.
     #[error(
         "the log begins after index {} of term {}, but the snapshot that ends there is not complete in {dir}", at.index, at.term
     )]
     SnapshotMissing {
-        /// Where it ends.
+        /// The last position in the snapshot.
         at: LogPos,
-        /// Where it should be.
+        /// The directory that should contain it.
         dir: String,
     },
 }

@@ -1,19 +1,18 @@
-//! Which errors of the storage mean that a file is damaged: the next start sets it aside, and gets what it held from the
-//! other nodes.
+//! Recognizes the storage errors that indicate a damaged file. The next start sets such a file aside, and recovers its data
+//! from the other nodes.
 
 use std::{io, path::Path};
 
 use lsm_store::Error;
 
-/// Whether a file is not what was written there, so that the next start sets it aside. A newer program's is what it
-/// wrote ([`Error::is_newer`]).
+/// Returns whether an error indicates a damaged file. A file from a newer release ([`Error::is_newer`]) is not damaged.
 pub fn is_damage(error: &Error) -> bool {
     damaged_file(error).is_some()
 }
 
-/// The file whose bytes are not what was written there, or that is gone.
+/// Returns the file that is corrupt, truncated, unreadable or missing according to `error`.
 pub fn damaged_file(error: &Error) -> Option<&Path> {
-    /// "Input/output error": the medium does not give the bytes back.
+    /// The errno of a failed read from the medium.
     const EIO: i32 = 5;
     if let Error::Corruption { file, .. } = error {
         return Some(file);

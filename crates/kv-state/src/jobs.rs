@@ -1,15 +1,15 @@
-//! The jobs that consensus hands out, and what is reported of them: owned values, plain data.
+//! The jobs that consensus issues, and their results. All are plain owned data.
 //!
 //! ```text
 //!   LogJob      ──► LogWriter        ──► LogDone
-//!   ApplyJob    ──► Applier          ──► ApplyDone, answers
+//!   ApplyJob    ──► Applier          ──► ApplyDone, responses
 //!   FetchJob    ──► LogReader        ──► FetchDone
-//!   SnapshotJob ──► SnapshotReceiver ──► SnapshotNews, questions to a peer
+//!   SnapshotJob ──► SnapshotReceiver ──► SnapshotNews, requests to a peer
 //! ```
 //!
-//! Log jobs and apply jobs are each done in the order they came out, by one owner. Fetches may be done in any order.
+//! Log jobs and apply jobs must each run in order, on one owner. Fetches may run in any order.
 //!
-//! `W` names a caller who waits: a one-shot channel in the server, a token in the simulation. Nobody here looks inside.
+//! `W` is an opaque handle to a waiting caller: a one-shot channel in the server, a token in the simulation.
 
 use std::sync::Arc;
 
@@ -21,39 +21,39 @@ use raft_core::{
 
 use crate::level::Level;
 
-/// What a caller is told.
+/// The result of a request.
 pub type Answer = Result<Response, WireError>;
 
-/// What the log is to do, in the order of consensus' effects.
+/// A job for the log writer.
 #[derive(Clone, Debug)]
 pub enum LogJob {
-    /// Make this durable.
+    /// Persists entries and the ballot.
     Write(WriteOp),
-    /// Entries up to here are needed no more: they may go, some or all. Nothing is reported.
+    /// Allows the log to discard some or all of a prefix. No result is reported.
     Compact {
-        /// The last of them.
+        /// The last entry that may be discarded.
         upto: LogPos,
     },
-    /// Make it durable that the log is empty and begins after a snapshot.
+    /// Durably resets the log, so that it starts after a snapshot.
     Install {
-        /// Its number in the stream.
+        /// The sequence number of this write.
         seq: PersistSeq,
-        /// The new ballot, if it changed; before the rest.
+        /// The new ballot, if it has changed. It is persisted first.
         ballot: Option<Ballot>,
-        /// What the log begins with.
+        /// The snapshot that the log starts after.
         meta: SnapshotMeta,
     },
-    /// Make it durable that the node is in quarantine, or no longer is.
+    /// Persists that the node enters or leaves quarantine.
     Quarantine {
-        /// Its number in the stream.
+        /// The sequence number of this write.
         seq: PersistSeq,
-        /// What is to be found at the next start.
+        /// The quarantine state for the next start.
         quarantine: Option<Quarantine>,
     },
 }
 
 impl LogJob {
-    /// Its number in the stream that [`LogDone::Persisted`] speaks of; `None`: it has none.
+    /// Returns the sequence number that [`LogDone::Persisted`] reports, if the job has one.
     #[must_use]
     pub const fn seq(&self) -> Option<PersistSeq> {
         match self {
@@ -63,7 +63,7 @@ impl LogJob {
         }
     }
 
-    /// How many entries it writes.
+    /// Returns the number of entries to append.
     pub fn entries(&self) -> usize {
         match self {
             Self::Write(write) => write.append.len(),
@@ -71,7 +71,7 @@ impl LogJob {
         }
     }
 
-    /// The new ballot that it brings.
+    /// Returns the new ballot, if any.
     #[must_use]
     pub const fn ballot(&self) -> Option<Ballot> {
         match self {
@@ -82,76 +82,75 @@ impl LogJob {
     }
 }
 
-/// What became of a run of [`LogJob`]s.
+/// The result of a batch of [`LogJob`]s.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LogDone {
-    /// Everything up to here is durable.
+    /// The jobs are durable.
     Persisted {
-        /// The last of them.
+        /// The sequence number of the last one.
         upto: PersistSeq,
     },
-    /// A write or a sync failed; nothing is known of the bytes. Never retried: the node stops.
+    /// A write or sync failed, so the contents of the file are unknown. It is never retried: the node stops.
     Failed {
-        /// What failed: operation, file and reason.
+        /// The operation, the file and the cause.
         reason: String,
     },
 }
 
-/// Work of the applier.
+/// A job for the applier.
 #[derive(Debug)]
 pub enum ApplyJob<W> {
-    /// Apply these and answer who waits for them.
+    /// Applies entries and responds to their waiters.
     Entries {
-        /// Committed, durable here, consecutive.
+        /// Consecutive entries that are committed and locally durable.
         entries: Arc<[Entry]>,
-        /// Who waits for which, by rising index.
+        /// The waiting callers, sorted by index.
         waiters: Vec<ApplyWaiter<W>>,
     },
-    /// Bring everything applied into tables, so that less of the log is replayed at the next start.
+    /// Starts a flush of everything applied, so that the next start replays less of the log.
     Flush,
-    /// Become the snapshot that was received; the log begins after it already.
+    /// Replaces the state with the received snapshot. The log already starts after it.
     Adopt {
-        /// Where it stands.
+        /// The last position in the snapshot.
         at: LogPos,
     },
 }
 
-/// Who waits for an entry.
+/// A caller that waits for an entry to be applied.
 #[derive(Debug)]
 pub struct ApplyWaiter<W> {
-    /// The entry's index; its term was compared.
+    /// The index of the entry. Its term has already been checked.
     pub index: LogIndex,
-    /// Answer with what was there before.
+    /// Whether to include the previous value in the response.
     pub return_previous: bool,
-    /// Who waits.
+    /// The handle to the caller.
     pub waiter: W,
 }
 
-/// What became of an [`ApplyJob`].
+/// The result of an [`ApplyJob`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum ApplyDone {
-    /// It is applied, and visible to readers.
+    /// The job succeeded, and its effects are visible to readers.
     Applied(Applied),
-    /// The state machine cannot go on; the node stops. Callers of the job got
-    /// [`WireError::Storage`] (effect unknown).
+    /// The state machine has failed, and the node stops. The job's waiters got [`WireError::Storage`], which means that the
+    /// outcome is unknown.
     Failed {
-        /// What failed.
+        /// The cause.
         reason: String,
     },
-    /// The same, because a file of the engine is damaged: see
-    /// `ReplicaFailure::Damaged`.
+    /// Like `Failed`, but caused by a damaged file of the engine. See `ReplicaFailure::Damaged`.
     Damaged {
-        /// Which, and where.
+        /// The file and the location of the damage.
         reason: String,
     },
 }
 
-/// The state machine in numbers, after a run.
+/// A summary of the applied state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Applied {
-    /// Everything up to here is applied and visible.
+    /// The last index that is applied and visible.
     pub index: LogIndex,
-    /// Everything up to here is in tables: a restart replays the log from the next index on.
+    /// The last index that has been flushed. A restart replays the log after it.
     pub durable: LogIndex,
     /// The store's revision.
     pub revision: u64,
@@ -159,16 +158,16 @@ pub struct Applied {
     pub state_hash: u64,
     /// Cluster time in milliseconds.
     pub cluster_time_ms: u64,
-    /// Open sessions.
+    /// The number of open sessions.
     pub sessions: u64,
     /// The oldest revision that can be read.
     pub oldest_revision: u64,
-    /// The level in force from the next entry on.
+    /// The feature level that applies from the next entry on.
     pub level: Level,
 }
 
 impl ApplyDone {
-    /// Why nothing is applied any more; empty if something was.
+    /// Returns the cause of the failure, or an empty string on success.
     pub fn reason(&self) -> &str {
         match self {
             Self::Applied(_) => "",
@@ -177,97 +176,97 @@ impl ApplyDone {
     }
 }
 
-/// Old entries to load, away from the log and consensus threads.
+/// A job that loads old entries, off the log and consensus threads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct FetchJob {
-    /// Names the request.
+    /// The id of the request.
     pub id: FetchId,
-    /// Whom they are for.
+    /// The consumer of the entries.
     pub purpose: FetchFor,
-    /// First index.
+    /// The first index.
     pub lo: LogIndex,
-    /// Last index.
+    /// The last index.
     pub hi: LogIndex,
-    /// Limit on the sum of the bodies, in bytes; at least one entry is loaded.
+    /// The limit on the total size of the bodies. At least one entry is loaded.
     pub max_bytes: usize,
 }
 
-/// What became of a [`FetchJob`].
+/// The result of a [`FetchJob`].
 #[derive(Clone, Debug)]
 pub struct FetchDone {
-    /// From the job.
+    /// The id of the job.
     pub id: FetchId,
-    /// From the job.
+    /// The purpose of the job.
     pub purpose: FetchFor,
-    /// Consecutive entries from the index asked for, at least one.
+    /// At least one entry, consecutive from the requested index.
     pub result: Result<Arc<[Entry]>, FetchError>,
 }
 
-/// Why entries could not be loaded.
+/// An error from loading entries.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum FetchError {
-    /// They are not in the log now; asking again later may succeed.
+    /// The entries are not in the log. A later attempt may succeed.
     #[error("the entries are not in the log")]
     Unavailable,
-    /// The log cannot be read: its file, the offset and the reason. The node stops.
+    /// The log cannot be read, and the node stops.
     #[error("{reason}")]
     Storage {
-        /// What failed.
+        /// The file, the offset and the cause.
         reason: String,
     },
-    /// The log is damaged: which file, and where. See `ReplicaFailure::Damaged`.
+    /// The log is damaged. See `ReplicaFailure::Damaged`.
     #[error("{reason}")]
     Damaged {
-        /// What is wrong.
+        /// The file and the location of the damage.
         reason: String,
     },
 }
 
-/// Work of the receiver of snapshots.
+/// A job for the snapshot receiver.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SnapshotJob {
-    /// Fetch a snapshot; it replaces an earlier request.
+    /// Fetches a snapshot, superseding any earlier request.
     Fetch {
-        /// Names the request.
+        /// The id of the request.
         id: FetchId,
-        /// From this node.
+        /// The node to fetch from.
         from: NodeId,
-        /// It has to cover this.
+        /// The index that the snapshot must cover.
         at_least: LogIndex,
     },
-    /// That snapshot is not wanted.
+    /// Discards the snapshot of a request.
     Discard {
-        /// From the request.
+        /// The id of the request.
         id: FetchId,
     },
-    /// Whatever there is of a snapshot has no use any more: the log has brought what is in it.
+    /// Deletes any partial or staged snapshot, because the node has caught up through the log.
     Clear,
 }
 
-/// What became of a [`SnapshotJob::Fetch`].
+/// The progress or result of a [`SnapshotJob::Fetch`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum SnapshotNews {
-    /// It is known where the snapshot stands.
+    /// The position of the snapshot is known.
     Progress {
-        /// From the request.
+        /// The id of the request.
         id: FetchId,
         /// The last index it covers.
         at: LogIndex,
     },
-    /// It is here: complete, checked and durable, beside the engine.
+    /// The snapshot is complete, verified and durable, next to the engine.
     Staged {
-        /// From the request.
+        /// The id of the request.
         id: FetchId,
-        /// What its maker says of it.
+        /// The metadata from the sender.
         meta: SnapshotMeta,
-        /// Bytes that were received of it for this request.
+        /// The number of bytes received for this request.
         bytes: u64,
     },
-    /// It cannot be had now. What came of it is kept, for the next request to go on.
+    /// The transfer failed. The received part is kept, so that the next request can resume.
     Failed {
-        /// From the request.
+        /// The id of the request.
         id: FetchId,
-        /// Why.
+        /// The cause.
         reason: String,
     },
 }

@@ -5,12 +5,12 @@ use std::ops::Bound;
 use bytes::Bytes;
 use kv_types::KeyRange;
 
-/// The first key after this one.
+/// Returns the smallest key after `key`.
 pub fn successor(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }
 
-/// The engine's bounds of a range; an empty or inverted one holds nothing.
+/// Converts a range to the engine's bounds. An empty or inverted range selects nothing.
 pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
     let lower = match range.start.is_empty() {
         true => Bound::Unbounded,
@@ -20,7 +20,7 @@ pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
     (lower, upper)
 }
 
-/// Whether a key is in one of these ranges.
+/// Returns whether any of `ranges` contains `key`.
 pub fn matches(ranges: &[KeyRange], key: &[u8]) -> bool {
     ranges.iter().any(|range| range.contains(key))
 }

@@ -1,20 +1,19 @@
-//! Levels: what the log and the state of a cluster may hold, so that every member can read it.
+//! Feature levels, which keep the log and the state readable by every member during a rolling upgrade.
 //!
-//! | level | release | permits |
+//! | level | release | enables |
 //! |---|---|---|
 //! | 1 | 0.1.0 | everything that release 0.1.0 wrote |
-//! | 2 | 0.2.0 | commands of version 4: puts that keep a key's value or lease, leases that end however often leaders change |
-//! | 3 | 0.3.0 | commands of version 5: users and roles, comparisons of the data, transactions in order, imports |
-//! | 4 | 0.4.0 | commands of version 6 |
+//! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
+//! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
+//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation; stricter access checks |
 //!
-//! The level is a part of the replicated state. An operator raises it once every member runs a release that knows
-//! the new one (`replica/levels.rs`), by a command in the log: it is in force from the next entry on. Nothing lowers it.
+//! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
+//! in the log, which takes effect from the next entry on. It can never be lowered.
 //!
-//! 1. Nothing of a level is sent, logged or stored before that level is in force where it is made.
-//! 2. Whatever changes what an entry does to the state asks for the level of the state, and keeps the old way for
-//!    lower ones: old entries are applied again at their own level.
-//! 3. `IDENTITY` names the level before anything else in the directory needs it, so that an older program refuses the
-//!    whole directory and not one file after the other.
+//! 1. A node sends, logs or stores nothing of a level before that level is active on it.
+//! 2. Any change to the effect of an entry must depend on the level of the state, and keep the old behaviour below it,
+//!    because old entries are replayed at their own level.
+//! 3. `IDENTITY` records the level before any other file requires it, so an older release rejects the directory as a whole.
 
 use std::fmt;
 
@@ -23,15 +22,15 @@ use lsm_store::formats::Formats;
 
 use crate::user::subjects;
 
-/// This program's release.
+/// The version of this release.
 pub const RELEASE: &str = env!("CARGO_PKG_VERSION");
 
-/// A level. There is none below [`Level::ONE`].
+/// A feature level. The lowest is [`Level::ONE`].
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Level(u16);
 
 impl Level {
-    /// What every cluster begins with.
+    /// The initial level of every cluster.
     pub const ONE: Self = Self(1);
     /// Release 0.2.0.
     pub const TWO: Self = Self(2);
@@ -39,28 +38,28 @@ impl Level {
     pub const THREE: Self = Self(3);
     /// Release 0.4.0.
     pub const FOUR: Self = Self(4);
-    /// The newest that this program knows.
+    /// The highest level that this release supports.
     pub const NEWEST: Self = Self::FOUR;
 
-    /// The level of this number; `None` for 0.
+    /// Returns the level with this number, or `None` for 0.
     #[must_use]
     pub const fn new(number: u16) -> Option<Self> {
         if number == 0 { None } else { Some(Self(number)) }
     }
 
-    /// Its number.
+    /// Returns the number of the level.
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
     }
 
-    /// The one above.
+    /// Returns the next higher level.
     #[must_use]
     pub const fn next(self) -> Self {
         Self(self.0.saturating_add(1))
     }
 
-    /// The first release that knows it.
+    /// Returns the first release that supports this level.
     #[must_use]
     pub const fn release(self) -> &'static str {
         match self.0 {
@@ -72,7 +71,7 @@ impl Level {
         }
     }
 
-    /// The newest version of commands that it permits.
+    /// Returns the newest command version that this level allows.
     #[must_use]
     pub const fn command_version(self) -> u8 {
         match self.0 {
@@ -83,7 +82,7 @@ impl Level {
         }
     }
 
-    /// The level that permits commands of this version.
+    /// Returns the level that commands of this version require.
     #[must_use]
     pub const fn of_command(version: u8) -> Self {
         match version {
@@ -94,14 +93,14 @@ impl Level {
         }
     }
 
-    /// The version of the formats that the engine and the log write at it.
+    /// Returns the file format version that the engine and the log write at this level.
     #[must_use]
     pub const fn formats(self) -> Formats {
-        // No level has changed them yet. One above all that there are is a test's, which changes them with it.
+        // No real level has changed the formats yet. Tests use a level above the newest to exercise such a change.
         if self.0 <= Self::NEWEST.0 { Formats::OLDEST } else { Formats::PRETENDED }
     }
 
-    /// The protocol version that every release has which knows this level.
+    /// Returns the protocol version that all releases with this level support.
     #[must_use]
     pub const fn protocol_version(self) -> u16 {
         match self.0 {
@@ -125,13 +124,13 @@ impl fmt::Display for Level {
     }
 }
 
-/// The levels as a node tells them to others: it applies up to `newest`, and `in_force` is that of its state.
+/// Returns the levels that a node advertises: it supports up to `newest`, and its state is at `in_force`.
 #[must_use]
 pub const fn told(newest: Level, in_force: Level) -> Levels {
     Levels { lowest: Level::ONE.0, highest: newest.0, in_force: in_force.0 }
 }
 
-/// The level that permits what a client asks for.
+/// Returns the level that a request requires.
 #[must_use]
 pub const fn needed(request: &Request) -> Level {
     match request {
@@ -198,10 +197,10 @@ const fn has_colon(mut name: &[u8]) -> bool {
     false
 }
 
-/// Whether a write that needs `needed` may be made where `in_force` is the level.
+/// Checks that a cluster at level `in_force` accepts a write that requires `needed`.
 ///
 /// # Errors
-/// [`WireError::Unsupported`], said in the name of `node`.
+/// [`WireError::Unsupported`], attributed to `node`.
 pub fn check(node: u64, needed: Level, in_force: Level) -> Result<(), WireError> {
     if needed <= in_force {
         return Ok(());
@@ -218,16 +217,16 @@ pub fn check(node: u64, needed: Level, in_force: Level) -> Result<(), WireError>
     })
 }
 
-/// The cluster is at a level that this program does not know.
+/// The error for a cluster at a level that this release does not support.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
     "this cluster is at level {found}, release {RELEASE} knows up to {newest}: install {release} or newer on this node; nothing was changed"
 )]
 pub struct UnknownLevel {
-    /// The cluster's.
+    /// The level of the cluster.
     pub found: u16,
-    /// The newest that this program knows.
+    /// The highest level that this release supports.
     pub newest: Level,
-    /// The first release that knows it.
+    /// The first release that supports the cluster's level.
     pub release: String,
 }

@@ -1,23 +1,22 @@
-//! The state machine: what committed commands do to the engine, and how the result is read.
+//! The deterministic state machine: it applies committed commands to the storage engine, and serves reads of the result.
 //!
-//! * [`command`]: the bytes of commands · `access`: who may do what · `row`: the bytes under a key · `state`: the numbers kept with
-//!   each position · `session`: exactly-once retries
-//! * [`Applier`]: one owner, one committed chunk = one run of the engine, published once · `writes`: what each command
-//!   does to it · `transaction`, `ordered`, `lease`, `removal`, `import`: those with more to say · `play`: what a
-//!   transaction in order comes to · `answers`: what callers are told
-//! * [`StateReader`]: any number of readers, over views of the engine · `live_store`: the engine in force, which a
-//!   snapshot replaces · `events`, `recent`: watch events and their cache · `listing`: the keys of a large range, before
-//!   it is deleted · `cost`, `response_size`: limits on the work and the response of one command
+//! Each folder imports only those listed before it:
+//!
+//! * [`command`]: the encoding and validation of commands, and one view over both kinds of transactions.
+//! * `model`: rows, sessions, [`lease`]s, users and roles ([`access`]), and their encoding in the engine.
+//! * `txn`: comparisons and the write set of a transaction.
+//! * `read`: [`StateReader`], which serves reads, watch events and cost estimates from any thread.
+//! * `apply`: [`Applier`], the only writer, which also produces the [`audit`] records.
 //!
 //! Invariants:
-//! 1. Apply is total and pure over (state, entry): no clock, no setting, no randomness, no hash order. Otherwise
-//!    the replicas would diverge. What depends on this machine alone (a failed read, a full disk) stops the node.
-//! 2. A successful change takes the next revision of the store; refused conditions, empty deletes and
-//!    repeated commands take none. The revision is the engine's sequence number in the partition `data`.
-//! 3. Position, revision, state hash and cluster time become visible together with the data, in one
-//!    publish, and are durable together with it in one edit of the manifest: no entry is applied twice after a crash.
-//! 4. Everything above the engine's durable position is applied again from the log after a restart, with
-//!    the same result; nothing here syncs on the way of a write.
+//! 1. Applying is a total, pure function of the state and the entry. It uses no clock, setting, randomness or hash
+//!    order, or the replicas would diverge. A local failure, such as a read error, stops the node.
+//! 2. A successful write takes the next revision. Failed conditions, empty deletes and retries take none. The revision
+//!    is the engine's sequence number in the `data` partition.
+//! 3. The log position, revision, state hash and cluster time become visible and durable atomically with the data, so
+//!    no entry is applied twice after a crash.
+//! 4. Entries after the engine's durable position are replayed from the log after a restart, with the same result. The
+//!    write path therefore never syncs.
 
 mod apply;
 mod apply_error;

@@ -1,45 +1,45 @@
-//! How large and how many things may be: fixed limits, and those that are settings.
+//! Fixed and configurable limits on sizes and counts.
 
-/// Longest key, in bytes. Not a setting: it is part of the data model.
+/// The maximum key size in bytes. It is part of the data model, and not configurable.
 pub const KEY_BYTES_MAX: usize = 4096;
 
-/// No setting allows a longer value, in bytes.
+/// The upper bound for [`Limits::value_bytes`].
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
 
-/// No setting allows more keys and values in a transaction, in bytes.
+/// The upper bound for [`Limits::transaction_bytes`].
 pub const TRANSACTION_BYTES_MAX: usize = 16 << 20;
 
 /// The maximum number of operations and comparisons in a transaction, including nested ones.
 pub const OPERATIONS_MAX: usize = 100_000;
 
-/// The shortest time a lease may be given, in milliseconds: shorter ones would end by a slow network.
+/// The minimum TTL of a lease in milliseconds. A slow network would expire shorter ones.
 pub const TTL_MS_MIN: u64 = 500;
 
-/// The longest, in milliseconds: a year.
+/// The maximum TTL of a lease in milliseconds: one year.
 pub const TTL_MS_MAX: u64 = 366 * 24 * 60 * 60 * 1000;
 
-/// The longest of those whose id a client chooses, in milliseconds: what etcd takes.
+/// The maximum TTL of a lease with a client-chosen id in milliseconds, as in etcd.
 pub const LONG_TTL_MS_MAX: u64 = 9_000_000_000_000;
 
-/// Most items of a page.
+/// The maximum number of items in a page.
 pub const PAGE_ITEMS_MAX: usize = 65_536;
 
-/// What is refused for its size or number. An error names the setting, as `limits.value`.
+/// The configurable limits. An error names the setting that was exceeded, such as `limits.value`.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// Largest value in bytes, at most 16 MiB.
+    /// The maximum value size in bytes, at most 16 MiB.
     pub value_bytes: usize,
-    /// Keys and values of a transaction together in bytes, at most 16 MiB.
+    /// The maximum total size of a transaction's keys and values in bytes, at most 16 MiB.
     pub transaction_bytes: usize,
-    /// Operations and comparisons of a transaction.
+    /// The maximum number of operations and comparisons in a transaction.
     pub operations: usize,
-    /// Where a page of a range ends, in bytes of keys and values; a single larger item still fits.
+    /// The size of keys and values at which a page ends. A single larger item is still returned.
     pub page_bytes: usize,
-    /// Client requests that wait in the node; beyond it a request is answered "overloaded".
+    /// The maximum number of queued client requests. Further ones are rejected as overloaded.
     pub queue: usize,
-    /// Client connections open at once; beyond it, connections idle for a minute are closed to make room.
+    /// The maximum number of client connections. At the limit, connections that have been idle for a minute are closed.
     pub connections: usize,
-    /// Requests under way on one connection.
+    /// The maximum number of requests in flight on one connection.
     pub requests_per_connection: usize,
 }
 

@@ -2,24 +2,24 @@
 
 use kv_types::AccessChange;
 
-/// The number of a user. Numbers are never given twice.
+/// The id of a user. Ids are never reused.
 pub type UserId = u32;
 
-/// Whoever has not logged in.
+/// The anonymous user.
 pub const NOBODY: UserId = 0;
-/// Who needs no permission: the nodes themselves, and whoever is within their processes or can read their files.
+/// The principal that bypasses all permissions: the nodes, code in their processes, and anyone who can read their files.
 pub const SUPERUSER: UserId = UserId::MAX;
 
-/// Who has asked for a command, and what the node that took it knew of users.
+/// The user who issued a command, and the version of the permissions that authorized it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Author {
-    /// Who.
+    /// The user's id.
     pub user: UserId,
-    /// The epoch at which it was permitted.
+    /// The [epoch](crate::access::Access::epoch) at which the receiving node authorized the command.
     pub epoch: u64,
 }
 
-/// The user and the role that a change is about; empty if there is none.
+/// Returns the user and the role that a change names. Either is empty if there is none.
 pub(crate) const fn subjects(change: &AccessChange) -> (&str, &str) {
     match change {
         AccessChange::AddUser { user, .. }

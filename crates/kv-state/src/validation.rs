@@ -1,7 +1,7 @@
-//! Checks of requests: made once, by the first node that sees one, before anything is encoded.
+//! Request validation, which the receiving node does once, before it encodes anything.
 //!
-//! The state machine knows none of them: apply has to give the same result on nodes with different
-//! settings. An exceeded limit is a typed error that names the setting, never a closed socket.
+//! The applier never uses these limits, because nodes with different settings must reach the same state. An exceeded limit
+//! results in a typed error that names the setting, never in a closed connection.
 
 use kv_types::{
     AccessChange, Check, CompareKeys, Condition, GetRequest, Import, KeyRange, NESTING_MAX,
@@ -23,7 +23,7 @@ impl Limits {
     /// Checks a request of any kind.
     ///
     /// # Errors
-    /// [`WireError::TooLarge`] or [`WireError::BadInput`], said in the name of `node`.
+    /// [`WireError::TooLarge`] or [`WireError::BadInput`], attributed to `node`.
     pub fn check(&self, node: u64, request: &Request) -> Result<(), WireError> {
         match request {
             Request::Write(write) => self.check_write(node, write),
@@ -82,7 +82,7 @@ impl Limits {
             WriteOperation::RevokeLease { .. } => Ok(()),
             WriteOperation::Compact { revision } => check_revision(Some(*revision)),
             WriteOperation::RaiseRevision { revision: 1..=REVISION_RAISED_MAX } => Ok(()),
-            // Secrets are hashed before.
+            // The caller has already hashed the secrets.
             WriteOperation::Access(change) => {
                 if let AccessChange::Restore { .. } = change {
                     self.check_size(node, "restore of users and roles", encode(request).len())?;
@@ -113,7 +113,7 @@ impl Limits {
         check_revision(request.revision)
     }
 
-    /// Checks what somebody watches.
+    /// Checks a watch request.
     ///
     /// # Errors
     /// As [`Limits::check`].
@@ -158,7 +158,7 @@ impl Limits {
         let mut bytes = 0;
         for change in &import.changes {
             check_key(node, &change.key)?;
-            // What the other store took is not held to `limits.value`.
+            // `limits.value` does not apply to values that the source store accepted.
             bytes += change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len());
         }
         self.check_size(node, "import", bytes)
@@ -167,7 +167,7 @@ impl Limits {
     fn check_txn(&self, node: u64, txn: Txn<'_>) -> Result<(), WireError> {
         match txn {
             Txn::Snapshot(txn) => check_depth(txn.depth())?,
-            // It is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
+            // A read-only transaction is never logged, and release 0.3.0 accepted deeper ones from etcd clients.
             Txn::Ordered(txn) if txn.only_reads() => {}
             Txn::Ordered(txn) => check_depth(txn.depth())?,
         }
@@ -239,8 +239,7 @@ fn check_key(node: u64, key: &[u8]) -> Result<(), WireError> {
     Ok(())
 }
 
-/// The ends of a range are bounds, not keys: empty is fine, and one byte more than a key may have, so
-/// that the successor of the longest key can be named.
+/// Checks the bounds of a range. Unlike keys, they may be empty, or one byte longer to name the successor of any key.
 fn check_key_range(node: u64, range: &KeyRange) -> Result<(), WireError> {
     for bound in [Some(&range.start), range.end.as_ref()].into_iter().flatten() {
         if bound.len() > KEY_BYTES_MAX + 1 {

@@ -98,7 +98,7 @@ impl Applier {
     /// Discards the token signing key, which release 0.3.0 wrote to the audit log.
     ///
     /// This is part of the entry that raises the level, so no crash can leave the key valid at level 4. Apply has no
-    /// randomness, so the leader proposes the new key separately (`server/access/token_key.rs`).
+    /// randomness, so the leader proposes the new key separately.
     pub(crate) fn discard_token_key(
         &mut self,
         run: &mut Run,

@@ -1,19 +1,18 @@
-//! [`Applier`]: the one owner of the state. A committed chunk becomes one run of the engine.
+//! [`Applier`]: the only writer of the state. Each chunk of committed entries becomes one run of the engine.
 //!
 //! ```text
-//! decode all ─► begin run ─► resolve the distinct keys (one multi_get)
-//!     per command: session check → condition → next revision → batch → reply → state hash
-//! session rows, if a memtable is about to freeze ─► publish once ─► raise floor and formats ─► answers
+//! decode all ─► begin run ─► look up the distinct keys (one multi_get)
+//!     per command: deduplicate → authorize → execute → record the reply → update the state hash
+//! session rows, if a memtable is about to freeze ─► publish once ─► responses ─► raise floor and formats
 //! ```
 //!
-//! Why session rows wait for the freeze: everything above a flush is replayed from the log, so a row is
-//! needed on disk only once the flush would cut its past off.
+//! Session rows are written only before a freeze: entries after a flush are replayed from the log, so a row is needed on
+//! disk only once the entries that produced it are no longer replayed.
 //!
-//! A snapshot of another node replaces the engine in the same order: between two runs, and with it
-//! everything that is kept in memory of the state.
+//! A snapshot from another node replaces the engine and all in-memory state between two runs.
 //!
-//! A failure of the engine, or a command this program does not know, stops the state machine for good:
-//! its callers are told `Storage` (effect unknown), and so is everyone after them.
+//! An engine failure or an unknown command stops the state machine permanently. All current and later callers get
+//! `Storage`, which means that the outcome is unknown.
 
 use std::sync::Arc;
 
@@ -57,10 +56,10 @@ use crate::{
     user::{Author, NOBODY, UserId},
 };
 
-/// How often a run is tried while the engine says it is stalled; each try waits for a while itself.
+/// The number of retries while the engine is stalled. Each attempt blocks for a while.
 const STALLS_MAX: u32 = 10;
 
-/// Outcomes as they enter the state hash; never renumbered.
+/// The outcome codes that enter the state hash. They must never be renumbered.
 pub(crate) mod outcome {
     pub(crate) const REGISTERED: u64 = 1;
     pub(crate) const WRITTEN: u64 = 2;
@@ -88,52 +87,55 @@ pub(crate) mod outcome {
 #[derive(Debug)]
 pub struct Applier {
     pub(crate) node: u64,
-    /// The engine this writes to: the one in force.
+    /// The current engine.
     store: Store,
     live: LiveStore,
     pub(crate) reader: StateReader,
     pub(crate) state: State,
     sessions: SessionTable,
     pub(crate) leases: LeaseTable,
-    /// What became of leases and was not told yet.
+    /// Lease events that have not been taken yet.
     pub(crate) lease_news: Vec<LeaseNews>,
     pub(crate) access: Arc<Access>,
-    /// The same as everybody else sees it.
+    /// The copy of `access` that is published to readers.
     pub(crate) live_access: LiveAccess,
     pub(crate) auditor: Auditor,
-    /// Checks that were not told yet.
+    /// Divergence checks that have not been taken yet.
     pub(crate) checks: RecentChecks,
-    /// Who has asked for the command that is being applied.
+    /// The author of the command being applied.
     pub(crate) user: UserId,
     /// Keys of ranges that are about to be deleted.
     pub(crate) listings: Listings,
     recent: Recent,
-    /// Changes of the run under way, if somebody watches.
+    /// The watch events of the current run; `None` if there are no watchers, or too many events to cache.
     pub(crate) changes: Option<Noted>,
-    /// The floor that is in force in the engine.
+    /// The compaction revision that the engine has been given.
     floor: u64,
-    /// The version of its formats that is in force there.
+    /// The file format version that the engine has been given.
     formats: Formats,
-    /// It names a level before the state has it.
+    /// Records a new feature level before the state uses it.
     identity: IdentityFile,
-    /// What is answered since nothing is applied any more.
+    /// The failure that stopped the applier, which every later job reports.
     failed: Option<ApplyDone>,
-    /// The bytes of the row being written; kept for its capacity.
+    /// A reusable buffer for the row being written.
     pub(crate) row: Vec<u8>,
 }
 
-/// What a command did.
+/// The result of executing a command.
 pub(crate) struct Effect {
     pub(crate) change: StateChange,
-    /// What the session remembers.
+    /// The reply that the session stores for retries.
     pub(crate) reply: Option<Reply>,
-    /// The key before, for answers.
+    /// The previous row of the key, for the response.
     pub(crate) before: Option<Row>,
-    /// What is known of a transaction.
     pub(crate) trace: TxnTrace,
 }
 
 impl Applier {
+    /// Loads the state from an open engine.
+    ///
+    /// # Errors
+    /// The engine fails, or its rows are malformed or inconsistent.
     pub fn open(
         node: u64,
         live: LiveStore,
@@ -174,19 +176,19 @@ impl Applier {
         })
     }
 
-    /// Reads of the state this applies to.
+    /// Returns a reader of the applied state.
     pub fn reader(&self) -> StateReader {
         self.reader.clone()
     }
 
-    /// The state in numbers.
+    /// Returns a summary of the applied state.
     #[must_use]
     pub fn applied(&self) -> Applied {
         self.state.applied(LogIndex(self.store.durable_position().index))
     }
 
-    /// Does one job and says who gets which answer. Reads the engine; syncs only when history is let
-    /// go of.
+    /// Runs one job, and returns its result and the response for each waiter. It reads from disk, but syncs only for a
+    /// compaction or a new feature level.
     ///
     /// After the first [`ApplyDone::Failed`] every later job fails too.
     pub fn handle<W>(&mut self, job: ApplyJob<W>) -> (ApplyDone, Vec<(W, Answer)>) {
@@ -196,7 +198,7 @@ impl Applier {
                 let flushed = |this: &mut Self| {
                     this.add_session_rows()?;
                     match this.store.start_flush() {
-                        // It is tried again by itself.
+                        // The engine retries the flush itself.
                         Err(Error::NoSpace { .. }) => Ok(()),
                         Err(error) if error.is_full_disk() => Ok(()),
                         started => Ok(started?),
@@ -224,8 +226,8 @@ impl Applier {
         }
     }
 
-    /// What became of leases since the last time, at first all there are:
-    /// `ConsensusInput::Leases`, to be given before the result of the job.
+    /// Returns the lease events since the last call; the first call returns all leases. Pass them to consensus
+    /// (`ConsensusInput::Leases`) before the result of the job.
     pub fn take_lease_news(&mut self) -> Vec<LeaseNews> {
         std::mem::take(&mut self.lease_news)
     }
@@ -240,24 +242,23 @@ impl Applier {
         std::mem::take(&mut self.auditor.published)
     }
 
-    /// Whether an [`ApplyJob`] has to wait, since the engine has no room for what it writes. To be asked before
-    /// each; the answer changes by itself when there is space on the disk again.
+    /// Returns whether the next [`ApplyJob`] must wait because the disk is full. Call it before each job; it becomes
+    /// `false` again once there is space.
     #[must_use]
     pub fn waits_for_space(&self) -> bool {
         self.store.waits_for_space()
     }
 
-    /// Nothing is applied any more.
+    /// Stops the applier permanently.
     fn fail(&mut self, error: &ApplyError) -> ApplyDone {
         let reason = error.to_string();
         let failure = match error {
             ApplyError::Engine(error) if is_damage(error) => {
-                // Looked at again and recorded, so that the next start knows of it. If it was a fault of the memory,
-                // the next start finds nothing.
+                // Verify and record the damage for the next start. After a transient memory fault, this finds nothing.
                 let _recorded = self.store.damage().is_ok();
                 ApplyDone::Damaged { reason }
             }
-            // The next start sees it too, and mends it.
+            // The next start detects this too, and repairs it.
             ApplyError::SnapshotMissing { .. } => ApplyDone::Damaged { reason },
             ApplyError::Engine(_)
             | ApplyError::Level(_)
@@ -275,7 +276,7 @@ impl Applier {
         waiters.into_iter().map(|waiting| (waiting.waiter, Err(error.clone()))).collect()
     }
 
-    /// Does what nobody waits for.
+    /// Runs a job that has no waiters.
     fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ApplyError>) -> ApplyDone {
         if let Some(failure) = &self.failed {
             return failure.clone();
@@ -286,7 +287,7 @@ impl Applier {
         }
     }
 
-    /// Takes over the snapshot that waits beside the engine. Readers see the old state or the new one.
+    /// Replaces the engine with the staged snapshot. Readers see either the old state or the new one.
     fn adopt(&mut self, at: LogPos) -> Result<(), ApplyError> {
         let home = self.live.home();
         let Some(staged) = home.staged(at)? else {
@@ -308,11 +309,10 @@ impl Applier {
         Ok(())
     }
 
-    /// The end of a node that was asked to stop: brings everything applied into tables, waits for that,
-    /// and releases the engine, so that the next start replays nothing.
+    /// Flushes everything applied and closes the engine, so that the next start has nothing to replay.
     ///
     /// # Errors
-    /// What failed; the log still holds everything.
+    /// The engine failed. No data is lost, because the log still has all entries.
     pub fn close(mut self) -> Result<(), ApplyError> {
         if self.failed.is_none() {
             self.add_session_rows()?;
@@ -321,8 +321,7 @@ impl Applier {
         Ok(self.store.close()?)
     }
 
-    /// Writes the sessions that changed since the last freeze beside the position they belong to: a flush
-    /// cuts off the past from which they could be replayed.
+    /// Writes the sessions that changed since the last freeze. After a flush, they can no longer be rebuilt from the log.
     fn add_session_rows(&mut self) -> Result<(), Error> {
         if !self.sessions.is_dirty() {
             return Ok(());
@@ -332,7 +331,13 @@ impl Applier {
         run.publish()
     }
 
-    /// Applies `entries` as one run. The answers are in the order of `waiters`.
+    /// Applies `entries` as one run, and returns the responses in the order of `waiters`.
+    ///
+    /// # Errors
+    /// The engine failed, or an entry cannot be decoded. The applier must not be used afterwards.
+    ///
+    /// # Panics
+    /// If `entries` do not follow the last applied entry, or a waiter does not belong to a command among them.
     pub fn apply<W>(
         &mut self,
         entries: &[Entry],
@@ -382,14 +387,14 @@ impl Applier {
             write_rows(&mut run, &self.sessions.take_dirty_rows())?;
         }
         run.set_extra(self.state.extra())?;
-        // Before the data: what was written after a permission was withdrawn is never read by it.
+        // Publish permissions before data, so that a revoked permission never exposes a later write.
         if self.live_access.epoch() != self.access.epoch() {
             self.live_access.publish(Arc::clone(&self.access));
         }
         run.publish()?;
         self.auditor.publish();
         self.recent.publish(self.changes.take(), self.state.revision);
-        // What a transaction has read is read again for its answer, also if a compaction came right after it.
+        // Build the responses before raising the floor: they read history that a compaction in this run may discard.
         let answers = told.into_iter().map(|told| self.answer(told)).collect();
         self.raise_floor()?;
         self.raise_formats()?;
@@ -406,7 +411,7 @@ impl Applier {
         }
     }
 
-    /// Applies one command. Returns an answer if somebody waits for it (`wants_previous` is there).
+    /// Applies one command. `wants_previous` is `Some` if the command has a waiter, and only then is a response returned.
     fn apply_command(
         &mut self,
         run: &mut Run,
@@ -552,15 +557,15 @@ impl Applier {
         }))
     }
 
-    /// Why an operation is not permitted, if so. The node that took it has looked already: again only if users or roles have
-    /// changed since.
+    /// Returns the error if the operation is denied. The receiving node has checked the permissions already, so they are
+    /// checked again only if the epoch has changed since.
     fn authorize(&self, author: Option<Author>, operation: &Operation) -> Option<WireError> {
         if !self.access.is_enabled() {
             return None;
         }
         let is_checked = match author {
             Some(author) => author.epoch == self.access.epoch(),
-            // The leader lets go of history by itself.
+            // The leader compacts without an author.
             None => matches!(operation, Operation::Compact { .. }),
         };
         if !is_checked && let Some(need) = self.access.missing(self.user, operation) {
@@ -574,7 +579,7 @@ impl Applier {
         Some(self.access.denied(self.node, self.user, Need::Lease(foreign)))
     }
 
-    /// Whether the previous value of the key may still be shown.
+    /// Returns whether the author is still authorized to read the previous value.
     fn may_read_what(&self, author: Option<Author>, operation: &Operation) -> bool {
         let is_checked = author.is_some_and(|author| author.epoch == self.access.epoch());
         is_checked
@@ -583,8 +588,8 @@ impl Applier {
             })
     }
 
-    /// From the next entry on everything may be as `level` permits. A level that is in force already, or one that
-    /// leaves another out, changes nothing: two leaders may have logged the same.
+    /// Raises the feature level by one, from the next entry on. Any other `level` is ignored, since two leaders may log
+    /// the same raise.
     fn raise_level(&mut self, run: &mut Run, index: u64, level: u16) -> Result<Effect, ApplyError> {
         let next = self.state.level.next();
         if level == next.get() {
@@ -600,8 +605,8 @@ impl Applier {
         Ok(Effect::of(change, None))
     }
 
-    /// The level says in which version the engine writes its files. An engine that missed the raise itself, because its
-    /// disk was full or because it came with a snapshot, is told at the next run.
+    /// Passes the file format version of the feature level on to the engine. This follows every run, because the engine
+    /// misses a raise if its disk is full or the level arrives with a snapshot.
     fn raise_formats(&mut self) -> Result<(), Error> {
         let formats = self.state.level.formats();
         if formats > self.formats {

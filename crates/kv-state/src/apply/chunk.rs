@@ -1,4 +1,4 @@
-//! A committed chunk on its way into the engine: its commands, and the newest rows of the keys they are about.
+//! The preparation of a chunk of committed entries: decoding its commands, and prefetching the rows of their keys.
 
 use bytes::Bytes;
 use kv_types::{Condition, Update};
@@ -13,10 +13,10 @@ use crate::{
     model::{partitions::DATA, row::Row},
 };
 
-/// Rows that are read at once: what they hold is in memory together.
+/// The number of rows per lookup, which bounds the memory for their values.
 const READ_AT_ONCE: usize = 64;
 
-/// A command with the place it came from.
+/// A decoded command with its log entry.
 pub(crate) struct Placed {
     pub(crate) index: LogIndex,
     pub(crate) body: Bytes,
@@ -24,18 +24,18 @@ pub(crate) struct Placed {
     pub(crate) command: Command,
 }
 
-/// The newest rows of the keys a chunk is about, kept up to date while it is applied.
+/// The current rows of a chunk's keys, kept up to date while the chunk is applied.
 pub(crate) struct Slots {
-    /// Distinct, rising.
+    /// Sorted and distinct.
     pub(crate) keys: Vec<Bytes>,
     pub(crate) rows: Vec<Option<Row>>,
-    /// The slot of each command, by its place in the chunk.
+    /// The slot of each command, by its index in the chunk.
     pub(crate) of_command: Vec<Option<usize>>,
 }
 
 impl Slots {
-    /// The distinct keys of `commands` with their newest rows. The values of these are of no use but to some commands, given
-    /// by `needs_value`, and together may be far more than the commands; `kept` says what stays of the others.
+    /// Looks up the distinct keys of `commands`. The stored values can be far larger than the chunk, so a row that no
+    /// command needs the value of is passed through `kept`, which may drop the value.
     pub(crate) fn resolve(
         commands: &[Placed],
         run: &Run,
@@ -44,7 +44,7 @@ impl Slots {
     ) -> Result<Self, ApplyError> {
         let mut order: Vec<(&Bytes, usize)> = Vec::with_capacity(commands.len());
         for (at, placed) in commands.iter().enumerate() {
-            // The others are seldom, or about nobody knows which keys: they read for themselves.
+            // Commands on several keys do their own lookups.
             if let Some((key, _condition)) = placed.command.operation.on_one_key() {
                 order.push((key, at));
             }
@@ -80,7 +80,7 @@ impl Slots {
         self.of_command[at].expect("every put and delete got a slot in `resolve`")
     }
 
-    /// A key was written by a command that has no slot.
+    /// Updates the slot of `key`, if it has one, after a write by a command on several keys.
     pub(crate) fn set(&mut self, key: &Bytes, row: Option<Row>) {
         if let Ok(at) = self.keys.binary_search(key)
             && let Some(slot) = self.rows.get_mut(at)
@@ -90,7 +90,7 @@ impl Slots {
     }
 }
 
-/// Which of `commands` look at the value that their key has, or show it to who waits for them.
+/// Returns for each command whether it uses the current value of its key, or returns it to a waiter.
 pub(crate) fn needs_value<W>(commands: &[Placed], waiters: &[ApplyWaiter<W>]) -> Vec<bool> {
     let mut waiting = waiters.iter().peekable();
     let needs = commands.iter().map(|placed| {
@@ -105,7 +105,7 @@ pub(crate) fn needs_value<W>(commands: &[Placed], waiters: &[ApplyWaiter<W>]) ->
     needs.collect()
 }
 
-/// The commands of `entries`, for a program that knows levels up to `newest`.
+/// Decodes the commands in `entries`, supporting feature levels up to `newest`.
 pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<Placed>, ApplyError> {
     let mut commands = Vec::with_capacity(entries.len());
     for entry in entries {
@@ -118,7 +118,7 @@ pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<Placed>, Ap
                 };
                 let (stamp_ms, command) = decoded
                     .map_err(|source| ApplyError::Command { index: entry.pos.index, source })?;
-                // What comes after it may be of any form.
+                // Later entries may use formats that this release does not know.
                 if let Operation::RaiseLevel { level, release } = &command.operation
                     && *level > newest.get()
                 {

@@ -1,5 +1,4 @@
-//! The removal of keys that a command does not name: those of a range or of a lease, a part at a time, since together they
-//! may be more than fits in memory.
+//! Deletes keys. Ranges and leases are deleted in batches, because their keys may not fit in memory.
 
 use std::{cmp::Ordering, ops::Bound};
 
@@ -21,21 +20,20 @@ use crate::{
     txn::compare,
 };
 
-/// Keys that are removed at once.
 const REMOVED_AT_ONCE: usize = 4_096;
 
-/// What a command has removed until now.
+/// The keys that the current command has deleted so far.
 #[derive(Default)]
 pub(crate) struct Removed {
-    /// The revision in which that happened.
+    /// The revision of the deletes; `None` before the first one.
     pub(crate) revision: Option<u64>,
     pub(crate) count: u64,
-    /// Over the keys, which the command's own bytes do not name.
+    /// A hash of the keys in the order of their deletion, for the state hash.
     pub(crate) hash: u64,
 }
 
 impl Applier {
-    /// Removes a lease and its keys. Returns how many these were.
+    /// Deletes a lease and its keys, and returns the number of keys.
     pub(crate) fn end_lease(
         &mut self,
         run: &mut Run,
@@ -58,7 +56,7 @@ impl Applier {
             first = attachment(lease, &successor(last));
             let mut rows = Vec::with_capacity(keys.len());
             for key in keys {
-                // Only those who watch are shown what the key held.
+                // Only watch events need the previous value.
                 let row = match self.changes {
                     Some(_) => compare::row(run, &key)?.map(|row| self.as_previous(row)),
                     None => Some(Row::unread(lease)),
@@ -74,7 +72,6 @@ impl Applier {
         Ok(removed.count)
     }
 
-    /// Removes all keys of a range.
     pub(crate) fn remove_range(
         &mut self,
         run: &mut Run,
@@ -85,7 +82,7 @@ impl Applier {
         let mut listing = self.listings.take(range);
         let mut rest = range.clone();
         loop {
-            // Those who watch are shown values, which are not listed; until they are too many.
+            // A listing has no values, so it is usable only once watch events are no longer collected.
             if self.changes.is_none()
                 && let Some(listing) = listing.take()
                 && self.remove_listed(run, slots, &listing, &rest, removed)?
@@ -104,7 +101,7 @@ impl Applier {
         }
     }
 
-    /// Removes the `rest` of a listed range. Returns `false`, having done nothing, if the listing is too old.
+    /// Deletes the `rest` of a listed range. Returns `false`, having done nothing, if the listing is too old.
     fn remove_listed(
         &mut self,
         run: &mut Run,
@@ -117,7 +114,7 @@ impl Applier {
         let wanted = SequenceNumber(listing.revision + 1)..=SequenceNumber(before);
         let (lower, upper) = bounds(rest);
         let mut changed = match run.changes(DATA, wanted, lower, upper) {
-            // Too old: what has changed since is not complete.
+            // The changes since the listing have been compacted.
             Err(Error::Compacted { .. }) => return Ok(false),
             changed => changed?,
         };
@@ -141,7 +138,7 @@ impl Applier {
                 Some((key, lease)) if order.is_lt() => {
                     rows.push((Bytes::copy_from_slice(key), Row::unread(lease)));
                 }
-                // The newest version decides, whatever was listed.
+                // A later change overrides the listing.
                 Some(_) | None => {
                     if let Some(row) = changed.value_bytes() {
                         let row = Row::decode(&row, changed.sequence().0)
@@ -164,7 +161,7 @@ impl Applier {
         Ok(true)
     }
 
-    /// Removes these keys, in the revision in which others were removed before, or else in one of their own; none: none.
+    /// Deletes keys in the revision of `removed`, which the first delete allocates.
     pub(crate) fn remove(
         &mut self,
         run: &mut Run,
@@ -195,7 +192,7 @@ impl Applier {
         Ok(write_rows(run, &self.removed(slots, revision, rows))?)
     }
 
-    /// These keys are gone since `revision`. Returns what changes about the leases they were attached to.
+    /// Records events and updates the slots for deleted keys. Returns the rows that detach the keys from their leases.
     fn removed(&mut self, slots: &mut Slots, revision: u64, rows: &[(Bytes, Row)]) -> Vec<MetaRow> {
         for (key, row) in rows {
             self.tell(revision, key, None, Some(row));

@@ -48,7 +48,7 @@ impl Applier {
         let mut writes = WriteSet::new(self.state.revision);
         match (self.execute(run, &ops, txn.mode(), &mut writes)?, txn.mode()) {
             (None, _) => {}
-            // The two modes have always hashed a missing lease differently.
+            // The two modes hash a missing lease differently, and older nodes depend on that.
             (Some(Reply::NoLease { lease }), Mode::Snapshot) => return Ok(no_lease(lease)),
             (Some(reply), _) => return Ok(Effect { reply: Some(reply), ..self.refused(None) }),
         }

@@ -1,4 +1,4 @@
-//! Changes that were made in another store, at the revisions that they had there.
+//! Imports changes from another store, keeping their revisions.
 
 use kv_types::{Change, Import};
 use lsm_store::{Op, Run, SequenceNumber};
@@ -31,7 +31,7 @@ impl Applier {
         if import.after != self.state.revision {
             return Ok(self.refused(None));
         }
-        // There may be gaps between the revisions, which only history can tell from what was forgotten.
+        // The revisions may have gaps, which only history can distinguish from compacted ones.
         self.changes = None;
         let mut others = 0;
         for changes in import.changes.chunk_by(|a, b| a.revision == b.revision) {
@@ -54,7 +54,7 @@ impl Applier {
         Ok(Effect::of(change, Some(Reply::Written { revision })))
     }
 
-    /// Returns the hash over everything that was imported so far.
+    /// Imports the changes of one revision, and returns `hash` extended by the new rows.
     fn import_revision(
         &mut self,
         run: &mut Run,
@@ -69,7 +69,7 @@ impl Applier {
             let lease = now.as_ref().map_or(0, |now| now.lease);
             if left != lease {
                 meta.extend(detached(key, left));
-                // An old version may name one that had ended when the copy was made.
+                // An old version may refer to a lease that had already expired in the source.
                 if self.leases.exists(lease) {
                     meta.push((attachment(lease, key), Some(Vec::new())));
                 }

@@ -1,4 +1,4 @@
-//! What callers are told: at once, or from history, once what their command did is visible.
+//! Builds the responses to commands: immediately, or from history after the run is published.
 
 use bytes::Bytes;
 use kv_types::{KeyValue, Response, WireError};
@@ -13,16 +13,14 @@ use crate::{
     txn::compare::TxnTrace,
 };
 
-/// An answer, or what is still missing for it.
+/// A response, or the inputs for building it after the run.
 pub(crate) enum Told {
     Now(Answer),
-    /// What the answer shows is read from history, once the run is published: that of a transaction, or of a repeated
-    /// command.
+    /// The response to a transaction or a retry, which is read from history.
     FromHistory {
         reply: Reply,
         operation: Operation,
         return_previous: bool,
-        /// What is known of a transaction.
         trace: TxnTrace,
     },
 }
@@ -45,7 +43,7 @@ impl Applier {
         }
     }
 
-    /// The first answer of a command, again: what it shows of the key is read as of then.
+    /// Builds a response from the stored reply, reading values as of its revision.
     fn answer_from_history(
         &self,
         reply: Reply,
@@ -95,7 +93,7 @@ impl Applier {
         }
     }
 
-    /// What took effect cannot be answered any more: what the answer shows is not there.
+    /// Converts the error for a write that took effect, but whose response cannot be built.
     fn lost_answer(&self, revision: u64, error: WireError) -> WireError {
         let reason = if let WireError::Compacted { oldest, .. } = error {
             format!(
@@ -171,7 +169,7 @@ impl Applier {
     }
 }
 
-/// Whether a remembered reply can be one of this operation.
+/// Returns whether `operation` can have produced the stored reply.
 pub(crate) const fn fits(reply: Reply, operation: &Operation) -> bool {
     match operation {
         Operation::Put { .. } | Operation::RaiseRevision { .. } | Operation::Import(_) => {

@@ -1,7 +1,6 @@
-//! What each command does to the engine, within the run of its chunk.
+//! Executes commands on single keys, leases and history within the current run.
 //!
-//! Whoever changes a key keeps three things up to date beside it: the rows of the chunk's keys ([`Slots`]), the keys that
-//! hang on leases, and the changes for those who watch.
+//! Every write of a key must also update the chunk's [`Slots`], the lease attachments and the watch events.
 
 use bytes::Bytes;
 use kv_types::{Change, Condition, KeyRange, Update};
@@ -25,7 +24,7 @@ use crate::{
     txn::compare::{self, TxnTrace},
 };
 
-/// A value to be stored.
+/// A pending write of one key.
 pub(crate) struct Put<'a> {
     pub(crate) key: &'a Bytes,
     pub(crate) value: &'a Bytes,
@@ -34,7 +33,6 @@ pub(crate) struct Put<'a> {
 }
 
 impl<'a> Put<'a> {
-    /// The key becomes this row.
     pub(crate) const fn of_row(key: &'a Bytes, row: &'a Row, before: Option<Row>) -> Self {
         Self { key, value: &row.value, header: row.header, before }
     }
@@ -56,7 +54,7 @@ impl Applier {
         self.store(run, slots, slot, value, 0)
     }
 
-    /// Writes a value, attached to a lease or to none, in a revision of its own.
+    /// Writes a value in a new revision. A `lease` of 0 means none.
     fn store(
         &mut self,
         run: &mut Run,
@@ -90,7 +88,7 @@ impl Applier {
         })
     }
 
-    /// A put that can keep the value or the lease of the key.
+    /// Executes a put that can keep the value or the lease of the key.
     pub(crate) fn update(
         &mut self,
         run: &mut Run,
@@ -184,7 +182,7 @@ impl Applier {
         Ok(self.deleted(count, lease, None))
     }
 
-    /// The leader has found that nobody keeps them alive.
+    /// Deletes the leases that the leader has found expired.
     pub(crate) fn end_leases(
         &mut self,
         run: &mut Run,
@@ -203,7 +201,7 @@ impl Applier {
         Ok(effect)
     }
 
-    /// The leader has found that somebody keeps them alive.
+    /// Extends the bounds of the leases that the leader has seen renewed.
     pub(crate) fn extend_leases(
         &mut self,
         run: &mut Run,
@@ -213,7 +211,7 @@ impl Applier {
         Ok(Effect::of_ids(outcome::LEASES_EXTENDED, &extended))
     }
 
-    /// Gives leases a later bound. Returns those there are.
+    /// Extends the bounds of leases, and returns the ids of those that exist.
     fn extend(&mut self, run: &mut Run, leases: &[u64]) -> Result<Vec<u64>, ApplyError> {
         let (mut bounds, mut rows) = (Vec::new(), Vec::new());
         for lease in leases {
@@ -242,8 +240,7 @@ impl Applier {
         Effect::of(change, Some(reply))
     }
 
-    /// The store takes over what another one held: from now on its revisions are above all that the other has given out,
-    /// and who asks about one of those is told that it is compacted.
+    /// Raises the revision of an empty store above all revisions of the store that it replaces. Those count as compacted.
     pub(crate) fn raise(&mut self, run: &mut Run, revision: u64) -> Result<Effect, ApplyError> {
         let everything = KeyRange { start: Bytes::new(), end: None };
         let mut has_keys = false;
@@ -254,17 +251,17 @@ impl Applier {
         if has_keys || revision <= self.state.revision {
             return Ok(self.refused(None));
         }
-        // The revision is the engine's number, also where nothing is written under it.
+        // The revision is the engine's sequence number, which an empty batch advances too.
         run.apply(DATA, SequenceNumber(revision), &[])?;
         self.state.revision = revision;
         self.state.compacted = revision;
-        // Who watches has to ask history, which refuses: nothing was noted between the two revisions.
+        // Send watchers to history, which reports the compaction. The cache would report no changes.
         self.changes = None;
         let change = StateChange { outcome: outcome::RAISED, revision, ..StateChange::default() };
         Ok(Effect::of(change, Some(Reply::Written { revision })))
     }
 
-    /// Makes the row of a value in `self.row`. Returns what changes about the leases it hangs on.
+    /// Encodes a put into `self.row` and audits it. Returns the rows that change the key's lease attachment.
     pub(crate) fn encode_row(&mut self, put: &Put<'_>) -> Vec<MetaRow> {
         let lease = put.header.lease;
         self.auditor.record_put(put.key, lease);
@@ -280,8 +277,8 @@ impl Applier {
         meta
     }
 
-    /// What is kept of a row that is about to be replaced: its value only for those who watch, and no more of them than
-    /// they would be shown from memory.
+    /// Prepares a row that is about to be replaced. It keeps its value only for watch events. Once the values exceed the
+    /// event cache, the run stops collecting events.
     pub(crate) fn as_previous(&mut self, row: Row) -> Row {
         if self.changes.as_mut().is_some_and(|noted| noted.takes(row.value.len())) {
             return row;
@@ -290,7 +287,7 @@ impl Applier {
         Row { value: Bytes::new(), ..row }
     }
 
-    /// Notes a change for those who watch.
+    /// Queues a watch event.
     pub(crate) fn tell(
         &mut self,
         revision: u64,
@@ -342,7 +339,7 @@ impl Applier {
     }
 }
 
-/// What ends the attachment of a key to a lease.
+/// Returns the row that detaches `key` from `lease`, unless that is 0.
 pub(crate) fn detached(key: &[u8], lease: u64) -> Option<MetaRow> {
     (lease > 0).then(|| (attachment(lease, key), None))
 }

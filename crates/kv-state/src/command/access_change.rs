@@ -11,6 +11,9 @@ const BAD_NAME: &str =
 const NOT_HASHED: &str = "a secret that is not hashed";
 
 /// Checks that a change can be logged: its names are valid and its secrets are hashed.
+///
+/// # Errors
+/// The rule that the change violates.
 pub fn check_change(change: &AccessChange) -> Result<(), &'static str> {
     match change {
         AccessChange::AddUser { secret, .. } | AccessChange::SetSecret { secret, .. } => {

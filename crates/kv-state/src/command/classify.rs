@@ -6,7 +6,7 @@ use super::{
     KIND_SCAN_ROWS, KIND_TICK, KIND_TRANSACTION, STAMP_BYTES, TAG_BYTES, envelope::unwrapped,
 };
 
-/// The stamp of an entry's body, if it is long enough to have one.
+/// Returns the timestamp of an entry's body, unless the body is too short.
 #[must_use]
 pub fn stamp_of(body: &[u8]) -> Option<u64> {
     body.first_chunk().map(|stamp| u64::from_le_bytes(*stamp))
@@ -29,7 +29,7 @@ pub fn is_retry_safe(command: &[u8]) -> bool {
     kind_of(command) == KIND_REGISTER || tag.is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
 }
 
-/// Whether a command may delete keys that it does not name, as far as its kind tells.
+/// Returns whether a command is of a kind that may delete keys without naming them.
 pub fn may_delete_ranges(command: &[u8]) -> bool {
     let kind = kind_of(command);
     [KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
@@ -47,7 +47,7 @@ pub fn changes_leases(body: &[u8]) -> bool {
         .contains(&kind)
 }
 
-/// The version of a command within the body of an entry.
+/// Returns the version of the command in an entry's body.
 pub fn version_of_body(body: &[u8]) -> u8 {
     body.get(STAMP_BYTES).copied().unwrap_or_default()
 }

@@ -1,4 +1,4 @@
-//! The fields of commands: how their bytes are written and read. See `command` for what is made of them.
+//! Encoding and decoding of the fields that commands consist of.
 
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::{Condition, KeyRange};
@@ -86,7 +86,7 @@ pub(crate) fn get_flag(input: &mut Bytes) -> Result<bool, CommandError> {
     }
 }
 
-/// A number of bytes or items: no more than there are bytes left, so that nothing is made room for that cannot come.
+/// Decodes a length or a count. It must not exceed the remaining input, which bounds allocations.
 pub(crate) fn get_len(input: &mut Bytes, field: &'static str) -> Result<usize, CommandError> {
     let len = input.try_get_u32_le().map_err(|_short| CommandError::Malformed { field })? as usize;
     if len > input.len() { Err(CommandError::Malformed { field }) } else { Ok(len) }

@@ -1,8 +1,7 @@
-//! Commands: what the log carries for the state machine, and their bytes.
+//! The commands in the log, and their encoding.
 //!
-//! A command is encoded once, by the server node that got the request from the client; forwarding, the
-//! log of every node and apply see the same bytes. The leader stamps it with cluster time and logs both
-//! as one entry; term, index and length are in the entry's own header (`raft_core::codec`).
+//! A command is encoded once, by the node that receives the request. Forwarding, the logs and the applier all see the same
+//! bytes. The leader prefixes the cluster time; term, index and length are in the entry's header (`raft_core::codec`).
 //!
 //! ```text
 //! entry body    cluster time in ms u64 | command
@@ -22,20 +21,20 @@
 //! revoke lease  lease u64
 //! end leases, extend leases  count u32 | lease u64 …
 //! compact, raise revision    revision u64
-//! raise level   level u16 | the first release that knows it
+//! raise level   level u16 | the first release that supports it
 //! update        keeps value u8 | keeps lease u8 | lease u64 | condition | key | value
 //! transaction   see `transaction_codec`
-//! access, ordered, import    a change of users and roles, a transaction, changes of another store: as on the wire
+//! access, ordered, import    an `AccessChange`, `OrderedTransaction` or `Import`, encoded as on the wire
 //! check         node u64 | log index u64 | state hash u64
 //! scan rows     node u64 | start
-//! signed        version u8 | 16 u8 | user u32 | epoch u64 | any other command, of this user
+//! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain command
 //! origin        version u8 | 26 u8 | node u64 | length u8 | protocol | length u8 | address | a signed or plain command
 //! key, value, start, end, bytes    length u32 | that many bytes
 //! ```
 //!
-//! Little-endian; nothing may follow the last field. Without a session all three numbers are 0. The
-//! numbers of versions, kinds and forms never change their meaning. A node that meets a version it does
-//! not know while applying stops: going on would make it differ from the others.
+//! Integers are little-endian, and trailing bytes are an error. Without a session, all three numbers of the tag are 0.
+//! Versions, kinds and forms never change their meaning. A node stops when it has to apply an unknown version, because
+//! skipping the command would make it diverge.
 
 pub(crate) mod access_change;
 mod checks;
@@ -77,18 +76,18 @@ pub(crate) use self::envelope::origin_of;
 pub use self::envelope::{Origin, set_tag, sign, with_origin};
 pub use self::validate::validate;
 
-/// The newest version of commands that this program applies.
+/// The newest command version that this release applies.
 pub const COMMAND_VERSION: u8 = 6;
 
-/// The highest revision that a store can be raised to. JSON has numbers up to 2^53 exactly; what is left below that
+/// The highest revision that a store can be raised to. JSON represents integers up to 2^53 exactly, and the remainder
 /// lasts for centuries of writes.
 pub const REVISION_RAISED_MAX: u64 = (1 << 53) - (1 << 50);
 
-/// Bytes of the stamp before a command in an entry's body.
+/// The size of the timestamp that precedes the command in an entry's body.
 pub const STAMP_BYTES: usize = 8;
 
 const HEADER_BYTES: usize = 1 + 1 + TAG_BYTES;
-/// Session, sequence number, and the lowest that is not acknowledged.
+/// The size of a [`SessionTag`].
 const TAG_BYTES: usize = 8 + 8 + 8;
 
 const KIND_REGISTER: u8 = 1;
@@ -117,18 +116,18 @@ const KIND_ACCESS_V6: u8 = 24;
 pub const KIND_DISK_REPORT: u8 = 25;
 const KIND_ORIGIN: u8 = 26;
 
-/// A command, its bytes shared with the entry it came from.
+/// A decoded command. Keys and values may share memory with its log entry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Command {
-    /// Who has asked for it, if the cluster has users.
+    /// The user who issued it, if the cluster has users.
     pub author: Option<Author>,
-    /// Which write of which session it is.
+    /// The session and sequence number that deduplicate retries.
     pub tag: Option<SessionTag>,
-    /// What to do.
+    /// The operation.
     pub operation: Operation,
 }
 
-/// What a command does.
+/// The operation of a command.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Operation {
     /// Opens a session; its id is the entry's log index.
@@ -139,106 +138,106 @@ pub enum Operation {
         key: Bytes,
         /// The value.
         value: Bytes,
-        /// Only if this holds.
+        /// The precondition.
         condition: Condition,
     },
-    /// Removes a key.
+    /// Deletes a key.
     Delete {
         /// The key.
         key: Bytes,
-        /// Only if this holds.
+        /// The precondition.
         condition: Condition,
     },
-    /// Removes every key of a range.
+    /// Deletes all keys in a range.
     DeleteRange {
-        /// Which keys.
+        /// The range.
         range: KeyRange,
     },
-    /// Nothing but the passing of cluster time: sessions that were idle for too long end.
+    /// Advances cluster time, which expires idle sessions.
     Tick,
-    /// Compares, and does one list of operations or another.
+    /// Executes one of two lists of operations, depending on comparisons.
     Transaction(Transaction),
-    /// Begins a lease; its id is the entry's log index.
+    /// Grants a lease whose id is the entry's log index.
     GrantLease {
-        /// How long it lives without being kept alive, in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// Ends a lease and removes its keys.
+    /// Revokes a lease and deletes its keys.
     RevokeLease {
-        /// Which.
+        /// The lease id.
         lease: u64,
     },
-    /// The leader has found that nobody keeps these leases alive.
+    /// Expires leases and deletes their keys. Only the leader issues it.
     EndLeases {
-        /// Which.
+        /// The lease ids.
         leases: Vec<u64>,
     },
-    /// These leases are being kept alive: the time after which they end whoever leads begins anew.
+    /// Extends the [bounds](crate::lease) of leases that are being renewed. Only the leader issues it.
     ExtendLeases {
-        /// Which.
+        /// The lease ids.
         leases: Vec<u64>,
     },
-    /// Nothing older than this revision has to be readable.
+    /// Discards the history before a revision.
     Compact {
-        /// The oldest revision.
+        /// The oldest revision to keep.
         revision: u64,
     },
-    /// A store without keys goes on at this revision, and nothing older can be read.
+    /// Raises the revision of an empty store, and compacts everything before it.
     RaiseRevision {
-        /// The revision, above the store's.
+        /// The new revision, which must be above the current one.
         revision: u64,
     },
-    /// The log and the state may hold what this level permits, from the next entry on.
+    /// Raises the feature level, from the next entry on.
     RaiseLevel {
-        /// The level, one above that of the state.
+        /// The new level, one above the current one.
         level: u16,
-        /// The first release that knows it.
+        /// The first release that supports the level.
         release: String,
     },
-    /// Stores a value, a lease, or both. Whether the previous value is wanted is not part of it.
+    /// Stores a value, a lease, or both. `return_previous` is not encoded.
     Update(Update),
     /// Changes users and roles.
     Access(AccessChange),
-    /// Says what a node had at an earlier check, and changes nothing.
+    /// Reports a node's hash for the divergence check, and changes nothing.
     Check(StateCheck),
-    /// As a transaction, but each operation sees what those before it have done.
+    /// Executes a transaction whose operations see the writes of earlier ones.
     Ordered(OrderedTransaction),
-    /// Begins a lease with an id that a client has chosen.
+    /// Grants a lease with an id that the client has chosen.
     GrantLeaseAs {
-        /// Its id.
+        /// The lease id.
         lease: u64,
-        /// How long it lives without being kept alive, in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// Takes over changes of another store.
+    /// Imports changes from another store.
     Import(Import),
     /// Makes every node hash a slice of its rows, and changes nothing.
     ScanRows(RowScan),
 }
 
-/// Bytes that are no command.
+/// An error from decoding or validating a command.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommandError {
-    /// Written by a newer program.
+    /// A newer release wrote the command.
     #[error(
         "a command of version {found}, this program applies up to {supported}: start the newer program"
     )]
     UnknownVersion {
-        /// Its version.
+        /// The version of the command.
         found: u8,
-        /// The newest this program applies.
+        /// The newest version that this release applies.
         supported: u8,
     },
-    /// The bytes end inside a field, or a number stands where it has no meaning.
+    /// A field is truncated or has an invalid value.
     #[error("a command with a malformed {field}")]
     Malformed {
-        /// Which field.
+        /// The name of the field, and possibly the rule that it violates.
         field: &'static str,
     },
 }
 
 impl Operation {
-    /// The key that it is about, and the condition under which it is done; `None` if it is about several keys or none.
+    /// Returns the key and the condition of an operation on exactly one key.
     pub const fn on_one_key(&self) -> Option<(&Bytes, &Condition)> {
         match self {
             Self::Put { key, condition, .. }
@@ -265,10 +264,10 @@ impl Operation {
     }
 }
 
-/// A request in the state machine's encoding, for a `Proposal`.
+/// Encodes a request as a command.
 ///
-/// Limits are checked before ([`Limits::check_write`](crate::limits::Limits::check_write)); whether the
-/// previous value is wanted is not part of it.
+/// Check the limits first, with [`Limits::check_write`](crate::limits::Limits::check_write). The `return_previous` flag
+/// of a single write is not encoded: see [`returns_previous`].
 #[must_use]
 pub fn encode(request: &WriteRequest) -> Bytes {
     match &request.operation {
@@ -352,13 +351,13 @@ fn get_as_on_the_wire<T: DeserializeOwned>(
     Ok(body)
 }
 
-/// The command that lets go of everything older than a revision, as the leader decides it.
+/// Encodes the leader's automatic compaction.
 #[must_use]
 pub fn compact(revision: u64) -> Bytes {
     number(KIND_COMPACT, None, revision)
 }
 
-/// The command that raises the level to `level`, as the leader decides it.
+/// Encodes an [`Operation::RaiseLevel`].
 #[must_use]
 pub fn raise_level(level: Level) -> Bytes {
     let release = level.release();
@@ -368,19 +367,18 @@ pub fn raise_level(level: Level) -> Bytes {
     out.freeze()
 }
 
-/// The command that ends leases which nobody keeps alive.
+/// Encodes an [`Operation::EndLeases`].
 #[must_use]
 pub fn end_leases(leases: &[u64]) -> Bytes {
     numbers(KIND_END_LEASES, leases)
 }
 
-/// The command that says that leases are being kept alive.
+/// Encodes an [`Operation::ExtendLeases`].
 #[must_use]
 pub fn extend_leases(leases: &[u64]) -> Bytes {
     numbers(KIND_EXTEND_LEASES, leases)
 }
 
-/// A command of the leader's own whose body is a list of leases.
 fn numbers(kind: u8, leases: &[u64]) -> Bytes {
     let mut out = header(kind, None, 4 + 8 * leases.len());
     put_len(&mut out, leases.len());
@@ -390,14 +388,14 @@ fn numbers(kind: u8, leases: &[u64]) -> Bytes {
     out.freeze()
 }
 
-/// Whether a request wants the previous value in its answer.
+/// Returns whether the response to a request must include the previous value.
 #[must_use]
 pub const fn returns_previous(request: &WriteRequest) -> bool {
     match &request.operation {
         WriteOperation::Put { return_previous, .. }
         | WriteOperation::Delete { return_previous, .. } => *return_previous,
         WriteOperation::Update(update) => update.0.return_previous,
-        // What the operations of a transaction answer with is part of them.
+        // A transaction encodes this flag for each of its operations.
         WriteOperation::RegisterSession
         | WriteOperation::DeleteRange { .. }
         | WriteOperation::Transaction(_)
@@ -412,31 +410,31 @@ pub const fn returns_previous(request: &WriteRequest) -> bool {
     }
 }
 
-/// The command that lets cluster time pass.
+/// Encodes an [`Operation::Tick`].
 #[must_use]
 pub fn tick() -> Bytes {
     header(KIND_TICK, None, 0).freeze()
 }
 
-/// Appends the body of an entry to `out`: the stamp and the command.
+/// Appends an entry's body to `out`: the timestamp and the command.
 pub fn stamp_into(cluster_time_ms: u64, command: &[u8], out: &mut BytesMut) {
     out.put_u64_le(cluster_time_ms);
     out.put_slice(command);
 }
 
-/// Reads an entry's body: the stamp and the command.
+/// Decodes an entry's body into the timestamp and the command.
 ///
 /// # Errors
-/// [`CommandError`]: what is wrong with the bytes.
+/// The body is malformed, or has an unknown version.
 pub fn decode_stamped(mut body: Bytes) -> Result<(u64, Command), CommandError> {
     let stamp = get_u64(&mut body, "cluster time")?;
     Ok((stamp, decode(body)?))
 }
 
-/// Reads a command.
+/// Decodes a command. Its [`Origin`], if any, is skipped.
 ///
 /// # Errors
-/// [`CommandError`]: what is wrong with the bytes.
+/// The command is malformed, or has an unknown version.
 pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
     let input = &mut bytes;
     let (author, kind) = envelope::open(input)?;
@@ -527,7 +525,7 @@ fn header(kind: u8, tag: Option<SessionTag>, body_len: usize) -> BytesMut {
     out
 }
 
-/// The version that brought a kind: older programs go on to understand what they know.
+/// Returns the version that introduced a kind. Commands carry it, so that older releases can apply the kinds they know.
 const fn version_of(kind: u8) -> u8 {
     match kind {
         ..KIND_TRANSACTION => 1,
@@ -539,7 +537,7 @@ const fn version_of(kind: u8) -> u8 {
     }
 }
 
-/// A command whose body is one number.
+/// Encodes a command whose body is one number.
 fn number(kind: u8, tag: Option<SessionTag>, number: u64) -> Bytes {
     let mut out = header(kind, tag, 8);
     out.put_u64_le(number);

@@ -1,4 +1,4 @@
-//! The bytes of every command, and which commands are refused before they are logged.
+//! The encoding of every command, and validation before logging.
 
 use kv_types::{Growing, OrderedOperation};
 

@@ -1,4 +1,4 @@
-//! The bytes of a transaction within a command, and which transactions make sense.
+//! The encoding of a [`Transaction`] in a command, and the check for duplicate writes.
 //!
 //! ```text
 //! transaction   comparisons u32 | comparison … | then u32 | operation … | otherwise u32 | operation …
@@ -11,8 +11,7 @@
 //!               4 range: range, reverse u8, projection u8, has limit u8, [limit u64]   5 transaction
 //! ```
 //!
-//! A transaction makes sense if no two operations that may both happen write the same key: there would be no telling
-//! which of them was last, since all have one revision.
+//! Two operations that can both execute must not write the same key: they share a revision, so neither would be last.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use kv_types::{
@@ -210,17 +209,16 @@ fn get_operation(input: &mut Bytes, levels: u32) -> Result<TransactionOperation,
     })
 }
 
-/// A key that two operations write which may both happen, if there is one.
+/// Returns a key that one execution of the transaction could write twice.
 #[must_use]
 pub fn written_twice(transaction: &Transaction) -> Option<Bytes> {
     written(transaction).err()
 }
 
-/// Keys from the first up to, not including, the second; `None`: to the end.
+/// A half-open key range, as a tuple for sorting.
 type Span = (Bytes, Option<Bytes>);
 
-/// The keys that a transaction may write, as spans that do not touch each other twice, or a key that two operations
-/// of one list write.
+/// Returns the keys that a transaction may write as disjoint spans, or fails with a key that one branch writes twice.
 fn written(transaction: &Transaction) -> Result<Vec<Span>, Bytes> {
     let mut either = Vec::new();
     for operations in [&transaction.then, &transaction.otherwise] {
@@ -247,7 +245,7 @@ fn written(transaction: &Transaction) -> Result<Vec<Span>, Bytes> {
         }
         either.append(&mut list);
     }
-    // One list or the other: what both write is no clash, but counts once for whatever this stands in.
+    // Only one branch executes, so the two may overlap. Merge them for the enclosing transaction.
     either.sort_unstable();
     let mut spans: Vec<Span> = Vec::with_capacity(either.len());
     for (start, end) in either {

@@ -17,12 +17,12 @@ use crate::{
     },
 };
 
-/// Checks that every node can apply a command: before it is logged, whoever encoded it. A command that
-/// the state machine or the engine refuses would stop all nodes. Returns the level that permits it.
+/// Checks that every node can apply a command, and returns the feature level that it requires.
+///
+/// Call this before logging any command: one that the state machine or the engine rejects would stop all nodes.
 ///
 /// # Errors
-/// [`CommandError`]: what is wrong with the bytes, or which field is beyond the limits of the data model
-/// (not those of a node's settings).
+/// The command is malformed, or exceeds a fixed limit of the data model. Configurable limits are not checked.
 pub fn validate(bytes: Bytes) -> Result<Level, CommandError> {
     let version = bytes.first().copied().unwrap_or_default();
     check(decode(bytes)?.operation)?;
@@ -67,7 +67,7 @@ fn check(operation: Operation) -> Result<(), CommandError> {
         Operation::Access(change) => {
             check_change(&change).map_err(|field| CommandError::Malformed { field })
         }
-        // The leader makes it itself, once it knows that every member can follow.
+        // Only the leader creates it, once it knows that every member supports the level.
         Operation::RaiseLevel { .. } => Err(CommandError::Malformed { field: "kind" }),
     }
 }
@@ -131,7 +131,6 @@ fn check_value(value: &Bytes) -> Result<(), CommandError> {
     }
 }
 
-/// Checks what every node has to be able to apply.
 fn check_import(import: &Import) -> Result<(), CommandError> {
     let bad = |field| Err(CommandError::Malformed { field });
     let mut last: (u64, Option<&Bytes>) = (import.after, None);

@@ -1,8 +1,8 @@
 //! The node that a data directory belongs to: the `IDENTITY` file.
 //!
-//! It is fsynced before anything else is written. Later starts take it as the truth and refuse another
-//! node or another cluster. `state` tells a first start that was cut short (its log may be missing) from
-//! a directory that has lost its log (it may have voted: never start it).
+//! It is fsynced before anything else is written, and later starts reject a different node or cluster id. Its `state`
+//! distinguishes an interrupted first start, which may have no log yet, from a directory that has lost its log. The latter
+//! may have voted, and must never start.
 
 use std::{
     fmt,
@@ -20,14 +20,14 @@ use crate::{
     level::{Level, UnknownLevel},
 };
 
-/// The newest version of the file this program knows. Version 1 has no level, and is written at level 1.
+/// The newest file version that this release reads. Version 1 has no level, and is written at level 1.
 pub const IDENTITY_VERSION: u32 = 2;
 
+/// The name of the file in the data directory.
 pub const IDENTITY_FILE: &str = "IDENTITY";
 const NAME: &str = "kv-server identity";
 
-/// The id of the cluster that begins with `membership`: a 128-bit hash over the list of its nodes with
-/// their addresses, sorted by id.
+/// Returns the id of a cluster that is bootstrapped with `membership`: a 128-bit hash of the node ids and addresses.
 #[must_use]
 pub fn cluster_id(membership: &Membership) -> u128 {
     let mut bytes = b"kv cluster 1\0".to_vec();
@@ -41,44 +41,44 @@ pub fn cluster_id(membership: &Membership) -> u128 {
     xxh3_128(&bytes)
 }
 
-/// How far the first start came.
+/// The progress of the first start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum DirectoryState {
-    /// The log and the engine may not exist yet; nothing was ever promised to anybody.
+    /// The log and the engine may not exist yet. The node has neither voted nor acknowledged anything.
     Formatting,
     /// The log and the engine exist.
     Ready,
 }
 
-/// What the file says.
+/// The contents of the `IDENTITY` file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Identity {
-    /// The cluster.
+    /// The cluster id.
     pub cluster_id: u128,
-    /// The node.
+    /// The node id.
     pub node_id: NodeId,
-    /// Random, given when the directory was formatted: a wiped disk has forgotten its votes, and is another node.
+    /// A random id assigned at formatting. A wiped disk has lost its votes, so it must count as a different node.
     pub storage_id: u128,
-    /// How often the cluster was recovered by force; 0 at first.
+    /// The number of forced recoveries of the cluster.
     pub generation: u64,
-    /// How far the first start came.
+    /// The progress of the first start.
     pub state: DirectoryState,
-    /// No byte in the directory needs a higher level than this.
+    /// The highest feature level that any file in the directory requires.
     pub level: Level,
 }
 
-/// Why a directory is not this node's.
+/// The reason why a node cannot use a data directory.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum IdentityError {
     /// The file cannot be read or written.
     #[error(transparent)]
     File(#[from] SmallFileError),
-    /// A newer program has raised the level.
+    /// A newer release has raised the feature level.
     #[error("{dir}: {source}")]
     Level {
         /// The directory.
         dir: PathBuf,
-        /// Which level, and what to install.
+        /// The level, and the release to install.
         source: UnknownLevel,
     },
     /// The directory belongs to another cluster.
@@ -88,11 +88,11 @@ pub enum IdentityError {
     OtherCluster {
         /// The directory.
         dir: PathBuf,
-        /// Its cluster.
+        /// The cluster id of the directory.
         found: u128,
-        /// Its node.
+        /// The node id of the directory.
         node: NodeId,
-        /// The cluster asked for.
+        /// The configured cluster id.
         asked: u128,
     },
     /// The directory belongs to another node.
@@ -102,21 +102,21 @@ pub enum IdentityError {
     OtherNode {
         /// The directory.
         dir: PathBuf,
-        /// Its cluster.
+        /// The cluster id of the directory.
         cluster: u128,
-        /// Its node.
+        /// The node id of the directory.
         found: NodeId,
-        /// The node asked for.
+        /// The configured node id.
         asked: NodeId,
     },
-    /// There is data, but no word whose.
+    /// The directory has data, but no `IDENTITY` file.
     #[error(
         "data directory {dir} holds {held} but no IDENTITY: restore it, or give the node a new id and an empty directory"
     )]
     Missing {
         /// The directory.
         dir: PathBuf,
-        /// What it holds.
+        /// The kind of data that was found.
         held: &'static str,
     },
     /// The directory was in use, and its log is gone.
@@ -128,12 +128,12 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Reads the identity of `dir`, or gives it one.
+    /// Reads and verifies the identity of `dir`, or creates one.
     ///
-    /// `seed` is where a new storage id comes from; the server draws it from the operating system.
+    /// A new storage id is derived from `seed`, which the server draws from the operating system.
     ///
     /// # Errors
-    /// [`IdentityError`]: the directory is another node's, of a newer program, or damaged.
+    /// The directory belongs to another node or cluster, requires a newer release, or is damaged.
     pub fn claim(
         vfs: &dyn Vfs,
         dir: &Path,
@@ -171,8 +171,8 @@ impl Identity {
         }
     }
 
-    /// The id of the engine and of the log below this identity: both are bound to it, so that files of
-    /// another node are refused.
+    /// Derives the id of the engine or the log, as named by `of`. It binds them to this identity, so that another node's
+    /// files are rejected.
     #[must_use]
     pub fn store_id(&self, of: &str) -> u128 {
         let mut bytes = of.as_bytes().to_vec();
@@ -180,7 +180,10 @@ impl Identity {
         xxh3_128(&bytes)
     }
 
-    /// Reads the identity of `dir`, if it has one, for a program that knows levels up to `newest`.
+    /// Reads the identity of `dir`, if it has one.
+    ///
+    /// # Errors
+    /// The file is unreadable or damaged, or its level is above `newest`.
     pub fn read(vfs: &dyn Vfs, dir: &Path, newest: Level) -> Result<Option<Self>, IdentityError> {
         let Some(mut fields) =
             small_file::read(vfs, &dir.join(IDENTITY_FILE), NAME, IDENTITY_VERSION)?
@@ -233,8 +236,8 @@ impl Identity {
     }
 }
 
-/// The `IDENTITY` of a directory that is in use. Whatever writes something of a new level to the directory raises the level
-/// here first. Clones share it.
+/// The `IDENTITY` file of an open directory. Raise the level here before writing any data that requires it. Clones share
+/// the file.
 #[derive(Clone, Debug)]
 pub struct IdentityFile {
     vfs: Arc<dyn Vfs>,
@@ -244,13 +247,13 @@ pub struct IdentityFile {
 }
 
 impl IdentityFile {
-    /// Of the directory that `identity` was read from, for a program that knows levels up to `newest`.
+    /// Wraps the `identity` that was read from `dir`. `newest` is the highest supported level.
     #[must_use]
     pub fn new(vfs: Arc<dyn Vfs>, dir: &Path, identity: Identity, newest: Level) -> Self {
         Self { vfs, dir: dir.to_owned(), newest, identity: Arc::new(Mutex::new(identity)) }
     }
 
-    /// Of node 1, for tests of what writes below it.
+    /// Creates the identity of node 1.
     #[cfg(test)]
     pub(crate) fn for_tests(vfs: Arc<dyn Vfs>, dir: &Path) -> Self {
         lsm_store::vfs::create_dir_durable(&*vfs, dir).unwrap();
@@ -259,19 +262,19 @@ impl IdentityFile {
         Self::new(vfs, dir, identity, newest)
     }
 
-    /// What the file says.
+    /// Returns the contents of the file.
     #[must_use]
     pub fn get(&self) -> Identity {
         *self.identity.lock()
     }
 
-    /// The newest level that the program knows.
+    /// Returns the highest supported feature level.
     #[must_use]
     pub const fn newest_level(&self) -> Level {
         self.newest
     }
 
-    /// Notes that the log and the engine exist.
+    /// Records that the log and the engine exist.
     ///
     /// # Errors
     /// [`SmallFileError`] if the file cannot be written.
@@ -279,7 +282,7 @@ impl IdentityFile {
         self.change(|identity| Identity { state: DirectoryState::Ready, ..identity })
     }
 
-    /// Notes that the directory is about to hold what `level` permits. Durable when it returns.
+    /// Durably records that the directory may contain data of `level`.
     ///
     /// # Errors
     /// [`SmallFileError`] if the file cannot be written.
@@ -312,8 +315,8 @@ fn new_storage_id(cluster_id: u128, node_id: NodeId, seed: u64) -> u128 {
     xxh3_128(&bytes)
 }
 
-/// The seed of one boot of one node, from the caller's seed: equal seeds on all nodes still give
-/// different election timeouts, so that they do not split the vote again and again.
+/// Derives a per-node seed from the caller's. Nodes with equal seeds thus still get different election timeouts, and do
+/// not split the vote repeatedly.
 #[must_use]
 pub fn boot_seed(seed: u64, node_id: NodeId, purpose: &str) -> u64 {
     let mut bytes = purpose.as_bytes().to_vec();

@@ -1,17 +1,15 @@
-//! Small text files: `IDENTITY` and `PEERS` of a data directory, which are replaced whole, and the ballot,
-//! which has its own way to be written (`raft_log/ballot_file.rs`).
+//! Small checksummed text files. `IDENTITY` and `PEERS` are replaced atomically; the ballot file shares only the format.
 //!
 //! ```text
 //! NAME version 1
-//! field = value            in a fixed order, one a line
+//! field = value            in a fixed order, one per line
 //! checksum = 16 hex digits of XXH3-64 over everything before this line
 //! ```
 //!
-//! 1. A file is written beside its name, synced, renamed, and its directory synced: after a crash it is
-//!    the old one or the new one.
-//! 2. Every byte is covered by the checksum; what does not verify is an error with file and line, never
-//!    taken for absence.
-//! 3. A newer version is refused by its number before anything else is looked at.
+//! 1. A file is written under a temporary name, synced and renamed, and then its directory is synced. A crash leaves either
+//!    the old or the new version.
+//! 2. The checksum covers every byte. A mismatch is an error that names the file and line, and never counts as absence.
+//! 3. A newer version is rejected before anything else is checked.
 
 use std::{
     io,
@@ -22,20 +20,20 @@ use std::{
 use lsm_store::vfs::Vfs;
 use xxhash_rust::xxh3::xxh3_64;
 
-/// The largest such file, in bytes: far more than 1,000 pinned peers need.
+/// The maximum file size, which is far more than 1,000 pinned peers need.
 const FILE_BYTES_MAX: u64 = 1 << 20;
 
-/// Why a small file could not be read or written.
+/// An error from reading or writing a small file.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum SmallFileError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {operation} {path}: {source}")]
     Io {
-        /// What was tried.
+        /// The operation.
         operation: &'static str,
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// What the file system said.
+        /// The cause.
         source: Arc<io::Error>,
     },
     /// The content is damaged.
@@ -43,23 +41,23 @@ pub enum SmallFileError {
         "{path} is damaged at line {line}: {detail}; restore it from a backup, or give this node a new id and an empty directory"
     )]
     Damaged {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Which line, from 1.
+        /// The line number, from 1.
         line: usize,
-        /// What is wrong.
+        /// A description of the damage.
         detail: String,
     },
-    /// A newer program wrote it.
+    /// A newer release wrote the file.
     #[error(
         "{path} has format version {found}, this program reads version {supported}: start the newer program"
     )]
     UnknownVersion {
-        /// Which file.
+        /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The version of the file.
         found: u32,
-        /// The newest version this program knows.
+        /// The newest version that this release reads.
         supported: u32,
     },
 }
@@ -69,7 +67,7 @@ fn io_error(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> S
     move |source| SmallFileError::Io { operation, path, source: Arc::new(source) }
 }
 
-/// The text of a file of this name, version and fields.
+/// Encodes a file with the given name, version and fields.
 pub fn encode(name: &str, version: u32, fields: &[(&str, String)]) -> String {
     let mut text = format!("{name} version {version}\n");
     for (field, value) in fields {
@@ -79,7 +77,10 @@ pub fn encode(name: &str, version: u32, fields: &[(&str, String)]) -> String {
     text
 }
 
-/// Replaces `path` by a file of this name, version and fields.
+/// Atomically replaces `path` with a file of the given name, version and fields.
+///
+/// # Errors
+/// [`SmallFileError::Io`].
 pub fn write(
     vfs: &dyn Vfs,
     path: &Path,
@@ -90,7 +91,10 @@ pub fn write(
     replace(vfs, path, encode(name, version, fields).as_bytes())
 }
 
-/// Replaces `path` by a file of these bytes.
+/// Atomically replaces the contents of `path`.
+///
+/// # Errors
+/// [`SmallFileError::Io`].
 pub fn replace(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> Result<(), SmallFileError> {
     let beside = path.with_extension("new");
     if vfs.exists(&beside).map_err(io_error("look for", &beside))? {
@@ -106,7 +110,10 @@ pub fn replace(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> Result<(), SmallFile
     Ok(())
 }
 
-/// The fields of the file at `path`, in order, or `None` if there is no such file.
+/// Reads and decodes the file at `path`, or returns `None` if it does not exist.
+///
+/// # Errors
+/// The file is unreadable or damaged, or its version is above `supported`.
 pub fn read(
     vfs: &dyn Vfs,
     path: &Path,
@@ -117,7 +124,10 @@ pub fn read(
     decode(path, &bytes, name, supported).map(Some)
 }
 
-/// The bytes of the file at `path`, or `None` if there is no such file.
+/// Reads the file at `path`, or returns `None` if it does not exist.
+///
+/// # Errors
+/// The file is unreadable or too large.
 pub fn read_bytes(vfs: &dyn Vfs, path: &Path) -> Result<Option<Vec<u8>>, SmallFileError> {
     if !vfs.exists(path).map_err(io_error("look for", path))? {
         return Ok(None);
@@ -133,7 +143,7 @@ pub fn read_bytes(vfs: &dyn Vfs, path: &Path) -> Result<Option<Vec<u8>>, SmallFi
     Ok(Some(bytes))
 }
 
-/// Whether a text ends with the checksum of everything before: then it is what was written, in whichever version.
+/// Returns whether a text of any version ends with a valid checksum.
 pub fn is_whole(text: &[u8]) -> bool {
     let body_end = text.strip_suffix(b"\n").and_then(|text| text.iter().rposition(|b| *b == b'\n'));
     let (body, last) = text.split_at(body_end.map_or(0, |at| at + 1));
@@ -144,7 +154,10 @@ fn checksum_line(body: &[u8]) -> String {
     format!("checksum = {:016x}\n", xxh3_64(body))
 }
 
-/// The fields of a file that was read from `path`, in order.
+/// Decodes the contents of the file at `path`.
+///
+/// # Errors
+/// The file is damaged, or its version is above `supported`.
 pub fn decode(
     path: &Path,
     bytes: &[u8],
@@ -186,7 +199,7 @@ pub fn decode(
     Ok(Fields { path: path.to_owned(), version: found, fields, next: 0 })
 }
 
-/// The fields of a file, taken in order.
+/// The fields of a file, which are consumed in order.
 #[derive(Debug)]
 pub struct Fields {
     path: PathBuf,
@@ -196,12 +209,14 @@ pub struct Fields {
 }
 
 impl Fields {
-    /// The version of the file.
     pub(crate) const fn version(&self) -> u32 {
         self.version
     }
 
-    /// The next field, which has to be called `name`, read by `parse`.
+    /// Parses the next field.
+    ///
+    /// # Errors
+    /// The field is missing or not called `name`, or `parse` rejects it.
     pub fn take<T>(
         &mut self,
         name: &str,
@@ -217,14 +232,17 @@ impl Fields {
         Ok(value)
     }
 
-    /// The next field, if there is one, with its name.
+    /// Returns the name and the value of the next field, if any.
     pub fn take_any(&mut self) -> Option<(String, String)> {
         let field = self.fields.get(self.next).cloned();
         self.next += usize::from(field.is_some());
         field
     }
 
-    /// Nothing may be left.
+    /// Checks that all fields have been consumed.
+    ///
+    /// # Errors
+    /// A field is left.
     pub fn finish(self) -> Result<(), SmallFileError> {
         match self.fields.get(self.next) {
             Some(_) => Err(self.damaged("an unknown field")),
@@ -232,7 +250,7 @@ impl Fields {
         }
     }
 
-    /// An error about the field taken next.
+    /// Returns an error that points at the next field.
     pub fn damaged(&self, detail: &str) -> SmallFileError {
         SmallFileError::Damaged {
             path: self.path.clone(),

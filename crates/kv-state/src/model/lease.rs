@@ -1,20 +1,19 @@
-//! Leases: keys that hang on one are removed when it ends.
+//! Leases. The keys that are attached to a lease are deleted when it expires or is revoked.
 //!
-//! A lease's id is the log index of the command that began it. How long one still lives is nobody's business here: the
-//! leader watches over that and logs the end (`replica/leases.rs`), so that all nodes agree on it. What is here is a pure
-//! function of the log.
+//! Unless the client chooses it, a lease's id is the log index of its grant. The leader tracks the remaining TTL and logs the
+//! expiry, so this state is a pure function of the log.
 //!
-//! On disk, in the partition `meta`, written at once with what it belongs to:
+//! The rows are in the `meta` partition, and are written atomically with the data:
 //!
 //! ```text
 //! "l" | lease u64 big-endian          format u8 = 1 | milliseconds varint
 //!                                     format u8 = 2 | milliseconds varint | bound varint      from level 2 on
-//!                                     format u8 = 3 | as format 2 | owner varint              if it belongs to a user
-//! "k" | lease u64 big-endian | key    nothing: this key hangs on the lease
+//!                                     format u8 = 3 | as format 2 | owner varint              if a user owns it
+//! "k" | lease u64 big-endian | key    empty: the key is attached to the lease
 //! ```
 //!
-//! The bound is the cluster time at which a lease ends whoever leads. A new leader does not know when a lease was last
-//! kept alive, and would give it its whole time again: with leaders that change often enough it would never end.
+//! The *bound* is the cluster time at which a lease expires under any leader. A new leader does not know when a lease was
+//! last renewed and grants it a full TTL again, so without the bound, frequent elections would keep it alive forever.
 
 use std::collections::BTreeMap;
 
@@ -27,55 +26,53 @@ use crate::{
 
 pub use crate::limits::{LONG_TTL_MS_MAX, TTL_MS_MAX, TTL_MS_MIN};
 
-/// Most leases at a time.
+/// The maximum number of leases.
 pub const LEASES_MAX: usize = 1_000_000;
 
-/// The newest format of a lease's row that this program reads.
+/// The newest row format that this release reads.
 const NEWEST_FORMAT: u8 = 3;
 
-/// A lease's bound is so many times its own time ahead, from when it begins and whenever it is extended. The leader
-/// extends one that is kept alive before less than two of them are left: once in six times, if that is done after a
-/// third of the time.
+/// A grant or an extension sets the bound this many TTLs ahead. The leader extends a renewed lease before fewer than two
+/// are left: on every sixth renewal, if the client renews after a third of the TTL.
 const BOUND_TIMES: u64 = 4;
 
 /// The distance to the next candidate when a client has chosen the id that a new lease would get.
 const ID_STEP: u64 = 1 << 40;
 
-/// The first byte of a lease's row.
+/// The first byte of the key of a lease's row.
 pub(crate) const LEASE_PREFIX: u8 = b'l';
 
 pub(crate) const KEY_PREFIX: u8 = b'k';
 
-/// What became of a lease, for who watches over their time.
+/// A change to the leases, for the component that tracks their expiry.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum LeaseNews {
-    /// It has begun.
+    /// A lease was granted.
     Granted {
-        /// Its id.
+        /// The lease id.
         lease: u64,
-        /// How long it lives without being kept alive, in milliseconds.
+        /// The TTL in milliseconds.
         ttl_ms: u64,
     },
-    /// It has ended, and its keys are gone.
+    /// A lease expired or was revoked, and its keys were deleted.
     Ended {
-        /// Its id.
+        /// The lease id.
         lease: u64,
     },
-    /// The state is another one: these are all leases, with their milliseconds.
+    /// The state was loaded or replaced. Lists the id and the TTL in milliseconds of every lease.
     All(Vec<(u64, u64)>),
-    /// The cluster times, in milliseconds, at which leases end whoever leads.
+    /// The ids and new bounds of leases, in milliseconds of cluster time.
     Bounds(Vec<(u64, u64)>),
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Lease {
     ttl_ms: u64,
-    /// 0 for one that has no bound, since it began below level 2.
+    /// 0 if the lease was granted below level 2 and has no bound.
     bound_ms: u64,
     owner: UserId,
 }
 
-/// All leases.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct LeaseTable(BTreeMap<u64, Lease>);
 
@@ -88,44 +85,42 @@ impl LeaseTable {
         self.0.len() >= LEASES_MAX
     }
 
-    /// The id of a new one: this number, unless a client has chosen it for another.
+    /// Returns the id for a new lease: `number`, unless a client has already chosen that.
     pub(crate) fn free_id(&self, number: u64) -> u64 {
         let mut ids = std::iter::successors(Some(number), |id| Some(id.wrapping_add(ID_STEP)));
         ids.find(|id| !self.exists(*id)).unwrap_or(number)
     }
 
-    /// Whose it is.
     pub(crate) fn owner(&self, lease: u64) -> UserId {
         self.0.get(&lease).map_or(NOBODY, |lease| lease.owner)
     }
 
-    /// All that belong to users, with these.
+    /// Returns the owners of all leases that have one.
     pub(crate) fn owners(&self) -> BTreeMap<u64, UserId> {
         let owned = self.0.iter().filter(|(_lease, of)| of.owner != NOBODY);
         owned.map(|(lease, of)| (*lease, of.owner)).collect()
     }
 
-    /// Returns its row.
+    /// Inserts a lease, and returns its row.
     pub(crate) fn begin(&mut self, lease: u64, ttl_ms: u64, owner: UserId) -> Vec<u8> {
         let begun = Lease { ttl_ms, bound_ms: 0, owner };
         self.0.insert(lease, begun);
         begun.row()
     }
 
-    /// Its bound is as far ahead of this cluster time as it can be. Returns it, and the row; `None` if there is no such
-    /// lease.
+    /// Extends the bound of a lease from `now_ms`. Returns the bound and the row, or `None` if the lease does not exist.
     pub(crate) fn extend(&mut self, lease: u64, now_ms: u64) -> Option<(u64, Vec<u8>)> {
         let extended = self.0.get_mut(&lease)?;
         extended.bound_ms = bound_from(now_ms, extended.ttl_ms);
         Some((extended.bound_ms, extended.row()))
     }
 
-    /// Says whether there was such a lease.
+    /// Removes a lease, and returns whether it existed.
     pub(crate) fn end(&mut self, lease: u64) -> bool {
         self.0.remove(&lease).is_some()
     }
 
-    /// All there are, as news.
+    /// Returns events that describe all leases.
     pub(crate) fn all(&self) -> [LeaseNews; 2] {
         let all = self.0.iter().map(|(lease, of)| (*lease, of.ttl_ms)).collect();
         let bounded = self.0.iter().filter(|(_lease, of)| of.bound_ms > 0);
@@ -133,7 +128,7 @@ impl LeaseTable {
         [LeaseNews::All(all), LeaseNews::Bounds(bounds)]
     }
 
-    /// Takes over a row found in the store at a start.
+    /// Loads a stored row.
     pub(crate) fn load_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
         let mut key = Reader::new(key);
         if key.u8()? != LEASE_PREFIX {
@@ -179,20 +174,19 @@ pub const fn grant_index(lease: u64) -> u64 {
     lease % ID_STEP
 }
 
-/// The key of a lease's row.
 pub(crate) fn lease_key(lease: u64) -> Vec<u8> {
     [&[LEASE_PREFIX], &lease.to_be_bytes()[..]].concat()
 }
 
-/// The key of the row that says that `key` hangs on `lease`; without a key, what all of them begin with.
+/// Returns the key of the row that attaches `key` to `lease`. An empty `key` yields the prefix of all such rows.
 pub(crate) fn attachment(lease: u64, key: &[u8]) -> Vec<u8> {
     [&[KEY_PREFIX], &lease.to_be_bytes()[..], key].concat()
 }
 
-/// What stands before the key in the key of an [`attachment`].
+/// The length of the prefix of an [`attachment`].
 pub(crate) const ATTACHMENT_BYTES: usize = 9;
 
-/// What the keys of all [`attachment`]s to later leases begin with, or come before.
+/// Returns the exclusive upper bound of the [`attachment`]s of a lease.
 pub(crate) fn behind_attachments(lease: u64) -> Vec<u8> {
     lease.checked_add(1).map_or_else(|| vec![KEY_PREFIX + 1], |next| attachment(next, b""))
 }

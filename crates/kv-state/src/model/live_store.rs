@@ -1,7 +1,7 @@
-//! The engine in force: one handle for everybody who reads, replaced as a whole when a snapshot is adopted.
+//! A shared handle to the current engine, which is swapped when a snapshot is adopted.
 //!
-//! A read takes the handle once and works on one view of it. Views of an engine that was replaced stay
-//! readable, so a read under way ends with a right answer of an earlier moment; the next one sees the new state.
+//! A read loads the handle once and uses one view. Views of a replaced engine stay readable, so a read in flight returns a
+//! consistent earlier state, and the next read sees the new one.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,14 +12,16 @@ use arc_swap::{ArcSwap, Guard};
 use lsm_store::{Error, Executor, IncomingSnapshot, Options, StagedSnapshot, Store, vfs::Vfs};
 use raft_core::LogPos;
 
-/// Where the engine is on disk, open or not.
+/// The location of the engine on disk.
 #[derive(Clone, Debug)]
 pub struct StoreHome {
+    /// The file system.
     pub vfs: Arc<dyn Vfs>,
+    /// The engine's directory.
     pub dir: PathBuf,
 }
 
-/// The engine in force. Clones share it.
+/// The current engine. Clones share it.
 #[derive(Clone, Debug)]
 pub struct LiveStore {
     store: Arc<ArcSwap<Store>>,
@@ -27,14 +29,15 @@ pub struct LiveStore {
 }
 
 impl StoreHome {
+    /// Creates a location without accessing the disk.
     pub fn new(vfs: Arc<dyn Vfs>, dir: &Path) -> Self {
         Self { vfs, dir: dir.to_owned() }
     }
 
-    /// The snapshot that waits beside the engine, if it is complete and stands at `at`.
+    /// Returns the staged snapshot, if it is complete and ends at `at`.
     ///
     /// # Errors
-    /// The engine's: `Io`, `Corruption`.
+    /// `Io` or `Corruption`.
     pub fn staged(&self, at: LogPos) -> Result<Option<StagedSnapshot>, Error> {
         let incoming = IncomingSnapshot::resume(Arc::clone(&self.vfs), &self.dir)?;
         let complete = incoming.filter(|incoming| {
@@ -45,11 +48,11 @@ impl StoreHome {
         complete.map(IncomingSnapshot::finish).transpose()
     }
 
-    /// Opens the engine for a log that begins after `base`: if that is because of a snapshot which the engine
-    /// had no time to take over, it does so now.
+    /// Opens the engine for a log that starts after `base`. If a crash interrupted the adoption of the snapshot at `base`,
+    /// this completes it.
     ///
     /// # Errors
-    /// The engine's.
+    /// The engine cannot be opened, or the snapshot cannot be adopted.
     pub fn open(
         &self,
         options: Options,
@@ -67,17 +70,16 @@ impl StoreHome {
 }
 
 impl LiveStore {
-    /// The engine as of now.
+    /// Returns the current engine.
     pub fn now(&self) -> Guard<Arc<Store>> {
         self.store.load()
     }
 
-    /// Where it is.
+    /// Returns the location of the engine.
     pub const fn home(&self) -> &StoreHome {
         &self.home
     }
 
-    /// Another engine is in force from now on.
     pub(crate) fn replace(&self, store: Store) {
         self.store.store(Arc::new(store));
     }

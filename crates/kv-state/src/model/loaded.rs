@@ -1,4 +1,4 @@
-//! What an engine holds of the state beside keys: read whole when it is opened or replaced.
+//! Loads the in-memory part of the state when an engine is opened or replaced.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -15,7 +15,7 @@ use crate::{
     },
 };
 
-/// What is kept in memory of an engine's state.
+/// The state that the applier keeps in memory.
 pub(crate) struct Loaded {
     pub(crate) state: State,
     pub(crate) sessions: SessionTable,
@@ -39,7 +39,7 @@ impl Loaded {
                 .map_err(|source| ApplyError::Row { what: "a user or a role", source })?;
             there = iter.next()?;
         }
-        // Which keys hang on a lease stands before all of these, and is looked up when it ends.
+        // Attachments sort before leases and sessions. They are not loaded, but read on demand.
         let first = [LEASE_PREFIX];
         let mut iter = view.iter(META, Bound::Included(&first), Bound::Unbounded)?;
         let mut there = iter.seek_to_first()?;

@@ -2,13 +2,13 @@
 
 use lsm_store::{Error, Keep, Op, PartitionId, PartitionOptions, Run, SequenceNumber};
 
-/// Keys and values; the sequence number is the store's revision, and history is kept.
+/// The partition for keys and values. Its sequence number is the store's revision, and it keeps history.
 pub const DATA: PartitionId = PartitionId(0);
 
-/// Sessions and leases; only the newest version is kept.
+/// The partition for sessions, leases, users and roles. It keeps only the newest versions.
 pub(crate) const META: PartitionId = PartitionId(1);
 
-/// The partitions of the engine, in the order of their ids.
+/// Returns the options of the engine's partitions, ordered by id.
 pub fn partitions() -> Vec<PartitionOptions> {
     vec![
         PartitionOptions { name: "data".to_owned(), keep: Keep::All },
@@ -16,7 +16,7 @@ pub fn partitions() -> Vec<PartitionOptions> {
     ]
 }
 
-/// Writes to the partition `meta`, under its next number.
+/// Writes to the `meta` partition at its next sequence number.
 pub(crate) fn write_meta(run: &mut Run, ops: &[Op<'_>]) -> Result<(), Error> {
     if ops.is_empty() {
         return Ok(());
@@ -25,10 +25,10 @@ pub(crate) fn write_meta(run: &mut Run, ops: &[Op<'_>]) -> Result<(), Error> {
     run.apply(META, next, ops)
 }
 
-/// A row of the partition `meta`; `None`: it goes.
+/// A key in the `meta` partition, with its new row or `None` to delete it.
 pub(crate) type MetaRow = (Vec<u8>, Option<Vec<u8>>);
 
-/// The same of rows that were collected.
+/// Like [`write_meta`], for owned rows.
 pub(crate) fn write_rows(run: &mut Run, rows: &[MetaRow]) -> Result<(), Error> {
     let ops: Vec<Op<'_>> = rows
         .iter()

@@ -1,20 +1,19 @@
-//! What the engine holds under a key of the `data` partition: a small header, then the value.
+//! The rows of the `data` partition: a small header, then the value.
 //!
 //! ```text
 //! row   format u8 = 1 | create revision varint | version varint | lease varint | ordinal varint | value
 //! ```
 //!
-//! The `mod_revision` is not in it: it is the engine's own sequence number. A removed key is a tombstone
-//! of the engine. The ordinal is the place of the operation among those of its revision, from 0.
+//! The `mod_revision` is not stored, because it is the engine's sequence number. A deleted key is a tombstone. The ordinal
+//! is the index of the put within its revision.
 
 use bytes::Bytes;
 use kv_types::KeyValue;
 use lsm_store::coding::{DecodeError, Reader, put_varint};
 
-/// The newest format that this program reads, and the one it writes.
+/// The format that this release writes, and the newest that it reads.
 const FORMAT: u8 = 1;
 
-/// The header of a row.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct RowHeader {
     pub(crate) create_revision: u64,
@@ -23,8 +22,7 @@ pub(crate) struct RowHeader {
     pub(crate) ordinal: u64,
 }
 
-/// Takes the format off the front of a row of the engine, whose tables have checksums: what is unknown in one was
-/// written by a newer program.
+/// Decodes the format byte of a row. Tables have checksums, so an unknown format means that a newer release wrote it.
 pub(crate) fn take_format(reader: &mut Reader<'_>, newest: u8) -> Result<u8, DecodeError> {
     let at = reader.clone();
     match reader.u8()? {
@@ -34,7 +32,7 @@ pub(crate) fn take_format(reader: &mut Reader<'_>, newest: u8) -> Result<u8, Dec
     }
 }
 
-/// What is said of a row that a newer program wrote.
+/// The error message for a row from a newer release.
 pub(crate) const NEWER: &str = "a row that a newer program wrote: start that program";
 
 /// A live key's row with the revision that wrote it.
@@ -46,7 +44,7 @@ pub(crate) struct Row {
 }
 
 impl RowHeader {
-    /// Of a put at `revision`, the key having been as `before`.
+    /// Returns the header for a put at `revision` that replaces `before`.
     pub(crate) fn after(before: Option<&Row>, revision: u64, lease: u64, ordinal: u64) -> Self {
         let before = before.map(|row| row.header);
         Self {
@@ -57,7 +55,7 @@ impl RowHeader {
         }
     }
 
-    /// Replaces the content of `out` by the row of this header and `value`.
+    /// Encodes a row with this header into `out`, replacing its contents.
     pub(crate) fn encode_with(&self, value: &[u8], out: &mut Vec<u8>) {
         out.clear();
         out.push(FORMAT);
@@ -67,7 +65,7 @@ impl RowHeader {
         out.extend_from_slice(value);
     }
 
-    /// Reads a header; the value begins at the returned offset.
+    /// Decodes a header, and returns it with the offset of the value.
     pub(crate) fn decode(bytes: &[u8]) -> Result<(Self, usize), DecodeError> {
         let mut reader = Reader::new(bytes);
         take_format(&mut reader, FORMAT)?;
@@ -82,19 +80,19 @@ impl RowHeader {
 }
 
 impl Row {
-    /// Of a key that is to be removed, where nothing but its lease matters.
+    /// Returns a placeholder for a row that is deleted without being read. Only its lease is valid.
     pub(crate) const fn unread(lease: u64) -> Self {
         let header = RowHeader { create_revision: 0, version: 0, lease, ordinal: 0 };
         Self { header, mod_revision: 0, value: Bytes::new() }
     }
 
-    /// Reads a row; the value shares the memory of `bytes`.
+    /// Decodes a row. The value shares the memory of `bytes`.
     pub(crate) fn decode(bytes: &Bytes, mod_revision: u64) -> Result<Self, DecodeError> {
         let (header, at) = RowHeader::decode(bytes)?;
         Ok(Self { header, mod_revision, value: bytes.slice(at..) })
     }
 
-    /// The row as clients see it.
+    /// Converts the row to its wire type.
     pub(crate) fn key_value(&self, key: Bytes) -> KeyValue {
         KeyValue {
             key,

@@ -1,33 +1,31 @@
-//! Client sessions: a retry after a lost answer is applied once and gets the first answer.
+//! Client sessions, which make writes exactly-once: a retry is not applied again, and gets the original response.
 //!
-//! A session's id is the log index of the command that opened it. Each write carries (session, sequence,
-//! lowest unacknowledged). The table keeps, per session, what became of every write from the lowest
-//! unacknowledged one on: kind, revision and count; previous values are read again from history.
+//! A session's id is the log index of its registration. Each write carries a [`SessionTag`]. A session stores a [`Reply`]
+//! for every unacknowledged write; previous values are read again from history.
 //!
 //! Invariants:
-//! 1. The table is a pure function of the log: time is cluster time, order is by id, and nothing is
-//!    looked up in a randomly ordered map.
-//! 2. At most [`OUTSTANDING_MAX`] writes per session, at most [`SESSIONS_MAX`] sessions; at that number
-//!    the [`EVICTED`] ones that were idle longest end, so that registering stays cheap. A session idle for
-//!    more than [`IDLE_MAX_MS`] of cluster time ends at the next tick.
-//! 3. An unknown session is an error, never created silently: a retry from one that has ended would be applied twice.
-//! 4. The session of a user is unknown to all others: with its id, which can be guessed, they could use up its numbers.
+//! 1. The table is a pure function of the log: it uses cluster time, and iterates in the order of ids.
+//! 2. There are at most [`OUTSTANDING_MAX`] writes per session and [`SESSIONS_MAX`] sessions. At that limit, the
+//!    [`EVICTED`] least recently used ones are closed together, so that registering stays cheap. A session that is idle
+//!    for more than [`IDLE_MAX_MS`] expires at the next tick.
+//! 3. An unknown session is an error. If it were created implicitly, a retry from an expired one would be applied twice.
+//! 4. A user's session is unknown to all other users, who could otherwise guess its id and use up its sequence numbers.
 //!
-//! On disk (partition `meta`, sequence number = log index) only what changed since the last time is
-//! written, in the last run before a memtable freezes: everything after is replayed from the log.
+//! Changed sessions are written to the `meta` partition only in the last run before a memtable freezes. Later changes are
+//! replayed from the log.
 //!
 //! ```text
 //! "s" | session u64 big-endian    format u8 = 1 | last active ms varint | lowest varint | count varint |
 //!                                 (sequence − lowest varint | kind u8 | two numbers varint)…
-//!                                 format u8 = 2 | owner varint | as format 1      if it belongs to a user
+//!                                 format u8 = 2 | owner varint | as format 1      if a user owns it
 //! "m"                             format u8 = 1 | session changes u64
 //! ```
 //!
-//! The number under "m" has to equal the one in the engine's position: rows that are older than the
-//! position would apply retries twice, so a store where they differ does not start.
+//! The counter under "m" must equal the one in the engine's position, or the store does not open: stale rows would let
+//! retries be applied twice.
 //!
-//! Memory: 24 bytes per remembered write; the worst case (all sessions with all writes outstanding) is
-//! 2.4 GB, a busy client with 256 writes under way takes 6 KiB.
+//! A stored reply takes 24 bytes of memory. That is 6 KiB for a client with 256 writes in flight, and 2.4 GB in the worst
+//! case, with all sessions at their limit.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -39,21 +37,21 @@ use crate::{
     user::{NOBODY, UserId},
 };
 
-/// Most writes a session may have outstanding.
+/// The maximum number of unacknowledged writes in a session.
 pub const OUTSTANDING_MAX: u64 = 1024;
 
-/// Most sessions.
+/// The maximum number of sessions.
 pub const SESSIONS_MAX: usize = 100_000;
 
-/// How many of the longest idle sessions end when there are too many.
+/// The number of least recently used sessions that are evicted at [`SESSIONS_MAX`].
 pub const EVICTED: usize = 1_000;
 
-/// A session idle for longer than this ends, in milliseconds of cluster time.
+/// The idle timeout of a session, in milliseconds of cluster time.
 pub const IDLE_MAX_MS: u64 = 60 * 60 * 1000;
 
-/// The newest format of a session's row that this program reads.
+/// The newest row format that this release reads.
 const NEWEST_FORMAT: u8 = 2;
-/// The one without an owner, which the count of changes has too.
+/// The format of a session without an owner, and of the change counter.
 const FORMAT: u8 = 1;
 
 /// The key of the row that counts the changes.
@@ -61,37 +59,37 @@ pub(crate) const CHANGES_KEY: &[u8] = b"m";
 
 const ROW_PREFIX: u8 = b's';
 
-/// What became of a write.
+/// The stored outcome of a write, from which its response can be rebuilt.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Reply {
     /// A value was stored.
     Written { revision: u64 },
-    /// Keys were removed.
+    /// Keys were deleted.
     Deleted { revision: u64, count: u64 },
     /// The condition did not hold at this revision.
     Refused { revision: u64 },
-    /// A transaction: the store's revision after it, and whether it was the one that made it.
+    /// A transaction was executed. `revision` is the store's afterwards, and its own if it `wrote`.
     Transacted { revision: u64, wrote: bool },
-    /// A lease has begun.
+    /// A lease was granted.
     Leased { lease: u64 },
-    /// There was no such lease; nothing happened.
+    /// The lease does not exist, or could not be granted. Nothing changed.
     NoLease { lease: u64 },
-    /// History was let go of.
+    /// History was compacted.
     Compacted { oldest: u64 },
-    /// It was about a revision that was still to come; nothing happened.
+    /// The requested revision is in the future. Nothing changed.
     Future { requested: u64, current: u64 },
-    /// Users and roles stay as they are, for this reason.
+    /// An access change was rejected, with this code.
     Unchanged { why: u64 },
-    /// It was about a revision that is compacted; nothing happened.
+    /// The requested revision is compacted. Nothing changed.
     Past { requested: u64, oldest: u64 },
-    /// What it would have stored was too large; nothing happened.
+    /// The values to store were too large. Nothing changed.
     TooLarge { bytes: u64 },
-    /// Its response would have been too large; nothing happened. From feature level 4.
+    /// The response would have been too large. Nothing changed. From feature level 4.
     ResponseTooLarge { bytes: u64 },
 }
 
 impl Reply {
-    /// Its kind and two numbers, as a row has them.
+    /// Returns the kind and the two numbers that are stored in a row.
     const fn parts(self) -> (u8, u64, u64) {
         match self {
             Self::Written { revision } => (1, revision, 0),
@@ -128,16 +126,16 @@ impl Reply {
     }
 }
 
-/// What to do with a tagged write.
+/// The result of deduplicating a tagged write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// Apply it, then [`SessionTable::remember`].
+    /// The write is new. Apply it, then call [`SessionTable::remember`].
     New,
-    /// It was applied: answer this.
+    /// The write is a retry, and this is its original reply.
     Repeat(Reply),
     /// The session is unknown.
     Unknown,
-    /// Its number is none that may come now.
+    /// The sequence number is outside the session's window.
     OutOfOrder(&'static str),
 }
 
@@ -145,38 +143,35 @@ pub(crate) enum Verdict {
 struct Session {
     owner: UserId,
     last_active_ms: u64,
-    /// Every lower sequence is acknowledged; the first place of `replies` is this one's.
+    /// The lowest unacknowledged sequence number, which `replies` starts at.
     lowest: u64,
     replies: VecDeque<Option<Reply>>,
     dirty: bool,
 }
 
-/// All sessions.
 #[derive(Debug, Default)]
 pub(crate) struct SessionTable {
     sessions: BTreeMap<u64, Session>,
-    /// Sessions whose row is older than they are.
+    /// Sessions whose stored row is stale.
     dirty: Vec<u64>,
-    /// Sessions that ended since rows were last written.
+    /// Sessions that were closed since the rows were last written.
     ended: Vec<u64>,
-    /// No session was idle before this: most ticks need not look.
+    /// A lower bound on `last_active_ms`, which lets most ticks skip the scan.
     oldest_active_ms: u64,
-    /// How often something changed since the store is there.
+    /// The number of changes over the lifetime of the store.
     changes: u64,
 }
 
 impl SessionTable {
-    /// Open sessions.
     pub(crate) fn len(&self) -> u64 {
         self.sessions.len() as u64
     }
 
-    /// How often something changed since the store is there.
     pub(crate) const fn changes(&self) -> u64 {
         self.changes
     }
 
-    /// Opens the session of this log index, for a user. Returns the sessions that ended for it, by id.
+    /// Opens a session, and returns the sorted ids of any that were evicted for it.
     pub(crate) fn register(&mut self, id: u64, owner: UserId, now_ms: u64) -> Vec<u64> {
         let evicted = if self.sessions.len() >= SESSIONS_MAX {
             let mut by_idleness: Vec<(u64, u64)> =
@@ -207,7 +202,7 @@ impl SessionTable {
         evicted
     }
 
-    /// What to do with a write of `user`. Anything but [`Verdict::New`] and [`Verdict::Repeat`] changes nothing.
+    /// Deduplicates a write by `user`. Only [`Verdict::New`] and [`Verdict::Repeat`] change the table.
     pub(crate) fn check(&mut self, tag: SessionTag, user: UserId, now_ms: u64) -> Verdict {
         let found = self.sessions.get_mut(&tag.session);
         let Some(session) = found.filter(|it| it.owner == NOBODY || it.owner == user) else {
@@ -239,7 +234,7 @@ impl SessionTable {
         }
     }
 
-    /// Remembers what became of a write that was [`Verdict::New`].
+    /// Stores the reply to a write that was [`Verdict::New`].
     pub(crate) fn remember(&mut self, tag: SessionTag, reply: Reply) {
         let Some(session) = self.sessions.get_mut(&tag.session) else { return };
         let Some(at) = place(session, tag.sequence) else { return };
@@ -257,7 +252,7 @@ impl SessionTable {
         }
     }
 
-    /// Ends the sessions that were idle for too long. Returns their ids, rising.
+    /// Closes the sessions that were idle for too long, and returns their sorted ids.
     pub(crate) fn expire(&mut self, now_ms: u64) -> Vec<u64> {
         if now_ms.saturating_sub(self.oldest_active_ms) <= IDLE_MAX_MS {
             return Vec::new();
@@ -284,13 +279,12 @@ impl SessionTable {
         self.changes += ids.len() as u64;
     }
 
-    /// Whether the rows on disk are older than the table.
+    /// Returns whether any stored row is stale.
     pub(crate) fn is_dirty(&self) -> bool {
         !self.dirty.is_empty() || !self.ended.is_empty()
     }
 
-    /// The rows that changed since the last call, as (key, row); no row means the session ended. The
-    /// caller writes all of them in one run.
+    /// Returns the rows that changed since the last call. The caller must write all of them in one run.
     pub(crate) fn take_dirty_rows(&mut self) -> Vec<(Vec<u8>, Option<Vec<u8>>)> {
         if !self.is_dirty() {
             return Vec::new();
@@ -311,7 +305,7 @@ impl SessionTable {
         rows
     }
 
-    /// Takes over a row found in the store at a start.
+    /// Loads a stored row.
     pub(crate) fn load_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
         let mut reader = Reader::new(row);
         let format = take_format(&mut reader, NEWEST_FORMAT)?;
@@ -357,7 +351,7 @@ impl SessionTable {
     }
 }
 
-/// The place of a sequence among a session's replies.
+/// Returns the index of a sequence number in a session's replies.
 fn place(session: &Session, sequence: u64) -> Option<usize> {
     usize::try_from(sequence.checked_sub(session.lowest)?).ok()
 }

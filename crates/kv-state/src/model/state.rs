@@ -1,5 +1,5 @@
-//! The state in numbers: revision, cluster time, state hash. Kept with every published run in the
-//! engine's position, so that a restart finds them together with what they describe.
+//! The scalar part of the state, such as the revision, cluster time and state hash. Every run stores it in the engine's
+//! position, so after a restart it matches the data.
 //!
 //! ```text
 //! extra   format u8 | cluster time in ms u64 | state hash u64 | session changes u64 | sessions u64 | compacted u64
@@ -17,37 +17,36 @@ use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::{jobs::Applied, level::Level};
 
-/// The newest format that this program reads.
+/// The newest format that this release reads.
 const NEWEST_FORMAT: u8 = 3;
 
-/// The revision of a store nobody has written to; the first write makes the next one.
+/// The revision of a new store. The first write creates the next one.
 pub const FIRST_REVISION: u64 = 1;
 
-/// The state in numbers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct State {
     /// The last entry applied.
     pub(crate) pos: LogPos,
     /// The store's revision.
     pub(crate) revision: u64,
-    /// Cluster time in milliseconds (`replica/cluster_clock.rs`); never falls.
+    /// Cluster time in milliseconds. It never decreases.
     pub(crate) cluster_time_ms: u64,
-    /// Chained over every command and what it changed. Equal on all nodes at equal positions.
+    /// A hash chain over every command and its effect. It is equal on all nodes at the same position.
     pub(crate) hash: u64,
-    /// How often the session table changed. Rows of sessions carry it too: see `session`.
+    /// The number of changes to the session table. The session rows store it too, as a consistency check.
     pub(crate) session_changes: u64,
-    /// Open sessions.
+    /// The number of open sessions.
     pub(crate) sessions: u64,
-    /// Everything older than this revision was let go of; 0 at first.
+    /// The compaction revision; 0 before the first compaction.
     pub(crate) compacted: u64,
-    /// What the log and the state may hold.
+    /// The active feature level.
     pub(crate) level: Level,
 }
 
-/// What a command changed, as it enters the state hash.
+/// The effect of a command, as it enters the state hash.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct StateChange {
-    /// Which outcome; never renumbered.
+    /// The outcome code.
     pub(crate) outcome: u64,
     pub(crate) revision: u64,
     pub(crate) count: u64,
@@ -57,7 +56,10 @@ pub(crate) struct StateChange {
     pub(crate) others: u64,
 }
 
-/// The level of the state that stands at a position; that of an engine without one is the first.
+/// Returns the feature level stored in an engine's position. A new engine is at level 1.
+///
+/// # Errors
+/// The position is malformed, or has a newer format.
 pub fn level_of(position: &Position) -> Result<Level, DecodeError> {
     match position.extra.is_empty() {
         true => Ok(Level::ONE),
@@ -66,7 +68,7 @@ pub fn level_of(position: &Position) -> Result<Level, DecodeError> {
 }
 
 impl State {
-    /// The state a store was opened with.
+    /// Decodes the state from an engine's position.
     pub(crate) fn load(position: &Position, data_sequence: u64) -> Result<Self, DecodeError> {
         let mut state = Self {
             pos: LogPos { term: Term(position.term), index: LogIndex(position.index) },
@@ -101,7 +103,7 @@ impl State {
         Ok(state)
     }
 
-    /// What a position carries beside index and term.
+    /// Encodes the fields that the position stores in addition to the index and term.
     pub(crate) fn extra(&self) -> Vec<u8> {
         let Self { cluster_time_ms, hash, session_changes, sessions, compacted, level, .. } = *self;
         let mut extra = Vec::with_capacity(43);
@@ -115,7 +117,7 @@ impl State {
         extra
     }
 
-    /// The same as others see it; what is in tables reaches up to `durable`.
+    /// Returns the public summary. `durable` is the last index that has been flushed.
     pub(crate) fn applied(&self, durable: LogIndex) -> Applied {
         Applied {
             index: self.pos.index,
@@ -129,12 +131,12 @@ impl State {
         }
     }
 
-    /// The oldest revision that can be read.
+    /// Returns the oldest readable revision.
     pub(crate) fn floor(&self) -> u64 {
         self.compacted.max(FIRST_REVISION)
     }
 
-    /// Chains one command and what it changed into the hash.
+    /// Adds a command and its effect to the hash chain.
     pub(crate) fn fold(&mut self, index: LogIndex, body: &[u8], change: &StateChange) {
         let StateChange { outcome, revision, count, create_revision, version, others } = *change;
         let body_hash = xxh3_64_with_seed(body, self.hash);

@@ -21,7 +21,7 @@ use crate::{
     model::{partitions::DATA, row::RowHeader},
 };
 
-/// Most bytes of all listings. The oldest make room: their commands may never have been logged.
+/// The limit on the total size of listings. The oldest are evicted, since their commands may never have been logged.
 const LISTED_BYTES_MAX: usize = 64 << 20;
 const LISTINGS_MAX: usize = 1_024;
 
@@ -33,13 +33,13 @@ pub(crate) struct Listings(Arc<Mutex<VecDeque<Listing>>>);
 #[derive(Debug)]
 pub(crate) struct Listing {
     range: KeyRange,
-    /// The state that it shows.
+    /// The revision at which the keys were listed.
     pub(crate) revision: u64,
-    /// Of each key: how many bytes it shares with the one before, how many follow, these, and its lease.
+    /// For each key: the length of the prefix shared with the previous key, the suffix length, the suffix, and the lease.
     keys: Vec<u8>,
 }
 
-/// Goes through the keys of a listing.
+/// A cursor over the keys of a listing.
 pub(crate) struct Listed<'a> {
     rest: Reader<'a>,
     key: Vec<u8>,
@@ -102,7 +102,7 @@ impl Listing {
 }
 
 impl Listed<'_> {
-    /// The next key, with the lease that it is attached to, or 0.
+    /// Returns the next key and its lease, which is 0 for none.
     pub(crate) fn next(&mut self) -> Result<Option<(&[u8], u64)>, DecodeError> {
         if self.rest.is_empty() {
             return Ok(None);

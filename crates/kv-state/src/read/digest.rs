@@ -1,4 +1,4 @@
-//! Digests of stored rows, by which nodes compare their data (`server/state_checks/`).
+//! Digests of stored rows, which nodes compare to detect divergence.
 //!
 //! A scan covers one *slice*: the rows from a cursor on, up to a fixed number of bytes. The result depends only on the
 //! live rows at the index of the command, not on flushes, compactions or snapshots. All nodes of a feature level must
@@ -55,7 +55,14 @@ const SECTIONS: [Section; 4] = [
 #[derive(Clone, Debug)]
 pub enum Checked {
     /// A report, with this node's state hash right after it.
-    Report { index: u64, hash: u64, check: StateCheck },
+    Report {
+        /// The log index of the command.
+        index: u64,
+        /// The state hash of this node.
+        hash: u64,
+        /// The report.
+        check: StateCheck,
+    },
     /// A request to scan rows.
     Scan(Slice),
 }
@@ -63,6 +70,7 @@ pub enum Checked {
 /// The rows to hash for a [`RowScan`]. It pins their versions until it is dropped.
 #[derive(Clone, Debug)]
 pub struct Slice {
+    /// The command.
     pub scan: RowScan,
     /// The state right after the command.
     pub(crate) view: View,
@@ -85,6 +93,9 @@ impl Slice {
     }
 
     /// Hashes the rows. Blocks on the disk.
+    ///
+    /// # Errors
+    /// A read of the engine failed.
     pub fn digest(&self) -> Result<Digest, Error> {
         self.digest_up_to(SLICE_BYTES)
     }

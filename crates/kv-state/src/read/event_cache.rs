@@ -1,7 +1,7 @@
-//! The last changes, kept in memory for those who watch.
+//! An in-memory cache of the latest watch events.
 //!
-//! A watcher that keeps up is answered from here; one that is further behind from the engine's history. What is kept is
-//! bounded by its bytes, and nothing is kept while nobody has asked for long. Values are shared with the log's entries.
+//! Watchers that keep up are served from here, and the others from the engine's history. The cache is bounded in bytes, and
+//! disabled while there are no watchers. Values share memory with the log entries.
 
 use std::{
     collections::VecDeque,
@@ -16,16 +16,16 @@ use parking_lot::RwLock;
 
 use crate::{keys::matches, read::events};
 
-/// Bytes of changes that are kept.
+/// The capacity of the cache.
 const RECENT_BYTES: usize = 32 << 20;
 
-/// What a change costs beside its keys and values, in bytes.
+/// The cost of an event in addition to its key and values.
 const OVERHEAD_BYTES: usize = 256;
 
-/// After so many publications without a question nobody watches any more.
+/// The number of runs without a read after which the cache is disabled.
 const UNWATCHED: u32 = 20_000;
 
-/// The changes of a run, as long as they are not more than would be kept.
+/// The events of the current run.
 #[derive(Debug, Default)]
 pub(crate) struct Noted {
     changes: Vec<Change>,
@@ -33,7 +33,7 @@ pub(crate) struct Noted {
 }
 
 impl Noted {
-    /// Whether there is room for a value of `bytes` more; it counts as taken.
+    /// Charges a previous value of this size, and returns whether the run still fits in the cache.
     pub(crate) const fn takes(&mut self, bytes: usize) -> bool {
         self.bytes = self.bytes.saturating_add(bytes);
         self.bytes <= RECENT_BYTES
@@ -44,11 +44,11 @@ impl Noted {
     }
 }
 
-/// The last changes of a state. Clones share them.
+/// The latest events. Clones share them.
 #[derive(Clone, Debug)]
 pub(crate) struct Recent {
     ring: Arc<RwLock<Ring>>,
-    /// Publications since somebody asked.
+    /// The number of runs since the last read.
     unwatched: Arc<AtomicU32>,
 }
 
@@ -60,27 +60,27 @@ impl Default for Recent {
 
 #[derive(Debug, Default)]
 struct Ring {
-    /// By rising revision.
+    /// Sorted by revision.
     changes: VecDeque<Change>,
     bytes: usize,
-    /// All changes after this revision are here.
+    /// The cache has all events after this revision.
     complete_after: u64,
     /// The store's revision.
     revision: u64,
 }
 
 impl Recent {
-    /// The state is another one, at `revision`.
+    /// Empties the cache for a state at `revision`.
     pub(crate) fn reset(&self, revision: u64) {
         *self.ring.write() = Ring { complete_after: revision, revision, ..Ring::default() };
     }
 
-    /// Whether changes are to be noted.
+    /// Returns whether the applier should collect events.
     pub(crate) fn is_wanted(&self) -> bool {
         self.unwatched.load(Ordering::Relaxed) < UNWATCHED
     }
 
-    /// These changes are visible to readers now, and the store is at `revision`; `None`: they were not noted.
+    /// Adds the events of a published run that ends at `revision`. `None` means that they were not collected.
     pub(crate) fn publish(&self, noted: Option<Noted>, revision: u64) {
         let Some(Noted { mut changes, .. }) = noted else { return self.reset(revision) };
         changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(events::sort_applied);
@@ -95,13 +95,13 @@ impl Recent {
             && let Some(oldest) = ring.changes.pop_front()
         {
             ring.bytes -= bytes(&oldest);
-            // Others of the same revision may be left: they are not all.
+            // The rest of this revision is incomplete now.
             ring.complete_after = ring.complete_after.max(oldest.revision);
         }
     }
 
-    /// The changes of `ranges` after a revision, and up to which one they are complete: whole revisions, until they are
-    /// more than so many bytes. `None` if something is not here any more.
+    /// Returns the events in `ranges` after a revision, and the revision up to which they are complete. It stops at the
+    /// first revision boundary after `bytes_max`. Returns `None` if some events have been evicted.
     pub(crate) fn after(
         &self,
         after: u64,

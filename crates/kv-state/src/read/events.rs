@@ -66,6 +66,9 @@ impl StateReader {
     }
 
     /// Like [`changes`](Self::changes), with a deadline and with access to the history that `pin` retains.
+    ///
+    /// # Errors
+    /// As [`changes`](Self::changes), and `Timeout`.
     pub fn changes_until(
         &self,
         request: &WatchRequest,

@@ -1,4 +1,4 @@
-//! Everything that the store holds, in the order in which it was written.
+//! Exports all keys, in the order in which they were written.
 
 use bytes::Bytes;
 use kv_types::{KeyRange, KeyValue, WireError};
@@ -6,27 +6,34 @@ use lsm_store::View;
 
 use crate::{read::reader::StateReader, txn::compare};
 
-/// The keys of the store as of one revision. Their values are read one by one.
+/// The keys of the store at one revision. Their values are read on demand.
 #[derive(Debug)]
 pub struct Export {
     reader: StateReader,
     view: View,
+    /// The revision of the export.
     pub revision: u64,
-    /// By revision, and the place in it.
+    /// The keys, sorted by revision and ordinal.
     pub items: Vec<Exported>,
 }
 
+/// A key in an [`Export`].
 #[derive(Debug)]
 pub struct Exported {
+    /// The revision that last modified the key.
     pub revision: u64,
+    /// The index of the put within its revision.
     pub ordinal: u64,
     key: Bytes,
-    /// What `measure` said of it.
+    /// The size that `measure` returned.
     pub bytes: usize,
 }
 
 impl StateReader {
-    /// Lists all keys, each with what `measure` says of it.
+    /// Lists all keys, and computes the size of each with `measure`.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn export(&self, measure: impl Fn(KeyValue) -> usize) -> Result<Export, WireError> {
         let (view, revision) = self.newest();
         let (everything, mut items) = (KeyRange { start: Bytes::new(), end: None }, Vec::new());
@@ -46,7 +53,10 @@ impl StateReader {
 }
 
 impl Export {
-    /// The key at a place among the items.
+    /// Reads the item at an index of [`Export::items`], or returns `None` past the end.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn read(&self, place: usize) -> Result<Option<KeyValue>, WireError> {
         let Some(item) = self.items.get(place) else { return Ok(None) };
         let row = compare::row(&self.view, &item.key);

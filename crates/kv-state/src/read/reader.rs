@@ -1,8 +1,7 @@
 //! [`StateReader`]: reads of the applied state, from any thread, without waiting for the applier.
 //!
-//! A read takes a view of the engine (which shares no lock with the applier's work) and is answered from
-//! that one view: revision and data belong together. How fresh it has to be is the caller's concern: wait
-//! until the applied index is what the read needs, *then* call, since an earlier view may lack that entry.
+//! Each read uses one view of the engine, so its revision and data are consistent, and it shares no lock with the applier.
+//! Freshness is up to the caller, which must wait for the required index to be applied *before* it calls.
 
 use std::{ops::Bound, sync::Arc, time::Instant};
 
@@ -27,13 +26,13 @@ use crate::{
     read::{delete_prefetch::Listings, event_cache::Recent, response_size},
 };
 
-/// What an item of a page costs beside its key and value, in bytes.
+/// The cost of an item in addition to its key and value.
 pub(crate) const ITEM_OVERHEAD_BYTES: usize = 48;
 
-/// A value of this length is shared with the engine, not copied.
+/// The size from which a value is shared with the engine instead of copied.
 const SHARED_BYTES: usize = 4096;
 
-/// Copies of many small things, in few allocations.
+/// An arena that copies many small slices into few allocations.
 #[derive(Default)]
 struct Copies(BytesMut);
 
@@ -86,17 +85,17 @@ impl StateReader {
         }
     }
 
-    /// Users and roles.
+    /// Returns the applied users and roles.
     pub const fn access(&self) -> &LiveAccess {
         &self.access
     }
 
-    /// Lists the keys of large ranges before they are deleted.
+    /// Returns the listings of large ranges that are about to be deleted.
     pub(crate) const fn listings(&self) -> &Listings {
         &self.listings
     }
 
-    /// The state in numbers, as readers see it now: index, revision and hash belong together.
+    /// Returns a consistent summary of the state that readers currently see.
     #[must_use]
     #[expect(clippy::missing_panics_doc, reason = "the proof stands with the expectation")]
     pub fn applied(&self) -> Applied {
@@ -107,13 +106,13 @@ impl StateReader {
         state.applied(LogIndex(store.durable_position().index))
     }
 
-    /// The engine that holds the state now.
+    /// Returns the current engine.
     pub fn engine(&self) -> Arc<lsm_store::Store> {
         Arc::clone(&self.store.now())
     }
 
-    /// Reads one key, as of now or of a revision. Says nothing about consistency: the caller has waited
-    /// until [`Applied::index`] or [`Applied::revision`] is what it needs. May read from disk.
+    /// Reads one key at the current or a past revision. This may block on the disk. For consistency, the caller must
+    /// first wait for the required [`Applied::index`] or [`Applied::revision`].
     ///
     /// # Errors
     /// `Compacted`, `FutureRevision`, `Storage`.
@@ -126,7 +125,7 @@ impl StateReader {
         })
     }
 
-    /// The same of now, unless it might have to wait for the disk.
+    /// Like [`get`](Self::get), but returns `None` for a past revision or if the read might block on the disk.
     pub fn get_in_memory(&self, request: &GetRequest) -> Option<Answer> {
         if request.revision.is_some() {
             return None;
@@ -150,7 +149,10 @@ impl StateReader {
         self.range_until(request, None)
     }
 
-    /// The same, as long as it does not take longer than `until`.
+    /// Like [`range`](Self::range), with a deadline.
+    ///
+    /// # Errors
+    /// As [`StateReader::get`], and `Timeout`.
     pub fn range_until(&self, request: &RangeRequest, until: Option<Instant>) -> Answer {
         let At { view, revision } = self.at(request.revision)?;
         let RangeRequest { ref range, limit, reverse, projection, .. } = *request;
@@ -216,7 +218,10 @@ impl StateReader {
         Ok(Response::Page { revision, items, more })
     }
 
-    /// The keys that hang on a lease, in their order.
+    /// Returns the sorted keys that are attached to a lease.
+    ///
+    /// # Errors
+    /// `Storage`.
     pub fn keys_of_lease(&self, lease: u64) -> Result<Vec<Bytes>, WireError> {
         let prefix = attachment(lease, b"");
         let view = self.store.now().view();
@@ -232,7 +237,7 @@ impl StateReader {
         Ok(keys)
     }
 
-    /// Looks at the clock at each `STEPS`th step.
+    /// Checks the deadline on every `STEPS`th step.
     pub(crate) fn check_time(&self, until: Option<Instant>, step: u64) -> Result<(), WireError> {
         const STEPS: u64 = 256;
         match until {
@@ -243,7 +248,7 @@ impl StateReader {
         }
     }
 
-    /// The key as of `revision`, which has been applied and is still in the engine.
+    /// Reads a key at an applied revision that the engine still has.
     pub(crate) fn get_at(&self, key: &Bytes, revision: u64) -> Result<Option<KeyValue>, WireError> {
         Ok(self.row_in(&self.past(revision)?, key)?.map(|row| row.key_value(key.clone())))
     }
@@ -271,19 +276,19 @@ impl StateReader {
         Ok(At { view: self.past(requested)?, revision: requested })
     }
 
-    /// The state as of a revision that can be read.
+    /// Returns a view at a revision that clients may read.
     pub(crate) fn view_of(&self, revision: u64) -> Result<View, WireError> {
         self.at(Some(revision)).map(|at| at.view)
     }
 
-    /// The newest state, and its revision.
+    /// Returns the newest view and its revision.
     pub(crate) fn newest(&self) -> (View, u64) {
         let view = self.store.now().view();
         let revision = view.sequence(DATA).0.max(FIRST_REVISION);
         (view, revision)
     }
 
-    /// The state as of a revision that was applied, if the engine has it still: for a moment longer than it may be read.
+    /// Returns a view at an applied revision. It ignores the compaction revision, which the engine learns slightly later.
     pub(crate) fn past(&self, revision: u64) -> Result<View, WireError> {
         let store = self.store.now();
         let newest = store.view();
@@ -298,7 +303,7 @@ impl StateReader {
         })
     }
 
-    /// The oldest revision that can be read.
+    /// Returns the oldest readable revision.
     pub(crate) fn floor(&self, view: &View) -> Result<u64, WireError> {
         let state = State::load(view.position(), view.sequence(DATA).0);
         state.map(|state| state.floor()).map_err(|error| self.storage(&error))
@@ -314,7 +319,7 @@ impl StateReader {
     }
 }
 
-/// The bytes of an answer that are not bounded by its type. What is within a transaction's counts for itself.
+/// Returns the size of the keys and values in a response, excluding the results nested in that of a transaction.
 pub fn answer_bytes(response: &Response) -> usize {
     let of = |item: &KeyValue| response_size::item_bytes(&item.key, &item.value);
     match response {

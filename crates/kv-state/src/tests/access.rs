@@ -1,4 +1,4 @@
-//! What a command may do that was permitted when it was taken, and is applied later.
+//! Authorization at apply time, when permissions may have changed since a command was accepted.
 
 use kv_types::{AccessChange, Permission, RESTORE_MARKER, ROOT, Redacted, RestoreMode, Secret};
 

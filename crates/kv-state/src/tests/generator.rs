@@ -1,4 +1,4 @@
-//! Random commands that make sense, with the answers that the model gives.
+//! Generates valid random commands, with the model's responses.
 
 use super::*;
 
@@ -82,7 +82,7 @@ impl Generator {
         }
     }
 
-    /// A lease there is, or now and then one there is not; 0 if there is none.
+    /// Returns an existing lease, occasionally an unknown one, or 0 if there are none.
     fn lease(&mut self) -> u64 {
         let leases: Vec<u64> = self.model.leases.iter().copied().collect();
         if self.rng.chance(1, 20) {
@@ -92,7 +92,7 @@ impl Generator {
         leases.get(at).copied().unwrap_or(0)
     }
 
-    /// One that makes sense: others are never logged.
+    /// Returns a valid transaction. Invalid ones are never logged.
     pub(super) fn transaction(&mut self) -> Transaction {
         loop {
             let transaction = self.any_transaction(2);
@@ -219,7 +219,7 @@ impl Generator {
         Some(SessionTag { session: sessions[at], sequence: *next, lowest_unacknowledged })
     }
 
-    /// The next command and the answer the model gives.
+    /// Returns the next command and the model's response.
     pub(super) fn next(&mut self, index: u64) -> (Logged, Answer) {
         self.time_ms += self.rng.below(20);
         if self.rng.chance(1, 60) {

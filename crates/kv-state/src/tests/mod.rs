@@ -60,7 +60,7 @@ fn open_with(vfs: &MemVfs, boot: u64, memtable_bytes: usize, limits: &Limits) ->
     Applier::open(NODE, store, limits, identity).unwrap()
 }
 
-/// A logged command, and what its caller wants to know.
+/// A client's request, or a tick for `None`, with its timestamp.
 #[derive(Clone, Debug)]
 struct Logged {
     stamp_ms: u64,
@@ -81,7 +81,7 @@ impl Logged {
     }
 }
 
-/// Applies entries `first..`, and returns the answers by index.
+/// Applies `count` entries from index `first`, and returns the responses by index.
 fn apply(
     applier: &mut Applier,
     log: &[Logged],
@@ -228,7 +228,7 @@ fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
         let mut next = 1;
         while next <= 200 {
             let count = (1 + generator.rng.below(12)).min(201 - next);
-            // Ranges of commands that come now or later: meanwhile their keys change, and history is let go.
+            // List the range of an upcoming command. Its keys may change, and history may be compacted, before it is applied.
             let ahead = usize::try_from(next + generator.rng.below(20)).unwrap().min(log.len());
             if let Some(WriteRequest { operation: WriteOperation::DeleteRange { range }, .. }) =
                 log.get(ahead - 1).and_then(|logged| logged.request.as_ref())
@@ -281,7 +281,7 @@ fn a_crash_at_any_point_of_apply_and_a_replay_give_the_same_state() {
                     Ok(answers) => {
                         for (index, answer) in answers {
                             let model = &expected[usize::try_from(index - 1).unwrap()];
-                            // A flush may have met the crash, and what an answer shows is read after it.
+                            // The crash may have hit a flush, and the response is read from the engine afterwards.
                             let is_lost = vfs.has_stopped()
                                 && matches!(answer, Err(WireError::Storage { .. }));
                             assert!(
@@ -308,7 +308,7 @@ fn a_crash_at_any_point_of_apply_and_a_replay_give_the_same_state() {
             applied.durable = reference.durable;
             assert_eq!(applied, reference, "{context}");
             if vfs.has_stopped() {
-                // It was in a flush after the last answer: there is no disk to read from.
+                // The crash hit a flush after the last response, so the disk is gone.
                 continue;
             }
             check_reads(&mut generator, &applier.reader(), &context);
@@ -375,7 +375,7 @@ fn history_below_the_floor_is_refused_by_naming_the_floor() {
     assert_eq!(get(&reader, 2), refused, "below the floor");
     assert!(get(&reader, 3).is_ok(), "at the floor");
 
-    // A retry of the first write: it was applied, but what was there before is gone.
+    // Retry the first write, whose previous value has been compacted.
     let (_, answer) = apply(&mut applier, &log, 6, 1).unwrap().remove(0);
     let Err(WireError::OutcomeUnknown { reason, .. }) = answer else { panic!("{answer:?}") };
     assert!(reason.starts_with("applied at revision 2"), "{reason}");

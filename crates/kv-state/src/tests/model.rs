@@ -1,4 +1,4 @@
-//! The state machine in its plainest form: everything it was told, kept in maps.
+//! A reference model of the state machine, which keeps everything in maps.
 
 use super::*;
 
@@ -9,7 +9,7 @@ pub(super) struct ModelSession {
     pub(super) answers: BTreeMap<u64, Answer>,
 }
 
-/// What the documentation says, written down in the simplest way.
+/// The simplest implementation of the documented behaviour.
 #[derive(Clone)]
 pub(super) struct Model {
     /// The whole store at each revision, from `oldest` on.
@@ -189,7 +189,7 @@ impl Model {
 
     pub(super) fn transact(&mut self, transaction: &Transaction) -> Answer {
         let before = self.now().clone();
-        // Once to see whether it writes, once to know the revision.
+        // The first pass finds out whether it writes, which determines the revision for the second.
         let mut outcome = Transacted { next: before.clone(), writes: false, missing: None };
         self.decide(transaction, &before, self.revision() + 1, &mut outcome);
         if let Some(lease) = outcome.missing {
@@ -216,7 +216,7 @@ impl Model {
         Ok(Response::Transaction { revision, result })
     }
 
-    /// Does one operation after the other, and stops at the first that cannot be done.
+    /// Executes the operations in order, and stops at the first that fails.
     fn play(
         &self,
         transaction: &OrderedTransaction,
@@ -426,7 +426,7 @@ fn read_of(read: &OrderedRead, state: &BTreeMap<Bytes, KeyValue>, revision: u64)
     Response::Page { revision, items, more }
 }
 
-/// What a transaction comes to.
+/// The outcome of a transaction.
 pub(super) struct Transacted {
     pub(super) next: BTreeMap<Bytes, KeyValue>,
     pub(super) writes: bool,

@@ -69,7 +69,7 @@ pub(crate) fn select<'t>(
     Ok(succeeded)
 }
 
-/// Whether all comparisons hold.
+/// Returns whether all comparisons hold.
 pub(crate) fn succeeds(when: &[Compare], before: &impl Before) -> Result<bool, ApplyError> {
     for compare in when {
         if !holds(compare, before)? {
@@ -85,7 +85,7 @@ pub(crate) fn row(before: &impl Before, key: &[u8]) -> Result<Option<Row>, Apply
     row.map_err(|source| ApplyError::Row { what: "a row", source })
 }
 
-/// Goes through the rows of a range until `each` says that it has seen enough.
+/// Visits the rows of a range until `each` returns `false`.
 pub(crate) fn rows(
     before: &impl Before,
     range: &KeyRange,

@@ -1,4 +1,4 @@
-//! [`Spans`]: ranges of keys that do not overlap.
+//! [`Spans`]: a set of disjoint key ranges.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -7,7 +7,7 @@ use kv_types::KeyRange;
 
 use crate::keys::successor;
 
-/// Where each begins, and where it ends; `None`: with the last key.
+/// Maps the start of each range to its end, which is `None` if it is unbounded.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Spans(BTreeMap<Bytes, Option<Bytes>>);
 
@@ -16,14 +16,14 @@ impl Spans {
         self.end_at(key).is_some()
     }
 
-    /// The end of the one that has this key.
+    /// Returns the end of the range that contains `key`.
     fn end_at(&self, key: &[u8]) -> Option<&Option<Bytes>> {
         let before = self.0.range::<[u8], _>((Bound::Unbounded, Bound::Included(key)));
         let (_start, end) = before.into_iter().next_back()?;
         end.as_ref().is_none_or(|end| *key < **end).then_some(end)
     }
 
-    /// Adds a range. Returns the parts of it that were not here.
+    /// Adds a range, and returns the parts of it that were not yet covered.
     pub(crate) fn add(&mut self, range: &KeyRange) -> Vec<KeyRange> {
         let mut parts = Vec::new();
         let mut start = range.start.clone();
@@ -46,7 +46,7 @@ impl Spans {
     }
 }
 
-/// What is left of a range without some of its keys, given in their order.
+/// Splits a range around some of its keys, which must be sorted.
 pub(crate) fn without_keys<'a>(
     range: KeyRange,
     keys: impl Iterator<Item = &'a Bytes>,

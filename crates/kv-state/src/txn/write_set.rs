@@ -1,7 +1,7 @@
 //! [`WriteSet`]: a transaction's buffered writes, visible to its later reads.
 //!
 //! A key has only one version per revision, so nothing can be written until all operations have run. Buffering also lets a
-//! transaction abort without a trace.
+//! transaction abort without side effects.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -196,7 +196,7 @@ impl<'a> WriteSet<'a> {
         self.keys.range::<Bytes, _>(key_bounds(range)).map(|(key, write)| (*key, write))
     }
 
-    /// Goes through the keys of a range, as they are now, until `each` says that it has seen enough.
+    /// Visits the keys of a range, including buffered writes, until `each` returns `false`.
     fn walk(
         &self,
         before: &impl Before,
@@ -229,7 +229,7 @@ impl<'a> WriteSet<'a> {
         Ok(())
     }
 
-    /// How many keys a range has now.
+    /// Counts the keys of a range, including buffered writes.
     pub(crate) fn count(&self, before: &impl Before, range: &KeyRange) -> Result<u64, ApplyError> {
         let mut count = 0;
         self.walk(before, range, |_key, _row| {
@@ -239,7 +239,7 @@ impl<'a> WriteSet<'a> {
         Ok(count)
     }
 
-    /// What a range has now; more than an answer may have is not read to the end.
+    /// Reads a range, including buffered writes. It stops early once the result exceeds the limit for a response.
     pub(crate) fn read(
         &self,
         before: &impl Before,

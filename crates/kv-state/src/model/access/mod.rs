@@ -1,6 +1,6 @@
-//! Users, roles, and who may do what: a pure function of the log, like everything here.
+//! Users, roles and permissions, as a pure function of the log.
 //!
-//! On disk, in the partition `meta`, each row a format (u8 = 1) and then the struct as `postcard` writes it:
+//! Each row in the `meta` partition is a format byte (1), followed by the struct in `postcard` encoding:
 //!
 //! ```text
 //! "a"           settings
@@ -8,8 +8,7 @@
 //! "au" | name   a user
 //! ```
 //!
-//! The *epoch* is the log index of the last change. Whoever checks a request remembers it, and has to look again only if it
-//! has changed.
+//! The *epoch* is the log index of the last change. An authorization stays valid for as long as the epoch is unchanged.
 
 mod backup;
 mod needs;
@@ -39,20 +38,19 @@ pub use crate::command::access_change::check_change;
 pub use crate::level::level_of;
 pub use crate::user::{Author, NOBODY, SUPERUSER, UserId};
 
-/// The newest format of these rows that this program reads, and the one it writes.
+/// The row format that this release writes, and the newest that it reads.
 const FORMAT: u8 = 1;
 
-/// The first byte of all keys here.
+/// The first byte of the keys of these rows.
 pub(crate) const ACCESS_PREFIX: u8 = b'a';
 const ROLE: u8 = b'r';
 const USER: u8 = b'u';
 
-/// Most users, roles, roles of a user, and permissions of a role.
 const USERS_MAX: usize = 10_000;
 const ROLES_MAX: usize = 1_000;
 const ROLES_OF_USER_MAX: usize = 100;
 const PERMISSIONS_MAX: usize = 1_000;
-/// An error names no more than this.
+/// The maximum number of permissions that an error lists.
 const PERMISSIONS_SHOWN: usize = 5;
 
 /// All users and roles.
@@ -73,12 +71,14 @@ struct Settings {
     token_key: Redacted<Vec<u8>>,
 }
 
+/// The stored record of a user.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct User {
+    /// The user's id.
     pub id: UserId,
-    /// Rises whenever all its logins end.
+    /// A counter that invalidates the user's logins when it is incremented.
     pub generation: u32,
-    /// The hash of its password or key; empty if it has none.
+    /// The hash of the password or key; empty if there is none.
     pub secret: Redacted<String>,
     roles: Vec<String>,
 }
@@ -88,7 +88,7 @@ struct Role {
     permissions: Vec<Permission>,
 }
 
-/// Why nothing was changed. The numbers are remembered with sessions and never change.
+/// The reason why a change was rejected. Sessions store the numbers, so they must never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unchanged {
     UserExists = 1,
@@ -122,7 +122,7 @@ impl Unchanged {
         })
     }
 
-    /// For whoever has asked for `change`.
+    /// Returns the error message for `change`.
     pub(crate) fn reason(self, change: &AccessChange) -> String {
         let (user, role) = subjects(change);
         match self {
@@ -164,17 +164,17 @@ impl Default for Access {
 }
 
 impl Access {
-    /// The log index of the last change; 0 if there was none.
+    /// Returns the log index of the last change, or 0 if there was none.
     pub const fn epoch(&self) -> u64 {
         self.settings.epoch
     }
 
-    /// Whether everybody may do only what their roles permit.
+    /// Returns whether authentication is enabled, so that permissions are enforced.
     pub const fn is_enabled(&self) -> bool {
         self.settings.enabled
     }
 
-    /// Whether connections need TLS.
+    /// Returns whether TLS is mandatory.
     pub const fn requires_tls(&self) -> bool {
         self.settings.requires_tls
     }
@@ -189,17 +189,18 @@ impl Access {
         self.is_enabled() && self.token_key().is_empty()
     }
 
+    /// Returns the user with this name.
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name)
     }
 
-    /// The user of this number, and its name.
+    /// Returns the name and the record of the user with this id.
     pub fn user_by_id(&self, id: UserId) -> Option<(&str, &User)> {
         let name = self.names.get(&id)?;
         Some((name, self.users.get(name)?))
     }
 
-    /// What the roles of a user permit.
+    /// Returns the permissions of all roles of a user.
     pub(crate) fn permissions(&self, user: UserId) -> impl Iterator<Item = &Permission> + Clone {
         let roles = self.user_by_id(user).into_iter().flat_map(|(_name, user)| &user.roles);
         roles.flat_map(|role| match built_in(role) {
@@ -208,7 +209,7 @@ impl Access {
         })
     }
 
-    /// Whether a user may do what has this need.
+    /// Returns whether a user has the required permission.
     pub fn permits(&self, user: UserId, need: Need<'_>) -> bool {
         if !self.settings.enabled || user == SUPERUSER {
             return true;
@@ -236,7 +237,7 @@ impl Access {
                 user != NOBODY && self.names.get(&user).is_some_and(|own| own == name)
                     || self.permits(user, Need::Admin)
             }
-            // Only who has all leases can tell whose it is.
+            // Only the applier knows all lease owners, and it checks ownership itself.
             Need::Lease(_) => self.permits(user, Need::Operate),
         }
     }
@@ -262,12 +263,12 @@ impl Access {
         }
     }
 
-    /// The first need of an operation that is not permitted.
+    /// Returns the first permission that an operation requires and the user lacks.
     pub(crate) fn missing<'a>(&self, user: UserId, operation: &'a Operation) -> Option<Need<'a>> {
         needs(operation).into_iter().find(|need| !self.permits(user, *need))
     }
 
-    /// What whoever may not do something is told.
+    /// Returns the error for a user who lacks a permission.
     pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> WireError {
         let name = self.user_by_id(user).map_or("a user that was removed", |(name, _user)| name);
         let range = |keys: Keys<'_>| match keys {
@@ -311,7 +312,7 @@ impl Access {
         WireError::Denied { node, reason: format!("{name} may not {what}"), advice }
     }
 
-    /// As clients are told.
+    /// Returns all users and roles, without secrets.
     pub fn report(&self) -> AccessReport {
         let users = self.users.iter().map(|(name, user)| UserReport {
             name: name.clone(),
@@ -330,7 +331,7 @@ impl Access {
         report
     }
 
-    /// What a change at this log index makes of it, and the rows to write.
+    /// Returns the state after a change at log index `index`, and the rows to write.
     pub(crate) fn changed(
         &self,
         index: u64,
@@ -515,7 +516,7 @@ impl Access {
         }
     }
 
-    /// A role that can be changed.
+    /// Returns a role that is not built in.
     fn own_role(&mut self, role: &str) -> Result<&mut Role, Unchanged> {
         if built_in(role).is_some() {
             return Err(Unchanged::BuiltIn);
@@ -531,7 +532,7 @@ impl Access {
         ([&[ACCESS_PREFIX, ROLE], name.as_bytes()].concat(), self.roles.get(name).map(encode))
     }
 
-    /// Takes over a row found in the store at a start.
+    /// Loads a stored row.
     pub(crate) fn load_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
         let reader = Reader::new(key);
         let name = |name: &[u8]| {
@@ -570,7 +571,7 @@ fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
         .map_err(|_malformed| reader.error("a malformed row of users and roles"))
 }
 
-/// Only hashes are logged ([`check_change`]).
+/// Returns the hash to store. [`check_change`] ensures that no plaintext secret is logged.
 fn stored(secret: &Secret) -> Redacted<String> {
     match secret {
         Secret::Hash(hash) => Redacted::new(hash.clone()),
@@ -578,7 +579,7 @@ fn stored(secret: &Secret) -> Redacted<String> {
     }
 }
 
-/// What a role permits that is always there.
+/// Returns the permissions of a built-in role.
 fn built_in(role: &str) -> Option<&'static [Permission]> {
     const ALL: KeyRange = KeyRange { start: Bytes::new(), end: None };
     static ROOT_MAY: [Permission; 4] =
@@ -593,7 +594,7 @@ fn built_in(role: &str) -> Option<&'static [Permission]> {
     }
 }
 
-/// What is applied, for everybody in the node.
+/// A shared handle to the applied users, roles and lease owners.
 #[derive(Clone, Debug, Default)]
 pub struct LiveAccess(Arc<Live>);
 
@@ -605,16 +606,17 @@ struct Live {
 }
 
 impl LiveAccess {
+    /// Returns the current users and roles.
     pub fn now(&self) -> Arc<Access> {
         self.0.now.load_full()
     }
 
-    /// See [`Access::epoch`].
+    /// Returns the current [`Access::epoch`].
     pub fn epoch(&self) -> u64 {
         self.0.now.load().epoch()
     }
 
-    /// Whose lease it is, as far as this node has applied the log; [`NOBODY`]'s if it does not know it.
+    /// Returns the owner of a lease, or [`NOBODY`] if it has none or this node has not applied its grant.
     pub fn lease_owner(&self, lease: u64) -> UserId {
         self.0.lease_owners.read().get(&lease).copied().unwrap_or(NOBODY)
     }

@@ -1,4 +1,4 @@
-//! What has to be permitted for each operation.
+//! The permissions that each operation requires.
 
 use kv_types::{AccessChange, CompareKeys, Condition, KeyRange, OrderedTransaction, Update};
 
@@ -7,29 +7,35 @@ use crate::command::{
     txn_view::{Part, PutOp, Txn, TxnOp},
 };
 
-/// Keys that somebody wants to read or write.
+/// The keys that a request reads or writes.
 #[derive(Clone, Copy, Debug)]
 pub enum Keys<'a> {
+    /// A single key.
     One(&'a [u8]),
+    /// All keys in a range.
     Range(&'a KeyRange),
 }
 
-/// What has to be permitted for a request.
+/// A permission that a request requires.
 #[derive(Clone, Copy, Debug)]
 pub enum Need<'a> {
-    /// Anything at all.
+    /// Any permission at all.
     Something,
+    /// Read access to these keys.
     Read(Keys<'a>),
+    /// Write access to these keys.
     Write(Keys<'a>),
+    /// The permission to operate the cluster.
     Operate,
+    /// The permission to change users and roles.
     Admin,
-    /// To be this user, or else [`Need::Admin`].
+    /// Being this user, or [`Need::Admin`].
     Identity(&'a str),
-    /// To own this lease, or else [`Need::Operate`].
+    /// Owning this lease, or [`Need::Operate`].
     Lease(u64),
 }
 
-/// Whether all of `keys` are in some of `ranges`, perhaps a part in each.
+/// Returns whether the union of `ranges` contains all of `keys`.
 pub(super) fn covers<'a>(
     ranges: impl Iterator<Item = &'a KeyRange> + Clone,
     keys: Keys<'_>,
@@ -62,11 +68,11 @@ pub(super) fn furthest<'a>(
     ranges.filter(|range| range.contains(key)).max_by_key(|range| (range.end.is_none(), &range.end))
 }
 
-/// Everything that has to be permitted for an operation. What it does to leases is another matter: see `Applier::authorize`.
+/// Returns the permissions that an operation requires. The applier checks its leases separately.
 pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
     let on_one = |key, condition: &Condition| {
         let mut needs = vec![Need::Write(Keys::One(key))];
-        // Whoever is refused is told what the key holds.
+        // The response to a failed condition reveals the value.
         if *condition != Condition::Always {
             needs.push(Need::Read(Keys::One(key)));
         }
@@ -89,7 +95,7 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
         Operation::RaiseRevision { .. } | Operation::Import(_) => vec![Need::Admin],
         Operation::Access(AccessChange::SetSecret { user, .. }) => vec![Need::Identity(user)],
         Operation::Access(_) => vec![Need::Admin],
-        // The leader's own.
+        // Only the leader issues these.
         Operation::Tick
         | Operation::EndLeases { .. }
         | Operation::ExtendLeases { .. }

@@ -1,4 +1,4 @@
-//! Who may do what, and how that is kept.
+//! Permission checks, changes to users and roles, and their persistence.
 
 use super::*;
 
@@ -7,7 +7,7 @@ fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
     KeyRange { start: bytes(start), end: end.map(bytes) }
 }
 
-/// What becomes of a store without users.
+/// Applies `changes` to a store without users.
 fn access(changes: &[AccessChange]) -> Access {
     (1..).zip(changes).fold(Access::default(), |access, (index, change)| {
         access.changed(index, change, Level::FOUR).expect("it is possible").0
@@ -30,7 +30,7 @@ fn enable() -> AccessChange {
     AccessChange::Enable { token_key: vec![7; 32] }
 }
 
-/// Alice is root, ci may read what is from a to e, in two parts, and write b.
+/// Alice is root. The user ci may read from a to e, through two ranges, and write b.
 fn example() -> Access {
     access(&[
         add_user("alice"),
