@@ -55,6 +55,7 @@ pub enum LogJob {
 impl LogJob {
     /// Returns the sequence number that [`LogDone::Persisted`] reports, if the job has one.
     #[must_use]
+    #[inline]
     pub const fn seq(&self) -> Option<PersistSeq> {
         match self {
             Self::Write(write) => Some(write.seq),
@@ -64,6 +65,7 @@ impl LogJob {
     }
 
     /// Returns the number of entries to append.
+    #[inline]
     pub fn entries(&self) -> usize {
         match self {
             Self::Write(write) => write.append.len(),
@@ -73,6 +75,7 @@ impl LogJob {
 
     /// Returns the new ballot, if any.
     #[must_use]
+    #[inline]
     pub const fn ballot(&self) -> Option<Ballot> {
         match self {
             Self::Write(write) => write.ballot,

@@ -21,6 +21,7 @@ pub(crate) fn bounds(range: &KeyRange) -> (Bound<&[u8]>, Bound<&[u8]>) {
 }
 
 /// Returns whether any of `ranges` contains `key`.
+#[inline]
 pub fn matches(ranges: &[KeyRange], key: &[u8]) -> bool {
     ranges.iter().any(|range| range.contains(key))
 }

@@ -73,6 +73,7 @@ impl Level {
 
     /// Returns the newest command version that this level allows.
     #[must_use]
+    #[inline]
     pub const fn command_version(self) -> u8 {
         match self.0 {
             ..=1 => 3,
@@ -84,6 +85,7 @@ impl Level {
 
     /// Returns the level that commands of this version require.
     #[must_use]
+    #[inline]
     pub const fn of_command(version: u8) -> Self {
         match version {
             ..=3 => Self::ONE,
@@ -132,6 +134,7 @@ pub const fn told(newest: Level, in_force: Level) -> Levels {
 
 /// Returns the level that a request requires.
 #[must_use]
+#[inline]
 pub const fn needed(request: &Request) -> Level {
     match request {
         Request::Write(WriteRequest { operation: WriteOperation::Update(_), .. }) => Level::TWO,

@@ -300,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn the_largest_key_and_value_pass_and_one_byte_more_is_named_with_its_limit() {
+    fn key_and_value_limits_are_exact() {
         let limits = Limits::default();
         assert_eq!(limits.check(2, &put(KEY_BYTES_MAX, 1 << 20)), Ok(()), "the largest");
         let error = limits.check(2, &put(1, (1 << 20) + 1)).unwrap_err();
@@ -315,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_with_too_much_in_it_is_refused_by_the_name_of_the_setting() {
+    fn oversized_transaction_names_the_setting() {
         let limits = Limits { transaction_bytes: 5, operations: 2, ..Limits::default() };
         let check = |keys: &[&'static str]| {
             let put = |key: &&'static str| TransactionOperation::Put {
@@ -364,7 +364,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_make_no_sense_are_bad_input() {
+    fn invalid_requests_are_bad_input() {
         let limits = Limits::default();
         let key = Bytes::from_static(b"k");
         let tagged = |session, sequence, lowest_unacknowledged, operation| {

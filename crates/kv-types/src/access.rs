@@ -205,7 +205,7 @@ pub enum AccessChange {
     Restore {
         /// The users, roles and auth state.
         backup: AccessBackup,
-        /// How to apply them.
+        /// The restore mode.
         mode: RestoreMode,
     },
     /// Replaces the token signing key, which invalidates all tokens.
@@ -383,7 +383,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permissions_are_shown_as_people_say_them() {
+    fn permissions_display_readably() {
         let keys = |start: &'static [u8], end: Option<&'static [u8]>| KeyRange {
             start: Bytes::from_static(start),
             end: end.map(Bytes::from_static),
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn no_secret_is_shown() {
+    fn debug_output_hides_secrets() {
         let change = AccessChange::AddUser {
             user: "ci".to_owned(),
             secret: Secret::Password("hunter2".to_owned()),

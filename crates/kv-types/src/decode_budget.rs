@@ -13,9 +13,9 @@ use serde::{
 /// The base budget of a frame, which is more than any node accepts in a transaction.
 const ITEMS: usize = 128 * 1024;
 /// The frame bytes per additional item: about the least that a key and a value take in a large request.
-const BYTES_OF_ITEM: usize = 16;
+const BYTES_PER_ITEM: usize = 16;
 /// The maximum capacity to preallocate from an untrusted length.
-const ROOM_MAX: usize = 256;
+const PREALLOCATED_MAX: usize = 256;
 
 thread_local! {
     /// The remaining budget of the frame being decoded. It is thread-local because serde offers no other place for it.
@@ -24,7 +24,7 @@ thread_local! {
 
 /// Runs `read` with the item budget for a frame of `length` bytes.
 pub fn read_frame<T>(length: usize, read: impl FnOnce() -> T) -> T {
-    LEFT.set(ITEMS + length / BYTES_OF_ITEM);
+    LEFT.set(ITEMS + length / BYTES_PER_ITEM);
     let read = read();
     LEFT.set(usize::MAX);
     read
@@ -49,7 +49,8 @@ impl<'de, T: Deserialize<'de>> Visitor<'de> for Counted<T> {
     }
 
     fn visit_seq<A: SeqAccess<'de>>(self, mut list: A) -> Result<Vec<T>, A::Error> {
-        let mut items = Vec::with_capacity(list.size_hint().unwrap_or_default().min(ROOM_MAX));
+        let mut items =
+            Vec::with_capacity(list.size_hint().unwrap_or_default().min(PREALLOCATED_MAX));
         while let Some(item) = list.next_element()? {
             let left = LEFT.get().checked_sub(1);
             LEFT.set(left.ok_or_else(|| A::Error::custom("more items than its length allows"))?);
@@ -65,7 +66,7 @@ mod tests {
     use crate::{Transaction, TransactionOperation};
 
     #[test]
-    fn a_frame_of_tiny_operations_is_refused_long_before_it_is_read() {
+    fn frame_of_tiny_operations_exceeds_budget() {
         let tiny = |count: usize| {
             let get = TransactionOperation::Get { key: bytes::Bytes::new() };
             let transaction = Transaction { then: vec![get; count], ..Transaction::default() };
@@ -75,6 +76,6 @@ mod tests {
         };
         assert_eq!(tiny(ITEMS), (true, true));
         assert_eq!(tiny(2 * ITEMS), (false, true), "no frame, no limit");
-        assert_eq!(tiny(ITEMS), (true, true), "each frame counts for itself");
+        assert_eq!(tiny(ITEMS), (true, true), "each frame has its own budget");
     }
 }

@@ -238,27 +238,31 @@ mod tests {
     }
 
     #[test]
-    fn every_error_can_be_said_to_a_speaker_of_the_oldest_version() {
+    fn every_error_translates_to_the_oldest_version() {
         let all: Vec<WireError> = (0..=u8::MAX).map_while(error).collect();
         assert!(matches!(all.last(), Some(WireError::LoginRefused { .. })), "{all:?}");
         for error in all {
-            let said = error.clone().for_version(OLDEST_VERSION);
-            assert!(said.since() <= OLDEST_VERSION, "{error:?} becomes {said:?}");
-            assert_eq!(said == error, error.since() <= OLDEST_VERSION, "only if it has to");
+            let translated = error.clone().for_version(OLDEST_VERSION);
+            assert!(translated.since() <= OLDEST_VERSION, "{error:?} becomes {translated:?}");
+            assert_eq!(
+                translated == error,
+                error.since() <= OLDEST_VERSION,
+                "translated only if necessary"
+            );
         }
     }
 
     #[test]
-    fn what_the_cluster_cannot_do_yet_is_refused_with_the_advice_in_its_reason() {
+    fn translated_error_keeps_its_advice() {
         let unsupported = WireError::Unsupported {
             node: 2,
             reason: "node 1 is too old".to_owned(),
             advice: "install release 0.2.0 or newer on it".to_owned(),
         };
         assert_eq!(unsupported.clone().for_version(7), unsupported);
-        let said = unsupported.for_version(6);
+        let translated = unsupported.for_version(6);
         let text = "node 1 is too old: install release 0.2.0 or newer on it";
-        assert_eq!(said.to_string(), text);
-        assert!(matches!(said, WireError::ChangeRefused { node: 2, retry_after_ms: 0, .. }));
+        assert_eq!(translated.to_string(), text);
+        assert!(matches!(translated, WireError::ChangeRefused { node: 2, retry_after_ms: 0, .. }));
     }
 }

@@ -41,17 +41,17 @@ impl<T: Serialize> Serialize for Growing<T> {
 impl<'de, T: DeserializeOwned> Deserialize<'de> for Growing<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let bytes = Bytes::deserialize(deserializer)?;
-        let mut reader = postcard::Deserializer::from_flavor(ZerosBehindTheEnd { left: &bytes });
+        let mut reader = postcard::Deserializer::from_flavor(ZeroPadded { left: &bytes });
         T::deserialize(&mut reader).map(Self).map_err(D::Error::custom)
     }
 }
 
 /// Yields the input, followed by endless zeros.
-struct ZerosBehindTheEnd<'a> {
+struct ZeroPadded<'a> {
     left: &'a [u8],
 }
 
-impl<'de> postcard::de_flavors::Flavor<'de> for ZerosBehindTheEnd<'de> {
+impl<'de> postcard::de_flavors::Flavor<'de> for ZeroPadded<'de> {
     type Remainder = ();
     type Source = ();
 
@@ -103,7 +103,7 @@ mod tests {
     }
 
     #[test]
-    fn fields_can_come_and_both_releases_read_what_the_other_wrote() {
+    fn added_fields_are_compatible_both_ways() {
         let old = Growing(Old { number: 300, text: "x".to_owned() });
         let new = Growing(New {
             number: 300,
@@ -125,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_cut_within_a_field_is_refused() {
+    fn truncated_field_is_rejected() {
         let bytes = postcard::to_allocvec(&Old { number: 1, text: "text".to_owned() }).unwrap();
         let cut = postcard::to_allocvec(&Bytes::copy_from_slice(&bytes[..3])).unwrap();
         assert!(postcard::from_bytes::<Growing<Old>>(&cut).is_err());

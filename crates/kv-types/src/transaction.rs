@@ -105,6 +105,7 @@ pub enum Relation {
 impl Relation {
     /// Returns whether `left` has this relation to `right`.
     #[must_use]
+    #[inline]
     pub fn holds<T: Ord + ?Sized>(self, left: &T, right: &T) -> bool {
         match self {
             Self::Equal => left == right,
@@ -262,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn what_stands_too_deep_is_refused_while_it_is_read_and_leaves_no_trace() {
+    fn decoder_rejects_deep_nesting_and_recovers() {
         for _ in 0..3 {
             let fits = postcard::to_allocvec(&nested(NESTING_MAX)).unwrap();
             assert_eq!(postcard::from_bytes::<Transaction>(&fits).unwrap(), nested(NESTING_MAX));
@@ -288,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn relations_are_those_of_the_key_to_what_is_given() {
+    fn relations_compare_left_to_right() {
         let holds = |left: u64, right: u64| {
             [Relation::Equal, Relation::NotEqual, Relation::Less, Relation::Greater]
                 .map(|relation| relation.holds(&left, &right))

@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn both_ends_speak_the_lower_of_the_two_highest_versions() {
+    fn highest_common_version_is_negotiated() {
         for (one, other, common) in [
             (Versions::UNNAMED, versions(6, 7), Some(6)),
             (versions(6, 7), versions(6, 9), Some(7)),

@@ -15,8 +15,8 @@ use crate::{
     keys::successor,
     level::Level,
     model::{
-        access::{Keys, Need, Unchanged, leases_used},
-        lease::{ATTACHMENT_BYTES, attachment, behind_attachments},
+        access::{Keys, Need, Rejection, leases_used},
+        lease::{ATTACHMENT_BYTES, attachment, attachments_end},
         partitions::{META, write_rows},
         session::Reply,
         state::StateChange,
@@ -44,7 +44,7 @@ impl Applier {
                     let end = Some(successor(RESTORE_MARKER.as_bytes()));
                     let marker = KeyRange { start: RESTORE_MARKER.into(), end };
                     if compare::row(run, &marker.start)?.is_none_or(|row| row.value != *claim) {
-                        return Ok(rejected(Unchanged::NotRestoring));
+                        return Ok(rejected(Rejection::NotRestoring));
                     }
                     self.delete_range(run, slots, &marker)?;
                 }
@@ -83,7 +83,7 @@ impl Applier {
 
     /// Takes one seek per permitted range, however many keys the lease has.
     fn may_write_keys_of(&self, run: &Run, lease: u64) -> Result<bool, ApplyError> {
-        let (first, end) = (attachment(lease, b""), behind_attachments(lease));
+        let (first, end) = (attachment(lease, b""), attachments_end(lease));
         let mut iter = run.iter(META, Bound::Included(&first), Bound::Excluded(&end))?;
         let mut is_valid = iter.seek_to_first()?;
         while is_valid {
@@ -116,7 +116,7 @@ fn accepted(revision: u64) -> Effect {
     Effect::of(change, Some(Reply::Written { revision }))
 }
 
-fn rejected(why: Unchanged) -> Effect {
+fn rejected(why: Rejection) -> Effect {
     let why = why as u64;
     let change =
         StateChange { outcome: outcome::ACCESS_CHANGED, count: why, ..StateChange::default() };

@@ -25,8 +25,8 @@ use crate::{
     apply::{
         auditor::Auditor,
         checks::RecentChecks,
-        chunk::{Placed, Slots, decode, needs_value},
-        response::{Told, fits, key_of},
+        chunk::{LoggedCommand, Slots, decode, needs_value},
+        response::{PendingResponse, key_of, matches_operation},
     },
     apply_error::ApplyError,
     audit::{AppliedCommand, AuditScope},
@@ -40,16 +40,16 @@ use crate::{
         access::{Access, Keys, LiveAccess, Need, leases_used},
         lease::{LeaseNews, LeaseTable},
         live_store::LiveStore,
-        loaded::Loaded,
+        loaded::LoadedState,
         partitions::{DATA, write_rows},
         row::Row,
-        session::{Reply, SessionTable, Verdict},
+        session::{DedupResult, Reply, SessionTable},
         state::{FIRST_REVISION, State, StateChange},
     },
     read::{
         delete_prefetch::Listings,
         digest::Checked,
-        event_cache::{Noted, Recent},
+        event_cache::{EventCache, RunEvents},
         reader::StateReader,
     },
     txn::compare::TxnTrace,
@@ -95,7 +95,7 @@ pub struct Applier {
     sessions: SessionTable,
     pub(crate) leases: LeaseTable,
     /// Lease events that have not been taken yet.
-    pub(crate) lease_news: Vec<LeaseNews>,
+    pub(crate) lease_events: Vec<LeaseNews>,
     pub(crate) access: Arc<Access>,
     /// The copy of `access` that is published to readers.
     pub(crate) live_access: LiveAccess,
@@ -106,9 +106,9 @@ pub struct Applier {
     pub(crate) user: UserId,
     /// Keys of ranges that are about to be deleted.
     pub(crate) listings: Listings,
-    recent: Recent,
+    event_cache: EventCache,
     /// The watch events of the current run; `None` if there are no watchers, or too many events to cache.
-    pub(crate) changes: Option<Noted>,
+    pub(crate) changes: Option<RunEvents>,
     /// The compaction revision that the engine has been given.
     floor: u64,
     /// The file format version that the engine has been given.
@@ -143,14 +143,14 @@ impl Applier {
         identity: IdentityFile,
     ) -> Result<Self, ApplyError> {
         let store = Store::clone(&live.now());
-        let Loaded { state, sessions, leases, access } = Loaded::from(&store)?;
+        let LoadedState { state, sessions, leases, access } = LoadedState::from(&store)?;
         let live_access = LiveAccess::default();
         live_access.publish(Arc::clone(&access));
         live_access.replace_leases(leases.owners());
-        let recent = Recent::default();
-        recent.reset(state.revision);
+        let event_cache = EventCache::default();
+        event_cache.reset(state.revision);
         let reader =
-            StateReader::new(node, live.clone(), recent.clone(), live_access.clone(), limits);
+            StateReader::new(node, live.clone(), event_cache.clone(), live_access.clone(), limits);
         Ok(Self {
             node,
             listings: reader.listings().clone(),
@@ -161,14 +161,14 @@ impl Applier {
             live,
             state,
             sessions,
-            lease_news: leases.all().into(),
+            lease_events: leases.all().into(),
             leases,
             access,
             live_access,
             auditor: Auditor::default(),
             checks: RecentChecks::default(),
             user: NOBODY,
-            recent,
+            event_cache,
             changes: None,
             identity,
             failed: None,
@@ -204,24 +204,24 @@ impl Applier {
                         started => Ok(started?),
                     }
                 };
-                return (self.attempt(flushed), Vec::new());
+                return (self.run_job(flushed), Vec::new());
             }
-            ApplyJob::Adopt { at } => return (self.attempt(|this| this.adopt(at)), Vec::new()),
+            ApplyJob::Adopt { at } => return (self.run_job(|this| this.adopt(at)), Vec::new()),
         };
         if let Some(failure) = &self.failed {
             let reason = failure.reason().to_owned();
-            let answers = self.refuse(waiters, &reason);
-            return (failure.clone(), answers);
+            let responses = self.fail_waiters(waiters, &reason);
+            return (failure.clone(), responses);
         }
         let result = self.apply_and_pin(&entries, &waiters);
         match result {
-            Ok(answers) => {
-                let answers = waiters.into_iter().map(|waiting| waiting.waiter).zip(answers);
-                (ApplyDone::Applied(self.applied()), answers.collect())
+            Ok(responses) => {
+                let responses = waiters.into_iter().map(|waiting| waiting.waiter).zip(responses);
+                (ApplyDone::Applied(self.applied()), responses.collect())
             }
             Err(error) => {
                 let failure = self.fail(&error);
-                (failure, self.refuse(waiters, &error.to_string()))
+                (failure, self.fail_waiters(waiters, &error.to_string()))
             }
         }
     }
@@ -229,7 +229,7 @@ impl Applier {
     /// Returns the lease events since the last call; the first call returns all leases. Pass them to consensus
     /// (`ConsensusInput::Leases`) before the result of the job.
     pub fn take_lease_news(&mut self) -> Vec<LeaseNews> {
-        std::mem::take(&mut self.lease_news)
+        std::mem::take(&mut self.lease_events)
     }
 
     /// Sets which of the commands applied from now on are audited.
@@ -271,13 +271,13 @@ impl Applier {
         failure
     }
 
-    fn refuse<W>(&self, waiters: Vec<ApplyWaiter<W>>, reason: &str) -> Vec<(W, Answer)> {
+    fn fail_waiters<W>(&self, waiters: Vec<ApplyWaiter<W>>, reason: &str) -> Vec<(W, Answer)> {
         let error = WireError::Storage { node: self.node, reason: reason.to_owned() };
         waiters.into_iter().map(|waiting| (waiting.waiter, Err(error.clone()))).collect()
     }
 
     /// Runs a job that has no waiters.
-    fn attempt(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ApplyError>) -> ApplyDone {
+    fn run_job(&mut self, work: impl FnOnce(&mut Self) -> Result<(), ApplyError>) -> ApplyDone {
         if let Some(failure) = &self.failed {
             return failure.clone();
         }
@@ -295,9 +295,9 @@ impl Applier {
             return Err(ApplyError::SnapshotMissing { at, dir });
         };
         let store = self.store.clone().adopt(staged)?;
-        let loaded = Loaded::from(&store)?;
+        let loaded = LoadedState::from(&store)?;
         (self.state, self.sessions, self.leases) = (loaded.state, loaded.sessions, loaded.leases);
-        self.lease_news.extend(self.leases.all());
+        self.lease_events.extend(self.leases.all());
         self.access = loaded.access;
         self.live_access.publish(Arc::clone(&self.access));
         self.live_access.replace_leases(self.leases.owners());
@@ -305,7 +305,7 @@ impl Applier {
         self.formats = store.formats();
         self.store = store.clone();
         self.live.replace(store);
-        self.recent.reset(self.state.revision);
+        self.event_cache.reset(self.state.revision);
         Ok(())
     }
 
@@ -353,7 +353,7 @@ impl Applier {
             self.state.pos.index
         );
         let commands = decode(entries, self.identity.newest_level())?;
-        self.changes = self.recent.is_wanted().then(Noted::default);
+        self.changes = self.event_cache.is_enabled().then(RunEvents::default);
         let mut run = self.begin_run(Position {
             index: last.pos.index.0,
             term: last.pos.term.0,
@@ -361,23 +361,23 @@ impl Applier {
         })?;
         let needs_value = needs_value(&commands, waiters);
         let mut slots = Slots::resolve(&commands, &run, &needs_value, |row| self.as_previous(row))?;
-        let mut told = Vec::with_capacity(waiters.len());
+        let mut pending = Vec::with_capacity(waiters.len());
         let mut waiting = waiters.iter().peekable();
-        for (at, placed) in commands.iter().enumerate() {
-            let waiter = waiting.next_if(|waiter| waiter.index == placed.index);
-            let answer = self.apply_command(
+        for (at, logged) in commands.iter().enumerate() {
+            let waiter = waiting.next_if(|waiter| waiter.index == logged.index);
+            let response = self.apply_command(
                 &mut run,
                 &mut slots,
                 at,
-                placed,
+                logged,
                 waiter.map(|w| w.return_previous),
             )?;
-            told.extend(answer);
+            pending.extend(response);
         }
         assert!(
-            told.len() == waiters.len(),
+            pending.len() == waiters.len(),
             "{} of {} callers wait for entries that are not commands of this chunk",
-            waiters.len() - told.len(),
+            waiters.len() - pending.len(),
             waiters.len()
         );
         self.state.pos = last.pos;
@@ -393,12 +393,12 @@ impl Applier {
         }
         run.publish()?;
         self.auditor.publish();
-        self.recent.publish(self.changes.take(), self.state.revision);
+        self.event_cache.publish(self.changes.take(), self.state.revision);
         // Build the responses before raising the floor: they read history that a compaction in this run may discard.
-        let answers = told.into_iter().map(|told| self.answer(told)).collect();
+        let responses = pending.into_iter().map(|pending| self.response(pending)).collect();
         self.raise_floor()?;
         self.raise_formats()?;
-        Ok(answers)
+        Ok(responses)
     }
 
     fn begin_run(&self, position: Position) -> Result<Run, Error> {
@@ -417,25 +417,26 @@ impl Applier {
         run: &mut Run,
         slots: &mut Slots,
         at: usize,
-        placed: &Placed,
+        logged: &LoggedCommand,
         wants_previous: Option<bool>,
-    ) -> Result<Option<Told>, ApplyError> {
-        let now_ms = self.state.cluster_time_ms.max(placed.stamp_ms);
+    ) -> Result<Option<PendingResponse>, ApplyError> {
+        let now_ms = self.state.cluster_time_ms.max(logged.stamp_ms);
         self.state.cluster_time_ms = now_ms;
-        let Command { author, tag, operation } = &placed.command;
+        let Command { author, tag, operation } = &logged.command;
         self.user = author.map_or(NOBODY, |author| author.user);
         let unauthorized = self.authorize(*author, operation);
-        let wants_previous = wants_previous.map(|it| it && self.may_read_what(*author, operation));
+        let wants_previous =
+            wants_previous.map(|it| it && self.may_read_previous(*author, operation));
         let state = &mut self.state;
         if let Some(tag) = *tag {
             let (outcome, reply, refusal) = match self.sessions.check(tag, self.user, now_ms) {
-                Verdict::New => (0, None, None),
-                Verdict::Repeat(reply) => (outcome::REPEATED, Some(reply), None),
-                Verdict::Unknown => {
+                DedupResult::New => (0, None, None),
+                DedupResult::Repeat(reply) => (outcome::REPEATED, Some(reply), None),
+                DedupResult::Unknown => {
                     let refusal = WireError::SessionExpired { session: tag.session };
                     (outcome::SESSION_UNKNOWN, None, Some(refusal))
                 }
-                Verdict::OutOfOrder(reason) => {
+                DedupResult::OutOfOrder(reason) => {
                     let refusal = WireError::BadSequence {
                         session: tag.session,
                         sequence: tag.sequence,
@@ -446,24 +447,29 @@ impl Applier {
             };
             if outcome != 0 {
                 state.fold(
-                    placed.index,
-                    &placed.body,
+                    logged.index,
+                    &logged.body,
                     &StateChange { outcome, ..StateChange::default() },
                 );
                 return Ok(wants_previous.map(|return_previous| match (reply, refusal) {
                     (Some(_), _) if unauthorized.is_some() => {
                         let reason = "it was applied, but its answer is not permitted any more";
                         let reason = reason.to_owned();
-                        Told::Now(Err(WireError::OutcomeUnknown { node: self.node, reason }))
+                        PendingResponse::Now(Err(WireError::OutcomeUnknown {
+                            node: self.node,
+                            reason,
+                        }))
                     }
-                    (Some(reply), _) if fits(reply, operation) => Told::FromHistory {
-                        reply,
-                        operation: operation.clone(),
-                        return_previous,
-                        trace: TxnTrace::default(),
-                    },
-                    (_, Some(refusal)) => Told::Now(Err(refusal)),
-                    (_, None) => Told::Now(Err(WireError::BadSequence {
+                    (Some(reply), _) if matches_operation(reply, operation) => {
+                        PendingResponse::FromHistory {
+                            reply,
+                            operation: operation.clone(),
+                            return_previous,
+                            trace: TxnTrace::default(),
+                        }
+                    }
+                    (_, Some(refusal)) => PendingResponse::Now(Err(refusal)),
+                    (_, None) => PendingResponse::Now(Err(WireError::BadSequence {
                         session: tag.session,
                         sequence: tag.sequence,
                         reason: "it was another operation before".to_owned(),
@@ -478,14 +484,14 @@ impl Applier {
         };
         if let Some(denied) = unauthorized {
             let change = StateChange { outcome: outcome::DENIED, ..StateChange::default() };
-            self.state.fold(placed.index, &placed.body, &change);
-            return Ok(wants_previous.map(|_| Told::Now(Err(denied))));
+            self.state.fold(logged.index, &logged.body, &change);
+            return Ok(wants_previous.map(|_| PendingResponse::Now(Err(denied))));
         }
         let previous_revision = self.state.revision;
-        self.auditor.begin(placed, &self.access);
+        self.auditor.begin(logged, &self.access);
         let effect = match operation {
             Operation::RegisterSession => {
-                let evicted = self.sessions.register(placed.index.0, self.user, now_ms);
+                let evicted = self.sessions.register(logged.index.0, self.user, now_ms);
                 Effect::of_ids(outcome::REGISTERED, &evicted)
             }
             Operation::Tick => {
@@ -506,7 +512,7 @@ impl Applier {
                 self.transact(run, slots, Txn::Ordered(transaction))?
             }
             Operation::GrantLease { ttl_ms } => {
-                let lease = self.leases.free_id(placed.index.0);
+                let lease = self.leases.free_id(logged.index.0);
                 self.grant(run, lease, *ttl_ms)?
             }
             Operation::GrantLeaseAs { lease, ttl_ms } => self.grant(run, *lease, *ttl_ms)?,
@@ -516,9 +522,9 @@ impl Applier {
             Operation::ExtendLeases { leases } => self.extend_leases(run, leases)?,
             Operation::Compact { revision } => self.compact(*revision),
             Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
-            Operation::RaiseLevel { level, .. } => self.raise_level(run, placed.index.0, *level)?,
+            Operation::RaiseLevel { level, .. } => self.raise_level(run, logged.index.0, *level)?,
             Operation::Update(update) => self.update(run, slots, slots.slot(at), update)?,
-            Operation::Access(change) => self.change_access(run, slots, placed.index.0, change)?,
+            Operation::Access(change) => self.change_access(run, slots, logged.index.0, change)?,
             Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
                 StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
                 None,
@@ -528,32 +534,34 @@ impl Applier {
         if let (Some(tag), Some(reply)) = (*tag, effect.reply) {
             self.sessions.remember(tag, reply);
         }
-        self.state.fold(placed.index, &placed.body, &effect.change);
+        self.state.fold(logged.index, &logged.body, &effect.change);
         if let Operation::Check(check) = *operation {
-            let (index, hash) = (placed.index.0, self.state.hash);
+            let (index, hash) = (logged.index.0, self.state.hash);
             self.checks.push(Checked::Report { index, hash, check });
         }
         Ok(wants_previous.map(|return_previous| {
             let Some(reply) = effect.reply else {
                 if let Operation::RaiseLevel { .. } = operation {
                     let level = self.state.level.get();
-                    return Told::Now(Ok(Response::Admin(AdminResponse::LevelRaised { level })));
+                    return PendingResponse::Now(Ok(Response::Admin(AdminResponse::LevelRaised {
+                        level,
+                    })));
                 }
-                return Told::Now(Ok(Response::Session { id: placed.index.0 }));
+                return PendingResponse::Now(Ok(Response::Session { id: logged.index.0 }));
             };
             if let Reply::Transacted { .. } = reply {
-                return Told::FromHistory {
+                return PendingResponse::FromHistory {
                     reply,
                     operation: operation.clone(),
                     return_previous,
                     trace: effect.trace,
                 };
             }
-            let shown = effect
+            let previous = effect
                 .before
                 .filter(|_row| return_previous || matches!(reply, Reply::Refused { .. }));
-            let shown = shown.map(|row| row.key_value(key_of(operation)));
-            Told::Now(self.answer_now(reply, operation, shown))
+            let previous = previous.map(|row| row.key_value(key_of(operation)));
+            PendingResponse::Now(self.response_from_reply(reply, operation, previous))
         }))
     }
 
@@ -580,7 +588,7 @@ impl Applier {
     }
 
     /// Returns whether the author is still authorized to read the previous value.
-    fn may_read_what(&self, author: Option<Author>, operation: &Operation) -> bool {
+    fn may_read_previous(&self, author: Option<Author>, operation: &Operation) -> bool {
         let is_checked = author.is_some_and(|author| author.epoch == self.access.epoch());
         is_checked
             || operation.on_one_key().is_none_or(|(key, _condition)| {

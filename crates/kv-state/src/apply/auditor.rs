@@ -6,7 +6,7 @@ use kv_types::{AccessChange, Condition, KeyRange, ROOT, RestoreMode, Update};
 use crate::{
     apply::{
         applier::{Applier, Effect},
-        chunk::Placed,
+        chunk::LoggedCommand,
     },
     audit::{Action, AppliedCommand, AuditOutcome, AuditScope, WriteSummary},
     command::{Command, Operation, STAMP_BYTES, origin_of},
@@ -26,20 +26,20 @@ pub(crate) struct Auditor {
 
 impl Auditor {
     /// Starts the record of a command that is about to be executed, if it is in scope.
-    pub(crate) fn begin(&mut self, placed: &Placed, access: &Access) {
+    pub(crate) fn begin(&mut self, logged: &LoggedCommand, access: &Access) {
         if self.scope == AuditScope::Off {
             return;
         }
-        let Some(action) = action_of(&placed.command.operation, self.scope) else { return };
-        let origin = placed.body.get(STAMP_BYTES..).and_then(origin_of);
-        if origin.is_none() && is_internal(&placed.command) {
+        let Some(action) = action_of(&logged.command.operation, self.scope) else { return };
+        let origin = logged.body.get(STAMP_BYTES..).and_then(origin_of);
+        if origin.is_none() && is_internal(&logged.command) {
             return;
         }
-        let user = match placed.command.author.map_or(NOBODY, |author| author.user) {
+        let user = match logged.command.author.map_or(NOBODY, |author| author.user) {
             SUPERUSER => ROOT.to_owned(),
             id => access.user_by_id(id).map_or_else(|| format!("#{id}"), |it| it.0.to_owned()),
         };
-        let (index, outcome) = (placed.index.0, AuditOutcome::Applied);
+        let (index, outcome) = (logged.index.0, AuditOutcome::Applied);
         self.current =
             Some(AppliedCommand { index, user, origin, action, revision: None, outcome });
     }
@@ -105,7 +105,7 @@ impl Applier {
                 AuditOutcome::ConditionFailed
             }
             Some(Reply::Transacted { .. }) | None => AuditOutcome::Applied,
-            Some(reply) => match self.answer_now(reply, operation, None) {
+            Some(reply) => match self.response_from_reply(reply, operation, None) {
                 Ok(_) => AuditOutcome::Applied,
                 Err(error) => AuditOutcome::Rejected(error.to_string()),
             },

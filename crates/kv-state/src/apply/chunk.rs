@@ -14,10 +14,10 @@ use crate::{
 };
 
 /// The number of rows per lookup, which bounds the memory for their values.
-const READ_AT_ONCE: usize = 64;
+const LOOKUP_BATCH: usize = 64;
 
 /// A decoded command with its log entry.
-pub(crate) struct Placed {
+pub(crate) struct LoggedCommand {
     pub(crate) index: LogIndex,
     pub(crate) body: Bytes,
     pub(crate) stamp_ms: u64,
@@ -37,15 +37,15 @@ impl Slots {
     /// Looks up the distinct keys of `commands`. The stored values can be far larger than the chunk, so a row that no
     /// command needs the value of is passed through `kept`, which may drop the value.
     pub(crate) fn resolve(
-        commands: &[Placed],
+        commands: &[LoggedCommand],
         run: &Run,
         needs_value: &[bool],
         mut kept: impl FnMut(Row) -> Row,
     ) -> Result<Self, ApplyError> {
         let mut order: Vec<(&Bytes, usize)> = Vec::with_capacity(commands.len());
-        for (at, placed) in commands.iter().enumerate() {
+        for (at, logged) in commands.iter().enumerate() {
             // Commands on several keys do their own lookups.
-            if let Some((key, _condition)) = placed.command.operation.on_one_key() {
+            if let Some((key, _condition)) = logged.command.operation.on_one_key() {
                 order.push((key, at));
             }
         }
@@ -65,7 +65,7 @@ impl Slots {
         }
         let borrowed: Vec<&[u8]> = keys.iter().map(|key| &**key).collect();
         let mut rows = Vec::with_capacity(keys.len());
-        for (keys, needed) in borrowed.chunks(READ_AT_ONCE).zip(needed.chunks(READ_AT_ONCE)) {
+        for (keys, needed) in borrowed.chunks(LOOKUP_BATCH).zip(needed.chunks(LOOKUP_BATCH)) {
             for (found, needed) in run.multi_get(DATA, keys)?.into_iter().zip(needed) {
                 let row = found.map(|found| Row::decode(&found.value, found.sequence.0));
                 let row = row.transpose();
@@ -91,22 +91,22 @@ impl Slots {
 }
 
 /// Returns for each command whether it uses the current value of its key, or returns it to a waiter.
-pub(crate) fn needs_value<W>(commands: &[Placed], waiters: &[ApplyWaiter<W>]) -> Vec<bool> {
+pub(crate) fn needs_value<W>(commands: &[LoggedCommand], waiters: &[ApplyWaiter<W>]) -> Vec<bool> {
     let mut waiting = waiters.iter().peekable();
-    let needs = commands.iter().map(|placed| {
-        let waiter = waiting.next_if(|waiter| waiter.index == placed.index);
-        let operation = &placed.command.operation;
+    let needs = commands.iter().map(|logged| {
+        let waiter = waiting.next_if(|waiter| waiter.index == logged.index);
+        let operation = &logged.command.operation;
         let Some((_key, condition)) = operation.on_one_key() else { return false };
-        let looks = matches!(operation, Operation::Update(Update { keep_value: true, .. }));
+        let keeps_value = matches!(operation, Operation::Update(Update { keep_value: true, .. }));
         let may_be_refused = !matches!(condition, Condition::Always);
-        let is_shown = waiter.is_some_and(|waiter| waiter.return_previous || may_be_refused);
-        looks || is_shown || matches!(condition, Condition::Value(_))
+        let is_returned = waiter.is_some_and(|waiter| waiter.return_previous || may_be_refused);
+        keeps_value || is_returned || matches!(condition, Condition::Value(_))
     });
     needs.collect()
 }
 
 /// Decodes the commands in `entries`, supporting feature levels up to `newest`.
-pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<Placed>, ApplyError> {
+pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<LoggedCommand>, ApplyError> {
     let mut commands = Vec::with_capacity(entries.len());
     for entry in entries {
         match &entry.body {
@@ -125,7 +125,7 @@ pub(crate) fn decode(entries: &[Entry], newest: Level) -> Result<Vec<Placed>, Ap
                     let (found, release) = (*level, release.clone());
                     return Err(UnknownLevel { found, newest, release }.into());
                 }
-                commands.push(Placed {
+                commands.push(LoggedCommand {
                     index: entry.pos.index,
                     body: body.clone(),
                     stamp_ms,

@@ -12,7 +12,7 @@ use crate::{
     apply_error::ApplyError,
     keys::{bounds, successor},
     model::{
-        lease::{ATTACHMENT_BYTES, LeaseNews, attachment, behind_attachments, lease_key},
+        lease::{ATTACHMENT_BYTES, LeaseNews, attachment, attachments_end, lease_key},
         partitions::{DATA, META, MetaRow, write_meta, write_rows},
         row::Row,
     },
@@ -20,11 +20,11 @@ use crate::{
     txn::compare,
 };
 
-const REMOVED_AT_ONCE: usize = 4_096;
+const DELETE_BATCH: usize = 4_096;
 
 /// The keys that the current command has deleted so far.
 #[derive(Default)]
-pub(crate) struct Removed {
+pub(crate) struct Deleted {
     /// The revision of the deletes; `None` before the first one.
     pub(crate) revision: Option<u64>,
     pub(crate) count: u64,
@@ -40,17 +40,17 @@ impl Applier {
         slots: &mut Slots,
         lease: u64,
     ) -> Result<u64, ApplyError> {
-        let (mut first, next) = (attachment(lease, b""), behind_attachments(lease));
-        let mut removed = Removed::default();
+        let (mut first, next) = (attachment(lease, b""), attachments_end(lease));
+        let mut deleted = Deleted::default();
         loop {
             let mut keys: Vec<Bytes> = Vec::new();
             let mut iter = run.iter(META, Bound::Included(&first), Bound::Excluded(&next))?;
-            let mut there = iter.seek_to_first()?;
-            while there && keys.len() < REMOVED_AT_ONCE {
+            let mut is_valid = iter.seek_to_first()?;
+            while is_valid && keys.len() < DELETE_BATCH {
                 keys.push(Bytes::copy_from_slice(
                     iter.key().get(ATTACHMENT_BYTES..).unwrap_or_default(),
                 ));
-                there = iter.next()?;
+                is_valid = iter.next()?;
             }
             let Some(last) = keys.last() else { break };
             first = attachment(lease, &successor(last));
@@ -63,21 +63,21 @@ impl Applier {
                 };
                 rows.extend(row.map(|row| (key, row)));
             }
-            self.remove(run, slots, &rows, &mut removed)?;
+            self.delete_rows(run, slots, &rows, &mut deleted)?;
         }
         write_meta(run, &[Op::Delete { key: &lease_key(lease) }])?;
         self.leases.end(lease);
-        self.live_access.lease_ends(lease);
-        self.lease_news.push(LeaseNews::Ended { lease });
-        Ok(removed.count)
+        self.live_access.remove_lease(lease);
+        self.lease_events.push(LeaseNews::Ended { lease });
+        Ok(deleted.count)
     }
 
-    pub(crate) fn remove_range(
+    pub(crate) fn delete_keys_in(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
         range: &KeyRange,
-        removed: &mut Removed,
+        deleted: &mut Deleted,
     ) -> Result<(), ApplyError> {
         let mut listing = self.listings.take(range);
         let mut rest = range.clone();
@@ -85,32 +85,32 @@ impl Applier {
             // A listing has no values, so it is usable only once watch events are no longer collected.
             if self.changes.is_none()
                 && let Some(listing) = listing.take()
-                && self.remove_listed(run, slots, &listing, &rest, removed)?
+                && self.delete_listed(run, slots, &listing, &rest, deleted)?
             {
                 return Ok(());
             }
             let mut rows: Vec<(Bytes, Row)> = Vec::new();
             compare::rows(run, &rest, |key, row| {
                 rows.push((Bytes::copy_from_slice(key), self.as_previous(row)));
-                let can_go_on_by_listing = self.changes.is_none() && listing.is_some();
-                rows.len() < REMOVED_AT_ONCE && !can_go_on_by_listing
+                let can_use_listing = self.changes.is_none() && listing.is_some();
+                rows.len() < DELETE_BATCH && !can_use_listing
             })?;
             let Some((last, _row)) = rows.last() else { return Ok(()) };
             rest.start = successor(last);
-            self.remove(run, slots, &rows, removed)?;
+            self.delete_rows(run, slots, &rows, deleted)?;
         }
     }
 
     /// Deletes the `rest` of a listed range. Returns `false`, having done nothing, if the listing is too old.
-    fn remove_listed(
+    fn delete_listed(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
         listing: &Listing,
         rest: &KeyRange,
-        removed: &mut Removed,
+        deleted: &mut Deleted,
     ) -> Result<bool, ApplyError> {
-        let before = self.state.revision - u64::from(removed.revision.is_some());
+        let before = self.state.revision - u64::from(deleted.revision.is_some());
         let wanted = SequenceNumber(listing.revision + 1)..=SequenceNumber(before);
         let (lower, upper) = bounds(rest);
         let mut changed = match run.changes(DATA, wanted, lower, upper) {
@@ -152,28 +152,28 @@ impl Applier {
             if order.is_le() {
                 listed = keys.next().map_err(unreadable)?;
             }
-            if rows.len() == REMOVED_AT_ONCE {
-                self.remove(run, slots, &rows, removed)?;
+            if rows.len() == DELETE_BATCH {
+                self.delete_rows(run, slots, &rows, deleted)?;
                 rows.clear();
             }
         }
-        self.remove(run, slots, &rows, removed)?;
+        self.delete_rows(run, slots, &rows, deleted)?;
         Ok(true)
     }
 
-    /// Deletes keys in the revision of `removed`, which the first delete allocates.
-    pub(crate) fn remove(
+    /// Deletes keys in the revision of `deleted`, which the first delete allocates.
+    pub(crate) fn delete_rows(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
         rows: &[(Bytes, Row)],
-        removed: &mut Removed,
+        deleted: &mut Deleted,
     ) -> Result<(), ApplyError> {
         if rows.is_empty() {
             return Ok(());
         }
         let ops: Vec<Op<'_>> = rows.iter().map(|(key, _row)| Op::Delete { key }).collect();
-        let revision = match removed.revision {
+        let revision = match deleted.revision {
             Some(begun) => {
                 run.apply_more(DATA, &ops)?;
                 begun
@@ -184,18 +184,23 @@ impl Applier {
                 revision
             }
         };
-        removed.revision = Some(revision);
+        deleted.revision = Some(revision);
         self.auditor.count_deleted(rows.len() as u64);
-        removed.count += rows.len() as u64;
-        removed.hash =
-            rows.iter().fold(removed.hash, |hash, (key, _)| xxh3_64_with_seed(key, hash));
-        Ok(write_rows(run, &self.removed(slots, revision, rows))?)
+        deleted.count += rows.len() as u64;
+        deleted.hash =
+            rows.iter().fold(deleted.hash, |hash, (key, _)| xxh3_64_with_seed(key, hash));
+        Ok(write_rows(run, &self.record_deletes(slots, revision, rows))?)
     }
 
     /// Records events and updates the slots for deleted keys. Returns the rows that detach the keys from their leases.
-    fn removed(&mut self, slots: &mut Slots, revision: u64, rows: &[(Bytes, Row)]) -> Vec<MetaRow> {
+    fn record_deletes(
+        &mut self,
+        slots: &mut Slots,
+        revision: u64,
+        rows: &[(Bytes, Row)],
+    ) -> Vec<MetaRow> {
         for (key, row) in rows {
-            self.tell(revision, key, None, Some(row));
+            self.record_event(revision, key, None, Some(row));
             slots.set(key, None);
         }
         rows.iter().filter_map(|(key, row)| detached(key, row.header.lease)).collect()

@@ -15,7 +15,7 @@ use crate::{
     apply::{
         applier::{Applier, Effect, outcome},
         chunk::Slots,
-        delete::Removed,
+        delete::Deleted,
         writes::{Put, no_lease},
     },
     apply_error::ApplyError,
@@ -31,7 +31,7 @@ use crate::{
     read::{reader::answer_bytes, response_size::item_bytes},
     txn::{
         compare::{self, TxnTrace},
-        range_set::{Spans, without_keys},
+        range_set::{RangeSet, without_keys},
         write_set::{AbortReason, Deletion, KeyWrite, WriteSet},
     },
 };
@@ -54,22 +54,22 @@ impl Applier {
         }
 
         let before = self.state.revision;
-        let (mut removed, mut done) = (Removed::default(), Spans::default());
+        let (mut deleted, mut done) = (Deleted::default(), RangeSet::default());
         for deletion in writes.deletions(txn.mode()) {
             match deletion {
                 Deletion::Key(key) => {
                     if let Some(row) = self.previous_row(run, key, &writes.keys[key])? {
                         self.auditor.record_delete(key);
-                        self.remove(run, slots, &[(key.clone(), row)], &mut removed)?;
+                        self.delete_rows(run, slots, &[(key.clone(), row)], &mut deleted)?;
                     }
                 }
                 Deletion::Range { range, named } => {
-                    let earlier = removed.count;
+                    let earlier = deleted.count;
                     for part in unnamed_parts(&writes, done.add(range)) {
-                        self.remove_range(run, slots, &part, &mut removed)?;
+                        self.delete_keys_in(run, slots, &part, &mut deleted)?;
                     }
-                    self.auditor.record_delete_range(range, removed.count - earlier);
-                    trace.deleted_counts.push(removed.count - earlier + named);
+                    self.auditor.record_delete_range(range, deleted.count - earlier);
+                    trace.deleted_counts.push(deleted.count - earlier + named);
                 }
             }
         }
@@ -81,15 +81,15 @@ impl Applier {
         }
         puts.sort_unstable_by_key(|put| put.header.ordinal);
         // A transaction that deletes what it has put takes a revision too, although no key changes.
-        let is_idle = puts.is_empty() && (removed.revision.is_some() || !writes.has_written());
+        let is_idle = puts.is_empty() && (deleted.revision.is_some() || !writes.has_written());
         let others =
-            if is_idle { removed.hash } else { self.commit_puts(run, slots, &puts, &removed)? };
+            if is_idle { deleted.hash } else { self.commit_puts(run, slots, &puts, &deleted)? };
 
         let revision = self.state.revision;
         let change = StateChange {
             outcome: outcome::TRANSACTED,
             revision,
-            count: puts.len() as u64 + removed.count,
+            count: puts.len() as u64 + deleted.count,
             others,
             version: u64::from(succeeded),
             ..StateChange::default()
@@ -178,11 +178,11 @@ impl Applier {
         run: &mut Run,
         slots: &mut Slots,
         puts: &[Put<'_>],
-        removed: &Removed,
+        deleted: &Deleted,
     ) -> Result<u64, ApplyError> {
-        let revision = removed.revision.unwrap_or_else(|| self.next_revision());
+        let revision = deleted.revision.unwrap_or_else(|| self.next_revision());
         let (mut rows, mut meta, mut hash) =
-            (Vec::with_capacity(puts.len()), Vec::new(), removed.hash);
+            (Vec::with_capacity(puts.len()), Vec::new(), deleted.hash);
         for put in puts {
             meta.append(&mut self.encode_row(put));
             hash = xxh3_64_with_seed(&self.row, hash);
@@ -190,14 +190,14 @@ impl Applier {
         }
         let ops = puts.iter().zip(&rows).map(|(put, row)| Op::Put { key: put.key, value: row });
         let ops: Vec<Op<'_>> = ops.collect();
-        match removed.revision {
+        match deleted.revision {
             Some(_begun) => run.apply_more(DATA, &ops)?,
             None => run.apply(DATA, SequenceNumber(revision), &ops)?,
         }
         write_rows(run, &meta)?;
         for Put { key, value, header, before } in puts {
             let row = Row { header: *header, mod_revision: revision, value: Bytes::clone(value) };
-            self.tell(revision, key, Some(&row), before.as_ref());
+            self.record_event(revision, key, Some(&row), before.as_ref());
             slots.set(key, Some(row));
         }
         Ok(hash)

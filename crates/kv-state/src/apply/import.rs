@@ -65,10 +65,10 @@ impl Applier {
         let Some(revision) = changes.first().map(|change| change.revision) else { return Ok(hash) };
         let (mut rows, mut meta) = (Vec::with_capacity(changes.len()), Vec::<MetaRow>::new());
         for (ordinal, Change { key, now, .. }) in (0..).zip(changes) {
-            let left = compare::row(run, key)?.map_or(0, |row| row.header.lease);
+            let previous_lease = compare::row(run, key)?.map_or(0, |row| row.header.lease);
             let lease = now.as_ref().map_or(0, |now| now.lease);
-            if left != lease {
-                meta.extend(detached(key, left));
+            if previous_lease != lease {
+                meta.extend(detached(key, previous_lease));
                 // An old version may refer to a lease that had already expired in the source.
                 if self.leases.exists(lease) {
                     meta.push((attachment(lease, key), Some(Vec::new())));

@@ -8,13 +8,13 @@ use crate::{
     command::{Operation, txn_view::Txn},
     jobs::Answer,
     limits::TRANSACTION_BYTES_MAX,
-    model::{access::Unchanged, session::Reply},
+    model::{access::Rejection, session::Reply},
     read::response_size,
     txn::compare::TxnTrace,
 };
 
 /// A response, or the inputs for building it after the run.
-pub(crate) enum Told {
+pub(crate) enum PendingResponse {
     Now(Answer),
     /// The response to a transaction or a retry, which is read from history.
     FromHistory {
@@ -34,17 +34,17 @@ pub fn is_response_lost(error: &WireError) -> bool {
 }
 
 impl Applier {
-    pub(crate) fn answer(&self, told: Told) -> Answer {
-        match told {
-            Told::Now(answer) => answer,
-            Told::FromHistory { reply, operation, return_previous, trace } => {
-                self.answer_from_history(reply, &operation, return_previous, &trace)
+    pub(crate) fn response(&self, pending: PendingResponse) -> Answer {
+        match pending {
+            PendingResponse::Now(response) => response,
+            PendingResponse::FromHistory { reply, operation, return_previous, trace } => {
+                self.response_from_history(reply, &operation, return_previous, &trace)
             }
         }
     }
 
     /// Builds a response from the stored reply, reading values as of its revision.
-    fn answer_from_history(
+    fn response_from_history(
         &self,
         reply: Reply,
         operation: &Operation,
@@ -55,7 +55,7 @@ impl Applier {
         if let Reply::Transacted { revision, wrote } = reply {
             let lost = |error| {
                 let is_rejected = !wrote && matches!(error, WireError::TooLarge { .. });
-                if is_rejected { error } else { self.lost_answer(revision, error) }
+                if is_rejected { error } else { self.lost_response(revision, error) }
             };
             if let Some(txn) = Txn::of(operation) {
                 return reader.txn_response(txn, revision, wrote, trace).map_err(lost);
@@ -80,21 +80,21 @@ impl Applier {
             | Reply::TooLarge { .. }
             | Reply::ResponseTooLarge { .. } => None,
         };
-        let shown = match at {
+        let previous = match at {
             Some(at) => self.reader.get_at(&key_of(operation), at),
             None => Ok(None),
         };
-        match (shown, reply) {
-            (Ok(shown), _) => self.answer_now(reply, operation, shown),
+        match (previous, reply) {
+            (Ok(previous), _) => self.response_from_reply(reply, operation, previous),
             (Err(error), Reply::Written { revision } | Reply::Deleted { revision, .. }) => {
-                Err(self.lost_answer(revision, error))
+                Err(self.lost_response(revision, error))
             }
             (Err(error), _) => Err(error),
         }
     }
 
     /// Converts the error for a write that took effect, but whose response cannot be built.
-    fn lost_answer(&self, revision: u64, error: WireError) -> WireError {
+    fn lost_response(&self, revision: u64, error: WireError) -> WireError {
         let reason = if let WireError::Compacted { oldest, .. } = error {
             format!(
                 "{APPLIED} {revision}, but what was there before is compacted; oldest readable is {oldest}"
@@ -109,18 +109,16 @@ impl Applier {
         WireError::OutcomeUnknown { node: self.node, reason }
     }
 
-    pub(crate) fn answer_now(
+    pub(crate) fn response_from_reply(
         &self,
         reply: Reply,
         operation: &Operation,
-        shown: Option<KeyValue>,
+        previous: Option<KeyValue>,
     ) -> Answer {
         Ok(match reply {
-            Reply::Written { revision } => Response::Written { revision, previous: shown },
-            Reply::Deleted { revision, count } => {
-                Response::Deleted { revision, count, previous: shown }
-            }
-            Reply::Refused { revision } => Response::Refused { revision, current: shown },
+            Reply::Written { revision } => Response::Written { revision, previous },
+            Reply::Deleted { revision, count } => Response::Deleted { revision, count, previous },
+            Reply::Refused { revision } => Response::Refused { revision, current: previous },
             Reply::Leased { lease } => {
                 let (Operation::GrantLease { ttl_ms } | Operation::GrantLeaseAs { ttl_ms, .. }) =
                     operation
@@ -132,7 +130,7 @@ impl Applier {
             Reply::Compacted { oldest } => Response::Compacted { oldest },
             Reply::NoLease { lease } => return Err(WireError::LeaseNotFound { lease }),
             Reply::Unchanged { why } => {
-                let known = Unchanged::from_number(why);
+                let known = Rejection::from_number(why);
                 let reason = match (known, operation) {
                     (Some(unchanged), Operation::Access(change)) => unchanged.reason(change),
                     _ => "users and roles were not changed".to_owned(),
@@ -170,7 +168,7 @@ impl Applier {
 }
 
 /// Returns whether `operation` can have produced the stored reply.
-pub(crate) const fn fits(reply: Reply, operation: &Operation) -> bool {
+pub(crate) const fn matches_operation(reply: Reply, operation: &Operation) -> bool {
     match operation {
         Operation::Put { .. } | Operation::RaiseRevision { .. } | Operation::Import(_) => {
             matches!(reply, Reply::Written { .. } | Reply::Refused { .. })

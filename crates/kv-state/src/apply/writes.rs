@@ -10,7 +10,7 @@ use crate::{
     apply::{
         applier::{Applier, Effect, outcome},
         chunk::Slots,
-        delete::Removed,
+        delete::Deleted,
     },
     apply_error::ApplyError,
     level::Level,
@@ -72,7 +72,7 @@ impl Applier {
         run.apply(DATA, SequenceNumber(revision), &[op])?;
         write_rows(run, &meta)?;
         let row = Row { header, mod_revision: revision, value: value.clone() };
-        self.tell(revision, put.key, Some(&row), before.as_ref());
+        self.record_event(revision, put.key, Some(&row), before.as_ref());
         slots.rows[slot] = Some(row);
         Ok(Effect {
             change: StateChange {
@@ -129,7 +129,7 @@ impl Applier {
         let Some(row) = before.clone() else { return Ok(self.deleted(0, 0, None)) };
         self.auditor.record_delete(&slots.keys[slot]);
         let rows = [(slots.keys[slot].clone(), row)];
-        self.remove(run, slots, &rows, &mut Removed::default())?;
+        self.delete_rows(run, slots, &rows, &mut Deleted::default())?;
         Ok(self.deleted(1, 0, before))
     }
 
@@ -139,10 +139,10 @@ impl Applier {
         slots: &mut Slots,
         range: &KeyRange,
     ) -> Result<Effect, ApplyError> {
-        let mut removed = Removed::default();
-        self.remove_range(run, slots, range, &mut removed)?;
-        self.auditor.record_delete_range(range, removed.count);
-        Ok(self.deleted(removed.count, removed.hash, None))
+        let mut deleted = Deleted::default();
+        self.delete_keys_in(run, slots, range, &mut deleted)?;
+        self.auditor.record_delete_range(range, deleted.count);
+        Ok(self.deleted(deleted.count, deleted.hash, None))
     }
 
     pub(crate) fn grant(
@@ -158,8 +158,8 @@ impl Applier {
             return Ok(no_lease(lease));
         }
         let row = self.leases.begin(lease, ttl_ms, self.user);
-        self.live_access.lease_begins(lease, self.user);
-        self.lease_news.push(LeaseNews::Granted { lease, ttl_ms });
+        self.live_access.insert_lease(lease, self.user);
+        self.lease_events.push(LeaseNews::Granted { lease, ttl_ms });
         if self.state.level >= Level::TWO {
             self.extend(run, &[lease])?;
         } else {
@@ -222,7 +222,7 @@ impl Applier {
         }
         write_rows(run, &rows)?;
         let extended = bounds.iter().map(|(lease, _bound)| *lease).collect();
-        self.lease_news.push(LeaseNews::Bounds(bounds));
+        self.lease_events.push(LeaseNews::Bounds(bounds));
         Ok(extended)
     }
 
@@ -266,11 +266,11 @@ impl Applier {
         let lease = put.header.lease;
         self.auditor.record_put(put.key, lease);
         put.header.encode_with(put.value, &mut self.row);
-        let left = put.before.as_ref().map_or(0, |row| row.header.lease);
-        if left == lease {
+        let previous_lease = put.before.as_ref().map_or(0, |row| row.header.lease);
+        if previous_lease == lease {
             return Vec::new();
         }
-        let mut meta: Vec<MetaRow> = detached(put.key, left).into_iter().collect();
+        let mut meta: Vec<MetaRow> = detached(put.key, previous_lease).into_iter().collect();
         if lease > 0 {
             meta.push((attachment(lease, put.key), Some(Vec::new())));
         }
@@ -280,7 +280,7 @@ impl Applier {
     /// Prepares a row that is about to be replaced. It keeps its value only for watch events. Once the values exceed the
     /// event cache, the run stops collecting events.
     pub(crate) fn as_previous(&mut self, row: Row) -> Row {
-        if self.changes.as_mut().is_some_and(|noted| noted.takes(row.value.len())) {
+        if self.changes.as_mut().is_some_and(|events| events.reserve(row.value.len())) {
             return row;
         }
         self.changes = None;
@@ -288,17 +288,17 @@ impl Applier {
     }
 
     /// Queues a watch event.
-    pub(crate) fn tell(
+    pub(crate) fn record_event(
         &mut self,
         revision: u64,
         key: &Bytes,
         now: Option<&Row>,
         before: Option<&Row>,
     ) {
-        if let Some(noted) = &mut self.changes {
+        if let Some(events) = &mut self.changes {
             let show = |row: &Row| row.key_value(key.clone());
             let (now, previous) = (now.map(show), before.map(show));
-            noted.push(Change { revision, key: key.clone(), now, previous });
+            events.push(Change { revision, key: key.clone(), now, previous });
         }
     }
 

@@ -8,6 +8,7 @@ use super::{
 
 /// Returns the timestamp of an entry's body, unless the body is too short.
 #[must_use]
+#[inline]
 pub fn stamp_of(body: &[u8]) -> Option<u64> {
     body.first_chunk().map(|stamp| u64::from_le_bytes(*stamp))
 }
@@ -24,23 +25,27 @@ pub(super) fn kind_of_body(body: &[u8]) -> u8 {
 }
 
 /// Returns whether logging a command twice does no harm: it has a session tag, or only registers a session.
+#[inline]
 pub fn is_retry_safe(command: &[u8]) -> bool {
     let tag = unwrapped(command).get(HEADER_BYTES - TAG_BYTES..HEADER_BYTES);
     kind_of(command) == KIND_REGISTER || tag.is_some_and(|tag| tag.iter().any(|byte| *byte != 0))
 }
 
 /// Returns whether a command is of a kind that may delete keys without naming them.
+#[inline]
 pub fn may_delete_ranges(command: &[u8]) -> bool {
     let kind = kind_of(command);
     [KIND_DELETE_RANGE, KIND_REVOKE_LEASE, KIND_TRANSACTION, KIND_ORDERED].contains(&kind)
 }
 
 /// Returns whether an entry's body is periodic housekeeping, which an idle cluster logs too.
+#[inline]
 pub fn is_tick(body: &[u8]) -> bool {
     matches!(kind_of_body(body), KIND_TICK | KIND_CHECK | KIND_SCAN_ROWS)
 }
 
 /// Returns whether an entry's body may grant, extend or end a lease.
+#[inline]
 pub fn changes_leases(body: &[u8]) -> bool {
     let kind = kind_of_body(body);
     [KIND_GRANT_LEASE, KIND_GRANT_LEASE_AS, KIND_REVOKE_LEASE, KIND_END_LEASES, KIND_EXTEND_LEASES]
@@ -48,6 +53,7 @@ pub fn changes_leases(body: &[u8]) -> bool {
 }
 
 /// Returns the version of the command in an entry's body.
+#[inline]
 pub fn version_of_body(body: &[u8]) -> u8 {
     body.get(STAMP_BYTES).copied().unwrap_or_default()
 }

@@ -238,6 +238,7 @@ pub enum CommandError {
 
 impl Operation {
     /// Returns the key and the condition of an operation on exactly one key.
+    #[inline]
     pub const fn on_one_key(&self) -> Option<(&Bytes, &Condition)> {
         match self {
             Self::Put { key, condition, .. }
@@ -318,29 +319,27 @@ pub fn encode(request: &WriteRequest) -> Bytes {
         }
         WriteOperation::Access(change) => {
             let kind = if level_of(change) < Level::FOUR { KIND_ACCESS } else { KIND_ACCESS_V6 };
-            as_on_the_wire(kind, request.tag, change)
+            encode_wire(kind, request.tag, change)
         }
-        WriteOperation::Ordered(transaction) => {
-            as_on_the_wire(KIND_ORDERED, request.tag, transaction)
-        }
+        WriteOperation::Ordered(transaction) => encode_wire(KIND_ORDERED, request.tag, transaction),
         WriteOperation::GrantLeaseAs { lease, ttl_ms } => {
             let mut out = header(KIND_GRANT_LEASE_AS, request.tag, 16);
             out.put_u64_le(*lease);
             out.put_u64_le(*ttl_ms);
             out.freeze()
         }
-        WriteOperation::Import(import) => as_on_the_wire(KIND_IMPORT, request.tag, import),
+        WriteOperation::Import(import) => encode_wire(KIND_IMPORT, request.tag, import),
     }
 }
 
-fn as_on_the_wire(kind: u8, tag: Option<SessionTag>, body: &impl Serialize) -> Bytes {
-    let body = postcard::to_stdvec(body).expect("numbers, texts and bytes can all be written");
+fn encode_wire(kind: u8, tag: Option<SessionTag>, body: &impl Serialize) -> Bytes {
+    let body = postcard::to_stdvec(body).expect("serializing plain data cannot fail");
     let mut out = header(kind, tag, body.len());
     out.put_slice(&body);
     out.freeze()
 }
 
-fn get_as_on_the_wire<T: DeserializeOwned>(
+fn decode_wire<T: DeserializeOwned>(
     input: &mut Bytes,
     field: &'static str,
 ) -> Result<T, CommandError> {
@@ -390,6 +389,7 @@ fn numbers(kind: u8, leases: &[u64]) -> Bytes {
 
 /// Returns whether the response to a request must include the previous value.
 #[must_use]
+#[inline]
 pub const fn returns_previous(request: &WriteRequest) -> bool {
     match &request.operation {
         WriteOperation::Put { return_previous, .. }
@@ -417,6 +417,7 @@ pub fn tick() -> Bytes {
 }
 
 /// Appends an entry's body to `out`: the timestamp and the command.
+#[inline]
 pub fn stamp_into(cluster_time_ms: u64, command: &[u8], out: &mut BytesMut) {
     out.put_u64_le(cluster_time_ms);
     out.put_slice(command);
@@ -493,15 +494,13 @@ pub fn decode(mut bytes: Bytes) -> Result<Command, CommandError> {
         }
         KIND_CHECK if tag.is_none() => Operation::Check(StateCheck::decode(input)?),
         KIND_SCAN_ROWS if tag.is_none() => Operation::ScanRows(RowScan::decode(input)?),
-        KIND_ACCESS | KIND_ACCESS_V6 => {
-            Operation::Access(get_as_on_the_wire(input, "change of access")?)
-        }
-        KIND_ORDERED => Operation::Ordered(get_as_on_the_wire(input, "transaction")?),
+        KIND_ACCESS | KIND_ACCESS_V6 => Operation::Access(decode_wire(input, "change of access")?),
+        KIND_ORDERED => Operation::Ordered(decode_wire(input, "transaction")?),
         KIND_GRANT_LEASE_AS => Operation::GrantLeaseAs {
             lease: get_u64(input, "lease")?,
             ttl_ms: get_u64(input, "time of a lease")?,
         },
-        KIND_IMPORT => Operation::Import(get_as_on_the_wire(input, "import")?),
+        KIND_IMPORT => Operation::Import(decode_wire(input, "import")?),
         _ => return Err(CommandError::Malformed { field: "kind" }),
     };
     if !input.is_empty() {

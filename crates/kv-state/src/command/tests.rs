@@ -36,7 +36,7 @@ fn golden(kind: u8, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn the_bytes_of_every_command_are_these() {
+fn command_encoding_is_stable() {
     let key = b"\x03\0\0\0key";
     let value = b"\x03\0\0\0val";
     let delete = |condition| {
@@ -130,7 +130,7 @@ fn the_bytes_of_every_command_are_these() {
     ];
     for (command, expected) in cases {
         assert_eq!(command, expected, "the bytes of a command changed");
-        assert!(decode(command.clone()).is_ok(), "{command:?} does not read back");
+        assert!(decode(command.clone()).is_ok(), "{command:?} does not decode");
         for cut in 0..command.len() {
             assert!(
                 decode(command.slice(..cut)).is_err(),
@@ -138,24 +138,24 @@ fn the_bytes_of_every_command_are_these() {
             );
         }
         let longer = [&command[..], &[0]].concat();
-        assert!(decode(Bytes::from(longer)).is_err(), "a byte behind {command:?} was ignored");
+        assert!(decode(Bytes::from(longer)).is_err(), "a byte after {command:?} was ignored");
     }
 }
 
 #[test]
-fn a_stamped_command_reads_back() {
+fn stamped_command_round_trips() {
     let command = encode(&put(Condition::Absent));
     let mut body = BytesMut::new();
     stamp_into(1234, &command, &mut body);
     let body = body.freeze();
-    assert_eq!(body[..8], 1234_u64.to_le_bytes(), "the stamp stands first");
+    assert_eq!(body[..8], 1234_u64.to_le_bytes(), "the timestamp comes first");
     assert_eq!(stamp_of(&body), Some(1234), "the stamp can be read alone");
     let (stamp, read) = decode_stamped(body).unwrap();
     assert_eq!((stamp, read), (1234, decode(command).unwrap()), "nothing is lost");
 }
 
 #[test]
-fn what_the_engine_would_refuse_is_refused_before_it_is_logged() {
+fn validation_enforces_fixed_limits() {
     let put = |key: usize, value: usize| {
         let operation = WriteOperation::Put {
             key: Bytes::from(vec![0; key]),
@@ -179,7 +179,7 @@ fn what_the_engine_would_refuse_is_refused_before_it_is_logged() {
 }
 
 #[test]
-fn what_older_releases_do_not_know_asks_for_a_level() {
+fn newer_commands_require_a_feature_level() {
     let update = Update { key: Bytes::from_static(b"key"), ..Update::default() };
     let operation = WriteOperation::Update(Growing(update));
     let command = encode(&WriteRequest { tag: None, operation });
@@ -195,7 +195,7 @@ fn what_older_releases_do_not_know_asks_for_a_level() {
 }
 
 #[test]
-fn the_next_version_is_refused_by_name() {
+fn unknown_version_is_rejected() {
     let mut bytes = encode(&put(Condition::Always)).to_vec();
     bytes[0] = COMMAND_VERSION + 1;
     let error = decode(Bytes::from(bytes)).unwrap_err();

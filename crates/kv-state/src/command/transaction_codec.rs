@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn every_form_has_its_bytes_and_reads_back() {
+    fn transaction_encoding_is_stable() {
         let compare = |keys, check| Compare { keys, check };
         let key = || CompareKeys::One(Bytes::from_static(b"k"));
         let page = |limit, projection| TransactionOperation::Range {
@@ -367,7 +367,7 @@ mod tests {
     }
 
     #[test]
-    fn two_writes_of_one_key_are_refused_if_both_may_happen() {
+    fn duplicate_writes_are_rejected() {
         let clash = [
             vec![put("a"), put("a")],
             vec![put("a"), delete("a")],
@@ -392,7 +392,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_too_deep_too_much_or_no_key_is_refused() {
+    fn depth_count_and_keys_are_validated() {
         let deep = |levels: u32| {
             (1..levels).fold(vec![put("a")], |inner, _| vec![nested(inner, Vec::new())])
         };

@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_claim_is_durable_and_later_ones_find_it() {
+    fn first_claim_is_durable() {
         let vfs = disk();
         let first = claim(&vfs, 0x41af, 3, 7).unwrap();
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
@@ -368,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn a_level_is_durable_and_refused_by_who_does_not_know_it() {
+    fn level_is_durable_and_stops_older_releases() {
         let vfs = disk();
         let first = claim(&vfs, 5, 3, 7).unwrap();
         let text = || String::from_utf8(vfs.content(Path::new(FILE)).unwrap()).unwrap();
@@ -377,7 +377,7 @@ mod tests {
         vfs.crash(CrashPolicy::LOSE_UNSYNCED, 1);
         assert!(text().starts_with("kv-server identity version 2\n"), "release 0.1.0 refuses it");
         file(&vfs, claim(&vfs, 5, 3, 7).unwrap()).raise_level(Level::ONE).unwrap();
-        assert_eq!(claim(&vfs, 5, 3, 7).unwrap().level, Level::TWO, "it never falls");
+        assert_eq!(claim(&vfs, 5, 3, 7).unwrap().level, Level::TWO, "the level never decreases");
         let dir = Path::new(DIR);
         let older = Identity::claim(&vfs, dir, 5, node(3), 7, Level::ONE).unwrap_err().to_string();
         let expected = format!(
@@ -388,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn another_node_or_cluster_is_refused_in_words_that_help() {
+    fn wrong_node_or_cluster_is_rejected() {
         let vfs = disk();
         claim(&vfs, 0x9c1e, 3, 7).unwrap();
         let error = claim(&vfs, 0x41af, 3, 7).unwrap_err().to_string();
@@ -402,7 +402,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_version_is_refused_by_name_and_every_flipped_bit_is_noticed() {
+    fn newer_version_and_bit_flips_are_detected() {
         let vfs = disk();
         let good = claim(&vfs, 5, 3, 7).unwrap();
         let text = vfs.content(Path::new(FILE)).unwrap();
@@ -430,7 +430,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_while_claiming_leaves_nothing_or_an_identity() {
+    fn claim_is_atomic_across_crashes() {
         for call in 0..12 {
             for policy in CrashPolicy::ALL {
                 let vfs = disk();

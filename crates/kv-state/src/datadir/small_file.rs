@@ -96,14 +96,14 @@ pub fn write(
 /// # Errors
 /// [`SmallFileError::Io`].
 pub fn replace(vfs: &dyn Vfs, path: &Path, bytes: &[u8]) -> Result<(), SmallFileError> {
-    let beside = path.with_extension("new");
-    if vfs.exists(&beside).map_err(io_error("look for", &beside))? {
-        vfs.unlink(&beside).map_err(io_error("remove", &beside))?;
+    let temporary = path.with_extension("new");
+    if vfs.exists(&temporary).map_err(io_error("look for", &temporary))? {
+        vfs.unlink(&temporary).map_err(io_error("remove", &temporary))?;
     }
-    let file = vfs.create_new(&beside).map_err(io_error("create", &beside))?;
-    file.write_all_at(bytes, 0).map_err(io_error("write", &beside))?;
-    file.sync_all().map_err(io_error("sync", &beside))?;
-    vfs.rename(&beside, path).map_err(io_error("rename", &beside))?;
+    let file = vfs.create_new(&temporary).map_err(io_error("create", &temporary))?;
+    file.write_all_at(bytes, 0).map_err(io_error("write", &temporary))?;
+    file.sync_all().map_err(io_error("sync", &temporary))?;
+    vfs.rename(&temporary, path).map_err(io_error("rename", &temporary))?;
     if let Some(dir) = path.parent() {
         vfs.sync_dir(dir).map_err(io_error("sync", dir))?;
     }

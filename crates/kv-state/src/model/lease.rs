@@ -34,7 +34,7 @@ const NEWEST_FORMAT: u8 = 3;
 
 /// A grant or an extension sets the bound this many TTLs ahead. The leader extends a renewed lease before fewer than two
 /// are left: on every sixth renewal, if the client renews after a third of the TTL.
-const BOUND_TIMES: u64 = 4;
+const BOUND_TTLS: u64 = 4;
 
 /// The distance to the next candidate when a client has chosen the id that a new lease would get.
 const ID_STEP: u64 = 1 << 40;
@@ -132,7 +132,7 @@ impl LeaseTable {
     pub(crate) fn load_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), DecodeError> {
         let mut key = Reader::new(key);
         if key.u8()? != LEASE_PREFIX {
-            return Err(key.error("no row of a lease"));
+            return Err(key.error("not a lease row"));
         }
         let lease = u64::from_be_bytes(key.array()?);
         key.finish()?;
@@ -142,7 +142,7 @@ impl LeaseTable {
         let bound_ms = if format > 1 { reader.varint()? } else { 0 };
         let owner = if format > 2 { reader.varint()? } else { 0 };
         let owner = UserId::try_from(owner)
-            .map_err(|_large| reader.error("a user whose number is too large"))?;
+            .map_err(|_large| reader.error("a user id that is too large"))?;
         reader.finish()?;
         self.0.insert(lease, Lease { ttl_ms, bound_ms, owner });
         Ok(())
@@ -166,7 +166,7 @@ impl Lease {
 
 /// Returns the bound of a lease that is granted or extended at cluster time `now_ms`.
 pub const fn bound_from(now_ms: u64, ttl_ms: u64) -> u64 {
-    now_ms + BOUND_TIMES * ttl_ms
+    now_ms + BOUND_TTLS * ttl_ms
 }
 
 /// Returns the log index of the grant, for a lease whose id the store has chosen.
@@ -187,7 +187,7 @@ pub(crate) fn attachment(lease: u64, key: &[u8]) -> Vec<u8> {
 pub(crate) const ATTACHMENT_BYTES: usize = 9;
 
 /// Returns the exclusive upper bound of the [`attachment`]s of a lease.
-pub(crate) fn behind_attachments(lease: u64) -> Vec<u8> {
+pub(crate) fn attachments_end(lease: u64) -> Vec<u8> {
     lease.checked_add(1).map_or_else(|| vec![KEY_PREFIX + 1], |next| attachment(next, b""))
 }
 
@@ -197,7 +197,7 @@ mod tests {
     use crate::model::row::NEWER;
 
     #[test]
-    fn rows_bring_leases_back_and_nonsense_is_refused() {
+    fn lease_rows_round_trip_and_reject_garbage() {
         let mut table = LeaseTable::default();
         let key = lease_key(7);
         let begun = table.begin(7, TTL_MS_MAX, NOBODY);

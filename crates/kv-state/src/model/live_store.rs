@@ -71,6 +71,7 @@ impl StoreHome {
 
 impl LiveStore {
     /// Returns the current engine.
+    #[inline]
     pub fn now(&self) -> Guard<Arc<Store>> {
         self.store.load()
     }

@@ -16,14 +16,14 @@ use crate::{
 };
 
 /// The state that the applier keeps in memory.
-pub(crate) struct Loaded {
+pub(crate) struct LoadedState {
     pub(crate) state: State,
     pub(crate) sessions: SessionTable,
     pub(crate) leases: LeaseTable,
     pub(crate) access: Arc<Access>,
 }
 
-impl Loaded {
+impl LoadedState {
     pub(crate) fn from(store: &Store) -> Result<Self, ApplyError> {
         let mut state = State::load(&store.visible_position(), store.last_sequence(DATA).0)
             .map_err(|source| ApplyError::Row { what: "the position", source })?;
@@ -32,18 +32,18 @@ impl Loaded {
         let mut access = Access::default();
         let (first, beyond) = ([ACCESS_PREFIX], [ACCESS_PREFIX + 1]);
         let mut iter = view.iter(META, Bound::Included(&first), Bound::Excluded(&beyond))?;
-        let mut there = iter.seek_to_first()?;
-        while there {
+        let mut is_valid = iter.seek_to_first()?;
+        while is_valid {
             access
                 .load_row(iter.key(), iter.value())
                 .map_err(|source| ApplyError::Row { what: "a user or a role", source })?;
-            there = iter.next()?;
+            is_valid = iter.next()?;
         }
         // Attachments sort before leases and sessions. They are not loaded, but read on demand.
         let first = [LEASE_PREFIX];
         let mut iter = view.iter(META, Bound::Included(&first), Bound::Unbounded)?;
-        let mut there = iter.seek_to_first()?;
-        while there {
+        let mut is_valid = iter.seek_to_first()?;
+        while is_valid {
             if iter.key().first() == Some(&LEASE_PREFIX) {
                 leases
                     .load_row(iter.key(), iter.value())
@@ -53,7 +53,7 @@ impl Loaded {
                     .load_row(iter.key(), iter.value())
                     .map_err(|source| ApplyError::Row { what: "a session", source })?;
             }
-            there = iter.next()?;
+            is_valid = iter.next()?;
         }
         if sessions.changes() != state.session_changes {
             return Err(ApplyError::SessionsBehind {

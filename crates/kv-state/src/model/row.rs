@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_has_these_bytes_and_reads_back() {
+    fn row_encoding_is_stable() {
         let header = RowHeader { create_revision: 300, version: 2, lease: 0, ordinal: 1 };
         let mut bytes = Vec::new();
         header.encode_with(b"v", &mut bytes);
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_of_another_format_or_a_cut_one_is_refused() {
+    fn unknown_or_truncated_row_is_rejected() {
         for bytes in [&[0_u8, 1, 1, 0, 0][..], &[1, 1, 1], &[]] {
             assert_ne!(RowHeader::decode(bytes).unwrap_err().what, NEWER, "{bytes:?}");
         }

@@ -128,7 +128,7 @@ impl Reply {
 
 /// The result of deduplicating a tagged write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum DedupResult {
     /// The write is new. Apply it, then call [`SessionTable::remember`].
     New,
     /// The write is a retry, and this is its original reply.
@@ -202,21 +202,21 @@ impl SessionTable {
         evicted
     }
 
-    /// Deduplicates a write by `user`. Only [`Verdict::New`] and [`Verdict::Repeat`] change the table.
-    pub(crate) fn check(&mut self, tag: SessionTag, user: UserId, now_ms: u64) -> Verdict {
+    /// Deduplicates a write by `user`. Only [`DedupResult::New`] and [`DedupResult::Repeat`] change the table.
+    pub(crate) fn check(&mut self, tag: SessionTag, user: UserId, now_ms: u64) -> DedupResult {
         let found = self.sessions.get_mut(&tag.session);
         let Some(session) = found.filter(|it| it.owner == NOBODY || it.owner == user) else {
-            return Verdict::Unknown;
+            return DedupResult::Unknown;
         };
         if tag.lowest_unacknowledged > tag.sequence {
-            return Verdict::OutOfOrder("it is below its own lowest unacknowledged write");
+            return DedupResult::OutOfOrder("it is below its own lowest unacknowledged write");
         }
         if tag.sequence < session.lowest {
-            return Verdict::OutOfOrder("its answer was acknowledged before");
+            return DedupResult::OutOfOrder("its answer was acknowledged before");
         }
         let lowest = session.lowest.max(tag.lowest_unacknowledged);
         if tag.sequence - lowest >= OUTSTANDING_MAX {
-            return Verdict::OutOfOrder("more than 1,024 writes are outstanding");
+            return DedupResult::OutOfOrder("more than 1,024 writes are outstanding");
         }
         let forgotten = usize::try_from(lowest - session.lowest)
             .map_or(session.replies.len(), |count| count.min(session.replies.len()));
@@ -228,16 +228,16 @@ impl SessionTable {
             session.dirty = true;
             self.dirty.push(tag.session);
         }
-        match place(session, tag.sequence).and_then(|at| session.replies.get(at)).copied() {
-            Some(Some(reply)) => Verdict::Repeat(reply),
-            Some(None) | None => Verdict::New,
+        match reply_index(session, tag.sequence).and_then(|at| session.replies.get(at)).copied() {
+            Some(Some(reply)) => DedupResult::Repeat(reply),
+            Some(None) | None => DedupResult::New,
         }
     }
 
-    /// Stores the reply to a write that was [`Verdict::New`].
+    /// Stores the reply to a write that was [`DedupResult::New`].
     pub(crate) fn remember(&mut self, tag: SessionTag, reply: Reply) {
         let Some(session) = self.sessions.get_mut(&tag.session) else { return };
-        let Some(at) = place(session, tag.sequence) else { return };
+        let Some(at) = reply_index(session, tag.sequence) else { return };
         if session.replies.len() <= at {
             session.replies.resize(at + 1, None);
         }
@@ -315,14 +315,14 @@ impl SessionTable {
         }
         let mut key = Reader::new(key);
         if key.u8()? != ROW_PREFIX {
-            return Err(key.error("a key of the meta partition that nobody writes"));
+            return Err(key.error("an unknown key in the meta partition"));
         }
         let id = u64::from_be_bytes(key.array()?);
         key.finish()?;
         let owner = if format > 1 { reader.varint()? } else { 0 };
         let mut session = Session {
             owner: UserId::try_from(owner)
-                .map_err(|_large| reader.error("a user whose number is too large"))?,
+                .map_err(|_large| reader.error("a user id that is too large"))?,
             last_active_ms: reader.varint()?,
             lowest: reader.varint()?,
             replies: VecDeque::new(),
@@ -337,7 +337,7 @@ impl SessionTable {
             let at = usize::try_from(offset)
                 .ok()
                 .filter(|at| (*at as u64) < OUTSTANDING_MAX && *at >= session.replies.len())
-                .ok_or_else(|| reader.error("a reply out of place"))?;
+                .ok_or_else(|| reader.error("a reply with an invalid sequence number"))?;
             session.replies.resize(at, None);
             session.replies.push_back(Some(reply));
         }
@@ -352,7 +352,7 @@ impl SessionTable {
 }
 
 /// Returns the index of a sequence number in a session's replies.
-fn place(session: &Session, sequence: u64) -> Option<usize> {
+fn reply_index(session: &Session, sequence: u64) -> Option<usize> {
     usize::try_from(sequence.checked_sub(session.lowest)?).ok()
 }
 
@@ -394,7 +394,7 @@ mod tests {
 
     fn table() -> SessionTable {
         let mut table = SessionTable::default();
-        assert_eq!(table.register(5, NOBODY, 1_000), [0; 0], "nobody has to go");
+        assert_eq!(table.register(5, NOBODY, 1_000), [0; 0], "nothing is evicted");
         table
     }
 
@@ -407,24 +407,24 @@ mod tests {
     }
 
     #[test]
-    fn a_retry_gets_the_first_reply_until_it_is_acknowledged() {
+    fn retry_gets_original_reply_until_acknowledged() {
         let mut table = table();
         for sequence in [1, 3, 2] {
             assert_eq!(
                 table.check(tag(sequence, 1), NOBODY, 2_000),
-                Verdict::New,
+                DedupResult::New,
                 "{sequence}, in any order"
             );
             table.remember(tag(sequence, 1), Reply::Written { revision: sequence });
         }
         let second = Reply::Written { revision: 2 };
-        assert_eq!(table.check(tag(2, 1), NOBODY, 2_000), Verdict::Repeat(second), "a retry");
-        assert_eq!(table.check(tag(4, 3), NOBODY, 2_000), Verdict::New, "acknowledges 1 and 2");
+        assert_eq!(table.check(tag(2, 1), NOBODY, 2_000), DedupResult::Repeat(second), "a retry");
+        assert_eq!(table.check(tag(4, 3), NOBODY, 2_000), DedupResult::New, "acknowledges 1 and 2");
         let retry = table.check(tag(2, 1), NOBODY, 2_000);
-        assert!(matches!(retry, Verdict::OutOfOrder(_)), "an acknowledged one: {retry:?}");
+        assert!(matches!(retry, DedupResult::OutOfOrder(_)), "an acknowledged one: {retry:?}");
         assert_eq!(
             table.check(tag(3, 1), NOBODY, 2_000),
-            Verdict::Repeat(Reply::Written { revision: 3 }),
+            DedupResult::Repeat(Reply::Written { revision: 3 }),
             "kept"
         );
     }
@@ -432,28 +432,43 @@ mod tests {
     #[test]
     fn at_most_1024_writes_are_outstanding() {
         let mut table = table();
-        assert_eq!(table.check(tag(1024, 1), NOBODY, 0), Verdict::New, "the last that fits");
+        assert_eq!(table.check(tag(1024, 1), NOBODY, 0), DedupResult::New, "the last that fits");
         let changes = table.changes();
-        assert!(matches!(table.check(tag(1025, 1), NOBODY, 0), Verdict::OutOfOrder(_)), "one more");
+        assert!(
+            matches!(table.check(tag(1025, 1), NOBODY, 0), DedupResult::OutOfOrder(_)),
+            "one more"
+        );
         assert_eq!(table.changes(), changes, "a refusal changes nothing");
-        assert_eq!(table.check(tag(1025, 2), NOBODY, 0), Verdict::New, "after an acknowledgement");
-        assert_eq!(table.check(tag(1 << 40, 1 << 40), NOBODY, 0), Verdict::New, "a jump is fine");
+        assert_eq!(
+            table.check(tag(1025, 2), NOBODY, 0),
+            DedupResult::New,
+            "after an acknowledgement"
+        );
+        assert_eq!(
+            table.check(tag(1 << 40, 1 << 40), NOBODY, 0),
+            DedupResult::New,
+            "a jump is fine"
+        );
     }
 
     #[test]
-    fn an_hour_of_idleness_ends_a_session_at_the_next_tick_and_not_before() {
+    fn idle_session_expires_after_an_hour() {
         let mut table = table();
         table.register(6, NOBODY, 1_000);
-        assert_eq!(table.check(tag(1, 1), NOBODY, 2_000), Verdict::New, "5 is used");
+        assert_eq!(table.check(tag(1, 1), NOBODY, 2_000), DedupResult::New, "5 is used");
         assert_eq!(table.expire(1_000 + IDLE_MAX_MS), [0; 0], "not yet");
         assert_eq!(table.expire(1_001 + IDLE_MAX_MS), [6], "6 was idle for longer");
         assert_eq!(table.expire(2_000 + IDLE_MAX_MS), [0; 0], "5 not yet");
         assert_eq!(table.expire(2_001 + IDLE_MAX_MS), [5], "now 5 too");
-        assert_eq!(table.check(tag(1, 1), NOBODY, 0), Verdict::Unknown, "never created silently");
+        assert_eq!(
+            table.check(tag(1, 1), NOBODY, 0),
+            DedupResult::Unknown,
+            "never created silently"
+        );
     }
 
     #[test]
-    fn rows_bring_the_table_back_and_only_what_changed_is_written() {
+    fn only_dirty_rows_are_written_and_round_trip() {
         let mut table = table();
         table.register(6, NOBODY, 1_500);
         for (sequence, reply) in [
@@ -461,7 +476,11 @@ mod tests {
             (4, Reply::Deleted { revision: 3, count: 7 }),
             (5, Reply::Refused { revision: 3 }),
         ] {
-            assert_eq!(table.check(tag(sequence, 2), NOBODY, 2_000), Verdict::New, "{sequence}");
+            assert_eq!(
+                table.check(tag(sequence, 2), NOBODY, 2_000),
+                DedupResult::New,
+                "{sequence}"
+            );
             table.remember(tag(sequence, 2), reply);
         }
         let mut loaded = reload(&mut table);
@@ -480,7 +499,7 @@ mod tests {
     }
 
     #[test]
-    fn the_longest_idle_go_when_there_are_too_many() {
+    fn least_recently_used_sessions_are_evicted() {
         let mut table = SessionTable::default();
         for id in 1..=SESSIONS_MAX as u64 {
             assert_eq!(table.register(id, NOBODY, 1_000_000 - id), [0; 0], "{id} fits");
@@ -489,11 +508,11 @@ mod tests {
         assert_eq!(evicted.len(), EVICTED, "a share at once");
         assert_eq!(evicted[EVICTED - 1], SESSIONS_MAX as u64, "the longest idle");
         assert!(evicted.is_sorted(), "by id");
-        assert_eq!(table.len(), (SESSIONS_MAX - EVICTED + 1) as u64, "room again");
+        assert_eq!(table.len(), (SESSIONS_MAX - EVICTED + 1) as u64, "below the limit again");
     }
 
     #[test]
-    fn rows_that_make_no_sense_are_refused() {
+    fn malformed_session_rows_are_rejected() {
         let mut table = table();
         let (key, row) = table.take_dirty_rows().swap_remove(0);
         let row = row.unwrap();
@@ -508,14 +527,18 @@ mod tests {
     }
 
     #[test]
-    fn the_session_of_a_user_is_unknown_to_others() {
+    fn session_is_private_to_its_owner() {
         let mut table = table();
         table.register(6, 3, 1_000);
         let own = SessionTag { session: 6, ..tag(1, 1) };
         for mut table in [reload(&mut table), table] {
-            assert_eq!(table.check(own, 3, 1_000), Verdict::New);
-            assert_eq!(table.check(own, NOBODY, 1_000), Verdict::Unknown);
-            assert_eq!(table.check(tag(1, 1), 3, 1_000), Verdict::New, "it belongs to nobody");
+            assert_eq!(table.check(own, 3, 1_000), DedupResult::New);
+            assert_eq!(table.check(own, NOBODY, 1_000), DedupResult::Unknown);
+            assert_eq!(
+                table.check(tag(1, 1), 3, 1_000),
+                DedupResult::New,
+                "the session has no owner"
+            );
         }
     }
 }

@@ -162,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_numbers_survive_the_position() {
+    fn state_round_trips_through_position() {
         for (level, format, length) in [(Level::ONE, 2, 41), (Level::TWO, 3, 43)] {
             let state = State {
                 pos: LogPos { term: Term(3), index: LogIndex(9) },
@@ -184,7 +184,7 @@ mod tests {
     }
 
     #[test]
-    fn every_part_of_a_change_enters_the_hash() {
+    fn hash_covers_every_field() {
         let fresh = State::load(&Position::default(), 0).unwrap();
         let hash = |index: u64, body: &[u8], change: StateChange| {
             let mut state = fresh;

@@ -19,7 +19,7 @@ use crate::{
     },
     limits::{PAGE_ITEMS_MAX, TRANSACTION_BYTES_MAX},
     model::{
-        lease::{ATTACHMENT_BYTES, attachment, behind_attachments},
+        lease::{ATTACHMENT_BYTES, attachment, attachments_end},
         partitions::META,
     },
     read::{delete_prefetch::Listing, reader::StateReader, response_size::item_bytes},
@@ -291,7 +291,7 @@ impl Meter<'_> {
     fn revoke(&mut self, lease: u64) -> Result<(), WireError> {
         let reader = self.reader;
         let failed = |error| reader.storage(&error);
-        let (first, end) = (attachment(lease, b""), behind_attachments(lease));
+        let (first, end) = (attachment(lease, b""), attachments_end(lease));
         let iter = self.view.iter(META, Bound::Included(&first), Bound::Excluded(&end));
         let mut iter = iter.map_err(failed)?;
         let mut is_valid = iter.seek_to_first().map_err(failed)?;

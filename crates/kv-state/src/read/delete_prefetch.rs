@@ -40,7 +40,7 @@ pub(crate) struct Listing {
 }
 
 /// A cursor over the keys of a listing.
-pub(crate) struct Listed<'a> {
+pub(crate) struct ListingCursor<'a> {
     rest: Reader<'a>,
     key: Vec<u8>,
 }
@@ -75,8 +75,8 @@ impl Listing {
         let options = IterOptions::default().fill_cache(FillCache::Never);
         let mut iter = view.iter_with(DATA, lower, upper, options)?;
         let (mut keys, mut last) = (Vec::new(), Vec::new());
-        let mut there = iter.seek_to_first()?;
-        while there {
+        let mut is_valid = iter.seek_to_first()?;
+        while is_valid {
             let key = iter.key();
             if !visit(key, iter.value()) {
                 return Ok(None);
@@ -91,17 +91,17 @@ impl Listing {
             put_varint(&mut keys, header.lease);
             last.truncate(shared);
             last.extend_from_slice(rest);
-            there = iter.next()?;
+            is_valid = iter.next()?;
         }
         Ok(Some(Self { range: range.clone(), revision: view.sequence(DATA).0, keys }))
     }
 
-    pub(crate) fn keys(&self) -> Listed<'_> {
-        Listed { rest: Reader::new(self.keys.as_slice()), key: Vec::new() }
+    pub(crate) fn keys(&self) -> ListingCursor<'_> {
+        ListingCursor { rest: Reader::new(self.keys.as_slice()), key: Vec::new() }
     }
 }
 
-impl Listed<'_> {
+impl ListingCursor<'_> {
     /// Returns the next key and its lease, which is 0 for none.
     pub(crate) fn next(&mut self) -> Result<Option<(&[u8], u64)>, DecodeError> {
         if self.rest.is_empty() {

@@ -17,26 +17,26 @@ use parking_lot::RwLock;
 use crate::{keys::matches, read::events};
 
 /// The capacity of the cache.
-const RECENT_BYTES: usize = 32 << 20;
+const CACHE_BYTES: usize = 32 << 20;
 
 /// The cost of an event in addition to its key and values.
 const OVERHEAD_BYTES: usize = 256;
 
 /// The number of runs without a read after which the cache is disabled.
-const UNWATCHED: u32 = 20_000;
+const IDLE_RUNS_MAX: u32 = 20_000;
 
 /// The events of the current run.
 #[derive(Debug, Default)]
-pub(crate) struct Noted {
+pub(crate) struct RunEvents {
     changes: Vec<Change>,
     bytes: usize,
 }
 
-impl Noted {
+impl RunEvents {
     /// Charges a previous value of this size, and returns whether the run still fits in the cache.
-    pub(crate) const fn takes(&mut self, bytes: usize) -> bool {
+    pub(crate) const fn reserve(&mut self, bytes: usize) -> bool {
         self.bytes = self.bytes.saturating_add(bytes);
-        self.bytes <= RECENT_BYTES
+        self.bytes <= CACHE_BYTES
     }
 
     pub(crate) fn push(&mut self, change: Change) {
@@ -46,15 +46,15 @@ impl Noted {
 
 /// The latest events. Clones share them.
 #[derive(Clone, Debug)]
-pub(crate) struct Recent {
+pub(crate) struct EventCache {
     ring: Arc<RwLock<Ring>>,
     /// The number of runs since the last read.
-    unwatched: Arc<AtomicU32>,
+    idle_runs: Arc<AtomicU32>,
 }
 
-impl Default for Recent {
+impl Default for EventCache {
     fn default() -> Self {
-        Self { ring: Arc::default(), unwatched: Arc::new(AtomicU32::new(UNWATCHED)) }
+        Self { ring: Arc::default(), idle_runs: Arc::new(AtomicU32::new(IDLE_RUNS_MAX)) }
     }
 }
 
@@ -69,29 +69,29 @@ struct Ring {
     revision: u64,
 }
 
-impl Recent {
+impl EventCache {
     /// Empties the cache for a state at `revision`.
     pub(crate) fn reset(&self, revision: u64) {
         *self.ring.write() = Ring { complete_after: revision, revision, ..Ring::default() };
     }
 
     /// Returns whether the applier should collect events.
-    pub(crate) fn is_wanted(&self) -> bool {
-        self.unwatched.load(Ordering::Relaxed) < UNWATCHED
+    pub(crate) fn is_enabled(&self) -> bool {
+        self.idle_runs.load(Ordering::Relaxed) < IDLE_RUNS_MAX
     }
 
     /// Adds the events of a published run that ends at `revision`. `None` means that they were not collected.
-    pub(crate) fn publish(&self, noted: Option<Noted>, revision: u64) {
-        let Some(Noted { mut changes, .. }) = noted else { return self.reset(revision) };
+    pub(crate) fn publish(&self, events: Option<RunEvents>, revision: u64) {
+        let Some(RunEvents { mut changes, .. }) = events else { return self.reset(revision) };
         changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(events::sort_applied);
-        self.unwatched.fetch_add(1, Ordering::Relaxed);
+        self.idle_runs.fetch_add(1, Ordering::Relaxed);
         let mut ring = self.ring.write();
         ring.revision = revision;
         for change in changes {
             ring.bytes += bytes(&change);
             ring.changes.push_back(change);
         }
-        while ring.bytes > RECENT_BYTES
+        while ring.bytes > CACHE_BYTES
             && let Some(oldest) = ring.changes.pop_front()
         {
             ring.bytes -= bytes(&oldest);
@@ -108,7 +108,7 @@ impl Recent {
         ranges: &[KeyRange],
         bytes_max: usize,
     ) -> Option<(Vec<Change>, u64)> {
-        self.unwatched.store(0, Ordering::Relaxed);
+        self.idle_runs.store(0, Ordering::Relaxed);
         let ring = self.ring.read();
         if after < ring.complete_after {
             return None;
@@ -148,8 +148,8 @@ mod tests {
         Change { revision, key, now: None, previous: None }
     }
 
-    fn noted(changes: Vec<Change>) -> Option<Noted> {
-        Some(Noted { changes, bytes: 0 })
+    fn events(changes: Vec<Change>) -> Option<RunEvents> {
+        Some(RunEvents { changes, bytes: 0 })
     }
 
     fn range(start: &'static str, end: Option<&'static str>) -> KeyRange {
@@ -157,11 +157,11 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_gets_what_is_new_in_its_ranges_and_learns_how_far_that_is() {
-        let recent = Recent::default();
-        recent.reset(4);
-        assert!(!recent.is_wanted(), "nobody has ever asked");
-        recent.publish(noted(vec![change(5, "a"), change(6, "b"), change(6, "c")]), 6);
+    fn cache_filters_by_range_and_revision() {
+        let cache = EventCache::default();
+        cache.reset(4);
+        assert!(!cache.is_enabled(), "disabled before the first read");
+        cache.publish(events(vec![change(5, "a"), change(6, "b"), change(6, "c")]), 6);
         let all = [range("", None)];
         let keys = |found: Option<(Vec<Change>, u64)>| {
             found.map(|(changes, upto)| {
@@ -172,33 +172,33 @@ mod tests {
                 (keys, upto)
             })
         };
-        assert_eq!(keys(recent.after(3, &all, 1 << 20)), None, "something may be missing");
-        assert_eq!(keys(recent.after(4, &all, 1 << 20)), Some(("abc".to_owned(), 6)));
+        assert_eq!(keys(cache.after(3, &all, 1 << 20)), None, "something may be missing");
+        assert_eq!(keys(cache.after(4, &all, 1 << 20)), Some(("abc".to_owned(), 6)));
         assert_eq!(
-            keys(recent.after(5, &[range("b", Some("c"))], 1 << 20)),
+            keys(cache.after(5, &[range("b", Some("c"))], 1 << 20)),
             Some(("b".to_owned(), 6))
         );
-        assert_eq!(keys(recent.after(6, &all, 1 << 20)), Some((String::new(), 6)), "nothing new");
+        assert_eq!(keys(cache.after(6, &all, 1 << 20)), Some((String::new(), 6)), "nothing new");
         assert_eq!(
-            keys(recent.after(9, &all, 1 << 20)),
+            keys(cache.after(9, &all, 1 << 20)),
             Some((String::new(), 9)),
             "ahead of this node"
         );
-        recent.publish(noted(vec![change(7, "d"), change(7, "e"), change(8, "f")]), 8);
-        let first = keys(recent.after(6, &all, 1));
-        assert_eq!(first, Some(("de".to_owned(), 7)), "a revision is never cut");
+        cache.publish(events(vec![change(7, "d"), change(7, "e"), change(8, "f")]), 8);
+        let first = keys(cache.after(6, &all, 1));
+        assert_eq!(first, Some(("de".to_owned(), 7)), "a revision is never split");
     }
 
     #[test]
-    fn what_is_kept_is_bounded_and_what_was_let_go_of_is_known() {
-        let recent = Recent::default();
-        let most = (RECENT_BYTES / (OVERHEAD_BYTES + 1)) as u64;
+    fn cache_is_bounded_and_reports_eviction() {
+        let cache = EventCache::default();
+        let most = (CACHE_BYTES / (OVERHEAD_BYTES + 1)) as u64;
         for revision in 1..=most + 10 {
-            recent.publish(noted(vec![change(revision, "k")]), revision);
+            cache.publish(events(vec![change(revision, "k")]), revision);
         }
         let all = [range("", None)];
-        assert!(recent.after(9, &all, usize::MAX).is_none(), "too long ago");
-        let (left, upto) = recent.after(20, &all, usize::MAX).unwrap();
+        assert!(cache.after(9, &all, usize::MAX).is_none(), "too long ago");
+        let (left, upto) = cache.after(20, &all, usize::MAX).unwrap();
         assert_eq!((left.len() as u64, upto), (most - 10, most + 10));
     }
 }

@@ -85,7 +85,7 @@ impl StateReader {
     /// Returns the changes and the revision up to which they are complete, if the cache has them all.
     pub fn recent_changes(&self, request: &WatchRequest) -> Option<(Vec<Change>, u64)> {
         let WatchRequest { ranges, after, previous, .. } = request;
-        let (mut changes, upto) = self.recent.after(*after, ranges, self.page_bytes_max)?;
+        let (mut changes, upto) = self.event_cache.after(*after, ranges, self.page_bytes_max)?;
         if !previous {
             changes.iter_mut().for_each(|change| change.previous = None);
         }
@@ -95,7 +95,7 @@ impl StateReader {
     /// Returns the changes to all keys after a revision, if the cache has them all.
     pub fn all_recent_changes(&self, after: u64) -> Option<Vec<Change>> {
         let everything = [KeyRange { start: Bytes::new(), end: None }];
-        self.recent.after(after, &everything, usize::MAX).map(|(changes, _upto)| changes)
+        self.event_cache.after(after, &everything, usize::MAX).map(|(changes, _upto)| changes)
     }
 
     /// Pins the history after the current revision.
@@ -212,7 +212,7 @@ impl StateReader {
                     return Ok(None);
                 }
                 self.check_revision_size(bytes)?;
-                self.check_time(deadline, stored.len() as u64 + 1)?;
+                self.check_deadline(deadline, stored.len() as u64 + 1)?;
                 let ordinal = row.as_ref().map(|row| row.header.ordinal);
                 let now = row.map(|row| row.key_value(key.clone()));
                 let change = Change { revision, key, now, previous: None };

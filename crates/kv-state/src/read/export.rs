@@ -57,8 +57,8 @@ impl Export {
     ///
     /// # Errors
     /// `Storage`.
-    pub fn read(&self, place: usize) -> Result<Option<KeyValue>, WireError> {
-        let Some(item) = self.items.get(place) else { return Ok(None) };
+    pub fn read(&self, index: usize) -> Result<Option<KeyValue>, WireError> {
+        let Some(item) = self.items.get(index) else { return Ok(None) };
         let row = compare::row(&self.view, &item.key);
         let row = row.map_err(|error| self.reader.storage(&error))?;
         Ok(row.map(|row| row.key_value(item.key.clone())))

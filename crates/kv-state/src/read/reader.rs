@@ -23,7 +23,7 @@ use crate::{
         row::Row,
         state::{FIRST_REVISION, State},
     },
-    read::{delete_prefetch::Listings, event_cache::Recent, response_size},
+    read::{delete_prefetch::Listings, event_cache::EventCache, response_size},
 };
 
 /// The cost of an item in addition to its key and value.
@@ -34,9 +34,9 @@ const SHARED_BYTES: usize = 4096;
 
 /// An arena that copies many small slices into few allocations.
 #[derive(Default)]
-struct Copies(BytesMut);
+struct CopyArena(BytesMut);
 
-impl Copies {
+impl CopyArena {
     const CHUNK_BYTES: usize = 16 * 1024;
 
     fn copy(&mut self, bytes: &[u8]) -> Bytes {
@@ -54,7 +54,7 @@ pub struct StateReader {
     pub(crate) node: u64,
     store: LiveStore,
     listings: Listings,
-    pub(crate) recent: Recent,
+    pub(crate) event_cache: EventCache,
     access: LiveAccess,
     pub(crate) page_bytes_max: usize,
     page_items_max: usize,
@@ -70,7 +70,7 @@ impl StateReader {
     pub(crate) fn new(
         node: u64,
         store: LiveStore,
-        recent: Recent,
+        event_cache: EventCache,
         access: LiveAccess,
         limits: &Limits,
     ) -> Self {
@@ -78,7 +78,7 @@ impl StateReader {
             node,
             listings: Listings::default(),
             store,
-            recent,
+            event_cache,
             access,
             page_bytes_max: limits.page_bytes,
             page_items_max: PAGE_ITEMS_MAX,
@@ -86,6 +86,7 @@ impl StateReader {
     }
 
     /// Returns the applied users and roles.
+    #[inline]
     pub const fn access(&self) -> &LiveAccess {
         &self.access
     }
@@ -97,7 +98,10 @@ impl StateReader {
 
     /// Returns a consistent summary of the state that readers currently see.
     #[must_use]
-    #[expect(clippy::missing_panics_doc, reason = "the proof stands with the expectation")]
+    #[expect(
+        clippy::missing_panics_doc,
+        reason = "the message of the `expect` explains why it holds"
+    )]
     pub fn applied(&self) -> Applied {
         let store = self.store.now();
         let view = store.view();
@@ -153,14 +157,14 @@ impl StateReader {
     ///
     /// # Errors
     /// As [`StateReader::get`], and `Timeout`.
-    pub fn range_until(&self, request: &RangeRequest, until: Option<Instant>) -> Answer {
+    pub fn range_until(&self, request: &RangeRequest, deadline: Option<Instant>) -> Answer {
         let At { view, revision } = self.at(request.revision)?;
         let RangeRequest { ref range, limit, reverse, projection, .. } = *request;
         self.page(
             &view,
             revision,
             RangeOp { range, revision: None, limit, reverse, projection },
-            until,
+            deadline,
         )
     }
 
@@ -170,7 +174,7 @@ impl StateReader {
         view: &View,
         revision: u64,
         request: RangeOp<'_>,
-        until: Option<Instant>,
+        deadline: Option<Instant>,
     ) -> Answer {
         let limit = request.limit.unwrap_or(u64::MAX);
         let mut iter = self.iter(view, request.range)?;
@@ -187,11 +191,11 @@ impl StateReader {
             let mut count = 0;
             while count < limit && advance(&mut iter, count == 0)? {
                 count += 1;
-                self.check_time(until, count)?;
+                self.check_deadline(deadline, count)?;
             }
             return Ok(Response::Count { revision, count });
         }
-        let (mut items, mut copies) = (Vec::<KeyValue>::new(), Copies::default());
+        let (mut items, mut copies) = (Vec::<KeyValue>::new(), CopyArena::default());
         let mut bytes = 0;
         let mut more = false;
         while advance(&mut iter, items.is_empty())? {
@@ -213,7 +217,7 @@ impl StateReader {
             let key = copies.copy(iter.key());
             bytes += key.len() + row.value.len() + ITEM_OVERHEAD_BYTES;
             items.push(row.key_value(key));
-            self.check_time(until, items.len() as u64)?;
+            self.check_deadline(deadline, items.len() as u64)?;
         }
         Ok(Response::Page { revision, items, more })
     }
@@ -228,20 +232,24 @@ impl StateReader {
         let failed = |error: Error| self.storage(&error);
         let mut iter =
             view.iter(META, Bound::Included(&prefix), Bound::Unbounded).map_err(failed)?;
-        let mut there = iter.seek_to_first().map_err(failed)?;
+        let mut is_valid = iter.seek_to_first().map_err(failed)?;
         let mut keys = Vec::new();
-        while there && let Some(key) = iter.key().strip_prefix(&*prefix) {
+        while is_valid && let Some(key) = iter.key().strip_prefix(&*prefix) {
             keys.push(Bytes::copy_from_slice(key));
-            there = iter.next().map_err(failed)?;
+            is_valid = iter.next().map_err(failed)?;
         }
         Ok(keys)
     }
 
     /// Checks the deadline on every `STEPS`th step.
-    pub(crate) fn check_time(&self, until: Option<Instant>, step: u64) -> Result<(), WireError> {
+    pub(crate) fn check_deadline(
+        &self,
+        deadline: Option<Instant>,
+        step: u64,
+    ) -> Result<(), WireError> {
         const STEPS: u64 = 256;
-        match until {
-            Some(until) if step.is_multiple_of(STEPS) && Instant::now() >= until => {
+        match deadline {
+            Some(deadline) if step.is_multiple_of(STEPS) && Instant::now() >= deadline => {
                 Err(WireError::Timeout { node: self.node })
             }
             Some(_) | None => Ok(()),

@@ -2,7 +2,7 @@
 //!
 //! The leader checks a transaction before it proposes it (`cost`). Since the data can grow in between, the applier checks again
 //! from feature level 4 on, before it writes. That check must be deterministic, so it leaves out reads of the past, which a node
-//! may have compacted when it replays its log, and pages, whose size is a setting. [`WRITTEN_BYTES_MAX`] leaves room for those.
+//! may have compacted when it replays its log, and pages, whose size is a setting. `WRITTEN_BYTES_MAX` leaves room for those.
 
 use kv_types::{Response, WireError};
 

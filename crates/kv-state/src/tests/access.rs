@@ -23,7 +23,7 @@ impl Signed {
         self.applier.access.epoch()
     }
 
-    pub(super) fn ask(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
+    pub(super) fn send(&mut self, author: Option<Author>, request: &WriteRequest) -> Answer {
         let command = command::encode(request);
         let command = author.map_or_else(|| command.clone(), |it| command::sign(&command, it));
         self.apply(&command, command::returns_previous(request))
@@ -37,16 +37,16 @@ impl Signed {
         let entries = [Entry { pos, body: Body::Command(body.freeze()) }];
         let waiters = vec![ApplyWaiter { index: pos.index, return_previous, waiter: () }];
         let job = ApplyJob::Entries { entries: entries.into(), waiters };
-        self.applier.handle(job).1.pop().expect("somebody waits").1
+        self.applier.handle(job).1.pop().expect("there is one waiter").1
     }
 
     pub(super) fn write(&mut self, author: Option<Author>, operation: WriteOperation) -> Answer {
-        self.ask(author, &WriteRequest { tag: None, operation })
+        self.send(author, &WriteRequest { tag: None, operation })
     }
 
     pub(super) fn change(&mut self, change: AccessChange) {
         let author = Author { user: SUPERUSER, epoch: self.epoch() };
-        self.write(Some(author), WriteOperation::Access(change)).expect("it is possible");
+        self.write(Some(author), WriteOperation::Access(change)).expect("the change is valid");
     }
 
     /// Alice is root, and ci may read and write a.
@@ -82,28 +82,28 @@ pub(super) fn put(key: &'static str) -> WriteOperation {
     }
 }
 
-fn is_denied(answer: &Answer) -> bool {
-    matches!(answer, Err(WireError::Denied { .. }))
+fn is_denied(response: &Answer) -> bool {
+    matches!(response, Err(WireError::Denied { .. }))
 }
 
 #[test]
-fn a_permission_that_was_withdrawn_meanwhile_does_not_count() {
+fn revoked_permission_is_rechecked_at_apply() {
     let mut store = Signed::enabled();
-    let taken = Some(Author { user: CI, epoch: store.epoch() });
-    assert!(store.write(taken, put("a")).is_ok());
-    assert!(store.write(taken, put("x")).is_ok(), "the node that took it has looked");
+    let accepted = Some(Author { user: CI, epoch: store.epoch() });
+    assert!(store.write(accepted, put("a")).is_ok());
+    assert!(store.write(accepted, put("x")).is_ok(), "the receiving node authorized it");
     let (user, role) = ("ci".to_owned(), "a".to_owned());
     store.change(AccessChange::Revoke { user, role });
     let revision = store.applier.applied().revision;
-    assert!(is_denied(&store.write(taken, put("a"))));
+    assert!(is_denied(&store.write(accepted, put("a"))));
     assert!(is_denied(&store.write(Some(Author { user: NOBODY, epoch: 0 }), put("a"))));
-    assert!(is_denied(&store.write(None, put("a"))), "a node that knew of no users");
-    assert_eq!(store.applier.applied().revision, revision, "nothing has happened");
+    assert!(is_denied(&store.write(None, put("a"))), "from a node that has not applied any users");
+    assert_eq!(store.applier.applied().revision, revision, "nothing was written");
     assert!(store.write(None, WriteOperation::Compact { revision: 2 }).is_ok(), "the leader's own");
 }
 
 #[test]
-fn a_repeated_write_is_not_called_without_effect() {
+fn denied_retry_reports_unknown_outcome() {
     let mut store = Signed::enabled();
     let author = Some(Author { user: CI, epoch: store.epoch() });
     let Ok(Response::Session { id: session }) =
@@ -113,17 +113,17 @@ fn a_repeated_write_is_not_called_without_effect() {
     };
     let tag = Some(SessionTag { session, sequence: 1, lowest_unacknowledged: 1 });
     let request = WriteRequest { tag, operation: put("a") };
-    assert!(store.ask(author, &request).is_ok());
+    assert!(store.send(author, &request).is_ok());
     let other = Some(Author { user: 1, epoch: store.epoch() });
-    let stolen = store.ask(other, &request);
+    let stolen = store.send(other, &request);
     assert_eq!(stolen, Err(WireError::SessionExpired { session }), "it belongs to ci");
     store.change(AccessChange::RemoveUser { user: "ci".to_owned() });
-    let repeated = store.ask(author, &request);
+    let repeated = store.send(author, &request);
     assert!(matches!(repeated, Err(WireError::OutcomeUnknown { .. })), "{repeated:?}");
 }
 
 #[test]
-fn a_lease_belongs_to_whoever_has_asked_for_it() {
+fn lease_is_owned_by_its_creator() {
     let mut store = Signed::enabled();
     let ci = Some(Author { user: CI, epoch: store.epoch() });
     let granted = store.write(ci, WriteOperation::GrantLease { ttl_ms: 500 });

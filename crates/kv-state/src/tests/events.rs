@@ -73,15 +73,15 @@ fn cache_and_history_return_the_same_events_in_the_same_order() {
     for seed in (0..40).step_by(2) {
         let mut generator = Generator::new(seed);
         let log: Vec<Logged> = (1..=300).map(|index| generator.next(index).0).collect();
-        let [mut watched, mut unwatched] = [0, 1].map(|_| open(&MemVfs::new(seed), 1, 3000));
+        let [mut watched, mut idle_runs] = [0, 1].map(|_| open(&MemVfs::new(seed), 1, 3000));
         watched.reader().changes(&request(1)).unwrap();
         apply(&mut watched, &log, 1, 300).unwrap();
-        apply(&mut unwatched, &log, 1, 300).unwrap();
+        apply(&mut idle_runs, &log, 1, 300).unwrap();
         assert!(watched.reader().recent_changes(&request(1)).is_some(), "seed {seed}");
-        assert!(unwatched.reader().recent_changes(&request(1)).is_none(), "seed {seed}");
+        assert!(idle_runs.reader().recent_changes(&request(1)).is_none(), "seed {seed}");
 
         let cached = events(&watched.reader(), 1, None).unwrap();
-        assert_eq!(events(&unwatched.reader(), 1, None).unwrap(), cached, "seed {seed}");
+        assert_eq!(events(&idle_runs.reader(), 1, None).unwrap(), cached, "seed {seed}");
         let revisions = cached.chunk_by(|a, b| a.revision == b.revision);
         mixed_revisions += revisions.filter(|it| !it.is_sorted_by_key(|it| &it.key)).count();
     }

@@ -249,8 +249,8 @@ impl Generator {
             }
         };
         let logged = Logged { stamp_ms: self.time_ms, request };
-        let answer = self.model.apply(index, &logged);
-        (logged, answer)
+        let response = self.model.apply(index, &logged);
+        (logged, response)
     }
 
     pub(super) fn log(&mut self, count: u64) -> (Vec<Logged>, Vec<Answer>) {

@@ -97,16 +97,17 @@ fn apply(
         waiter: index,
     });
     let job = ApplyJob::Entries { entries: entries.into(), waiters: waiters.collect() };
-    let (done, answers) = applier.handle(job);
+    let (done, responses) = applier.handle(job);
     match done {
         ApplyDone::Applied(applied) => {
             assert_eq!(applied.index, LogIndex(first + count - 1), "everything is applied");
-            assert_eq!(answers.len() as u64, count, "everybody is answered");
-            Ok(answers)
+            assert_eq!(responses.len() as u64, count, "every waiter gets a response");
+            Ok(responses)
         }
         ApplyDone::Failed { reason } | ApplyDone::Damaged { reason } => {
-            let told = answers.iter().all(|(_, a)| matches!(a, Err(WireError::Storage { .. })));
-            assert!(told && answers.len() as u64 == count, "everybody is told of the failure");
+            let all_failed =
+                responses.iter().all(|(_, a)| matches!(a, Err(WireError::Storage { .. })));
+            assert!(all_failed && responses.len() as u64 == count, "every waiter gets the failure");
             Err(reason)
         }
     }
@@ -170,14 +171,14 @@ fn check_reads(generator: &mut Generator, reader: &StateReader, context: &str) {
             let found = reader.changes(&WatchRequest { ranges, after, previous: false, wait_ms });
             assert!(
                 matches!(found, Err(WireError::Compacted { .. })),
-                "a watcher from before is told, {context}: {found:?}"
+                "an older watch fails, {context}: {found:?}"
             );
         }
     }
 }
 
 #[test]
-fn answers_revisions_and_reads_are_those_of_the_model() {
+fn responses_and_reads_match_the_model() {
     for seed in 0..30 {
         let vfs = MemVfs::new(seed);
         let mut applier = open(&vfs, 1, 3000);
@@ -189,16 +190,16 @@ fn answers_revisions_and_reads_are_those_of_the_model() {
         while next <= 300 {
             let count = 1 + generator.rng.below(12);
             for index in next..next + count {
-                let (logged, answer) = generator.next(index);
+                let (logged, response) = generator.next(index);
                 log.push(logged);
-                expected.push(answer);
+                expected.push(response);
             }
             let context = format!("seed {seed}, entries {next}.. {count}");
-            for (index, answer) in apply(&mut applier, &log, next, count).unwrap() {
+            for (index, response) in apply(&mut applier, &log, next, count).unwrap() {
                 let at = usize::try_from(index - 1).unwrap();
                 assert!(
-                    same(&answer, &expected[at]),
-                    "entry {index} {:?}: answered {answer:?}, model {:?}, {context}",
+                    same(&response, &expected[at]),
+                    "entry {index} {:?}: got {response:?}, model {:?}, {context}",
                     log[at],
                     expected[at]
                 );
@@ -206,18 +207,14 @@ fn answers_revisions_and_reads_are_those_of_the_model() {
             next += count;
             check_reads(&mut generator, &reader, &context);
             let applied = reader.applied();
-            assert_eq!(
-                applied,
-                applier.applied(),
-                "what readers see is what was applied, {context}"
-            );
+            assert_eq!(applied, applier.applied(), "readers see the applied state, {context}");
             assert_eq!(applied.sessions, generator.model.sessions.len() as u64, "{context}");
         }
     }
 }
 
 #[test]
-fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
+fn listings_do_not_change_the_result() {
     let mut removed = 0;
     for seed in 0..60 {
         let open = || open(&MemVfs::new(seed), 1, 3000);
@@ -241,8 +238,8 @@ fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
                 removed += 1;
             }
             let context = format!("seed {seed}, entries {next}.. {count}");
-            let answers = apply(&mut listed, &log, next, count).unwrap();
-            assert_eq!(answers, apply(&mut plain, &log, next, count).unwrap(), "{context}");
+            let responses = apply(&mut listed, &log, next, count).unwrap();
+            assert_eq!(responses, apply(&mut plain, &log, next, count).unwrap(), "{context}");
             let hashes = [&listed, &plain].map(|applier| applier.applied().state_hash);
             assert_eq!(hashes[0], hashes[1], "{context}");
             next += count;
@@ -252,7 +249,7 @@ fn ranges_that_were_listed_before_are_deleted_as_if_they_were_not() {
 }
 
 #[test]
-fn a_crash_at_any_point_of_apply_and_a_replay_give_the_same_state() {
+fn replay_after_any_crash_gives_the_same_state() {
     const COUNT: u64 = 120;
     for seed in 0..3 {
         let mut generator = Generator::new(seed);
@@ -278,15 +275,15 @@ fn a_crash_at_any_point_of_apply_and_a_replay_give_the_same_state() {
             while next <= COUNT {
                 let count = (1 + rng.below(7)).min(COUNT + 1 - next);
                 match apply(&mut applier, &log, next, count) {
-                    Ok(answers) => {
-                        for (index, answer) in answers {
+                    Ok(responses) => {
+                        for (index, response) in responses {
                             let model = &expected[usize::try_from(index - 1).unwrap()];
                             // The crash may have hit a flush, and the response is read from the engine afterwards.
                             let is_lost = vfs.has_stopped()
-                                && matches!(answer, Err(WireError::Storage { .. }));
+                                && matches!(response, Err(WireError::Storage { .. }));
                             assert!(
-                                is_lost || same(&answer, model),
-                                "entry {index}: {answer:?}, {context}"
+                                is_lost || same(&response, model),
+                                "entry {index}: {response:?}, {context}"
                             );
                         }
                         next += count;
@@ -317,7 +314,7 @@ fn a_crash_at_any_point_of_apply_and_a_replay_give_the_same_state() {
 }
 
 #[test]
-fn a_command_of_the_next_version_stops_the_state_machine_by_name() {
+fn unknown_command_version_stops_the_applier() {
     let vfs = MemVfs::new(1);
     let mut applier = open(&vfs, 1, 1 << 20);
     let mut body = BytesMut::new();
@@ -332,15 +329,19 @@ fn a_command_of_the_next_version_stops_the_state_machine_by_name() {
     };
     let expected = "entry 1 of the log: a command of version 7, this program applies up to 6: start the newer program";
     for _ in 0..2 {
-        let (done, answers) = applier.handle(job());
-        assert_eq!(done, ApplyDone::Failed { reason: expected.to_owned() }, "and again");
-        assert!(matches!(answers[..], [((), Err(WireError::Storage { .. }))]), "{answers:?}");
+        let (done, responses) = applier.handle(job());
+        assert_eq!(
+            done,
+            ApplyDone::Failed { reason: expected.to_owned() },
+            "the failure is permanent"
+        );
+        assert!(matches!(responses[..], [((), Err(WireError::Storage { .. }))]), "{responses:?}");
     }
     assert_eq!(applier.reader().applied().index, LogIndex(0), "nothing was applied");
 }
 
 #[test]
-fn history_below_the_floor_is_refused_by_naming_the_floor() {
+fn compacted_read_names_the_oldest_revision() {
     let mut applier = open(&MemVfs::new(1), 1, 4 << 20);
     let write =
         |tag, operation| Logged { stamp_ms: 0, request: Some(WriteRequest { tag, operation }) };
@@ -376,14 +377,14 @@ fn history_below_the_floor_is_refused_by_naming_the_floor() {
     assert!(get(&reader, 3).is_ok(), "at the floor");
 
     // Retry the first write, whose previous value has been compacted.
-    let (_, answer) = apply(&mut applier, &log, 6, 1).unwrap().remove(0);
-    let Err(WireError::OutcomeUnknown { reason, .. }) = answer else { panic!("{answer:?}") };
+    let (_, response) = apply(&mut applier, &log, 6, 1).unwrap().remove(0);
+    let Err(WireError::OutcomeUnknown { reason, .. }) = response else { panic!("{response:?}") };
     assert!(reason.starts_with("applied at revision 2"), "{reason}");
-    assert_eq!(reader.applied().revision, 4, "and not applied again");
+    assert_eq!(reader.applied().revision, 4, "the retry is not applied");
 }
 
 #[test]
-fn a_raised_revision_is_in_the_tables_of_a_store_that_holds_nothing_else() {
+fn raised_revision_of_empty_store_is_flushed() {
     let vfs = MemVfs::new(1);
     let mut applier = open(&vfs, 1, 1 << 20);
     let raise = |revision| Logged {
@@ -398,13 +399,13 @@ fn a_raised_revision_is_in_the_tables_of_a_store_that_holds_nothing_else() {
         reader.changes(&WatchRequest { ranges, after: 5, previous: false, wait_ms: 0 })
     };
     let reader = applier.reader();
-    assert!(changes(&reader).is_ok(), "somebody waits here for what another store has told");
-    let answers = apply(&mut applier, &[raise(812), raise(812)], 1, 2).unwrap();
+    assert!(changes(&reader).is_ok(), "a watch at a revision of the other store");
+    let responses = apply(&mut applier, &[raise(812), raise(812)], 1, 2).unwrap();
     let compacted = Err(WireError::Compacted { requested: 5, oldest: 812 });
-    assert_eq!(changes(&reader), compacted, "and is not told that nothing has happened");
+    assert_eq!(changes(&reader), compacted, "the watch fails instead of reporting no changes");
     let refused = Response::Refused { revision: 812, current: None };
-    assert_eq!(answers[0].1, Ok(Response::Written { revision: 812, previous: None }));
-    assert_eq!(answers[1].1, Ok(refused), "it is not above the store's");
+    assert_eq!(responses[0].1, Ok(Response::Written { revision: 812, previous: None }));
+    assert_eq!(responses[1].1, Ok(refused), "it is not above the store's");
     applier.handle::<()>(ApplyJob::Flush);
     drop((applier, reader));
     let applied = open(&vfs, 2, 1 << 20).applied();
@@ -412,7 +413,7 @@ fn a_raised_revision_is_in_the_tables_of_a_store_that_holds_nothing_else() {
 }
 
 #[test]
-fn a_transaction_is_answered_though_history_goes_right_after_it() {
+fn transaction_response_survives_compaction_in_same_run() {
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
     let key = Bytes::from_static(b"k");
     let then = vec![
@@ -429,16 +430,16 @@ fn a_transaction_is_answered_though_history_goes_right_after_it() {
         stamp_ms: 0,
         request: Some(WriteRequest { tag: None, operation }),
     });
-    let answers = apply(&mut applier, &log, 1, 3).unwrap();
+    let responses = apply(&mut applier, &log, 1, 3).unwrap();
     assert_eq!(applier.reader().applied().oldest_revision, 3);
-    let Ok(Response::Transaction { revision: 3, result }) = &answers[1].1 else {
-        panic!("{answers:?}")
+    let Ok(Response::Transaction { revision: 3, result }) = &responses[1].1 else {
+        panic!("{responses:?}")
     };
     assert!(matches!(result.results[0], Response::Value { revision: 2, found: Some(_) }));
 }
 
 #[test]
-fn a_lease_that_there_was_no_room_for_is_refused_again_when_the_request_is_repeated() {
+fn retried_grant_at_lease_limit_fails_again() {
     let mut applier = open(&MemVfs::new(1), 1, 1 << 20);
     for lease in 0..LEASES_MAX as u64 {
         applier.leases.begin(1_000 + lease, 500, 0);
@@ -453,9 +454,9 @@ fn a_lease_that_there_was_no_room_for_is_refused_again_when_the_request_is_repea
         stamp_ms: 0,
         request: Some(WriteRequest { tag, operation }),
     });
-    let answers = apply(&mut applier, &log, 1, 3).unwrap();
-    assert!(answers[1].1.is_err(), "{answers:?}");
-    assert_eq!(answers[1].1, answers[2].1, "the first answer");
+    let responses = apply(&mut applier, &log, 1, 3).unwrap();
+    assert!(responses[1].1.is_err(), "{responses:?}");
+    assert_eq!(responses[1].1, responses[2].1, "the retry gets the original response");
 }
 
 #[test]
@@ -499,11 +500,19 @@ fn an_import_keeps_revisions_versions_and_leases() {
         stamp_ms: 0,
         request: Some(WriteRequest { tag: None, operation }),
     });
-    let answers = apply(&mut applier, &log, 1, 4).unwrap();
-    let answers: Vec<Answer> = answers.into_iter().map(|(_index, answer)| answer).collect();
-    assert_eq!(answers[1], Ok(Response::Written { revision: 12, previous: None }));
-    assert_eq!(answers[2], Ok(Response::Refused { revision: 12, current: None }), "not twice");
-    assert_eq!(answers[3], Ok(Response::Written { revision: 13, previous: None }), "it goes on");
+    let responses = apply(&mut applier, &log, 1, 4).unwrap();
+    let responses: Vec<Answer> = responses.into_iter().map(|(_index, response)| response).collect();
+    assert_eq!(responses[1], Ok(Response::Written { revision: 12, previous: None }));
+    assert_eq!(
+        responses[2],
+        Ok(Response::Refused { revision: 12, current: None }),
+        "the import is not applied twice"
+    );
+    assert_eq!(
+        responses[3],
+        Ok(Response::Written { revision: 13, previous: None }),
+        "revisions continue after the import"
+    );
 
     let reader = applier.reader();
     let get = |key: &'static str, revision| {
@@ -518,5 +527,5 @@ fn an_import_keeps_revisions_versions_and_leases() {
 
     let revoked = apply(&mut applier, &log, 5, 1).unwrap();
     let expected = Response::Deleted { revision: 14, count: 1, previous: None };
-    assert_eq!(revoked[0].1, Ok(expected), "the key hangs on its lease");
+    assert_eq!(revoked[0].1, Ok(expected), "the key is attached to its lease");
 }

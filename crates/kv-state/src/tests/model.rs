@@ -62,14 +62,14 @@ impl Model {
         session.lowest = lowest;
         session.last_active_ms = self.time_ms;
         session.answers.retain(|sequence, _| *sequence >= lowest);
-        if let Some(answer) = session.answers.get(&tag.sequence) {
-            return answer.clone();
+        if let Some(response) = session.answers.get(&tag.sequence) {
+            return response.clone();
         }
-        let answer = self.change(index, &request.operation);
+        let response = self.change(index, &request.operation);
         if let Some(session) = self.sessions.get_mut(&tag.session) {
-            session.answers.insert(tag.sequence, answer.clone());
+            session.answers.insert(tag.sequence, response.clone());
         }
-        answer
+        response
     }
 
     pub(super) fn change(&mut self, index: u64, operation: &WriteOperation) -> Answer {
@@ -167,7 +167,7 @@ impl Model {
                 }
                 Response::Deleted { revision: self.revision(), count, previous: None }
             }
-            WriteOperation::Ordered(transaction) => return self.transact_in_order(transaction),
+            WriteOperation::Ordered(transaction) => return self.transact_ordered(transaction),
             WriteOperation::GrantLeaseAs { lease, ttl_ms } => {
                 if !self.leases.insert(*lease) {
                     return Ok(Response::Refused { revision: self.revision(), current: None });
@@ -204,9 +204,9 @@ impl Model {
         Ok(Response::Transaction { revision, result: Nested::new(result) })
     }
 
-    fn transact_in_order(&mut self, transaction: &OrderedTransaction) -> Answer {
+    fn transact_ordered(&mut self, transaction: &OrderedTransaction) -> Answer {
         let (mut next, mut revision) = (self.now().clone(), self.revision());
-        let result = match self.play(transaction, &mut next, &mut revision) {
+        let result = match self.execute(transaction, &mut next, &mut revision) {
             Ok(result) => Nested::new(result),
             Err(undone) => return *undone,
         };
@@ -217,7 +217,7 @@ impl Model {
     }
 
     /// Executes the operations in order, and stops at the first that fails.
-    fn play(
+    fn execute(
         &self,
         transaction: &OrderedTransaction,
         next: &mut BTreeMap<Bytes, KeyValue>,
@@ -277,7 +277,7 @@ impl Model {
                     read_of(read, state, *revision)
                 }
                 OrderedOperation::Transaction(nested) => {
-                    let result = self.play(nested, next, revision)?;
+                    let result = self.execute(nested, next, revision)?;
                     Response::Transaction { revision: *revision, result: Nested::new(result) }
                 }
             });

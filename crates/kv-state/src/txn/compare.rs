@@ -23,12 +23,12 @@ pub(crate) struct TxnTrace {
 }
 
 /// A source of rows: the current run, or a view of history.
-pub(crate) trait Before {
+pub(crate) trait RowSource {
     fn find(&self, key: &[u8]) -> Result<Option<Found>, Error>;
     fn walk(&self, range: &KeyRange) -> Result<Iter, Error>;
 }
 
-impl Before for Run {
+impl RowSource for Run {
     fn find(&self, key: &[u8]) -> Result<Option<Found>, Error> {
         self.get(DATA, key)
     }
@@ -39,7 +39,7 @@ impl Before for Run {
     }
 }
 
-impl Before for View {
+impl RowSource for View {
     fn find(&self, key: &[u8]) -> Result<Option<Found>, Error> {
         self.get(DATA, key)
     }
@@ -53,7 +53,7 @@ impl Before for View {
 /// Appends the operations to execute, with nested transactions flattened. Returns whether the comparisons hold.
 pub(crate) fn select<'t>(
     txn: Txn<'t>,
-    before: &impl Before,
+    before: &impl RowSource,
     selected: &mut Vec<TxnOp<'t>>,
     trace: &mut TxnTrace,
 ) -> Result<bool, ApplyError> {
@@ -70,7 +70,7 @@ pub(crate) fn select<'t>(
 }
 
 /// Returns whether all comparisons hold.
-pub(crate) fn succeeds(when: &[Compare], before: &impl Before) -> Result<bool, ApplyError> {
+pub(crate) fn succeeds(when: &[Compare], before: &impl RowSource) -> Result<bool, ApplyError> {
     for compare in when {
         if !holds(compare, before)? {
             return Ok(false);
@@ -79,7 +79,7 @@ pub(crate) fn succeeds(when: &[Compare], before: &impl Before) -> Result<bool, A
     Ok(true)
 }
 
-pub(crate) fn row(before: &impl Before, key: &[u8]) -> Result<Option<Row>, ApplyError> {
+pub(crate) fn row(before: &impl RowSource, key: &[u8]) -> Result<Option<Row>, ApplyError> {
     let found = before.find(key)?;
     let row = found.map(|found| Row::decode(&found.value, found.sequence.0)).transpose();
     row.map_err(|source| ApplyError::Row { what: "a row", source })
@@ -87,7 +87,7 @@ pub(crate) fn row(before: &impl Before, key: &[u8]) -> Result<Option<Row>, Apply
 
 /// Visits the rows of a range until `each` returns `false`.
 pub(crate) fn rows(
-    before: &impl Before,
+    before: &impl RowSource,
     range: &KeyRange,
     mut each: impl FnMut(&[u8], Row) -> bool,
 ) -> Result<(), ApplyError> {
@@ -95,19 +95,19 @@ pub(crate) fn rows(
         return Ok(());
     }
     let mut iter = before.walk(range)?;
-    let mut there = iter.seek_to_first()?;
-    while there {
+    let mut is_valid = iter.seek_to_first()?;
+    while is_valid {
         let row = Row::decode(&iter.value_bytes(), iter.sequence().0);
         let row = row.map_err(|source| ApplyError::Row { what: "a row", source })?;
         if !each(iter.key(), row) {
             break;
         }
-        there = iter.next()?;
+        is_valid = iter.next()?;
     }
     Ok(())
 }
 
-fn holds(compare: &Compare, before: &impl Before) -> Result<bool, ApplyError> {
+fn holds(compare: &Compare, before: &impl RowSource) -> Result<bool, ApplyError> {
     let range = match &compare.keys {
         CompareKeys::One(key) => {
             return Ok(satisfies(&compare.check, row(before, key)?.as_ref()));

@@ -1,4 +1,4 @@
-//! [`Spans`]: a set of disjoint key ranges.
+//! [`RangeSet`]: a set of disjoint key ranges.
 
 use std::{collections::BTreeMap, ops::Bound};
 
@@ -9,9 +9,9 @@ use crate::keys::successor;
 
 /// Maps the start of each range to its end, which is `None` if it is unbounded.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub(crate) struct Spans(BTreeMap<Bytes, Option<Bytes>>);
+pub(crate) struct RangeSet(BTreeMap<Bytes, Option<Bytes>>);
 
-impl Spans {
+impl RangeSet {
     pub(crate) fn contains(&self, key: &[u8]) -> bool {
         self.end_at(key).is_some()
     }
@@ -31,8 +31,8 @@ impl Spans {
             let end = match self.end_at(&start) {
                 Some(end) => end.clone(),
                 None => {
-                    let behind = (Bound::Excluded(&*start), Bound::Unbounded);
-                    let next = self.0.range::<[u8], _>(behind).next().map(|(next, _)| next.clone());
+                    let after = (Bound::Excluded(&*start), Bound::Unbounded);
+                    let next = self.0.range::<[u8], _>(after).next().map(|(next, _)| next.clone());
                     let end = next.into_iter().chain(range.end.clone()).min();
                     parts.push(KeyRange { start, end: end.clone() });
                     end
@@ -73,8 +73,8 @@ mod tests {
     }
 
     #[test]
-    fn only_what_was_not_there_is_added() {
-        let mut spans = Spans::default();
+    fn add_returns_uncovered_parts() {
+        let mut spans = RangeSet::default();
         assert_eq!(spans.add(&range("c", Some("e"))), [range("c", Some("e"))]);
         assert_eq!(spans.add(&range("g", Some("h"))), [range("g", Some("h"))]);
         let parts = [range("a", Some("c")), range("e", Some("g"))];
@@ -85,8 +85,8 @@ mod tests {
     }
 
     #[test]
-    fn an_end_is_not_a_part() {
-        let mut spans = Spans::default();
+    fn end_is_exclusive() {
+        let mut spans = RangeSet::default();
         spans.add(&range("c", Some("e")));
         assert_eq!(
             ["b", "c", "d\0", "e"].map(|key| spans.contains(key.as_bytes())),
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_cut_out() {
+    fn range_splits_around_keys() {
         let keys = [Bytes::from("a"), Bytes::from("a\0"), Bytes::from("c")];
         let left = without_keys(range("a", Some("d")), keys.iter());
         assert_eq!(left, [range("a\0\0", Some("c")), range("c\0", Some("d"))]);

@@ -17,8 +17,8 @@ use crate::{
     limits::TRANSACTION_BYTES_MAX,
     model::row::{Row, RowHeader},
     txn::{
-        compare::{self, Before},
-        range_set::Spans,
+        compare::{self, RowSource},
+        range_set::RangeSet,
     },
 };
 
@@ -63,7 +63,7 @@ pub(crate) struct WriteSet<'a> {
     /// The revision of the transaction, if it writes.
     write_revision: u64,
     pub(crate) keys: BTreeMap<&'a Bytes, KeyWrite>,
-    deleted_ranges: Spans,
+    deleted_ranges: RangeSet,
     /// In the order of the operations.
     deletions: Vec<Deletion<'a>>,
     puts: u64,
@@ -79,7 +79,7 @@ impl<'a> WriteSet<'a> {
             revision,
             write_revision: revision + 1,
             keys: BTreeMap::new(),
-            deleted_ranges: Spans::default(),
+            deleted_ranges: RangeSet::default(),
             deletions: Vec::new(),
             puts: 0,
             kept_bytes: 0,
@@ -109,7 +109,7 @@ impl<'a> WriteSet<'a> {
     }
 
     /// Removes a key, and returns its current row.
-    fn take(&mut self, before: &impl Before, key: &'a Bytes) -> Result<Option<Row>, ApplyError> {
+    fn take(&mut self, before: &impl RowSource, key: &'a Bytes) -> Result<Option<Row>, ApplyError> {
         if let Some(write) = self.keys.get_mut(key) {
             return Ok(write.now.take());
         }
@@ -138,7 +138,7 @@ impl<'a> WriteSet<'a> {
     /// Stores a key, and returns its previous row.
     pub(crate) fn put(
         &mut self,
-        before: &impl Before,
+        before: &impl RowSource,
         put: PutOp<'a>,
     ) -> Result<Result<Option<Row>, AbortReason>, ApplyError> {
         let previous = self.take(before, put.key)?;
@@ -166,7 +166,7 @@ impl<'a> WriteSet<'a> {
     /// Deletes a key, and returns its previous row.
     pub(crate) fn delete(
         &mut self,
-        before: &impl Before,
+        before: &impl RowSource,
         key: &'a Bytes,
     ) -> Result<Option<Row>, ApplyError> {
         let previous = self.take(before, key)?;
@@ -199,7 +199,7 @@ impl<'a> WriteSet<'a> {
     /// Visits the keys of a range, including buffered writes, until `each` returns `false`.
     fn walk(
         &self,
-        before: &impl Before,
+        before: &impl RowSource,
         range: &KeyRange,
         mut each: impl FnMut(&[u8], &Row) -> bool,
     ) -> Result<(), ApplyError> {
@@ -213,24 +213,28 @@ impl<'a> WriteSet<'a> {
             while written.next_if(|own| ***own < *key).is_some() {}
             written.peek().is_some_and(|own| ***own == *key) || self.deleted_ranges.contains(key)
         };
-        let mut goes_on = true;
+        let mut proceed = true;
         compare::rows(before, range, |key, row| {
-            while goes_on && let Some((own, now)) = named.next_if(|(own, _now)| ***own < *key) {
-                goes_on = each(own, now);
+            while proceed && let Some((own, now)) = named.next_if(|(own, _now)| ***own < *key) {
+                proceed = each(own, now);
             }
-            if goes_on && !is_overwritten(key) {
-                goes_on = each(key, &row);
+            if proceed && !is_overwritten(key) {
+                proceed = each(key, &row);
             }
-            goes_on
+            proceed
         })?;
-        while goes_on && let Some((own, now)) = named.next() {
-            goes_on = each(own, now);
+        while proceed && let Some((own, now)) = named.next() {
+            proceed = each(own, now);
         }
         Ok(())
     }
 
     /// Counts the keys of a range, including buffered writes.
-    pub(crate) fn count(&self, before: &impl Before, range: &KeyRange) -> Result<u64, ApplyError> {
+    pub(crate) fn count(
+        &self,
+        before: &impl RowSource,
+        range: &KeyRange,
+    ) -> Result<u64, ApplyError> {
         let mut count = 0;
         self.walk(before, range, |_key, _row| {
             count += 1;
@@ -242,7 +246,7 @@ impl<'a> WriteSet<'a> {
     /// Reads a range, including buffered writes. It stops early once the result exceeds the limit for a response.
     pub(crate) fn read(
         &self,
-        before: &impl Before,
+        before: &impl RowSource,
         read: RangeOp<'_>,
     ) -> Result<Response, ApplyError> {
         let RangeOp { range, limit, reverse, projection, .. } = read;

@@ -2,7 +2,7 @@
 
 use kv_types::{ANONYMOUS, AccessBackup, AccessChange, Secret, UserBackup};
 
-use super::{Access, PERMISSIONS_MAX, Unchanged};
+use super::{Access, PERMISSIONS_MAX, Rejection};
 use crate::model::partitions::MetaRow;
 
 impl Access {
@@ -23,17 +23,17 @@ impl Access {
     }
 
     /// Adds the missing users and roles. Existing ones are kept, so a restore cannot lock out the administrator who runs it.
-    pub(super) fn restore(&mut self, backup: &AccessBackup) -> Result<Vec<MetaRow>, Unchanged> {
+    pub(super) fn restore(&mut self, backup: &AccessBackup) -> Result<Vec<MetaRow>, Rejection> {
         let mut rows = Vec::new();
         for role in &backup.roles {
             if self.roles.contains_key(&role.name) {
                 continue;
             }
             if role.permissions.len() > PERMISSIONS_MAX {
-                return Err(Unchanged::TooMany);
+                return Err(Rejection::TooMany);
             }
             self.change(&AccessChange::AddRole { role: role.name.clone() })?;
-            self.own_role(&role.name)?.permissions.clone_from(&role.permissions);
+            self.custom_role(&role.name)?.permissions.clone_from(&role.permissions);
             rows.push(self.role_row(&role.name));
         }
         for UserBackup { name, hash, roles } in &backup.users {

@@ -90,7 +90,7 @@ struct Role {
 
 /// The reason why a change was rejected. Sessions store the numbers, so they must never change.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Unchanged {
+pub(crate) enum Rejection {
     UserExists = 1,
     NoUser = 2,
     RoleExists = 3,
@@ -104,7 +104,7 @@ pub(crate) enum Unchanged {
     EmptyRange = 11,
 }
 
-impl Unchanged {
+impl Rejection {
     pub(crate) const fn from_number(number: u64) -> Option<Self> {
         Some(match number {
             1 => Self::UserExists,
@@ -165,21 +165,25 @@ impl Default for Access {
 
 impl Access {
     /// Returns the log index of the last change, or 0 if there was none.
+    #[inline]
     pub const fn epoch(&self) -> u64 {
         self.settings.epoch
     }
 
     /// Returns whether authentication is enabled, so that permissions are enforced.
+    #[inline]
     pub const fn is_enabled(&self) -> bool {
         self.settings.enabled
     }
 
     /// Returns whether TLS is mandatory.
+    #[inline]
     pub const fn requires_tls(&self) -> bool {
         self.settings.requires_tls
     }
 
     /// Returns the token signing key, which is empty if there is none.
+    #[inline]
     pub fn token_key(&self) -> &[u8] {
         self.settings.token_key.expose()
     }
@@ -337,7 +341,7 @@ impl Access {
         index: u64,
         change: &AccessChange,
         level: Level,
-    ) -> Result<(Self, Vec<MetaRow>), Unchanged> {
+    ) -> Result<(Self, Vec<MetaRow>), Rejection> {
         let mut next = self.clone();
         let mut rows = next.change(change)?;
         if level >= Level::FOUR {
@@ -355,7 +359,7 @@ impl Access {
             .iter()
             .any(|(name, user)| name != ANONYMOUS && user.roles.iter().any(|role| role == ROOT));
         if next.settings.enabled && !has_root {
-            return Err(Unchanged::LastRoot);
+            return Err(Rejection::LastRoot);
         }
         rows.push(next.begin_epoch(index));
         Ok((next, rows))
@@ -363,24 +367,24 @@ impl Access {
 
     /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
-    fn check_effective(&self, change: &AccessChange) -> Result<(), Unchanged> {
+    fn check_effective(&self, change: &AccessChange) -> Result<(), Rejection> {
         let has_role = |user, role| self.user(user).is_some_and(|it| it.roles.contains(role));
         let has_permission = |role, permission| {
             self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
         };
         Err(match change {
-            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Unchanged::NoRole,
+            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Rejection::NoRole,
             AccessChange::Revoke { user, role } if !has_role(user, role) => {
-                Unchanged::RoleNotGranted
+                Rejection::RoleNotGranted
             }
             AccessChange::Deny { role, permission } if !has_permission(role, permission) => {
-                Unchanged::PermissionNotGranted
+                Rejection::PermissionNotGranted
             }
             AccessChange::Allow {
                 permission: Permission::Read(range) | Permission::Write(range),
                 ..
-            } if range.is_empty() => Unchanged::EmptyRange,
-            AccessChange::SignOut { user } if user == ANONYMOUS => Unchanged::BuiltIn,
+            } if range.is_empty() => Rejection::EmptyRange,
+            AccessChange::SignOut { user } if user == ANONYMOUS => Rejection::BuiltIn,
             _ => return Ok(()),
         })
     }
@@ -401,14 +405,14 @@ impl Access {
         (vec![ACCESS_PREFIX], Some(encode(&self.settings)))
     }
 
-    fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Unchanged> {
+    fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Rejection> {
         match change {
             AccessChange::AddUser { user, secret } => {
                 if self.users.contains_key(user) {
-                    return Err(Unchanged::UserExists);
+                    return Err(Rejection::UserExists);
                 }
                 if self.users.len() >= USERS_MAX {
-                    return Err(Unchanged::TooMany);
+                    return Err(Rejection::TooMany);
                 }
                 self.settings.last_user += 1;
                 let id = self.settings.last_user;
@@ -417,54 +421,54 @@ impl Access {
                 self.names.insert(id, user.clone());
                 Ok(vec![self.user_row(user)])
             }
-            AccessChange::RemoveUser { user } if user == ANONYMOUS => Err(Unchanged::BuiltIn),
+            AccessChange::RemoveUser { user } if user == ANONYMOUS => Err(Rejection::BuiltIn),
             AccessChange::RemoveUser { user } => {
-                let removed = self.users.remove(user).ok_or(Unchanged::NoUser)?;
+                let removed = self.users.remove(user).ok_or(Rejection::NoUser)?;
                 self.names.remove(&removed.id);
                 Ok(vec![self.user_row(user)])
             }
-            AccessChange::SetSecret { user, .. } if user == ANONYMOUS => Err(Unchanged::BuiltIn),
+            AccessChange::SetSecret { user, .. } if user == ANONYMOUS => Err(Rejection::BuiltIn),
             AccessChange::SetSecret { user, secret } => {
-                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
                 changed.secret = stored(secret);
                 changed.generation = changed.generation.wrapping_add(1);
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::SignOut { user } => {
-                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
                 changed.generation = changed.generation.wrapping_add(1);
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::Grant { user, role } => {
                 if !self.role_exists(role) {
-                    return Err(Unchanged::NoRole);
+                    return Err(Rejection::NoRole);
                 }
-                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
                 if !changed.roles.contains(role) {
                     if changed.roles.len() >= ROLES_OF_USER_MAX {
-                        return Err(Unchanged::TooMany);
+                        return Err(Rejection::TooMany);
                     }
                     changed.roles.push(role.clone());
                 }
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::Revoke { user, role } => {
-                let changed = self.users.get_mut(user).ok_or(Unchanged::NoUser)?;
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
                 changed.roles.retain(|own| own != role);
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::AddRole { role } => {
                 if self.role_exists(role) {
-                    return Err(Unchanged::RoleExists);
+                    return Err(Rejection::RoleExists);
                 }
                 if self.roles.len() >= ROLES_MAX {
-                    return Err(Unchanged::TooMany);
+                    return Err(Rejection::TooMany);
                 }
                 self.roles.insert(role.clone(), Role::default());
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::RemoveRole { role } => {
-                self.own_role(role)?;
+                self.custom_role(role)?;
                 self.roles.remove(role);
                 let mut rows = vec![self.role_row(role)];
                 for (name, user) in &mut self.users {
@@ -476,17 +480,17 @@ impl Access {
                 Ok(rows)
             }
             AccessChange::Allow { role, permission } => {
-                let permissions = &mut self.own_role(role)?.permissions;
+                let permissions = &mut self.custom_role(role)?.permissions;
                 if !permissions.contains(permission) {
                     if permissions.len() >= PERMISSIONS_MAX {
-                        return Err(Unchanged::TooMany);
+                        return Err(Rejection::TooMany);
                     }
                     permissions.push(permission.clone());
                 }
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::Deny { role, permission } => {
-                self.own_role(role)?.permissions.retain(|own| own != permission);
+                self.custom_role(role)?.permissions.retain(|own| own != permission);
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::Enable { token_key } => {
@@ -517,11 +521,11 @@ impl Access {
     }
 
     /// Returns a role that is not built in.
-    fn own_role(&mut self, role: &str) -> Result<&mut Role, Unchanged> {
+    fn custom_role(&mut self, role: &str) -> Result<&mut Role, Rejection> {
         if built_in(role).is_some() {
-            return Err(Unchanged::BuiltIn);
+            return Err(Rejection::BuiltIn);
         }
-        self.roles.get_mut(role).ok_or(Unchanged::NoRole)
+        self.roles.get_mut(role).ok_or(Rejection::NoRole)
     }
 
     fn user_row(&self, name: &str) -> MetaRow {
@@ -549,7 +553,7 @@ impl Access {
                 self.names.insert(user.id, name.clone());
                 self.users.insert(name, user);
             }
-            _ => return Err(reader.error("a key of the meta partition that nobody writes")),
+            _ => return Err(reader.error("an unknown key in the meta partition")),
         }
         Ok(())
     }
@@ -560,7 +564,7 @@ fn user_key(name: &str) -> Vec<u8> {
 }
 
 fn encode(row: &impl Serialize) -> Vec<u8> {
-    postcard::to_extend(row, vec![FORMAT]).expect("numbers, texts and lists can all be written")
+    postcard::to_extend(row, vec![FORMAT]).expect("serializing plain data cannot fail")
 }
 
 fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
@@ -582,14 +586,14 @@ fn stored(secret: &Secret) -> Redacted<String> {
 /// Returns the permissions of a built-in role.
 fn built_in(role: &str) -> Option<&'static [Permission]> {
     const ALL: KeyRange = KeyRange { start: Bytes::new(), end: None };
-    static ROOT_MAY: [Permission; 4] =
+    static ROOT_PERMISSIONS: [Permission; 4] =
         [Permission::Read(ALL), Permission::Write(ALL), Permission::Operate, Permission::Admin];
-    static OPERATOR_MAY: [Permission; 1] = [Permission::Operate];
-    static READER_MAY: [Permission; 1] = [Permission::Read(ALL)];
+    static OPERATOR_PERMISSIONS: [Permission; 1] = [Permission::Operate];
+    static READER_PERMISSIONS: [Permission; 1] = [Permission::Read(ALL)];
     match role {
-        ROOT => Some(&ROOT_MAY),
-        OPERATOR => Some(&OPERATOR_MAY),
-        READER => Some(&READER_MAY),
+        ROOT => Some(&ROOT_PERMISSIONS),
+        OPERATOR => Some(&OPERATOR_PERMISSIONS),
+        READER => Some(&READER_PERMISSIONS),
         _ => None,
     }
 }
@@ -607,11 +611,13 @@ struct Live {
 
 impl LiveAccess {
     /// Returns the current users and roles.
+    #[inline]
     pub fn now(&self) -> Arc<Access> {
         self.0.now.load_full()
     }
 
     /// Returns the current [`Access::epoch`].
+    #[inline]
     pub fn epoch(&self) -> u64 {
         self.0.now.load().epoch()
     }
@@ -625,13 +631,13 @@ impl LiveAccess {
         self.0.now.store(access);
     }
 
-    pub(crate) fn lease_begins(&self, lease: u64, owner: UserId) {
+    pub(crate) fn insert_lease(&self, lease: u64, owner: UserId) {
         if owner != NOBODY {
             self.0.lease_owners.write().insert(lease, owner);
         }
     }
 
-    pub(crate) fn lease_ends(&self, lease: u64) {
+    pub(crate) fn remove_lease(&self, lease: u64) {
         let has_owners = !self.0.lease_owners.read().is_empty();
         if has_owners {
             self.0.lease_owners.write().remove(&lease);

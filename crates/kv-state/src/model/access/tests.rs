@@ -10,7 +10,7 @@ fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
 /// Applies `changes` to a store without users.
 fn access(changes: &[AccessChange]) -> Access {
     (1..).zip(changes).fold(Access::default(), |access, (index, change)| {
-        access.changed(index, change, Level::FOUR).expect("it is possible").0
+        access.changed(index, change, Level::FOUR).expect("the change is valid").0
     })
 }
 
@@ -50,7 +50,7 @@ fn id(access: &Access, user: &str) -> UserId {
 }
 
 #[test]
-fn a_range_is_permitted_if_all_of_it_is() {
+fn range_requires_full_coverage() {
     let access = example();
     let ci = id(&access, "ci");
     let may_read = |range: KeyRange| access.permits(ci, Need::Read(Keys::Range(&range)));
@@ -75,20 +75,20 @@ fn a_range_is_permitted_if_all_of_it_is() {
 }
 
 #[test]
-fn whoever_has_no_login_may_do_what_the_user_anonymous_may() {
+fn unauthenticated_clients_act_as_anonymous() {
     let before = access(&[add_user("alice"), grant("alice", ROOT)]);
     let need = Need::Read(Keys::One(b"a"));
-    assert!(before.permits(NOBODY, need), "everybody may do everything at first");
+    assert!(before.permits(NOBODY, need), "authentication is disabled at first");
     let (closed, _) = before.changed(9, &enable(), Level::FOUR).unwrap();
     assert!(!closed.permits(NOBODY, need) && !closed.permits(NOBODY, Need::Something));
     assert!(closed.permits(SUPERUSER, Need::Admin));
     let (open, _) = closed.changed(10, &grant(ANONYMOUS, READER), Level::FOUR).unwrap();
     assert!(open.permits(NOBODY, need) && !open.permits(NOBODY, Need::Write(Keys::One(b"a"))));
-    assert!(!open.permits(NOBODY, Need::Identity(ANONYMOUS)), "nobody is that user");
+    assert!(!open.permits(NOBODY, Need::Identity(ANONYMOUS)), "no client has that identity");
 }
 
 #[test]
-fn rows_bring_users_and_roles_back() {
+fn users_and_roles_round_trip() {
     let mut rows = BTreeMap::new();
     let mut current = Access::default();
     let revoke = AccessChange::RemoveRole { role: "extra".to_owned() };
@@ -126,20 +126,20 @@ fn rows_bring_users_and_roles_back() {
 }
 
 #[test]
-fn nobody_can_lock_everybody_out() {
+fn last_root_cannot_be_removed() {
     let access = example();
     let refused = |change: AccessChange| access.changed(99, &change, Level::FOUR).unwrap_err();
     let (alice, root) = ("alice".to_owned(), ROOT.to_owned());
     let last = AccessChange::Revoke { user: alice.clone(), role: root.clone() };
-    assert_eq!(refused(last), Unchanged::LastRoot);
-    assert_eq!(refused(AccessChange::RemoveUser { user: alice }), Unchanged::LastRoot);
-    assert_eq!(refused(AccessChange::RemoveRole { role: root }), Unchanged::BuiltIn);
+    assert_eq!(refused(last), Rejection::LastRoot);
+    assert_eq!(refused(AccessChange::RemoveUser { user: alice }), Rejection::LastRoot);
+    assert_eq!(refused(AccessChange::RemoveRole { role: root }), Rejection::BuiltIn);
     let without_root = self::access(&[add_user("ci"), grant(ANONYMOUS, ROOT)]);
-    assert_eq!(without_root.changed(9, &enable(), Level::FOUR).unwrap_err(), Unchanged::LastRoot);
+    assert_eq!(without_root.changed(9, &enable(), Level::FOUR).unwrap_err(), Rejection::LastRoot);
 }
 
 #[test]
-fn what_cannot_be_done_is_refused_by_name() {
+fn rejected_change_names_its_subject() {
     let access = example();
     let reason = |change: AccessChange| {
         access.changed(99, &change, Level::FOUR).unwrap_err().reason(&change)
@@ -152,12 +152,12 @@ fn what_cannot_be_done_is_refused_by_name() {
     let fixed = allow(OPERATOR, Permission::Admin);
     assert_eq!(reason(fixed), "operator is always there and cannot be changed so");
     for number in 1..=11 {
-        assert_eq!(Unchanged::from_number(number).map(|it| it as u64), Some(number));
+        assert_eq!(Rejection::from_number(number).map(|it| it as u64), Some(number));
     }
 }
 
 #[test]
-fn a_removed_user_never_comes_back_under_its_number() {
+fn user_ids_are_not_reused() {
     let access =
         access(&[add_user("a"), AccessChange::RemoveUser { user: "a".to_owned() }, add_user("a")]);
     assert_eq!(id(&access, "a"), 2);
@@ -165,7 +165,7 @@ fn a_removed_user_never_comes_back_under_its_number() {
 }
 
 #[test]
-fn a_refusal_says_who_may_not_do_what_and_what_else_is_permitted() {
+fn denial_names_user_action_and_permissions() {
     let access = example();
     let denied = |user, need| {
         let WireError::Denied { reason, advice, .. } = access.denied(1, user, need) else {
@@ -186,7 +186,7 @@ fn a_refusal_says_who_may_not_do_what_and_what_else_is_permitted() {
 }
 
 #[test]
-fn only_hashes_and_plain_names_are_logged() {
+fn validation_rejects_plaintext_secrets_and_bad_names() {
     let with = |secret| AccessChange::AddUser { user: "ci".to_owned(), secret };
     assert!(check_change(&with(Secret::None)).is_ok());
     assert!(check_change(&with(Secret::Hash("hash".to_owned()))).is_ok());
@@ -210,11 +210,11 @@ fn ineffective_changes_fail_from_level_four() {
         AccessChange::Deny { role: "builds".to_owned(), permission }
     };
     for (change, expected) in [
-        (revoke("bilds"), Some(Unchanged::NoRole)),
-        (revoke(READER), Some(Unchanged::RoleNotGranted)),
-        (deny("b"), Some(Unchanged::PermissionNotGranted)),
-        (allow("builds", Permission::Write(keys("b", Some("a")))), Some(Unchanged::EmptyRange)),
-        (AccessChange::SignOut { user: ANONYMOUS.to_owned() }, Some(Unchanged::BuiltIn)),
+        (revoke("bilds"), Some(Rejection::NoRole)),
+        (revoke(READER), Some(Rejection::RoleNotGranted)),
+        (deny("b"), Some(Rejection::PermissionNotGranted)),
+        (allow("builds", Permission::Write(keys("b", Some("a")))), Some(Rejection::EmptyRange)),
+        (AccessChange::SignOut { user: ANONYMOUS.to_owned() }, Some(Rejection::BuiltIn)),
         (revoke("builds"), None),
         (deny("c"), None),
         (grant("ci", "builds"), None),
