@@ -116,3 +116,33 @@ fn the_state_hash_does_not_depend_on_batching() {
         }
     }
 }
+
+/// The recorded log does not cover the delete order. These hashes were computed before the two executors were merged.
+#[test]
+fn each_kind_of_transaction_keeps_its_delete_order() {
+    let put =
+        |key: &'static str| OrderedOperation::Put(Update { key: key.into(), ..Update::default() });
+    let ordered = |then| {
+        WriteOperation::Ordered(OrderedTransaction { then, ..OrderedTransaction::default() })
+    };
+    let delete = |key: &'static str| TransactionOperation::Delete {
+        key: key.into(),
+        return_previous: false,
+    };
+    let range = KeyRange::prefix("m");
+    let then =
+        vec![delete("z"), TransactionOperation::DeleteRange { range: range.clone() }, delete("a")];
+    let plain = WriteOperation::Transaction(Transaction { then, ..Transaction::default() });
+    let ranges = [only(&"z".into()), range, only(&"a".into()), only(&"m2".into())];
+    let hashes = [plain, ordered(ranges.map(OrderedOperation::Delete).into())].map(|deletes| {
+        let fill = ordered(["a", "m1", "m2", "m3", "z"].map(put).into());
+        let log = [fill, deletes].map(|operation| Logged {
+            stamp_ms: 0,
+            request: Some(WriteRequest { tag: None, operation }),
+        });
+        let mut applier = open();
+        apply(&mut applier, &log, 1, 2).unwrap();
+        applier.applied().state_hash
+    });
+    assert_eq!(hashes, [17_369_462_461_493_241_015, 2_082_119_187_135_989_557]);
+}
