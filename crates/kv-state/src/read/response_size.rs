@@ -54,7 +54,9 @@ pub fn fit_frame(node: u64, responses: &mut [Answer]) {
     }
 }
 
-fn total_bytes(response: &Response) -> usize {
+/// Returns the size of a response, including the results of a transaction.
+#[must_use]
+pub fn total_bytes(response: &Response) -> usize {
     let Response::Transaction { result, .. } = response else { return answer_bytes(response) };
     result.results.iter().map(total_bytes).sum()
 }

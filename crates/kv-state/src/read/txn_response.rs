@@ -164,7 +164,12 @@ impl<'a> Replay<'a> {
             (Mode::Snapshot, _) => return self.reader.page(&self.view, self.before, read, None),
             (Mode::Ordered, None) => self.writes.read(&self.view, read),
             (Mode::Ordered, Some(revision)) => {
-                WriteSet::new(self.writes.revision).read(&self.reader.view_of(revision)?, read)
+                let view = match self.after > self.before {
+                    // Apply has checked the revision. A compaction later in the same batch must not cost a write its response.
+                    true => self.reader.past(revision)?,
+                    false => self.reader.view_of(revision)?,
+                };
+                WriteSet::new(self.writes.revision).read(&view, read)
             }
         };
         response.map_err(|error| self.reader.storage(&error))

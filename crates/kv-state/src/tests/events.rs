@@ -150,3 +150,40 @@ fn previous_values_beyond_the_cache_of_the_write_set_reach_watchers() {
         "a value is missing"
     );
 }
+
+#[test]
+fn watch_starts_at_an_unreplayed_compaction() {
+    let vfs = MemVfs::new(1);
+    let mut applier = open(&vfs, 1, 1 << 20);
+    let compact = untagged(WriteOperation::Compact { revision: 5 });
+    let log = [put("a"), put("m"), put("z"), mixed_transaction(), compact];
+    apply(&mut applier, &log, 1, 4).unwrap();
+    applier.reader().engine().flush().unwrap();
+    apply(&mut applier, &log, 5, 1).unwrap();
+    drop(applier);
+
+    let reader = open(&vfs, 2, 1 << 20).reader();
+    assert_eq!(reader.applied().oldest_revision, 1);
+    assert_eq!(keys(&events(&reader, 4, None).unwrap()), "azmb");
+}
+
+#[test]
+fn historical_read_in_a_write_survives_compaction_in_its_batch() {
+    let read = OrderedRead {
+        range: kv_types::only(&"a".into()),
+        revision: Some(2),
+        limit: None,
+        reverse: false,
+        projection: Projection::KeyValues,
+    };
+    let then =
+        vec![OrderedOperation::Read(read), OrderedOperation::Delete(kv_types::only(&"a".into()))];
+    let transaction = OrderedTransaction { when: Vec::new(), then, otherwise: Vec::new() };
+    let compact = untagged(WriteOperation::Compact { revision: 4 });
+    let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];
+    let responses = apply(&mut open(&MemVfs::new(1), 1, 1 << 20), &log, 1, 4).unwrap();
+    assert!(
+        matches!(responses[2].1, Ok(Response::Transaction { revision: 4, .. })),
+        "{responses:?}"
+    );
+}
