@@ -31,11 +31,11 @@ use bytes::{Buf as _, BufMut as _, BytesMut};
 use kv_types::{CLIENT_FRAME_BYTES, decode_budget};
 use serde::{Serialize, de::DeserializeOwned};
 use tarpc::{ClientMessage, Request as RpcRequest, Response as RpcResponse, ServerError};
-use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::codec::{Decoder, Encoder, Framed};
 
 use crate::{
-    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Since, request_memory::Room,
+    Io, KvRequest, KvResponse, NEWEST_VERSION, RequestMemory, Reservation, Since,
+    request_memory::Room,
 };
 
 /// The largest frame on a peer port unless a single entry needs more, in bytes.
@@ -236,8 +236,8 @@ impl<Req, Resp> ServerCodec<Req, Resp> {
         self.room.as_ref().is_some_and(Room::is_wanted)
     }
 
-    /// Takes the memory permit of the last request, to be held until its response is sent.
-    pub(crate) fn take_room(&self) -> Option<OwnedSemaphorePermit> {
+    /// Takes the memory reservation of the last request, to be held until its response is sent.
+    pub(crate) fn take_room(&self) -> Option<Reservation> {
         self.room.as_ref()?.take()
     }
 }

@@ -91,7 +91,7 @@ pub use link::*;
 pub use peer::*;
 pub use raft_core::NodeId;
 pub use refusal::*;
-pub use request_memory::RequestMemory;
+pub use request_memory::{RequestMemory, Reservation};
 pub use serve::{AnswerDelay, DELIVER_ANSWER_DELAY, serve, serve_with_delay};
 pub use transport::*;
 pub use write_coalescing::{Gathered, Turns, gather};

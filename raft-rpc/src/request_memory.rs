@@ -1,11 +1,8 @@
-//! [`RequestMemory`]: room for the large requests of many connections together.
+//! [`RequestMemory`]: a memory budget that many connections share.
 //!
-//! ```text
-//! decoder   sees the length of a large request  ─► asks for room
-//! socket    is read on when there is some       ─► the request holds it until it is answered
-//! ```
-//!
-//! Requests up to [`SMALL`] hold none: their number is limited.
+//! When the decoder of a native connection sees the length of a large request, the socket is not read until that much memory
+//! is reserved. The request holds its reservation until it has a response. Requests up to [`SMALL`] need none, because their
+//! number is limited.
 
 use std::{
     io,
@@ -18,58 +15,127 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
-    sync::{AcquireError, OwnedSemaphorePermit, Semaphore},
+    sync::{OwnedSemaphorePermit, Semaphore},
 };
 
 use crate::Io;
 
-/// The largest request that needs no room, in bytes.
+/// The largest request that needs no reservation, in bytes.
 const SMALL: usize = 64 << 10;
-const KIB: usize = 1 << 10;
+/// The granularity of reservations, in bytes.
+const UNIT: usize = 256;
 
-/// See the module. Cheap to clone.
+/// A memory budget. Clones share it.
 #[derive(Clone, Debug)]
 pub struct RequestMemory {
-    /// In KiB.
     free: Arc<Semaphore>,
-    all: u32,
+    units: u32,
+    /// The budget that this one is a share of.
+    parent: Option<Arc<Semaphore>>,
+}
+
+/// Memory that is reserved until this is dropped.
+#[derive(Debug, Default)]
+#[must_use]
+pub struct Reservation {
+    own: Option<OwnedSemaphorePermit>,
+    parent: Option<OwnedSemaphorePermit>,
+}
+
+impl Reservation {
+    /// Returns the reserved bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        self.own.as_ref().map_or(0, |permit| permit.num_permits() * UNIT)
+    }
+
+    /// Adds another reservation to this one.
+    ///
+    /// # Panics
+    /// If the two are from different budgets.
+    pub fn merge(&mut self, other: Self) {
+        for (held, added) in [(&mut self.own, other.own), (&mut self.parent, other.parent)] {
+            match (held.as_mut(), added) {
+                (Some(held), Some(added)) => held.merge(added),
+                (None, added) => *held = added,
+                (Some(_), None) => {}
+            }
+        }
+    }
 }
 
 impl RequestMemory {
-    /// For so many bytes. A request that is larger than that takes all of it.
+    /// Creates a budget of `bytes`. A reservation that is larger than that takes all of it.
     #[must_use]
     pub fn new(bytes: usize) -> Self {
-        let all = u32::try_from(bytes / KIB).unwrap_or(u32::MAX).max(1);
-        Self { free: Arc::new(Semaphore::new(all as usize)), all }
+        let units = u32::try_from(bytes / UNIT).unwrap_or(u32::MAX).max(1);
+        Self { free: Arc::new(Semaphore::new(units as usize)), units, parent: None }
     }
 
-    /// How many bytes are taken.
+    /// Returns a budget of at most `bytes` whose reservations also count against this one. Shares do not nest.
+    #[must_use]
+    pub fn share(&self, bytes: usize) -> Self {
+        Self { parent: Some(Arc::clone(&self.free)), ..Self::new(bytes.min(self.capacity())) }
+    }
+
+    /// Returns the size of the budget in bytes.
+    #[must_use]
+    pub const fn capacity(&self) -> usize {
+        self.units as usize * UNIT
+    }
+
+    /// Returns the reserved bytes.
     #[must_use]
     pub fn used(&self) -> u64 {
-        (self.all as usize).saturating_sub(self.free.available_permits()) as u64 * KIB as u64
+        self.capacity().saturating_sub(self.free.available_permits() * UNIT) as u64
     }
 
-    /// The two ends of a connection that shares it.
+    /// Waits until `bytes` are free, in order of arrival, and reserves them.
+    pub async fn reserve(&self, bytes: usize) -> Reservation {
+        let units = self.units_of(bytes);
+        // The semaphores are never closed.
+        let own = Arc::clone(&self.free).acquire_many_owned(units).await.ok();
+        let parent = match self.parent.clone() {
+            Some(parent) => parent.acquire_many_owned(units).await.ok(),
+            None => None,
+        };
+        Reservation { own, parent }
+    }
+
+    /// Reserves `bytes` if they are free now.
+    #[must_use]
+    pub fn try_reserve(&self, bytes: usize) -> Option<Reservation> {
+        let take =
+            |free: &Arc<Semaphore>| Arc::clone(free).try_acquire_many_owned(self.units_of(bytes));
+        let own = Some(take(&self.free).ok()?);
+        Some(Reservation { own, parent: self.parent.as_ref().map(take).transpose().ok()? })
+    }
+
+    fn units_of(&self, bytes: usize) -> u32 {
+        u32::try_from(bytes.div_ceil(UNIT)).unwrap_or(u32::MAX).min(self.units)
+    }
+
+    /// Wraps a connection so that it is read only while its decoder does not wait for memory.
     pub(crate) fn connect(&self, io: Io) -> (Io, Room) {
         let room = Room(Arc::default());
-        let reader = Reader { io, memory: self.clone(), room: room.clone(), waits: None };
+        let reader = Reader { io, memory: self.clone(), room: room.clone(), reserving: None };
         (Box::new(reader), room)
     }
 }
 
-/// What the decoder of a connection has asked for and was given.
+/// The memory that the decoder of a connection has requested or been granted.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Room(Arc<Mutex<State>>);
 
 #[derive(Debug, Default)]
 struct State {
-    /// For a request of this length, in bytes; 0: nothing is wanted.
+    /// The length of the request that waits for memory, or 0.
     wanted: usize,
-    held: Option<OwnedSemaphorePermit>,
+    held: Option<Reservation>,
 }
 
 impl Room {
-    /// A request of this length has begun to arrive.
+    /// Requests memory for a request that has begun to arrive.
     pub(crate) fn ask(&self, length: usize) {
         if length > SMALL {
             let mut state = self.0.lock();
@@ -79,25 +145,24 @@ impl Room {
         }
     }
 
-    /// Whether the connection waits for it.
+    /// Returns whether the connection waits for memory.
     pub(crate) fn is_wanted(&self) -> bool {
         self.0.lock().wanted > 0
     }
 
-    /// What the request that has arrived holds until it is answered.
-    pub(crate) fn take(&self) -> Option<OwnedSemaphorePermit> {
+    /// Takes the reservation of the request that has just arrived.
+    pub(crate) fn take(&self) -> Option<Reservation> {
         let mut state = self.0.lock();
         state.wanted = 0;
         state.held.take()
     }
 }
 
-/// Is read only while nothing is wanted.
 struct Reader {
     io: Io,
     memory: RequestMemory,
     room: Room,
-    waits: Option<BoxFuture<'static, Result<OwnedSemaphorePermit, AcquireError>>>,
+    reserving: Option<BoxFuture<'static, Reservation>>,
 }
 
 impl Reader {
@@ -115,14 +180,13 @@ impl AsyncRead for Reader {
         let wanted = self.room.0.lock().wanted;
         if wanted > 0 {
             let this = &mut *self;
-            let waits = this.waits.get_or_insert_with(|| {
-                let count = u32::try_from(wanted / KIB).unwrap_or(u32::MAX).min(this.memory.all);
-                Box::pin(Arc::clone(&this.memory.free).acquire_many_owned(count))
+            let reserving = this.reserving.get_or_insert_with(|| {
+                let memory = this.memory.clone();
+                Box::pin(async move { memory.reserve(wanted).await })
             });
-            let room = ready!(waits.as_mut().poll(cx)).map_err(io::Error::other)?;
-            this.waits = None;
-            let mut state = this.room.0.lock();
-            (state.wanted, state.held) = (0, Some(room));
+            let held = Some(ready!(reserving.as_mut().poll(cx)));
+            this.reserving = None;
+            *this.room.0.lock() = State { wanted: 0, held };
         }
         self.io().poll_read(cx, buf)
     }
@@ -152,6 +216,8 @@ mod tests {
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
+
+    const KIB: usize = 1 << 10;
 
     #[tokio::test]
     async fn a_large_request_waits_until_another_one_is_answered() {
