@@ -25,6 +25,7 @@ mod consensus;
 pub mod fd_budget;
 pub mod io;
 mod membership;
+pub mod pipeline;
 mod progress;
 pub mod raft_log;
 pub mod snapshot;
@@ -52,7 +53,7 @@ pub use raft_log::{LogReader, LogWriter};
 pub use snapshot::{SnapshotReceiver, SnapshotSource};
 pub use startup::{
     etcd_directory::refuse_etcd_directory,
-    open::{LOG_DIR, OpenError, Parts, StartReport, open},
+    open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_with},
     rebuild::{SetAside, condemn_store},
     recover::{RecoverError, Recovery, recover},
 };

@@ -29,6 +29,7 @@ use std::{
 
 use kv_state::{
     Applier, ApplyError, StateReader, StoreHome,
+    audit::AuditScope,
     identity::{DirectoryState, Identity, IdentityError, IdentityFile, boot_seed},
     jobs::FetchError,
     small_file::SmallFileError,
@@ -198,7 +199,33 @@ pub fn open<W>(
     seed: u64,
     now: Micros,
 ) -> Result<Parts<W>, OpenError> {
-    let node_id = config.node_id;
+    open_with(vfs, data_dir, config, OpenOptions { executor, seed, now, audit: AuditScope::Off })
+}
+
+/// The arguments of [`open_with`].
+#[derive(Clone, Copy, Debug)]
+pub struct OpenOptions {
+    /// The way in which the engine runs its background work.
+    pub executor: Executor,
+    /// The seed of election timeouts and new storage ids.
+    pub seed: u64,
+    /// The current time.
+    pub now: Micros,
+    /// The commands to audit, including those that are replayed.
+    pub audit: AuditScope,
+}
+
+/// Like [`open`], with auditing.
+///
+/// # Errors
+/// As for [`open`].
+pub fn open_with<W>(
+    vfs: Arc<dyn Vfs>,
+    data_dir: &Path,
+    config: &ReplicaConfig,
+    options: OpenOptions,
+) -> Result<Parts<W>, OpenError> {
+    let (node_id, seed) = (config.node_id, options.seed);
     refuse_etcd_directory(&*vfs, data_dir)?;
     let lock = lock_directory(&*vfs, data_dir)?;
     refuse_unclaimed_data(&*vfs, data_dir)?;
@@ -209,7 +236,7 @@ pub fn open<W>(
     finish_log_swap(&*vfs, data_dir)?;
     let mut mended = Vec::new();
     loop {
-        let context = OpenContext { vfs: &vfs, data_dir, config, executor, lock: &lock, seed, now };
+        let context = OpenContext { vfs: &vfs, data_dir, config, lock: &lock, options };
         let opened = check_diverged(&*vfs, data_dir)
             .and_then(|()| context.open_parts(&identity, peer_pins.clone()));
         let damage = match opened {
@@ -236,10 +263,8 @@ struct OpenContext<'a> {
     vfs: &'a Arc<dyn Vfs>,
     data_dir: &'a Path,
     config: &'a ReplicaConfig,
-    executor: Executor,
     lock: &'a Arc<dyn VfsLock>,
-    seed: u64,
-    now: Micros,
+    options: OpenOptions,
 }
 
 impl OpenContext<'_> {
@@ -249,7 +274,8 @@ impl OpenContext<'_> {
         identity_file: &IdentityFile,
         peer_pins: PeerPins,
     ) -> Result<Parts<W>, OpenError> {
-        let Self { vfs, data_dir, config, executor, lock, seed, now } = *self;
+        let Self { vfs, data_dir, config, lock, options } = *self;
+        let OpenOptions { executor, seed, now, audit } = options;
         let (node_id, identity) = (config.node_id, &identity_file.get());
         let formatted = identity.state == DirectoryState::Formatting;
         let first = formatted.then(|| LogState::bootstrap(config.initial_membership.clone()));
@@ -274,6 +300,7 @@ impl OpenContext<'_> {
 
         let mut applier =
             Applier::open(node_id.get(), store.clone(), &config.limits, identity_file.clone())?;
+        applier.set_audit_scope(audit);
         let replayed_bytes = replay(&log, &mut applier, config)?;
         if formatted {
             identity_file.set_ready()?;

@@ -1,0 +1,13 @@
+//! The decisions of the request pipeline.
+//!
+//! Time is an argument and nothing here waits, so a node and the simulation run the same code.
+
+mod held_writes;
+mod retry;
+mod session_pool;
+mod wait_list;
+
+pub use held_writes::HeldWrites;
+pub use retry::{Attempt, Decision, RequestKind, Retries};
+pub use session_pool::SessionPool;
+pub use wait_list::{WaitList, WatchId, Woken, is_compacted};

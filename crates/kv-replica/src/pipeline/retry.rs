@@ -1,0 +1,217 @@
+//! The decision to retry a request or to respond.
+//!
+//! | result of an attempt | decision |
+//! |---|---|
+//! | no leader, or another one | retry: the attempt had no effect |
+//! | outcome unknown | retry if the client cannot and the request is idempotent |
+//! | a pooled session has expired | retry in a new session, unless an earlier attempt may have committed |
+//! | a read is rejected for lack of capacity | retry if the client cannot |
+//! | anything else, or no time left | respond |
+
+use bytes::Bytes;
+use kv_state::{command, is_response_lost, jobs::Answer, level::Level};
+use kv_types::{AdminRequest, WireError};
+use raft_core::NodeId;
+
+/// The properties of a request that matter for a retry.
+#[derive(Clone, Copy, Debug)]
+pub enum RequestKind<'a> {
+    /// A write, with its encoded command.
+    Write(&'a Bytes),
+    /// A request that only the leader can serve.
+    Admin(&'a AdminRequest),
+    /// A read.
+    Read,
+}
+
+/// The circumstances of one attempt.
+#[derive(Clone, Copy, Debug)]
+pub struct Attempt<'a> {
+    /// The node that took the request.
+    pub node: NodeId,
+    /// The feature level that it has applied.
+    pub level: Level,
+    /// The request.
+    pub kind: RequestKind<'a>,
+    /// Whether the node retries, and owns the session, on behalf of a client that cannot.
+    pub server_retries: bool,
+    /// Whether there is time for another attempt.
+    pub has_time: bool,
+}
+
+/// The next step after an attempt.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Decision {
+    /// Send this response to the client.
+    Respond(Answer),
+    /// Dispatch the request again.
+    Retry {
+        /// The leader that another node has named. Without one, wait for an election or a short pause.
+        redirect: Option<NodeId>,
+    },
+    /// Dispatch the write again at once, with a tag of another session.
+    NewSession,
+}
+
+/// The retry state of one request.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Retries {
+    /// Whether an earlier attempt may have taken effect.
+    is_indeterminate: bool,
+}
+
+impl Retries {
+    /// Decides on the result of an attempt. `None` stands for no result by the deadline.
+    pub fn decide(&mut self, attempt: &Attempt<'_>, result: Option<Answer>) -> Decision {
+        let node = attempt.node.get();
+        let error = match (result, attempt.kind) {
+            (Some(Ok(response)), _) => return Decision::Respond(Ok(response)),
+            (Some(Err(error)), _) => error,
+            (None, RequestKind::Read) => WireError::Timeout { node },
+            (None, RequestKind::Write(_) | RequestKind::Admin(_)) => {
+                let reason = "no answer within the deadline".to_owned();
+                WireError::OutcomeUnknown { node, reason }
+            }
+        };
+        match self.retry(attempt, &error).filter(|_| attempt.has_time) {
+            Some(retry) => retry,
+            // That this attempt had no effect says nothing about the earlier ones.
+            None if self.is_indeterminate && claims_no_effect(&error) => {
+                let reason = error.to_string();
+                Decision::Respond(Err(WireError::OutcomeUnknown { node, reason }))
+            }
+            None => Decision::Respond(Err(error)),
+        }
+    }
+
+    #[expect(clippy::wildcard_enum_match_arm, reason = "a new error is final until listed here")]
+    fn retry(&mut self, attempt: &Attempt<'_>, error: &WireError) -> Option<Decision> {
+        let should_retry = match (error, attempt.kind) {
+            (WireError::NotLeader { node, hint, .. }, _) => {
+                // The dispatcher already knows the leader that this node would name.
+                let redirect = hint.filter(|hint| *node != attempt.node.get() && hint != node);
+                return Some(Decision::Retry { redirect: redirect.and_then(NodeId::new) });
+            }
+            (WireError::NoLeader { .. }, _) => true,
+            // The leader has yet to apply a level that this node has applied.
+            (WireError::Unsupported { .. }, RequestKind::Write(command)) => {
+                command::validate(command.clone()).is_ok_and(|needed| needed <= attempt.level)
+            }
+            _ if !attempt.server_retries => false,
+            (WireError::Overloaded { .. }, RequestKind::Read) => true,
+            (WireError::SessionExpired { .. } | WireError::BadSequence { .. }, _) => {
+                return (!self.is_indeterminate).then_some(Decision::NewSession);
+            }
+            (WireError::OutcomeUnknown { .. } | WireError::Storage { .. }, kind) => {
+                self.is_indeterminate = true;
+                !is_response_lost(error) && is_idempotent(kind)
+            }
+            _ => false,
+        };
+        should_retry.then_some(Decision::Retry { redirect: None })
+    }
+}
+
+fn is_idempotent(kind: RequestKind<'_>) -> bool {
+    match kind {
+        RequestKind::Write(command) => command::is_retry_safe(command),
+        RequestKind::Admin(request) => {
+            matches!(request, AdminRequest::KeepAlive { .. } | AdminRequest::Leases)
+        }
+        // A storage error would only repeat.
+        RequestKind::Read => false,
+    }
+}
+
+const fn claims_no_effect(error: &WireError) -> bool {
+    matches!(
+        error,
+        WireError::NotLeader { .. }
+            | WireError::NoLeader { .. }
+            | WireError::Overloaded { .. }
+            | WireError::NoSpace { .. }
+            | WireError::Timeout { .. }
+            | WireError::TooLarge { .. }
+            | WireError::BadInput { .. }
+            | WireError::Unsupported { .. }
+            | WireError::SessionExpired { .. }
+            | WireError::BadSequence { .. }
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_state::Author;
+    use kv_types::{SessionTag, WriteOperation, WriteRequest};
+
+    use super::*;
+
+    const TAG: SessionTag = SessionTag { session: 5, sequence: 1, lowest_unacknowledged: 1 };
+    const UNKNOWN: WireError = WireError::OutcomeUnknown { node: 2, reason: String::new() };
+    const EXPIRED: WireError = WireError::SessionExpired { session: 5 };
+    const RETRY: Decision = Decision::Retry { redirect: None };
+
+    fn write(tag: Option<SessionTag>) -> Bytes {
+        let operation = WriteOperation::RevokeLease { lease: 7 };
+        command::sign(
+            &command::encode(&WriteRequest { tag, operation }),
+            Author { user: 3, epoch: 9 },
+        )
+    }
+
+    fn attempt(command: &Bytes) -> Attempt<'_> {
+        let (node, kind) = (NodeId::new(1).unwrap(), RequestKind::Write(command));
+        Attempt { node, level: Level::THREE, kind, server_retries: true, has_time: true }
+    }
+
+    fn first(attempt: &Attempt<'_>, error: WireError) -> Decision {
+        Retries::default().decide(attempt, Some(Err(error)))
+    }
+
+    #[test]
+    fn only_a_tagged_write_is_retried_after_an_unknown_outcome() {
+        let (tagged, untagged) = (write(Some(TAG)), write(None));
+        assert_eq!(first(&attempt(&tagged), UNKNOWN), RETRY);
+        assert_eq!(first(&attempt(&untagged), UNKNOWN), Decision::Respond(Err(UNKNOWN)));
+        let native = Attempt { server_retries: false, ..attempt(&tagged) };
+        assert_eq!(first(&native, UNKNOWN), Decision::Respond(Err(UNKNOWN)));
+    }
+
+    #[test]
+    fn a_lost_response_is_not_retried() {
+        let reason = "applied at revision 7, but what was there before is compacted".to_owned();
+        let lost = WireError::OutcomeUnknown { node: 2, reason };
+        assert_eq!(first(&attempt(&write(Some(TAG))), lost.clone()), Decision::Respond(Err(lost)));
+    }
+
+    #[test]
+    fn a_write_waits_for_the_leader_to_reach_the_local_level() {
+        let error =
+            WireError::Unsupported { node: 2, reason: String::new(), advice: String::new() };
+        let command = write(None);
+        assert_eq!(first(&attempt(&command), error.clone()), RETRY);
+        let older = Attempt { level: Level::ONE, ..attempt(&command) };
+        assert_eq!(first(&older, error.clone()), Decision::Respond(Err(error)));
+    }
+
+    #[test]
+    fn an_indeterminate_write_is_never_reported_as_having_no_effect() {
+        let command = write(Some(TAG));
+        let last = Attempt { has_time: false, ..attempt(&command) };
+        assert_eq!(first(&attempt(&command), EXPIRED), Decision::NewSession);
+        for (attempt, error) in
+            [(last, WireError::NoLeader { node: 1 }), (attempt(&command), EXPIRED)]
+        {
+            let mut retries = Retries::default();
+            assert_eq!(
+                retries.decide(&Attempt { has_time: true, ..attempt }, Some(Err(UNKNOWN))),
+                RETRY
+            );
+            let decision = retries.decide(&attempt, Some(Err(error)));
+            assert!(matches!(
+                decision,
+                Decision::Respond(Err(WireError::OutcomeUnknown { node: 1, .. }))
+            ));
+        }
+    }
+}
