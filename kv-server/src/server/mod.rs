@@ -1,91 +1,52 @@
-//! A running node: the threads, sockets and timers around a replica.
+//! A running node with its listeners and front ends.
 //!
-//! ```text
-//!  clients ──► kv service ──┐                     ┌──► log thread     append, sync
-//!  peers   ──► peer service ┼─► inbox ─► consensus ┼──► apply thread   engine, answers
-//!  followers ► forward ─────┘     thread          ├──► fetch thread   old entries
-//!                                                 ├──► snapshot thread
-//!                                                 └──► links ──► peers
-//!  network: a small tokio runtime; it never waits for a disk. Reads: a small pool of threads.
-//! ```
+//! A node shuts down in this order, on request or after a failure:
+//! 1. A leader transfers leadership, unless that takes longer than an election.
+//! 2. The listeners close, and connections get two seconds to finish their requests.
+//! 3. Consensus stops. Requests that still wait for it fail with an unknown outcome.
+//! 4. The storage threads finish their jobs, and the engine flushes.
+//! 5. The runtime stops, and with it the connections to peers.
 //!
-//! The end, asked for or after a failure, in this order:
-//! 0. a leader hands over, if that takes no longer than an election would;
-//! 1. the listeners close, connections answer what they were asked (at most [`WIND_DOWN`]);
-//! 2. consensus ends; callers that still wait are told that the outcome is unknown;
-//! 3. log, apply and fetch finish what was handed to them; apply brings everything into tables;
-//! 4. the readers end; all threads are waited for (at most [`THREADS_END`]);
-//! 5. the runtime ends, and with it links and forwarders.
-//!
-//! Nothing here is global to the process: no signal handler, no logger, no panic hook; several nodes can
-//! run in one process.
-
-pub(crate) mod http;
-pub(crate) mod listen;
-pub(crate) mod native;
-pub(crate) mod net;
-pub(crate) mod start;
+//! Nothing here is global to the process (no signal handler, logger or panic hook), so several nodes can run in one.
 
 #[cfg(feature = "etcd")]
-pub(crate) mod etcd;
-#[cfg(not(feature = "etcd"))]
-#[path = "no_etcd.rs"]
-pub(crate) mod etcd;
+mod etcd;
+mod http;
+mod listen;
+mod native;
+mod net;
+mod start;
 
-use std::{
-    fmt,
-    net::SocketAddr,
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
 use kv_replica::{Progress, StartReport};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
-use raft_core::RoleKind;
-use raft_rpc::{AdminRequest, Connector, InProcessConnector, TcpConnector};
+use raft_rpc::{Connector, InProcessConnector, TcpConnector};
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
+pub(crate) use self::start::keep_private;
+pub use self::{listen::sockets::Listeners, start::StartError};
+pub(crate) use crate::node::control::Control;
+pub use crate::node::{auth::UserPass, base::lifecycle::ServerFailure};
 use crate::{
     config::{OperationsConfig, ServerConfig},
-    node::{
-        base::lifecycle::Lifecycle,
-        driver::snapshots::Pace,
-        handle::{
-            pending::Batch,
-            shared::{Shared, Work},
-        },
-    },
+    node::{base::lifecycle::Lifecycle, start::Node},
 };
 
-pub use crate::node::auth::UserPass;
-pub use crate::node::base::lifecycle::ServerFailure;
-pub(crate) use crate::node::monitor::control::Control;
-pub use crate::server::listen::sockets::Listeners;
-pub use start::StartError;
-pub(crate) use start::keep_private;
+/// The time that connections get to finish their requests at shutdown.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long connections may take to answer what they were asked when the node stops.
-const WIND_DOWN: Duration = Duration::from_secs(2);
-/// How long to wait for the threads: a disk that does not answer must not keep the process running.
-const THREADS_END: Duration = Duration::from_secs(10);
-
-/// A running node. Dropping it ends it in order.
+/// A running node. Dropping it shuts the node down gracefully.
 ///
-/// Starting, waiting, stopping and dropping block: not from within an asynchronous task.
+/// Starting, waiting, stopping and dropping all block, so they must not happen in an asynchronous task.
 pub struct Server {
-    lifecycle: Arc<Lifecycle>,
-    shared: Arc<Shared>,
+    node: Node,
     runtime: Option<Runtime>,
     acceptors: Vec<JoinHandle<()>>,
     in_process: InProcessConnector,
     client_addr: SocketAddr,
     peer_addr: SocketAddr,
-    report: StartReport,
-    /// How long another node may take to take over when this one stops: an election timeout.
-    hand_over_patience: Duration,
-    /// How fast snapshots are sent.
-    pace: Arc<Pace>,
 }
 
 /// Asks a [`Server`] to stop. Cheap to clone; may outlive it.
@@ -190,28 +151,28 @@ impl Server {
     /// What the start found on disk.
     #[must_use]
     pub const fn report(&self) -> &StartReport {
-        &self.report
+        &self.node.report
     }
 
     /// Asks the node to stop, from anywhere.
     #[must_use]
     pub fn stop_handle(&self) -> StopHandle {
-        StopHandle(Arc::clone(&self.lifecycle))
+        StopHandle(Arc::clone(self.node.lifecycle()))
     }
 
     /// The level of the cluster.
     pub(crate) fn level(&self) -> watch::Receiver<Level> {
-        self.shared.level.subscribe()
+        self.node.level()
     }
 
     /// For the process around it.
     pub(crate) fn control(&self) -> Control {
-        Control { shared: Arc::clone(&self.shared), pace: Arc::clone(&self.pace) }
+        self.node.control()
     }
 
     /// Blocks until the node was asked to stop, or fails.
     pub(crate) fn wait_for_end(&self) {
-        self.lifecycle.wait_for_end();
+        self.node.lifecycle().wait_for_end();
     }
 
     /// Blocks until the node was asked to stop, or fails; then ends it in order.
@@ -219,9 +180,9 @@ impl Server {
     /// # Errors
     /// Why the node stopped by itself.
     pub fn wait(mut self) -> Result<(), ServerFailure> {
-        self.lifecycle.wait_for_end();
+        self.node.lifecycle().wait_for_end();
         self.end();
-        match self.lifecycle.failure() {
+        match self.node.lifecycle().failure() {
             Some(failure) => Err(failure),
             None => Ok(()),
         }
@@ -232,50 +193,23 @@ impl Server {
     /// # Errors
     /// Why the node had stopped by itself, or failed while stopping.
     pub fn stop(self) -> Result<(), ServerFailure> {
-        self.lifecycle.stop();
+        self.node.lifecycle().stop();
         self.wait()
-    }
-
-    /// Lets another node lead, unless none can. What clients ask meanwhile is handed on to it.
-    fn hand_over(&self, runtime: &Runtime) {
-        if self.shared.leadership.borrow().role != RoleKind::Leader {
-            return;
-        }
-        let deadline = Instant::now() + self.hand_over_patience;
-        let batch = Batch::new(self.shared.node(), 1);
-        let request = AdminRequest::TransferLeader { from: None, to: None };
-        self.shared.inbox.push(Work::Administer { request, slot: batch.slot(0), deadline });
-        let told = runtime.block_on(batch.wait_until(deadline)).pop().flatten();
-        match told {
-            Some(Ok(_handed_over)) => tracing::info!("another node leads from now on"),
-            Some(Err(error)) => tracing::info!(%error, "leadership was not handed over"),
-            None => tracing::info!("leadership was not handed over in time"),
-        }
     }
 
     fn end(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
-        if self.lifecycle.failure().is_none() {
-            self.hand_over(&runtime);
-        }
-        // A server that is dropped was never asked to stop, and some threads wait for just that.
-        self.lifecycle.stop();
-        self.lifecycle.wind_down();
-        self.shared.watchers.wake_all();
-        let acceptors = std::mem::take(&mut self.acceptors);
-        let wound_down = runtime.block_on(async {
-            tokio::time::timeout(WIND_DOWN, futures::future::join_all(acceptors)).await.is_ok()
+        let drained = runtime.block_on(async {
+            self.node.wind_down().await;
+            let acceptors = futures::future::join_all(self.acceptors.drain(..));
+            tokio::time::timeout(DRAIN_TIMEOUT, acceptors).await.is_ok()
         });
-        if !wound_down {
-            tracing::warn!("some connections were cut: their requests took too long");
+        if !drained {
+            tracing::warn!("closed connections whose requests took too long");
         }
-        self.shared.inbox.push(Work::Stop);
-        self.shared.gate.close();
-        if !self.lifecycle.join(THREADS_END) {
-            tracing::error!("some threads did not end in time; the disk may not answer");
-        }
+        self.node.join();
         runtime.shutdown_timeout(Duration::from_secs(1));
-        tracing::info!(node = self.shared.node(), "stopped");
+        tracing::info!(node = self.node.service.view().id().get(), "stopped");
     }
 }
 
@@ -288,7 +222,7 @@ impl Drop for Server {
 impl fmt::Debug for Server {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server")
-            .field("node", &self.shared.id)
+            .field("node", &self.node.service.view().id())
             .field("client_addr", &self.client_addr)
             .field("peer_addr", &self.peer_addr)
             .finish_non_exhaustive()

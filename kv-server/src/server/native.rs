@@ -1,122 +1,40 @@
-//! [`KvService`]: what a connection of a client is answered.
+//! The front end for the native protocol.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::sync::Arc;
 
-use kv_replica::Answer;
-use kv_state::{access::Need, response_size::fit_frame};
+use arc_swap::ArcSwap;
+use kv_state::{jobs::Answer, response_size::fit_frame};
 use raft_rpc::{
-    AdminRequest, AdminResponse, Growing, Kv, KvRequest, KvResponse, LoggedIn, Login,
-    NodeDescription, NodeStatus, Redacted, Request, Response, TimedRequest, WireError,
+    Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest,
+    WireError,
 };
 use tarpc::context::Context;
 
-use crate::node::{
-    auth::Identity,
-    dispatch::{bootstrap, dispatcher::Router},
-    handle::pending::overloaded,
-    monitor::{
-        description::{Redact, describe},
-        exposition::Exposition,
-        inspection::{inspect, is_diagnostic, misdirected},
-        status::StatusSource,
-    },
-    service::call::Call,
-    telemetry::{
-        audit::Event,
-        metrics::{Counter, Format, Operation},
-    },
-};
+use crate::node::service::{Format, Operation, RequestContext, Service, overloaded};
 
-/// The service of one node; one clone per request.
+/// One native connection. tarpc clones it for each request.
 #[derive(Clone)]
-pub(crate) struct KvService {
-    router: Arc<Router>,
-    status: Arc<StatusSource>,
-    exposition: Arc<Exposition>,
-    /// Where the connection comes from.
-    from: Arc<str>,
-    /// Who asks.
-    identity: Arc<Identity>,
-    /// Whether nobody can read along.
-    is_private: bool,
-    asked: Arc<Counter>,
+pub(crate) struct NativeConnection {
+    service: Arc<Service>,
+    /// A login replaces it.
+    ctx: Arc<ArcSwap<RequestContext>>,
 }
 
-impl KvService {
-    /// A service for the connection of `from`.
-    pub(crate) fn new(
-        (router, status, exposition): (Arc<Router>, Arc<StatusSource>, Arc<Exposition>),
-        from: Arc<str>,
-        identity: Arc<Identity>,
-        is_private: bool,
-    ) -> Self {
-        let asked = router.shared.metrics.clients.of(&from);
-        Self { router, status, exposition, from, identity, is_private, asked }
-    }
-
-    /// Redacts a report unless the client is an operator.
-    fn disclose<T: Redact>(&self, report: T) -> T {
-        match self.identity.pass().check(self.router.shared.node(), Need::Operate) {
-            Ok(()) => report,
-            Err(_denied) => report.redact(),
-        }
-    }
-
-    /// Refuses all requests of a call.
-    fn refuse(batch: &[TimedRequest], error: &WireError) -> Vec<Answer> {
-        batch.iter().map(|_request| Err(error.clone())).collect()
-    }
-}
-
-impl Kv for KvService {
-    async fn execute(self, _: Context, mut batch: Vec<TimedRequest>) -> Vec<Answer> {
-        self.asked.add(batch.len() as u64);
-        if let [TimedRequest { request: Request::Admin(AdminRequest::Inspect { node }), .. }] =
-            *batch
-        {
-            let inspection = inspect(&self.router.shared, &self.status, node).await;
-            return vec![Ok(Response::Admin(AdminResponse::Inspected(self.disclose(inspection))))];
-        }
-        if batch.iter().any(|timed| is_diagnostic(&timed.request)) {
-            return Self::refuse(&batch, &misdirected());
-        }
-        let pass = self.identity.pass();
-        if let Err(error) = self.router.shared.logins.prepare(&pass, &mut batch).await {
-            return Self::refuse(&batch, &error);
-        }
-        // Others must not wait for a watcher, so it comes alone.
-        if let [TimedRequest { request: Request::Watch(_), .. }] = &*batch
-            && let Some(TimedRequest { timeout_ms, request: Request::Watch(request) }) = batch.pop()
-        {
-            let (begun, metrics) = (Instant::now(), Arc::clone(&self.router.shared.metrics));
-            let patience = Duration::from_millis(timeout_ms.into());
-            let answer = self.router.watch(request, patience, &pass).await;
-            metrics.requests.answered(Operation::Watch, &answer, begun.elapsed());
-            if let Ok(Response::Changes { changes, .. }) = &answer {
-                metrics.watch_events.add(changes.len() as u64);
-            }
-            return vec![answer];
-        }
-        let node = self.router.shared.node();
-        let (call, round) = Call::begin(self.router, self.from, pass, batch);
-        let mut answers = call.finish(round).await;
-        fit_frame(node, &mut answers);
-        answers
+impl Kv for NativeConnection {
+    async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Answer> {
+        let mut responses = self.service.execute(&self.ctx.load_full(), batch).await;
+        fit_frame(self.service.view().id().get(), &mut responses);
+        responses
     }
 
     async fn status(self, _: Context) -> NodeStatus {
-        self.disclose(self.status.collect().await)
+        self.service.status(&self.ctx.load_full()).await
     }
 
     async fn ping(self, _: Context) {}
 
     async fn describe(self, _: Context) -> Growing<NodeDescription> {
-        let shared = &self.router.shared;
-        bootstrap::settle(shared).await;
-        Growing(self.disclose(describe(shared, &self.status).await))
+        Growing(self.service.describe(&self.ctx.load_full()).await)
     }
 
     async fn login(
@@ -124,44 +42,34 @@ impl Kv for KvService {
         _: Context,
         Growing(login): Growing<Login>,
     ) -> Result<Growing<LoggedIn>, WireError> {
-        let shared = &self.router.shared;
-        let user = login.user.clone();
-        let token_key = (!login.token.is_empty())
-            .then(|| Redacted::new(shared.access.now().token_key().to_vec()));
-        let result = shared.logins.login(login, &self.from, self.is_private).await;
-        let (user, outcome) = match &result {
-            Ok((caller, _)) => (caller.to_string(), "ok".to_owned()),
-            Err(error) => (user, error.to_string()),
-        };
-        shared.metrics.logins.count(result.is_ok());
-        let (from, outcome) = (&*self.from, &*outcome);
-        let event =
-            Event { user: &user, from, action: "login", key: None, revision: None, outcome };
-        shared.audit.note(&event);
-        let (caller, logged_in) = result?;
-        self.identity.change(caller, token_key);
+        let (ctx, logged_in) = self.service.login(&self.ctx.load_full(), login).await?;
+        self.ctx.store(Arc::new(ctx));
         Ok(Growing(logged_in))
     }
 
     async fn metrics(self, _: Context, open_metrics: bool) -> Result<String, WireError> {
-        let node = self.router.shared.node();
-        self.identity.pass().check(node, Need::Operate)?;
         let format = if open_metrics { Format::OpenMetrics } else { Format::Text };
-        self.exposition.text(format).await.ok_or(WireError::ShuttingDown { node })
+        self.service.metrics(&self.ctx.load_full(), format).await
     }
 }
 
-/// The answer to a request beyond the limit of one connection.
-pub(crate) fn overloaded_client(node: u64, request: &KvRequest) -> Option<KvResponse> {
-    match request {
-        KvRequest::Execute { batch } => {
-            let error = overloaded(node);
-            Some(KvResponse::Execute(batch.iter().map(|_request| Err(error.clone())).collect()))
+impl NativeConnection {
+    pub(crate) fn new(service: Arc<Service>, ctx: RequestContext) -> Self {
+        Self { service, ctx: Arc::new(ArcSwap::from_pointee(ctx)) }
+    }
+
+    /// Returns whether the connection's login has ended.
+    pub(crate) fn is_logged_out(&self) -> bool {
+        self.service.is_logged_out(&self.ctx.load())
+    }
+
+    /// Rejects a request beyond the connection's limit on requests in flight.
+    pub(crate) fn reject(&self, request: &KvRequest) -> Option<KvResponse> {
+        let KvRequest::Execute { batch } = request else { return None };
+        let (ctx, error) = (self.ctx.load(), overloaded(self.service.view().id().get()));
+        for timed in batch {
+            self.service.reject(&ctx, Operation::of(&timed.request), &error);
         }
-        KvRequest::Status {}
-        | KvRequest::Ping {}
-        | KvRequest::Describe {}
-        | KvRequest::Login { .. }
-        | KvRequest::Metrics { .. } => None,
+        Some(KvResponse::Execute(vec![Err(error); batch.len()]))
     }
 }

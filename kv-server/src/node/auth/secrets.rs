@@ -38,6 +38,11 @@ pub(crate) fn hash_key(key: &str) -> String {
     format!("{KEY}{}", BASE64.encode(digest::digest(&digest::SHA256, key.as_bytes())))
 }
 
+/// Returns whether `stored` is the hash of a random key, which is cheap to verify.
+pub(crate) fn is_key_hash(stored: &str) -> bool {
+    stored.starts_with(KEY)
+}
+
 fn argon2id(password: &str, salt: &[u8]) -> [u8; 32] {
     let params = Params::new(19_456, 2, 1, Some(32)).expect("these are within its limits");
     let mut hash = [0; 32];

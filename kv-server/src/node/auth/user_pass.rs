@@ -1,55 +1,48 @@
-//! [`UserPass`]: what a node does about the requests of a user. For those who drive a replica by themselves, as simulations do.
-
-use std::sync::Arc;
+//! [`UserPass`]: the authorization of the request pipeline, for programs that drive a replica themselves.
 
 use bytes::Bytes;
 use kv_state::{StateReader, command};
 use raft_rpc::{GetRequest, WireError, WriteRequest};
 
-use crate::node::{
-    auth::{Caller, Pass},
-    handle::pending::ReadRequest,
-};
+use super::{AuthContext, Principal};
+use crate::node::base::read_request::ReadRequest;
 
-/// See the module. Made when a request arrives, and asked again before a read is answered.
+/// A snapshot of a user's permissions. Create it when a request arrives, and check it again before responding to a read.
 #[derive(Clone, Debug)]
-pub struct UserPass {
-    node: u64,
-    pass: Arc<Pass>,
-}
+pub struct UserPass(AuthContext);
 
 impl UserPass {
-    /// For `user`, as far as `node` has applied the log; `None` if it knows no such user, who could not log in there.
+    /// Takes the snapshot from the state of `node`. Returns `None` if the user does not exist there.
     #[must_use]
     pub fn new(node: u64, state: &StateReader, user: &str) -> Option<Self> {
-        let access = state.access();
-        let caller = Caller::named(user, &access.now());
-        (caller != Caller::Nobody).then(|| Self { node, pass: Arc::new(Pass::new(access, caller)) })
+        let principal = Principal::named(user, &state.access().now());
+        (principal != Principal::Anonymous)
+            .then(|| Self(AuthContext::new(node, state.access(), principal)))
     }
 
-    /// The write as it goes into the log.
+    /// Authorizes a write, and returns its command for the log.
     ///
     /// # Errors
-    /// It is not permitted.
+    /// The write is denied.
     pub fn command(&self, request: &WriteRequest) -> Result<Bytes, WireError> {
         let command = command::encode(request);
-        self.pass.check_command(self.node, &command, command::returns_previous(request))?;
-        Ok(self.pass.sign(command))
+        self.0.check_command(&command, command::returns_previous(request))?;
+        Ok(self.0.attribute(command))
     }
 
-    /// Whether a read may begin.
+    /// Authorizes a read before it runs.
     ///
     /// # Errors
-    /// It is not permitted.
+    /// The read is denied.
     pub fn check_read(&self, request: &GetRequest) -> Result<(), WireError> {
-        self.pass.check_read(self.node, &ReadRequest::Get(request.clone()))
+        self.0.check_read(&ReadRequest::Get(request.clone()))
     }
 
-    /// Whether what was read may be shown.
+    /// Authorizes a read again after it has run.
     ///
     /// # Errors
-    /// It is not permitted any more.
+    /// The permission has been withdrawn.
     pub fn check_answer(&self, request: &GetRequest) -> Result<(), WireError> {
-        self.pass.check_answer(self.node, &ReadRequest::Get(request.clone()))
+        self.0.recheck_read(&ReadRequest::Get(request.clone()))
     }
 }

@@ -30,6 +30,14 @@ pub(crate) trait Driver {
     fn take_turn(&mut self, work: &mut Vec<Self::Work>) -> After;
 }
 
+impl<D: Driver + ?Sized> Driver for Box<D> {
+    type Work = D::Work;
+
+    fn take_turn(&mut self, work: &mut Vec<Self::Work>) -> After {
+        (**self).take_turn(work)
+    }
+}
+
 /// What comes after a turn.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum After {

@@ -11,7 +11,7 @@
 //! * else the leader's own answer.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -27,7 +27,7 @@ use raft_rpc::{
 use tarpc::client::RpcError;
 use tokio::sync::mpsc;
 
-use crate::node::handle::{pending::Slot, shared::Shared};
+use crate::node::{cluster::ClusterHandle, handle::pending::Slot};
 
 const LOG_TARGET: &str = "kv_server::server::forward";
 
@@ -97,7 +97,7 @@ pub(crate) struct ForwardTask {
 
 /// A queue with its own connection to the peer.
 struct Lane {
-    shared: Arc<Shared>,
+    cluster: Arc<ClusterHandle>,
     peer: NodeId,
     connector: Arc<dyn Connector>,
     options: ConnectOptions,
@@ -108,7 +108,7 @@ struct Lane {
 impl ForwardTask {
     /// A forwarder to `peer`, wherever it is when there is something to hand over, and its task.
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        cluster: Arc<ClusterHandle>,
         peer: NodeId,
         connector: Arc<dyn Connector>,
         max_frame_bytes: usize,
@@ -119,7 +119,7 @@ impl ForwardTask {
         // The responses are those of clients, and as large.
         let max_frame_bytes = max_frame_bytes.max(CLIENT_FRAME_BYTES);
         let lane = |queue| Lane {
-            shared: Arc::clone(&shared),
+            cluster: Arc::clone(&cluster),
             peer,
             connector: Arc::clone(&connector),
             options: ConnectOptions { max_frame_bytes, ..ConnectOptions::default() },
@@ -145,7 +145,7 @@ impl Lane {
                     self.session(connection, &mut jobs).await;
                 }
                 None => {
-                    let error = WireError::NoLeader { node: self.shared.node() };
+                    let error = WireError::NoLeader { node: self.cluster.local.node() };
                     for job in jobs.drain(..) {
                         job.slot.fill(Err(error.clone()));
                     }
@@ -155,8 +155,8 @@ impl Lane {
     }
 
     async fn dial(&self) -> Option<Connection<ForwardClient>> {
-        let ours = self.shared.hello(Purpose::Forward);
-        let known = self.shared.cluster.borrow().peer(self.peer).cloned();
+        let ours = self.cluster.hello(Purpose::Forward);
+        let known = self.cluster.current().peer(self.peer).cloned();
         for address in known.into_iter().flat_map(|peer| peer.addresses) {
             let dialled =
                 connect_forward(&*self.connector, &address, &ours, self.peer, &self.options);
@@ -185,7 +185,7 @@ impl Lane {
     /// the peer notices first that nothing arrives any more; a connection of the same time is as dead then.
     async fn session(&mut self, connection: Connection<ForwardClient>, jobs: &mut Vec<ForwardJob>) {
         let Connection { client, mut dispatch, .. } = connection;
-        let Some(mut link) = self.shared.cluster.borrow().peer(self.peer).map(|it| it.link.watch())
+        let Some(mut link) = self.cluster.current().peer(self.peer).map(|it| it.link.watch())
         else {
             return;
         };
@@ -193,15 +193,15 @@ impl Lane {
         let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
         let mut under_way = FuturesUnordered::new();
         let mut calls = Vec::new();
-        let mut leadership = self.shared.leadership.subscribe();
+        let mut leadership = self.cluster.consensus.leadership.subscribe();
         let peer = self.peer;
         loop {
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
             let mut measured = jobs.extract_if(.., |job| job.what.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
-                    let shared = Arc::clone(&self.shared);
-                    under_way.push(hand_over(shared, self.peer, client.clone(), batch));
+                    let cluster = Arc::clone(&self.cluster);
+                    under_way.push(hand_over(cluster, self.peer, client.clone(), batch));
                 }
             }
             tokio::select! {
@@ -246,7 +246,7 @@ fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<Forwar
 }
 
 async fn hand_over(
-    shared: Arc<Shared>,
+    cluster: Arc<ClusterHandle>,
     peer: NodeId,
     client: ForwardClient,
     jobs: Vec<ForwardJob>,
@@ -258,7 +258,7 @@ async fn hand_over(
     for job in jobs {
         let left = job.deadline.saturating_duration_since(now);
         if left.is_zero() {
-            job.slot.fill(Err(WireError::Timeout { node: shared.node() }));
+            job.slot.fill(Err(WireError::Timeout { node: cluster.local.node() }));
             continue;
         }
         longest = longest.max(left);
@@ -269,23 +269,28 @@ async fn hand_over(
                 slots.push(job.slot);
             }
             Forwarded::Admin(request) => {
-                shared.forwarded.fetch_add(1, Ordering::Relaxed);
+                cluster.telemetry.metrics.forwarded.add(1);
                 let context = context_for(left + GRACE);
                 let answer = client.administer(context, timeout_ms, request).await;
-                return fill(&shared, peer, vec![job.slot], answer.map(|answer| vec![answer]));
+                return fill(&cluster, peer, vec![job.slot], answer.map(|answer| vec![answer]));
             }
         }
     }
     if batch.is_empty() {
         return;
     }
-    shared.forwarded.fetch_add(batch.len() as u64, Ordering::Relaxed);
+    cluster.telemetry.metrics.forwarded.add(batch.len() as u64);
     let answer = client.forward(context_for(longest + GRACE), batch).await;
-    fill(&shared, peer, slots, answer);
+    fill(&cluster, peer, slots, answer);
 }
 
-fn fill(shared: &Shared, peer: NodeId, slots: Vec<Slot>, answer: Result<Vec<Answer>, RpcError>) {
-    let node = shared.node();
+fn fill(
+    cluster: &ClusterHandle,
+    peer: NodeId,
+    slots: Vec<Slot>,
+    answer: Result<Vec<Answer>, RpcError>,
+) {
+    let node = cluster.local.node();
     let unknown = |reason: String| WireError::OutcomeUnknown { node, reason };
     let error = match answer {
         Ok(answers) if answers.len() == slots.len() => {
@@ -299,7 +304,7 @@ fn fill(shared: &Shared, peer: NodeId, slots: Vec<Slot>, answer: Result<Vec<Answ
         }
         // Not sent: the leader does not know the message, or it does not fit a frame.
         Err(RpcError::Send(error)) => match error.downcast_ref() {
-            Some(FrameError::TooNew { since, .. }) => leader_too_old(shared, peer, *since),
+            Some(FrameError::TooNew { since, .. }) => leader_too_old(cluster, peer, *since),
             Some(_) | None => WireError::BadInput {
                 reason: format!("the write cannot be handed to node {peer}: {error}"),
             },
@@ -316,11 +321,11 @@ fn fill(shared: &Shared, peer: NodeId, slots: Vec<Slot>, answer: Result<Vec<Answ
 }
 
 /// The answer to a request that came with protocol version `since`, which `leader` does not speak.
-fn leader_too_old(shared: &Shared, leader: NodeId, since: u16) -> WireError {
-    let cluster = shared.cluster.borrow();
-    let release = cluster.peer(leader).map(|peer| peer.link.status().release).unwrap_or_default();
+fn leader_too_old(cluster: &ClusterHandle, leader: NodeId, since: u16) -> WireError {
+    let known = cluster.current();
+    let release = known.peer(leader).map(|peer| peer.link.status().release).unwrap_or_default();
     WireError::Unsupported {
-        node: shared.node(),
+        node: cluster.local.node(),
         reason: format!("node {leader} leads and runs release {release}, which cannot do this"),
         advice: format!("install release {} or newer on node {leader}", first_release(since)),
     }

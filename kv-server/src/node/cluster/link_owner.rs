@@ -7,33 +7,30 @@ use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
 use raft_core::{Envelope, LogIndex, Message, NodeId, Term};
 use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
 
-use crate::{
-    node::{
-        cluster::peers::Cluster,
-        handle::shared::{Shared, Work},
-    },
-    server::listen::accept,
+use crate::node::{
+    cluster::{ClusterHandle, admission::check_peer, peers::Cluster},
+    handle::work::Work,
 };
 
 const LOG_TARGET: &str = "kv_server::server::link_owner";
 
 /// The node's side of its links.
 pub(crate) struct Owner {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) pins: PeerPins,
 }
 
 impl LinkOwner for Owner {
     fn hello(&self) -> Hello {
-        let address = self.shared.cluster.borrow().address(self.shared.id);
-        Hello { address, ..self.shared.hello(Purpose::Raft) }
+        let address = self.cluster.current().address(self.cluster.local.id);
+        Hello { address, ..self.cluster.hello(Purpose::Raft) }
     }
 
     fn outdated<'a>(&'a self, said: &'a Hello) -> BoxFuture<'a, ()> {
         Box::pin(async move {
-            let mut cluster = self.shared.cluster.subscribe();
+            let mut cluster = self.cluster.subscribe();
             let moved = |cluster: &Arc<Cluster>| {
-                let address = cluster.address(self.shared.id);
+                let address = cluster.address(self.cluster.local.id);
                 address.is_some() && address != said.address
             };
             // An error would mean that the sender is gone, and `self` holds it.
@@ -46,7 +43,7 @@ impl LinkOwner for Owner {
             let Some(peer) = answer.node else {
                 return Err(Refusal::UnknownNode { node: 0 }.into());
             };
-            match accept::check_peer(&self.shared, &self.pins, peer, answer).await {
+            match check_peer(&self.cluster, &self.pins, peer, answer).await {
                 Ok(admitted) => admitted,
                 Err(error) => {
                     tracing::error!(target: LOG_TARGET, peer = peer.get(), %error, "peer not admitted");
@@ -57,7 +54,7 @@ impl LinkOwner for Owner {
     }
 
     fn broken(&self, peer: NodeId) {
-        self.shared.inbox.push(Work::Input(ConsensusInput::PeerUnreachable(peer)));
+        self.cluster.consensus.queue.push(Work::Input(ConsensusInput::PeerUnreachable(peer)));
     }
 
     /// A refusal because this node was removed counts like the message that says so.
@@ -65,19 +62,19 @@ impl LinkOwner for Owner {
     /// A refusal because of its storage stops the node, unless the cluster has recorded that storage: its disk was wiped.
     /// Several such nodes could otherwise form a cluster of their own without the data.
     fn refused(&self, peer: NodeId, refusal: Refusal) {
-        let node = self.shared.node();
-        let cluster = Arc::clone(&self.shared.cluster.borrow());
+        let node = self.cluster.local.node();
+        let cluster = self.cluster.current();
         let is_member = cluster.membership().nodes().contains_key(&peer);
         if refusal == Refusal::COPY && is_member {
             let reason = format!(
                 "another process runs as node {node}, with a copy of this data directory: both would vote. Let one of them \
                  run; another node needs an empty directory and `kvctl members add`"
             );
-            self.shared.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
+            self.cluster.local.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
         }
         if let Refusal::Storage { .. } = refusal
             && is_member
-            && cluster.storage_id(self.shared.id).is_none()
+            && cluster.storage_id(self.cluster.local.id).is_none()
         {
             let reason = format!(
                 "node {peer} knows node {node} with other data, so its disk was replaced or emptied, and it must not come \
@@ -85,14 +82,14 @@ impl LinkOwner for Owner {
                  one with `kvctl members add`; if most nodes have lost their data, `kv-server recover` makes a cluster \
                  of what one of the others has"
             );
-            self.shared.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
+            self.cluster.local.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
         }
         if let Refusal::Removed { node, at } = refusal
-            && node == self.shared.node()
+            && node == self.cluster.local.node()
         {
             let msg = Message::Removed { at: LogIndex(at) };
-            let told = Envelope { from: peer, to: self.shared.id, term: Term(0), msg };
-            self.shared.inbox.push(Work::Messages(vec![told]));
+            let told = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };
+            self.cluster.consensus.queue.push(Work::Messages(vec![told]));
         }
     }
 }

@@ -18,13 +18,13 @@ use raft_core::{LogIndex, Membership, NodeId};
 use raft_rpc::{Connector, Link, LinkOptions, LinkOwner, LinkStatus, LinkTask, Refusal};
 use tokio::runtime::Handle;
 
-use crate::{
-    node::{
-        cluster::forward::{ForwardTask, Forwarder},
-        handle::shared::Shared,
-        monitor::inspection::Dialer,
+use crate::node::{
+    base::clock::entropy,
+    cluster::{
+        ClusterHandle,
+        dialer::Dialer,
+        forward::{ForwardTask, Forwarder},
     },
-    server::start::entropy,
 };
 
 /// The most nodes that this one dials only because they have connected to it.
@@ -51,7 +51,7 @@ pub(crate) struct Peer {
     /// For clients' writes while it leads.
     pub(crate) forwarder: Forwarder,
     /// For diagnostics.
-    pub(crate) dialer: Arc<Dialer>,
+    pub(super) dialer: Arc<Dialer>,
 }
 
 impl Cluster {
@@ -114,7 +114,7 @@ impl Cluster {
 
 /// Opens and closes the connections to the other nodes.
 pub(crate) struct PeerKeeper {
-    shared: Arc<Shared>,
+    handle: Arc<ClusterHandle>,
     connector: Arc<dyn Connector>,
     owner: Arc<dyn LinkOwner>,
     runtime: Handle,
@@ -127,7 +127,7 @@ pub(crate) struct PeerKeeper {
 impl PeerKeeper {
     /// `runtime` runs the tasks of links and forwarders; frames hold `frame_bytes`.
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        handle: Arc<ClusterHandle>,
         connector: Arc<dyn Connector>,
         owner: Arc<dyn LinkOwner>,
         runtime: Handle,
@@ -135,7 +135,7 @@ impl PeerKeeper {
     ) -> Self {
         let cluster = Arc::new(Cluster::unknown());
         let callers = BTreeMap::new();
-        Self { shared, connector, owner, runtime, frame_bytes, cluster, callers }
+        Self { handle, connector, owner, runtime, frame_bytes, cluster, callers }
     }
 
     /// What was published last.
@@ -155,7 +155,7 @@ impl PeerKeeper {
 
     /// `id` has connected to this node, and says that it is at `address`.
     pub(crate) fn connected(&mut self, id: NodeId, address: Option<String>) {
-        self.shared.addresses.mark_reached();
+        self.handle.telemetry.addresses.mark_reached();
         let (count, place) = self.callers.entry(id).or_default();
         *count += 1;
         if address.is_some() {
@@ -196,7 +196,7 @@ impl PeerKeeper {
                 addresses.push(address.clone());
             }
         }
-        wanted.retain(|id, _| *id != self.shared.id && next.check_removed(*id).is_ok());
+        wanted.retain(|id, _| *id != self.handle.local.id && next.check_removed(*id).is_ok());
         let mut known = std::mem::take(&mut next.peers).into_iter().peekable();
         let mut tasks = Vec::new();
         for (id, addresses) in wanted {
@@ -218,7 +218,7 @@ impl PeerKeeper {
         }
         drop(known);
         self.cluster = Arc::new(next);
-        self.shared.cluster.send_replace(Arc::clone(&self.cluster));
+        self.handle.current.send_replace(Arc::clone(&self.cluster));
         // By now they know where this node is, which they say when they connect.
         for (link, forwarder) in tasks {
             drop(self.runtime.spawn(link.run()));
@@ -236,8 +236,8 @@ impl PeerKeeper {
             entropy(),
         );
         link.redirect(addresses.clone());
-        let (shared, connector) = (Arc::clone(&self.shared), Arc::clone(&self.connector));
-        let (forwarder, forward_task) = ForwardTask::new(shared, id, connector, self.frame_bytes);
+        let (handle, connector) = (Arc::clone(&self.handle), Arc::clone(&self.connector));
+        let (forwarder, forward_task) = ForwardTask::new(handle, id, connector, self.frame_bytes);
         let dialer = Arc::new(Dialer::new(Arc::clone(&self.connector)));
         (Peer { id, addresses, link, forwarder, dialer }, link_task, forward_task)
     }

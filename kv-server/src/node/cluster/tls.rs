@@ -24,9 +24,9 @@ use raft_rpc::{
 };
 use tokio::time::timeout;
 
-use crate::{
-    config::{LiveOperations, TlsConfig},
-    node::base::lifecycle::Lifecycle,
+use crate::node::{
+    base::lifecycle::Lifecycle,
+    config::operations::{LiveOperations, TlsConfig},
 };
 
 const LOG_TARGET: &str = "kv_server::server::tls";

@@ -5,8 +5,9 @@
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
 use kv_replica::{HistoryConfig, StorageSettings};
-use kv_state::limits::Limits;
+use kv_state::limits::{KEY_BYTES_MAX, Limits, TRANSACTION_BYTES_MAX};
 use raft_core::{NodeId, NodeInfo};
+use raft_rpc::{client_frame_limit, peer_frame_limit};
 
 const MIB: usize = 1 << 20;
 
@@ -127,6 +128,32 @@ impl Default for RaftSettings {
             uncommitted_bytes_max: 64 * MIB,
             apply_bytes_max: 4 * MIB,
             waiting_reads_max: 16_384,
+        }
+    }
+}
+
+/// Bytes of a write besides its key and values, rounded up.
+const REQUEST_OVERHEAD_BYTES: usize = 256;
+
+/// The largest frames that are sent and taken, in bytes.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct FrameLimits {
+    /// On the client port, and for forwarded requests.
+    pub(crate) client: usize,
+    /// Between nodes.
+    pub(crate) peer: usize,
+}
+
+impl FrameLimits {
+    /// Enough for the largest request that the limits permit.
+    #[must_use]
+    pub(crate) fn of(config: &ServerConfig) -> Self {
+        let largest_request = (2 * config.limits.value_bytes + KEY_BYTES_MAX)
+            .max(TRANSACTION_BYTES_MAX)
+            + REQUEST_OVERHEAD_BYTES;
+        Self {
+            client: client_frame_limit(largest_request),
+            peer: peer_frame_limit(largest_request.max(config.raft.append_bytes_max)),
         }
     }
 }

@@ -12,11 +12,12 @@ use raft_rpc::WireError;
 use tokio::{sync::Semaphore, time::timeout_at};
 
 use crate::node::{
-    base::inbox::{Class, Load},
-    handle::{
-        pending::{Waiter, overloaded},
-        shared::{Shared, Work},
+    base::{
+        inbox::{Class, Load},
+        local::LocalNode,
+        memory::overloaded,
     },
+    handle::{ConsensusHandle, pending::Waiter, work::Work},
 };
 
 /// A measurement that takes longer starts over in the slow lane, so that a lock never waits behind a large delete.
@@ -30,6 +31,8 @@ const TASK_BYTES: usize = 2 << 10;
 /// The queue and threads for measuring commands.
 #[derive(Debug)]
 pub(crate) struct Preflight {
+    local: Arc<LocalNode>,
+    consensus: Arc<ConsensusHandle>,
     state: StateReader,
     queue: Semaphore,
     fast_lane: Semaphore,
@@ -37,79 +40,87 @@ pub(crate) struct Preflight {
 }
 
 impl Preflight {
-    pub(crate) fn new(state: StateReader) -> Self {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        consensus: Arc<ConsensusHandle>,
+        state: StateReader,
+    ) -> Self {
         Self {
+            local,
+            consensus,
             state,
             queue: Semaphore::new(QUEUE_BYTES),
             fast_lane: Semaphore::new(FAST_LANE_THREADS),
             slow_lane: Semaphore::new(1),
         }
     }
-}
 
-/// Proposes cheap commands at once, and the others once they have been measured.
-pub(crate) fn propose(
-    shared: &Arc<Shared>,
-    proposals: impl ExactSizeIterator<Item = Proposal<Waiter>>,
-    deadline: Instant,
-) {
-    let mut cheap = Vec::with_capacity(proposals.len());
-    for proposal in proposals {
-        let Some(footprint) = Footprint::of(&proposal.command) else {
-            cheap.push(proposal);
-            continue;
-        };
-        let shared = Arc::clone(shared);
-        drop(tokio::spawn(async move {
-            match admit(&shared, footprint, proposal.command.len(), deadline).await {
-                Ok(()) => enqueue(&shared, vec![proposal], deadline),
-                Err(error) => proposal.waiter.answer(Err(error)),
-            }
-        }));
-    }
-    if !cheap.is_empty() {
-        enqueue(shared, cheap, deadline);
-    }
-}
-
-fn enqueue(shared: &Shared, proposals: Vec<Proposal<Waiter>>, deadline: Instant) {
-    let bytes = proposals.iter().map(|proposal| proposal.command.len()).sum();
-    let load = Load { items: proposals.len(), bytes };
-    let work = Work::Propose { proposals, deadline };
-    if let Err(Work::Propose { proposals, .. }) = shared.inbox.offer(Class::Client, load, work) {
+    /// Proposes cheap commands at once, and the others once they have been measured.
+    pub(crate) fn propose(
+        self: &Arc<Self>,
+        proposals: impl ExactSizeIterator<Item = Proposal<Waiter>>,
+        deadline: Instant,
+    ) {
+        let mut cheap = Vec::with_capacity(proposals.len());
         for proposal in proposals {
-            proposal.waiter.answer(Err(overloaded(shared.node())));
+            let Some(footprint) = Footprint::of(&proposal.command) else {
+                cheap.push(proposal);
+                continue;
+            };
+            let this = Arc::clone(self);
+            drop(tokio::spawn(async move {
+                match this.admit(footprint, proposal.command.len(), deadline).await {
+                    Ok(()) => this.enqueue(vec![proposal], deadline),
+                    Err(error) => proposal.waiter.answer(Err(error)),
+                }
+            }));
+        }
+        if !cheap.is_empty() {
+            self.enqueue(cheap, deadline);
         }
     }
-}
 
-async fn admit(
-    shared: &Arc<Shared>,
-    footprint: Footprint,
-    command_bytes: usize,
-    deadline: Instant,
-) -> Result<(), WireError> {
-    let (node, preflight) = (shared.node(), &shared.preflight);
-    let bytes = u32::try_from(command_bytes + TASK_BYTES).unwrap_or(u32::MAX);
-    let Ok(_queued) = preflight.queue.try_acquire_many(bytes) else { return Err(overloaded(node)) };
-    // Leave time to commit and apply: a rejection is better than an unknown outcome.
-    let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
-    let (deadline, footprint) = (Instant::now() + timeout, Arc::new(footprint));
-    for (lane, time) in [(&preflight.fast_lane, FAST_LANE_TIME), (&preflight.slow_lane, timeout)] {
-        let Ok(Ok(_permit)) = timeout_at(deadline.into(), lane.acquire()).await else { break };
-        let (shared, footprint) = (Arc::clone(shared), Arc::clone(&footprint));
-        let checked = tokio::task::spawn_blocking(move || {
-            let until = deadline.min(Instant::now() + time);
-            let is_late = || Instant::now() >= until || shared.lifecycle.is_winding_down();
-            footprint.check(&shared.preflight.state, Budget::default(), &is_late)
-        });
-        match checked.await {
-            Ok(Err(WireError::Timeout { .. })) => {}
-            // The applier hits the same fault, and has the node repaired.
-            Ok(Err(WireError::Storage { .. })) => return Ok(()),
-            Ok(verdict) => return verdict,
-            Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
+    fn enqueue(&self, proposals: Vec<Proposal<Waiter>>, deadline: Instant) {
+        let bytes = proposals.iter().map(|proposal| proposal.command.len()).sum();
+        let load = Load { items: proposals.len(), bytes };
+        let work = Work::Propose { proposals, deadline };
+        if let Err(Work::Propose { proposals, .. }) =
+            self.consensus.queue.offer(Class::Client, load, work)
+        {
+            for proposal in proposals {
+                proposal.waiter.answer(Err(overloaded(self.local.node())));
+            }
         }
     }
-    Err(WireError::Timeout { node })
+
+    async fn admit(
+        self: &Arc<Self>,
+        footprint: Footprint,
+        command_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), WireError> {
+        let node = self.local.node();
+        let bytes = u32::try_from(command_bytes + TASK_BYTES).unwrap_or(u32::MAX);
+        let Ok(_queued) = self.queue.try_acquire_many(bytes) else { return Err(overloaded(node)) };
+        // Leave time to commit and apply: a rejection is better than an unknown outcome.
+        let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let (deadline, footprint) = (Instant::now() + timeout, Arc::new(footprint));
+        for (lane, time) in [(&self.fast_lane, FAST_LANE_TIME), (&self.slow_lane, timeout)] {
+            let Ok(Ok(_permit)) = timeout_at(deadline.into(), lane.acquire()).await else { break };
+            let (this, footprint) = (Arc::clone(self), Arc::clone(&footprint));
+            let checked = tokio::task::spawn_blocking(move || {
+                let until = deadline.min(Instant::now() + time);
+                let is_late = || Instant::now() >= until || this.local.lifecycle.is_winding_down();
+                footprint.check(&this.state, Budget::default(), &is_late)
+            });
+            match checked.await {
+                Ok(Err(WireError::Timeout { .. })) => {}
+                // The applier hits the same fault, and has the node repaired.
+                Ok(Err(WireError::Storage { .. })) => return Ok(()),
+                Ok(verdict) => return verdict,
+                Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
+            }
+        }
+        Err(WireError::Timeout { node })
+    }
 }

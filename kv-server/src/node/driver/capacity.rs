@@ -17,13 +17,12 @@ use lsm_store::Store;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::{
-    config::LiveOperations,
-    node::{
-        base::inbox::Inbox,
-        dispatch::dispatcher::Router,
-        handle::{pending::Waiter, shared::Shared},
-    },
+use crate::node::{
+    base::{inbox::Inbox, local::LocalNode},
+    config::operations::LiveOperations,
+    dispatch::dispatcher::Dispatcher,
+    handle::pending::Waiter,
+    read::gate::ReadGate,
 };
 
 const LOG_TARGET: &str = "kv_server::server::capacity";
@@ -147,7 +146,9 @@ impl Capacity {
 
 /// The reclaiming thread.
 pub(crate) struct Reclaimer<'a> {
-    shared: &'a Shared,
+    local: &'a LocalNode,
+    capacity: &'a Capacity,
+    gate: &'a ReadGate,
     apply: &'a Inbox<ApplyJob<Waiter>>,
     /// The urgency of the last pass.
     urgency: Urgency,
@@ -159,20 +160,33 @@ pub(crate) struct Reclaimer<'a> {
 
 impl<'a> Reclaimer<'a> {
     /// Runs until the node stops.
-    pub(crate) fn run(shared: &'a Shared, apply: &'a Inbox<ApplyJob<Waiter>>) {
+    pub(crate) fn run(
+        local: &'a LocalNode,
+        capacity: &'a Capacity,
+        gate: &'a ReadGate,
+        apply: &'a Inbox<ApplyJob<Waiter>>,
+    ) {
         let (urgency, rests_until) = (Urgency::Routine, Instant::now());
-        let mut this =
-            Self { shared, apply, urgency, must_retry: false, has_failed: false, rests_until };
-        while !shared.lifecycle.has_ended_within(POLL) {
+        let mut this = Self {
+            local,
+            capacity,
+            gate,
+            apply,
+            urgency,
+            must_retry: false,
+            has_failed: false,
+            rests_until,
+        };
+        while !local.lifecycle.has_ended_within(POLL) {
             this.poll();
         }
     }
 
     fn poll(&mut self) {
-        let capacity = &self.shared.capacity;
+        let capacity = self.capacity;
         let request = capacity.requests.load(Ordering::Acquire);
         let is_requested = request > capacity.defragmented.borrow().request;
-        let revision = self.shared.gate.applied().oldest_revision;
+        let revision = self.gate.applied().oldest_revision;
         let is_compacted = revision > capacity.reclaimed.lock().revision;
         let (urgency, usage, store) =
             (capacity.urgency(), capacity.usage(), capacity.state.engine());
@@ -193,7 +207,7 @@ impl<'a> Reclaimer<'a> {
             if is_requested || is_wanted || is_bloated { self.flush(&store) } else { Ok(()) };
         let flushed_at = Instant::now();
         let is_pinned = oldest_needed(&store) < revision;
-        let is_cancelled = || self.shared.lifecycle.is_stopping() || capacity.urgency() > urgency;
+        let is_cancelled = || self.local.lifecycle.is_stopping() || capacity.urgency() > urgency;
         // Also after a failed flush, which may have lacked the very space that this frees.
         let result = store
             .reclaim(urgency.garbage_percent(), is_cancelled)
@@ -227,7 +241,7 @@ impl<'a> Reclaimer<'a> {
             let has_failed = store.waits_for_space() || store.metrics().job_failures > failures;
             if has_failed
                 || Instant::now() >= deadline
-                || self.shared.lifecycle.has_ended_within(FLUSH_POLL)
+                || self.local.lifecycle.has_ended_within(FLUSH_POLL)
             {
                 return Err(ReclaimError::Flush);
             }
@@ -236,7 +250,7 @@ impl<'a> Reclaimer<'a> {
     }
 
     fn log(&self, result: &Result<(), ReclaimError>, bytes: u64, urgency: Urgency) {
-        let node = self.shared.node();
+        let node = self.local.node();
         match result {
             Ok(()) if bytes > 0 && urgency == Urgency::Full => {
                 tracing::info!(target: LOG_TARGET, node, bytes, "space reclaimed")
@@ -259,18 +273,19 @@ fn oldest_needed(store: &Store) -> u64 {
 }
 
 /// Sends the leader a [`DiskReport`] periodically while the disk is full, and once when it no longer is.
-pub(crate) async fn report_disk(shared: Arc<Shared>, router: Arc<Router>) {
-    let mut measurements = shared.capacity.disk.subscribe();
+pub(crate) async fn report_disk(capacity: Arc<Capacity>, dispatcher: Arc<Dispatcher>) {
+    let local = &dispatcher.local;
+    let mut measurements = capacity.disk.subscribe();
     let mut is_full = false;
     loop {
         let latest = *measurements.borrow_and_update();
         if let Some(space) = latest.filter(|space| space.is_full || is_full) {
             is_full = space.is_full;
-            let report = DiskReport::new(shared.id, space);
-            router.log_own(report.encode(), Instant::now() + DiskReport::INTERVAL);
+            let report = DiskReport::new(local.id, space);
+            dispatcher.propose_internal(report.encode(), Instant::now() + DiskReport::INTERVAL);
         }
         tokio::select! {
-            () = shared.lifecycle.winding_down() => return,
+            () = local.lifecycle.winding_down() => return,
             _changed = measurements.changed() => {}
             () = tokio::time::sleep(DiskReport::INTERVAL), if is_full => {}
         }

@@ -18,14 +18,11 @@
 //!    of the thesis); consensus itself holds back what may not be said before it is durable.
 //! 2. After a failure consensus takes nothing more; its callers learn that the outcome is unknown.
 
-use std::{
-    ops::ControlFlow,
-    sync::{Arc, atomic::Ordering},
-    time::Instant,
-};
+use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
 use kv_replica::{
     self, Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
+    pipeline::HeldWrites,
 };
 use raft_core::{
     Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
@@ -38,18 +35,21 @@ use crate::node::{
         consensus_queue::{After, Driver},
         inbox::{Inbox, Load},
         lifecycle::ServerFailure,
+        local::LocalNode,
     },
     cluster::peers::PeerKeeper,
     dispatch::bootstrap::Founding,
     driver::{
-        held_writes::HeldWrites, roles, snapshots::SnapshotWork, storage_events,
-        storage_ids::StorageNotes,
+        capacity::Capacity, roles, snapshots::SnapshotWork, storage_events,
+        storage_ids::StorageNotes, storage_threads::StorageThreads,
     },
     handle::{
+        ConsensusHandle,
         pending::{Slot, Stage, Waiter},
-        shared::{Shared, Work},
+        work::{Replica, Work, misdirected},
     },
-    monitor::status::Replica,
+    read::gate::ReadGate,
+    telemetry::Telemetry,
 };
 
 /// When a caller should ask again whether a change is complete, in milliseconds.
@@ -96,13 +96,17 @@ impl Drop for Downstream {
 
 /// The consensus of the replica with all that it hands work to. Who runs it is decided in `consensus_queue.rs`.
 pub(crate) struct ConsensusDriver {
-    shared: Arc<Shared>,
+    local: Arc<LocalNode>,
+    handle: Arc<ConsensusHandle>,
+    telemetry: Arc<Telemetry>,
+    gate: Arc<ReadGate>,
+    capacity: Arc<Capacity>,
     consensus: Consensus<Waiter>,
     downstream: Downstream,
     peers: PeerKeeper,
     storage_notes: StorageNotes,
     founding: Founding,
-    held: HeldWrites,
+    held: HeldWrites<Waiter>,
     out: Outputs<Waiter>,
     /// Outgoing messages by peer, reused.
     outgoing: Vec<Vec<Envelope>>,
@@ -123,13 +127,14 @@ impl Driver for ConsensusDriver {
         if self.ended {
             return After::End;
         }
-        self.consensus.set_usage(self.shared.capacity.limited_usage());
-        self.held.release(&self.shared, &mut self.consensus);
+        self.consensus.set_usage(self.capacity.limited_usage());
+        let is_reclaiming = || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
+        self.held.release(self.local.clock.now(), &mut self.consensus, &is_reclaiming);
         for item in work.drain(..) {
             self.ended |= self.handle(item);
         }
-        let now = self.shared.clock.now();
-        self.shared.last_turn.store(now.0, Ordering::Relaxed);
+        let now = self.local.clock.now();
+        self.handle.record_step(now);
         if !self.reads.is_empty() {
             let reads = std::mem::take(&mut self.reads);
             self.consensus.handle(now, ConsensusInput::Read(reads));
@@ -137,7 +142,7 @@ impl Driver for ConsensusDriver {
         if now >= self.consensus.deadline() {
             self.consensus.handle(now, ConsensusInput::Timer);
         }
-        let role = *self.shared.leadership.borrow();
+        let role = self.handle.role();
         if role.role == RoleKind::Leader {
             self.improve_cluster(now);
         }
@@ -148,17 +153,18 @@ impl Driver for ConsensusDriver {
         let deadline = self.consensus.deadline();
         let due = match self.due {
             Some((same, due)) if same == deadline => due,
-            Some(_) | None => self.shared.clock.instant(deadline),
+            Some(_) | None => self.local.clock.instant(deadline),
         };
         self.due = Some((deadline, due));
-        After::Next(due.into_iter().chain(self.held.deadline()).min())
+        let held = self.held.deadline(now).and_then(|due| self.local.clock.instant(due));
+        After::Next(due.into_iter().chain(held).min())
     }
 }
 
 impl ConsensusDriver {
     /// Around `consensus`.
     pub(crate) fn new(
-        shared: Arc<Shared>,
+        handles: &StorageThreads,
         consensus: Consensus<Waiter>,
         downstream: Downstream,
         peers: PeerKeeper,
@@ -166,7 +172,11 @@ impl ConsensusDriver {
         founding: Founding,
     ) -> Self {
         Self {
-            shared,
+            local: Arc::clone(&handles.local),
+            handle: Arc::clone(&handles.consensus),
+            telemetry: Arc::clone(&handles.telemetry),
+            gate: Arc::clone(&handles.gate),
+            capacity: Arc::clone(&handles.capacity),
             consensus,
             downstream,
             peers,
@@ -187,7 +197,7 @@ impl ConsensusDriver {
         let waiter = Waiter::Nobody;
         if let Some(change) = self.storage_notes.due(now, self.peers.cluster().membership()) {
             self.consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter });
-        } else if let Some(to) = self.founding.due(now, &self.shared.gate.applied()) {
+        } else if let Some(to) = self.founding.due(now, &self.gate.applied()) {
             let programs = self.peers.cluster().programs();
             self.consensus.handle(now, ConsensusInput::RaiseLevel { to, programs, waiter });
         }
@@ -195,7 +205,7 @@ impl ConsensusDriver {
 
     /// Takes the outputs and hands them on; `true` if the replica cannot go on.
     fn flush(&mut self) -> bool {
-        self.consensus.flush(self.shared.clock.now(), &mut self.out);
+        self.consensus.flush(self.local.clock.now(), &mut self.out);
         if !self.metas.is_empty() {
             self.describe_snapshots();
         }
@@ -204,7 +214,7 @@ impl ConsensusDriver {
 
     /// Feeds one item; `true` if the thread shall end.
     fn handle(&mut self, item: Work) -> bool {
-        let (now, node) = (self.shared.clock.now(), self.shared.node());
+        let (now, node) = (self.local.clock.now(), self.local.node());
         match item {
             Work::Input(input) => self.consensus.handle(now, input),
             Work::Messages(messages) => {
@@ -223,7 +233,10 @@ impl ConsensusDriver {
                 if let Some(first) = proposals.first() {
                     first.waiter.reached(Stage::Taken, Instant::now());
                 }
-                self.held.propose(&self.shared, &mut self.consensus, proposals, deadline);
+                let timeout = deadline.saturating_duration_since(Instant::now());
+                let is_reclaiming =
+                    || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
+                self.held.propose(now, &mut self.consensus, proposals, timeout, &is_reclaiming);
             }
             Work::Administer { slot, deadline, .. } if Instant::now() >= deadline => {
                 slot.fill(Err(WireError::Timeout { node }));
@@ -263,8 +276,8 @@ impl ConsensusDriver {
 
     /// Asks consensus for a change of the cluster itself, unless it is in force already.
     fn administer(&mut self, request: AdminRequest, slot: Slot) {
-        let (node, waiter) = (self.shared.node(), Waiter::Write(slot));
-        let role = *self.shared.leadership.borrow();
+        let (node, waiter) = (self.local.node(), Waiter::Write(slot));
+        let role = self.handle.role();
         let leads = role.role == RoleKind::Leader;
         let input = match request {
             // A follower may have an old membership, and consensus refuses the change there anyway.
@@ -287,7 +300,7 @@ impl ConsensusDriver {
                 ConsensusInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
             }
             AdminRequest::RaiseLevel { to } => {
-                let level = self.shared.gate.applied().level.get();
+                let level = self.gate.applied().level.get();
                 if to <= level {
                     let told = AdminResponse::LevelRaised { level };
                     return waiter.answer(Ok(Response::Admin(told)));
@@ -300,20 +313,20 @@ impl ConsensusDriver {
             }
             AdminRequest::Leases => ConsensusInput::KeepAlive { leases: None, waiter },
             AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. } => {
-                return waiter.answer(Err(crate::node::monitor::inspection::misdirected()));
+                return waiter.answer(Err(misdirected()));
             }
             AdminRequest::Members | AdminRequest::Access | AdminRequest::AccessBackup => {
                 let reason = "this is read, and needs no leader".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));
             }
         };
-        self.consensus.handle(self.shared.clock.now(), input);
+        self.consensus.handle(self.local.clock.now(), input);
     }
 
     /// What consensus has to be asked for, or the answer, if there is nothing to ask for.
     fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Answer, MembershipChange> {
         let refused = |reason, retry_after_ms| {
-            let node = self.shared.node();
+            let node = self.local.node();
             ControlFlow::Break(Err(WireError::ChangeRefused { node, reason, retry_after_ms }))
         };
         let cluster = self.peers.cluster();
@@ -324,7 +337,7 @@ impl ConsensusDriver {
                 refused("that change is still under way".to_owned(), RETRY_AFTER_MS)
             }
             Ok(_) => ControlFlow::Break(Ok(Response::Admin(AdminResponse::Members {
-                revision: self.shared.gate.applied().revision,
+                revision: self.gate.applied().revision,
                 members: kv_replica::members(cluster.membership()),
             }))),
         }
@@ -351,7 +364,7 @@ impl ConsensusDriver {
             self.downstream.snapshots.push_all(out.snapshot.drain(..).map(SnapshotWork::Job));
         }
         for event in out.events.drain(..) {
-            roles::publish(&self.shared, event);
+            roles::publish(self.local.node(), &self.handle, event);
         }
         for (waiter, answer) in out.answers.drain(..) {
             waiter.answer(answer);
@@ -361,7 +374,7 @@ impl ConsensusDriver {
                 match waiter {
                     Waiter::Read(job) => {
                         job.reached(Stage::Agreed, Instant::now());
-                        self.shared.gate.when_applied(ready.index, job);
+                        self.gate.when_applied(ready.index, job);
                     }
                     Waiter::Write(slot) => drop(slot),
                     Waiter::Nobody => {}
@@ -369,11 +382,11 @@ impl ConsensusDriver {
             }
         }
         if let Some(is_whole) = out.is_whole.take() {
-            self.shared.is_whole.store(is_whole, Ordering::Release);
-            storage_events::report_recovery(&self.shared, is_whole, &self.downstream.set_aside);
+            self.handle.set_recovered(is_whole);
+            storage_events::report_recovery(&self.local, is_whole, &self.downstream.set_aside);
         }
         if let Some(failure) = out.fatal.take() {
-            self.shared.lifecycle.fail(ServerFailure::Replica(failure));
+            self.local.lifecycle.fail(ServerFailure::Replica(failure));
             return true;
         }
         false
@@ -384,7 +397,7 @@ impl ConsensusDriver {
         if self.out.send.is_empty() {
             return;
         }
-        let now = self.shared.clock.now();
+        let now = self.local.clock.now();
         let peers = self.peers.cluster().peers();
         self.outgoing.resize_with(peers.len(), Vec::new);
         for envelope in self.out.send.drain(..) {
@@ -405,13 +418,12 @@ impl ConsensusDriver {
 
     fn note_contact(&self, message: &Envelope) {
         if let Message::AppendOk { echo, .. } = &message.msg {
-            let took = self.shared.clock.now().since(*echo);
-            self.shared.metrics.answered_by(message.from, took);
+            let took = self.local.clock.now().since(*echo);
+            self.telemetry.metrics.answered_by(message.from, took);
         }
-        if matches!(message.msg, Message::Append { .. })
-            && message.term >= self.shared.leadership.borrow().term
+        if matches!(message.msg, Message::Append { .. }) && message.term >= self.handle.role().term
         {
-            self.shared.contact.heard(self.shared.clock.now());
+            self.handle.record_contact(self.local.clock.now());
         }
     }
 }

@@ -2,7 +2,6 @@
 
 pub(crate) mod capacity;
 pub(crate) mod consensus;
-pub(crate) mod held_writes;
 pub(crate) mod replica_config;
 pub(crate) mod roles;
 pub(crate) mod snapshots;

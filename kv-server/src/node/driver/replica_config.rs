@@ -4,9 +4,9 @@ use std::{sync::Arc, time::Duration};
 
 use kv_replica::{ReplicaConfig, StorageConfig};
 use kv_state::{identity, level::Level};
-use raft_core::{Compaction, Leases, Membership};
+use raft_core::{Compaction, Leases, Membership, MembershipError};
 
-use crate::{config::ServerConfig, server::StartError};
+use crate::node::config::server::ServerConfig;
 
 /// How long a leader waits for entries to bring the commit index to its followers, before it sends that alone. Longer than
 /// a round trip of a caller that writes without a pause, so that its next write brings the commit index of this one; short
@@ -14,7 +14,7 @@ use crate::{config::ServerConfig, server::StartError};
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
 /// The configuration of the replica of the node that `config` describes.
-pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, StartError> {
+pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, MembershipError> {
     let (cluster_id, initial_membership) = match config.join {
         Some(cluster_id) => (cluster_id, Membership::unknown()),
         None => {

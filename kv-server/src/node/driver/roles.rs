@@ -2,17 +2,15 @@
 //!
 //! A module of its own, so that the log can be filtered for just these: `kv_server::server::roles`.
 
-use std::sync::atomic::Ordering;
-
 use raft_core::{NodeId, RoleChange, RoleKind};
 
-use crate::node::handle::shared::Shared;
+use crate::node::handle::ConsensusHandle;
 
 const LOG_TARGET: &str = "kv_server::server::roles";
 
 /// Publishes who leads and in which role this node is. Called by the consensus thread alone, in order.
-pub(crate) fn publish(shared: &Shared, change: RoleChange) {
-    let (node, term) = (shared.node(), change.term.0);
+pub(crate) fn publish(node: u64, consensus: &ConsensusHandle, change: RoleChange) {
+    let term = change.term.0;
     match (change.role, change.leader.map(NodeId::get)) {
         (RoleKind::Leader, _) => tracing::info!(target: LOG_TARGET, node, term, "leads"),
         (RoleKind::Follower, Some(leader)) => {
@@ -29,9 +27,5 @@ pub(crate) fn publish(shared: &Shared, change: RoleChange) {
         }
         (RoleKind::Halted, _) => tracing::error!(target: LOG_TARGET, node, term, "has halted"),
     }
-    let before = *shared.leadership.borrow();
-    if change.role == RoleKind::Leader && (before.role, before.term) != (change.role, change.term) {
-        shared.leads_since.store(shared.clock.now().0, Ordering::Relaxed);
-    }
-    shared.leadership.send_replace(change);
+    consensus.publish_role(change);
 }

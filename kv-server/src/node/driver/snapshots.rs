@@ -32,12 +32,13 @@ use tarpc::context::Context;
 use tokio::sync::{mpsc, oneshot};
 
 use crate::node::{
-    base::inbox::{Inbox, Taken},
-    handle::{
-        pending::Waiter,
-        shared::{Shared, Work},
+    base::{
+        inbox::{Inbox, Taken},
+        local::LocalNode,
     },
-    telemetry::metrics::Metrics,
+    cluster::ClusterHandle,
+    handle::{ConsensusHandle, pending::Waiter, work::Work},
+    telemetry::{Telemetry, metrics::Metrics},
 };
 
 const LOG_TARGET: &str = "kv_server::server::snapshots";
@@ -74,7 +75,9 @@ pub(crate) enum SnapshotWork {
 
 /// The thread around the machines.
 pub(crate) struct SnapshotThread {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
     pub(crate) apply: Arc<Inbox<ApplyJob<Waiter>>>,
     pub(crate) questions: mpsc::Sender<SnapshotQuestion>,
@@ -87,7 +90,7 @@ pub(crate) struct SnapshotThread {
 impl SnapshotThread {
     /// Runs until the inbox is closed.
     pub(crate) fn run(mut self) {
-        let clock = self.shared.clock;
+        let clock = self.local.clock;
         let mut taken = Vec::new();
         loop {
             let due = self.source.deadline().and_then(|due| clock.instant(due));
@@ -119,7 +122,7 @@ impl SnapshotThread {
     }
 
     fn answer(&mut self, ask: SnapshotAsk) -> Answered {
-        let clock = self.shared.clock;
+        let clock = self.local.clock;
         if self.source.has_to_make(clock.now(), &ask) {
             self.make().inspect_err(|refusal| {
                 tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");
@@ -141,8 +144,8 @@ impl SnapshotThread {
         let applied = self.source.applied();
         self.apply.push(ApplyJob::Flush);
         self.source.wait_for_tables(applied)?;
-        let inbox = &self.shared.inbox;
-        let made = self.source.make(self.shared.clock.now(), |index| {
+        let inbox = &self.consensus.queue;
+        let made = self.source.make(self.local.clock.now(), |index| {
             let (reply, answer) = oneshot::channel();
             inbox.push(Work::SnapshotMeta { index, reply });
             answer.blocking_recv().ok().flatten()
@@ -176,17 +179,17 @@ impl SnapshotThread {
             }
             SnapshotNews::Staged { id, meta, bytes } => {
                 let (index, took_ms) = (meta.pos.index.0, since(*id));
-                self.shared.metrics.snapshots_received.add(1);
-                self.shared.metrics.snapshot_bytes_received.add(*bytes);
+                self.telemetry.metrics.snapshots_received.add(1);
+                self.telemetry.metrics.snapshot_bytes_received.add(*bytes);
                 tracing::info!(target: LOG_TARGET, index, bytes, took_ms, "snapshot received");
             }
             SnapshotNews::Failed { reason, .. } => {
-                if self.shared.refused.is_new("snapshot", reason) {
+                if self.telemetry.refusals.is_new("snapshot", reason) {
                     tracing::warn!(target: LOG_TARGET, %reason, "cannot get a snapshot yet; retrying");
                 }
             }
         }
-        self.shared.inbox.push(Work::Input(ConsensusInput::Snapshot(news)));
+        self.consensus.queue.push(Work::Input(ConsensusInput::Snapshot(news)));
     }
 }
 
@@ -316,7 +319,7 @@ impl Snapshots for SnapshotService {
 
 /// Asks other nodes what the receiver wants to know.
 pub(crate) struct SnapshotFetcher {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) max_frame_bytes: usize,
     pub(crate) questions: mpsc::Receiver<SnapshotQuestion>,
@@ -340,7 +343,8 @@ impl SnapshotFetcher {
             }
             let Some(question) = next.take() else { return };
             let client = open.take_if(|(peer, _client)| *peer == question.to);
-            let asked = ask(&self.shared, &*self.connector, self.max_frame_bytes, question, client);
+            let asked =
+                ask(&self.cluster, &*self.connector, self.max_frame_bytes, question, client);
             let result = tokio::select! {
                 result = asked => result,
                 // The receiver makes one request at a time: the one before is outdated.
@@ -361,7 +365,7 @@ impl SnapshotFetcher {
 
 /// One request and its answer, over the connection `open` if there is one.
 async fn ask(
-    shared: &Shared,
+    cluster: &ClusterHandle,
     connector: &dyn Connector,
     max_frame_bytes: usize,
     question: SnapshotQuestion,
@@ -369,7 +373,7 @@ async fn ask(
 ) -> Result<(SnapshotPart, SnapshotsClient), String> {
     let client = match open {
         Some((_peer, client)) => client,
-        None => connect(shared, connector, max_frame_bytes, question.to).await?,
+        None => connect(cluster, connector, max_frame_bytes, question.to).await?,
     };
     let patience = match question.ask {
         SnapshotAsk::Describe { .. } => DESCRIBE_PATIENCE,
@@ -383,14 +387,14 @@ async fn ask(
 
 /// Dials a node at any of its known addresses.
 async fn connect(
-    shared: &Shared,
+    cluster: &ClusterHandle,
     connector: &dyn Connector,
     max_frame_bytes: usize,
     to: NodeId,
 ) -> Result<SnapshotsClient, String> {
-    let ours = shared.hello(Purpose::Snapshot);
+    let ours = cluster.hello(Purpose::Snapshot);
     let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
-    let peer = shared.cluster.borrow().peer(to).cloned();
+    let peer = cluster.current().peer(to).cloned();
     let mut failure = format!("the address of node {to} is not known");
     for address in peer.into_iter().flat_map(|peer| peer.addresses) {
         match connect_snapshots(connector, &address, &ours, to, &options).await {

@@ -13,9 +13,9 @@ use parking_lot::Mutex;
 use raft_core::NodeId;
 
 use crate::node::{
-    base::consensus_queue::ConsensusQueue,
-    driver::consensus::ConsensusDriver,
-    handle::shared::{Shared, Work},
+    base::local::LocalNode,
+    driver::capacity::Capacity,
+    handle::{ConsensusHandle, Queue, work::Work},
 };
 
 const LOG_TARGET: &str = "kv_server::server::storage_events";
@@ -28,9 +28,9 @@ struct EngineListener {
 
 #[derive(Default)]
 struct Receiver {
-    /// Weak, since the engine may outlive the node; and only the inbox, since [`Shared`] holds the engine, which one of
+    /// Weak, since the engine may outlive the node; and only the inbox, since the node holds the engine, which one of
     /// its own threads would then drop here.
-    inbox: Weak<ConsensusQueue<ConsensusDriver>>,
+    inbox: Weak<Queue>,
     /// Damage that was found before the node had its inbox.
     early: Vec<String>,
 }
@@ -47,13 +47,13 @@ pub(crate) fn listen(node: NodeId) -> (EventSink, EngineEvents) {
 
 impl EngineEvents {
     /// From here on, they go to consensus. Unless `is_same`, the earlier ones are of an engine that was set aside.
-    pub(crate) fn forward_to(self, shared: &Arc<Shared>, is_same: bool) {
+    pub(crate) fn forward_to(self, consensus: &ConsensusHandle, is_same: bool) {
         let mut receiver = self.0.receiver.lock();
-        receiver.inbox = Arc::downgrade(&shared.inbox);
+        receiver.inbox = Arc::downgrade(&consensus.queue);
         if !is_same {
             receiver.early.clear();
         }
-        shared.inbox.push_all(receiver.early.drain(..).map(damaged));
+        consensus.queue.push_all(receiver.early.drain(..).map(damaged));
     }
 }
 
@@ -90,9 +90,14 @@ impl Listener for EngineListener {
 }
 
 /// Measures the free disk space, and reports to consensus when it becomes low or sufficient.
-pub(crate) fn check_space(shared: &Shared, watch: &mut SpaceWatch) {
+pub(crate) fn check_space(
+    node: u64,
+    consensus: &ConsensusHandle,
+    capacity: &Capacity,
+    watch: &mut SpaceWatch,
+) {
     let Some(space) = watch.measure() else { return };
-    let (node, Space { free, needed, is_full, is_short }) = (shared.node(), space);
+    let Space { free, needed, is_full, is_short } = space;
     if is_full {
         tracing::error!(target: LOG_TARGET, node,
             free,
@@ -104,13 +109,13 @@ pub(crate) fn check_space(shared: &Shared, watch: &mut SpaceWatch) {
     } else {
         tracing::info!(target: LOG_TARGET, node, free, "there is enough free disk space again");
     }
-    shared.capacity.disk.send_replace(Some(space));
-    shared.inbox.push(Work::Input(ConsensusInput::Space(space)));
+    capacity.disk.send_replace(Some(space));
+    consensus.queue.push(Work::Input(ConsensusInput::Space(space)));
 }
 
 /// Logs that the node has lost data, or that it has recovered everything; then removes the damaged files.
-pub(crate) fn report_recovery(shared: &Shared, is_whole: bool, set_aside: &SetAside) {
-    let node = shared.node();
+pub(crate) fn report_recovery(local: &LocalNode, is_whole: bool, set_aside: &SetAside) {
+    let node = local.node();
     if !is_whole {
         let what =
             "this node has lost data: it does not vote until it has recovered it from the others";
@@ -120,7 +125,7 @@ pub(crate) fn report_recovery(shared: &Shared, is_whole: bool, set_aside: &SetAs
     tracing::info!(target: LOG_TARGET, node, "all lost data has been recovered");
     let set_aside = set_aside.clone();
     // Large files take long to remove; consensus waits for no disk.
-    let removed = shared.lifecycle.spawn("kv-remove", move || {
+    let removed = local.lifecycle.spawn("kv-remove", move || {
         if let Err(error) = set_aside.remove() {
             tracing::warn!(target: LOG_TARGET, %error, "the damaged files cannot be removed; the next start tries again");
         }

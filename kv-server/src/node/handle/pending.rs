@@ -19,18 +19,14 @@ use std::{
 };
 
 use kv_replica::Answer;
-use kv_state::HistoryPin;
+use kv_state::response_size::total_bytes as response_bytes;
 use parking_lot::Mutex;
-use raft_rpc::{
-    Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest, WireError,
+use raft_rpc::{Reservation, WireError};
+
+use crate::node::{
+    auth::AuthContext,
+    base::{memory::MemoryBudget, read_request::ReadRequest},
 };
-
-use crate::node::auth::Pass;
-
-/// The answer to a request that there is no room for: it may come again in a moment.
-pub(crate) const fn overloaded(node: u64) -> WireError {
-    WireError::Overloaded { node, retry_after_ms: 20 }
-}
 
 /// What a call reaches on its way, one after the other.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -56,13 +52,16 @@ struct BatchState {
     answers: Vec<Option<Answer>>,
     missing: usize,
     waker: Option<Waker>,
+    /// The memory of the responses, held until the batch is dropped.
+    memory: Reservation,
 }
 
 impl Batch {
     /// A call of `size` requests to `node`.
     pub(crate) fn new(node: u64, size: usize) -> Arc<Self> {
         let answers = std::iter::repeat_with(|| None).take(size).collect();
-        let state = BatchState { answers, missing: size, waker: None };
+        let state =
+            BatchState { answers, missing: size, waker: None, memory: Reservation::default() };
         let stages = Default::default();
         Arc::new(Self { node, begun: Instant::now(), stages, state: Mutex::new(state) })
     }
@@ -108,6 +107,11 @@ impl Batch {
         std::mem::take(&mut self.state.lock().answers)
     }
 
+    /// Takes the memory that is reserved for the responses.
+    pub(crate) fn take_memory(&self) -> Reservation {
+        std::mem::take(&mut self.state.lock().memory)
+    }
+
     fn fill(&self, index: usize, answer: Answer) {
         let mut state = self.state.lock();
         // After a timeout the caller is gone, and the list is empty.
@@ -150,44 +154,27 @@ impl Drop for Slot {
     }
 }
 
-/// A read of either kind.
-#[derive(Clone, Debug)]
-pub(crate) enum ReadRequest {
-    /// Of operations that only read.
-    Transaction(Arc<OrderedTransaction>, Consistency),
-    /// One key.
-    Get(GetRequest),
-    /// A range.
-    Range(RangeRequest),
-    /// The members of the cluster.
-    Members,
-    /// Users and roles.
-    Access,
-    /// The same with password hashes.
-    AccessBackup,
-    /// Watch events, and the history that is pinned for them.
-    Changes(WatchRequest, Option<HistoryPin>),
-}
-
 /// The reads of one call that need the same freshness; they travel together.
 #[derive(Debug)]
 pub(crate) struct ReadJob {
     batch: Arc<Batch>,
-    requests: Vec<(usize, ReadRequest)>,
+    requests: Vec<Read>,
     deadline: Instant,
-    /// Of who asks.
-    pass: Arc<Pass>,
+}
+
+/// One read of a [`ReadJob`].
+#[derive(Debug)]
+pub(crate) struct Read {
+    /// Its index in the batch.
+    pub(crate) index: usize,
+    pub(crate) request: ReadRequest,
+    pub(crate) auth: Arc<AuthContext>,
 }
 
 impl ReadJob {
-    /// The reads of `batch` with their slots' numbers; after `deadline` nobody waits for them.
-    pub(crate) const fn new(
-        batch: Arc<Batch>,
-        requests: Vec<(usize, ReadRequest)>,
-        deadline: Instant,
-        pass: Arc<Pass>,
-    ) -> Self {
-        Self { batch, requests, deadline, pass }
+    /// Creates a job for some reads of `batch`.
+    pub(crate) const fn new(batch: Arc<Batch>, requests: Vec<Read>, deadline: Instant) -> Self {
+        Self { batch, requests, deadline }
     }
 
     /// Notes that the call of these reads got so far.
@@ -205,27 +192,33 @@ impl ReadJob {
         now >= self.deadline
     }
 
-    /// Answers each with what `read` says.
-    pub(crate) fn answer(mut self, mut read: impl FnMut(ReadRequest) -> Answer) {
-        for (index, request) in std::mem::take(&mut self.requests) {
-            self.batch.fill(index, read(request));
+    /// Gives every read the same response.
+    pub(crate) fn respond(mut self, response: &Answer) {
+        for read in self.requests.drain(..) {
+            self.batch.fill(read.index, response.clone());
         }
     }
 
-    /// Answers those of which `read` says something, if that is still permitted, and returns the others.
-    pub(crate) fn answer_some(
+    /// Responds to the reads for which `execute` returns a result, and returns a job with the rest. A result is withheld if its
+    /// permission has been withdrawn meanwhile, or if `memory` cannot hold it.
+    pub(crate) fn execute(
         mut self,
-        mut read: impl FnMut(&ReadRequest) -> Option<Answer>,
+        memory: &MemoryBudget,
+        mut execute: impl FnMut(&ReadRequest) -> Option<Answer>,
     ) -> Option<Self> {
-        for (index, request) in std::mem::take(&mut self.requests) {
-            match read(&request) {
-                Some(answer) => {
-                    let permitted = self.pass.check_answer(self.batch.node, &request);
-                    self.batch.fill(index, permitted.and(answer));
+        let batch = &self.batch;
+        self.requests.retain(|Read { index, request, auth }| {
+            let Some(result) = execute(request) else { return true };
+            let result = auth.recheck_read(request).and(result).and_then(|response| {
+                let reserved = memory.try_reserve_response(response_bytes(&response))?;
+                if reserved.bytes() > 0 {
+                    batch.state.lock().memory.merge(reserved);
                 }
-                None => self.requests.push((index, request)),
-            }
-        }
+                Ok(response)
+            });
+            batch.fill(*index, result);
+            false
+        });
         (!self.requests.is_empty()).then_some(self)
     }
 
@@ -236,15 +229,15 @@ impl ReadJob {
 
     /// Answers all with the same error.
     pub(crate) fn refuse(self, error: &WireError) {
-        self.answer(|_request| Err(error.clone()));
+        self.respond(&Err(error.clone()));
     }
 }
 
 impl Drop for ReadJob {
     fn drop(&mut self) {
         let node = self.batch.node;
-        for (index, _request) in std::mem::take(&mut self.requests) {
-            self.batch.fill(index, Err(WireError::ShuttingDown { node }));
+        for read in self.requests.drain(..) {
+            self.batch.fill(read.index, Err(WireError::ShuttingDown { node }));
         }
     }
 }
@@ -275,8 +268,7 @@ impl Waiter {
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {
             (Self::Write(slot), answer) => slot.fill(answer),
-            (Self::Read(job), Err(error)) => job.refuse(&error),
-            (Self::Read(job), Ok(answer)) => job.answer(|_request| Ok(answer.clone())),
+            (Self::Read(job), answer) => job.respond(&answer),
             (Self::Nobody, _) => {}
         }
     }

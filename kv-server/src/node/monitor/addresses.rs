@@ -5,71 +5,26 @@
 //! announces the problem to its peers, because clients cannot find it either.
 
 use std::{
-    collections::BTreeMap,
     net::{IpAddr, SocketAddr},
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
-    time::{Duration, Instant},
+    sync::Arc,
+    time::Duration,
 };
 
 use futures::future::join_all;
-use parking_lot::Mutex;
-use raft_core::{NodeId, NodeInfo};
+use raft_core::NodeInfo;
 use raft_rpc::AdminRequest;
 use tokio::{net::UdpSocket, time::sleep};
 
-use crate::node::{cluster::peers::Peer, handle::shared::Shared, monitor::inspection};
+use crate::node::{cluster::peers::Peer, monitor::Monitor};
 
 const LOG_TARGET: &str = "kv_server::server::addresses";
 
 const TICK: Duration = Duration::from_secs(1);
 /// The number of ticks that peers get to connect.
 const GRACE_TICKS: u32 = 3;
-/// An announcement expires unless it is repeated, since its sender may have stopped.
-const ANNOUNCEMENT_TTL: Duration = Duration::from_secs(4);
-
-/// Address problems of this node and its peers. Each is a description, a colon, and the remedy.
-#[derive(Debug, Default)]
-pub(crate) struct Addresses {
-    was_reached: AtomicBool,
-    problem: Mutex<Option<String>>,
-    client_hint: Mutex<Option<String>>,
-    announced: Mutex<BTreeMap<NodeId, (Instant, String)>>,
-}
-
-impl Addresses {
-    /// Records that a peer has connected to this node.
-    pub(crate) fn mark_reached(&self) {
-        self.was_reached.store(true, Ordering::Relaxed);
-    }
-
-    /// Explains why peers cannot connect to this node.
-    pub(crate) fn problem(&self) -> Option<String> {
-        self.problem.lock().clone().filter(|_| !self.was_reached.load(Ordering::Relaxed))
-    }
-
-    /// Explains why clients may be unable to connect to this node.
-    pub(crate) fn client_hint(&self) -> Option<String> {
-        self.client_hint.lock().clone()
-    }
-
-    pub(crate) fn record_announcement(&self, peer: NodeId, problem: String) {
-        let mut announced = self.announced.lock();
-        announced.retain(|_peer, (at, _problem)| at.elapsed() < ANNOUNCEMENT_TTL);
-        announced.insert(peer, (Instant::now(), problem));
-    }
-
-    pub(crate) fn announced_by(&self, peer: NodeId) -> Option<String> {
-        let (at, problem) = self.announced.lock().get(&peer)?.clone();
-        (at.elapsed() < ANNOUNCEMENT_TTL).then_some(problem)
-    }
-}
-
 /// The task that compares the listen addresses with the membership.
 pub(crate) struct AddressMonitor {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) monitor: Arc<Monitor>,
     pub(crate) client_addr: SocketAddr,
     pub(crate) peer_addr: SocketAddr,
 }
@@ -77,36 +32,39 @@ pub(crate) struct AddressMonitor {
 impl AddressMonitor {
     /// Runs until the node shuts down.
     pub(crate) async fn run(self) {
-        let Self { shared, .. } = &self;
+        let Self { monitor, .. } = &self;
         let mut suspect_ticks = 0_u32;
         loop {
             tokio::select! {
                 biased;
-                () = shared.lifecycle.winding_down() => return,
+                () = monitor.local.lifecycle.winding_down() => return,
                 () = sleep(TICK) => {}
             }
-            let cluster = Arc::clone(&shared.cluster.borrow());
-            let Some(registered) = cluster.membership().nodes().get(&shared.id) else { continue };
+            let cluster = monitor.cluster.current();
+            let Some(registered) = cluster.membership().nodes().get(&monitor.local.id) else {
+                continue;
+            };
             let connected: Vec<&Peer> =
                 cluster.peers().iter().filter(|peer| peer.link.status().connected).collect();
             // The peers of a new node may not have started yet.
-            let looks_moved = !shared.may_found && differs(self.peer_addr, &registered.peer_addr);
-            let is_unreached = !cluster.peers().is_empty()
-                && !shared.addresses.was_reached.load(Ordering::Relaxed);
+            let looks_moved =
+                !monitor.local.may_bootstrap && differs(self.peer_addr, &registered.peer_addr);
+            let is_unreached =
+                !cluster.peers().is_empty() && !monitor.telemetry.addresses.was_reached();
             let is_suspect = is_unreached && (looks_moved || !connected.is_empty());
             suspect_ticks = if is_suspect { suspect_ticks.saturating_add(1) } else { 0 };
             if !is_unreached {
                 self.update_client_hint(registered, cluster.peers().is_empty());
             }
             if suspect_ticks < GRACE_TICKS {
-                *shared.addresses.problem.lock() = None;
+                monitor.telemetry.addresses.set_problem(None);
                 continue;
             }
             let problem = self.explain(registered, self.source_ip(&connected).await);
-            *shared.addresses.problem.lock() = Some(problem.clone());
+            monitor.telemetry.addresses.set_problem(Some(problem.clone()));
             let request = AdminRequest::AnnounceMisaddressed { problem };
             // Best effort: the next tick repeats it.
-            join_all(connected.iter().map(|it| inspection::call(shared, it, request.clone())))
+            join_all(connected.iter().map(|it| monitor.cluster.diagnose(it, request.clone())))
                 .await;
         }
     }
@@ -114,7 +72,7 @@ impl AddressMonitor {
     fn update_client_hint(&self, registered: &NodeInfo, is_alone: bool) {
         let NodeInfo { peer_addr, client_addr, .. } = registered;
         let hint = differs(self.client_addr, client_addr).then(|| {
-            let (id, listen) = (self.shared.id, self.client_addr);
+            let (id, listen) = (self.monitor.local.id, self.client_addr);
             let client = suggest(listen, client_addr, None);
             let peer = if is_alone { &suggest(self.peer_addr, peer_addr, None) } else { peer_addr };
             format!(
@@ -122,15 +80,14 @@ impl AddressMonitor {
                  run `kvctl members move {id} {peer}/{client}`"
             )
         });
-        let previous =
-            std::mem::replace(&mut *self.shared.addresses.client_hint.lock(), hint.clone());
+        let previous = self.monitor.telemetry.addresses.replace_client_hint(hint.clone());
         if let Some(hint) = hint.filter(|hint| Some(hint) != previous.as_ref()) {
             tracing::info!(target: LOG_TARGET, "this node may have moved; {hint}");
         }
     }
 
     fn explain(&self, registered: &NodeInfo, ip: Option<IpAddr>) -> String {
-        let (id, expected) = (self.shared.id, &registered.peer_addr);
+        let (id, expected) = (self.monitor.local.id, &registered.peer_addr);
         let peer = suggest(self.peer_addr, expected, ip);
         if peer == *expected {
             return format!(

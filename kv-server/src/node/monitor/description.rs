@@ -13,54 +13,45 @@ use raft_rpc::{
 };
 
 use crate::node::{
-    auth::Pass,
-    handle::{
-        pending::{Batch, ReadJob, ReadRequest},
-        shared::Shared,
-    },
-    monitor::status::StatusSource,
-    telemetry::divergence::Verdict,
+    base::read_request::ReadRequest, monitor::Monitor, telemetry::divergence::Verdict,
 };
 
 /// A node must describe itself even if its disk hangs.
 const READ_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// Describes this node.
-pub(crate) async fn describe(shared: &Shared, status: &StatusSource) -> NodeDescription {
-    let is_restoring = is_restoring(shared).await;
-    let (plain_peers, plain_clients) = shared.plain_text.all();
+pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
+    let is_restoring = is_restoring(monitor).await;
+    let (plain_peers, plain_clients) = monitor.telemetry.plaintext.all();
     let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let members = Arc::clone(shared.cluster.borrow().membership());
-    let verdict = shared.state_checks.lock().verdict(&members);
+    let members = Arc::clone(monitor.cluster.current().membership());
+    let verdict = monitor.telemetry.divergence.lock().verdict(&members);
     NodeDescription {
         release: RELEASE.to_owned(),
-        levels: shared.levels(),
-        leads_for_ms: shared.leads_for_ms(),
-        advice: shared.advice.load().to_vec(),
-        settings: shared.comparable.clone(),
+        levels: monitor.cluster.levels(),
+        leads_for_ms: monitor.consensus.leads_for_ms(),
+        advice: monitor.telemetry.advice.load().to_vec(),
+        settings: monitor.local.comparable.clone(),
         unix_ms: u64::try_from(unix.as_millis()).unwrap_or_default(),
-        has_certificate: shared.operations.load().tls.is_some(),
+        has_certificate: monitor.local.settings.load().tls.is_some(),
         plain_peers,
         plain_clients,
-        has_disk_space: status.has_disk_space(),
+        has_disk_space: monitor.has_disk_space(),
         is_diverged: verdict != Verdict::Fine,
         is_restoring,
-        is_misaddressed: shared.addresses.problem().is_some(),
-        client_addr_hint: shared.addresses.client_hint(),
+        is_misaddressed: monitor.telemetry.addresses.problem().is_some(),
+        client_addr_hint: monitor.telemetry.addresses.client_hint(),
     }
 }
 
-async fn is_restoring(shared: &Shared) -> bool {
+async fn is_restoring(monitor: &Monitor) -> bool {
     let request = ReadRequest::Get(GetRequest {
         key: Bytes::from_static(RESTORE_MARKER.as_bytes()),
         revision: None,
         consistency: Consistency::Stale { max_age_ms: None },
     });
-    let (batch, deadline) = (Batch::new(shared.node(), 1), Instant::now() + READ_TIMEOUT);
-    let pass = Pass::of_node(&shared.access);
-    shared.gate.serve(ReadJob::new(Arc::clone(&batch), vec![(0, request)], deadline, pass));
-    let response = batch.wait_until(deadline).await.pop().flatten();
-    matches!(response, Some(Ok(Response::Value { found: Some(_), .. })))
+    let response = monitor.dispatcher.read_internal(request, Instant::now() + READ_TIMEOUT).await;
+    matches!(response, Ok(Response::Value { found: Some(_), .. }))
 }
 
 /// A report with details that only operators may see.

@@ -1,7 +1,6 @@
 //! The task of the divergence check: it hashes rows, proposes markers and reports, and starts the repair.
 
 use std::{
-    path::PathBuf,
     sync::Arc,
     time::{Duration, Instant},
 };
@@ -11,18 +10,17 @@ use kv_state::{
     command::{self, StateCheck},
     level::Level,
 };
-use lsm_store::vfs::Vfs;
 use raft_core::Membership;
 use raft_rpc::AdminRequest;
 use tokio::{task::spawn_blocking, time::sleep};
 
 use crate::node::{
-    dispatch::dispatcher::Router,
-    handle::{
-        pending::Batch,
-        shared::{Shared, Work},
-    },
-    telemetry::divergence::Verdict,
+    base::local::LocalNode,
+    cluster::ClusterHandle,
+    dispatch::dispatcher::{Dispatcher, Job},
+    handle::{ConsensusHandle, work::Work},
+    read::gate::ReadGate,
+    telemetry::{Telemetry, divergence::Verdict},
 };
 
 const LOG_TARGET: &str = "kv_server::server::state_checks::checker";
@@ -32,10 +30,12 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The driver of [`StateChecks`](crate::node::telemetry::divergence::StateChecks).
 pub(crate) struct StateChecker {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) router: Arc<Router>,
-    pub(crate) vfs: Arc<dyn Vfs>,
-    pub(crate) data_dir: PathBuf,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) gate: Arc<ReadGate>,
+    pub(crate) dispatcher: Arc<Dispatcher>,
 }
 
 impl StateChecker {
@@ -44,14 +44,14 @@ impl StateChecker {
         loop {
             tokio::select! {
                 biased;
-                () = self.shared.lifecycle.winding_down() => return,
+                () = self.local.lifecycle.winding_down() => return,
                 () = sleep(TICK) => {}
             }
             self.hash_pending().await;
-            let members = Arc::clone(self.shared.cluster.borrow().membership());
-            let leader = self.shared.leadership.borrow().leader;
-            let leads = leader == Some(self.shared.id);
-            let verdict = self.shared.state_checks.lock().verdict(&members);
+            let members = Arc::clone(self.cluster.current().membership());
+            let leader = self.consensus.role().leader;
+            let leads = leader == Some(self.local.id);
+            let verdict = self.telemetry.divergence.lock().verdict(&members);
             match verdict {
                 Verdict::Wrong if leads => self.transfer_leadership(),
                 Verdict::Wrong => self.discard_data().await,
@@ -64,13 +64,13 @@ impl StateChecker {
     }
 
     async fn hash_pending(&self) {
-        let pending = std::mem::take(&mut self.shared.state_checks.lock().pending);
+        let pending = std::mem::take(&mut self.telemetry.divergence.lock().pending);
         for slice in pending {
             let index = slice.index();
             match spawn_blocking(move || slice.digest()).await {
                 Ok(Ok(digest)) => {
                     tracing::debug!(target: LOG_TARGET, index, hash = digest.hash, "hashed a slice of the rows");
-                    self.shared.state_checks.lock().record_digest(index, digest);
+                    self.telemetry.divergence.lock().record_digest(index, digest);
                 }
                 Ok(Err(error)) => {
                     tracing::warn!(target: LOG_TARGET, %error, "cannot read rows to compare them")
@@ -81,13 +81,13 @@ impl StateChecker {
     }
 
     fn propose(&self, leads: bool, members: &Membership) {
-        let level = self.shared.gate.applied().level;
+        let level = self.gate.applied().level;
         if level < Level::THREE || members.nodes().len() < 2 {
             return;
         }
-        let now = Duration::from_micros(self.shared.clock.now().0);
+        let now = Duration::from_micros(self.local.clock.now().0);
         let (reports, marker) = {
-            let mut checks = self.shared.state_checks.lock();
+            let mut checks = self.telemetry.divergence.lock();
             (checks.reports_due(now), checks.marker_due(now, leads, members))
         };
         let marker = marker.map(|scan| match level < Level::FOUR {
@@ -95,25 +95,25 @@ impl StateChecker {
             false => command::scan_rows(&scan),
         });
         for command in reports.into_iter().map(command::check_state).chain(marker) {
-            self.router.log_own(command, Instant::now() + PROPOSAL_TIMEOUT);
+            self.dispatcher.propose_internal(command, Instant::now() + PROPOSAL_TIMEOUT);
         }
     }
 
     fn transfer_leadership(&self) {
-        let node = self.shared.node();
+        let node = self.local.node();
         let request = AdminRequest::TransferLeader { from: Some(node), to: None };
         let deadline = Instant::now() + PROPOSAL_TIMEOUT;
-        self.router.administer(Batch::new(node, 1).slot(0), request, deadline, None);
+        self.dispatcher.dispatch([Job::Admin(request)].into_iter(), deadline, None);
     }
 
     /// Marks the store as diverged and stops the node. Its next start sets the store aside.
     async fn discard_data(&self) {
-        let (vfs, dir) = (Arc::clone(&self.vfs), self.data_dir.clone());
+        let (vfs, dir) = (Arc::clone(&self.local.vfs), self.local.data_dir.clone());
         match spawn_blocking(move || condemn_store(&*vfs, &dir)).await {
             Ok(Ok(())) => {
                 let reason = "this node's data has diverged from the majority".to_owned();
-                self.shared.inbox.push(Work::Input(ConsensusInput::Damaged(reason)));
-                self.shared.lifecycle.winding_down().await;
+                self.consensus.queue.push(Work::Input(ConsensusInput::Damaged(reason)));
+                self.local.lifecycle.winding_down().await;
             }
             Ok(Err(error)) => {
                 tracing::error!(target: LOG_TARGET, %error, "cannot mark this node's data as diverged")

@@ -2,18 +2,17 @@
 //!
 //! What needs the disk or looks at every table runs where blocking is allowed.
 
-use std::{fs, path::PathBuf, sync::Arc};
+use std::{fs, sync::Arc};
 
-use kv_replica::{LOG_DIR, ReplicaStatus, StateReader};
+use kv_replica::{LOG_DIR, ReplicaStatus};
 use kv_state::level::RELEASE;
 use lsm_store::{Work, events::StallCause};
 use raft_core::{NodeId, RoleKind};
 
 use crate::node::{
     base::process::Process,
-    cluster::tls::NodeTls,
-    handle::shared::Shared,
-    monitor::status::{Replica, StatusSource},
+    handle::work::Replica,
+    monitor::Monitor,
     telemetry::metrics::{
         Counts,
         families::{Each, Format, Sheet, label},
@@ -27,27 +26,13 @@ const SAME: &str = "As etcd's metric of this name.";
 /// Where the numbers come from.
 #[derive(Debug)]
 pub(crate) struct Exposition {
-    shared: Arc<Shared>,
-    status: Arc<StatusSource>,
-    state: StateReader,
-    data_dir: PathBuf,
-    tls: Option<Arc<NodeTls>>,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 impl Exposition {
-    pub(crate) const fn new(
-        shared: Arc<Shared>,
-        status: Arc<StatusSource>,
-        state: StateReader,
-        data_dir: PathBuf,
-        tls: Option<Arc<NodeTls>>,
-    ) -> Self {
-        Self { shared, status, state, data_dir, tls }
-    }
-
     /// All metrics now; `None` if the node is ending.
-    pub(crate) async fn text(self: Arc<Self>, format: Format) -> Option<String> {
-        let replica = self.status.ask().await;
+    pub(crate) async fn text(self, format: Format) -> Option<String> {
+        let replica = self.monitor.ask().await;
         let text = tokio::task::spawn_blocking(move || self.sheet(&replica).text(format));
         text.await.ok()
     }
@@ -67,7 +52,7 @@ impl Exposition {
     }
 
     fn requests(&self, sheet: &mut Sheet) {
-        let metrics = &self.shared.metrics;
+        let metrics = &self.monitor.telemetry.metrics;
         let requests = &metrics.requests;
         let outcomes = requests.outcomes().map(|(operation, outcome, count)| {
             (vec![label("op", operation.word()), label("result", outcome.word())], count)
@@ -90,10 +75,21 @@ impl Exposition {
             "Requests of clients that have no answer yet.",
             requests.in_flight.get(),
         );
+        let memory = self.monitor.memory.total();
+        sheet.gauge(
+            "kv_client_memory_bytes",
+            "Memory that is reserved for clients.",
+            memory.used(),
+        );
+        sheet.gauge(
+            "kv_client_memory_limit_bytes",
+            "The budget for that memory.",
+            memory.capacity(),
+        );
         let slow =
             requests.slow().map(|(operation, count)| (vec![label("op", operation.word())], count));
         sheet.counter("kv_slow_requests", "Requests that took longer than `log.slow`.", Each(slow));
-        sheet.gauge("kv_watches", "Watches that wait for a change.", self.shared.watchers.count());
+        sheet.gauge("kv_watches", "Watches that wait for a change.", self.monitor.watchers.count());
         sheet.counter(
             "kv_watch_events",
             "Changes that watches were told.",
@@ -102,7 +98,7 @@ impl Exposition {
         sheet.gauge(
             "kv_reads_queued",
             "Calls whose reads wait for a reader thread.",
-            self.shared.gate.queued(),
+            self.monitor.gate.queued(),
         );
         sheet.counter(
             "kv_read_seconds",
@@ -112,12 +108,12 @@ impl Exposition {
         sheet.counter(
             "kv_forwarded",
             "Writes handed on to the leader.",
-            self.shared.forwarded.load(std::sync::atomic::Ordering::Relaxed),
+            self.monitor.telemetry.metrics.forwarded.get(),
         );
     }
 
     fn connections(&self, sheet: &mut Sheet) {
-        let connections = &self.shared.metrics.connections;
+        let connections = &self.monitor.telemetry.metrics.connections;
         let open = [
             ("client", "native", &connections.clients),
             ("client", "http", &connections.http),
@@ -139,14 +135,14 @@ impl Exposition {
             "Connections refused or cut, by reason.",
             Each(refused),
         );
-        let logins = &self.shared.metrics.logins;
+        let logins = &self.monitor.telemetry.metrics.logins;
         let logins = [("ok", &logins.accepted), ("refused", &logins.refused)];
         let logins = logins.map(|(result, count)| (vec![label("result", result)], count.get()));
         sheet.counter("kv_logins", "Logins by password, key or token.", Each(logins));
         sheet.counter(
             "kv_audit_dropped",
             "Lines of the audit log that were lost.",
-            self.shared.audit.dropped.get(),
+            self.monitor.telemetry.audit.dropped.get(),
         );
         let ports = [("client", &connections.client_traffic), ("peer", &connections.peer_traffic)];
         let received =
@@ -165,9 +161,9 @@ impl Exposition {
     }
 
     fn consensus(&self, sheet: &mut Sheet, replica: &Replica) {
-        let (status, metrics) = (&replica.status, &self.shared.metrics);
+        let (status, metrics) = (&replica.status, &self.monitor.telemetry.metrics);
         let role = |name, is| (vec![label("role", name)], is);
-        let is_voter = status.membership.is_voter(self.shared.id);
+        let is_voter = status.membership.is_voter(self.monitor.local.id);
         let follows = status.role == RoleKind::Follower;
         let elects = matches!(status.role, RoleKind::PreCandidate | RoleKind::Candidate);
         let roles = [
@@ -233,7 +229,7 @@ impl Exposition {
             "Time until a peer has answered the leader, its log write included.",
             Each(times),
         );
-        let cluster = Arc::clone(&self.shared.cluster.borrow());
+        let cluster = self.monitor.cluster.current();
         let links = cluster.peers().iter().map(|it| (peer(it.id), it.link.status().connected));
         sheet.gauge(
             "kv_raft_peer_connected",
@@ -243,7 +239,7 @@ impl Exposition {
         sheet.counter(
             "kv_raft_dropped_batches",
             "Batches of messages dropped because the queue was full.",
-            self.shared.dropped_batches.load(std::sync::atomic::Ordering::Relaxed),
+            self.monitor.telemetry.metrics.dropped_batches.get(),
         );
         sheet.times(
             "kv_raft_commit_duration_seconds",
@@ -274,10 +270,10 @@ impl Exposition {
             status.applied.sessions,
         );
         sheet.gauge("kv_leases", "Leases that have not ended.", replica.leases);
-        let alarms = self.shared.alarms.lock().names();
+        let alarms = self.monitor.telemetry.alarms.lock().names();
         let alarms = alarms.map(|(name, lasts)| (vec![label("name", name)], lasts));
         sheet.gauge("kv_alarm", "1 while the alarm lasts.", Each(alarms));
-        if let Some(expires_at) = self.tls.as_ref().and_then(|tls| tls.expires_at()) {
+        if let Some(expires_at) = self.monitor.tls.as_ref().and_then(|tls| tls.expires_at()) {
             let help = "When the node's certificate expires, since 1970.";
             sheet.gauge("kv_tls_expiry_timestamp_seconds", help, expires_at);
         }
@@ -292,16 +288,16 @@ impl Exposition {
 
     fn disk(&self, sheet: &mut Sheet) {
         // Neither is there if the data is not in files.
-        if let Ok(disk) = rustix::fs::statvfs(&self.data_dir) {
+        if let Ok(disk) = rustix::fs::statvfs(&self.monitor.local.data_dir) {
             let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
             sheet.gauge("kv_disk_free_bytes", "Free space on the disk with the data.", free);
             sheet.gauge("kv_disk_size_bytes", "Size of the disk with the data.", size);
         }
-        if let Ok(files) = fs::read_dir(self.data_dir.join(LOG_DIR)) {
+        if let Ok(files) = fs::read_dir(self.monitor.local.data_dir.join(LOG_DIR)) {
             let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
             sheet.gauge("kv_log_bytes", "Size of the log's files.", sizes.sum::<u64>());
         }
-        let metrics = &self.shared.metrics;
+        let metrics = &self.monitor.telemetry.metrics;
         let both = |received: u64, sent: u64| {
             Each(
                 [("received", received), ("sent", sent)]
@@ -320,7 +316,7 @@ impl Exposition {
     }
 
     fn engine(&self, sheet: &mut Sheet) {
-        let engine = self.state.engine();
+        let engine = self.monitor.state.engine();
         let metrics = engine.metrics();
         let mut levels: Vec<(usize, u64)> = Vec::new();
         for level in
@@ -338,7 +334,7 @@ impl Exposition {
         let bytes =
             levels.iter().enumerate().map(|(number, (_, bytes))| (by_level(number), *bytes));
         sheet.gauge("kv_store_table_bytes", "Size of the tables.", Each(bytes));
-        let usage = self.shared.capacity.usage();
+        let usage = self.monitor.capacity.usage();
         sheet.gauge(
             "kv_quota_used_bytes",
             "Size of the data that `quota.size` limits: tables and memtables.",
@@ -413,7 +409,7 @@ impl Exposition {
 
     /// What dashboards and alerts for etcd look at.
     fn names_of_etcd(&self, sheet: &mut Sheet, status: &ReplicaStatus) {
-        let metrics = &self.shared.metrics;
+        let metrics = &self.monitor.telemetry.metrics;
         sheet.gauge("etcd_server_has_leader", SAME, status.leader.is_some());
         sheet.gauge("etcd_server_is_leader", SAME, status.role == RoleKind::Leader);
         sheet.counter("etcd_server_leader_changes_seen", SAME, status.role_changes);

@@ -6,17 +6,14 @@
 //! | can this node be used now? | `/readyz` | a linearizable read |
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
-use raft_core::Micros;
 use raft_rpc::{StorageState, WireError};
 use tokio::sync::Mutex;
 
-use crate::node::{
-    dispatch::dispatcher::Router, handle::shared::Shared, monitor::status::StatusSource,
-};
+use crate::node::{base::read_request::ReadRequest, monitor::Monitor};
 
 /// Consensus hangs if it has not taken a turn for so long although it was asked to.
 pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(10);
@@ -31,26 +28,23 @@ pub(crate) type Verdict = Result<(), String>;
 /// See the module.
 #[derive(Debug)]
 pub(crate) struct Health {
-    shared: Arc<Shared>,
-    router: Arc<Router>,
-    status: Arc<StatusSource>,
+    monitor: Arc<Monitor>,
     last_read: Mutex<Option<(Instant, Verdict)>>,
 }
 
 impl Health {
-    pub(crate) fn new(shared: Arc<Shared>, router: Arc<Router>, status: Arc<StatusSource>) -> Self {
-        Self { shared, router, status, last_read: Mutex::new(None) }
+    pub(crate) fn new(monitor: Arc<Monitor>) -> Self {
+        Self { monitor, last_read: Mutex::new(None) }
     }
 
     /// Whether there is no reason to restart the node.
     pub(crate) async fn is_live(&self) -> Verdict {
-        if let Some(failure) = self.shared.lifecycle.failure() {
+        if let Some(failure) = self.monitor.local.lifecycle.failure() {
             return Err(failure.to_string());
         }
         // Wakes it if it sleeps.
-        drop(self.status.ask().await);
-        let last = Micros(self.shared.last_turn.load(Ordering::Relaxed));
-        let silent = self.shared.clock.now().since(last);
+        drop(self.monitor.ask().await);
+        let silent = self.monitor.consensus.idle_for();
         if silent >= HANGS_AFTER {
             return Err(format!("consensus has been hanging for {} s", silent.as_secs()));
         }
@@ -59,7 +53,7 @@ impl Health {
 
     /// Whether clients can use the node. All who ask within a second share one read.
     pub(crate) async fn is_ready(&self) -> Verdict {
-        if self.shared.lifecycle.is_stopping() {
+        if self.monitor.local.lifecycle.is_stopping() {
             return Err("stopping".to_owned());
         }
         let mut last = self.last_read.lock().await;
@@ -68,12 +62,17 @@ impl Health {
         {
             return verdict.clone();
         }
-        let verdict = match self.router.confirm(Instant::now() + READ_TIME).await {
+        let verdict = match self
+            .monitor
+            .dispatcher
+            .read_internal(ReadRequest::Members, Instant::now() + READ_TIME)
+            .await
+        {
             Ok(_members) => Ok(()),
             Err(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
                 Err("no leader".to_owned())
             }
-            Err(WireError::Timeout { .. }) if self.status.ask().await.status.is_stalled => {
+            Err(WireError::Timeout { .. }) if self.monitor.ask().await.status.is_stalled => {
                 Err("storage is stalled".to_owned())
             }
             Err(WireError::Timeout { .. }) => {
@@ -87,6 +86,6 @@ impl Health {
 
     /// Whether the disk has room for writes.
     pub(crate) async fn has_space(&self) -> bool {
-        self.status.collect().await.storage != StorageState::Full
+        self.monitor.collect().await.storage != StorageState::Full
     }
 }

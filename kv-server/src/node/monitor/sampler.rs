@@ -4,27 +4,24 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    fs,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::Path,
     sync::Arc,
     time::Duration,
 };
 
-use lsm_store::vfs::Vfs;
 use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::time::MissedTickBehavior;
 
 use crate::node::{
-    base::process::Process,
-    cluster::tls::NodeTls,
-    handle::shared::Shared,
-    monitor::{status::StatusSource, summary::Figures},
+    base::{memory_limit::memory_limit, process::Process},
+    monitor::Monitor,
     telemetry::{
         advice::{Elections, FileSystem, Situation, advice},
         alarms::{Change, Facts, Part},
         metrics::Counts,
+        rates::Rates,
     },
 };
 
@@ -36,13 +33,9 @@ const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 const FILES_EVERY: u64 = 10;
 
 /// See the module.
-pub(crate) struct Vitals {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) status: Arc<StatusSource>,
-    pub(crate) vfs: Arc<dyn Vfs>,
-    pub(crate) data_dir: PathBuf,
+pub(crate) struct Sampler {
+    pub(crate) monitor: Arc<Monitor>,
     pub(crate) reserve: u64,
-    pub(crate) tls: Option<Arc<NodeTls>>,
     /// For clients, and for peers.
     pub(crate) ports: [SocketAddr; 2],
 }
@@ -71,16 +64,17 @@ struct Last {
     elections: Elections,
 }
 
-impl Vitals {
+impl Sampler {
     /// Looks until the node winds down.
     pub(crate) async fn run(self) {
-        let mut last = Last { clock_offset: offset(self.shared.clock.now()), ..Last::default() };
+        let mut last =
+            Last { clock_offset: offset(self.monitor.local.clock.now()), ..Last::default() };
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         for look in 0_u64.. {
             tokio::select! {
                 biased;
-                () = self.shared.lifecycle.winding_down() => return,
+                () = self.monitor.local.lifecycle.winding_down() => return,
                 _tick = ticks.tick() => {}
             }
             if look % FILES_EVERY == 0
@@ -89,7 +83,7 @@ impl Vitals {
                 (last.memory, last.files) = (memory, files);
             }
             let facts = self.measure(&mut last).await;
-            let now = Duration::from_micros(self.shared.clock.now().0);
+            let now = Duration::from_micros(self.monitor.local.clock.now().0);
             if let Some(free) = facts.free
                 && look % SPACE_EVERY == 0
             {
@@ -101,10 +95,10 @@ impl Vitals {
             let figures = self.figures(&mut last, &facts);
             if look % FILES_EVERY == 0 {
                 let advice = advice(&self.situation(&mut last, &figures, now));
-                self.shared.advice.store(Arc::new(advice));
+                self.monitor.telemetry.advice.store(Arc::new(advice));
             }
-            self.shared.figures.store(Arc::new(figures));
-            let changes = self.shared.alarms.lock().update(now, &facts);
+            self.monitor.telemetry.rates.store(Arc::new(figures));
+            let changes = self.monitor.telemetry.alarms.lock().update(now, &facts);
             for change in changes {
                 match change {
                     Change::Begins(alarm) => {
@@ -119,8 +113,8 @@ impl Vitals {
         }
     }
 
-    fn figures(&self, last: &mut Last, facts: &Facts) -> Figures {
-        let metrics = &self.shared.metrics;
+    fn figures(&self, last: &mut Last, facts: &Facts) -> Rates {
+        let metrics = &self.monitor.telemetry.metrics;
         let (reads, writes) = metrics.requests.reads_and_writes();
         let new_reads = reads.since(&last.reads);
         let new_writes = writes.since(&last.writes);
@@ -135,7 +129,7 @@ impl Vitals {
         let total: u64 = asked.clone().map(|(_, count)| count).sum();
         let busiest = asked.max_by_key(|(_, count)| *count).filter(|(_, count)| *count >= BUSY);
         let millis = |seconds: f64| seconds * 1e3;
-        Figures {
+        Rates {
             writes: new_writes.count(),
             reads: new_reads.count(),
             p50_ms: millis(all.quantile(0.5)),
@@ -147,19 +141,20 @@ impl Vitals {
         }
     }
 
-    fn situation(&self, last: &mut Last, figures: &Figures, now: Duration) -> Situation {
-        let access = self.shared.access.now();
-        let (tls, operations) = (self.tls.as_ref(), self.shared.operations.load());
+    fn situation(&self, last: &mut Last, figures: &Rates, now: Duration) -> Situation {
+        let access = self.monitor.auth.live.now();
+        let (tls, operations) = (self.monitor.tls.as_ref(), self.monitor.local.settings.load());
         let needs_tls = tls.is_some_and(|tls| tls.is_required() || access.requires_tls());
         let knows_clients = access.is_enabled()
             || needs_tls && operations.tls.as_ref().is_some_and(|tls| tls.client_cert);
         let ports = self.ports.iter().zip([knows_clients, needs_tls]);
         let open_ports = ports.filter(|(port, is_closed)| !is_closed && !port.ip().is_loopback());
-        let election = self.shared.comparable.iter().find(|(name, _)| name == "raft.election");
+        let election =
+            self.monitor.local.comparable.iter().find(|(name, _)| name == "raft.election");
         Situation {
-            elections: last.elections.count(now, self.shared.leadership.borrow().term.0),
+            elections: last.elections.count(now, self.monitor.consensus.role().term.0),
             election: election.map(|(_, value)| value.clone()).unwrap_or_default(),
-            file_system: file_system(&self.data_dir),
+            file_system: file_system(&self.monitor.local.data_dir),
             open_ports: open_ports.map(|(port, _)| port.to_string()).collect(),
             requests: figures.reads + figures.writes,
             busiest: figures.busiest.clone(),
@@ -168,35 +163,35 @@ impl Vitals {
     }
 
     async fn measure(&self, last: &mut Last) -> Facts {
-        let replica = self.status.ask().await.status;
-        let log_writes = self.shared.metrics.log_write.counts();
+        let replica = self.monitor.ask().await.status;
+        let log_writes = self.monitor.telemetry.metrics.log_write.counts();
         let log_write_p99 = log_writes.since(&last.log_writes).quantile(0.99);
         last.log_writes = log_writes;
-        let offset = offset(self.shared.clock.now());
+        let offset = offset(self.monitor.local.clock.now());
         let clock_changed = offset.abs_diff(std::mem::replace(&mut last.clock_offset, offset));
-        let cluster = Arc::clone(&self.shared.cluster.borrow());
+        let cluster = self.monitor.cluster.current();
         let members = cluster.membership().nodes();
         let peers = cluster.peers().iter().filter(|peer| members.contains_key(&peer.id));
         let down = peers.filter(|peer| !peer.link.status().connected);
-        let needs_tls = self.shared.access.now().requires_tls();
+        let needs_tls = self.monitor.auth.live.now().requires_tls();
         Facts {
             // One call of the system, which does not wait for the disk.
-            free: self.vfs.free_space(&self.data_dir).ok(),
+            free: self.monitor.disk_free(),
             reserve: self.reserve,
             log_write_p99,
             is_stalled: replica.is_stalled,
             memory: last.memory,
             files: last.files,
             clock_changed,
-            certificate: self.tls.as_ref().and_then(|tls| tls.expires_at()).map(time_until),
+            certificate: self.monitor.tls.as_ref().and_then(|tls| tls.expires_at()).map(time_until),
             has_leader: replica.leader.is_some(),
             peers_down: down.map(|peer| peer.id.get()).collect(),
             is_quarantined: replica.quarantine.is_some() || !replica.is_whole,
-            usage: self.shared.capacity.usage(),
+            usage: self.monitor.capacity.usage(),
             is_over_quota: replica.is_over_quota,
-            lacks_certificate: needs_tls && self.tls.is_none(),
-            state: self.shared.state_checks.lock().verdict(cluster.membership()),
-            address_problem: self.shared.addresses.problem(),
+            lacks_certificate: needs_tls && self.monitor.tls.is_none(),
+            state: self.monitor.telemetry.divergence.lock().verdict(cluster.membership()),
+            address_problem: self.monitor.telemetry.addresses.problem(),
         }
     }
 }
@@ -238,17 +233,6 @@ fn resources() -> (Option<Part>, Option<Part>) {
     let memory = memory_limit().map(|whole| Part { used: process.resident_bytes, whole });
     let files = process.files_max.map(|whole| Part { used: process.open_files, whole });
     (memory, files)
-}
-
-/// What the container may use, or the machine has.
-fn memory_limit() -> Option<u64> {
-    let machine = fs::read_to_string("/proc/meminfo").ok()?;
-    let line = machine.lines().find_map(|line| line.strip_prefix("MemTotal:"))?;
-    let machine = line.split_ascii_whitespace().next()?.parse::<u64>().ok()? * 1024;
-    // Version 2 of control groups; "max" means that there is no limit.
-    let container = fs::read_to_string("/sys/fs/cgroup/memory.max").ok();
-    let container = container.and_then(|limit| limit.trim().parse().ok());
-    Some(container.map_or(machine, |container: u64| container.min(machine)))
 }
 
 #[cfg(test)]

@@ -1,21 +1,16 @@
 //! The status of a node: the replica's numbers, the links, the counters.
 
-use std::{
-    path::{Path, PathBuf},
-    sync::{Arc, atomic::Ordering},
-    time::Duration,
-};
+use std::time::Duration;
 
 use kv_replica::{self, ReplicaStatus, WARN_PERCENT};
-use lsm_store::vfs::Vfs;
-use parking_lot::Mutex;
-use raft_core::{Micros, NodeId, Quarantine, RoleKind};
+use raft_core::{NodeId, Quarantine, RoleKind};
 use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
 use tokio::sync::oneshot;
 
 use crate::node::{
     base::inbox::{Class, Load},
-    handle::shared::{Shared, Work},
+    handle::work::{Replica, Work},
+    monitor::Monitor,
     telemetry::alarms::{Kind, quota_exceeded},
 };
 
@@ -24,45 +19,15 @@ const PATIENCE: Duration = Duration::from_millis(500);
 /// The node counts as stalled if consensus has not run for this long. The health sampler wakes it every second.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
-/// What consensus says of itself.
-#[derive(Clone, Debug)]
-pub(crate) struct Replica {
-    pub(crate) status: ReplicaStatus,
-    /// While it leads: how far the others are.
-    pub(crate) peers: Vec<raft_core::PeerStatus>,
-    pub(crate) leases: usize,
-}
-
-/// Collects the status.
-#[derive(Debug)]
-pub(crate) struct StatusSource {
-    shared: Arc<Shared>,
-    /// What consensus said last.
-    last: Mutex<Replica>,
-    vfs: Arc<dyn Vfs>,
-    data_dir: PathBuf,
-}
-
-impl StatusSource {
-    /// Over the node, beginning with what was found at the start.
-    pub(crate) fn new(
-        shared: Arc<Shared>,
-        first: ReplicaStatus,
-        vfs: Arc<dyn Vfs>,
-        data_dir: &Path,
-    ) -> Self {
-        let last = Replica { status: first, peers: Vec::new(), leases: 0 };
-        Self { shared, last: Mutex::new(last), vfs, data_dir: data_dir.to_owned() }
-    }
-
+impl Monitor {
     /// Returns the free disk space. The system call does not wait for the disk.
     pub(crate) fn disk_free(&self) -> Option<u64> {
-        self.vfs.free_space(&self.data_dir).ok()
+        self.local.vfs.free_space(&self.local.data_dir).ok()
     }
 
     /// Returns whether the free disk space was above the reserve in the last status.
     pub(crate) fn has_disk_space(&self) -> bool {
-        self.last.lock().status.space.is_none()
+        self.last_status.lock().status.space.is_none()
     }
 
     /// The status now. It works while there is no leader, and after the replica has stopped.
@@ -74,24 +39,22 @@ impl StatusSource {
     pub(crate) async fn ask(&self) -> Replica {
         // Read before consensus is asked, so that it is neither older than what a client was told before it
         // asked, nor newer than the commit index.
-        let applied = self.shared.gate.applied();
+        let applied = self.gate.applied();
         let (sender, answer) = oneshot::channel();
         let load = Load { items: 1, bytes: 0 };
         // Refused when the queue is full or the replica has stopped: then the channel ends at once.
-        drop(self.shared.inbox.offer(Class::Client, load, Work::Status(sender)));
+        drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
         let response = tokio::time::timeout(PATIENCE, answer).await;
         let is_current = matches!(response, Ok(Ok(_)));
         let mut replica = match response {
             Ok(Ok(now)) => {
-                self.last.lock().clone_from(&now);
+                self.last_status.lock().clone_from(&now);
                 now
             }
-            Ok(Err(_refused)) => self.last.lock().clone(),
-            Err(_late) => self.last.lock().clone(),
+            Ok(Err(_refused)) => self.last_status.lock().clone(),
+            Err(_late) => self.last_status.lock().clone(),
         };
-        let last_turn = Micros(self.shared.last_turn.load(Ordering::Relaxed));
-        replica.status.is_stalled |=
-            !is_current && self.shared.clock.now().since(last_turn) >= STALLED_AFTER;
+        replica.status.is_stalled |= !is_current && self.consensus.idle_for() >= STALLED_AFTER;
         if applied.index > replica.status.applied.index {
             replica.status.applied = applied;
         }
@@ -99,9 +62,9 @@ impl StatusSource {
     }
 
     pub(crate) fn describe(&self, replica: &ReplicaStatus) -> NodeStatus {
-        let failure = self.shared.lifecycle.failure();
+        let failure = self.local.lifecycle.failure();
         let membership = &replica.membership;
-        let voter = membership.is_voter(self.shared.id);
+        let voter = membership.is_voter(self.local.id);
         let role = match replica.role {
             _ if failure.is_some() => Role::Halted,
             RoleKind::Halted => Role::Halted,
@@ -112,7 +75,7 @@ impl StatusSource {
             RoleKind::Candidate => Role::Candidate,
             RoleKind::Leader => Role::Leader,
         };
-        let cluster = Arc::clone(&self.shared.cluster.borrow());
+        let cluster = self.cluster.current();
         let links: Vec<LinkStatus> =
             cluster.peers().iter().map(|peer| peer.link.status()).collect();
         let peers: Vec<PeerStatus> = links
@@ -124,9 +87,9 @@ impl StatusSource {
             })
             .collect();
         let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
-        alarms.extend(self.shared.addresses.problem());
+        alarms.extend(self.telemetry.addresses.problem());
         alarms.extend(storage_alarms(replica));
-        let usage = self.shared.capacity.usage();
+        let usage = self.capacity.usage();
         alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
         let nears_quota = !replica.is_over_quota && usage.exceeds(WARN_PERCENT);
         for link in links.iter().filter(|link| !link.connected) {
@@ -145,19 +108,19 @@ impl StatusSource {
             Kind::PlainText,
             Kind::Diverged,
         ];
-        let lasting = self.shared.alarms.lock();
+        let lasting = self.telemetry.alarms.lock();
         let lasting = lasting.all().filter(|alarm| {
             let is_told = alarm.kind == Kind::DiskSlow && replica.is_stalled;
             let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
             is_quota || slowly.contains(&alarm.kind) && !is_told
         });
         alarms.extend(lasting.map(ToString::to_string));
-        let dropped = self.shared.dropped_batches.load(Ordering::Relaxed);
+        let dropped = self.telemetry.metrics.dropped_batches.get();
         if dropped > 0 {
             alarms.push(format!("{dropped} batches of peers were dropped: the queue was full"));
         }
         NodeStatus {
-            id: self.shared.node(),
+            id: self.local.node(),
             cluster_id: format!("{:032x}", replica.cluster_id),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             role,
@@ -174,7 +137,7 @@ impl StatusSource {
             elections: replica.elections,
             role_changes: replica.role_changes,
             connection_changes: peers.iter().map(|peer| peer.changes).sum(),
-            forwarded: self.shared.forwarded.load(Ordering::Relaxed),
+            forwarded: self.telemetry.metrics.forwarded.get(),
             members: kv_replica::members(membership),
             peers,
         }

@@ -1,4 +1,4 @@
-//! [`NodeView`]: what a node says of itself to the page, its own and that of others. Later releases may add fields.
+//! [`NodeSummary`]: what a node says of itself to the page, its own and that of others. Later releases may add fields.
 
 use std::time::Duration;
 
@@ -6,12 +6,15 @@ use kv_state::level::RELEASE;
 use raft_rpc::{NodeDescription, NodeStatus, Role, StorageState};
 use serde::{Deserialize, Serialize};
 
-use crate::node::{handle::shared::Shared, telemetry::alarms::Alarm};
+use crate::node::{
+    monitor::Monitor,
+    telemetry::{alarms::Alarm, rates::Rates},
+};
 
 /// As JSON, from `/node.json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct NodeView {
+pub(crate) struct NodeSummary {
     pub(crate) id: u64,
     pub(crate) release: String,
     pub(crate) role: String,
@@ -30,7 +33,7 @@ pub(crate) struct NodeView {
     pub(crate) alarms: Vec<AlarmView>,
     pub(crate) connections: u64,
     pub(crate) disk_free: Option<u64>,
-    pub(crate) figures: Figures,
+    pub(crate) figures: Rates,
 }
 
 /// An alarm that lasts.
@@ -42,38 +45,20 @@ pub(crate) struct AlarmView {
     pub(crate) for_s: u64,
 }
 
-/// What happened within the last second.
-#[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Figures {
-    /// Requests of clients that are connected to this node.
-    pub(crate) writes: u64,
-    pub(crate) reads: u64,
-    /// How long they took, in milliseconds.
-    pub(crate) p50_ms: f64,
-    pub(crate) p99_ms: f64,
-    pub(crate) log_write_p99_ms: f64,
-    /// The client with most of the requests, and its share from 0 to 1.
-    pub(crate) busiest: Option<(String, f64)>,
-    /// When the disk will be full if it fills as in the last hour, in seconds.
-    pub(crate) disk_full_in_s: Option<u64>,
-}
-
-impl NodeView {
+impl NodeSummary {
     /// Creates the view of this node.
     pub(crate) fn new(
-        shared: &Shared,
+        monitor: &Monitor,
         status: &NodeStatus,
         description: &NodeDescription,
-        disk_free: Option<u64>,
     ) -> Self {
-        let now = Duration::from_micros(shared.clock.now().0);
+        let now = Duration::from_micros(monitor.local.clock.now().0);
         let view = |alarm: &Alarm| AlarmView {
             name: alarm.kind.word().to_owned(),
             text: alarm.text.clone(),
             for_s: now.saturating_sub(alarm.since).as_secs(),
         };
-        let alarms = shared.alarms.lock().all().map(view).collect();
+        let alarms = monitor.telemetry.alarms.lock().all().map(view).collect();
         let is_member = matches!(status.role, Role::Follower | Role::Leader | Role::Learner);
         let is_full = status.storage == StorageState::Full;
         // A node over its quota still replicates.
@@ -84,7 +69,7 @@ impl NodeView {
             role: word(status.role).to_owned(),
             term: status.term,
             leader: status.leader,
-            leads_for_s: shared.leads_for_ms() / 1000,
+            leads_for_s: monitor.consensus.leads_for_ms() / 1000,
             revision: status.revision,
             last_index: status.last_index,
             applied_index: status.applied_index,
@@ -95,9 +80,9 @@ impl NodeView {
             is_restoring: description.is_restoring,
             state_hash: status.state_hash.clone(),
             alarms,
-            connections: shared.metrics.connections.clients.get(),
-            disk_free,
-            figures: Figures::clone(&shared.figures.load()),
+            connections: monitor.telemetry.metrics.connections.clients.get(),
+            disk_free: monitor.disk_free(),
+            figures: Rates::clone(&monitor.telemetry.rates.load()),
         }
     }
 }

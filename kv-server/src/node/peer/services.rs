@@ -5,7 +5,7 @@
 //! A message is only taken from the node it says it comes from.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::Arc,
     time::{Duration, Instant},
 };
 
@@ -19,13 +19,13 @@ use raft_rpc::{
 use tarpc::context::Context;
 
 use crate::node::{
-    base::inbox::{Class, Load},
-    dispatch::dispatcher::Router,
-    handle::{
-        pending::{Batch, overloaded},
-        shared::{Shared, Work},
+    base::{
+        inbox::{Class, Load},
+        memory::overloaded,
     },
-    monitor::{inspection, status::StatusSource},
+    dispatch::dispatcher::Job,
+    handle::work::Work,
+    monitor::{Monitor, inspection},
     peer::incarnations::ProcessConnection,
 };
 
@@ -34,7 +34,7 @@ const LOG_TARGET: &str = "kv_server::server::peer_service";
 /// Takes the messages of one peer.
 #[derive(Clone)]
 pub(crate) struct PeerService {
-    shared: Arc<Shared>,
+    monitor: Arc<Monitor>,
     from: NodeId,
     process: Option<ProcessConnection>,
 }
@@ -42,11 +42,11 @@ pub(crate) struct PeerService {
 impl PeerService {
     /// For a connection of `from`.
     pub(crate) const fn new(
-        shared: Arc<Shared>,
+        monitor: Arc<Monitor>,
         from: NodeId,
         process: Option<ProcessConnection>,
     ) -> Self {
-        Self { shared, from, process }
+        Self { monitor, from, process }
     }
 }
 
@@ -56,9 +56,13 @@ impl Peer for PeerService {
             process.on_message();
         }
         let sent = batch.len();
-        batch.retain(|message| message.from == self.from && message.to == self.shared.id);
+        batch.retain(|message| message.from == self.from && message.to == self.monitor.local.id);
         if batch.len() < sent
-            && self.shared.refused.is_new(&self.from.to_string(), "wrong sender or receiver")
+            && self
+                .monitor
+                .telemetry
+                .refusals
+                .is_new(&self.from.to_string(), "wrong sender or receiver")
         {
             tracing::error!(target: LOG_TARGET, peer = self.from.get(),
                 dropped = sent - batch.len(),
@@ -66,8 +70,8 @@ impl Peer for PeerService {
             );
         }
         let load = Load { items: batch.len(), bytes: batch.iter().map(wire_bytes).sum() };
-        if self.shared.inbox.offer(Class::Peer, load, Work::Messages(batch)).is_err() {
-            self.shared.dropped_batches.fetch_add(1, Ordering::Relaxed);
+        if self.monitor.consensus.queue.offer(Class::Peer, load, Work::Messages(batch)).is_err() {
+            self.monitor.telemetry.metrics.dropped_batches.add(1);
         }
     }
 }
@@ -77,59 +81,51 @@ pub(crate) const fn overloaded_peer(_request: &PeerRequest) -> Option<PeerRespon
     Some(PeerResponse::Deliver(()))
 }
 
-/// Proposes what followers hand over.
+/// Takes the requests that followers forward. They enter the pipeline at dispatch, because the follower has authorized them and
+/// records them. They are never forwarded again.
 #[derive(Clone)]
 pub(crate) struct ForwardService {
-    router: Arc<Router>,
-    status: Arc<StatusSource>,
-    from: NodeId,
-    node: u64,
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) from: NodeId,
 }
 
 impl ForwardService {
-    /// Over the node's router.
-    pub(crate) const fn new(
-        router: Arc<Router>,
-        status: Arc<StatusSource>,
-        from: NodeId,
-        node: u64,
-    ) -> Self {
-        Self { router, status, from, node }
+    async fn dispatch(
+        &self,
+        jobs: impl ExactSizeIterator<Item = Job>,
+        timeout_ms: u32,
+    ) -> Vec<Answer> {
+        let (id, deadline) =
+            (self.monitor.local.id, Instant::now() + Duration::from_millis(timeout_ms.into()));
+        let results =
+            self.monitor.dispatcher.dispatch(jobs, deadline, Some(id)).wait_until(deadline).await;
+        results.into_iter().map(|result| result.unwrap_or_else(|| self.unknown())).collect()
+    }
+
+    fn unknown(&self) -> Answer {
+        let reason = "no answer within the deadline".to_owned();
+        Err(WireError::OutcomeUnknown { node: self.monitor.local.node(), reason })
     }
 }
 
 impl Forward for ForwardService {
     async fn forward(self, _: Context, batch: Vec<ForwardedCommand>) -> Vec<Answer> {
-        let longest = batch.iter().map(|write| write.timeout_ms).max().unwrap_or(0);
-        let deadline = Instant::now() + Duration::from_millis(longest.into());
-        let commands =
-            batch.into_iter().map(|write| (write.command, write.return_previous)).collect();
-        let answers = self.router.propose_here(commands, deadline).wait_until(deadline).await;
-        let node = self.node;
-        let unknown = || {
-            let reason = "no answer within the deadline".to_owned();
-            Err(WireError::OutcomeUnknown { node, reason })
+        let timeout_ms = batch.iter().map(|write| write.timeout_ms).max().unwrap_or(0);
+        let job = |write: ForwardedCommand| Job::Write {
+            command: write.command,
+            return_previous: write.return_previous,
         };
-        let mut answers: Vec<_> =
-            answers.into_iter().map(|answer| answer.unwrap_or_else(unknown)).collect();
-        fit_frame(node, &mut answers);
-        answers
+        let mut responses = self.dispatch(batch.into_iter().map(job), timeout_ms).await;
+        fit_frame(self.monitor.local.node(), &mut responses);
+        responses
     }
 
     async fn administer(self, _: Context, timeout_ms: u32, request: AdminRequest) -> Answer {
-        if let Some(response) =
-            inspection::serve_peer(&self.router.shared, &self.status, self.from, &request).await
-        {
+        if let Some(response) = inspection::serve_peer(&self.monitor, self.from, &request).await {
             return Ok(response);
         }
-        let deadline = Instant::now() + Duration::from_millis(timeout_ms.into());
-        let batch = Batch::new(self.node, 1);
-        self.router.administer(batch.slot(0), request, deadline, Some(self.router.id()));
-        let answer = batch.wait_until(deadline).await.pop().flatten();
-        answer.unwrap_or_else(|| {
-            let reason = "no answer within the deadline".to_owned();
-            Err(WireError::OutcomeUnknown { node: self.node, reason })
-        })
+        let response = self.dispatch([Job::Admin(request)].into_iter(), timeout_ms).await.pop();
+        response.unwrap_or_else(|| self.unknown())
     }
 }
 

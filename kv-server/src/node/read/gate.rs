@@ -16,27 +16,26 @@
 
 use std::{
     collections::BTreeMap,
+    sync::Arc,
     time::{Duration, Instant},
 };
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
-use kv_replica::{self, Answer, Applied, StateReader};
-use kv_state::answer_bytes;
+use kv_replica::{self, Applied, StateReader};
 use parking_lot::{Mutex, RwLock};
 use raft_core::LogIndex;
-use raft_rpc::{AdminResponse, Growing, Response, WireError};
+use raft_rpc::WireError;
 
-use crate::node::handle::{
-    pending::{ReadJob, ReadRequest, overloaded},
-    shared::Shared,
+use crate::node::{
+    base::{
+        memory::{MemoryBudget, overloaded},
+        read_request::ReadRequest,
+    },
+    handle::pending::ReadJob,
 };
 
 /// Calls whose reads wait for a reader thread; beyond it they are answered "overloaded".
 const POOL_QUEUE: usize = 4_096;
-/// Calls that wait for the thread of long reads.
-pub(crate) const PATIENT_QUEUE: usize = 256;
-/// Reads that take longer than this go there.
-const SLICE: Duration = Duration::from_millis(20);
 
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
@@ -47,6 +46,7 @@ pub(crate) struct ReadGate {
     waiting: Mutex<Waiting>,
     /// For what is in memory.
     state: Option<StateReader>,
+    memory: Arc<MemoryBudget>,
     /// `None` once the node stops.
     pool: RwLock<Option<Sender<ReadJob>>>,
 }
@@ -61,16 +61,17 @@ struct Waiting {
 }
 
 impl ReadGate {
-    /// A gate before `applied`, and the queue that a [`Reader`] empties.
+    /// A gate before `applied`, and the queue that a reader thread empties.
     pub(crate) fn new(
         node: u64,
         waiting_max: usize,
         applied: Applied,
         state: Option<StateReader>,
+        memory: Arc<MemoryBudget>,
     ) -> (Self, Receiver<ReadJob>) {
         let (pool, jobs) = crossbeam_channel::bounded(POOL_QUEUE);
         let waiting = Mutex::new(Waiting { applied, ..Waiting::default() });
-        (Self { node, waiting_max, waiting, state, pool: RwLock::new(Some(pool)) }, jobs)
+        (Self { node, waiting_max, waiting, state, memory, pool: RwLock::new(Some(pool)) }, jobs)
     }
 
     /// Serves `job` once everything up to `index` is applied here.
@@ -124,7 +125,7 @@ impl ReadGate {
     /// Answers a lone read if nothing but memory is needed for it, and returns it otherwise.
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
         let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
-        job.answer_some(|request| match request {
+        job.execute(&self.memory, |request| match request {
             ReadRequest::Get(get) => state.get_in_memory(get),
             ReadRequest::Range(_)
             | ReadRequest::Transaction(..)
@@ -202,77 +203,6 @@ impl Waiting {
     }
 }
 
-/// One of the threads that serve reads.
-pub(crate) struct Reader {
-    pub(crate) state: StateReader,
-    /// The most bytes of the answers of one call; reads beyond it are answered "overloaded", to be tried again.
-    pub(crate) answer_bytes_max: usize,
-    /// The queue of the thread for long reads; `None` on that thread itself.
-    pub(crate) patient: Option<Sender<ReadJob>>,
-}
-
-impl Reader {
-    /// Serves reads until nobody can ask any more.
-    pub(crate) fn run(self, shared: &Shared, jobs: &Receiver<ReadJob>) {
-        let node = shared.node();
-        for job in jobs {
-            let begun = Instant::now();
-            if job.is_late(begun) {
-                job.refuse(&WireError::Timeout { node });
-                continue;
-            }
-            let until = match &self.patient {
-                Some(_) => job.deadline().min(begun + SLICE),
-                None => job.deadline(),
-            };
-            let mut bytes = 0_usize;
-            let rest = job.answer_some(|request| {
-                if bytes > self.answer_bytes_max {
-                    return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
-                }
-                let answer = self.read(shared, request, until);
-                if self.patient.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
-                    return None;
-                }
-                bytes = bytes.saturating_add(answer.as_ref().map_or(0, answer_bytes));
-                Some(answer)
-            });
-            let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
-            shared.metrics.read_time_us.add(took);
-            let (Some(rest), Some(patient)) = (rest, &self.patient) else { continue };
-            if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) =
-                patient.try_send(rest)
-            {
-                job.refuse(&overloaded(node));
-            }
-        }
-    }
-
-    fn read(&self, shared: &Shared, request: &ReadRequest, until: Instant) -> Answer {
-        match request {
-            ReadRequest::Get(get) => self.state.get(get),
-            ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
-            ReadRequest::Changes(request, pin) => {
-                self.state.changes_until(request, pin.as_ref(), Some(until))
-            }
-            ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
-            ReadRequest::Access => {
-                let report = self.state.access().now().report();
-                Ok(Response::Admin(AdminResponse::Access(Growing(report))))
-            }
-            ReadRequest::AccessBackup => {
-                let backup = self.state.access().now().backup();
-                Ok(Response::Admin(AdminResponse::AccessBackup(backup)))
-            }
-            // What is applied is in the log, and a membership is in force from its append on.
-            ReadRequest::Members => Ok(Response::Admin(AdminResponse::Members {
-                revision: self.state.applied().revision,
-                members: kv_replica::members(shared.cluster.borrow().membership()),
-            })),
-        }
-    }
-}
-
 /// Whether a stale read may be served: `age` is how long ago this node heard from a leader.
 ///
 /// # Errors
@@ -297,8 +227,20 @@ mod tests {
     use raft_rpc::{Consistency, GetRequest};
 
     use super::*;
-    use crate::node::{auth::Pass, handle::pending::Batch};
-    use kv_state::access::LiveAccess;
+    use crate::node::{
+        auth::{AuthContext, Principal},
+        handle::pending::{Batch, Read},
+    };
+
+    fn gate(waiting_max: usize) -> (ReadGate, Receiver<ReadJob>) {
+        ReadGate::new(
+            1,
+            waiting_max,
+            applied(5, 50),
+            None,
+            Arc::new(MemoryBudget::new(1, 1 << 20, None)),
+        )
+    }
 
     fn job(deadline: Instant) -> ReadJob {
         let get = GetRequest {
@@ -306,8 +248,16 @@ mod tests {
             revision: None,
             consistency: Consistency::Linearizable,
         };
-        let pass = Pass::of_node(&LiveAccess::default());
-        ReadJob::new(Batch::new(1, 1), vec![(0, ReadRequest::Get(get))], deadline, pass)
+        let auth = Arc::new(AuthContext::new(
+            1,
+            &kv_state::access::LiveAccess::default(),
+            Principal::Superuser,
+        ));
+        ReadJob::new(
+            Batch::new(1, 1),
+            vec![Read { index: 0, request: ReadRequest::Get(get), auth }],
+            deadline,
+        )
     }
 
     fn applied(index: u64, revision: u64) -> Applied {
@@ -320,7 +270,7 @@ mod tests {
 
     #[test]
     fn a_read_passes_when_its_index_or_revision_is_applied_and_not_before() {
-        let (gate, jobs) = ReadGate::new(1, 10, applied(5, 50), None);
+        let (gate, jobs) = gate(10);
         gate.when_applied(LogIndex(5), job(soon()));
         assert_eq!(jobs.len(), 1, "applied already");
         gate.when_applied(LogIndex(6), job(soon()));
@@ -335,7 +285,7 @@ mod tests {
 
     #[test]
     fn waiting_reads_are_bounded_and_late_ones_make_room() {
-        let (gate, _jobs) = ReadGate::new(1, 2, applied(5, 50), None);
+        let (gate, _jobs) = gate(2);
         let late = Instant::now();
         gate.when_at_revision(u64::MAX, job(late));
         gate.when_at_revision(u64::MAX, job(late));

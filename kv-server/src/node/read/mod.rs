@@ -1,4 +1,5 @@
 //! Reads and waiting watches.
 
 pub(crate) mod gate;
+pub(crate) mod reader;
 pub(crate) mod watchers;

@@ -1,79 +1,86 @@
-//! Requests that arrive together go on together: they take one step of consensus, or one look at the engine, and not one each.
-//! Clients of the native protocol send them together; those of etcd send each in a stream of its own.
+//! Batches requests that arrive one by one, so that they share a step of consensus or a read index.
+//!
+//! Native clients send batches themselves. Each request is authorized before it joins a batch, and keeps its own context.
 
 use std::sync::Arc;
 
-use kv_replica::Answer;
+use kv_state::jobs::Answer;
 use parking_lot::Mutex;
-use raft_rpc::{
-    OrderedOperation, Request, TimedRequest, WireError, WriteOperation, WriteRequest, only,
-};
+use raft_rpc::{Consistency, OrderedOperation, Request, WireError, WriteOperation, WriteRequest};
 use tokio::{sync::oneshot, task::yield_now};
 
-use crate::server::etcd::{Caller, Outcome};
+use super::{Op, Service, admit::Pending, call::Call};
 
-/// A transaction with more operations goes on alone.
+/// A transaction with more operations is dispatched alone.
 const OPERATIONS_MAX: usize = 16;
-
-/// A group of so many waits for no more.
+/// A batch of this size does not wait for more requests.
 const LARGE_ENOUGH: usize = 32;
 
-/// Questions that have arrived since the last group of their kind went on, and who waits for the answers.
+/// The items that have arrived since the last batch, with the channels for their results.
 #[derive(Debug)]
-pub(crate) struct Waiting<Q, A>(Mutex<Vec<(Q, oneshot::Sender<A>)>>);
+pub(super) struct Queue<T, R>(Mutex<Vec<(T, oneshot::Sender<R>)>>);
 
-impl<Q, A> Default for Waiting<Q, A> {
+impl<T, R> Default for Queue<T, R> {
     fn default() -> Self {
         Self(Mutex::default())
     }
 }
 
-impl<Q, A> Waiting<Q, A> {
-    /// Adds one; whoever is the first of a group has to `send` it.
-    pub(crate) async fn ask(&self, question: Q, send: impl FnOnce()) -> Option<A> {
-        let (sender, answer) = oneshot::channel();
-        let is_first = {
-            let mut waiting = self.0.lock();
-            waiting.push((question, sender));
-            waiting.len() == 1
-        };
+impl<T, R> Queue<T, R> {
+    /// Adds an item. The first one of a batch calls `schedule`, which must lead to a [`take`](Self::take).
+    pub(super) fn push(&self, item: T, schedule: impl FnOnce()) -> oneshot::Receiver<R> {
+        let (sender, result) = oneshot::channel();
+        let mut items = self.0.lock();
+        items.push((item, sender));
+        let is_first = items.len() == 1;
+        drop(items);
         if is_first {
-            send();
+            schedule();
         }
-        answer.await.ok()
+        result
     }
 
-    /// All that have arrived.
-    pub(crate) fn take(&self) -> (Vec<Q>, Vec<oneshot::Sender<A>>) {
-        std::mem::take(&mut *self.0.lock()).into_iter().unzip()
+    pub(super) fn take(&self) -> Vec<(T, oneshot::Sender<R>)> {
+        std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// Writes wait for a quorum, and reads must not wait for them.
+/// A batch is answered as a whole, so reads must not share one with writes.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Lane {
+    Reads,
+    Writes,
+}
+
 #[derive(Debug, Default)]
-pub(crate) struct Groups {
-    reads: Waiting<TimedRequest, Answer>,
-    writes: Waiting<TimedRequest, Answer>,
-    /// Leases to be kept alive, by their ids; answered by the milliseconds that they have left.
-    pub(crate) leases: Waiting<u64, Outcome<Option<u64>>>,
+pub(super) struct Batcher {
+    lanes: [Queue<Pending, Answer>; 2],
+    /// Authorized lease renewals, which result in the remaining milliseconds.
+    pub(super) renewals: Queue<u64, Result<u64, WireError>>,
 }
 
-/// Whether it takes as long as others of its kind, and is a write.
-fn is_quick(request: &Request) -> Option<bool> {
-    match request {
-        Request::Get(_) => Some(false),
+/// Returns the lane of a request, unless it could delay the rest of a batch.
+#[expect(clippy::wildcard_enum_match_arm, reason = "other writes are rare or expensive")]
+pub(super) fn lane(op: &Op) -> Option<Lane> {
+    match &op.request {
+        // A batch may wait for a quorum, which these must not depend on.
+        _ if op.is_serializable => None,
+        Request::Get(get) if get.consistency != Consistency::Linearizable => None,
+        Request::Get(_) => Some(Lane::Reads),
         Request::Write(WriteRequest { operation, .. }) => match operation {
             WriteOperation::Put { .. }
             | WriteOperation::Delete { .. }
-            | WriteOperation::Update(_) => Some(true),
-            WriteOperation::Ordered(asked) if asked.operation_count() <= OPERATIONS_MAX => {
-                let quick = asked.operations().all(|operation| match operation {
+            | WriteOperation::Update(_) => Some(Lane::Writes),
+            WriteOperation::Ordered(transaction)
+                if transaction.operation_count() <= OPERATIONS_MAX =>
+            {
+                let is_cheap = transaction.operations().all(|operation| match operation {
                     OrderedOperation::Put(_) => true,
-                    OrderedOperation::Delete(range) => *range == only(&range.start),
-                    OrderedOperation::Read(read) => read.range == only(&read.range.start),
+                    OrderedOperation::Delete(range) => range.single_key().is_some(),
+                    OrderedOperation::Read(read) => read.range.single_key().is_some(),
                     OrderedOperation::Transaction(_) => false,
                 });
-                quick.then(|| !asked.only_reads())
+                is_cheap.then(|| if transaction.only_reads() { Lane::Reads } else { Lane::Writes })
             }
             _ => None,
         },
@@ -81,55 +88,36 @@ fn is_quick(request: &Request) -> Option<bool> {
     }
 }
 
-fn is_logged(request: &Request) -> bool {
-    let Request::Write(write) = request else { return false };
-    !matches!(&write.operation, WriteOperation::Ordered(transaction) if transaction.only_reads())
-}
-
-impl Caller {
-    /// Asks with others, if that makes no difference.
-    pub(crate) async fn ask_router(&self, request: Request) -> Answer {
-        let (gateway, shared) = (&self.gateway, &self.gateway.shared);
-        // Otherwise it matters who asks, and from where.
-        let is_anybody = !shared.access.now().is_enabled() && !shared.audit.includes_writes();
-        let is_quick = is_quick(&request).filter(|_| is_anybody);
-        let timeout_ms = u32::try_from(self.patience.as_millis()).unwrap_or(u32::MAX);
-        let timed = TimedRequest { timeout_ms, request };
-        let stopping = WireError::ShuttingDown { node: shared.node() };
-        let Some(is_write) = is_quick else {
-            let answer = Box::pin(self.ask_at_once(vec![timed])).await.pop();
-            return answer.unwrap_or(Err(stopping));
-        };
-        let group = if is_write { &gateway.groups.writes } else { &gateway.groups.reads };
-        let send = || drop(tokio::spawn(self.clone().send_group(is_write)));
-        group.ask(timed, send).await.unwrap_or(Err(stopping))
+impl Service {
+    pub(super) fn submit(
+        self: &Arc<Self>,
+        lane: Lane,
+        pending: Pending,
+    ) -> impl Future<Output = Answer> + use<> {
+        let schedule = || drop(tokio::spawn(Arc::clone(self).flush(lane)));
+        let response = self.batcher.lanes[lane as usize].push(pending, schedule);
+        let node = self.local.node();
+        async move { response.await.unwrap_or(Err(WireError::ShuttingDown { node })) }
     }
 
-    async fn send_group(self, are_writes: bool) {
-        let groups = &self.gateway.groups;
-        let group = if are_writes { &groups.writes } else { &groups.reads };
-        // Other connections may have more. Who is alone has nobody to wait for.
-        let are_many = self.gateway.shared.metrics.requests.in_flight.get() > 0;
-        if are_many && group.0.lock().len() < LARGE_ENOUGH {
+    async fn flush(self: Arc<Self>, lane: Lane) {
+        let queue = &self.batcher.lanes[lane as usize];
+        // Other connections may have more requests. Skip the yield when no other request is in flight.
+        if self.telemetry.metrics.requests.in_flight.get() > 0
+            && queue.0.lock().len() < LARGE_ENOUGH
+        {
             yield_now().await;
         }
-        let (requests, senders) = group.take();
-        for (sender, answer) in senders.into_iter().zip(self.ask_at_once(requests).await) {
-            // Whoever has left needs none.
-            drop(sender.send(answer));
+        let batch = queue.take();
+        let (mut call, mut senders) =
+            (Call::new(&self, batch.len()), Vec::with_capacity(batch.len()));
+        for (pending, sender) in batch {
+            call.push(Ok(pending));
+            senders.push(sender);
         }
-    }
-
-    /// Executes a group, which holds only reads or only writes.
-    async fn ask_at_once(&self, requests: Vec<TimedRequest>) -> Vec<Answer> {
-        match requests.first().is_some_and(|first| is_logged(&first.request)) {
-            true => self.write_once(requests).await,
-            false => self.dispatch(requests).await,
+        for (sender, response) in senders.into_iter().zip(call.run().await) {
+            // The client may have disconnected.
+            drop(sender.send(response));
         }
-    }
-
-    pub(crate) async fn dispatch(&self, requests: Vec<TimedRequest>) -> Vec<Answer> {
-        let (router, pass) = (Arc::clone(&self.gateway.router), Arc::clone(&self.pass));
-        router.ask_all(&self.from, pass, requests).await
     }
 }

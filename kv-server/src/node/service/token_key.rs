@@ -5,13 +5,9 @@
 
 use std::{sync::Arc, time::Duration};
 
-use raft_core::RoleKind;
-use raft_rpc::{AccessChange, Request, WriteOperation, WriteRequest};
+use raft_rpc::{AccessChange, Redacted, Request, WriteOperation, WriteRequest};
 
-use crate::node::{
-    auth::{Pass, secrets},
-    dispatch::dispatcher::Router,
-};
+use super::{Op, Service};
 
 const LOG_TARGET: &str = "kv_server::server::access::token_key";
 
@@ -19,19 +15,16 @@ const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Runs until the node stops.
-pub(crate) async fn maintain_token_key(router: Arc<Router>) {
-    let shared = &router.shared;
-    let from = Arc::from("this node");
-    let mut epoch = shared.access_epoch.subscribe();
-    while epoch.wait_for(|_epoch| shared.access.now().needs_token_key()).await.is_ok() {
-        if shared.leadership.borrow().role == RoleKind::Leader {
-            let change = AccessChange::InitTokenKey { token_key: secrets::new_token_key() };
-            let request = Request::Write(WriteRequest {
-                tag: None,
-                operation: WriteOperation::Access(change),
+pub(crate) async fn maintain_token_key(service: Arc<Service>) {
+    let (ctx, mut epoch) = (service.internal_context(), service.auth.epoch.subscribe());
+    while epoch.wait_for(|_epoch| service.auth.live.now().needs_token_key()).await.is_ok() {
+        if service.dispatcher.consensus.is_leader() {
+            // The pipeline generates the key.
+            let operation = WriteOperation::Access(AccessChange::InitTokenKey {
+                token_key: Redacted::default(),
             });
-            let pass = Pass::of_node(&shared.access);
-            match Arc::clone(&router).ask(&from, pass, request, PROPOSAL_TIMEOUT).await {
+            let request = Request::Write(WriteRequest { tag: None, operation });
+            match service.call(&ctx, Op::new(request, PROPOSAL_TIMEOUT)).await {
                 Ok(_written) => {
                     tracing::info!(target: LOG_TARGET, "installed a new token signing key")
                 }

@@ -7,13 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use parking_lot::Mutex;
 
-use crate::{
-    config::LiveOperations,
-    node::{
-        handle::pending::{Batch, Stage},
-        telemetry::metrics::Operation,
-    },
-};
+use crate::node::{config::operations::LiveOperations, telemetry::metrics::Operation};
 
 const LOG_TARGET: &str = "kv_server::server::slow_requests";
 
@@ -44,8 +38,12 @@ pub(crate) struct Answered<'a> {
     /// Who asked.
     pub(crate) from: &'a str,
     pub(crate) took: Duration,
-    /// The last round it went through, for its stages.
-    pub(crate) round: &'a Batch,
+    /// The time that its last attempt waited for consensus.
+    pub(crate) queued: Option<Duration>,
+    /// The time that it then waited for a quorum.
+    pub(crate) quorum: Option<Duration>,
+    /// The time that it then took to apply or read.
+    pub(crate) data: Option<Duration>,
     pub(crate) is_ok: bool,
 }
 
@@ -69,18 +67,16 @@ impl SlowRequests {
         }
         let key = if self.operations.load().log_keys { key() } else { None };
         let key = key.map(|key| shown(&key));
-        let Answered { operation, from, took, round, is_ok } = request;
-        let (taken, agreed) = (round.when(Stage::Taken), round.when(Stage::Agreed));
+        let Answered { operation, from, took, queued, quorum, data, is_ok } = request;
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
         tracing::warn!(target: LOG_TARGET, op = operation.word(),
             key,
             from,
             ok = is_ok,
             took_ms = millis(*took),
-            queue_ms = taken.map(millis),
-            quorum_ms =
-                agreed.zip(taken).map(|(agreed, taken)| millis(agreed.saturating_sub(taken))),
-            data_ms = agreed.map(|agreed| millis(round.age().saturating_sub(agreed))),
+            queue_ms = queued.map(millis),
+            quorum_ms = quorum.map(millis),
+            data_ms = data.map(millis),
             "slow request"
         );
     }
@@ -117,7 +113,7 @@ mod tests {
     use arc_swap::ArcSwap;
 
     use super::*;
-    use crate::config::OperationsConfig;
+    use crate::node::config::operations::OperationsConfig;
 
     #[test]
     fn ten_lines_a_second_and_then_a_count() {

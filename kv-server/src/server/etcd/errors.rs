@@ -3,10 +3,16 @@
 use std::fmt::Display;
 
 use kv_state::{is_response_lost, response_size::RESPONSE};
-use raft_rpc::WireError;
+use raft_rpc::{Response, WireError};
 use tonic::{Code, Status};
 
-/// An error of etcd's.
+/// The setting for the memory budget.
+pub(crate) const CLIENT_MEMORY: &str = "limits.client-memory";
+
+/// The result of a method.
+pub(crate) type Outcome<T> = Result<T, Status>;
+
+/// Returns an error with etcd's prefix.
 pub(crate) fn error(code: Code, text: &str) -> Status {
     Status::new(code, format!("etcdserver: {text}"))
 }
@@ -18,6 +24,15 @@ pub(crate) fn bad_input(text: &str) -> Status {
 /// What goes wrong between messages and bytes.
 pub(crate) fn internal(error: impl Display) -> Status {
     Status::internal(error.to_string())
+}
+
+/// Reports a response of the wrong kind. It omits the response, which may hold values.
+pub(crate) fn mismatch(_response: &Response) -> Status {
+    Status::internal("the node returned a response of an unexpected kind")
+}
+
+pub(crate) fn too_many_operations() -> Status {
+    bad_input("too many operations in txn request")
 }
 
 pub(crate) fn too_large() -> Status {
@@ -82,12 +97,19 @@ pub(crate) fn status_of(found: &WireError) -> Status {
         WireError::Timeout { .. }
         | WireError::OutcomeUnknown { .. }
         | WireError::TooStale { .. } => busy(),
-        WireError::TooLarge { what, limit, .. } if what == RESPONSE => {
-            let limit = limit >> 20;
-            let text = format!(
-                "the answer is larger than {limit} MiB: ask for fewer keys at a time, with a limit"
-            );
-            error(Code::ResourceExhausted, &text)
+        WireError::TooLarge { what, limit, setting, .. } if what == RESPONSE => {
+            let advice = match setting.as_str() {
+                CLIENT_MEMORY => {
+                    "ask for fewer keys at a time, with a limit, or raise `limits.client-memory`"
+                }
+                _ => {
+                    "ask for fewer keys at a time, with a limit or a smaller range; nothing was written"
+                }
+            };
+            error(
+                Code::ResourceExhausted,
+                &format!("the answer is larger than {} MiB: {advice}", limit >> 20),
+            )
         }
         WireError::TooLarge { .. } => too_large(),
         WireError::BadInput { reason } => bad_input(reason),

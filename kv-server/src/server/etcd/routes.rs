@@ -1,71 +1,124 @@
-//! All methods: by their name over gRPC, and by their path over HTTP.
+//! The methods of the API, by gRPC name and by JSON path.
+
+use std::sync::Arc;
 
 use futures::{FutureExt as _, future::BoxFuture};
 use hyper::{Request, Response, body::Incoming};
-use tonic::{Code, Status, body::Body};
+use tonic::{Status, body::Body};
 
-use crate::server::etcd::{
-    Caller, Outcome,
-    grpc::{answers, streaming, unary},
-    json::{all, lines, one, read},
-    services::{lease, lock, snapshot, watch},
+use crate::{
+    node::service::Operation,
+    server::etcd::{
+        caller::Caller,
+        errors::Outcome,
+        services::{lease, lock, snapshot, watch},
+        transport::{
+            grpc, json,
+            memory::{CallKind, Connection},
+        },
+    },
 };
 
-/// Those that answer one message with another.
+/// Returns the label under which the gateway's own rejections of a call are counted.
+pub(crate) fn operation(path: &str) -> Operation {
+    match path.rsplit('/').next().unwrap_or_default() {
+        "Put" | "put" => Operation::Put,
+        "Range" | "range" => Operation::Range,
+        "Txn" | "txn" => Operation::Transaction,
+        "DeleteRange" | "deleterange" => Operation::DeleteRange,
+        "Watch" | "watch" => Operation::Watch,
+        _ if path.contains("Lease/") || path.contains("/lease/") => Operation::Lease,
+        _ => Operation::Admin,
+    }
+}
+
+/// Defines [`grpc`] and [`json`] from a list of the unary methods.
 macro_rules! methods {
     ($($name:literal $($path:literal)|+ => $method:ident;)+) => {
-        impl Caller {
-            /// Each method has a future of its own: one for all would be as large as the largest, and is moved with
-            /// every call.
-            pub(crate) fn over_grpc(
-                self,
-                request: Request<Incoming>,
-            ) -> BoxFuture<'static, Response<Body>> {
-                match request.uri().path().strip_prefix('/').unwrap_or_default() {
-                    $($name => async move {
-                        unary(request, self.message_bytes_max(), |it| self.$method(it)).await
-                    }
-                    .boxed(),)+
-                    "etcdserverpb.Watch/Watch" => async move {
-                        streaming(request, |it| watch::watch(self.clone(), it)).await
-                    }
-                    .boxed(),
-                    "etcdserverpb.Lease/LeaseKeepAlive" => async move {
-                        streaming(request, |it| lease::keep_alive(self.clone(), it)).await
-                    }
-                    .boxed(),
-                    "v3electionpb.Election/Observe" => async move {
-                        answers(request, |it| lock::observe(self.clone(), it)).await
-                    }
-                    .boxed(),
-                    "etcdserverpb.Maintenance/Snapshot" => async move {
-                        answers(request, |it| snapshot::snapshot(self.clone(), it)).await
-                    }
-                    .boxed(),
-                    path => {
-                        let reason = format!("unknown method {path}");
-                        let answer = Status::new(Code::Unimplemented, reason).into_http();
-                        std::future::ready(answer).boxed()
-                    }
+        /// Handles a gRPC call. Each method gets its own boxed future, since a common one would be as large as the largest.
+        pub(crate) fn grpc(
+            caller: Caller,
+            connection: Arc<Connection>,
+            request: Request<Incoming>,
+        ) -> BoxFuture<'static, Outcome<Response<Body>>> {
+            match request.uri().path().strip_prefix('/').unwrap_or_default() {
+                $($name => async move {
+                    let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
+                    let (request, _memory) = grpc::read_one(&caller, request.into_body(), &permit).await?;
+                    Ok(grpc::respond(&caller, caller.$method(request).await?))
                 }
+                .boxed(),)+
+                _ => grpc_stream(caller, connection, request).boxed(),
             }
+        }
 
-            pub(crate) async fn over_http(
-                self,
-                path: &str,
-                body: &[u8],
-            ) -> Outcome<Response<Body>> {
-                match path {
-                    $($($path)|+ => one(body, |it| self.$method(it)).await,)+
-                    "watch" => Ok(lines(watch::watch(self, all(body)?))),
-                    "lease/keepalive" => Ok(lines(lease::keep_alive(self, all(body)?))),
-                    "election/observe" => Ok(lines(lock::observe(self, read(body)?))),
-                    "maintenance/snapshot" => Ok(lines(snapshot::snapshot(self, read(body)?))),
-                    _ => Err(Status::not_found("Not Found")),
-                }
+        /// Handles a JSON call.
+        pub(crate) async fn json(caller: Caller, connection: Arc<Connection>, request: Request<Incoming>) -> Outcome<Response<Body>> {
+            match json::method(request.uri().path()).unwrap_or_default() {
+                $($($path)|+ => {
+                    let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
+                    let (request, _memory) = json::read_one(&caller, request, &permit).await?;
+                    json::respond(&caller, Box::pin(caller.$method(request)).await?)
+                })+
+                _ => json_stream(caller, connection, request).await,
             }
         }
     };
+}
+
+async fn grpc_stream(
+    caller: Caller,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Outcome<Response<Body>> {
+    let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
+    let (head, body) = request.into_parts();
+    Ok(match head.uri.path().strip_prefix('/').unwrap_or_default() {
+        "etcdserverpb.Watch/Watch" => {
+            let requests = grpc::read_all(caller.clone(), body, &permit);
+            grpc::respond_all(caller.clone(), permit, watch::watch(caller, requests))
+        }
+        "etcdserverpb.Lease/LeaseKeepAlive" => {
+            let requests = grpc::read_all(caller.clone(), body, &permit);
+            grpc::respond_all(caller.clone(), permit, lease::keep_alive(caller, requests))
+        }
+        "v3electionpb.Election/Observe" => {
+            let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
+            grpc::respond_all(caller.clone(), permit, lock::observe(caller, request))
+        }
+        "etcdserverpb.Maintenance/Snapshot" => {
+            let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
+            grpc::respond_all(caller.clone(), permit, snapshot::snapshot(caller, request))
+        }
+        method => return Err(Status::unimplemented(format!("unknown method {method}"))),
+    })
+}
+
+async fn json_stream(
+    caller: Caller,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Outcome<Response<Body>> {
+    let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
+    Ok(match json::method(request.uri().path()).unwrap_or_default() {
+        "watch" => {
+            let requests = json::read_all(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, watch::watch(caller, requests))
+        }
+        "lease/keepalive" => {
+            let requests = json::read_all(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, lease::keep_alive(caller, requests))
+        }
+        "election/observe" => {
+            let (request, _memory) = json::read_one(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, lock::observe(caller, request))
+        }
+        "maintenance/snapshot" => {
+            let (request, _memory) = json::read_one(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, snapshot::snapshot(caller, request))
+        }
+        _ => return Err(Status::not_found("Not Found")),
+    })
 }
 
 methods! {

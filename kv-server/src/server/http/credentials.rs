@@ -1,5 +1,4 @@
-//! Who asks over HTTP: by certificate, by the header `Authorization`, by the header `token` of etcd's clients, or by the cookie
-//! that the page's login sets.
+//! Credentials over HTTP: the `Authorization` header, the `token` header of etcd's clients, or the console's cookie.
 
 use std::sync::Arc;
 
@@ -14,10 +13,7 @@ use raft_rpc::{Login, WireError};
 use serde::Deserialize;
 
 use crate::{
-    node::{
-        auth::{Caller, Identity, Pass},
-        handle::shared::Shared,
-    },
+    node::service::{ConnInfo, Protocol, RequestContext, Service},
     server::http::{Answer, JSON, TEXT, reply},
 };
 
@@ -25,77 +21,66 @@ const COOKIE_NAME: &str = "kv-token";
 /// The longest body of a login.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
-/// Who speaks over a connection.
-#[derive(Clone, Debug)]
-pub(crate) struct Visitor {
-    /// By its certificate, or since it comes from within the machine.
-    pub(crate) caller: Caller,
-    pub(crate) from: Arc<str>,
-    /// Whether nobody can read along.
-    pub(crate) is_private: bool,
-    pub(crate) is_encrypted: bool,
+/// Authenticates a request, or returns the response that refuses it.
+pub(crate) async fn authenticate(
+    service: &Service,
+    conn: &Arc<ConnInfo>,
+    headers: &HeaderMap,
+) -> Result<RequestContext, Answer> {
+    let ctx = service.context(conn, Protocol::Http);
+    service
+        .authenticate(ctx.clone(), from_headers(headers))
+        .await
+        .map_err(|error| error_response(&ctx, &error))
 }
 
-impl Visitor {
-    /// Who sends a request with these headers.
-    pub(crate) async fn pass(
-        &self,
-        shared: &Shared,
-        headers: &HeaderMap,
-    ) -> Result<Arc<Pass>, WireError> {
-        let shown = shared.access.now().is_enabled().then(|| login_in(headers)).flatten();
-        let caller = match shown {
-            Some(login) => shared.logins.login(login, &self.from, self.is_private).await?.0,
-            None => self.caller.clone(),
-        };
-        Ok(Identity::new(&shared.access, caller).pass())
+/// Handles the console's login form: `{"user":…,"secret":…}`.
+pub(crate) async fn log_in(
+    service: &Service,
+    conn: &Arc<ConnInfo>,
+    request: Request<Incoming>,
+) -> Answer {
+    #[derive(Deserialize)]
+    struct Form {
+        user: String,
+        secret: String,
     }
-
-    /// Answers what the page's form sends: `{"user":…,"secret":…}`.
-    pub(crate) async fn log_in(&self, shared: &Shared, request: Request<Incoming>) -> Answer {
-        #[derive(Deserialize)]
-        struct Form {
-            user: String,
-            secret: String,
+    // Another site can submit a form, but this content type needs a CORS preflight.
+    let is_json = request.headers().get(CONTENT_TYPE).is_some_and(|it| it == JSON);
+    let body = Limited::new(request.into_body(), LOGIN_BYTES_MAX).collect().await;
+    let form = body.ok().and_then(|body| serde_json::from_slice::<Form>(&body.to_bytes()).ok());
+    let Some(Form { user, secret }) = form.filter(|_| is_json) else {
+        return reply(StatusCode::BAD_REQUEST, TEXT, "expected JSON: {\"user\":…,\"secret\":…}\n");
+    };
+    let ctx = service.context(conn, Protocol::Http);
+    match service.login(&ctx, Login { user, secret, token: String::new() }).await {
+        Ok((_ctx, logged_in)) => {
+            set_cookie(conn, &logged_in.token, logged_in.expires_in_ms / 1_000)
         }
-        // Another page can send a form, but not this type without being permitted to.
-        let is_json = request.headers().get(CONTENT_TYPE).is_some_and(|it| it == JSON);
-        let body = Limited::new(request.into_body(), LOGIN_BYTES_MAX).collect().await;
-        let form = body.ok().and_then(|body| serde_json::from_slice::<Form>(&body.to_bytes()).ok());
-        let Some(Form { user, secret }) = form.filter(|_| is_json) else {
-            let expected = "expected JSON: {\"user\":…,\"secret\":…}\n";
-            return reply(StatusCode::BAD_REQUEST, TEXT, expected);
-        };
-        let login = Login { user, secret, token: String::new() };
-        match shared.logins.login(login, &self.from, self.is_private).await {
-            Ok((_caller, logged_in)) => {
-                self.with_cookie(&logged_in.token, logged_in.expires_in_ms / 1_000)
-            }
-            Err(error) => refusal(&error),
-        }
-    }
-
-    /// Makes the browser forget its login.
-    pub(crate) fn log_out(&self) -> Answer {
-        self.with_cookie("", 0)
-    }
-
-    fn with_cookie(&self, token: &str, seconds: u64) -> Answer {
-        let secure = if self.is_encrypted { "; Secure" } else { "" };
-        let cookie = format!(
-            "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
-        );
-        let mut answer = reply(StatusCode::OK, JSON, "{}");
-        // A token has only letters, digits, `-` and `_`.
-        if let Ok(cookie) = HeaderValue::from_str(&cookie) {
-            answer.headers_mut().insert(SET_COOKIE, cookie);
-        }
-        answer
+        Err(error) => error_response(&ctx, &error),
     }
 }
 
-/// What the headers of a request say of who sends it.
-fn login_in(headers: &HeaderMap) -> Option<Login> {
+/// Makes the browser forget its login.
+pub(crate) fn log_out(conn: &ConnInfo) -> Answer {
+    set_cookie(conn, "", 0)
+}
+
+fn set_cookie(conn: &ConnInfo, token: &str, seconds: u64) -> Answer {
+    let secure = if conn.is_encrypted() { "; Secure" } else { "" };
+    let cookie = format!(
+        "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
+    );
+    let mut response = reply(StatusCode::OK, JSON, "{}");
+    // A token has only letters, digits, `-` and `_`.
+    if let Ok(cookie) = HeaderValue::from_str(&cookie) {
+        response.headers_mut().insert(SET_COOKIE, cookie);
+    }
+    response
+}
+
+/// Returns the credentials in the headers of a request.
+pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
     let token = |token: &str| Login { token: token.to_owned(), ..Login::default() };
     if let Some(header) = headers.get(AUTHORIZATION) {
         // What cannot be understood shows nobody.
@@ -123,13 +108,11 @@ fn login_in(headers: &HeaderMap) -> Option<Login> {
 }
 
 /// The answer to a request that failed.
-pub(crate) fn refusal(error: &WireError) -> Answer {
+pub(crate) fn error_response(ctx: &RequestContext, error: &WireError) -> Answer {
     let status = match error {
         WireError::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,
         WireError::LoginRefused { .. } => StatusCode::TOO_MANY_REQUESTS,
-        WireError::Denied { reason, .. } if reason.starts_with(raft_rpc::ANONYMOUS) => {
-            StatusCode::UNAUTHORIZED
-        }
+        WireError::Denied { .. } if ctx.is_anonymous() => StatusCode::UNAUTHORIZED,
         WireError::Denied { .. } => StatusCode::FORBIDDEN,
         WireError::BadInput { .. } | WireError::TooLarge { .. } => StatusCode::BAD_REQUEST,
         WireError::NotLeader { .. }
@@ -165,7 +148,7 @@ mod tests {
     fn headers_show_who_asks() {
         let shown = |name, value: &'static str| {
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(value))]);
-            login_in(&headers).map(|login| (login.user, login.secret, login.token))
+            from_headers(&headers).map(|login| (login.user, login.secret, login.token))
         };
         let token = |token: &str| Some((String::new(), String::new(), token.to_owned()));
         let nobody = Some(Default::default());

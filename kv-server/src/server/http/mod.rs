@@ -1,11 +1,15 @@
-//! What the client port answers to HTTP: health, versions, metrics and the page; and to clients of etcd (`etcd/`).
+//! The HTTP front end: health checks, metrics and the web console. Requests for etcd's API go on to its gateway.
 //!
-//! The first bytes of a connection tell it from the native protocol, so neither needs a port of its own.
+//! The first bytes of a connection distinguish HTTP from the native protocol, so both share the client port.
 
-pub(crate) mod console;
-pub(crate) mod credentials;
+mod console;
+mod credentials;
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use futures::FutureExt as _;
@@ -15,34 +19,31 @@ use hyper::{
     body::Incoming,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
-use kv_state::{access::Need, level::RELEASE};
+use kv_state::level::RELEASE;
 use raft_rpc::Io;
 use tokio::sync::Notify;
 
 use crate::{
     node::{
-        handle::shared::Shared,
-        monitor::{
-            exposition::Exposition,
-            health::{Health, Verdict},
-        },
-        telemetry::metrics::Format,
+        service::{ConnInfo, ETCD_VERSION, Format, Service, Transport, Verdict},
+        start::Node,
+        telemetry::plaintext::{Plain, PlainText, Who},
     },
     server::{
-        etcd::{self, Gateway},
         http::{
-            console::Page,
-            credentials::{Visitor, refusal},
+            console::Console,
+            credentials::{authenticate, error_response},
         },
         net::http_connection,
     },
 };
 
+#[cfg(feature = "etcd")]
+use crate::server::etcd::{self, Gateway};
+
 /// How long the head of a probe's request may take to arrive, and how long its connection may idle.
 pub(crate) const HEAD_TIME: Duration = Duration::from_secs(5);
 
-/// The release of etcd whose clients and tools work with this store; they ask for it.
-pub(crate) const ETCD_SERVER: &str = "3.6.14";
 const ETCD_CLUSTER: &str = "3.6.0";
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
@@ -57,15 +58,55 @@ pub(crate) fn begins(first: [u8; 4]) -> bool {
 /// What an HTTP/2 connection begins with.
 pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
 
-/// Answers requests.
+/// Routes HTTP requests.
 #[derive(Debug)]
 pub(crate) struct HttpService {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) health: Health,
-    pub(crate) exposition: Arc<Exposition>,
-    pub(crate) page: Page,
-    /// `None` if clients of etcd are not served.
-    pub(crate) etcd: Option<Arc<Gateway>>,
+    pub(crate) service: Arc<Service>,
+    plaintext: Arc<PlainText>,
+    console: Console,
+    /// `None` if etcd's API is disabled.
+    #[cfg(feature = "etcd")]
+    etcd: Option<Arc<Gateway>>,
+}
+
+/// The state of one HTTP connection.
+pub(crate) struct HttpClient {
+    conn: Arc<ConnInfo>,
+    trust: Trust,
+    /// The address, if the connection would be refused once TLS is required.
+    plaintext_from: Option<Arc<str>>,
+    /// Set by the first request that is not a probe. Probes are exempt from TLS.
+    plaintext: OnceLock<Plain>,
+    called_etcd: Notify,
+    #[cfg(feature = "etcd")]
+    etcd: Arc<etcd::Connection>,
+}
+
+impl HttpClient {
+    pub(crate) fn new(
+        service: &Service,
+        address: Arc<str>,
+        transport: Transport,
+        trust: Trust,
+    ) -> Self {
+        let lacks_tls = matches!(transport, Transport::Loopback | Transport::Plaintext);
+        let plaintext_from = (lacks_tls && trust == Trust::Enough).then(|| Arc::clone(&address));
+        let conn = service.connect(address, transport);
+        Self {
+            #[cfg(feature = "etcd")]
+            etcd: etcd::Connection::new(Arc::clone(&conn)),
+            conn,
+            trust,
+            plaintext_from,
+            plaintext: OnceLock::new(),
+            called_etcd: Notify::new(),
+        }
+    }
+
+    /// Completes when the client has called etcd's API.
+    pub(crate) async fn called_etcd(&self) {
+        self.called_etcd.notified().await;
+    }
 }
 
 /// What a connection lacks that the node's settings ask for.
@@ -95,34 +136,57 @@ impl Trust {
 pub(crate) type Answer = Response<Full<Bytes>>;
 
 impl HttpService {
-    /// Serves a connection, of which `first` was read already, until the other side closes it or `stop` is done. `calls`
-    /// learns of calls for the gateway.
+    pub(crate) fn new(node: &Node) -> Self {
+        let service = Arc::clone(&node.service);
+        Self {
+            plaintext: Arc::clone(&node.telemetry().plaintext),
+            console: Console::new(Arc::clone(&service), Arc::clone(&node.connector)),
+            #[cfg(feature = "etcd")]
+            etcd: service.view().settings().etcd.then(|| Gateway::new(Arc::clone(&service))),
+            service,
+        }
+    }
+
+    /// Serves a connection until the client closes it or `stop` completes. `first` has already been read from it.
     pub(crate) async fn serve(
         self: Arc<Self>,
         (first, io): ([u8; 4], Io),
-        (trust, visitor): (Trust, Visitor),
+        client: Arc<HttpClient>,
         stop: impl Future<Output = ()>,
-        calls: Arc<Notify>,
     ) -> hyper::Result<()> {
-        let visitor = Arc::new(visitor);
-        let answer = move |request| {
-            let visitor = Arc::clone(&visitor);
-            if let Some(gateway) = self.etcd.clone().filter(|_| etcd::is_for(&request)) {
-                calls.notify_one();
-                return gateway.answer(request, trust, visitor).boxed();
+        let handle = move |request: Request<Incoming>| {
+            if let Some(from) = client.plaintext_from.as_ref().filter(|_| !is_probe(&request)) {
+                client
+                    .plaintext
+                    .get_or_init(|| self.plaintext.connected(Who::Client(Arc::clone(from))));
             }
-            let this = Arc::clone(&self);
-            async move { this.answer(request, trust, &visitor).await.map(etcd::body) }.boxed()
+            #[cfg(feature = "etcd")]
+            if let Some(gateway) = self.etcd.as_ref().filter(|_| Gateway::handles(&request)) {
+                client.called_etcd.notify_one();
+                if let Some(reason) = client.trust.missing() {
+                    return std::future::ready(Gateway::unauthenticated(&request, reason)).boxed();
+                }
+                let credentials = credentials::from_headers(request.headers());
+                return Arc::clone(gateway)
+                    .handle(request, Arc::clone(&client.etcd), credentials)
+                    .boxed();
+            }
+            let (this, client) = (Arc::clone(&self), Arc::clone(&client));
+            let response = async move { this.handle(request, &client).await };
+            #[cfg(feature = "etcd")]
+            let response = response.map(|response| response.map(etcd::Body::new));
+            response.boxed()
         };
-        // Clients of etcd may be silent between two requests.
-        http_connection::serve(first, io, None, stop, answer).await
+        // No timeout for the request head, since etcd's clients may be idle between requests.
+        http_connection::serve(first, io, None, stop, handle).await
     }
 
-    async fn answer(&self, request: Request<Incoming>, trust: Trust, visitor: &Visitor) -> Answer {
-        if trust == Trust::Enough && request.method() == Method::POST {
+    async fn handle(&self, request: Request<Incoming>, client: &HttpClient) -> Answer {
+        let conn = &client.conn;
+        if client.trust == Trust::Enough && request.method() == Method::POST {
             match request.uri().path() {
-                "/login" => return visitor.log_in(&self.shared, request).await,
-                "/logout" => return visitor.log_out(),
+                "/login" => return credentials::log_in(&self.service, conn, request).await,
+                "/logout" => return credentials::log_out(conn),
                 _ => {}
             }
         }
@@ -130,56 +194,47 @@ impl HttpService {
         if let Some(refused) = refuse_method(request.method()) {
             return refused;
         }
-        let is_probe = ["/livez", "/readyz"].contains(&request.uri().path());
-        if !is_probe && let Some(reason) = trust.missing() {
+        if !is_probe(request)
+            && let Some(reason) = client.trust.missing()
+        {
             return reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"));
         }
-        let asked = arguments(request.uri().query().unwrap_or_default());
-        if let Some(answer) = self.tell_machine(request, visitor, &asked).await {
-            return answer;
-        }
-        match visitor.pass(&self.shared, request.headers()).await {
-            Ok(pass) => {
-                let answer = self.page.answer(request, &asked, &pass).await;
-                answer.unwrap_or_else(|| unknown("/, "))
+        let query = arguments(request.uri().query().unwrap_or_default());
+        match self.monitoring(request, conn, &query).await {
+            Some(response) => response,
+            None => {
+                self.console.handle(request, conn, &query).await.unwrap_or_else(|| unknown("/, "))
             }
-            Err(error) => refusal(&error),
         }
     }
 
-    /// Answers on the port that is for health and metrics alone.
-    pub(crate) async fn answer_probe(
+    /// Handles a request on the port that serves only health checks and metrics.
+    pub(crate) async fn handle_probe(
         &self,
         request: &Request<Incoming>,
-        visitor: &Visitor,
+        conn: &Arc<ConnInfo>,
     ) -> Answer {
         if let Some(refused) = refuse_method(request.method()) {
             return refused;
         }
-        let asked = arguments(request.uri().query().unwrap_or_default());
-        self.tell_machine(request, visitor, &asked).await.unwrap_or_else(|| unknown(""))
+        let query = arguments(request.uri().query().unwrap_or_default());
+        self.monitoring(request, conn, &query).await.unwrap_or_else(|| unknown(""))
     }
 
-    /// What supervisors and monitoring ask for; `None` if it is something else.
-    async fn tell_machine(
+    /// Handles the routes for supervisors and monitoring. Returns `None` for any other.
+    async fn monitoring(
         &self,
         request: &Request<Incoming>,
-        visitor: &Visitor,
-        asked: &BTreeMap<&str, &str>,
+        conn: &Arc<ConnInfo>,
+        query: &BTreeMap<&str, &str>,
     ) -> Option<Answer> {
+        let health = self.service.health();
         Some(match request.uri().path() {
-            "/livez" => tell(self.health.is_live().await, asked),
-            "/readyz" => tell(self.health.is_ready().await, asked),
-            "/health" => self.health(asked).await,
+            "/livez" => tell(health.is_live().await, query),
+            "/readyz" => tell(health.is_ready().await, query),
+            "/health" => self.health(query).await,
             "/version" => version(),
-            "/metrics" if self.shared.operations.load().open_metrics => self.metrics(request).await,
-            "/metrics" => {
-                let pass = visitor.pass(&self.shared, request.headers()).await;
-                match pass.and_then(|pass| pass.check(self.shared.node(), Need::Operate)) {
-                    Ok(()) => self.metrics(request).await,
-                    Err(error) => refusal(&error),
-                }
-            }
+            "/metrics" => self.metrics(request, conn).await.unwrap_or_else(|response| response),
             _ => return None,
         })
     }
@@ -187,11 +242,14 @@ impl HttpService {
     /// As etcd answers it.
     async fn health(&self, asked: &BTreeMap<&str, &str>) -> Answer {
         let serializable = asked.get("serializable") == Some(&"true");
-        let ready =
-            if serializable { self.health.is_live().await } else { self.health.is_ready().await };
+        let ready = if serializable {
+            self.service.health().is_live().await
+        } else {
+            self.service.health().is_ready().await
+        };
         let excludes_space = asked.get("exclude") == Some(&"NOSPACE");
         let verdict = match ready {
-            Ok(()) if !excludes_space && !self.health.has_space().await => {
+            Ok(()) if !excludes_space && !self.service.health().has_space().await => {
                 Err("ALARM NOSPACE".to_owned())
             }
             other => other,
@@ -199,14 +257,29 @@ impl HttpService {
         etcd_health(&verdict)
     }
 
-    async fn metrics(&self, request: &Request<Incoming>) -> Answer {
+    async fn metrics(
+        &self,
+        request: &Request<Incoming>,
+        conn: &Arc<ConnInfo>,
+    ) -> Result<Answer, Answer> {
+        let is_open = self.service.view().settings().open_metrics;
+        let ctx = match is_open {
+            true => self.service.internal_context(),
+            false => authenticate(&self.service, conn, request.headers()).await?,
+        };
         let accept = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok());
         let format = Format::accepted(accept.unwrap_or_default());
-        match Arc::clone(&self.exposition).text(format).await {
-            Some(text) => reply(StatusCode::OK, format.content_type(), text),
-            None => reply(StatusCode::SERVICE_UNAVAILABLE, TEXT, "stopping\n"),
-        }
+        let text = self
+            .service
+            .metrics(&ctx, format)
+            .await
+            .map_err(|error| error_response(&ctx, &error))?;
+        Ok(reply(StatusCode::OK, format.content_type(), text))
     }
+}
+
+fn is_probe(request: &Request<Incoming>) -> bool {
+    matches!(request.uri().path(), "/livez" | "/readyz")
 }
 
 /// Nothing can be changed here.
@@ -248,7 +321,7 @@ pub(crate) fn etcd_health(verdict: &Verdict) -> Answer {
 
 /// The answer to `/version`. Some of etcd's clients take no other fields.
 pub(crate) fn version() -> Answer {
-    let body = serde_json::json!({ "etcdserver": ETCD_SERVER, "etcdcluster": ETCD_CLUSTER });
+    let body = serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER });
     reply(StatusCode::OK, JSON, body.to_string())
 }
 

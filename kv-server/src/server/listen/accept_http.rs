@@ -1,65 +1,123 @@
-//! Connections that speak HTTP: clients of etcd stay, as native ones do, and all others make room for probes.
+//! Connection limits for HTTP. etcd's clients count as clients; all other connections must make room for probes.
 
-use std::{ops::ControlFlow, pin::Pin, sync::Arc, time::Duration};
+use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration};
 
-use raft_rpc::Io;
-use tokio::{sync::Notify, time::sleep};
+use raft_rpc::{HandshakeError, Io, Refusal};
+use tokio::time::sleep;
 
 use crate::server::{
-    http::{self, Trust, credentials::Visitor},
-    listen::accept::{Acceptor, ConnectionError, full},
+    http::{self, HttpClient, Trust},
+    listen::{
+        accept::{Acceptor, Remote},
+        error::ConnectionError,
+    },
     net::{connection_limit::Places, handshake_limit::Stranger},
 };
 
-/// Connections that have carried anything within this time stay open: probes have to get through.
+/// A connection that has not called etcd's API is evicted only after it has been idle for this long.
 pub(crate) const HTTP_IDLE_MIN: Duration = Duration::from_secs(1);
-/// How long a connection may speak HTTP, unless it calls what etcd has. Its other side makes a new one.
+/// The lifetime of such a connection.
 const HTTP_TIME: Duration = Duration::from_secs(60);
 
 impl Acceptor {
-    /// Serves whoever speaks HTTP: a client of etcd for as long as it likes, others for a minute.
+    /// Serves an HTTP connection. `places` are those for clients.
     pub(crate) async fn serve_http(
         &self,
-        (first, io): ([u8; 4], Io),
-        asks: (Trust, Visitor),
+        connection: ([u8; 4], Io),
+        remote: Remote,
+        trust: Trust,
         places: &Places,
         stranger: Stranger,
     ) -> Result<(), ConnectionError> {
-        let connections = &self.shared.metrics.connections;
-        // Nobody else speaks HTTP/2.
-        let is_client = first == http::HTTP2;
-        let first_places = if is_client { places } else { &self.http_places };
-        let place = first_places.take().await;
-        drop(stranger);
-        let (Some(place), Some(http)) = (place, &self.http) else {
-            return Err(full(first_places.limit));
-        };
-        let open = if is_client { &connections.clients } else { &connections.http }.hold(1);
-        let (io, client) = first_places.clients.track(io);
-        let stop = async {
-            tokio::select! {
-                () = self.shared.lifecycle.winding_down() => {}
-                () = client.evicted() => {}
+        let may_lose_trust = remote.lacks_tls() && trust == Trust::Enough;
+        let client =
+            Arc::new(HttpClient::new(&self.service, remote.address, remote.transport, trust));
+        let served = async {
+            // Only gRPC uses HTTP/2.
+            match connection.0 == http::HTTP2 {
+                true => self.serve_http2(connection, client, places, stranger).await,
+                false => self.serve_http1(connection, client, places, stranger).await,
             }
         };
-        let calls = Arc::new(Notify::new());
-        let served = Arc::clone(http).serve((first, io), asks, stop, Arc::clone(&calls));
-        if is_client {
-            return Ok(served.await?);
+        tokio::select! {
+            biased;
+            // A graceful shutdown would let watches go on sending values in plain text.
+            () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => Ok(()),
+            served = served => served,
         }
+    }
+
+    async fn serve_http2(
+        &self,
+        (first, io): ([u8; 4], Io),
+        client: Arc<HttpClient>,
+        places: &Places,
+        stranger: Stranger,
+    ) -> Result<(), ConnectionError> {
+        let place = places.take().await;
+        drop(stranger);
+        let (Some(_place), Some(http)) = (place, &self.http) else {
+            return Err(HandshakeError::Refused(
+                Refusal::Busy { limit: places.limit as u64 }.into(),
+            )
+            .into());
+        };
+        let _open = self.telemetry.metrics.connections.clients.hold(1);
+        let (io, tracked) = places.clients.track(io);
+        let stop = async {
+            tokio::select! {
+                () = self.service.view().stopping() => {}
+                () = tracked.evicted() => {}
+            }
+        };
+        Ok(Arc::clone(http).serve((first, io), client, stop).await?)
+    }
+
+    async fn serve_http1(
+        &self,
+        (first, io): ([u8; 4], Io),
+        client: Arc<HttpClient>,
+        places: &Places,
+        stranger: Stranger,
+    ) -> Result<(), ConnectionError> {
+        let Some(http) = &self.http else { return Ok(()) };
+        let connections = &self.telemetry.metrics.connections;
+        // If all places are busy, the connection stays in its handshake slot, so that a probe still gets a response.
+        let place = self.http_places.take().await.ok_or(stranger);
+        let open = connections.http.hold(1);
+        let (io, tracked) = self.http_places.clients.track(io);
+        let served = Arc::clone(http).serve(
+            (first, io),
+            Arc::clone(&client),
+            self.service.view().stopping(),
+        );
         tokio::pin!(served);
         let client_place = async {
-            calls.notified().await;
+            client.called_etcd().await;
             places.take().await
         };
-        let _client_place = match briefly(served.as_mut(), client_place).await {
-            ControlFlow::Continue(place) => place,
-            ControlFlow::Break(served) => return Ok(served.unwrap_or(Ok(()))?),
+        let displaced = async {
+            match &place {
+                Ok(_place) => pending().await,
+                Err(stranger) => stranger.turned_away().await,
+            }
         };
-        let _tracked = client.move_to(&places.clients);
+        // An evicted connection is dropped at once: it may have stalled within a request.
+        let _client_place = tokio::select! {
+            () = tracked.evicted() => return Ok(()),
+            () = displaced => return Err(ConnectionError::Silent),
+            flow = briefly(served.as_mut(), client_place) => match flow {
+                ControlFlow::Continue(place) => place,
+                ControlFlow::Break(served) => return Ok(served.unwrap_or(Ok(()))?),
+            },
+        };
+        let tracked = tracked.move_to(&places.clients);
         drop((place, open));
         let _open = connections.clients.hold(1);
-        Ok(served.await?)
+        tokio::select! {
+            () = tracked.evicted() => Ok(()),
+            served = served => Ok(served?),
+        }
     }
 }
 
@@ -78,7 +136,7 @@ async fn briefly<T, P>(
 
 #[cfg(test)]
 mod tests {
-    use std::future::{pending, ready};
+    use std::future::ready;
 
     use super::*;
 

@@ -2,6 +2,7 @@
 
 pub(crate) mod accept;
 pub(crate) mod accept_http;
-pub(crate) mod probe_port;
+mod error;
+mod probe_port;
 pub(crate) mod sockets;
 pub(crate) mod starting;

@@ -1,67 +1,57 @@
-//! `http.listen`: health and metrics in plain text, on a port of their own, for those who cannot speak TLS.
+//! `http.listen`: health checks and metrics in plain text on a separate port, for clients without TLS.
 
 use std::{sync::Arc, time::Duration};
 
 use raft_rpc::{handshake, tcp_io};
-use tokio::{net::TcpListener, task::JoinSet, time::timeout};
-
-use crate::{
-    node::auth::Caller,
-    server::{
-        http::{self, HttpService, credentials::Visitor},
-        net::http_connection,
-    },
+use tokio::{
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+    time::timeout,
 };
 
-/// Connections at once; the others wait in the queue of the port.
-const CONNECTIONS_MAX: usize = 64;
-/// How long one may last. Its other side makes a new one.
-const TIME: Duration = Duration::from_secs(10);
+use crate::server::{
+    http::{self, HttpService},
+    listen::accept::Remote,
+    net::{handshake_limit::Strangers, http_connection},
+};
 
-/// Answers until the node winds down.
-pub(crate) async fn run(listener: TcpListener, service: Arc<HttpService>) {
-    let lifecycle = Arc::clone(&service.shared.lifecycle);
-    let mut connections = JoinSet::new();
+/// Beyond this many connections, a new one displaces the oldest.
+const CONNECTIONS_MAX: usize = 64;
+const LIFETIME: Duration = Duration::from_secs(10);
+
+/// Serves probes until the node shuts down.
+pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
+    let (slots, mut connections) = (Strangers::new(CONNECTIONS_MAX), JoinSet::new());
     loop {
-        tokio::select! {
+        let accepted = tokio::select! {
             biased;
-            () = lifecycle.winding_down() => break,
-            Some(_ended) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let Ok((stream, from)) = accepted else { continue };
-                let service = Arc::clone(&service);
-                // Whoever has left, or takes too long, needs no answer.
-                connections.spawn(async move {
-                    drop(timeout(TIME, answer(stream, from.ip().to_string().into(), service)).await);
-                });
+            () = http.service.view().stopping() => break,
+            Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
+            accepted = listener.accept() => accepted,
+        };
+        let Ok((stream, from)) = accepted else { continue };
+        let (slot, http) = (slots.admit().await, Arc::clone(&http));
+        connections.spawn(async move {
+            tokio::select! {
+                () = slot.turned_away() => {}
+                // A broken connection is the client's problem.
+                _served = timeout(LIFETIME, serve(stream, Remote::tcp(from), &http)) => {}
             }
-        }
+        });
     }
     drop(listener);
     while connections.join_next().await.is_some() {}
 }
 
-async fn answer(
-    stream: tokio::net::TcpStream,
-    from: Arc<str>,
-    service: Arc<HttpService>,
-) -> Result<(), handshake::HandshakeError> {
-    let mut io = tcp_io(stream)?;
-    let first = handshake::first_bytes(&mut io).await?;
-    if !http::begins(first) {
-        return Ok(());
-    }
-    let visitor =
-        Arc::new(Visitor { caller: Caller::Nobody, from, is_private: false, is_encrypted: false });
-    let lifecycle = Arc::clone(&service.shared.lifecycle);
-    let answer = move |request| {
-        let (service, visitor) = (Arc::clone(&service), Arc::clone(&visitor));
-        async move { service.answer_probe(&request, &visitor).await }
+async fn serve(stream: TcpStream, remote: Remote, http: &Arc<HttpService>) -> Option<()> {
+    let mut io = tcp_io(stream).ok()?;
+    let first = handshake::first_bytes(&mut io).await.ok().filter(|first| http::begins(*first))?;
+    let conn = http.service.connect(remote.address, remote.transport);
+    let handle = |request| {
+        let (http, conn) = (Arc::clone(http), Arc::clone(&conn));
+        async move { http.handle_probe(&request, &conn).await }
     };
-    // As above.
-    drop(
-        http_connection::serve(first, io, Some(http::HEAD_TIME), lifecycle.winding_down(), answer)
-            .await,
-    );
-    Ok(())
+    http_connection::serve(first, io, Some(http::HEAD_TIME), http.service.view().stopping(), handle)
+        .await
+        .ok()
 }

@@ -8,7 +8,7 @@
 //!
 //! A node that skipped the marker, by a restart or a snapshot, has no hash for that round and takes no part in it.
 //!
-//! [`StateChecks`] does no I/O and reads no clock; [`StateChecker`] drives it.
+//! [`StateChecks`] does no I/O and reads no clock; `monitor::divergence` drives it.
 
 #[cfg(test)]
 mod tests;
@@ -24,8 +24,6 @@ use kv_state::{
     command::{RowScan, StateCheck},
 };
 use raft_core::{LogIndex, Membership, NodeId, Voters};
-
-pub(crate) use crate::node::monitor::divergence::StateChecker;
 
 /// The pause after a complete pass over the store.
 const PASS_INTERVAL: Duration = Duration::from_secs(60);

@@ -14,12 +14,10 @@ use std::{
     time::Duration,
 };
 
-use kv_replica::Answer;
 use parking_lot::Mutex;
 use raft_core::NodeId;
 use raft_rpc::{Projection, RangeRequest, Request, WireError, WriteOperation, WriteRequest};
 
-pub(crate) use families::Format;
 pub(crate) use histogram::{Counts, Histogram};
 pub(crate) use traffic::{MeteredConnector, Traffic};
 
@@ -81,6 +79,10 @@ pub(crate) struct Metrics {
     /// One batch of committed entries.
     pub(crate) apply: Histogram,
     pub(crate) watch_events: Counter,
+    /// Client requests forwarded to the leader.
+    pub(crate) forwarded: Counter,
+    /// Batches of peer messages that were dropped because the queue was full.
+    pub(crate) dropped_batches: Counter,
     /// Time that reader threads spent on reads.
     pub(crate) read_time_us: Counter,
     pub(crate) snapshots_sent: Counter,
@@ -248,10 +250,10 @@ impl Operation {
 }
 
 impl Outcome {
-    const fn of(answer: &Answer) -> Self {
-        match answer {
-            Ok(_) => Self::Ok,
-            Err(error) => match error {
+    const fn of(error: Option<&WireError>) -> Self {
+        match error {
+            None => Self::Ok,
+            Some(error) => match error {
                 WireError::Denied { .. } | WireError::LoginRefused { .. } => Self::Denied,
                 WireError::NotLeader { .. } | WireError::NoLeader { .. } => Self::NoLeader,
                 WireError::Overloaded { .. } => Self::Overloaded,
@@ -287,8 +289,8 @@ pub(crate) struct Requests {
 
 impl Requests {
     /// A request was answered `after` it had arrived.
-    pub(crate) fn answered(&self, operation: Operation, answer: &Answer, after: Duration) {
-        self.outcomes[operation as usize][Outcome::of(answer) as usize].add(1);
+    pub(crate) fn record(&self, operation: Operation, error: Option<&WireError>, after: Duration) {
+        self.outcomes[operation as usize][Outcome::of(error) as usize].add(1);
         if operation != Operation::Watch {
             self.durations[operation as usize].record(after);
         }
@@ -339,19 +341,17 @@ impl Requests {
 
 #[cfg(test)]
 mod tests {
-    use raft_rpc::Response;
 
     use super::*;
 
     #[test]
     fn requests_are_counted_by_what_was_asked_and_answered() {
         let requests = Requests::default();
-        let written = Ok(Response::Written { revision: 2, previous: None });
-        let refused = Err(WireError::BadInput { reason: "on purpose".to_owned() });
-        requests.answered(Operation::Put, &written, Duration::from_millis(1));
-        requests.answered(Operation::Put, &written, Duration::from_millis(1));
-        requests.answered(Operation::Admin, &refused, Duration::ZERO);
-        requests.answered(Operation::Watch, &written, Duration::from_secs(9));
+        let refused = WireError::BadInput { reason: "on purpose".to_owned() };
+        requests.record(Operation::Put, None, Duration::from_millis(1));
+        requests.record(Operation::Put, None, Duration::from_millis(1));
+        requests.record(Operation::Admin, Some(&refused), Duration::ZERO);
+        requests.record(Operation::Watch, None, Duration::from_secs(9));
         let found: Vec<_> = requests.outcomes().collect();
         let expected = [
             (Operation::Watch, Outcome::Ok, 1),

@@ -1,6 +1,6 @@
 //! etcd's KV service.
 
-pub(crate) mod count_cache;
+pub(crate) mod listing;
 pub(crate) mod range;
 pub(crate) mod sorted_reads;
 pub(crate) mod txn;

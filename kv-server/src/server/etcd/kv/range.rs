@@ -1,16 +1,19 @@
 //! Ranges as etcd gives them: sorted, filtered and counted, from as many native pages as it takes.
 
 use bytes::Bytes;
-use kv_state::{response_size::RESPONSE, successor};
+use kv_state::successor;
 use raft_rpc::{
-    Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Response,
-    WireError, etcd::messages,
+    Consistency, GetRequest, KeyRange, KeyValue, Projection, RangeRequest, Request, Reservation,
+    Response,
+    etcd::messages::{self, SortOrder, SortTarget},
 };
 
-use crate::server::etcd::{Caller, Outcome, errors, mismatch, signed, unsigned};
-
-/// The largest answer, in bytes of keys and values: a node holds more data than memory, and an answer is in memory as a whole.
-const ANSWER_BYTES_MAX: usize = 256 << 20;
+use crate::server::etcd::{
+    caller::{Caller, signed, unsigned},
+    errors::{self, Outcome, mismatch},
+    kv::listing::{ListingMemory, in_turn},
+    transport::reply::RangeReply,
+};
 
 /// Which keys a request is about.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -72,7 +75,7 @@ impl Found {
 pub(crate) fn projection(request: &messages::RangeRequest, order: Order) -> Projection {
     match () {
         () if request.count_only => Projection::Count,
-        () if request.keys_only && order.target != Target::Value => Projection::KeysOnly,
+        () if request.keys_only && order.target != SortTarget::Value => Projection::KeysOnly,
         () => Projection::KeyValues,
     }
 }
@@ -81,16 +84,34 @@ impl Caller {
     /// Reads all keys of a range, as they are now.
     pub(crate) async fn find_all(&self, range: KeyRange, keys_only: bool) -> Outcome<Found> {
         let request = messages::RangeRequest { keys_only, ..Default::default() };
-        self.find(&Keys::Range(range), &request, Order::of(&request)?).await
+        Ok(self.find(&Keys::Range(range), &request, Order::of(&request)?).await?.0)
     }
 
-    /// Reads the keys that may be in the answer, and counts all.
     async fn find(
         &self,
         keys: &Keys,
         request: &messages::RangeRequest,
         order: Order,
-    ) -> Outcome<Found> {
+    ) -> Outcome<(Found, Reservation)> {
+        let read = |may_wait| async move {
+            let mut memory = ListingMemory::new(self, may_wait);
+            let found = self.read_pages(keys, request, order, &mut memory).await?;
+            Ok(found.map(|found| (found, memory.into_reservation())))
+        };
+        match read(false).await? {
+            Some(found) => Ok(found),
+            None => Box::pin(in_turn(self, read(true))).await,
+        }
+    }
+
+    /// Reads the keys that may be in the response, and counts all. Returns `None` if the memory for them is not free.
+    async fn read_pages(
+        &self,
+        keys: &Keys,
+        request: &messages::RangeRequest,
+        order: Order,
+        memory: &mut ListingMemory<'_>,
+    ) -> Outcome<Option<Found>> {
         let (limit, projection) = (order.limit(request), projection(request, order));
         let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
         let consistency = match request.serializable {
@@ -99,10 +120,10 @@ impl Caller {
         };
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
-            return match self.ask(Request::Get(get)).await? {
+            return match self.call(Request::Get(get)).await? {
                 Response::Value { revision, found } => {
                     let items = Vec::from_iter(found);
-                    Ok(Found { revision, count: items.len() as u64, items })
+                    Ok(Some(Found { revision, count: items.len() as u64, items }))
                 }
                 other => Err(mismatch(&other)),
             };
@@ -114,12 +135,12 @@ impl Caller {
             RangeRequest { range, limit, reverse: false, projection, revision, consistency };
         let (mut found, mut bytes) = (Found::default(), 0);
         loop {
-            match self.ask(Request::Range(asked.clone())).await? {
+            match self.call(Request::Range(asked.clone())).await? {
                 Response::Count { revision, count } => {
                     self.gateway.counts.note(asked.range, revision, count);
                     found.count += count;
                     found.revision = found.revision.max(revision);
-                    return Ok(found);
+                    return Ok(Some(found));
                 }
                 Response::Page { revision, items, more } => {
                     found.revision = revision;
@@ -127,9 +148,10 @@ impl Caller {
                     // The next page begins behind the last key.
                     let next = items.last().filter(|_| more).map(|last| successor(&last.key));
                     bytes = order.gather(request, (&mut found.items, bytes), items);
-                    let size = check_size(self.gateway.shared.node(), bytes);
-                    size.map_err(|error| errors::status_of(&error))?;
-                    let Some(next) = next else { return Ok(found) };
+                    if !memory.grow(bytes, next.is_some()).await? {
+                        return Ok(None);
+                    }
+                    let Some(next) = next else { return Ok(Some(found)) };
                     asked.range.start = next;
                     (asked.revision, asked.consistency) =
                         (Some(revision), Consistency::AtLeast(revision));
@@ -140,7 +162,7 @@ impl Caller {
                         if let Some(count) = behind {
                             self.gateway.counts.note(asked.range, revision, count);
                             found.count += count;
-                            return Ok(found);
+                            return Ok(Some(found));
                         }
                         (asked.limit, asked.projection) = (None, Projection::Count);
                     }
@@ -150,18 +172,15 @@ impl Caller {
         }
     }
 
-    pub(crate) async fn range(
-        &self,
-        request: messages::RangeRequest,
-    ) -> Outcome<messages::RangeResponse> {
+    pub(crate) async fn range(&self, request: messages::RangeRequest) -> Outcome<RangeReply> {
         let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
         if request.serializable {
-            self.catch_up_with_told().await;
+            self.wait_for_reported().await;
         }
-        let found = self.find(&keys, &request, order).await?;
+        let (found, memory) = self.find(&keys, &request, order).await?;
         // The answer to a question about the past says where the store is now.
         let revision = found.revision.max(if request.revision > 0 { self.revision() } else { 0 });
-        Ok(order.answer(&request, found, self.header(revision)))
+        Ok(RangeReply { response: order.answer(&request, found, self.header(revision)), memory })
     }
 }
 
@@ -178,32 +197,10 @@ fn passes(request: &messages::RangeRequest, item: &KeyValue) -> bool {
         && is_within(item.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-fn check_size(node: u64, bytes: usize) -> Result<(), WireError> {
-    if bytes <= ANSWER_BYTES_MAX {
-        return Ok(());
-    }
-    Err(WireError::TooLarge {
-        node,
-        what: RESPONSE.to_owned(),
-        size: bytes as u64,
-        limit: ANSWER_BYTES_MAX as u64,
-        setting: "fixed".to_owned(),
-    })
-}
-
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Target {
-    Key,
-    Version,
-    Create,
-    Mod,
-    Value,
-}
-
 /// In which order keys are wanted.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
-    target: Target,
+    target: SortTarget,
     descends: bool,
     /// Whether all keys have to be read before the first is known.
     pub(crate) needs_all: bool,
@@ -211,25 +208,19 @@ pub(crate) struct Order {
 
 impl Order {
     pub(crate) fn of(request: &messages::RangeRequest) -> Outcome<Self> {
-        let target = match request.sort_target {
-            0 => Target::Key,
-            1 => Target::Version,
-            2 => Target::Create,
-            3 => Target::Mod,
-            4 => Target::Value,
-            _ => return Err(errors::bad_input("invalid sort option")),
-        };
-        if !(0..=2).contains(&request.sort_order) {
+        let (Ok(target), Ok(order)) =
+            (SortTarget::try_from(request.sort_target), SortOrder::try_from(request.sort_order))
+        else {
             return Err(errors::bad_input("invalid sort option"));
-        }
-        let descends = request.sort_order == 2;
+        };
+        let descends = order == SortOrder::Descend;
         let bounds = [
             request.min_mod_revision,
             request.max_mod_revision,
             request.min_create_revision,
             request.max_create_revision,
         ];
-        let is_sorted = request.sort_order == 0 || !descends && target == Target::Key;
+        let is_sorted = order == SortOrder::None || !descends && target == SortTarget::Key;
         let needs_all = !is_sorted || bounds.iter().any(|it| *it != 0);
         Ok(Self { target, descends, needs_all })
     }
@@ -244,11 +235,11 @@ impl Order {
 
     fn sort(self, items: &mut [KeyValue]) {
         let compare = |a: &KeyValue, b: &KeyValue| match self.target {
-            Target::Key => a.key.cmp(&b.key),
-            Target::Version => a.version.cmp(&b.version),
-            Target::Create => a.create_revision.cmp(&b.create_revision),
-            Target::Mod => a.mod_revision.cmp(&b.mod_revision),
-            Target::Value => a.value.cmp(&b.value),
+            SortTarget::Key => a.key.cmp(&b.key),
+            SortTarget::Version => a.version.cmp(&b.version),
+            SortTarget::Create => a.create_revision.cmp(&b.create_revision),
+            SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
+            SortTarget::Value => a.value.cmp(&b.value),
         };
         items.sort_by(|a, b| if self.descends { compare(b, a) } else { compare(a, b) });
     }
@@ -262,7 +253,10 @@ impl Order {
         mut page: Vec<KeyValue>,
     ) -> usize {
         let size = |items: &[KeyValue]| {
-            items.iter().map(|it| it.key.len() + it.value.len()).sum::<usize>()
+            items
+                .iter()
+                .map(|it| size_of::<KeyValue>() + it.key.len() + it.value.len())
+                .sum::<usize>()
         };
         page.retain(|item| passes(request, item));
         let bytes = bytes + size(&page);
@@ -310,17 +304,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_client_that_asks_for_too_much_is_told_to_ask_for_less() {
-        assert_eq!(check_size(1, ANSWER_BYTES_MAX), Ok(()));
-        let refused = errors::status_of(&check_size(1, ANSWER_BYTES_MAX + 1).unwrap_err());
-        assert_eq!(refused.code(), tonic::Code::ResourceExhausted);
-        assert_eq!(
-            refused.message(),
-            "etcdserver: the answer is larger than 256 MiB: ask for fewer keys at a time, with a limit"
-        );
-    }
-
-    #[test]
     fn a_sorted_range_keeps_little_more_than_its_answer_while_it_is_read() {
         let item = |number: u64| KeyValue {
             key: format!("{number:04}").into(),
@@ -341,7 +324,10 @@ mod tests {
         let (order, mut kept, mut bytes) = (Order::of(&request).unwrap(), Vec::new(), 0);
         for page in all.chunks(4) {
             bytes = order.gather(&request, (&mut kept, bytes), page.to_vec());
-            assert!(kept.len() < 12 && bytes == 4 * kept.len(), "{bytes}: {kept:?}");
+            assert!(
+                kept.len() < 12 && bytes == (size_of::<KeyValue>() + 4) * kept.len(),
+                "{bytes}: {kept:?}"
+            );
         }
         let answer = |items| order.answer(&request, Found { items, ..Found::default() }, None);
         assert_eq!(answer(kept), answer(all));

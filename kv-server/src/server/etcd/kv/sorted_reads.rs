@@ -6,7 +6,11 @@
 
 use raft_rpc::etcd::messages::{self, Operation, RangeRequest, RequestOp, TxnRequest, TxnResponse};
 
-use crate::server::etcd::{Caller, Outcome, errors, kv::range::Order};
+use crate::server::etcd::{
+    caller::Caller,
+    errors::{self, Outcome},
+    kv::range::Order,
+};
 
 /// The most keys that the deferred reads of a branch with writes may return. More could exceed the limit of a range response,
 /// after the writes have taken effect.
@@ -66,7 +70,7 @@ impl Caller {
             let serializable =
                 read.serializable && crate::server::etcd::kv::txn::is_serializable(request);
             match self.range(RangeRequest { revision, serializable, ..read.clone() }).await {
-                Ok(found) => *counted = messages::RangeResponse { header, ..found },
+                Ok(found) => *counted = messages::RangeResponse { header, ..found.response },
                 Err(status) if branch.iter().any(is_write) => {
                     let reason = format!("applied, but a read in it failed: {}", status.message());
                     return Err(errors::response_lost(&reason));

@@ -1,34 +1,36 @@
 //! Transactions: what etcd refuses before it begins, and the native transaction in order that does the rest.
 
-use std::{collections::BTreeSet, sync::Arc, vec};
+use std::{collections::BTreeSet, vec};
 
 use bytes::Bytes;
-use kv_replica::Answer;
-use kv_state::matches;
+use kv_state::{jobs::Answer, matches};
 use raft_rpc::{
     Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
     OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
     WriteOperation, WriteRequest,
     etcd::messages::{
-        self, DeleteRangeResponse, Operand, Operation, PutResponse, RangeRequest, RequestOp,
-        ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+        self, CompareResult, CompareTarget, DeleteRangeResponse, Operand, Operation, PutResponse,
+        RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
     },
 };
 use tonic::Status;
 
-use crate::server::etcd::{
-    Caller, Outcome, errors,
-    kv::{
-        range::{Found, Keys, Order, projection},
-        sorted_reads,
-        write::{check_put, update, written},
+use crate::{
+    node::service::Op,
+    server::etcd::{
+        caller::{Caller, signed, unsigned},
+        errors::{self, Outcome, mismatch},
+        kv::{
+            range::{Found, Keys, Order, projection},
+            sorted_reads,
+            write::{check_put, update, written},
+        },
     },
-    mismatch, signed, unsigned,
 };
 
 impl Caller {
     pub(crate) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {
-        check(&request, self.gateway.shared.operations.load().etcd_operations)?;
+        check(self, &request, self.view().settings().etcd_operations)?;
         check_writes(&request)?;
         self.check_size(&request)?;
         let answer = self.execute_txn(&request).await?;
@@ -45,14 +47,18 @@ impl Caller {
     async fn execute_txn(&self, request: &TxnRequest) -> Outcome<Answer> {
         let operation = WriteOperation::Ordered(translate(request)?);
         let native = Request::Write(WriteRequest { tag: None, operation });
-        Ok(match is_serializable(request) {
-            true => Box::pin(self.read_stale(native)).await,
-            false => self.ask_router(native).await,
-        })
+        let is_serializable = is_serializable(request);
+        if is_serializable {
+            self.wait_for_reported().await;
+        }
+        Ok(self
+            .service()
+            .call(&self.ctx, Op { request: native, timeout: self.timeout, is_serializable })
+            .await)
     }
 
     fn txn_response(&self, request: &TxnRequest, answer: Answer) -> Outcome<TxnResponse> {
-        match answer.map_err(|error| self.refusal(&error))? {
+        match answer.map_err(|error| self.status(&error))? {
             Response::Transaction { revision, result } => {
                 let succeeded = result.succeeded;
                 let responses = answers(request, result.into_inner())?;
@@ -62,13 +68,6 @@ impl Caller {
             Response::Refused { .. } => Err(errors::key_not_found()),
             other => Err(mismatch(&other)),
         }
-    }
-
-    /// Answers a transaction of reads from what this node has, also without a leader.
-    async fn read_stale(&self, request: Request) -> Answer {
-        self.catch_up_with_told().await;
-        let (router, pass) = (Arc::clone(&self.gateway.stale_router), Arc::clone(&self.pass));
-        router.ask(&self.from, pass, request, self.patience).await
     }
 
     /// Does one operation as a transaction.
@@ -95,11 +94,12 @@ fn missing() -> Status {
     Status::internal("an answer is missing")
 }
 
-fn check(request: &TxnRequest, left: usize) -> Outcome<()> {
+fn check(caller: &Caller, request: &TxnRequest, left: usize) -> Outcome<()> {
     let TxnRequest { compare, success, failure } = request;
     let most = compare.len().max(success.len()).max(failure.len());
     let Some(left) = left.checked_sub(most) else {
-        return Err(errors::bad_input("too many operations in txn request"));
+        drop(caller.reject_size(most, left, "etcd.max-txn-ops"));
+        return Err(errors::too_many_operations());
     };
     if compare.iter().any(|it| it.key.is_empty()) {
         return Err(errors::no_key());
@@ -111,7 +111,7 @@ fn check(request: &TxnRequest, left: usize) -> Outcome<()> {
         }
         Some(Operation::Put(put)) => check_put(put),
         Some(Operation::DeleteRange(delete)) => Keys::new(&delete.key, &delete.range_end).map(drop),
-        Some(Operation::Txn(nested)) => check(nested, left),
+        Some(Operation::Txn(nested)) => check(caller, nested, left),
         None => Err(errors::key_not_found()),
     })
 }
@@ -267,12 +267,16 @@ fn answer(
 }
 
 fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
-    let relation = match compare.result {
-        0 => Relation::Equal,
-        1 => Relation::Greater,
-        2 => Relation::Less,
-        3 => Relation::NotEqual,
-        _ => return Err(errors::bad_input("invalid comparison")),
+    let (Ok(result), Ok(target)) =
+        (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target))
+    else {
+        return Err(errors::bad_input("invalid comparison"));
+    };
+    let relation = match result {
+        CompareResult::Equal => Relation::Equal,
+        CompareResult::Greater => Relation::Greater,
+        CompareResult::Less => Relation::Less,
+        CompareResult::NotEqual => Relation::NotEqual,
     };
     // What was left out is 0, or empty.
     let number = match compare.operand {
@@ -291,11 +295,11 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
         (Err(_), Relation::Equal | Relation::Less) => (Relation::Less, 0),
         (Err(_), Relation::NotEqual | Relation::Greater) => (Relation::Less, u64::MAX),
     };
-    let check = match compare.target {
-        0 => Check::Version(relation, number),
-        1 => Check::CreateRevision(relation, number),
-        2 => Check::ModRevision(relation, number),
-        3 => {
+    let check = match target {
+        CompareTarget::Version => Check::Version(relation, number),
+        CompareTarget::Create => Check::CreateRevision(relation, number),
+        CompareTarget::Mod => Check::ModRevision(relation, number),
+        CompareTarget::Value => {
             let value = match &compare.operand {
                 Some(Operand::Value(value)) => value.clone(),
                 Some(_) | None => Bytes::new(),
@@ -303,8 +307,7 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
             Check::Value(relation, value)
         }
         // Their ids are any numbers, and stand in no order.
-        4 => Check::Lease(asked, lease.cast_unsigned()),
-        _ => return Err(errors::bad_input("invalid comparison")),
+        CompareTarget::Lease => Check::Lease(asked, lease.cast_unsigned()),
     };
     let keys = match Keys::new(&compare.key, &compare.range_end)? {
         Keys::One(key) => CompareKeys::One(key),

@@ -9,7 +9,11 @@ use raft_rpc::{
 };
 use tonic::Status;
 
-use crate::server::etcd::{Caller, Outcome, errors, kv::range::Keys, mismatch, signed, unsigned};
+use crate::server::etcd::{
+    caller::{Caller, signed, unsigned},
+    errors::{self, Outcome, mismatch},
+    kv::range::Keys,
+};
 
 /// What etcd refuses before it looks at the data.
 pub(crate) fn check_put(request: &PutRequest) -> Outcome<()> {
@@ -96,9 +100,9 @@ impl Caller {
 
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Outcome<HeaderResponse> {
         // Another node may have compacted.
-        self.catch_up().await?;
+        self.barrier().await?;
         let (revision, oldest) =
-            (unsigned(request.revision), self.gateway.router.oldest_revision());
+            (unsigned(request.revision), self.view().applied().oldest_revision);
         // Nothing was discarded of a store whose first revision can be read.
         if revision < oldest || revision == oldest && oldest > 1 {
             return Err(errors::compacted());

@@ -3,8 +3,7 @@
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use raft_rpc::{
     AccessChange, AccessReport, AdminRequest, AdminResponse, Login, Permission, READER, ROOT,
-    Request, Response, RoleReport, Secret, TimedRequest, UserReport, WireError, WriteOperation,
-    WriteRequest, bcrypt_cost,
+    Request, Response, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
     etcd::{
         auth::{READ, READ_AND_WRITE, WRITE, keys, permissions},
         messages::{
@@ -17,14 +16,10 @@ use raft_rpc::{
 };
 use tonic::{Code, Status};
 
-use crate::{
-    node::auth,
-    server::etcd::{
-        Caller, Outcome,
-        errors::{self, error, status_of},
-        kv::write::written,
-        mismatch,
-    },
+use crate::server::etcd::{
+    caller::Caller,
+    errors::{self, Outcome, error, mismatch, status_of},
+    kv::write::written,
 };
 
 /// A hash that no password matches. Unlike a user created with `no_password`, its user can be given a password again.
@@ -62,7 +57,7 @@ fn secret(password: String, hashed: &str) -> Outcome<Secret> {
 
 impl Caller {
     async fn access(&self) -> Outcome<AccessReport> {
-        match self.ask(Request::Admin(AdminRequest::Access)).await? {
+        match self.call(Request::Admin(AdminRequest::Access)).await? {
             Response::Admin(AdminResponse::Access(report)) => Ok(report.into_inner()),
             other => Err(mismatch(&other)),
         }
@@ -70,7 +65,7 @@ impl Caller {
 
     /// The same for an administrator, and for a user that asks only about what `is_own`.
     async fn access_about(&self, is_own: impl Fn(&UserReport) -> bool) -> Outcome<AccessReport> {
-        if let auth::Caller::User { name, .. } = self.pass.caller() {
+        if let Some(name) = self.ctx.user() {
             let report = self.as_node().access().await?;
             if user(&report, name).is_ok_and(is_own) {
                 return Ok(report);
@@ -80,22 +75,15 @@ impl Caller {
     }
 
     async fn change_access(&self, change: AccessChange) -> Outcome<HeaderResponse> {
-        let timeout_ms = u32::try_from(self.patience.as_millis()).unwrap_or(u32::MAX);
-        let write = WriteRequest { tag: None, operation: WriteOperation::Access(change) };
-        let mut asked = [TimedRequest { timeout_ms, request: Request::Write(write) }];
-        let prepared = self.gateway.shared.logins.prepare(&self.pass, &mut asked).await;
-        prepared.map_err(|error| status_of(&error))?;
-        let [TimedRequest { request, .. }] = asked;
-        let (revision, ..) = written(self.ask(request).await?)?;
+        let (revision, ..) = written(self.write(WriteOperation::Access(change)).await?)?;
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
     pub(crate) async fn auth_status(&self, _request: Nothing) -> Outcome<AuthStatusResponse> {
-        let access = self.gateway.shared.access.now();
         Ok(AuthStatusResponse {
             header: self.header(self.revision()),
-            enabled: access.is_enabled(),
-            auth_revision: access.epoch().max(1),
+            enabled: self.view().is_auth_enabled(),
+            auth_revision: (*self.view().access_changes().borrow()).max(1),
         })
     }
 
@@ -103,23 +91,23 @@ impl Caller {
         &self,
         request: AuthenticateRequest,
     ) -> Outcome<AuthenticateResponse> {
-        let shared = &self.gateway.shared;
-        if !shared.access.now().is_enabled() {
+        if !self.view().is_auth_enabled() {
             return Err(refused("authentication is not enabled"));
         }
         let AuthenticateRequest { name: user, password: secret } = request;
-        if !self.is_private {
-            let reason = "passwords are not taken over a connection without TLS";
-            return Err(Status::failed_precondition(reason));
-        }
         let login = Login { user, secret, token: String::new() };
-        match shared.logins.login(login, &self.from, true).await {
+        match self.service().login(&self.ctx, login).await {
             // No leader has installed a signing key yet.
             Ok((_caller, logged_in)) if logged_in.token.is_empty() => Err(errors::no_leader()),
             Ok((_caller, logged_in)) => Ok(AuthenticateResponse {
                 header: self.header(self.revision()),
                 token: logged_in.token,
             }),
+            Err(WireError::LoginRefused { .. }) if !self.ctx.conn().is_secure() => {
+                Err(Status::failed_precondition(
+                    "passwords are not taken over a connection without TLS",
+                ))
+            }
             Err(WireError::LoginRefused { retry_after_ms: 0, .. }) => {
                 Err(errors::bad_input("authentication failed, invalid user ID or password"))
             }
@@ -169,7 +157,7 @@ impl Caller {
 
     /// Refuses to take anything from the user or role `name` without which nobody could manage the others.
     fn check_root(&self, name: &str) -> Outcome<()> {
-        match name == ROOT && self.gateway.shared.access.now().is_enabled() {
+        match name == ROOT && self.view().is_auth_enabled() {
             true => Err(errors::bad_input("invalid auth management")),
             false => Ok(()),
         }

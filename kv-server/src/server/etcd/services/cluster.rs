@@ -1,11 +1,7 @@
 //! Who belongs to the cluster.
 
-use std::{
-    sync::Arc,
-    time::{Duration, Instant},
-};
+use std::time::{Duration, Instant};
 
-use kv_replica;
 use kv_state::access::Need;
 use raft_core::NodeId;
 use raft_rpc::{
@@ -19,9 +15,8 @@ use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
 
 use crate::server::etcd::{
-    Caller, Outcome,
-    errors::{self, error},
-    mismatch,
+    caller::Caller,
+    errors::{self, Outcome, error, mismatch},
 };
 
 /// How often a member that is to vote is looked at, until it keeps up.
@@ -55,22 +50,21 @@ impl Caller {
         if request.linearizable {
             return confirmed.await;
         }
-        let shared = &self.gateway.shared;
-        let knows_leader = shared.leadership.borrow().leader.is_some();
-        if knows_leader && let Ok(Ok(list)) = timeout(self.gateway.leaderless_max, confirmed).await
+        let knows_leader = self.view().role().leader.is_some();
+        if knows_leader && let Ok(Ok(list)) = timeout(self.view().leaderless_max(), confirmed).await
         {
             return Ok(list);
         }
-        self.check(Need::Something)?;
-        let known = kv_replica::members(shared.cluster.borrow().membership());
+        self.authorize(Need::Something)?;
+        let known = self.view().members();
         Ok(self.list(known))
     }
 
     /// Waits for the end of another change: clients of etcd do not ask again.
     async fn ask_members(&self, request: AdminRequest) -> Outcome<MembersResponse> {
-        let until = Instant::now() + self.patience / 2;
+        let until = Instant::now() + self.timeout / 2;
         loop {
-            match self.ask_router(Request::Admin(request.clone())).await {
+            match self.call_native(Request::Admin(request.clone())).await {
                 Ok(Response::Admin(AdminResponse::Members { members, .. })) => {
                     return Ok(self.list(members));
                 }
@@ -80,15 +74,14 @@ impl Caller {
                 {
                     sleep(Duration::from_millis(pause_ms.into())).await;
                 }
-                Err(error) => return Err(self.refusal(&error)),
+                Err(error) => return Err(self.status(&error)),
             }
         }
     }
 
     fn list(&self, members: Vec<MemberStatus>) -> MembersResponse {
-        let shared = &self.gateway.shared;
-        let tls = shared.operations.load().tls.clone();
-        let has_tls = tls.is_some_and(|tls| tls.required) || shared.access.now().requires_tls();
+        // A client that uses TLS must not be sent to plain text.
+        let has_tls = self.ctx.conn().is_encrypted() || self.view().requires_tls();
         let scheme = if has_tls { "https" } else { "http" };
         let member = |it: MemberStatus| Member {
             id: it.id,
@@ -121,7 +114,7 @@ impl Caller {
         if before.iter().any(|it| is_there(&it)) {
             return Err(error(Code::FailedPrecondition, "Peer URLs already exists"));
         }
-        let own = before.iter().find(|it| it.id == self.gateway.shared.node());
+        let own = before.iter().find(|it| it.id == self.view().id().get());
         let client_addr = own.and_then(|own| client_address(own, peer)).ok_or_else(invalid_urls)?;
         let add = MemberChange::Add { peer_addr: peer.to_owned(), client_addr };
         let MembersResponse { header, members } = self.change(add).await?;
@@ -137,15 +130,14 @@ impl Caller {
 
     /// Makes a learner a voter once it keeps up, unless it is removed or this node stops before.
     async fn promote_when_ready(self, id: NodeId) {
-        let shared = &self.gateway.shared;
         // A follower may have yet to learn that it was added.
         let mut is_known = false;
-        while !shared.lifecycle.is_winding_down() {
-            is_known = is_known || self.catch_up().await.is_ok();
-            let cluster = Arc::clone(&shared.cluster.borrow());
-            match cluster.membership().nodes().get(&id) {
+        while !self.view().is_stopping() {
+            is_known = is_known || self.barrier().await.is_ok();
+            let membership = self.view().membership();
+            match membership.nodes().get(&id) {
                 None if is_known => return,
-                Some(_) if cluster.membership().is_voter(id) => return,
+                Some(_) if membership.is_voter(id) => return,
                 // It has started. The leader refuses while it is behind.
                 Some(node) if node.storage_id.is_some() => {
                     drop(self.change(MemberChange::Promote { id: id.get() }).await);

@@ -18,9 +18,9 @@ use raft_rpc::{
 use tonic::Status;
 
 use crate::server::etcd::{
-    Caller, Outcome, errors,
+    caller::{Caller, signed, unsigned},
+    errors::{self, Outcome, mismatch},
     kv::{range::Found, write::written},
-    mismatch, signed, unsigned,
 };
 
 /// Of who brings no lease.
@@ -201,18 +201,22 @@ impl Caller {
     /// Waits for changes of a range after a revision. There are none if they were discarded: whoever waits looks again.
     async fn next_changes(&self, range: KeyRange, mut after: u64) -> Outcome<Vec<Change>> {
         // A node that stops lets no question wait.
-        while !self.gateway.shared.lifecycle.is_winding_down() {
+        while !self.view().is_stopping() {
             let ranges = vec![range.clone()];
             let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
-            let patience = std::time::Duration::from_millis(WAIT_MS.into());
-            match self.gateway.router.watch(request, patience, &self.pass).await {
+            match self
+                .service()
+                .watch(&self.ctx, request, std::future::pending())
+                .await
+                .map(|(response, _memory)| response)
+            {
                 Ok(Response::Changes { revision, changes }) if changes.is_empty() => {
                     after = revision
                 }
                 Ok(Response::Changes { changes, .. }) => return Ok(changes),
                 Ok(other) => return Err(mismatch(&other)),
                 Err(WireError::Compacted { .. }) => return Ok(Vec::new()),
-                Err(error) => return Err(self.refusal(&error)),
+                Err(error) => return Err(self.status(&error)),
             }
         }
         Err(errors::stopped())
@@ -269,5 +273,5 @@ pub(crate) fn observe(
         let answers: Vec<_> = values.into_iter().map(answer).collect();
         Outcome::Ok(Some((stream::iter(answers), (caller, name, leader))))
     });
-    caller.while_served(values.try_flatten())
+    caller.until_interrupted(values.try_flatten())
 }

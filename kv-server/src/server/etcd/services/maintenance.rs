@@ -2,36 +2,33 @@
 
 use kv_state::{access::Need, successor};
 use raft_rpc::{
-    AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, StorageState,
+    AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, StorageState, WireError,
     etcd::messages::{
-        AlarmMember, AlarmRequest, AlarmResponse, HashKvRequest, HashKvResponse, HeaderResponse,
-        HealthRequest, HealthResponse, MoveLeaderRequest, Nothing, StatusResponse,
+        AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse,
+        HeaderResponse, HealthRequest, HealthResponse, MoveLeaderRequest, Nothing, ServingStatus,
+        StatusResponse,
     },
 };
 use tonic::Code;
 use xxhash_rust::xxh3::Xxh3;
 
-use crate::server::{
-    etcd::{
-        Caller, Outcome,
-        errors::{self, error},
-        mismatch, signed, unsigned,
+use crate::{
+    node::service::ETCD_VERSION,
+    server::etcd::{
+        caller::{Caller, signed, unsigned},
+        errors::{self, Outcome, error, mismatch},
     },
-    http::ETCD_SERVER,
 };
-
-/// etcd's numbers of alarms.
-const NO_SPACE: i32 = 1;
-const CORRUPT: i32 = 2;
 
 impl Caller {
     pub(crate) async fn node_status(&self, _request: Nothing) -> Outcome<StatusResponse> {
-        let status = self.gateway.status.collect().await;
-        let usage = self.gateway.shared.capacity.usage();
+        self.authorize(Need::Something)?;
+        let status = self.service().status(&self.ctx).await;
+        let usage = self.view().usage();
         let size = signed(usage.used);
         Ok(StatusResponse {
             header: self.header(status.revision),
-            version: ETCD_SERVER.to_owned(),
+            version: ETCD_VERSION.to_owned(),
             db_size: size,
             leader: status.leader.unwrap_or_default(),
             raft_index: status.commit_index,
@@ -47,10 +44,12 @@ impl Caller {
 
     /// Whether this node can answer: it knows who leads.
     pub(crate) async fn health(&self, _request: HealthRequest) -> Outcome<HealthResponse> {
-        const SERVING: i32 = 1;
-        const NOT_SERVING: i32 = 2;
-        let leader = self.gateway.shared.leadership.borrow().leader;
-        Ok(HealthResponse { status: if leader.is_some() { SERVING } else { NOT_SERVING } })
+        let status = if self.view().role().leader.is_some() {
+            ServingStatus::Serving
+        } else {
+            ServingStatus::NotServing
+        };
+        Ok(HealthResponse { status: status.into() })
     }
 
     /// Nodes go back to an older release by another way, or not at all.
@@ -60,29 +59,26 @@ impl Caller {
 
     /// They end with their cause, so there is nothing to deactivate.
     pub(crate) async fn alarms(&self, _request: AlarmRequest) -> Outcome<AlarmResponse> {
-        let status = self.gateway.status.collect().await;
+        self.authorize(Need::Something)?;
+        let status = self.service().status(&self.ctx).await;
         let alarm = match status.storage {
-            StorageState::Full => Some(NO_SPACE),
-            StorageState::Damaged | StorageState::Quarantined => Some(CORRUPT),
+            StorageState::Full => Some(AlarmType::NoSpace),
+            StorageState::Damaged | StorageState::Quarantined => Some(AlarmType::Corrupt),
             StorageState::Ok | StorageState::Stalled => None,
         };
-        let alarms = alarm.map(|alarm| AlarmMember { member_id: status.id, alarm });
+        let alarms = alarm.map(|alarm| AlarmMember { member_id: status.id, alarm: alarm.into() });
         let header = self.header(status.revision);
         Ok(AlarmResponse { header, alarms: alarms.into_iter().collect() })
     }
 
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
     pub(crate) async fn defragment(&self, _request: Nothing) -> Outcome<HeaderResponse> {
-        self.check(Need::Admin)?;
-        // The compaction may have gone through another node. Without a leader, the local state has to do.
-        drop(tokio::time::timeout(self.gateway.leaderless_max, self.catch_up()).await);
-        let shared = &self.gateway.shared;
-        tokio::select! {
-            () = shared.lifecycle.winding_down() => Err(errors::stopped()),
-            result = shared.capacity.defragment() => match result {
-                Ok(()) => Ok(HeaderResponse::default()),
-                Err(reason) => Err(errors::internal(format!("cannot defragment: {reason}"))),
-            },
+        match self.service().defragment(&self.ctx).await {
+            Ok(()) => Ok(HeaderResponse::default()),
+            Err(WireError::Storage { reason, .. }) => {
+                Err(errors::internal(format!("cannot defragment: {reason}")))
+            }
+            Err(error) => Err(self.status(&error)),
         }
     }
 
@@ -103,7 +99,7 @@ impl Caller {
             consistency: raft_rpc::Consistency::AtLeast(revision),
         };
         loop {
-            let answer = self.ask(Request::Range(asked.clone())).await?;
+            let answer = self.call(Request::Range(asked.clone())).await?;
             let Response::Page { items, more, .. } = answer else { return Err(mismatch(&answer)) };
             for item in &items {
                 for bytes in [&item.key, &item.value] {
@@ -121,14 +117,14 @@ impl Caller {
             header: self.header(self.revision()),
             #[expect(clippy::cast_possible_truncation, reason = "etcd has 32 bits for it")]
             hash: hash.digest() as u32,
-            compact_revision: signed(self.gateway.router.oldest_revision()),
+            compact_revision: signed(self.view().applied().oldest_revision),
             hash_revision: signed(revision),
         })
     }
 
     pub(crate) async fn move_leader(&self, request: MoveLeaderRequest) -> Outcome<HeaderResponse> {
         let transfer = AdminRequest::TransferLeader { from: None, to: Some(request.target_id) };
-        match self.ask(Request::Admin(transfer)).await {
+        match self.call(Request::Admin(transfer)).await {
             Ok(Response::Admin(AdminResponse::HandedOver { .. })) => Ok(HeaderResponse::default()),
             Ok(other) => Err(mismatch(&other)),
             Err(refused)

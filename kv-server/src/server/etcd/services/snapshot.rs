@@ -5,7 +5,7 @@
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
-use kv_state::{Export, access::Need};
+use kv_state::Export;
 use prost::Message;
 use raft_rpc::{
     AccessBackup,
@@ -19,9 +19,12 @@ use raft_rpc::{
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use crate::server::{
-    etcd::{Caller, Outcome, errors::status_of, signed},
-    http::ETCD_SERVER,
+use crate::{
+    node::service::ETCD_VERSION,
+    server::etcd::{
+        caller::{Caller, signed},
+        errors::{Outcome, status_of},
+    },
 };
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
@@ -41,22 +44,23 @@ pub(crate) fn snapshot(
 async fn begin(
     caller: Caller,
 ) -> Outcome<impl Stream<Item = Outcome<SnapshotResponse>> + Send + 'static> {
-    caller.check(Need::Admin)?;
-    caller.catch_up().await?;
+    let (state, access) = caller
+        .service()
+        .export(&caller.ctx, caller.timeout)
+        .await
+        .map_err(|error| caller.status(&error))?;
     let leases = caller
         .all_leases()
         .await?
         .into_iter()
         .map(|it| records::lease(it.lease, signed(it.ttl_ms.div_ceil(1_000))));
     let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
-    let access = caller.gateway.shared.access.now().backup();
     if access.enabled && !auth::root_can_log_in(&access) {
         tracing::warn!(target: LOG_TARGET, "an etcd restored from this snapshot starts with authentication disabled, because no root user has a bcrypt \
              hash: set the passwords there, then run `etcdctl auth enable`"
         );
     }
     let (parts, receiver) = mpsc::channel(PARTS_MAX);
-    let state = caller.gateway.state.clone();
     let answers = stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|part| (part, receiver))
     });
@@ -116,7 +120,7 @@ fn send(
             let answer = SnapshotResponse {
                 remaining_bytes: left,
                 blob: Bytes::from(std::mem::take(&mut waiting)),
-                version: ETCD_SERVER.to_owned(),
+                version: ETCD_VERSION.to_owned(),
                 ..SnapshotResponse::default()
             };
             if is_taken(answer) { Ok(()) } else { Err(std::io::ErrorKind::BrokenPipe.into()) }

@@ -1,111 +1,201 @@
-//! From HTTP to messages and back: one shape for calls with one answer, and one for streams.
+//! gRPC framing.
+//!
+//! tonic's server would buffer messages outside the memory budget, and allocates 16 KiB for every call. Only its `Status` is used.
 
 use std::{
     convert::Infallible,
-    marker::PhantomData,
     pin::Pin,
-    sync::LazyLock,
+    sync::{Arc, LazyLock},
     task::{Context, Poll},
     time::Duration,
 };
 
-use bytes::{Buf as _, Bytes};
-use futures::Stream;
-use http_body_util::BodyExt as _;
+use bytes::Bytes;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use http_body_util::StreamBody;
 use hyper::{
-    HeaderMap, Request,
+    HeaderMap, Response,
     body::{Frame, Incoming},
     header::{CONTENT_TYPE, HeaderName, HeaderValue},
 };
 use prost::Message;
-use raft_rpc::etcd::{PREFIX_BYTES, framed};
-use tonic::{
-    Response, Status, Streaming,
-    body::Body,
-    server::{Grpc, ServerStreamingService, StreamingService},
+use raft_rpc::{Reservation, etcd::PREFIX_BYTES};
+use tokio::time::Instant;
+use tonic::{Code, Status, body::Body};
+
+use crate::{
+    node::service::Operation,
+    server::etcd::{
+        caller::Caller,
+        errors::{Outcome, internal},
+        transport::{
+            memory::{CallPermit, charged, meter},
+            reply::{Encoded, Reply},
+            request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
+            txn_items::{count_fields, count_txn_items},
+        },
+    },
 };
-use tonic_prost::ProstCodec;
 
-use crate::server::etcd::{Outcome, errors::internal};
+/// The responses of a stream that are ready together share a frame of about this size.
+const FRAME_BYTES: usize = 32 << 10;
 
-/// The largest message in a stream. None of them has a value.
-const MESSAGE_BYTES_MAX: usize = 2 << 20;
+static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
+    HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
+});
 
-/// Answers one message with another: most calls, so nothing is done here that a stream would need.
-pub(crate) async fn unary<Q, A, F>(
-    request: Request<Incoming>,
-    bytes_max: usize,
-    method: impl FnOnce(Q) -> F,
-) -> hyper::Response<Body>
-where
-    Q: Message + Default,
-    A: Message,
-    F: Future<Output = Outcome<A>>,
-{
-    let message = read(request.into_body(), bytes_max).await;
-    let message = message.and_then(|message| Q::decode(message).map_err(internal));
-    let answer = match message {
-        Ok(message) => method(message).await,
-        Err(refused) => Err(refused),
-    };
-    match answer {
-        Ok(answer) => reply(&answer),
-        Err(status) => status.into_http(),
+/// Reads the only message of a request. The reservation is to be held until the call ends.
+pub(crate) async fn read_one<Q: Message + Default>(
+    caller: &Caller,
+    body: Incoming,
+    permit: &Arc<CallPermit>,
+) -> Outcome<(Q, Reservation)> {
+    let (mut body, deadline) = (RequestBody::new(body, Arc::clone(permit)), deadline());
+    let message = read(caller, &mut body, deadline).await?;
+    // Dropping an unfinished body would reset the stream.
+    match (message, body.fill(caller, 1, Some(deadline)).await?) {
+        (Some(message), []) => Ok(message),
+        _ => Err(Status::internal("expected exactly one message")),
     }
 }
 
-/// The one message of a request, as it was encoded.
-async fn read(mut body: Incoming, bytes_max: usize) -> Outcome<Bytes> {
-    // Mostly, the first frame has everything, and nothing is copied.
-    let (mut first, mut rest) = (Bytes::new(), Vec::new());
-    while let Some(frame) = body.frame().await {
-        let frame = frame.map_err(|error| Status::cancelled(error.to_string()))?;
-        let Ok(data) = frame.into_data() else { continue };
-        if first.is_empty() {
-            first = data;
-        } else {
-            rest.extend_from_slice(&data);
-        }
-        if first.len() + rest.len() > bytes_max + PREFIX_BYTES {
-            let limit = format!("grpc: received message larger than max ({bytes_max} bytes)");
-            return Err(Status::resource_exhausted(limit));
-        }
-    }
-    let mut bytes = if rest.is_empty() { first } else { [&*first, &rest].concat().into() };
-    let Some([compressed, length @ ..]) = bytes.first_chunk::<PREFIX_BYTES>() else {
-        return Err(Status::internal("a request without a message"));
-    };
-    if *compressed != 0 {
-        return Err(Status::unimplemented("compressed messages"));
-    }
-    if bytes.len() != PREFIX_BYTES + u32::from_be_bytes(*length) as usize {
-        return Err(Status::internal("a message of another length than it says"));
-    }
-    bytes.advance(PREFIX_BYTES);
-    Ok(bytes)
+/// Returns the messages of a request as they arrive.
+pub(crate) fn read_all<Q: Message + Default + 'static>(
+    caller: Caller,
+    body: Incoming,
+    permit: &Arc<CallPermit>,
+) -> impl Stream<Item = Outcome<Q>> + Send + Unpin + use<Q> {
+    let messages = stream::try_unfold(
+        (caller, RequestBody::new(body, Arc::clone(permit))),
+        |(caller, mut body)| async {
+            // A stream may be idle between messages.
+            body.fill(&caller, 1, None).await?;
+            let message = read(&caller, &mut body, deadline()).await?;
+            Ok(message.map(|(message, _memory)| (message, (caller, body))))
+        },
+    );
+    messages.boxed()
 }
 
-fn reply(answer: &impl Message) -> hyper::Response<Body> {
-    static DONE: LazyLock<HeaderMap> = LazyLock::new(|| {
-        HeaderMap::from_iter([(
-            HeaderName::from_static("grpc-status"),
-            HeaderValue::from_static("0"),
-        )])
+async fn read<Q: Message + Default>(
+    caller: &Caller,
+    body: &mut RequestBody,
+    deadline: Instant,
+) -> Outcome<Option<(Q, Reservation)>> {
+    let truncated = || Status::internal("the request ends within a message");
+    let length = match *body.fill(caller, PREFIX_BYTES, Some(deadline)).await? {
+        [] => return Ok(None),
+        [0, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
+        [0, ..] => return Err(truncated()),
+        [..] => return Err(Status::unimplemented("compressed messages are not supported")),
+    };
+    let limit = message_bytes_max(caller);
+    if length > limit {
+        drop(caller.reject_size(length, limit, "etcd.max-request-bytes"));
+        return Err(Status::resource_exhausted(format!(
+            "grpc: received message larger than max ({limit} bytes)"
+        )));
+    }
+    if body.fill(caller, PREFIX_BYTES + length, Some(deadline)).await?.len() < PREFIX_BYTES + length
+    {
+        return Err(truncated());
+    }
+    let (frame, mut memory) = body.take(PREFIX_BYTES + length);
+    let message = frame.slice(PREFIX_BYTES..);
+    let items = if caller.operation == Operation::Transaction {
+        count_txn_items(&message)
+    } else {
+        count_fields(&message)
+    };
+    memory.merge(reserve_items(caller, items)?);
+    Ok(Some((Q::decode(message).map_err(internal)?, memory)))
+}
+
+/// Returns the response to a unary call.
+pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Response<Body> {
+    match reply.into_grpc(caller.service().memory()) {
+        Encoded::Whole(data) => {
+            response(Body::new(Unary { data: Some(data), trailers: Some(OK.clone()) }))
+        }
+        Encoded::Chunks(chunks) => {
+            let frames =
+                chunks.map(|chunk| chunk.map(Frame::data)).chain([Ok(Frame::trailers(OK.clone()))]);
+            response(Body::new(StreamBody::new(stream::iter(frames))))
+        }
+    }
+}
+
+/// Returns the response to a streaming call.
+pub(crate) fn respond_all<A: Message + 'static>(
+    caller: Caller,
+    permit: Arc<CallPermit>,
+    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
+) -> Response<Body> {
+    let responses = Box::pin(meter(caller, permit, responses).peekable());
+    let frames = stream::unfold(Some(responses), |responses| async {
+        let mut responses = responses?;
+        let mut next = match responses.next().await {
+            Some(Ok(first)) => Some(first),
+            Some(Err(status)) => return Some((Frame::trailers(trailers(&status)), None)),
+            None => return Some((Frame::trailers(OK.clone()), None)),
+        };
+        let (mut data, mut memory) = (Vec::new(), Reservation::default());
+        while let Some((message, reserved)) = next.take() {
+            append(&mut data, &message);
+            memory.merge(reserved);
+            if data.len() < FRAME_BYTES {
+                next = responses
+                    .as_mut()
+                    .next_if(Result::is_ok)
+                    .now_or_never()
+                    .flatten()
+                    .and_then(Result::ok);
+            }
+        }
+        Some((Frame::data(charged(data, memory)), Some(responses)))
     });
-    let body = Reply { data: Some(framed(answer)), trailers: Some(DONE.clone()) };
-    let mut response = hyper::Response::new(Body::new(body));
-    let kind = HeaderValue::from_static("application/grpc");
-    response.headers_mut().insert(CONTENT_TYPE, kind);
+    response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+}
+
+fn append(data: &mut Vec<u8>, message: &impl Message) {
+    let length = message.encoded_len();
+    data.reserve(PREFIX_BYTES + length);
+    data.push(0);
+    data.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    // Encoding only fails for lack of capacity, and a vector grows.
+    message.encode(data).unwrap_or_default();
+}
+
+fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    // It only fails for invalid metadata, of which there is none.
+    drop(status.add_header(&mut trailers));
+    trailers
+}
+
+fn response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
     response
 }
 
-/// A message, and the news that it went well.
-struct Reply {
+pub(crate) fn error_response(status: Status) -> Response<Body> {
+    let is_unimplemented = status.code() == Code::Unimplemented;
+    let mut response = status.into_http();
+    if is_unimplemented {
+        // Tells a client that compresses its messages to stop doing so.
+        response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+    }
+    response
+}
+
+/// The body of a successful unary call.
+struct Unary {
     data: Option<Bytes>,
     trailers: Option<HeaderMap>,
 }
 
-impl hyper::body::Body for Reply {
+impl hyper::body::Body for Unary {
     type Data = Bytes;
     type Error = Infallible;
 
@@ -121,70 +211,6 @@ impl hyper::body::Body for Reply {
     fn is_end_stream(&self) -> bool {
         self.trailers.is_none()
     }
-}
-
-/// Answers one message with a stream.
-pub(crate) async fn answers<Q, A, S>(
-    request: Request<Incoming>,
-    method: impl Fn(Q) -> S + Send + Sync,
-) -> hyper::Response<Body>
-where
-    Q: Message + Default + Send + 'static,
-    A: Message + 'static,
-    S: Stream<Item = Outcome<A>> + Send + 'static,
-{
-    let codec = ProstCodec::<A, Q>::default();
-    let mut grpc = Grpc::new(codec).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    grpc.server_streaming(Answers(method, PhantomData), request).await
-}
-
-/// The same of a message and a stream.
-struct Answers<H, Q>(H, PhantomData<fn(Q)>);
-
-impl<H, Q, A, S> ServerStreamingService<Q> for Answers<H, Q>
-where
-    H: FnMut(Q) -> S,
-    S: Stream<Item = Outcome<A>>,
-{
-    type Response = A;
-    type ResponseStream = S;
-    type Future = std::future::Ready<Outcome<Response<S>>>;
-
-    fn call(&mut self, request: tonic::Request<Q>) -> Self::Future {
-        std::future::ready(Ok(Response::new((self.0)(request.into_inner()))))
-    }
-}
-
-/// The same of two streams.
-struct Streams<H, Q>(H, PhantomData<fn(Q)>);
-
-impl<H, Q, A, S> StreamingService<Q> for Streams<H, Q>
-where
-    H: FnMut(Streaming<Q>) -> S,
-    S: Stream<Item = Outcome<A>>,
-{
-    type Response = A;
-    type ResponseStream = S;
-    type Future = std::future::Ready<Outcome<Response<S>>>;
-
-    fn call(&mut self, request: tonic::Request<Streaming<Q>>) -> Self::Future {
-        std::future::ready(Ok(Response::new((self.0)(request.into_inner()))))
-    }
-}
-
-/// Answers a stream of messages with another.
-pub(crate) async fn streaming<Q, A, S>(
-    request: Request<Incoming>,
-    method: impl Fn(Streaming<Q>) -> S + Send + Sync,
-) -> hyper::Response<Body>
-where
-    Q: Message + Default + Send + 'static,
-    A: Message + 'static,
-    S: Stream<Item = Outcome<A>> + Send + 'static,
-{
-    let codec = ProstCodec::<A, Q>::default();
-    let mut grpc = Grpc::new(codec).max_decoding_message_size(MESSAGE_BYTES_MAX);
-    grpc.streaming(Streams(method, PhantomData), request).await
 }
 
 /// How long a caller waits, as the header `grpc-timeout` says: a number and a unit.

@@ -1,97 +1,121 @@
-//! The same methods over HTTP with JSON, for clients without gRPC: `POST /v3/…`.
+//! etcd's JSON mapping, for clients without gRPC: `POST /v3/…`.
 
-use std::convert::Infallible;
+use std::{convert::Infallible, sync::Arc};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use http_body_util::{BodyExt as _, Full, Limited, StreamBody};
+use http_body_util::{Full, StreamBody};
 use hyper::{
     Method, Request, Response, StatusCode,
     body::{Frame, Incoming},
     header::{CONTENT_TYPE, HeaderValue, ORIGIN},
 };
+use prost::Message;
+use raft_rpc::Reservation;
 use serde::{Serialize, de::DeserializeOwned};
-use serde_json::json;
+use serde_json::{Deserializer, json};
 use tonic::{Code, Status, body::Body};
 
-use crate::server::{
-    etcd::{Caller, Outcome, errors},
-    http::JSON,
+use crate::server::etcd::{
+    caller::Caller,
+    errors::Outcome,
+    transport::{
+        memory::{CallPermit, charged, meter},
+        reply::{Encoded, Reply},
+        request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
+    },
 };
 
-/// Whether a path is one of these.
+/// Returns the method that a path names, if it belongs to this API.
 pub(crate) fn method(path: &str) -> Option<&str> {
     path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
 }
 
-pub(crate) async fn answer(caller: Caller, request: Request<Incoming>) -> Response<Body> {
-    // A page of any site can make a browser send such a request, but not without this header.
+async fn read_body(
+    caller: &Caller,
+    request: Request<Incoming>,
+    permit: &Arc<CallPermit>,
+) -> Outcome<(Bytes, Reservation)> {
+    // Any site can make a browser send such a request, but not without this header.
     if request.headers().contains_key(ORIGIN) {
-        return refuse(&Status::permission_denied("not for pages in a browser"));
+        return Err(Status::permission_denied("not for pages in a browser"));
     }
     if request.method() != Method::POST {
-        return refuse(&Status::unimplemented("only POST"));
+        return Err(Status::unimplemented("only POST"));
     }
-    let path = request.uri().path().to_owned();
-    // Base64 takes a third more, and names take some.
-    let bytes_max = caller.message_bytes_max() * 3 / 2;
-    let Ok(body) = Limited::new(request.into_body(), bytes_max).collect().await else {
-        return refuse(&errors::too_large());
-    };
-    let method = method(&path).unwrap_or_default();
-    let answer = caller.over_http(method, &body.to_bytes()).await;
-    answer.unwrap_or_else(|status| refuse(&status))
-}
-
-/// Answers one object with another.
-pub(crate) async fn one<Q, A, F>(
-    body: &[u8],
-    method: impl FnOnce(Q) -> F,
-) -> Outcome<Response<Body>>
-where
-    Q: DeserializeOwned + Default,
-    A: Serialize,
-    F: Future<Output = Outcome<A>>,
-{
-    let answer = method(read(body)?).await?;
-    object(serde_json::to_vec(&answer))
-}
-
-fn object(answer: serde_json::Result<Vec<u8>>) -> Outcome<Response<Body>> {
-    let answer = answer.map_err(errors::internal)?;
-    Ok(reply(StatusCode::OK, Body::new(Full::new(Bytes::from(answer)))))
-}
-
-/// The object of a body, which may be left out if it says nothing.
-pub(crate) fn read<Q: DeserializeOwned + Default>(body: &[u8]) -> Outcome<Q> {
-    match body {
-        b"" => Ok(Q::default()),
-        body => serde_json::from_slice(body).map_err(|error| malformed(&error)),
+    // Base64 adds a third, and field names add some more.
+    let limit = message_bytes_max(caller) * 3 / 2;
+    let mut body = RequestBody::new(request.into_body(), Arc::clone(permit));
+    match body.fill(caller, limit + 1, Some(deadline())).await?.len() {
+        size if size > limit => Err(caller.reject_size(size, limit, "etcd.max-request-bytes")),
+        size => Ok(body.take(size)),
     }
 }
 
-/// The objects of a body, one behind the other.
-pub(crate) fn all<Q: DeserializeOwned + Send>(
-    body: &[u8],
+/// Reads the object in a request. An empty body stands for the default. The reservation is to be held until the call ends.
+pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
+    caller: &Caller,
+    request: Request<Incoming>,
+    permit: &Arc<CallPermit>,
+) -> Outcome<(Q, Reservation)> {
+    let (body, mut memory) = read_body(caller, request, permit).await?;
+    // Each list item but the first follows a comma.
+    memory.merge(reserve_items(caller, body.iter().filter(|byte| **byte == b',').count())?);
+    let object = if body.is_empty() { Ok(Q::default()) } else { serde_json::from_slice(&body) };
+    Ok((object.map_err(|error| malformed(&error))?, memory))
+}
+
+/// Validates the concatenated objects in a request, and returns a stream that decodes them one at a time.
+pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
+    caller: &Caller,
+    request: Request<Incoming>,
+    permit: &Arc<CallPermit>,
 ) -> Outcome<impl Stream<Item = Outcome<Q>> + Unpin + Send + use<Q>> {
-    let requests = serde_json::Deserializer::from_slice(body).into_iter::<Q>();
-    let requests = requests.map(|request| request.map_err(|error| malformed(&error)));
-    let requests = requests.collect::<Outcome<Vec<Q>>>()?;
-    Ok(stream::iter(requests.into_iter().map(Ok)))
+    let (mut body, mut memory) = read_body(caller, request, permit).await?;
+    Deserializer::from_slice(&body)
+        .into_iter::<Q>()
+        .try_for_each(|it| it.map(drop))
+        .map_err(|error| malformed(&error))?;
+    Ok(stream::iter(std::iter::from_fn(move || {
+        let mut objects = Deserializer::from_slice(&body).into_iter::<Q>();
+        let (object, end) = (objects.next(), objects.byte_offset());
+        body = body.slice(end..);
+        if object.is_none() {
+            drop((std::mem::take(&mut body), std::mem::take(&mut memory)));
+        }
+        Some(object?.map_err(|error| malformed(&error)))
+    })))
 }
 
-/// An object a line, as long as there are answers.
-pub(crate) fn lines<A: Serialize>(
-    answers: impl Stream<Item = Outcome<A>> + Send + 'static,
+/// Returns the response to a unary call.
+pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Outcome<Response<Body>> {
+    let body = match reply.into_json(caller.service().memory())? {
+        Encoded::Whole(data) => Body::new(Full::new(data)),
+        Encoded::Chunks(chunks) => {
+            Body::new(StreamBody::new(stream::iter(chunks.map(|chunk| chunk.map(Frame::data)))))
+        }
+    };
+    Ok(response(StatusCode::OK, body))
+}
+
+/// Returns the response to a streaming call: one object per line, up to the first error.
+pub(crate) fn respond_all<A: Message + Serialize + 'static>(
+    caller: Caller,
+    permit: Arc<CallPermit>,
+    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
 ) -> Response<Body> {
-    let lines = answers.map(|answer| {
-        let line = match answer {
-            Ok(answer) => json!({ "result": answer }),
-            Err(status) => json!({ "error": describe(&status) }),
+    let lines = stream::unfold(Some(meter(caller, permit, responses)), |responses| async {
+        let mut responses = responses?;
+        let (object, memory, rest) = match responses.next().await? {
+            Ok((result, memory)) => (json!({ "result": result }), memory, Some(responses)),
+            Err(status) => (json!({ "error": describe(&status) }), Reservation::default(), None),
         };
-        Ok::<_, Infallible>(Frame::data(Bytes::from(format!("{line}\n"))))
+        Some((
+            Ok::<_, Infallible>(Frame::data(charged(format!("{object}\n").into_bytes(), memory))),
+            rest,
+        ))
     });
-    reply(StatusCode::OK, Body::new(StreamBody::new(lines)))
+    response(StatusCode::OK, Body::new(StreamBody::new(lines)))
 }
 
 fn malformed(error: &serde_json::Error) -> Status {
@@ -103,7 +127,7 @@ fn describe(status: &Status) -> serde_json::Value {
     json!({ "error": text, "code": code, "message": text })
 }
 
-pub(crate) fn refuse(status: &Status) -> Response<Body> {
+pub(crate) fn error_response(status: &Status) -> Response<Body> {
     let http = match status.code() {
         Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
             StatusCode::BAD_REQUEST
@@ -116,12 +140,12 @@ pub(crate) fn refuse(status: &Status) -> Response<Body> {
         Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };
-    reply(http, Body::new(Full::new(Bytes::from(describe(status).to_string()))))
+    response(http, Body::new(Full::new(Bytes::from(describe(status).to_string()))))
 }
 
-fn reply(status: StatusCode, body: Body) -> Response<Body> {
+fn response(status: StatusCode, body: Body) -> Response<Body> {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(JSON));
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
     answer
 }

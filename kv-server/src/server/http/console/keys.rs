@@ -9,35 +9,30 @@ use raft_rpc::{
 };
 use serde_json::{Value, json};
 
-use crate::node::{auth::Pass, dispatch::dispatcher::Router};
-
-/// Reads in the name of whoever looks.
-type Client = (Arc<Router>, Arc<Pass>);
+use crate::node::service::{Op, RequestContext, Service};
 
 const KEYS_MAX: u64 = 50;
-const PATIENCE: Duration = Duration::from_secs(5);
-/// Who asks, in the log of slow requests.
-const WHO: &str = "the page";
+const TIMEOUT: Duration = Duration::from_secs(5);
 /// The longest part of a value that is shown, in bytes.
 const VALUE_BYTES_SHOWN: usize = 512;
 
 /// Keys that begin with `prefix`, from `from` on.
 pub(crate) async fn list(
-    (router, pass): Client,
+    service: &Arc<Service>,
+    ctx: &RequestContext,
     prefix: &[u8],
     from: &[u8],
 ) -> Result<Value, WireError> {
     let start = Bytes::copy_from_slice(prefix.max(from));
     let request = Request::Range(RangeRequest {
-        range: KeyRange { start, end: after_prefix(prefix) },
+        range: KeyRange { start, end: KeyRange::prefix(prefix.to_vec()).end },
         limit: Some(KEYS_MAX),
         reverse: false,
         revision: None,
         projection: Projection::KeyValues,
         consistency: Consistency::Linearizable,
     });
-    let Response::Page { items, more, .. } =
-        router.ask(&WHO.into(), pass, request, PATIENCE).await?
+    let Response::Page { items, more, .. } = service.call(ctx, Op::new(request, TIMEOUT)).await?
     else {
         return Err(WireError::BadInput { reason: "not an answer to a range".to_owned() });
     };
@@ -46,18 +41,19 @@ pub(crate) async fn list(
 }
 
 /// What a key has held, as far as it can still be read.
-pub(crate) async fn history((router, pass): Client, key: &[u8]) -> Result<Value, WireError> {
-    let key = Bytes::copy_from_slice(key);
-    let end = Bytes::from([&key, &b"\0"[..]].concat());
-    let oldest = router.oldest_revision();
+pub(crate) async fn history(
+    service: &Arc<Service>,
+    ctx: &RequestContext,
+    key: &[u8],
+) -> Result<Value, WireError> {
+    let oldest = service.view().applied().oldest_revision;
     let request = Request::Watch(WatchRequest {
-        ranges: vec![KeyRange { start: key, end: Some(end) }],
+        ranges: vec![raft_rpc::only(&Bytes::copy_from_slice(key))],
         after: oldest,
         previous: false,
         wait_ms: 0,
     });
-    let Response::Changes { changes, .. } =
-        router.ask(&WHO.into(), pass, request, PATIENCE).await?
+    let Response::Changes { changes, .. } = service.call(ctx, Op::new(request, TIMEOUT)).await?
     else {
         return Err(WireError::BadInput { reason: "not an answer to a watch".to_owned() });
     };
@@ -91,14 +87,6 @@ fn text(bytes: &[u8]) -> String {
     }
 }
 
-/// The first key after all with this prefix; `None` if there is none.
-fn after_prefix(prefix: &[u8]) -> Option<Bytes> {
-    let last = prefix.iter().rposition(|byte| *byte < u8::MAX)?;
-    let mut end = prefix[..=last].to_vec();
-    end[last] += 1;
-    Some(end.into())
-}
-
 fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
@@ -130,7 +118,5 @@ mod tests {
         for bad in ["a", "zz", "+1", "é1"] {
             assert_eq!(unhex(bad), None, "{bad}");
         }
-        assert_eq!(after_prefix(b"a\xff").as_deref(), Some(&b"b"[..]));
-        assert_eq!(after_prefix(b""), None);
     }
 }

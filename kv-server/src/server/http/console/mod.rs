@@ -17,106 +17,95 @@ use hyper::{
 use kv_state::access::Need;
 use raft_rpc::{Connector, WireError};
 use serde::Serialize;
-use tokio::sync::Mutex;
 
 use crate::{
-    node::{
-        auth::Pass,
-        dispatch::dispatcher::Router,
-        handle::shared::Shared,
-        monitor::{description::describe, status::StatusSource},
+    node::service::{ConnInfo, Operation, RequestContext, Service},
+    server::http::{
+        Answer, JSON, TEXT,
+        console::overview::Overview,
+        credentials::{authenticate, error_response},
+        reply,
     },
-    server::http::{Answer, JSON, TEXT, console::overview::Overview, credentials::refusal, reply},
 };
-
-pub(crate) use crate::node::monitor::summary::{Figures, NodeView};
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
                       frame-ancestors 'none'; base-uri 'none'; form-action 'self'";
 
-/// See the module.
+/// The routes of the web console.
 #[derive(Debug)]
-pub(crate) struct Page {
-    shared: Arc<Shared>,
-    router: Arc<Router>,
-    status: Arc<StatusSource>,
+pub(crate) struct Console {
+    service: Arc<Service>,
     overview: Overview,
 }
 
-impl Page {
-    pub(crate) fn new(
-        (shared, router, status): (Arc<Shared>, Arc<Router>, Arc<StatusSource>),
-        connector: Arc<dyn Connector>,
-    ) -> Self {
-        let last = Mutex::new(None);
-        let overview =
-            Overview { shared: Arc::clone(&shared), status: Arc::clone(&status), connector, last };
-        Self { shared, router, status, overview }
+impl Console {
+    pub(crate) fn new(service: Arc<Service>, connector: Arc<dyn Connector>) -> Self {
+        Self { overview: Overview::new(Arc::clone(&service), connector), service }
     }
 
-    /// `None` if there is nothing at this path.
-    pub(crate) async fn answer(
+    /// Handles a request, or returns `None` if its path is not one of the console.
+    pub(crate) async fn handle(
         &self,
         request: &Request<Incoming>,
-        asked: &BTreeMap<&str, &str>,
-        pass: &Arc<Pass>,
+        conn: &Arc<ConnInfo>,
+        query: &BTreeMap<&str, &str>,
     ) -> Option<Answer> {
         let path = request.uri().path();
-        let mut answer = match path {
+        let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
+        // HTTP/2 has no `Host` header.
+        let host = host.or_else(|| Some(request.uri().authority()?.as_str())).unwrap_or_default();
+        // The static files need no login: they contain the login form.
+        let mut response = match path {
             "/page.css" => reply(StatusCode::OK, "text/css", include_str!("page.css")),
             "/page.js" => reply(StatusCode::OK, "text/javascript", include_str!("page.js")),
-            "/" | "/node.json" | "/cluster.json" | "/keys.json" | "/history.json" => {
-                let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
-                // HTTP/2 has no such header.
-                let host = host.or_else(|| Some(request.uri().authority()?.as_str()));
-                match self.refuse_host(host.unwrap_or_default()) {
+            "/" => self.refuse_host(host).unwrap_or_else(|| {
+                reply(StatusCode::OK, "text/html; charset=utf-8", include_str!("page.html"))
+            }),
+            "/node.json" | "/cluster.json" | "/keys.json" | "/history.json" => {
+                match self.refuse_host(host) {
                     Some(refused) => refused,
-                    None => self.tell(path, asked, pass).await,
+                    None => match authenticate(&self.service, conn, request.headers()).await {
+                        Ok(ctx) => self
+                            .data(&ctx, path, query)
+                            .await
+                            .unwrap_or_else(|error| error_response(&ctx, &error)),
+                        Err(refused) => refused,
+                    },
                 }
             }
             _ => return None,
         };
-        answer.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
-        Some(answer)
+        response.headers_mut().insert(CONTENT_SECURITY_POLICY, HeaderValue::from_static(POLICY));
+        Some(response)
     }
 
-    async fn tell(&self, path: &str, asked: &BTreeMap<&str, &str>, pass: &Arc<Pass>) -> Answer {
-        if ["/node.json", "/cluster.json"].contains(&path)
-            && let Err(error) = pass.check(self.shared.node(), Need::Operate)
-        {
-            return refusal(&error);
-        }
-        let bytes = |name| keys::unhex(asked.get(name).copied().unwrap_or_default());
-        let client = || (Arc::clone(&self.router), Arc::clone(pass));
-        match path {
-            "/node.json" => json(&self.own().await),
-            "/cluster.json" => json(&*self.overview.now().await),
-            "/keys.json" => match (bytes("prefix"), bytes("from")) {
-                (Some(prefix), Some(from)) => found(keys::list(client(), &prefix, &from).await),
-                _ => bad_input(),
-            },
-            "/history.json" => match bytes("key") {
-                Some(key) => found(keys::history(client(), &key).await),
-                None => bad_input(),
-            },
-            _ => {
-                let page = include_str!("page.html");
-                reply(StatusCode::OK, "text/html; charset=utf-8", page)
+    async fn data(
+        &self,
+        ctx: &RequestContext,
+        path: &str,
+        query: &BTreeMap<&str, &str>,
+    ) -> Result<Answer, WireError> {
+        let service = &self.service;
+        let bytes = |name| keys::unhex(query.get(name).copied().unwrap_or_default());
+        Ok(match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
+            ("/node.json", ..) => json(&service.summary(ctx).await?),
+            ("/cluster.json", ..) => {
+                service.authorize(ctx, Operation::Admin, Need::Operate)?;
+                json(&*self.overview.now().await)
             }
-        }
-    }
-
-    async fn own(&self) -> NodeView {
-        let status = self.status.collect().await;
-        let description = describe(&self.shared, &self.status).await;
-        NodeView::new(&self.shared, &status, &description, self.status.disk_free())
+            ("/keys.json", Some((prefix, from)), _) => {
+                json(&keys::list(service, ctx, &prefix, &from).await?)
+            }
+            ("/history.json", _, Some(key)) => json(&keys::history(service, ctx, &key).await?),
+            _ => reply(StatusCode::BAD_REQUEST, TEXT, "keys are given as hexadecimal digits\n"),
+        })
     }
 
     fn refuse_host(&self, host: &str) -> Option<Answer> {
         let name = without_port(host);
-        let cluster = Arc::clone(&self.shared.cluster.borrow());
-        let members = cluster.membership().nodes().values();
-        let other_names = &self.shared.operations.load().http_hosts;
+        let membership = self.service.view().membership();
+        let members = membership.nodes().values();
+        let other_names = &self.service.view().settings().http_hosts;
         let mut members = members.flat_map(|node| [&node.client_addr, &node.peer_addr]);
         let is_own = name.eq_ignore_ascii_case("localhost")
             || name.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
@@ -142,17 +131,6 @@ fn json(value: &impl Serialize) -> Answer {
         Ok(text) => reply(StatusCode::OK, JSON, text),
         Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
     }
-}
-
-fn found(found: Result<serde_json::Value, WireError>) -> Answer {
-    match found {
-        Ok(value) => json(&value),
-        Err(error) => refusal(&error),
-    }
-}
-
-fn bad_input() -> Answer {
-    reply(StatusCode::BAD_REQUEST, TEXT, "keys are given as hexadecimal digits\n")
 }
 
 #[cfg(test)]

@@ -23,10 +23,7 @@ use raft_rpc::{Connector, Inspection};
 use serde::Serialize;
 use tokio::{sync::Mutex, time::timeout};
 
-use crate::node::{
-    handle::shared::Shared,
-    monitor::{inspection::inspect, status::StatusSource, summary::NodeView},
-};
+use crate::node::service::{NodeSummary, Service};
 
 /// How long the members may take to answer.
 const PATIENCE: Duration = Duration::from_millis(800);
@@ -57,7 +54,7 @@ struct Member {
     /// A node of an older release can be up without providing a view.
     is_up: bool,
     /// `None` if it does not answer.
-    view: Option<NodeView>,
+    view: Option<NodeSummary>,
     /// Why not.
     error: String,
     restart: Restart,
@@ -70,16 +67,19 @@ pub(crate) struct Restart {
     reason: String,
 }
 
-/// See the module.
+/// A cache of the state of all members.
 #[derive(Debug)]
 pub(crate) struct Overview {
-    pub(crate) shared: Arc<Shared>,
-    pub(crate) status: Arc<StatusSource>,
-    pub(crate) connector: Arc<dyn Connector>,
-    pub(crate) last: Mutex<Option<(Instant, Arc<ClusterView>)>>,
+    service: Arc<Service>,
+    connector: Arc<dyn Connector>,
+    last: Mutex<Option<(Instant, Arc<ClusterView>)>>,
 }
 
 impl Overview {
+    pub(crate) fn new(service: Arc<Service>, connector: Arc<dyn Connector>) -> Self {
+        Self { service, connector, last: Mutex::new(None) }
+    }
+
     /// Now, or at most a second ago.
     pub(crate) async fn now(&self) -> Arc<ClusterView> {
         let mut last = self.last.lock().await;
@@ -94,10 +94,9 @@ impl Overview {
     }
 
     async fn ask_all(&self) -> ClusterView {
-        let cluster = Arc::clone(&self.shared.cluster.borrow());
-        let members = cluster.membership();
+        let (members, ctx) = (&self.service.view().membership(), &self.service.internal_context());
         let nodes = members.nodes().iter().map(|(id, info)| async move {
-            let inspection = inspect(&self.shared, &self.status, id.get()).await;
+            let inspection = self.service.inspect(ctx, id.get()).await;
             let is_up = matches!(inspection, Inspection::Report(_) | Inspection::Connected { .. });
             let view = match inspection {
                 Inspection::Report(report) => {
@@ -120,10 +119,10 @@ impl Overview {
         let restarts: Vec<Restart> = nodes.iter().map(|node| judge(&nodes, node.id)).collect();
         nodes.iter_mut().zip(restarts).for_each(|(node, restart)| node.restart = restart);
         let views = || nodes.iter().filter_map(|node| node.view.as_ref());
-        let cluster_id = self.shared.hello.cluster.map(|id| id.to_string());
+        let cluster_id = self.service.view().cluster_id().map(|id| id.to_string());
         ClusterView {
             id: cluster_id.unwrap_or_default(),
-            told_by: self.shared.node(),
+            told_by: self.service.view().id().get(),
             leader: leader(&nodes),
             revision: views().map(|view| view.revision).max().unwrap_or_default(),
             to_spare: to_spare(&nodes),
@@ -133,7 +132,7 @@ impl Overview {
     }
 
     /// Fetches the view of a node before release 0.4.0 from its client port.
-    async fn ask(&self, id: NodeId, address: &str) -> io::Result<NodeView> {
+    async fn ask(&self, id: NodeId, address: &str) -> io::Result<NodeSummary> {
         let asked = async {
             let io = self.connector.connect_to(address, Some(id)).await?;
             let (mut sender, connection) =
@@ -141,7 +140,7 @@ impl Overview {
             let mut request = Request::get("/node.json").header(HOST, "localhost");
             // Where others could read along, the certificate says who asks.
             let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
-            if let Some(token) = self.shared.logins.token_of_node().filter(|_| is_local) {
+            if let Some(token) = self.service.node_token().filter(|_| is_local) {
                 request = request.header(AUTHORIZATION, format!("Bearer {token}"));
             }
             let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
@@ -158,7 +157,7 @@ impl Overview {
                     return Err(ended.err().map_or(io::ErrorKind::UnexpectedEof.into(), io::Error::other));
                 }
             };
-            serde_json::from_slice::<NodeView>(&body).map_err(io::Error::other)
+            serde_json::from_slice::<NodeSummary>(&body).map_err(io::Error::other)
         };
         let late = |_late| io::Error::new(io::ErrorKind::TimedOut, "it does not answer in time");
         let view = timeout(PATIENCE, asked).await.map_err(late)??;
@@ -182,7 +181,7 @@ fn quorum_size(nodes: &[Member]) -> usize {
 }
 
 /// Returns whether a quorum is up apart from the nodes that are `excluded`.
-fn has_quorum_without(nodes: &[Member], excluded: impl Fn(&NodeView) -> bool) -> bool {
+fn has_quorum_without(nodes: &[Member], excluded: impl Fn(&NodeSummary) -> bool) -> bool {
     let up = nodes.iter().filter(|node| node.is_voter && node.is_up);
     up.filter(|node| !node.view.as_ref().is_some_and(&excluded)).count() >= quorum_size(nodes)
 }
@@ -231,7 +230,7 @@ fn sound(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member
     let leader = ends.max_by_key(|view| view.last_index);
     let wanted = leader.map_or(0, |it| it.last_index.saturating_sub(it.figures.writes.max(1_000)));
     nodes.iter().filter(move |node| {
-        let is_sound = |view: &NodeView| view.is_sound && view.last_index >= wanted;
+        let is_sound = |view: &NodeSummary| view.is_sound && view.last_index >= wanted;
         node.is_voter && Some(node.id) != without && node.view.as_ref().is_some_and(is_sound)
     })
 }
@@ -265,13 +264,13 @@ mod tests {
             address: String::new(),
             is_voter: true,
             is_up: end.is_some(),
-            view: end.map(|last_index| NodeView {
+            view: end.map(|last_index| NodeSummary {
                 id,
                 last_index,
                 is_sound: true,
                 leader: Some(1),
                 role: if id == 1 { "leader" } else { "follower" }.to_owned(),
-                ..NodeView::default()
+                ..NodeSummary::default()
             }),
             error: String::new(),
             restart: Restart { is_safe: false, reason: String::new() },

@@ -9,8 +9,10 @@ use std::{
 use parking_lot::Mutex;
 use prost::Message as _;
 use raft_rpc::{
-    Change, KeyRange, Response, WireError,
-    etcd::messages::{Event, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse},
+    Change, KeyRange, Reservation, Response, WireError,
+    etcd::messages::{
+        Event, EventType, FilterType, KeyValue, ResponseHeader, WatchCreateRequest, WatchResponse,
+    },
 };
 use tokio::sync::watch;
 
@@ -54,8 +56,8 @@ impl Member {
             id,
             after: 0,
             compacted,
-            tells_puts: !request.filters.contains(&0),
-            tells_deletes: !request.filters.contains(&1),
+            tells_puts: !request.filters.contains(&FilterType::NoPut.into()),
+            tells_deletes: !request.filters.contains(&FilterType::NoDelete.into()),
             tells_progress: request.progress_notify,
             takes_fragments: request.fragment,
             last: Instant::now(),
@@ -63,7 +65,11 @@ impl Member {
     }
 
     fn wants(&self, event: &Event) -> bool {
-        let is_told = if event.kind == 0 { self.tells_puts } else { self.tells_deletes };
+        let is_told = if event.kind == i32::from(EventType::Put) {
+            self.tells_puts
+        } else {
+            self.tells_deletes
+        };
         is_told && revision_of(event) > signed(self.after)
     }
 
@@ -152,7 +158,11 @@ impl Group {
     }
 
     /// Tells all changes, until there is nobody to tell them or nothing more to tell; says whose watches end with that.
-    pub(crate) async fn run(self: Arc<Self>, mut target: watch::Receiver<Target>) -> Vec<i64> {
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        mut target: watch::Receiver<Target>,
+        _memory: Reservation,
+    ) -> Vec<i64> {
         let end = self.tell(&mut target).await;
         self.members.lock().has_ended = true;
         let mut ended = Vec::new();
@@ -177,15 +187,15 @@ impl Group {
     }
 
     async fn tell(&self, target: &mut watch::Receiver<Target>) -> End {
-        let Caller { gateway, pass, .. } = &self.caller;
+        let (service, view) = (self.caller.service(), self.caller.view());
         let mut after = self.members.lock().after;
         loop {
             let released = target.wait_for(|target| after < target.limit()).await;
             let Ok(wanted) = released.map(|target| target.revision) else { return End::Gone };
-            let silence = gateway.shared.operations.load().etcd_progress;
+            let silence = view.settings().etcd_progress;
             let patience = match wanted {
                 wanted if wanted <= after => silence,
-                wanted if wanted <= gateway.shared.gate.applied().revision => Duration::ZERO,
+                wanted if wanted <= view.applied().revision => Duration::ZERO,
                 _ => CATCH_UP,
             };
             let asks = raft_rpc::WatchRequest {
@@ -199,17 +209,19 @@ impl Group {
                     std::future::pending::<()>().await;
                 }
             };
-            let answer = gateway.router.watch_until(asks, patience, pass, retargeted).await;
-            let (revision, changes) = match answer {
-                Ok(Response::Changes { revision, changes }) => (revision, changes),
+            let answer = service.watch(&self.caller.ctx, asks, retargeted).await;
+            let (revision, changes, memory) = match answer {
+                Ok((Response::Changes { revision, changes }, memory)) => {
+                    (revision, changes, memory)
+                }
                 Ok(_) | Err(WireError::ShuttingDown { .. }) => return End::Gone,
                 Err(WireError::Compacted { oldest, .. }) => match self.skip_to(oldest).await {
-                    Ok(true) => (oldest - 1, Vec::new()),
+                    Ok(true) => (oldest - 1, Vec::new(), Reservation::default()),
                     Ok(false) => return End::Compacted(oldest),
                     Err(Gone) => return End::Gone,
                 },
                 Err(error @ (WireError::Denied { .. } | WireError::LoginRefused { .. })) => {
-                    return End::Refused(errors::reason(&self.caller.refusal(&error)));
+                    return End::Refused(errors::reason(&self.caller.status(&error)));
                 }
                 Err(error @ WireError::TooLarge { .. }) => return End::Refused(error.to_string()),
                 Err(_passing) => {
@@ -218,7 +230,7 @@ impl Group {
                 }
             };
             let events = changes.into_iter().map(event).collect();
-            match self.pass_on((events, revision.max(after)), target, silence).await {
+            match self.pass_on((events, revision.max(after)), memory, target, silence).await {
                 Ok(told) => after = told,
                 Err(Gone) => return End::Gone,
             }
@@ -251,6 +263,7 @@ impl Group {
     async fn pass_on(
         &self,
         (mut events, upto): (Vec<Event>, u64),
+        memory: Reservation,
         target: &watch::Receiver<Target>,
         silence: Duration,
     ) -> Result<u64, Gone> {
@@ -272,7 +285,7 @@ impl Group {
             }
         }
         if !to.is_empty() {
-            room.send(Answer::News(News { header, events, to }));
+            room.send(Answer::News(News { header, events, to, memory }));
         }
         Ok(upto)
     }
@@ -289,7 +302,7 @@ enum End {
 
 fn event(change: Change) -> Event {
     let Change { revision, key, now, previous } = change;
-    let kind = i32::from(now.is_none());
+    let kind = i32::from(if now.is_some() { EventType::Put } else { EventType::Delete });
     let kv = match now {
         Some(now) => now.into(),
         None => KeyValue { key, mod_revision: signed(revision), ..KeyValue::default() },
@@ -306,13 +319,15 @@ pub(crate) struct News {
     header: Option<ResponseHeader>,
     events: Vec<Event>,
     to: Vec<Member>,
+    memory: Reservation,
 }
 
 impl News {
     /// What each is told. It is made only when it is taken: for all at once there may be no memory.
     pub(crate) fn answers(self) -> impl Iterator<Item = WatchResponse> {
-        let Self { header, events, to } = self;
+        let Self { header, events, to, memory } = self;
         to.into_iter().flat_map(move |member| {
+            let _memory = &memory;
             let wanted =
                 events.iter().filter(|event| member.wants(event)).map(|it| member.view(it));
             let parts = match member.takes_fragments {
@@ -371,6 +386,7 @@ mod tests {
         let deletes = WatchCreateRequest { filters: vec![0], ..WatchCreateRequest::default() };
         let news = News {
             header: None,
+            memory: Reservation::default(),
             events: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
             to: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
         };

@@ -13,34 +13,40 @@ use std::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use kv_state::access::{self, Need};
 use raft_rpc::{
-    KeyRange,
+    KeyRange, Reservation, WireError,
     etcd::messages::{ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching},
 };
 use tokio::{
-    sync::{OwnedSemaphorePermit, mpsc},
+    sync::mpsc,
     task::{AbortHandle, JoinSet},
 };
 
-use crate::server::etcd::{
-    Caller, Outcome, errors,
-    kv::range::Keys,
-    services::watch::{
-        group::{Group, Member, News},
-        progress::Progress,
+use crate::{
+    node::service::{MemoryUse, Operation},
+    server::etcd::{
+        caller::{Caller, signed},
+        errors::{self, Outcome},
+        kv::range::Keys,
+        services::watch::{
+            group::{Group, Member, News},
+            progress::Progress,
+        },
     },
-    signed,
 };
 
 /// Answers that wait for a client: each has up to a page of changes, for any number of watches.
 const ANSWERS_MAX: usize = 4;
 
+/// The memory of a watch, and of the task that serves a group of them, as measured and rounded up.
+const MEMBER_BYTES: usize = 256;
+const GROUP_BYTES: usize = 4 << 10;
+
 /// The id of answers that are about no watch.
 const NO_WATCH: i64 = -1;
 
 /// What is sent to the client.
-enum Answer {
+pub(crate) enum Answer {
     One(WatchResponse),
     Error(tonic::Status),
     News(News),
@@ -99,7 +105,7 @@ struct Running {
     served: Served,
     /// It is told what comes after this revision.
     after: u64,
-    _place: OwnedSemaphorePermit,
+    _memory: Reservation,
 }
 
 /// A group and its task.
@@ -111,20 +117,13 @@ struct Served {
 
 impl Watches {
     async fn run(mut self, mut requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin) {
-        let lifecycle = Arc::clone(&self.caller.gateway.shared.lifecycle);
-        let leaderless = self.caller.clone().leaderless();
-        tokio::pin!(leaderless);
+        let mut interrupted = std::pin::pin!(self.caller.clone().interrupted());
         let mut is_open = true;
         loop {
             let request = tokio::select! {
                 biased;
                 () = self.answers.closed() => return,
-                () = lifecycle.winding_down() => {
-                    // Whoever does not read learns it from the end of the connection.
-                    drop(self.answers.try_send(Answer::Error(errors::stopped())));
-                    return;
-                }
-                status = &mut leaderless => {
+                status = &mut interrupted => {
                     drop(send(&self.answers, Answer::Error(status)).await);
                     return;
                 }
@@ -157,7 +156,10 @@ impl Watches {
                     is_open = false;
                     Ok(())
                 }
-                Some(Err(_broken)) => return,
+                Some(Err(status)) => {
+                    drop(send(&self.answers, Answer::Error(status)).await);
+                    return;
+                }
             };
             if answer.is_err() {
                 return;
@@ -170,13 +172,18 @@ impl Watches {
             Ok(accepted) => accepted,
             Err(reason) => return self.refuse(reason).await,
         };
-        if let Err(status) = self.caller.check(Need::Read(access::Keys::Range(&range))) {
-            return self.refuse(&errors::reason(&status)).await;
-        }
-        let Ok(place) = Arc::clone(&self.caller.gateway.watches).try_acquire_owned() else {
-            return self.refuse("etcdserver: too many watches").await;
+        let native = raft_rpc::WatchRequest {
+            ranges: vec![range.clone()],
+            after: 0,
+            previous: request.prev_kv,
+            wait_ms: 0,
         };
-        let oldest = self.caller.gateway.router.oldest_revision();
+        let memory =
+            match self.caller.service().admit_watch(&self.caller.ctx, &native, MEMBER_BYTES) {
+                Ok(memory) => memory,
+                Err(error) => return self.refuse_with(&error).await,
+            };
+        let oldest = self.caller.view().applied().oldest_revision;
         let (member, now) = (Member::new(id, &request, oldest), self.caller.revision());
         let after = match request.start_revision {
             0 => None,
@@ -197,6 +204,18 @@ impl Watches {
         let served = match self.live.get(&keys).filter(|_| !is_compacted).filter(joins) {
             Some(served) => served.clone(),
             None => {
+                let group_memory = match self
+                    .caller
+                    .service()
+                    .memory()
+                    .try_reserve(MemoryUse::Streams, GROUP_BYTES)
+                {
+                    Ok(memory) => memory,
+                    Err(error) => {
+                        self.caller.service().reject(&self.caller.ctx, Operation::Watch, &error);
+                        return self.refuse_with(&error).await;
+                    }
+                };
                 send(&self.answers, created(now)).await?;
                 if is_compacted {
                     return send(&self.answers, Answer::One(compacted(id, oldest))).await;
@@ -205,7 +224,7 @@ impl Watches {
                 let parts = (self.caller.clone(), self.answers.clone());
                 let group = Group::new(parts, keys.clone(), member, (after, now));
                 let target = self.progress.target.subscribe();
-                let task = self.tasks.spawn(Arc::clone(&group).run(target));
+                let task = self.tasks.spawn(Arc::clone(&group).run(target, group_memory));
                 let served = Served { group, task };
                 if after >= now {
                     self.live.insert(keys, served.clone());
@@ -213,8 +232,17 @@ impl Watches {
                 served
             }
         };
-        self.running.insert(id, Running { served, after: after.unwrap_or(now), _place: place });
+        self.running.insert(id, Running { served, after: after.unwrap_or(now), _memory: memory });
         Ok(())
+    }
+
+    async fn refuse_with(&mut self, error: &WireError) -> Result<(), Gone> {
+        match error {
+            WireError::Overloaded { .. } => {
+                self.refuse("etcdserver: too many watches for `limits.client-memory`").await
+            }
+            error => self.refuse(&errors::reason(&self.caller.status(error))).await,
+        }
     }
 
     async fn refuse(&mut self, reason: &str) -> Result<(), Gone> {

@@ -1,53 +1,55 @@
 //! [`Control`]: what the process around a node asks it and tells it, from any thread and without waiting.
 
-use std::{
-    io,
-    sync::{Arc, atomic::Ordering},
-};
+use std::{io, sync::Arc};
 
-use raft_core::{Micros, RoleKind};
+use raft_core::RoleKind;
 use tokio::sync::oneshot;
 
-use crate::{
-    config::{OperationsConfig, ServerConfig},
-    node::{
-        base::inbox::{Class, Load},
-        driver::snapshots::Pace,
-        handle::shared::{Shared, Work},
-        monitor::health::HANGS_AFTER,
+use crate::node::{
+    auth::Auth,
+    base::{
+        inbox::{Class, Load},
+        local::LocalNode,
     },
+    config::{operations::OperationsConfig, server::ServerConfig},
+    driver::snapshots::Pace,
+    handle::{ConsensusHandle, work::Work},
+    monitor::health::HANGS_AFTER,
+    telemetry::Telemetry,
 };
 
 /// See the module. It keeps the data directory open, so it has to be dropped before the node can start again.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Control {
-    pub(crate) shared: Arc<Shared>,
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) auth: Arc<Auth>,
     pub(crate) pace: Arc<Pace>,
 }
 
 impl Control {
     /// Asks the node to stop.
     pub(crate) fn stop(&self) {
-        self.shared.lifecycle.stop();
+        self.local.lifecycle.stop();
     }
 
     /// Whether consensus has taken turns lately. To be asked every second or so: it is woken for the next time.
     pub(crate) fn is_live(&self) -> bool {
-        let last = Micros(self.shared.last_turn.load(Ordering::Relaxed));
-        let silent = self.shared.clock.now().since(last);
+        let silent = self.consensus.idle_for();
         let (sender, _nobody_waits) = oneshot::channel();
         let load = Load { items: 1, bytes: 0 };
         // A full queue wakes it as well.
-        drop(self.shared.inbox.offer(Class::Client, load, Work::Status(sender)));
+        drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
         silent < HANGS_AFTER
     }
 
     /// What the node does, in a few words.
     pub(crate) fn activity(&self) -> String {
-        if self.shared.lifecycle.is_stopping() {
+        if self.local.lifecycle.is_stopping() {
             return "stopping".to_owned();
         }
-        let known = *self.shared.leadership.borrow();
+        let known = self.consensus.role();
         match (known.role, known.leader) {
             (RoleKind::Leader, _) => format!("leads since term {}", known.term),
             (_, Some(leader)) => format!("follows node {leader}"),
@@ -64,11 +66,11 @@ impl Control {
         config: &ServerConfig,
         operations: &OperationsConfig,
     ) -> io::Result<()> {
-        self.shared.audit.write_to(operations.audit_file.as_deref(), operations.audit_writes)?;
+        self.telemetry.audit.write_to(operations.audit_file.as_deref(), operations.audit_writes)?;
         self.pace.change(config.storage.snapshot_bytes_a_second);
-        self.shared.operations.store(Arc::new(operations.clone()));
+        self.local.settings.store(Arc::new(operations.clone()));
         // Connections that the new settings do not allow are closed.
-        self.shared.access_epoch.send_modify(|_same| {});
+        self.auth.epoch.send_modify(|_same| {});
         Ok(())
     }
 }

@@ -1,0 +1,38 @@
+//! [`ReadRequest`]: everything that is served from the applied state.
+
+use std::sync::Arc;
+
+use kv_state::HistoryPin;
+use raft_rpc::{Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest};
+
+/// A read of either kind.
+#[derive(Clone, Debug)]
+pub(crate) enum ReadRequest {
+    /// Of operations that only read.
+    Transaction(Arc<OrderedTransaction>, Consistency),
+    /// One key.
+    Get(GetRequest),
+    /// A range.
+    Range(RangeRequest),
+    /// The members of the cluster.
+    Members,
+    /// Users and roles.
+    Access,
+    /// The same with password hashes.
+    AccessBackup,
+    /// Watch events, and the history that is pinned for them.
+    Changes(WatchRequest, Option<HistoryPin>),
+}
+
+impl ReadRequest {
+    pub(crate) const fn consistency(&self) -> Consistency {
+        match self {
+            Self::Get(GetRequest { consistency, .. })
+            | Self::Range(RangeRequest { consistency, .. })
+            | Self::Transaction(_, consistency) => *consistency,
+            Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
+            // A watch request carries its own position.
+            Self::Changes(..) => Consistency::Stale { max_age_ms: None },
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! The checks that a peer must pass in the handshake.
+
+use kv_replica::{PeerPins, PeerRefused};
+use kv_state::level::Level;
+use raft_core::NodeId;
+use raft_rpc::{Hello, Levels, Refusal, Refused};
+
+use super::ClusterHandle;
+
+/// Whether `node` may take part: it was not removed, it can apply what the log may hold, and its storage is the one
+/// that the membership names, or else the one pinned. The first time this writes and syncs a small file, so it runs where
+/// blocking is allowed.
+///
+/// # Errors
+/// The pin cannot be stored.
+pub(crate) async fn check_peer(
+    handle: &ClusterHandle,
+    pins: &PeerPins,
+    node: NodeId,
+    theirs: &Hello,
+) -> Result<Result<(), Refused>, PeerRefused> {
+    let shown = theirs.storage.map_or(0, |storage| storage.0);
+    let cluster = handle.current();
+    if let Err(refusal) = cluster.check_removed(node) {
+        return Ok(Err(refusal.into()));
+    }
+    if let Err(refused) = check_level(node, theirs, *handle.consensus.level.borrow()) {
+        return Ok(Err(refused));
+    }
+    match cluster.storage_id(node) {
+        // The pin no longer matters: another node may have been the first to use this id.
+        Some(expected) if expected == shown => return Ok(Ok(())),
+        Some(expected) => return Ok(Err(Refusal::Storage { found: shown, expected }.into())),
+        None => {}
+    }
+    let (pins, is_member) = (pins.clone(), cluster.membership().nodes().contains_key(&node));
+    let checked = tokio::task::spawn_blocking(move || match is_member {
+        true => pins.check_peer(node, shown),
+        false => pins.check_stranger(node, shown),
+    });
+    let checked = checked.await;
+    match checked {
+        Ok(Ok(())) => Ok(Ok(())),
+        Ok(Err(PeerRefused::OtherStorage { shown, pinned, .. })) => {
+            Ok(Err(Refusal::Storage { found: shown, expected: pinned }.into()))
+        }
+        Ok(Err(error @ PeerRefused::File(_))) => Err(error),
+        Err(_panicked_or_stopping) => Ok(Err(Refusal::Stopping.into())),
+    }
+}
+
+/// Whether `node`, which says `theirs`, can apply what the log may hold where `in_force` is the level.
+fn check_level(node: NodeId, theirs: &Hello, in_force: Level) -> Result<(), Refused> {
+    if theirs.levels.unwrap_or(Levels::UNNAMED).highest >= in_force.get() {
+        return Ok(());
+    }
+    // Release 0.1.0 shows its users the versions; later ones the advice.
+    let (found, supported) = (theirs.versions.highest, in_force.protocol_version());
+    Err(Refused {
+        refusal: Refusal::Version { found: found.into(), supported: supported.into() },
+        advice: Some(format!(
+            "this cluster is at level {in_force}: install release {} or newer on node {node}",
+            in_force.release()
+        )),
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use kv_state::level;
+    use raft_rpc::{ClusterId, Purpose, StorageId, Versions};
+
+    use super::*;
+
+    #[test]
+    fn a_peer_that_does_not_know_the_level_is_refused_in_words_that_its_release_can_show() {
+        let node = NodeId::new(3).unwrap();
+        let new = Hello::of_node(node, ClusterId(1), 0, StorageId(3), Purpose::Raft);
+        let new = Hello { levels: Some(level::told(Level::TWO, Level::ONE)), ..new };
+        let old = Hello { versions: Versions::UNNAMED, levels: None, ..new.clone() };
+        assert_eq!(check_level(node, &old, Level::ONE), Ok(()));
+        assert_eq!(check_level(node, &new, Level::TWO), Ok(()));
+        let refused = check_level(node, &old, Level::TWO).unwrap_err();
+        assert_eq!(refused.refusal.to_string(), "speaks protocol version 6, supported is 7");
+        assert_eq!(
+            refused.to_string(),
+            "this cluster is at level 2: install release 0.2.0 or newer on node 3"
+        );
+    }
+}

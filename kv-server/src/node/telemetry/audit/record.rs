@@ -1,0 +1,156 @@
+//! The JSON form of audit records. `docs/access.md` lists the fields.
+
+use std::time::SystemTime;
+
+use kv_state::audit::{Action, AppliedCommand, AuditOutcome, WriteSummary};
+use raft_rpc::{AccessChange, AdminRequest, KeyRange, MemberChange, Permission};
+use serde_json::{Map, Value, json};
+
+/// One line of the audit log.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Record(Map<String, Value>);
+
+impl Record {
+    pub(crate) fn new(action: &str, user: &str, from: &str, outcome: &str) -> Self {
+        Self::action(action).with("user", user).with("from", from).with("outcome", outcome)
+    }
+
+    /// Creates a record that has only its action so far.
+    pub(crate) fn action(action: &str) -> Self {
+        Self::default().with("action", action)
+    }
+
+    pub(crate) fn with(mut self, field: &str, value: impl Into<Value>) -> Self {
+        self.0.insert(field.to_owned(), value.into());
+        self
+    }
+
+    /// Describes an administrative request, unless it is one that is not audited.
+    pub(crate) fn admin(request: &AdminRequest) -> Option<Self> {
+        Some(match request {
+            AdminRequest::ChangeMembers { changes } => Self::action("change_members")
+                .with("changes", Value::from_iter(changes.iter().map(member_change))),
+            AdminRequest::TransferLeader { to, .. } => {
+                Self::action("transfer_leader").with("to", *to)
+            }
+            AdminRequest::RaiseLevel { to } => Self::action("raise_level").with("to", *to),
+            AdminRequest::AccessBackup => Self::action("export_users"),
+            AdminRequest::Members
+            | AdminRequest::KeepAlive { .. }
+            | AdminRequest::Leases
+            | AdminRequest::Access
+            | AdminRequest::Inspect { .. }
+            | AdminRequest::AnnounceMisaddressed { .. } => return None,
+        })
+    }
+
+    pub(super) fn applied(command: AppliedCommand) -> Self {
+        let AppliedCommand { index, user, origin, action, revision, outcome } = command;
+        let record = match &action {
+            Action::Access(change) => Self::access_change(change),
+            Action::Write(summary) => Self::write(summary),
+        };
+        let outcome = match outcome {
+            AuditOutcome::Applied => "ok".to_owned(),
+            AuditOutcome::ConditionFailed => "the condition failed".to_owned(),
+            AuditOutcome::Rejected(reason) => reason,
+        };
+        let mut record = record.with("index", index).with("user", user).with("outcome", outcome);
+        record.0.extend(revision.map(|revision| ("revision".to_owned(), revision.into())));
+        match origin {
+            Some(origin) => record.with("from", origin.address).with("protocol", origin.protocol),
+            None => record.with("from", "the log"),
+        }
+    }
+
+    fn write(summary: &WriteSummary) -> Self {
+        let WriteSummary { kind, put, deleted, deleted_ranges, deleted_count, lease } = summary;
+        let keys = || put.iter().chain(deleted).map(|key| text(key));
+        let first = keys().chain(deleted_ranges.iter().map(|range| text(&range.start))).next();
+        let optional = [
+            ("key", first.map(Value::from)),
+            (
+                "ranges",
+                (!deleted_ranges.is_empty()).then(|| deleted_ranges.iter().map(range).collect()),
+            ),
+            ("deleted", (*deleted_count > 0).then(|| json!(deleted_count))),
+            // As text, since many JSON readers round numbers above 2^53.
+            ("lease", lease.map(|lease| lease.to_string().into())),
+        ];
+        let record = Self::action(kind).with("keys", Value::from_iter(keys()));
+        let present = optional.into_iter().filter_map(|(field, value)| Some((field, value?)));
+        present.fold(record, |record, (field, value)| record.with(field, value))
+    }
+
+    fn access_change(change: &AccessChange) -> Self {
+        let of_user = |action, user: &str| Self::action(action).with("target_user", user);
+        let of_role = |action, role: &str| Self::action(action).with("role", role);
+        match change {
+            AccessChange::AddUser { user, .. } => of_user("add_user", user),
+            AccessChange::RemoveUser { user } => of_user("remove_user", user),
+            AccessChange::SetSecret { user, .. } => of_user("set_secret", user),
+            AccessChange::SignOut { user } => of_user("sign_out", user),
+            AccessChange::Grant { user, role } => of_user("grant_role", user).with("role", &**role),
+            AccessChange::Revoke { user, role } => {
+                of_user("revoke_role", user).with("role", &**role)
+            }
+            AccessChange::AddRole { role } => of_role("add_role", role),
+            AccessChange::RemoveRole { role } => of_role("remove_role", role),
+            AccessChange::Allow { role, permission } => {
+                of_role("allow", role).permission(permission)
+            }
+            AccessChange::Deny { role, permission } => of_role("deny", role).permission(permission),
+            AccessChange::Enable { .. } => Self::action("enable_auth"),
+            AccessChange::Disable => Self::action("disable_auth"),
+            AccessChange::RequireTls(is_required) => {
+                Self::action("require_tls").with("required", *is_required)
+            }
+            AccessChange::InitTokenKey { .. } | AccessChange::RotateTokenKey { .. } => {
+                Self::action("rotate_token_key")
+            }
+            AccessChange::Restore { .. } => Self::action("restore_users"),
+        }
+    }
+
+    fn permission(self, permission: &Permission) -> Self {
+        match permission {
+            Permission::Read(keys) => self.with("permission", "read").with("ranges", [range(keys)]),
+            Permission::Write(keys) => {
+                self.with("permission", "write").with("ranges", [range(keys)])
+            }
+            Permission::Operate => self.with("permission", "operate"),
+            Permission::Admin => self.with("permission", "admin"),
+        }
+    }
+
+    pub(super) fn into_line(self, node: u64) -> String {
+        let time = humantime::format_rfc3339_millis(SystemTime::now()).to_string();
+        format!("{}\n", Value::Object(self.with("time", time).with("node", node).0))
+    }
+}
+
+fn member_change(change: &MemberChange) -> Value {
+    match change {
+        MemberChange::Add { peer_addr, client_addr } => {
+            json!({ "change": "add", "peer_addr": peer_addr, "client_addr": client_addr })
+        }
+        MemberChange::Move { id, peer_addr, client_addr } => {
+            json!({ "change": "move", "id": id, "peer_addr": peer_addr, "client_addr": client_addr })
+        }
+        MemberChange::Promote { id } => json!({ "change": "promote", "id": id }),
+        MemberChange::Demote { id } => json!({ "change": "demote", "id": id }),
+        MemberChange::Remove { id } => json!({ "change": "remove", "id": id }),
+        MemberChange::Replace { remove, promote } => {
+            json!({ "change": "replace", "remove": remove, "promote": promote })
+        }
+    }
+}
+
+fn range(range: &KeyRange) -> Value {
+    json!({ "start": text(&range.start), "end": range.end.as_deref().map(text) })
+}
+
+/// Returns a key as text, with escapes if it is not UTF-8.
+fn text(key: &[u8]) -> String {
+    std::str::from_utf8(key).map_or_else(|_| key.escape_ascii().to_string(), str::to_owned)
+}

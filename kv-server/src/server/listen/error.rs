@@ -1,0 +1,74 @@
+//! [`ConnectionError`], and how it is logged and counted.
+
+use std::io;
+
+use kv_replica::PeerRefused;
+use raft_rpc::{FrameError, HandshakeError, Refusal, Refused};
+
+/// Why a connection ended before its time.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ConnectionError {
+    #[error(transparent)]
+    Socket(#[from] io::Error),
+    #[error(transparent)]
+    Handshake(#[from] HandshakeError),
+    #[error(transparent)]
+    Frame(#[from] FrameError),
+    #[error(transparent)]
+    Http(#[from] hyper::Error),
+    #[error("closed to make room for others: it had not said yet who it is")]
+    Silent,
+    #[error("the storage id of a peer cannot be kept: {0}")]
+    Pins(PeerRefused),
+}
+
+impl ConnectionError {
+    /// Equal for all errors that are logged only once; `None` for an everyday one: the other side has closed the
+    /// connection.
+    pub(crate) fn kind<'a>(&self, reason: &'a str) -> Option<&'a str> {
+        match self {
+            Self::Socket(_)
+            | Self::Http(_)
+            | Self::Frame(FrameError::Io(_))
+            | Self::Handshake(HandshakeError::Io(_)) => None,
+            Self::Frame(FrameError::TooLong { .. })
+            | Self::Handshake(HandshakeError::TooLong { .. }) => Some("too long"),
+            Self::Frame(FrameError::Malformed { .. })
+            | Self::Handshake(
+                HandshakeError::NotThisProtocol { .. } | HandshakeError::Item { .. },
+            ) => Some("malformed"),
+            Self::Frame(FrameError::DoesNotFit { .. } | FrameError::TooNew { .. })
+            | Self::Handshake(
+                HandshakeError::Timeout
+                | HandshakeError::Closed
+                | HandshakeError::Short { .. }
+                | HandshakeError::Header { .. }
+                | HandshakeError::NoCommonVersion(_)
+                | HandshakeError::Purpose { .. }
+                | HandshakeError::Refused(_),
+            )
+            | Self::Pins(_) => Some(reason),
+            Self::Silent => Some("silent"),
+        }
+    }
+
+    /// Of how many kinds there are few, for metrics.
+    pub(crate) const fn label(&self) -> &'static str {
+        match self {
+            Self::Socket(_)
+            | Self::Http(_)
+            | Self::Frame(FrameError::Io(_))
+            | Self::Handshake(HandshakeError::Io(_) | HandshakeError::Closed) => "broken",
+            Self::Silent | Self::Handshake(HandshakeError::Timeout) => "silent",
+            Self::Handshake(HandshakeError::Refused(Refused {
+                refusal: Refusal::Busy { .. },
+                ..
+            })) => "full",
+            Self::Handshake(HandshakeError::Refused(_) | HandshakeError::NoCommonVersion(_)) => {
+                "refused"
+            }
+            Self::Frame(_) | Self::Handshake(_) => "malformed",
+            Self::Pins(_) => "storage",
+        }
+    }
+}
