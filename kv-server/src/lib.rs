@@ -10,7 +10,6 @@ pub mod config;
 #[cfg(feature = "embed")]
 mod embed;
 mod layers;
-mod node;
 #[cfg(feature = "testing")]
 #[doc(hidden)]
 pub mod require;

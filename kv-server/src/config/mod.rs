@@ -30,10 +30,10 @@ pub mod setting;
 pub mod units;
 pub mod variables;
 
-pub(crate) use crate::node::config::operations::LiveOperations;
-pub use crate::node::config::operations::{OperationsConfig, TlsConfig};
-pub use crate::node::config::server::{RaftSettings, ServerConfig};
 pub use given::{ConfigError, Given, Origin};
+pub(crate) use kv_node::config::operations::LiveOperations;
+pub use kv_node::config::operations::{OperationsConfig, TlsConfig};
+pub use kv_node::config::server::{RaftSettings, ServerConfig};
 pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
 pub(crate) use resolve::needing_restart;

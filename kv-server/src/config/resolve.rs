@@ -103,7 +103,8 @@ pub fn resolve_all(
     let log = LogConfig { filter_origin: origins.remove("log.filter"), ..draft.log.clone() };
     let has_tls = !draft.tls.cert.as_os_str().is_empty();
     let tls = has_tls.then(|| draft.tls.clone());
-    let operations = OperationsConfig { tls, ..draft.operations.clone() };
+    let mut operations = draft.operations.clone();
+    operations.tls = tls;
     Ok((Resolved { server: finish(draft), log, missing: absent }, operations))
 }
 

@@ -8,6 +8,7 @@ use std::{
     collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, path::PathBuf, time::Duration,
 };
 
+use kv_node::config::server::NETWORK_THREADS;
 use kv_state::{
     OPERATIONS_MAX,
     level::Level,
@@ -20,7 +21,6 @@ use super::{
     TlsConfig, cluster,
     units::{parse_duration, parse_size, show_duration, show_size},
 };
-use crate::node::config::server::NETWORK_THREADS;
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -52,6 +52,9 @@ pub(super) struct Draft {
 
 impl Default for Draft {
     fn default() -> Self {
+        let mut operations = OperationsConfig::default();
+        // An embedded node has none, since its owner is in the same process.
+        operations.admin_socket = Some(PathBuf::from("admin.sock"));
         Self {
             node_id: None,
             data_dir: None,
@@ -66,11 +69,7 @@ impl Default for Draft {
             history: HistoryConfig::default(),
             storage: StorageSettings::default(),
             log: LogConfig::default(),
-            // A node that is embedded has none: its owner is within the process.
-            operations: OperationsConfig {
-                admin_socket: Some(PathBuf::from("admin.sock")),
-                ..OperationsConfig::default()
-            },
+            operations,
             tls: TlsConfig::default(),
         }
     }

@@ -9,8 +9,6 @@
 //!
 //! Nothing here is global to the process (no signal handler, logger or panic hook), so several nodes can run in one.
 
-#[cfg(feature = "etcd")]
-mod etcd;
 mod http;
 mod listen;
 mod native;
@@ -19,20 +17,19 @@ mod start;
 
 use std::{fmt, net::SocketAddr, sync::Arc, time::Duration};
 
+use kv_node::{base::lifecycle::Lifecycle, start::Node};
 use kv_replica::{Progress, StartReport};
 use kv_state::level::Level;
 use lsm_store::vfs::{RealVfs, Vfs};
 use raft_rpc::{Connector, InProcessConnector, TcpConnector};
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
+use crate::config::{OperationsConfig, ServerConfig};
+
 pub(crate) use self::start::keep_private;
 pub use self::{listen::sockets::Listeners, start::StartError};
-pub(crate) use crate::node::control::Control;
-pub use crate::node::{auth::UserPass, base::lifecycle::ServerFailure};
-use crate::{
-    config::{OperationsConfig, ServerConfig},
-    node::{base::lifecycle::Lifecycle, start::Node},
-};
+pub(crate) use kv_node::control::Control;
+pub use kv_node::{auth::UserPass, base::lifecycle::ServerFailure};
 
 /// The time that connections get to finish their requests at shutdown.
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);

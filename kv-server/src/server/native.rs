@@ -3,14 +3,13 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
+use kv_node::service::{Format, Operation, RequestContext, Service, overloaded};
 use kv_state::{jobs::Answer, response_size::fit_frame};
 use raft_rpc::{
     Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest,
     WireError,
 };
 use tarpc::context::Context;
-
-use crate::node::service::{Format, Operation, RequestContext, Service, overloaded};
 
 /// One native connection. tarpc clones it for each request.
 #[derive(Clone)]

@@ -13,6 +13,11 @@ use std::{
 };
 
 use arc_swap::ArcSwap;
+use kv_node::{
+    cluster::tls::NodeTls,
+    config::server::FrameLimits,
+    start::{Environment, Node, NodeError},
+};
 use kv_replica::{
     OpenError, Progress,
     fd_budget::{HTTP_MAX, Shares},
@@ -26,11 +31,6 @@ use crate::{
     config::{
         LiveOperations, OperationsConfig, ServerConfig,
         units::{show_duration, show_size},
-    },
-    node::{
-        cluster::tls::NodeTls,
-        config::server::FrameLimits,
-        start::{Environment, Node, NodeError},
     },
     server::{
         Server,

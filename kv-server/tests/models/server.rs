@@ -1,9 +1,9 @@
 //! The sources under test, and what stands for the locks and the clock that they import.
 
 #[expect(dead_code, reason = "unit tests ask whether the thread sleeps")]
-#[path = "../../src/node/base/consensus_queue.rs"]
+#[path = "../../../crates/kv-node/src/base/consensus_queue.rs"]
 pub(crate) mod consensus_queue;
-#[path = "../../src/node/base/inbox.rs"]
+#[path = "../../../crates/kv-node/src/base/inbox.rs"]
 pub(crate) mod inbox;
 
 pub(crate) mod sync {

@@ -3,6 +3,7 @@
 mod clients;
 mod cluster;
 mod compaction;
+mod differential;
 mod ends;
 mod etcd;
 mod etcd_watches;

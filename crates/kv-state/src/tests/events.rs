@@ -170,14 +170,13 @@ fn watch_starts_at_an_unreplayed_compaction() {
 #[test]
 fn historical_read_in_a_write_survives_compaction_in_its_batch() {
     let read = OrderedRead {
-        range: kv_types::only(&"a".into()),
+        range: only(&"a".into()),
         revision: Some(2),
         limit: None,
         reverse: false,
         projection: Projection::KeyValues,
     };
-    let then =
-        vec![OrderedOperation::Read(read), OrderedOperation::Delete(kv_types::only(&"a".into()))];
+    let then = vec![OrderedOperation::Read(read), OrderedOperation::Delete(only(&"a".into()))];
     let transaction = OrderedTransaction { when: Vec::new(), then, otherwise: Vec::new() };
     let compact = untagged(WriteOperation::Compact { revision: 4 });
     let log = [put("a"), put("a"), untagged(WriteOperation::Ordered(transaction)), compact];

@@ -9,13 +9,11 @@ use hyper::{
     body::Incoming,
     header::{AUTHORIZATION, CONTENT_TYPE, COOKIE, HeaderValue, SET_COOKIE},
 };
+use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
 use raft_rpc::{Login, WireError};
 use serde::Deserialize;
 
-use crate::{
-    node::service::{ConnInfo, Protocol, RequestContext, Service},
-    server::http::{Answer, JSON, TEXT, reply},
-};
+use crate::server::http::{Answer, JSON, TEXT, reply};
 
 const COOKIE_NAME: &str = "kv-token";
 /// The longest body of a login.

@@ -19,27 +19,25 @@ use hyper::{
     body::Incoming,
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
+use kv_node::{
+    service::{ConnInfo, ETCD_VERSION, Format, Service, Transport, Verdict},
+    start::Node,
+    telemetry::plaintext::{Plain, PlainText, Who},
+};
 use kv_state::level::RELEASE;
 use raft_rpc::Io;
 use tokio::sync::Notify;
 
-use crate::{
-    node::{
-        service::{ConnInfo, ETCD_VERSION, Format, Service, Transport, Verdict},
-        start::Node,
-        telemetry::plaintext::{Plain, PlainText, Who},
+use crate::server::{
+    http::{
+        console::Console,
+        credentials::{authenticate, error_response},
     },
-    server::{
-        http::{
-            console::Console,
-            credentials::{authenticate, error_response},
-        },
-        net::http_connection,
-    },
+    net::http_connection,
 };
 
 #[cfg(feature = "etcd")]
-use crate::server::etcd::{self, Gateway};
+use etcd_gateway::{Body, Connection, Gateway};
 
 /// How long the head of a probe's request may take to arrive, and how long its connection may idle.
 pub(crate) const HEAD_TIME: Duration = Duration::from_secs(5);
@@ -79,7 +77,7 @@ pub(crate) struct HttpClient {
     plaintext: OnceLock<Plain>,
     called_etcd: Notify,
     #[cfg(feature = "etcd")]
-    etcd: Arc<etcd::Connection>,
+    etcd: Arc<Connection>,
 }
 
 impl HttpClient {
@@ -94,7 +92,7 @@ impl HttpClient {
         let conn = service.connect(address, transport);
         Self {
             #[cfg(feature = "etcd")]
-            etcd: etcd::Connection::new(Arc::clone(&conn)),
+            etcd: Connection::new(Arc::clone(&conn)),
             conn,
             trust,
             plaintext_from,
@@ -174,7 +172,7 @@ impl HttpService {
             let (this, client) = (Arc::clone(&self), Arc::clone(&client));
             let response = async move { this.handle(request, &client).await };
             #[cfg(feature = "etcd")]
-            let response = response.map(|response| response.map(etcd::Body::new));
+            let response = response.map(|response| response.map(Body::new));
             response.boxed()
         };
         // No timeout for the request head, since etcd's clients may be idle between requests.

@@ -2,6 +2,12 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
+use kv_node::{
+    cluster::tls::NodeTls,
+    peer::PeerPort,
+    service::{MemoryUse, Protocol, Service, Transport},
+    telemetry::{Telemetry, plaintext::Who},
+};
 use raft_rpc::{
     FrameError, HandshakeError, Hello, InProcessListener, Io, Kv as _, Port, Purpose, Refusal,
     Refused, handshake, kv_transport_within, serve, tcp_io, tls::Holder,
@@ -12,22 +18,14 @@ use tokio::{
     time::sleep,
 };
 
-use crate::{
-    node::{
-        cluster::tls::NodeTls,
-        peer::PeerPort,
-        service::{MemoryUse, Protocol, Service, Transport},
-        telemetry::{Telemetry, plaintext::Who},
-    },
-    server::{
-        http::{self, HttpService, Trust},
-        listen::error::ConnectionError,
-        native::NativeConnection,
-        net::{
-            connection_limit::Places,
-            handshake_limit::{Stranger, Strangers},
-            prefixed_io::replay,
-        },
+use crate::server::{
+    http::{self, HttpService, Trust},
+    listen::error::ConnectionError,
+    native::NativeConnection,
+    net::{
+        connection_limit::Places,
+        handshake_limit::{Stranger, Strangers},
+        prefixed_io::replay,
     },
 };
 

@@ -6,6 +6,7 @@
 use std::{io, net::TcpListener, sync::Arc};
 
 use hyper::{Method, StatusCode};
+use kv_node::cluster::tls::NodeTls;
 use kv_replica::Progress;
 use raft_rpc::{Hello, Port, Refusal, Refused, handshake, tcp_io};
 use tokio::{
@@ -15,12 +16,9 @@ use tokio::{
     time::timeout,
 };
 
-use crate::{
-    node::cluster::tls::NodeTls,
-    server::{
-        http::{self, etcd_health, refuse_method, reply, version},
-        net::{http_connection, prefixed_io::replay},
-    },
+use crate::server::{
+    http::{self, etcd_health, refuse_method, reply, version},
+    net::{http_connection, prefixed_io::replay},
 };
 
 /// Connections at once; the others wait in the queue of the port.

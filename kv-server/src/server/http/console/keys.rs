@@ -3,13 +3,12 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
+use kv_node::service::{Op, RequestContext, Service};
 use raft_rpc::{
     Consistency, KeyRange, KeyValue, Projection, RangeRequest, Request, Response, WatchRequest,
     WireError,
 };
 use serde_json::{Value, json};
-
-use crate::node::service::{Op, RequestContext, Service};
 
 const KEYS_MAX: u64 = 50;
 const TIMEOUT: Duration = Duration::from_secs(5);

@@ -14,18 +14,16 @@ use hyper::{
     body::Incoming,
     header::{CONTENT_SECURITY_POLICY, HOST, HeaderValue},
 };
+use kv_node::service::{ConnInfo, Operation, RequestContext, Service};
 use kv_state::access::Need;
 use raft_rpc::{Connector, WireError};
 use serde::Serialize;
 
-use crate::{
-    node::service::{ConnInfo, Operation, RequestContext, Service},
-    server::http::{
-        Answer, JSON, TEXT,
-        console::overview::Overview,
-        credentials::{authenticate, error_response},
-        reply,
-    },
+use crate::server::http::{
+    Answer, JSON, TEXT,
+    console::overview::Overview,
+    credentials::{authenticate, error_response},
+    reply,
 };
 
 const POLICY: &str = "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \

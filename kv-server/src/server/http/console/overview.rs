@@ -18,12 +18,11 @@ use hyper::{
     header::{AUTHORIZATION, HOST},
 };
 use hyper_util::rt::TokioIo;
+use kv_node::service::{NodeSummary, Service};
 use raft_core::NodeId;
 use raft_rpc::{Connector, Inspection};
 use serde::Serialize;
 use tokio::{sync::Mutex, time::timeout};
-
-use crate::node::service::{NodeSummary, Service};
 
 /// How long the members may take to answer.
 const PATIENCE: Duration = Duration::from_millis(800);

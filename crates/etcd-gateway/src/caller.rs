@@ -1,0 +1,216 @@
+//! [`Caller`]: the context of one call, on which all methods of the API are implemented.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use etcd_wire::messages::ResponseHeader;
+use futures::{Stream, StreamExt as _, stream};
+use kv_node::service::{NodeView, Op, Operation, RequestContext, Service};
+use kv_state::{access::Need, jobs::Answer};
+use raft_rpc::{
+    Consistency, GetRequest, Request, Response, WireError, WriteOperation, WriteRequest,
+};
+use tonic::Status;
+
+use crate::{
+    count_cache::Counts,
+    errors::{self, Outcome, status_of},
+};
+
+/// The longest that a call may take, whatever its deadline.
+pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(7);
+/// How long a serializable read waits for a revision that this node has already reported.
+const LAG_MAX: Duration = Duration::from_millis(100);
+
+/// The state that all calls share.
+#[derive(Debug)]
+pub(crate) struct GatewayState {
+    pub(crate) service: Arc<Service>,
+    pub(crate) counts: Counts,
+    /// The newest revision in any response. A follower reports the revision of a write before it has applied it, and must not
+    /// go back afterwards.
+    reported: AtomicU64,
+}
+
+impl GatewayState {
+    pub(crate) fn new(service: Arc<Service>) -> Self {
+        Self { service, counts: Counts::default(), reported: AtomicU64::new(0) }
+    }
+}
+
+/// One unary or streaming call.
+#[derive(Clone, Debug)]
+pub(crate) struct Caller {
+    pub(crate) gateway: Arc<GatewayState>,
+    pub(crate) ctx: RequestContext,
+    /// The label under which a rejection is counted.
+    pub(crate) operation: Operation,
+    pub(crate) timeout: Duration,
+    /// Whether the call must fail on a node without a leader.
+    pub(crate) needs_leader: bool,
+}
+
+impl Caller {
+    pub(crate) fn service(&self) -> &Arc<Service> {
+        &self.gateway.service
+    }
+
+    pub(crate) fn view(&self) -> &NodeView {
+        self.service().view()
+    }
+
+    /// Executes a native request.
+    pub(crate) async fn call(&self, request: Request) -> Outcome<Response> {
+        self.call_native(request).await.map_err(|error| self.status(&error))
+    }
+
+    /// Like [`call`](Self::call), but leaves the error untranslated.
+    pub(crate) fn call_native(&self, request: Request) -> impl Future<Output = Answer> {
+        self.service().call(&self.ctx, Op::new(request, self.timeout))
+    }
+
+    pub(crate) async fn write(&self, operation: WriteOperation) -> Outcome<Response> {
+        self.call(Request::Write(WriteRequest { tag: None, operation })).await
+    }
+
+    /// Translates an error of the node.
+    pub(crate) fn status(&self, error: &WireError) -> Status {
+        match error {
+            WireError::Denied { .. } if self.ctx.is_anonymous() => errors::no_user(),
+            error => status_of(error),
+        }
+    }
+
+    /// Records a rejection by the gateway, and translates it.
+    pub(crate) fn reject(&self, error: &WireError) -> Status {
+        self.service().reject(&self.ctx, self.operation, error);
+        self.status(error)
+    }
+
+    /// Records that a request of `size` exceeds the `limit` in `setting`.
+    pub(crate) fn reject_size(&self, size: usize, limit: usize, setting: &str) -> Status {
+        let (node, what, setting) =
+            (self.view().id().get(), "request".to_owned(), setting.to_owned());
+        self.reject(&WireError::TooLarge {
+            node,
+            what,
+            size: size as u64,
+            limit: limit as u64,
+            setting,
+        })
+    }
+
+    /// Returns a caller with all permissions, for work that the node does on its own authority.
+    pub(crate) fn as_node(&self) -> Self {
+        Self { ctx: self.service().internal_context(), timeout: TIMEOUT_MAX, ..self.clone() }
+    }
+
+    pub(crate) fn authorize(&self, need: Need<'_>) -> Outcome<()> {
+        self.service()
+            .authorize(&self.ctx, self.operation, need)
+            .map_err(|error| self.status(&error))
+    }
+
+    /// Rejects a write that is larger than `etcd.max-request-bytes`.
+    pub(crate) fn check_size(&self, request: &impl prost::Message) -> Outcome<()> {
+        let (size, limit) = (request.encoded_len(), self.view().settings().etcd_request_bytes);
+        if size <= limit {
+            Ok(())
+        } else {
+            Err(self.reject_size(size, limit, "etcd.max-request-bytes"))
+        }
+    }
+
+    /// Returns whether there is a leader, after waiting for an election if necessary.
+    pub(crate) async fn has_leader(&self) -> bool {
+        let mut roles = self.view().roles();
+        let elected = roles.wait_for(|it| it.leader.is_some());
+        tokio::time::timeout(self.view().leaderless_max(), elected).await.is_ok()
+    }
+
+    /// Completes when a stream must end: the node stops, or has lost the leader that the client requires.
+    pub(crate) async fn interrupted(self) -> Status {
+        let leaderless = async {
+            let mut roles = self.view().roles();
+            // The sender lives as long as the service.
+            while roles.wait_for(|it| it.leader.is_none()).await.is_ok() && self.has_leader().await
+            {
+            }
+        };
+        tokio::select! {
+            () = self.view().stopping() => errors::stopped(),
+            () = leaderless, if self.needs_leader => errors::no_leader(),
+        }
+    }
+
+    /// Ends a stream of responses with an error once it is [`interrupted`](Self::interrupted).
+    pub(crate) fn until_interrupted<
+        T: Send + 'static,
+        S: Stream<Item = Outcome<T>> + Send + 'static,
+    >(
+        self,
+        responses: S,
+    ) -> impl Stream<Item = Outcome<T>> + Send + 'static {
+        let open = (Box::pin(responses), Box::pin(self.interrupted()));
+        stream::unfold(Some(open), |open| async {
+            let (mut responses, mut end) = open?;
+            tokio::select! {
+                biased;
+                status = &mut end => Some((Err(status), None)),
+                response = responses.next() => Some((response?, Some((responses, end)))),
+            }
+        })
+    }
+
+    /// Returns the header of a response at a revision.
+    pub(crate) fn header(&self, revision: u64) -> Option<ResponseHeader> {
+        let view = self.view();
+        self.gateway.reported.fetch_max(revision, Ordering::Relaxed);
+        Some(ResponseHeader {
+            #[expect(clippy::cast_possible_truncation, reason = "etcd's cluster id has 64 bits")]
+            cluster_id: view.cluster_id().map_or(0, |cluster| cluster.0) as u64,
+            member_id: view.id().get(),
+            revision: signed(revision),
+            raft_term: view.role().term.0,
+        })
+    }
+
+    /// Waits until this node has applied every write that was acknowledged before the call.
+    pub(crate) async fn barrier(&self) -> Outcome<()> {
+        self.service().barrier(self.timeout).await.map_err(|error| self.reject(&error))
+    }
+
+    /// Returns the newest revision that this node has applied or reported.
+    pub(crate) fn revision(&self) -> u64 {
+        self.view().applied().revision.max(self.gateway.reported.load(Ordering::Relaxed))
+    }
+
+    /// Waits briefly until this node has applied the revisions that it has reported. A partitioned node gives up.
+    pub(crate) async fn wait_for_reported(&self) {
+        let reported = self.gateway.reported.load(Ordering::Relaxed);
+        if self.view().applied().revision < reported {
+            let get = GetRequest {
+                key: "\0".into(),
+                revision: None,
+                consistency: Consistency::AtLeast(reported),
+            };
+            let node = Self { timeout: LAG_MAX, ..self.as_node() };
+            drop(Box::pin(node.call_native(Request::Get(get))).await);
+        }
+    }
+}
+
+/// Converts a number for etcd. Lease ids may use all 64 bits; other numbers stay below 2^53.
+pub(crate) const fn signed(number: u64) -> i64 {
+    number.cast_signed()
+}
+
+/// Converts a client's number, treating negative ones as 0.
+pub(crate) fn unsigned(number: i64) -> u64 {
+    u64::try_from(number).unwrap_or(0)
+}

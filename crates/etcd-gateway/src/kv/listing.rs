@@ -1,0 +1,84 @@
+//! [`ListingMemory`]: the reservation of a range response, which grows page by page.
+//!
+//! Listings that waited for memory while holding some could deadlock. So a listing first takes only memory that is free. If that
+//! fails, it releases everything and starts again as the only listing that may wait.
+
+use kv_node::service::{MemoryBudget, MemoryUse, overloaded};
+use kv_state::response_size::RESPONSE;
+use raft_rpc::{RequestMemory, Reservation, WireError};
+use tokio::time::timeout;
+
+use crate::{
+    caller::Caller,
+    errors::{CLIENT_MEMORY, Outcome},
+};
+
+/// The memory that is left free for reading the next page, which reserves its own.
+const PAGE_BYTES: usize = 8 << 20;
+/// A gRPC message must stay below 2 GiB for etcd's client.
+const RESPONSE_BYTES_MAX: usize = 2_000 << 20;
+
+pub(crate) struct ListingMemory<'a> {
+    caller: &'a Caller,
+    may_wait: bool,
+    held: Reservation,
+}
+
+impl<'a> ListingMemory<'a> {
+    pub(crate) fn new(caller: &'a Caller, may_wait: bool) -> Self {
+        Self { caller, may_wait, held: Reservation::default() }
+    }
+
+    /// Grows the reservation to `bytes`, with room for another page if `has_more`. Returns `false` if that is not free in time.
+    pub(crate) async fn grow(&mut self, bytes: usize, has_more: bool) -> Outcome<bool> {
+        if bytes <= MemoryBudget::SMALL {
+            return Ok(true);
+        }
+        let budget = self.caller.service().memory();
+        let limit = budget.total().capacity().min(RESPONSE_BYTES_MAX);
+        if bytes > limit {
+            let (node, what, setting) =
+                (self.caller.view().id().get(), RESPONSE.to_owned(), CLIENT_MEMORY.to_owned());
+            return Err(self.caller.reject(&WireError::TooLarge {
+                node,
+                what,
+                size: bytes as u64,
+                limit: limit as u64,
+                setting,
+            }));
+        }
+        let share = budget.share(MemoryUse::Responses);
+        let headroom = PAGE_BYTES.min(share.capacity() / 4);
+        let missing = bytes.min(share.capacity() - headroom).saturating_sub(self.held.bytes());
+        let Some(more) = self.reserve(share, missing).await else { return Ok(false) };
+        self.held.merge(more);
+        Ok(!has_more
+            || self
+                .reserve(share, headroom.min(share.capacity() - self.held.bytes()))
+                .await
+                .is_some())
+    }
+
+    async fn reserve(&self, share: &RequestMemory, bytes: usize) -> Option<Reservation> {
+        match self.may_wait {
+            true => Box::pin(timeout(self.caller.timeout, share.reserve(bytes))).await.ok(),
+            false => share.try_reserve(bytes),
+        }
+    }
+
+    pub(crate) fn into_reservation(self) -> Reservation {
+        self.held
+    }
+}
+
+/// Runs `read` as the only listing that may wait for memory.
+pub(crate) async fn in_turn<T>(
+    caller: &Caller,
+    read: impl Future<Output = Outcome<Option<T>>>,
+) -> Outcome<T> {
+    let reject = || caller.reject(&overloaded(caller.view().id().get()));
+    let _turn = timeout(caller.timeout, caller.service().memory().large_response())
+        .await
+        .map_err(|_elapsed| reject())?;
+    read.await?.ok_or_else(reject)
+}

@@ -1,0 +1,376 @@
+//! Transactions: what etcd refuses before it begins, and the native transaction in order that does the rest.
+
+use std::{collections::BTreeSet, vec};
+
+use bytes::Bytes;
+use etcd_wire::messages::{
+    self, CompareResult, CompareTarget, DeleteRangeResponse, Operand, Operation, PutResponse,
+    RangeRequest, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+};
+use kv_node::service::Op;
+use kv_state::{jobs::Answer, matches};
+use raft_rpc::{
+    Check, Compare, CompareKeys, KeyRange, Nested, OrderedOperation, OrderedRead,
+    OrderedTransaction, Projection, Relation, Request, Response, TransactionResult, WireError,
+    WriteOperation, WriteRequest,
+};
+use tonic::Status;
+
+use crate::{
+    caller::{Caller, signed, unsigned},
+    errors::{self, Outcome, mismatch},
+    kv::{
+        range::{Found, Keys, Order, projection},
+        sorted_reads,
+        write::{check_put, update, written},
+    },
+};
+
+impl Caller {
+    pub(crate) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {
+        check(self, &request, self.view().settings().etcd_operations)?;
+        check_writes(&request)?;
+        self.check_size(&request)?;
+        let answer = self.execute_txn(&request).await?;
+        if let Err(WireError::TooLarge { .. }) = answer
+            && let Some(counting) = sorted_reads::with_counts(&request)
+        {
+            let answer = Box::pin(self.execute_txn(&counting)).await?;
+            let response = self.txn_response(&counting, answer)?;
+            return Box::pin(self.read_deferred(&request, response)).await;
+        }
+        self.txn_response(&request, answer)
+    }
+
+    async fn execute_txn(&self, request: &TxnRequest) -> Outcome<Answer> {
+        let operation = WriteOperation::Ordered(translate(request)?);
+        let native = Request::Write(WriteRequest { tag: None, operation });
+        let is_serializable = is_serializable(request);
+        if is_serializable {
+            self.wait_for_reported().await;
+        }
+        Ok(self
+            .service()
+            .call(&self.ctx, Op { request: native, timeout: self.timeout, is_serializable })
+            .await)
+    }
+
+    fn txn_response(&self, request: &TxnRequest, answer: Answer) -> Outcome<TxnResponse> {
+        match answer.map_err(|error| self.status(&error))? {
+            Response::Transaction { revision, result } => {
+                let succeeded = result.succeeded;
+                let responses = answers(request, result.into_inner())?;
+                Ok(TxnResponse { header: self.header(revision), succeeded, responses })
+            }
+            // A put keeps what is not there.
+            Response::Refused { .. } => Err(errors::key_not_found()),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    /// Does one operation as a transaction.
+    pub(crate) async fn alone(
+        &self,
+        operation: Operation,
+    ) -> Outcome<(Option<ResponseHeader>, messages::Outcome)> {
+        let success = vec![RequestOp { request: Some(operation) }];
+        let request = TxnRequest { success, ..TxnRequest::default() };
+        let TxnResponse { header, responses, .. } = self.transact(request).await?;
+        let answer = responses.into_iter().next().and_then(|answer| answer.response);
+        Ok((header, answer.ok_or_else(missing)?))
+    }
+}
+
+/// Whether it has nothing but reads that may be stale. Comparisons alone have not asked for that.
+pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
+    let mut operations = request.success.iter().chain(&request.failure).peekable();
+    operations.peek().is_some()
+        && operations.all(|it| matches!(&it.request, Some(Operation::Range(it)) if it.serializable))
+}
+
+fn missing() -> Status {
+    Status::internal("an answer is missing")
+}
+
+fn check(caller: &Caller, request: &TxnRequest, left: usize) -> Outcome<()> {
+    let TxnRequest { compare, success, failure } = request;
+    let most = compare.len().max(success.len()).max(failure.len());
+    let Some(left) = left.checked_sub(most) else {
+        drop(caller.reject_size(most, left, "etcd.max-txn-ops"));
+        return Err(errors::too_many_operations());
+    };
+    if compare.iter().any(|it| it.key.is_empty()) {
+        return Err(errors::no_key());
+    }
+    success.iter().chain(failure).try_for_each(|operation| match &operation.request {
+        Some(Operation::Range(range)) => {
+            Keys::new(&range.key, &range.range_end)?;
+            Order::of(range).map(drop)
+        }
+        Some(Operation::Put(put)) => check_put(put),
+        Some(Operation::DeleteRange(delete)) => Keys::new(&delete.key, &delete.range_end).map(drop),
+        Some(Operation::Txn(nested)) => check(caller, nested, left),
+        None => Err(errors::key_not_found()),
+    })
+}
+
+/// The keys that a list of operations puts, and the ranges that it deletes.
+type Writes = (BTreeSet<Bytes>, Vec<KeyRange>);
+
+/// Refuses a key that is put twice, or put and deleted, as far as etcd notices: it does not compare what a transaction within
+/// another puts with what a later one deletes, and takes a delete without an end for one of nothing.
+fn check_writes(request: &TxnRequest) -> Outcome<[Writes; 2]> {
+    Ok([writes(&request.success)?, writes(&request.failure)?])
+}
+
+fn writes(operations: &[RequestOp]) -> Outcome<Writes> {
+    let mut deleted = Vec::new();
+    for operation in operations {
+        if let Some(Operation::DeleteRange(delete)) = &operation.request
+            && delete.range_end != "\0"
+        {
+            deleted.push(Keys::new(&delete.key, &delete.range_end)?.range());
+        }
+    }
+    let mut put = BTreeSet::new();
+    for operation in operations {
+        let Some(Operation::Txn(nested)) = &operation.request else { continue };
+        let [(first, first_deleted), (second, second_deleted)] = check_writes(nested)?;
+        // One of its lists is done, or the other: both may put a key.
+        let all: BTreeSet<Bytes> = first.union(&second).cloned().collect();
+        if all.iter().any(|key| put.contains(key) || matches(&deleted, key)) {
+            return Err(errors::written_twice());
+        }
+        put.extend(all);
+        deleted.extend(first_deleted.into_iter().chain(second_deleted));
+    }
+    for operation in operations {
+        if let Some(Operation::Put(request)) = &operation.request
+            && (matches(&deleted, &request.key) || !put.insert(request.key.clone()))
+        {
+            return Err(errors::written_twice());
+        }
+    }
+    Ok((put, deleted))
+}
+
+fn translate(request: &TxnRequest) -> Outcome<OrderedTransaction> {
+    Ok(OrderedTransaction {
+        when: request.compare.iter().map(comparison).collect::<Outcome<_>>()?,
+        then: operations(&request.success)?,
+        otherwise: operations(&request.failure)?,
+    })
+}
+
+fn operations(list: &[RequestOp]) -> Outcome<Vec<OrderedOperation>> {
+    let mut native = Vec::with_capacity(list.len());
+    for operation in list {
+        match &operation.request {
+            Some(Operation::Range(request)) => native.extend(reads(request)?),
+            Some(Operation::Put(put)) => {
+                native.push(OrderedOperation::Put(update(put)));
+            }
+            Some(Operation::DeleteRange(delete)) => {
+                let range = Keys::new(&delete.key, &delete.range_end)?.range();
+                if delete.prev_kv {
+                    native.push(read(range.clone(), Projection::KeyValues));
+                }
+                native.push(OrderedOperation::Delete(range));
+            }
+            Some(Operation::Txn(nested)) => {
+                native.push(OrderedOperation::Transaction(Nested::new(translate(nested)?)));
+            }
+            None => return Err(errors::key_not_found()),
+        }
+    }
+    Ok(native)
+}
+
+const fn read(range: KeyRange, projection: Projection) -> OrderedOperation {
+    OrderedOperation::Read(OrderedRead {
+        range,
+        revision: None,
+        limit: None,
+        reverse: false,
+        projection,
+    })
+}
+
+/// A read of what is wanted, and a count of all keys if that is not known by it.
+fn reads(request: &RangeRequest) -> Outcome<Vec<OrderedOperation>> {
+    let (order, range) =
+        (Order::of(request)?, Keys::new(&request.key, &request.range_end)?.range());
+    let (limit, projection) = (order.limit(request), projection(request, order));
+    let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
+    let read = OrderedRead { range, revision, limit, reverse: false, projection };
+    let count = OrderedRead { limit: None, projection: Projection::Count, ..read.clone() };
+    let reads = [Some(read), limit.map(|_| count)];
+    Ok(reads.into_iter().flatten().map(OrderedOperation::Read).collect())
+}
+
+/// Makes etcd's answers of the native ones.
+fn answers(request: &TxnRequest, result: TransactionResult) -> Outcome<Vec<ResponseOp>> {
+    let done = if result.succeeded { &request.success } else { &request.failure };
+    let mut native = result.results.into_iter();
+    let answers = done.iter().map(|operation| {
+        let response = Some(answer(operation, &mut native)?);
+        Ok(ResponseOp { response })
+    });
+    answers.collect()
+}
+
+fn answer(
+    operation: &RequestOp,
+    native: &mut vec::IntoIter<Response>,
+) -> Outcome<messages::Outcome> {
+    let mut next = || native.next().ok_or_else(missing);
+    let header =
+        |revision| Some(ResponseHeader { revision: signed(revision), ..ResponseHeader::default() });
+    Ok(match &operation.request {
+        Some(Operation::Range(request)) => {
+            let order = Order::of(request)?;
+            let mut found = Found::of(next()?)?;
+            if order.limit(request).is_some() {
+                found.count = Found::of(next()?)?.count;
+            }
+            let header = header(found.revision);
+            messages::Outcome::Range(order.answer(request, found, header))
+        }
+        Some(Operation::Put(_)) => {
+            let (revision, _count, previous) = written(next()?)?;
+            let prev_kv = previous.map(Into::into);
+            messages::Outcome::Put(PutResponse { header: header(revision), prev_kv })
+        }
+        Some(Operation::DeleteRange(delete)) => {
+            let before = if delete.prev_kv { Found::of(next()?)?.items } else { Vec::new() };
+            let (revision, count, _previous) = written(next()?)?;
+            messages::Outcome::DeleteRange(DeleteRangeResponse {
+                header: header(revision),
+                deleted: signed(count),
+                prev_kvs: before.into_iter().map(Into::into).collect(),
+            })
+        }
+        Some(Operation::Txn(nested)) => {
+            let answer = next()?;
+            let Response::Transaction { result, .. } = answer else {
+                return Err(mismatch(&answer));
+            };
+            let succeeded = result.succeeded;
+            let responses = answers(nested, result.into_inner())?;
+            let header = Some(ResponseHeader::default());
+            messages::Outcome::Txn(TxnResponse { header, succeeded, responses })
+        }
+        None => return Err(errors::key_not_found()),
+    })
+}
+
+fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
+    let (Ok(result), Ok(target)) =
+        (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target))
+    else {
+        return Err(errors::bad_input("invalid comparison"));
+    };
+    let relation = match result {
+        CompareResult::Equal => Relation::Equal,
+        CompareResult::Greater => Relation::Greater,
+        CompareResult::Less => Relation::Less,
+        CompareResult::NotEqual => Relation::NotEqual,
+    };
+    // What was left out is 0, or empty.
+    let number = match compare.operand {
+        Some(
+            Operand::Version(number)
+            | Operand::CreateRevision(number)
+            | Operand::ModRevision(number)
+            | Operand::Lease(number),
+        ) => number,
+        Some(Operand::Value(_)) | None => 0,
+    };
+    let (asked, lease) = (relation, number);
+    let (relation, number) = match (u64::try_from(number), relation) {
+        (Ok(number), relation) => (relation, number),
+        // No number of a key is negative.
+        (Err(_), Relation::Equal | Relation::Less) => (Relation::Less, 0),
+        (Err(_), Relation::NotEqual | Relation::Greater) => (Relation::Less, u64::MAX),
+    };
+    let check = match target {
+        CompareTarget::Version => Check::Version(relation, number),
+        CompareTarget::Create => Check::CreateRevision(relation, number),
+        CompareTarget::Mod => Check::ModRevision(relation, number),
+        CompareTarget::Value => {
+            let value = match &compare.operand {
+                Some(Operand::Value(value)) => value.clone(),
+                Some(_) | None => Bytes::new(),
+            };
+            Check::Value(relation, value)
+        }
+        // Their ids are any numbers, and stand in no order.
+        CompareTarget::Lease => Check::Lease(asked, lease.cast_unsigned()),
+    };
+    let keys = match Keys::new(&compare.key, &compare.range_end)? {
+        Keys::One(key) => CompareKeys::One(key),
+        keys @ (Keys::Range(_) | Keys::None) => CompareKeys::Range(keys.range()),
+    };
+    Ok(Compare { keys, check })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use messages::{DeleteRangeRequest, PutRequest};
+
+    fn put(key: &'static str) -> Operation {
+        Operation::Put(PutRequest { key: key.into(), ..PutRequest::default() })
+    }
+
+    fn delete(key: &'static str, end: &'static str) -> Operation {
+        let (key, range_end) = (key.into(), end.into());
+        Operation::DeleteRange(DeleteRangeRequest { key, range_end, prev_kv: false })
+    }
+
+    fn list(operations: Vec<Operation>) -> Vec<RequestOp> {
+        operations.into_iter().map(|it| RequestOp { request: Some(it) }).collect()
+    }
+
+    fn nested(success: Vec<Operation>, failure: Vec<Operation>) -> Operation {
+        let (success, failure) = (list(success), list(failure));
+        Operation::Txn(TxnRequest { compare: Vec::new(), success, failure })
+    }
+
+    #[test]
+    fn a_key_that_is_written_twice_is_refused_where_etcd_notices() {
+        for operations in [
+            vec![put("a"), put("a")],
+            vec![put("a"), delete("a", "")],
+            vec![delete("a", "c"), put("b")],
+            vec![nested(vec![put("a")], vec![]), put("a")],
+            vec![nested(vec![], vec![put("a")]), nested(vec![put("a")], vec![])],
+            vec![nested(vec![delete("a", "c")], vec![]), put("b")],
+            vec![nested(vec![put("b")], vec![]), delete("a", "c")],
+        ] {
+            assert!(writes(&list(operations.clone())).is_err(), "{operations:?}");
+        }
+        for operations in [
+            vec![delete("a", "c"), delete("b", "d"), put("d")],
+            vec![put("b"), delete("a", "\0")],
+            vec![nested(vec![put("a")], vec![put("a")])],
+            vec![nested(vec![put("a")], vec![]), nested(vec![delete("a", "")], vec![])],
+        ] {
+            assert!(writes(&list(operations.clone())).is_ok(), "{operations:?}");
+        }
+    }
+
+    #[test]
+    fn no_number_of_a_key_is_negative() {
+        let check = |result: i32| {
+            let operand = Some(Operand::Version(-3));
+            let compare =
+                messages::Compare { result, key: "a".into(), operand, ..Default::default() };
+            let Check::Version(relation, number) = comparison(&compare).unwrap().check else {
+                panic!("compares versions");
+            };
+            relation.holds(&0, &number)
+        };
+        assert_eq!([0, 1, 2, 3].map(check), [false, true, false, true]);
+    }
+}

@@ -1,0 +1,124 @@
+//! Single writes, and the end of history.
+
+use etcd_wire::messages::{
+    self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, Operation,
+    PutRequest, PutResponse,
+};
+use raft_rpc::{Condition, Growing, KeyValue, Response, Update, WriteOperation};
+use tonic::Status;
+
+use crate::{
+    caller::{Caller, signed, unsigned},
+    errors::{self, Outcome, mismatch},
+    kv::range::Keys,
+};
+
+/// What etcd refuses before it looks at the data.
+pub(crate) fn check_put(request: &PutRequest) -> Outcome<()> {
+    if request.key.is_empty() {
+        return Err(errors::no_key());
+    }
+    if request.ignore_value && !request.value.is_empty() {
+        return Err(errors::bad_input("value is provided"));
+    }
+    if request.ignore_lease && request.lease != 0 {
+        return Err(errors::bad_input("lease is provided"));
+    }
+    Ok(())
+}
+
+/// The native form of a put.
+pub(crate) fn update(request: &PutRequest) -> Update {
+    Update {
+        key: request.key.clone(),
+        value: request.value.clone(),
+        condition: Condition::Always,
+        return_previous: request.prev_kv,
+        lease: request.lease.cast_unsigned(),
+        keep_value: request.ignore_value,
+        keep_lease: request.ignore_lease,
+    }
+}
+
+impl Caller {
+    pub(crate) async fn put(&self, request: PutRequest) -> Outcome<PutResponse> {
+        check_put(&request)?;
+        self.check_size(&request)?;
+        if request.ignore_lease {
+            // Which asks for the key to exist.
+            let (header, answer) = Box::pin(self.alone(Operation::Put(request))).await?;
+            let messages::Outcome::Put(PutResponse { prev_kv, .. }) = answer else {
+                return Err(Status::internal("another answer than that to a put"));
+            };
+            return Ok(PutResponse { header, prev_kv });
+        }
+        let operation = match request.lease != 0 || request.ignore_value {
+            true => WriteOperation::Update(Growing(update(&request))),
+            false => WriteOperation::Put {
+                key: request.key,
+                value: request.value,
+                condition: Condition::Always,
+                return_previous: request.prev_kv,
+            },
+        };
+        let answer = self.write(operation).await?;
+        if let Response::Refused { .. } = answer {
+            return Err(errors::key_not_found());
+        }
+        let (revision, _count, previous) = written(answer)?;
+        Ok(PutResponse { header: self.header(revision), prev_kv: previous.map(Into::into) })
+    }
+
+    pub(crate) async fn delete(&self, request: DeleteRangeRequest) -> Outcome<DeleteRangeResponse> {
+        let operation = match Keys::new(&request.key, &request.range_end)? {
+            Keys::One(key) => WriteOperation::Delete {
+                key,
+                condition: Condition::Always,
+                return_previous: request.prev_kv,
+            },
+            Keys::Range(range) if !request.prev_kv => WriteOperation::DeleteRange { range },
+            // Reads and removes in one step.
+            Keys::Range(_) | Keys::None => {
+                let alone = self.alone(Operation::DeleteRange(request));
+                let (header, answer) = Box::pin(alone).await?;
+                let messages::Outcome::DeleteRange(answer) = answer else {
+                    return Err(Status::internal("another answer than that to a delete"));
+                };
+                return Ok(DeleteRangeResponse { header, ..answer });
+            }
+        };
+        let answer = self.write(operation).await?;
+        let (revision, count, previous) = written(answer)?;
+        Ok(DeleteRangeResponse {
+            header: self.header(revision),
+            deleted: signed(count),
+            prev_kvs: previous.into_iter().map(Into::into).collect(),
+        })
+    }
+
+    pub(crate) async fn compact(&self, request: CompactionRequest) -> Outcome<HeaderResponse> {
+        // Another node may have compacted.
+        self.barrier().await?;
+        let (revision, oldest) =
+            (unsigned(request.revision), self.view().applied().oldest_revision);
+        // Nothing was discarded of a store whose first revision can be read.
+        if revision < oldest || revision == oldest && oldest > 1 {
+            return Err(errors::compacted());
+        }
+        match self.write(WriteOperation::Compact { revision }).await? {
+            Response::Compacted { .. } => {
+                Ok(HeaderResponse { header: self.header(self.revision()) })
+            }
+            other => Err(mismatch(&other)),
+        }
+    }
+}
+
+/// The revision of a write, how many keys it changed, and what was there before.
+pub(crate) fn written(answer: Response) -> Outcome<(u64, u64, Option<KeyValue>)> {
+    match answer {
+        Response::Written { revision, previous } => Ok((revision, 1, previous)),
+        Response::Deleted { revision, count, previous } => Ok((revision, count, previous)),
+        other => Err(mismatch(&other)),
+    }
+}

@@ -1,0 +1,106 @@
+//! etcd's v3 API, over gRPC and over HTTP with JSON, as a front end of the node's [`Service`].
+//!
+//! ```text
+//! HTTP/2 ─► application/grpc ─► grpc ─┬─► routes ─► kv, services ─► Service
+//! HTTP   ─► POST /v3/…       ─► json ─┘
+//! ```
+//!
+//! The gateway only translates. Revisions are the store's own, and every response is built from native ones.
+
+#![expect(clippy::wildcard_enum_match_arm, reason = "every unexpected response is the same error")]
+
+mod caller;
+mod count_cache;
+mod errors;
+mod kv;
+mod routes;
+mod services;
+mod transport;
+
+use std::sync::Arc;
+
+use hyper::{Request, Response, body::Incoming, header::CONTENT_TYPE};
+use kv_node::service::{Protocol, Service};
+use raft_rpc::Login;
+use tonic::Status;
+
+use self::{
+    caller::{Caller, GatewayState, TIMEOUT_MAX},
+    transport::{grpc, json},
+};
+
+pub use tonic::body::Body;
+
+pub use self::transport::memory::Connection;
+
+/// The etcd gateway of one node.
+#[derive(Debug)]
+pub struct Gateway(Arc<GatewayState>);
+
+impl Gateway {
+    /// Creates a gateway in front of a service.
+    #[must_use]
+    pub fn new(service: Arc<Service>) -> Arc<Self> {
+        Arc::new(Self(Arc::new(GatewayState::new(service))))
+    }
+
+    /// Returns whether a request is for etcd's API.
+    #[must_use]
+    pub fn handles(request: &Request<Incoming>) -> bool {
+        is_grpc(request) || json::method(request.uri().path()).is_some()
+    }
+
+    /// Returns the response that refuses a request because of its connection.
+    #[must_use]
+    pub fn unauthenticated(request: &Request<Incoming>, reason: &str) -> Response<Body> {
+        error_response(is_grpc(request), Status::unauthenticated(reason))
+    }
+
+    /// Handles a request, given the credentials in its headers.
+    pub async fn handle(
+        self: Arc<Self>,
+        request: Request<Incoming>,
+        connection: Arc<Connection>,
+        credentials: Option<Login>,
+    ) -> Response<Body> {
+        let (service, is_grpc) = (&self.0.service, is_grpc(&request));
+        let mut ctx = service
+            .context(&connection.info, if is_grpc { Protocol::Grpc } else { Protocol::Json });
+        let path = request.uri().path();
+        // A client that logs in again may still send its expired token.
+        if credentials.is_some()
+            && !path.ends_with("/Authenticate")
+            && !path.ends_with("/authenticate")
+        {
+            ctx = match Box::pin(service.authenticate(ctx, credentials)).await {
+                Ok(ctx) => ctx,
+                Err(error) => return error_response(is_grpc, errors::status_of(&error)),
+            };
+        }
+        let caller = Caller {
+            gateway: Arc::clone(&self.0),
+            ctx,
+            operation: routes::operation(path),
+            timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
+            needs_leader: request.headers().get("hasleader").is_some_and(|it| it == "true"),
+        };
+        if caller.needs_leader && !caller.has_leader().await {
+            return error_response(is_grpc, errors::no_leader());
+        }
+        let response = match is_grpc {
+            true => routes::grpc(caller, connection, request).await,
+            // Boxed, to keep the future of the hot gRPC path small.
+            false => Box::pin(routes::json(caller, connection, request)).await,
+        };
+        response.unwrap_or_else(|status| error_response(is_grpc, status))
+    }
+}
+
+fn is_grpc(request: &Request<Incoming>) -> bool {
+    let kind = request.headers().get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok());
+    kind.is_some_and(|kind| kind.starts_with("application/grpc"))
+}
+
+fn error_response(is_grpc: bool, status: Status) -> Response<Body> {
+    if is_grpc { grpc::error_response(status) } else { json::error_response(&status) }
+}

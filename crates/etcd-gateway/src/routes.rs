@@ -1,0 +1,168 @@
+//! The methods of the API, by gRPC name and by JSON path.
+
+use std::sync::Arc;
+
+use futures::{FutureExt as _, future::BoxFuture};
+use hyper::{Request, Response, body::Incoming};
+use kv_node::service::Operation;
+use tonic::{Status, body::Body};
+
+use crate::{
+    caller::Caller,
+    errors::Outcome,
+    services::{lease, lock, snapshot, watch},
+    transport::{
+        grpc, json,
+        memory::{CallKind, Connection},
+    },
+};
+
+/// Returns the label under which the gateway's own rejections of a call are counted.
+pub(crate) fn operation(path: &str) -> Operation {
+    match path.rsplit('/').next().unwrap_or_default() {
+        "Put" | "put" => Operation::Put,
+        "Range" | "range" => Operation::Range,
+        "Txn" | "txn" => Operation::Transaction,
+        "DeleteRange" | "deleterange" => Operation::DeleteRange,
+        "Watch" | "watch" => Operation::Watch,
+        _ if path.contains("Lease/") || path.contains("/lease/") => Operation::Lease,
+        _ => Operation::Admin,
+    }
+}
+
+/// Defines [`grpc`] and [`json`] from a list of the unary methods.
+macro_rules! methods {
+    ($($name:literal $($path:literal)|+ => $method:ident;)+) => {
+        /// Handles a gRPC call. Each method gets its own boxed future, since a common one would be as large as the largest.
+        pub(crate) fn grpc(
+            caller: Caller,
+            connection: Arc<Connection>,
+            request: Request<Incoming>,
+        ) -> BoxFuture<'static, Outcome<Response<Body>>> {
+            match request.uri().path().strip_prefix('/').unwrap_or_default() {
+                $($name => async move {
+                    let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
+                    let (request, _memory) = grpc::read_one(&caller, request.into_body(), &permit).await?;
+                    Ok(grpc::respond(&caller, caller.$method(request).await?))
+                }
+                .boxed(),)+
+                _ => grpc_stream(caller, connection, request).boxed(),
+            }
+        }
+
+        /// Handles a JSON call.
+        pub(crate) async fn json(caller: Caller, connection: Arc<Connection>, request: Request<Incoming>) -> Outcome<Response<Body>> {
+            match json::method(request.uri().path()).unwrap_or_default() {
+                $($($path)|+ => {
+                    let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
+                    let (request, _memory) = json::read_one(&caller, request, &permit).await?;
+                    json::respond(&caller, Box::pin(caller.$method(request)).await?)
+                })+
+                _ => json_stream(caller, connection, request).await,
+            }
+        }
+    };
+}
+
+async fn grpc_stream(
+    caller: Caller,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Outcome<Response<Body>> {
+    let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
+    let (head, body) = request.into_parts();
+    Ok(match head.uri.path().strip_prefix('/').unwrap_or_default() {
+        "etcdserverpb.Watch/Watch" => {
+            let requests = grpc::read_all(caller.clone(), body, &permit);
+            grpc::respond_all(caller.clone(), permit, watch::watch(caller, requests))
+        }
+        "etcdserverpb.Lease/LeaseKeepAlive" => {
+            let requests = grpc::read_all(caller.clone(), body, &permit);
+            grpc::respond_all(caller.clone(), permit, lease::keep_alive(caller, requests))
+        }
+        "v3electionpb.Election/Observe" => {
+            let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
+            grpc::respond_all(caller.clone(), permit, lock::observe(caller, request))
+        }
+        "etcdserverpb.Maintenance/Snapshot" => {
+            let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
+            grpc::respond_all(caller.clone(), permit, snapshot::snapshot(caller, request))
+        }
+        method => return Err(Status::unimplemented(format!("unknown method {method}"))),
+    })
+}
+
+async fn json_stream(
+    caller: Caller,
+    connection: Arc<Connection>,
+    request: Request<Incoming>,
+) -> Outcome<Response<Body>> {
+    let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
+    Ok(match json::method(request.uri().path()).unwrap_or_default() {
+        "watch" => {
+            let requests = json::read_all(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, watch::watch(caller, requests))
+        }
+        "lease/keepalive" => {
+            let requests = json::read_all(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, lease::keep_alive(caller, requests))
+        }
+        "election/observe" => {
+            let (request, _memory) = json::read_one(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, lock::observe(caller, request))
+        }
+        "maintenance/snapshot" => {
+            let (request, _memory) = json::read_one(&caller, request, &permit).await?;
+            json::respond_all(caller.clone(), permit, snapshot::snapshot(caller, request))
+        }
+        _ => return Err(Status::not_found("Not Found")),
+    })
+}
+
+methods! {
+    "etcdserverpb.KV/Range" "kv/range" => range;
+    "etcdserverpb.KV/Put" "kv/put" => put;
+    "etcdserverpb.KV/DeleteRange" "kv/deleterange" => delete;
+    "etcdserverpb.KV/Txn" "kv/txn" => transact;
+    "etcdserverpb.KV/Compact" "kv/compaction" => compact;
+    "etcdserverpb.Lease/LeaseGrant" "lease/grant" => grant;
+    "etcdserverpb.Lease/LeaseRevoke" "lease/revoke" | "kv/lease/revoke" => revoke;
+    "etcdserverpb.Lease/LeaseTimeToLive" "lease/timetolive" | "kv/lease/timetolive" => time_to_live;
+    "etcdserverpb.Lease/LeaseLeases" "lease/leases" | "kv/lease/leases" => leases;
+    "v3lockpb.Lock/Lock" "lock/lock" => lock;
+    "v3lockpb.Lock/Unlock" "lock/unlock" => unlock;
+    "v3electionpb.Election/Campaign" "election/campaign" => campaign;
+    "v3electionpb.Election/Proclaim" "election/proclaim" => proclaim;
+    "v3electionpb.Election/Leader" "election/leader" => leader;
+    "v3electionpb.Election/Resign" "election/resign" => resign;
+    "etcdserverpb.Cluster/MemberList" "cluster/member/list" => members;
+    "etcdserverpb.Cluster/MemberAdd" "cluster/member/add" => add_member;
+    "etcdserverpb.Cluster/MemberUpdate" "cluster/member/update" => move_member;
+    "etcdserverpb.Cluster/MemberRemove" "cluster/member/remove" => remove_member;
+    "etcdserverpb.Cluster/MemberPromote" "cluster/member/promote" => promote_member;
+    "etcdserverpb.Maintenance/Status" "maintenance/status" => node_status;
+    "etcdserverpb.Maintenance/Alarm" "maintenance/alarm" => alarms;
+    "etcdserverpb.Maintenance/Defragment" "maintenance/defragment" => defragment;
+    "etcdserverpb.Maintenance/Hash" "maintenance/hash" => hash;
+    "etcdserverpb.Maintenance/HashKV" "maintenance/hashkv" => hash;
+    "etcdserverpb.Maintenance/MoveLeader" "maintenance/transfer-leadership" => move_leader;
+    "etcdserverpb.Maintenance/Downgrade" "maintenance/downgrade" => downgrade;
+    "etcdserverpb.Auth/AuthStatus" "auth/status" => auth_status;
+    "etcdserverpb.Auth/Authenticate" "auth/authenticate" => authenticate;
+    "etcdserverpb.Auth/AuthEnable" "auth/enable" => enable_auth;
+    "etcdserverpb.Auth/AuthDisable" "auth/disable" => disable_auth;
+    "etcdserverpb.Auth/UserAdd" "auth/user/add" => add_user;
+    "etcdserverpb.Auth/UserGet" "auth/user/get" => user;
+    "etcdserverpb.Auth/UserList" "auth/user/list" => users;
+    "etcdserverpb.Auth/UserDelete" "auth/user/delete" => remove_user;
+    "etcdserverpb.Auth/UserChangePassword" "auth/user/changepw" => change_password;
+    "etcdserverpb.Auth/UserGrantRole" "auth/user/grant" => grant_role;
+    "etcdserverpb.Auth/UserRevokeRole" "auth/user/revoke" => revoke_role;
+    "etcdserverpb.Auth/RoleAdd" "auth/role/add" => add_role;
+    "etcdserverpb.Auth/RoleGet" "auth/role/get" => role;
+    "etcdserverpb.Auth/RoleList" "auth/role/list" => roles;
+    "etcdserverpb.Auth/RoleDelete" "auth/role/delete" => remove_role;
+    "etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant" => allow;
+    "etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke" => deny;
+    "grpc.health.v1.Health/Check" "health/check" => health;
+}

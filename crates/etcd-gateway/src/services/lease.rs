@@ -1,0 +1,137 @@
+//! Leases: granted, kept alive, listed and revoked.
+
+use std::time::Duration;
+
+use etcd_wire::messages::{
+    HeaderResponse, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveResponse,
+    LeaseLeasesResponse, LeaseRequest, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse, Nothing,
+};
+use futures::{Stream, StreamExt as _};
+use kv_node::service::entropy;
+use kv_state::{LONG_TTL_MS_MAX, TTL_MS_MAX, access::Need, level::Level};
+use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WriteOperation};
+use tonic::Code;
+
+use crate::{
+    caller::{Caller, signed},
+    errors::{self, Outcome, mismatch},
+};
+
+/// As etcd's: shorter ones would end with every election.
+const TTL_MIN: i64 = 2;
+
+/// Questions of one stream under way at a time.
+const QUESTIONS_MAX: usize = 256;
+
+/// Keeps alive what one stream names.
+pub(crate) fn keep_alive(
+    caller: Caller,
+    requests: impl Stream<Item = Outcome<LeaseRequest>> + Send + 'static,
+) -> impl Stream<Item = Outcome<LeaseKeepAliveResponse>> + Send + 'static {
+    let keeper = caller.clone();
+    let answers = requests.map(move |request| {
+        let caller = keeper.clone();
+        async move { caller.keep(request?.id).await }
+    });
+    caller.until_interrupted(answers.buffered(QUESTIONS_MAX))
+}
+
+/// Whole seconds, as etcd counts them.
+fn seconds(ms: u64) -> i64 {
+    signed(Duration::from_millis(ms + 500).as_secs())
+}
+
+/// As etcd's: positive, and not to be guessed.
+fn drawn_id() -> u64 {
+    (entropy() >> 1).max(1)
+}
+
+impl Caller {
+    pub(crate) async fn grant(&self, request: LeaseGrantRequest) -> Outcome<LeaseGrantResponse> {
+        let ttl_ms = request.ttl.max(TTL_MIN).cast_unsigned().saturating_mul(1_000);
+        if ttl_ms > LONG_TTL_MS_MAX {
+            return Err(errors::error(Code::OutOfRange, "too large lease TTL"));
+        }
+        // The result of a grant has no revision, and this node's may be older than one that the client has seen elsewhere.
+        // Catching up comes first because it can fail, which must not be reported for a lease that exists.
+        self.barrier().await?;
+        let level = self.view().applied().level;
+        let operation = match request.id.cast_unsigned() {
+            // The store's own ids are small: a client may choose one of them.
+            0 if level < Level::THREE && ttl_ms <= TTL_MS_MAX => {
+                WriteOperation::GrantLease { ttl_ms }
+            }
+            0 => WriteOperation::GrantLeaseAs { lease: drawn_id(), ttl_ms },
+            lease => WriteOperation::GrantLeaseAs { lease, ttl_ms },
+        };
+        match self.write(operation).await? {
+            Response::Refused { .. } => {
+                Err(errors::error(Code::FailedPrecondition, "lease already exists"))
+            }
+            Response::Lease { lease, ttl_ms } => Ok(LeaseGrantResponse {
+                header: self.header(self.revision()),
+                id: signed(lease),
+                ttl: seconds(ttl_ms),
+                error: String::new(),
+            }),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    pub(crate) async fn revoke(&self, request: LeaseRequest) -> Outcome<HeaderResponse> {
+        let operation = WriteOperation::RevokeLease { lease: request.id.cast_unsigned() };
+        match self.write(operation).await? {
+            Response::Deleted { revision, .. } => {
+                Ok(HeaderResponse { header: self.header(revision) })
+            }
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    async fn keep(&self, id: i64) -> Outcome<LeaseKeepAliveResponse> {
+        let renewed = self.service().keep_alive(&self.ctx, id.cast_unsigned()).await;
+        let ttl = seconds(renewed.map_err(|error| self.status(&error))?);
+        Ok(LeaseKeepAliveResponse { header: self.header(self.revision()), id, ttl })
+    }
+
+    pub(crate) async fn all_leases(&self) -> Outcome<Vec<LeaseStatus>> {
+        match self.call(Request::Admin(AdminRequest::Leases)).await? {
+            Response::Admin(AdminResponse::Leases(leases)) => Ok(leases),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    pub(crate) async fn time_to_live(
+        &self,
+        request: LeaseTimeToLiveRequest,
+    ) -> Outcome<LeaseTimeToLiveResponse> {
+        let lease = request.id.cast_unsigned();
+        // A lease that is hidden from the user's listing must not look expired.
+        self.authorize(Need::Something)?;
+        let leases = self.as_node().all_leases().await?;
+        let found = leases.iter().find(|it| it.lease == lease);
+        let keys = match found {
+            Some(_) if request.keys => self
+                .service()
+                .lease_keys(&self.ctx, lease, self.timeout)
+                .await
+                .map_err(|error| self.status(&error))?,
+            Some(_) | None => Vec::new(),
+        };
+        Ok(LeaseTimeToLiveResponse {
+            header: self.header(self.revision()),
+            id: request.id,
+            // As etcd says that there is none.
+            ttl: found.map_or(-1, |it| signed(it.left_ms / 1_000)),
+            granted_ttl: found.map_or(0, |it| seconds(it.ttl_ms)),
+            keys,
+        })
+    }
+
+    pub(crate) async fn leases(&self, _request: Nothing) -> Outcome<LeaseLeasesResponse> {
+        let mut leases = self.all_leases().await?;
+        leases.sort_by_key(|it| it.left_ms);
+        let leases = leases.into_iter().map(|it| LeaseRequest { id: signed(it.lease) }).collect();
+        Ok(LeaseLeasesResponse { header: self.header(self.revision()), leases })
+    }
+}

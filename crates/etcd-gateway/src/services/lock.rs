@@ -1,0 +1,276 @@
+//! Locks and elections, as calls of their own. `etcdctl` and most libraries do the same with ordinary requests, so both see
+//! each other.
+//!
+//! Whoever wants a lock, or to lead, puts a key under its name, and the one that was created first has it. The others wait
+//! for the end of the one before them.
+
+use bytes::Bytes;
+use etcd_wire::messages::{
+    CampaignRequest, CampaignResponse, HeaderResponse, LeaderKey, LeaderRequest, LeaderResponse,
+    LockRequest, LockResponse, ProclaimRequest, ResignRequest, UnlockRequest,
+};
+use futures::{Stream, TryStreamExt as _, stream};
+use raft_rpc::{
+    Change, Check, Compare, CompareKeys, Condition, KeyRange, KeyValue, Relation, Response,
+    Transaction, TransactionOperation, WatchRequest, WireError, WriteOperation, only,
+};
+use tonic::Status;
+
+use crate::{
+    caller::{Caller, signed, unsigned},
+    errors::{self, Outcome, mismatch},
+    kv::{range::Found, write::written},
+};
+
+/// Of who brings no lease.
+const LEASE_MS: u64 = 60_000;
+/// How long one question for changes waits.
+const WAIT_MS: u32 = 60_000;
+
+/// Everything under a name.
+fn places(name: &[u8]) -> KeyRange {
+    // What follows a slash is a zero.
+    let (start, end) = ([name, b"/"].concat().into(), [name, b"0"].concat().into());
+    KeyRange { start, end: Some(end) }
+}
+
+/// A place among those who want the same.
+struct Place {
+    key: Bytes,
+    created: u64,
+    lease: i64,
+    /// The store's revision when it was taken.
+    revision: u64,
+}
+
+/// Gives a place up if its owner leaves before its turn.
+struct Waiting<'a> {
+    caller: &'a Caller,
+    key: Option<Bytes>,
+}
+
+impl Drop for Waiting<'_> {
+    fn drop(&mut self) {
+        let Some(key) = self.key.take() else { return };
+        let caller = self.caller.clone();
+        drop(tokio::spawn(async move {
+            // Otherwise its lease ends it.
+            drop(caller.write(delete(key)).await);
+        }));
+    }
+}
+
+const fn delete(key: Bytes) -> WriteOperation {
+    WriteOperation::Delete { key, condition: Condition::Always, return_previous: false }
+}
+
+impl Caller {
+    pub(crate) async fn lock(&self, request: LockRequest) -> Outcome<LockResponse> {
+        let place = self.take_place(&request.name, request.lease, &Bytes::new()).await?;
+        let revision = self.wait_for_turn(&request.name, &place).await?;
+        Ok(LockResponse { header: self.header(revision), key: place.key })
+    }
+
+    pub(crate) async fn unlock(&self, request: UnlockRequest) -> Outcome<HeaderResponse> {
+        if request.key.is_empty() {
+            return Err(errors::no_key());
+        }
+        let (revision, _count, _previous) = written(self.write(delete(request.key)).await?)?;
+        Ok(HeaderResponse { header: self.header(revision) })
+    }
+
+    pub(crate) async fn campaign(&self, request: CampaignRequest) -> Outcome<CampaignResponse> {
+        self.check_size(&request)?;
+        let CampaignRequest { name, lease, value } = request;
+        let place = self.take_place(&name, lease, &value).await?;
+        self.wait_for_turn(&name, &place).await?;
+        let Place { key, created, lease, revision } = place;
+        let leader = Some(LeaderKey { name, key, rev: signed(created), lease });
+        Ok(CampaignResponse { header: self.header(revision), leader })
+    }
+
+    pub(crate) async fn proclaim(&self, request: ProclaimRequest) -> Outcome<HeaderResponse> {
+        self.check_size(&request)?;
+        let leader = request.leader.ok_or_else(no_leader_key)?;
+        let put = TransactionOperation::Put {
+            key: leader.key.clone(),
+            value: request.value,
+            lease: leader.lease.cast_unsigned(),
+            return_previous: false,
+        };
+        let (succeeded, revision) = self.as_leader(&leader, put).await?;
+        if !succeeded {
+            return Err(Status::unknown("election: not leader"));
+        }
+        Ok(HeaderResponse { header: self.header(revision) })
+    }
+
+    /// One that does not lead has nothing to resign from.
+    pub(crate) async fn resign(&self, request: ResignRequest) -> Outcome<HeaderResponse> {
+        let leader = request.leader.ok_or_else(no_leader_key)?;
+        let key = leader.key.clone();
+        let delete = TransactionOperation::Delete { key, return_previous: false };
+        let (_succeeded, revision) = self.as_leader(&leader, delete).await?;
+        Ok(HeaderResponse { header: self.header(revision) })
+    }
+
+    pub(crate) async fn leader(&self, request: LeaderRequest) -> Outcome<LeaderResponse> {
+        let (revision, first) = self.first(&request.name).await?;
+        let first = first.ok_or_else(|| Status::unknown("election: no leader"))?;
+        Ok(LeaderResponse { header: self.header(revision), kv: Some(first.into()) })
+    }
+
+    /// Does something if the key is still the one that was created for this leader.
+    async fn as_leader(
+        &self,
+        leader: &LeaderKey,
+        operation: TransactionOperation,
+    ) -> Outcome<(bool, u64)> {
+        let check = Check::CreateRevision(Relation::Equal, unsigned(leader.rev));
+        let when = vec![Compare { keys: CompareKeys::One(leader.key.clone()), check }];
+        let transaction = Transaction { when, then: vec![operation], otherwise: Vec::new() };
+        match self.write(WriteOperation::Transaction(transaction)).await? {
+            Response::Transaction { revision, result } => Ok((result.succeeded, revision)),
+            other => Err(mismatch(&other)),
+        }
+    }
+
+    async fn take_place(&self, name: &Bytes, lease: i64, value: &Bytes) -> Outcome<Place> {
+        let lease = match lease {
+            0 => match self.write(WriteOperation::GrantLease { ttl_ms: LEASE_MS }).await? {
+                Response::Lease { lease, .. } => signed(lease),
+                other => return Err(mismatch(&other)),
+            },
+            lease => lease,
+        };
+        let sign = if lease < 0 { "-" } else { "" };
+        let id = format!("/{sign}{:x}", lease.unsigned_abs());
+        let key = Bytes::from([&**name, id.as_bytes()].concat());
+        let put = TransactionOperation::Put {
+            key: key.clone(),
+            value: value.clone(),
+            lease: lease.cast_unsigned(),
+            return_previous: false,
+        };
+        let transaction = Transaction {
+            when: vec![Compare { keys: CompareKeys::One(key.clone()), check: Check::Absent }],
+            then: vec![put],
+            otherwise: vec![TransactionOperation::Get { key: key.clone() }],
+        };
+        // As etcd, where it is a client that fails.
+        let answer = self.write(WriteOperation::Transaction(transaction)).await;
+        let answer = answer.map_err(|status| Status::unknown(status.message()))?;
+        let Response::Transaction { revision, result } = answer else {
+            return Err(mismatch(&answer));
+        };
+        let created = match result.into_inner().results.pop() {
+            // Whoever asks again with the same lease has the same place.
+            Some(Response::Value { found: Some(found), .. }) => {
+                let (created, is_same) = (found.create_revision, found.value == *value);
+                if !is_same {
+                    let (name, rev) = (name.clone(), signed(created));
+                    let leader = Some(LeaderKey { name, key: key.clone(), rev, lease });
+                    self.proclaim(ProclaimRequest { leader, value: value.clone() }).await?;
+                }
+                created
+            }
+            _ => revision,
+        };
+        Ok(Place { key, created, lease, revision })
+    }
+
+    /// Waits until no place before this one is left. Returns the store's revision then.
+    async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Outcome<u64> {
+        let mut waiting = Waiting { caller: self, key: Some(place.key.clone()) };
+        loop {
+            let Found { revision, items, .. } = self.find_all(places(name), true).await?;
+            if !items.iter().any(|it| it.key == place.key && it.create_revision == place.created) {
+                waiting.key = None;
+                return Err(Status::unknown("mutex: session is expired"));
+            }
+            let earlier = items.into_iter().filter(|it| it.create_revision < place.created);
+            let Some(before) = earlier.max_by_key(|it| it.create_revision) else {
+                waiting.key = None;
+                return Ok(revision);
+            };
+            self.next_changes(only(&before.key), revision).await?;
+        }
+    }
+
+    /// Waits for changes of a range after a revision. There are none if they were discarded: whoever waits looks again.
+    async fn next_changes(&self, range: KeyRange, mut after: u64) -> Outcome<Vec<Change>> {
+        // A node that stops lets no question wait.
+        while !self.view().is_stopping() {
+            let ranges = vec![range.clone()];
+            let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
+            match self
+                .service()
+                .watch(&self.ctx, request, std::future::pending())
+                .await
+                .map(|(response, _memory)| response)
+            {
+                Ok(Response::Changes { revision, changes }) if changes.is_empty() => {
+                    after = revision
+                }
+                Ok(Response::Changes { changes, .. }) => return Ok(changes),
+                Ok(other) => return Err(mismatch(&other)),
+                Err(WireError::Compacted { .. }) => return Ok(Vec::new()),
+                Err(error) => return Err(self.status(&error)),
+            }
+        }
+        Err(errors::stopped())
+    }
+
+    /// Waits for the values that `leader` proclaims next, or else for who leads after it: none if nobody does.
+    async fn next_proclaimed(
+        &self,
+        name: &[u8],
+        leader: Option<&KeyValue>,
+    ) -> Outcome<Vec<KeyValue>> {
+        loop {
+            let (revision, first) = self.first(name).await?;
+            let told = leader.map(|it| it.mod_revision);
+            if first.as_ref().map(|it| it.mod_revision) != told {
+                let mut values = Vec::new();
+                if let Some(leader) = leader {
+                    let changes = self.next_changes(only(&leader.key), leader.mod_revision).await?;
+                    values.extend(changes.into_iter().map_while(|change| change.now));
+                }
+                if values.is_empty() {
+                    values.extend(first);
+                }
+                return Ok(values);
+            }
+            self.next_changes(places(name), revision).await?;
+        }
+    }
+
+    /// The key under a name that was created first.
+    async fn first(&self, name: &[u8]) -> Outcome<(u64, Option<KeyValue>)> {
+        let found = self.find_all(places(name), false).await?;
+        let first = found.items.into_iter().min_by_key(|it| it.create_revision);
+        Ok((found.revision, first))
+    }
+}
+
+fn no_leader_key() -> Status {
+    Status::unknown("\"leader\" field must be provided")
+}
+
+/// Tells who leads, and each value that it proclaims.
+pub(crate) fn observe(
+    caller: Caller,
+    request: LeaderRequest,
+) -> impl Stream<Item = Outcome<LeaderResponse>> + Send + 'static {
+    let observed = (caller.clone(), request.name, None);
+    let values = stream::try_unfold(observed, |(caller, name, leader)| async move {
+        let values = caller.next_proclaimed(&name, leader.as_ref()).await?;
+        let leader = values.last().cloned();
+        let answer = |value: KeyValue| {
+            Ok(LeaderResponse { header: caller.header(value.mod_revision), kv: Some(value.into()) })
+        };
+        let answers: Vec<_> = values.into_iter().map(answer).collect();
+        Outcome::Ok(Some((stream::iter(answers), (caller, name, leader))))
+    });
+    caller.until_interrupted(values.try_flatten())
+}

@@ -1,0 +1,126 @@
+//! A copy of the store in a file of etcd's, for the way back: `etcdctl snapshot save`, then `etcdctl snapshot restore`.
+//!
+//! It has the current keys, leases, users and roles. Where everything will stand in the file is known beforehand, so it is made while
+//! it is sent. That takes memory for the names of all keys, and none for their values.
+
+use bytes::Bytes;
+use etcd_wire::{
+    auth,
+    bolt::{Elements, Layout},
+    messages::{KeyValue, Nothing, SnapshotResponse},
+    records::{self, place},
+};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use kv_node::service::ETCD_VERSION;
+use kv_state::Export;
+use prost::Message;
+use raft_rpc::AccessBackup;
+use tokio::sync::mpsc;
+use tonic::Status;
+
+use crate::{
+    caller::{Caller, signed},
+    errors::{Outcome, status_of},
+};
+
+const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
+
+/// Parts of the file that wait for the client.
+const PARTS_MAX: usize = 16;
+/// The size of a message, at least.
+const PART_BYTES: usize = 64 << 10;
+
+pub(crate) fn snapshot(
+    caller: Caller,
+    _request: Nothing,
+) -> impl Stream<Item = Outcome<SnapshotResponse>> + Send + 'static {
+    stream::once(begin(caller)).try_flatten()
+}
+
+async fn begin(
+    caller: Caller,
+) -> Outcome<impl Stream<Item = Outcome<SnapshotResponse>> + Send + 'static> {
+    let (state, access) = caller
+        .service()
+        .export(&caller.ctx, caller.timeout)
+        .await
+        .map_err(|error| caller.status(&error))?;
+    let leases = caller
+        .all_leases()
+        .await?
+        .into_iter()
+        .map(|it| records::lease(it.lease, signed(it.ttl_ms.div_ceil(1_000))));
+    let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
+    if access.enabled && !auth::root_can_log_in(&access) {
+        tracing::warn!(target: LOG_TARGET, "an etcd restored from this snapshot starts with authentication disabled, because no root user has a bcrypt \
+             hash: set the passwords there, then run `etcdctl auth enable`"
+        );
+    }
+    let (parts, receiver) = mpsc::channel(PARTS_MAX);
+    let answers = stream::unfold(receiver, |mut receiver| async move {
+        receiver.recv().await.map(|part| (part, receiver))
+    });
+    // It ends when nobody listens any more.
+    drop(tokio::task::spawn_blocking(move || {
+        let sent = state
+            .export(|item| KeyValue::from(item).encoded_len())
+            .map_err(|error| status_of(&error))
+            .and_then(|export| {
+                send(&export, &leases, &access, |part| parts.blocking_send(Ok(part)).is_ok())
+            });
+        if let Err(error) = sent {
+            drop(parts.blocking_send(Err(error)));
+        }
+    }));
+    Ok(answers.boxed())
+}
+
+fn send(
+    export: &Export,
+    leases: &[(Vec<u8>, Vec<u8>)],
+    access: &AccessBackup,
+    mut is_taken: impl FnMut(SnapshotResponse) -> bool,
+) -> Outcome<()> {
+    let keys: Elements =
+        export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
+    let now = place(export.revision, 0);
+    let meta = vec![
+        (b"consistent_index".to_vec(), export.revision.to_be_bytes().to_vec()),
+        // Nothing older is in the file.
+        (b"finishedCompactRev".to_vec(), now.clone()),
+        (b"scheduledCompactRev".to_vec(), now),
+    ];
+    let empty = ["alarm", "cluster", "members", "members_removed"];
+    let mut small: Vec<_> = empty.map(|name| (name, Vec::new())).into();
+    small.push(("meta", meta));
+    let auth = auth::buckets(access).map_err(|error| Status::internal(error.to_string()))?;
+    small.extend(auth.into_iter().map(|(name, rows)| (name, Vec::from_iter(rows))));
+    let lengths = leases.iter().map(|(id, lease)| (id.clone(), lease.len())).collect();
+    let layout = Layout::new(small, vec![("key", keys), ("lease", lengths)]);
+    let mut left = layout.bytes();
+    let mut waiting = Vec::with_capacity(2 * PART_BYTES);
+    let made = layout.write(
+        |bucket, element| match bucket {
+            0 => {
+                let item = export.read(element).map_err(std::io::Error::other)?;
+                Ok(item.map(|it| KeyValue::from(it).encode_to_vec()).unwrap_or_default())
+            }
+            _ => Ok(leases.get(element).map(|(_id, lease)| lease.clone()).unwrap_or_default()),
+        },
+        |part| {
+            left -= part.len() as u64;
+            waiting.extend(part);
+            if waiting.len() < PART_BYTES && left > 0 {
+                return Ok(());
+            }
+            let answer = SnapshotResponse {
+                remaining_bytes: left,
+                blob: Bytes::from(std::mem::take(&mut waiting)),
+                version: ETCD_VERSION.to_owned(),
+                ..SnapshotResponse::default()
+            };
+            if is_taken(answer) { Ok(()) } else { Err(std::io::ErrorKind::BrokenPipe.into()) }
+        },
+    );
+    made.map_err(|error| Status::data_loss(error.to_string()))
+}

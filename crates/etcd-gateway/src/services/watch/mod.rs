@@ -1,0 +1,330 @@
+//! Watches: many over one stream.
+//!
+//! Those of the same keys that are equally far are a [`Group`], which asks as one native watcher does. All send over one
+//! channel, so what a watch has sent is there before anything that depends on it.
+
+pub(crate) mod group;
+pub(crate) mod progress;
+
+use std::{
+    collections::{BTreeMap, HashMap},
+    sync::Arc,
+};
+
+use bytes::Bytes;
+use etcd_wire::messages::{
+    ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse, Watching,
+};
+use futures::{Stream, StreamExt as _, stream};
+use kv_node::service::{MemoryUse, Operation};
+use raft_rpc::{KeyRange, Reservation, WireError};
+use tokio::{
+    sync::mpsc,
+    task::{AbortHandle, JoinSet},
+};
+
+use crate::{
+    caller::{Caller, signed},
+    errors::{self, Outcome},
+    kv::range::Keys,
+    services::watch::{
+        group::{Group, Member, News},
+        progress::Progress,
+    },
+};
+
+/// Answers that wait for a client: each has up to a page of changes, for any number of watches.
+const ANSWERS_MAX: usize = 4;
+
+/// The memory of a watch, and of the task that serves a group of them, as measured and rounded up.
+const MEMBER_BYTES: usize = 256;
+const GROUP_BYTES: usize = 4 << 10;
+
+/// The id of answers that are about no watch.
+const NO_WATCH: i64 = -1;
+
+/// What is sent to the client.
+pub(crate) enum Answer {
+    One(WatchResponse),
+    Error(tonic::Status),
+    News(News),
+}
+
+type Answers = mpsc::Sender<Answer>;
+
+/// The client has left.
+struct Gone;
+
+async fn send(answers: &Answers, answer: Answer) -> Result<(), Gone> {
+    answers.send(answer).await.map_err(|_closed| Gone)
+}
+
+pub(crate) fn watch(
+    caller: Caller,
+    requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin + Send + 'static,
+) -> impl Stream<Item = Outcome<WatchResponse>> + Send + 'static {
+    let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+    let watches = Watches {
+        caller,
+        answers,
+        tasks: JoinSet::new(),
+        running: BTreeMap::new(),
+        live: HashMap::new(),
+        next_id: 0,
+        progress: Progress::new(),
+    };
+    // It ends when the receiver is dropped.
+    drop(tokio::spawn(watches.run(requests)));
+    let answers = stream::unfold(receiver, |mut receiver| async move {
+        receiver.recv().await.map(|answer| (answer, receiver))
+    });
+    answers.flat_map(|answer| match answer {
+        Answer::One(answer) => stream::iter(vec![Ok(answer)]).left_stream(),
+        Answer::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
+        // Each is made when the client takes it: all at once could be more than memory has room for.
+        Answer::News(news) => stream::iter(news.answers().map(Ok)).right_stream(),
+    })
+}
+
+/// Those of one stream.
+struct Watches {
+    caller: Caller,
+    answers: Answers,
+    /// Each says which watches have ended with it.
+    tasks: JoinSet<Vec<i64>>,
+    running: BTreeMap<i64, Running>,
+    /// Groups that new watches can join.
+    live: HashMap<group::Keys, Served>,
+    next_id: i64,
+    progress: Progress,
+}
+
+struct Running {
+    served: Served,
+    /// It is told what comes after this revision.
+    after: u64,
+    _memory: Reservation,
+}
+
+/// A group and its task.
+#[derive(Clone)]
+struct Served {
+    group: Arc<Group>,
+    task: AbortHandle,
+}
+
+impl Watches {
+    async fn run(mut self, mut requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin) {
+        let mut interrupted = std::pin::pin!(self.caller.clone().interrupted());
+        let mut is_open = true;
+        loop {
+            let request = tokio::select! {
+                biased;
+                () = self.answers.closed() => return,
+                status = &mut interrupted => {
+                    drop(send(&self.answers, Answer::Error(status)).await);
+                    return;
+                }
+                Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => {
+                    for id in ended.unwrap_or_default() {
+                        self.forget_if_ended(id);
+                    }
+                    continue;
+                }
+                _revision = &mut self.progress.caught_up => match self.tell_progress().await {
+                    Ok(()) => continue,
+                    Err(Gone) => return,
+                },
+                request = requests.next(), if is_open => request,
+            };
+            let answer = match request {
+                Some(Ok(WatchRequest { request: Some(Watching::Create(create)) })) => {
+                    self.create(create).await
+                }
+                Some(Ok(WatchRequest { request: Some(Watching::Cancel(cancel)) })) => {
+                    self.cancel(cancel.watch_id).await
+                }
+                Some(Ok(WatchRequest { request: Some(Watching::Progress(_)) })) => {
+                    self.note_progress_request();
+                    Ok(())
+                }
+                Some(Ok(WatchRequest { request: None })) => Ok(()),
+                // The watches go on.
+                None => {
+                    is_open = false;
+                    Ok(())
+                }
+                Some(Err(status)) => {
+                    drop(send(&self.answers, Answer::Error(status)).await);
+                    return;
+                }
+            };
+            if answer.is_err() {
+                return;
+            }
+        }
+    }
+
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Gone> {
+        let (id, range) = match self.accept(&request) {
+            Ok(accepted) => accepted,
+            Err(reason) => return self.refuse(reason).await,
+        };
+        let native = raft_rpc::WatchRequest {
+            ranges: vec![range.clone()],
+            after: 0,
+            previous: request.prev_kv,
+            wait_ms: 0,
+        };
+        let memory =
+            match self.caller.service().admit_watch(&self.caller.ctx, &native, MEMBER_BYTES) {
+                Ok(memory) => memory,
+                Err(error) => return self.refuse_with(&error).await,
+            };
+        let oldest = self.caller.view().applied().oldest_revision;
+        let (member, now) = (Member::new(id, &request, oldest), self.caller.revision());
+        let after = match request.start_revision {
+            0 => None,
+            start => Some(start.cast_unsigned() - 1),
+        };
+        let created = |revision| {
+            let header = self.caller.header(revision);
+            let created =
+                WatchResponse { header, watch_id: id, created: true, ..Default::default() };
+            Answer::One(created)
+        };
+        let keys = group::Keys { range, previous: request.prev_kv };
+        let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
+        let joins = |served: &&Served| {
+            served.group.admit(member, (after, now), |revision| room.send(created(revision)))
+        };
+        let is_compacted = after.is_some_and(|after| after + 1 < oldest);
+        let served = match self.live.get(&keys).filter(|_| !is_compacted).filter(joins) {
+            Some(served) => served.clone(),
+            None => {
+                let group_memory = match self
+                    .caller
+                    .service()
+                    .memory()
+                    .try_reserve(MemoryUse::Streams, GROUP_BYTES)
+                {
+                    Ok(memory) => memory,
+                    Err(error) => {
+                        self.caller.service().reject(&self.caller.ctx, Operation::Watch, &error);
+                        return self.refuse_with(&error).await;
+                    }
+                };
+                send(&self.answers, created(now)).await?;
+                if is_compacted {
+                    return send(&self.answers, Answer::One(compacted(id, oldest))).await;
+                }
+                let after = after.unwrap_or(now);
+                let parts = (self.caller.clone(), self.answers.clone());
+                let group = Group::new(parts, keys.clone(), member, (after, now));
+                let target = self.progress.target.subscribe();
+                let task = self.tasks.spawn(Arc::clone(&group).run(target, group_memory));
+                let served = Served { group, task };
+                if after >= now {
+                    self.live.insert(keys, served.clone());
+                }
+                served
+            }
+        };
+        self.running.insert(id, Running { served, after: after.unwrap_or(now), _memory: memory });
+        Ok(())
+    }
+
+    async fn refuse_with(&mut self, error: &WireError) -> Result<(), Gone> {
+        match error {
+            WireError::Overloaded { .. } => {
+                self.refuse("etcdserver: too many watches for `limits.client-memory`").await
+            }
+            error => self.refuse(&errors::reason(&self.caller.status(error))).await,
+        }
+    }
+
+    async fn refuse(&mut self, reason: &str) -> Result<(), Gone> {
+        let refused = WatchResponse {
+            header: self.caller.header(self.caller.revision()),
+            watch_id: NO_WATCH,
+            created: true,
+            canceled: true,
+            cancel_reason: reason.to_owned(),
+            ..WatchResponse::default()
+        };
+        send(&self.answers, Answer::One(refused)).await
+    }
+
+    /// The id and the keys of a new watch, or why it is refused.
+    fn accept(&mut self, request: &WatchCreateRequest) -> Result<(i64, KeyRange), &'static str> {
+        if request.start_revision < 0 {
+            return Err("etcdserver: mvcc: required revision has been compacted");
+        }
+        // Without a key it is everything from the first one on.
+        let key = if request.key.is_empty() { Bytes::from("\0") } else { request.key.clone() };
+        let range = match Keys::new(&key, &request.range_end) {
+            Ok(keys @ (Keys::One(_) | Keys::Range(_))) => keys.range(),
+            Ok(Keys::None) | Err(_) => return Err("mvcc: watcher range is empty"),
+        };
+        self.forget_if_ended(request.watch_id);
+        let id = match request.watch_id {
+            0 => {
+                while self.running.contains_key(&self.next_id) {
+                    self.next_id += 1;
+                }
+                self.next_id += 1;
+                self.next_id - 1
+            }
+            taken if self.running.contains_key(&taken) => {
+                return Err("mvcc: duplicate watch ID provided on the WatchStream");
+            }
+            id => id,
+        };
+        Ok((id, range))
+    }
+
+    async fn cancel(&mut self, id: i64) -> Result<(), Gone> {
+        if !self.forget(id) {
+            return Ok(());
+        }
+        let header = self.caller.header(self.caller.revision());
+        let canceled = WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
+        send(&self.answers, Answer::One(canceled)).await
+    }
+
+    /// Whether there was such a watch.
+    fn forget(&mut self, id: i64) -> bool {
+        let Some(Running { served: Served { group, task }, .. }) = self.running.remove(&id) else {
+            return false;
+        };
+        group.leave(id);
+        let is_deserted = group.is_deserted();
+        if is_deserted {
+            task.abort();
+        }
+        if (is_deserted || group.has_ended())
+            && self.live.get(&group.keys).is_some_and(|live| Arc::ptr_eq(&live.group, &group))
+        {
+            self.live.remove(&group.keys);
+        }
+        true
+    }
+
+    /// A client may use an id again as soon as it has been told that its watch has ended.
+    fn forget_if_ended(&mut self, id: i64) {
+        if self.running.get(&id).is_some_and(|running| !running.served.group.has(id)) {
+            self.forget(id);
+        }
+    }
+}
+
+/// The end of a watch that asks for what was discarded.
+fn compacted(id: i64, oldest: u64) -> WatchResponse {
+    WatchResponse {
+        header: Some(ResponseHeader::default()),
+        watch_id: id,
+        canceled: true,
+        compact_revision: signed(oldest),
+        ..WatchResponse::default()
+    }
+}

@@ -1,0 +1,250 @@
+//! gRPC framing.
+//!
+//! tonic's server would buffer messages outside the memory budget, and allocates 16 KiB for every call. Only its `Status` is used.
+
+use std::{
+    convert::Infallible,
+    pin::Pin,
+    sync::{Arc, LazyLock},
+    task::{Context, Poll},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use etcd_wire::PREFIX_BYTES;
+use futures::{FutureExt as _, Stream, StreamExt as _, stream};
+use http_body_util::StreamBody;
+use hyper::{
+    HeaderMap, Response,
+    body::{Frame, Incoming},
+    header::{CONTENT_TYPE, HeaderName, HeaderValue},
+};
+use kv_node::service::Operation;
+use prost::Message;
+use raft_rpc::Reservation;
+use tokio::time::Instant;
+use tonic::{Code, Status, body::Body};
+
+use crate::{
+    caller::Caller,
+    errors::{Outcome, internal},
+    transport::{
+        memory::{CallPermit, charged, meter},
+        reply::{Encoded, Reply},
+        request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
+        txn_items::{count_fields, count_txn_items},
+    },
+};
+
+/// The responses of a stream that are ready together share a frame of about this size.
+const FRAME_BYTES: usize = 32 << 10;
+
+static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
+    HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
+});
+
+/// Reads the only message of a request. The reservation is to be held until the call ends.
+pub(crate) async fn read_one<Q: Message + Default>(
+    caller: &Caller,
+    body: Incoming,
+    permit: &Arc<CallPermit>,
+) -> Outcome<(Q, Reservation)> {
+    let (mut body, deadline) = (RequestBody::new(body, Arc::clone(permit)), deadline());
+    let message = read(caller, &mut body, deadline).await?;
+    // Dropping an unfinished body would reset the stream.
+    match (message, body.fill(caller, 1, Some(deadline)).await?) {
+        (Some(message), []) => Ok(message),
+        _ => Err(Status::internal("expected exactly one message")),
+    }
+}
+
+/// Returns the messages of a request as they arrive.
+pub(crate) fn read_all<Q: Message + Default + 'static>(
+    caller: Caller,
+    body: Incoming,
+    permit: &Arc<CallPermit>,
+) -> impl Stream<Item = Outcome<Q>> + Send + Unpin + use<Q> {
+    let messages = stream::try_unfold(
+        (caller, RequestBody::new(body, Arc::clone(permit))),
+        |(caller, mut body)| async {
+            // A stream may be idle between messages.
+            body.fill(&caller, 1, None).await?;
+            let message = read(&caller, &mut body, deadline()).await?;
+            Ok(message.map(|(message, _memory)| (message, (caller, body))))
+        },
+    );
+    messages.boxed()
+}
+
+async fn read<Q: Message + Default>(
+    caller: &Caller,
+    body: &mut RequestBody,
+    deadline: Instant,
+) -> Outcome<Option<(Q, Reservation)>> {
+    let truncated = || Status::internal("the request ends within a message");
+    let length = match *body.fill(caller, PREFIX_BYTES, Some(deadline)).await? {
+        [] => return Ok(None),
+        [0, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
+        [0, ..] => return Err(truncated()),
+        [..] => return Err(Status::unimplemented("compressed messages are not supported")),
+    };
+    let limit = message_bytes_max(caller);
+    if length > limit {
+        drop(caller.reject_size(length, limit, "etcd.max-request-bytes"));
+        return Err(Status::resource_exhausted(format!(
+            "grpc: received message larger than max ({limit} bytes)"
+        )));
+    }
+    if body.fill(caller, PREFIX_BYTES + length, Some(deadline)).await?.len() < PREFIX_BYTES + length
+    {
+        return Err(truncated());
+    }
+    let (frame, mut memory) = body.take(PREFIX_BYTES + length);
+    let message = frame.slice(PREFIX_BYTES..);
+    let items = if caller.operation == Operation::Transaction {
+        count_txn_items(&message)
+    } else {
+        count_fields(&message)
+    };
+    memory.merge(reserve_items(caller, items)?);
+    Ok(Some((Q::decode(message).map_err(internal)?, memory)))
+}
+
+/// Returns the response to a unary call.
+pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Response<Body> {
+    match reply.into_grpc(caller.service().memory()) {
+        Encoded::Whole(data) => {
+            response(Body::new(Unary { data: Some(data), trailers: Some(OK.clone()) }))
+        }
+        Encoded::Chunks(chunks) => {
+            let frames =
+                chunks.map(|chunk| chunk.map(Frame::data)).chain([Ok(Frame::trailers(OK.clone()))]);
+            response(Body::new(StreamBody::new(stream::iter(frames))))
+        }
+    }
+}
+
+/// Returns the response to a streaming call.
+pub(crate) fn respond_all<A: Message + 'static>(
+    caller: Caller,
+    permit: Arc<CallPermit>,
+    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
+) -> Response<Body> {
+    let responses = Box::pin(meter(caller, permit, responses).peekable());
+    let frames = stream::unfold(Some(responses), |responses| async {
+        let mut responses = responses?;
+        let mut next = match responses.next().await {
+            Some(Ok(first)) => Some(first),
+            Some(Err(status)) => return Some((Frame::trailers(trailers(&status)), None)),
+            None => return Some((Frame::trailers(OK.clone()), None)),
+        };
+        let (mut data, mut memory) = (Vec::new(), Reservation::default());
+        while let Some((message, reserved)) = next.take() {
+            append(&mut data, &message);
+            memory.merge(reserved);
+            if data.len() < FRAME_BYTES {
+                next = responses
+                    .as_mut()
+                    .next_if(Result::is_ok)
+                    .now_or_never()
+                    .flatten()
+                    .and_then(Result::ok);
+            }
+        }
+        Some((Frame::data(charged(data, memory)), Some(responses)))
+    });
+    response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+}
+
+fn append(data: &mut Vec<u8>, message: &impl Message) {
+    let length = message.encoded_len();
+    data.reserve(PREFIX_BYTES + length);
+    data.push(0);
+    data.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
+    // Encoding only fails for lack of capacity, and a vector grows.
+    message.encode(data).unwrap_or_default();
+}
+
+fn trailers(status: &Status) -> HeaderMap {
+    let mut trailers = HeaderMap::new();
+    // It only fails for invalid metadata, of which there is none.
+    drop(status.add_header(&mut trailers));
+    trailers
+}
+
+fn response(body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    response
+}
+
+pub(crate) fn error_response(status: Status) -> Response<Body> {
+    let is_unimplemented = status.code() == Code::Unimplemented;
+    let mut response = status.into_http();
+    if is_unimplemented {
+        // Tells a client that compresses its messages to stop doing so.
+        response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+    }
+    response
+}
+
+/// The body of a successful unary call.
+struct Unary {
+    data: Option<Bytes>,
+    trailers: Option<HeaderMap>,
+}
+
+impl hyper::body::Body for Unary {
+    type Data = Bytes;
+    type Error = Infallible;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        _context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
+        let data = self.data.take().map(Frame::data);
+        let frame = data.or_else(|| self.trailers.take().map(Frame::trailers));
+        Poll::Ready(frame.map(Ok))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.trailers.is_none()
+    }
+}
+
+/// How long a caller waits, as the header `grpc-timeout` says: a number and a unit.
+pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
+    let text = headers.get("grpc-timeout")?.to_str().ok()?;
+    let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
+    let number: u32 = number.parse().ok()?;
+    Some(match unit {
+        "H" => Duration::from_secs(60 * 60) * number,
+        "M" => Duration::from_secs(60) * number,
+        "S" => Duration::from_secs(1) * number,
+        "m" => Duration::from_millis(1) * number,
+        "u" => Duration::from_micros(1) * number,
+        "n" => Duration::from_nanos(1) * number,
+        _ => return None,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_timeout_is_a_number_and_a_unit() {
+        let read = |text: &'static str| {
+            let headers = HeaderMap::from_iter([(
+                HeaderName::from_static("grpc-timeout"),
+                HeaderValue::from_static(text),
+            )]);
+            timeout(&headers)
+        };
+        assert_eq!(read("250m"), Some(Duration::from_millis(250)));
+        assert_eq!(read("2S"), Some(Duration::from_secs(2)));
+        for odd in ["", "S", "2", "2x", "-1S", "99999999999S"] {
+            assert_eq!(read(odd), None, "{odd:?}");
+        }
+    }
+}

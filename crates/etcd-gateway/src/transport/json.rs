@@ -1,0 +1,151 @@
+//! etcd's JSON mapping, for clients without gRPC: `POST /v3/…`.
+
+use std::{convert::Infallible, sync::Arc};
+
+use bytes::Bytes;
+use futures::{Stream, StreamExt as _, stream};
+use http_body_util::{Full, StreamBody};
+use hyper::{
+    Method, Request, Response, StatusCode,
+    body::{Frame, Incoming},
+    header::{CONTENT_TYPE, HeaderValue, ORIGIN},
+};
+use prost::Message;
+use raft_rpc::Reservation;
+use serde::{Serialize, de::DeserializeOwned};
+use serde_json::{Deserializer, json};
+use tonic::{Code, Status, body::Body};
+
+use crate::{
+    caller::Caller,
+    errors::Outcome,
+    transport::{
+        memory::{CallPermit, charged, meter},
+        reply::{Encoded, Reply},
+        request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
+    },
+};
+
+/// Returns the method that a path names, if it belongs to this API.
+pub(crate) fn method(path: &str) -> Option<&str> {
+    path.strip_prefix("/v3/").or_else(|| path.strip_prefix("/v3beta/"))
+}
+
+async fn read_body(
+    caller: &Caller,
+    request: Request<Incoming>,
+    permit: &Arc<CallPermit>,
+) -> Outcome<(Bytes, Reservation)> {
+    // Any site can make a browser send such a request, but not without this header.
+    if request.headers().contains_key(ORIGIN) {
+        return Err(Status::permission_denied("not for pages in a browser"));
+    }
+    if request.method() != Method::POST {
+        return Err(Status::unimplemented("only POST"));
+    }
+    // Base64 adds a third, and field names add some more.
+    let limit = message_bytes_max(caller) * 3 / 2;
+    let mut body = RequestBody::new(request.into_body(), Arc::clone(permit));
+    match body.fill(caller, limit + 1, Some(deadline())).await?.len() {
+        size if size > limit => Err(caller.reject_size(size, limit, "etcd.max-request-bytes")),
+        size => Ok(body.take(size)),
+    }
+}
+
+/// Reads the object in a request. An empty body stands for the default. The reservation is to be held until the call ends.
+pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
+    caller: &Caller,
+    request: Request<Incoming>,
+    permit: &Arc<CallPermit>,
+) -> Outcome<(Q, Reservation)> {
+    let (body, mut memory) = read_body(caller, request, permit).await?;
+    // Each list item but the first follows a comma.
+    memory.merge(reserve_items(caller, body.iter().filter(|byte| **byte == b',').count())?);
+    let object = if body.is_empty() { Ok(Q::default()) } else { serde_json::from_slice(&body) };
+    Ok((object.map_err(|error| malformed(&error))?, memory))
+}
+
+/// Validates the concatenated objects in a request, and returns a stream that decodes them one at a time.
+pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
+    caller: &Caller,
+    request: Request<Incoming>,
+    permit: &Arc<CallPermit>,
+) -> Outcome<impl Stream<Item = Outcome<Q>> + Unpin + Send + use<Q>> {
+    let (mut body, mut memory) = read_body(caller, request, permit).await?;
+    Deserializer::from_slice(&body)
+        .into_iter::<Q>()
+        .try_for_each(|it| it.map(drop))
+        .map_err(|error| malformed(&error))?;
+    Ok(stream::iter(std::iter::from_fn(move || {
+        let mut objects = Deserializer::from_slice(&body).into_iter::<Q>();
+        let (object, end) = (objects.next(), objects.byte_offset());
+        body = body.slice(end..);
+        if object.is_none() {
+            drop((std::mem::take(&mut body), std::mem::take(&mut memory)));
+        }
+        Some(object?.map_err(|error| malformed(&error)))
+    })))
+}
+
+/// Returns the response to a unary call.
+pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Outcome<Response<Body>> {
+    let body = match reply.into_json(caller.service().memory())? {
+        Encoded::Whole(data) => Body::new(Full::new(data)),
+        Encoded::Chunks(chunks) => {
+            Body::new(StreamBody::new(stream::iter(chunks.map(|chunk| chunk.map(Frame::data)))))
+        }
+    };
+    Ok(response(StatusCode::OK, body))
+}
+
+/// Returns the response to a streaming call: one object per line, up to the first error.
+pub(crate) fn respond_all<A: Message + Serialize + 'static>(
+    caller: Caller,
+    permit: Arc<CallPermit>,
+    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
+) -> Response<Body> {
+    let lines = stream::unfold(Some(meter(caller, permit, responses)), |responses| async {
+        let mut responses = responses?;
+        let (object, memory, rest) = match responses.next().await? {
+            Ok((result, memory)) => (json!({ "result": result }), memory, Some(responses)),
+            Err(status) => (json!({ "error": describe(&status) }), Reservation::default(), None),
+        };
+        Some((
+            Ok::<_, Infallible>(Frame::data(charged(format!("{object}\n").into_bytes(), memory))),
+            rest,
+        ))
+    });
+    response(StatusCode::OK, Body::new(StreamBody::new(lines)))
+}
+
+fn malformed(error: &serde_json::Error) -> Status {
+    Status::invalid_argument(error.to_string())
+}
+
+fn describe(status: &Status) -> serde_json::Value {
+    let (code, text) = (status.code() as i32, status.message());
+    json!({ "error": text, "code": code, "message": text })
+}
+
+pub(crate) fn error_response(status: &Status) -> Response<Body> {
+    let http = match status.code() {
+        Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => {
+            StatusCode::BAD_REQUEST
+        }
+        Code::Unauthenticated => StatusCode::UNAUTHORIZED,
+        Code::PermissionDenied => StatusCode::FORBIDDEN,
+        Code::NotFound => StatusCode::NOT_FOUND,
+        Code::ResourceExhausted => StatusCode::TOO_MANY_REQUESTS,
+        Code::Unimplemented => StatusCode::NOT_IMPLEMENTED,
+        Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
+        _ => StatusCode::INTERNAL_SERVER_ERROR,
+    };
+    response(http, Body::new(Full::new(Bytes::from(describe(status).to_string()))))
+}
+
+fn response(status: StatusCode, body: Body) -> Response<Body> {
+    let mut answer = Response::new(body);
+    *answer.status_mut() = status;
+    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    answer
+}

@@ -1,0 +1,163 @@
+//! [`Reply`]: encodes the response to a unary call.
+
+use std::iter;
+
+use bytes::Bytes;
+use etcd_wire::{
+    PREFIX_BYTES, framed,
+    messages::{KeyValue, RangeResponse},
+};
+use kv_node::service::MemoryBudget;
+use prost::Message;
+use raft_rpc::Reservation;
+use serde::Serialize;
+
+use crate::{
+    errors::{Outcome, internal},
+    transport::memory::charged,
+};
+
+/// The size of the chunks in which a large range is encoded.
+const CHUNK_BYTES: usize = 128 << 10;
+
+/// An encoded response.
+pub(crate) enum Encoded {
+    Whole(Bytes),
+    /// Each chunk is encoded when the connection can take it.
+    Chunks(Box<dyn Iterator<Item = Outcome<Bytes>> + Send>),
+}
+
+/// The response to a unary call.
+pub(crate) trait Reply {
+    /// Encodes it as a gRPC message.
+    fn into_grpc(self, memory: &MemoryBudget) -> Encoded;
+
+    /// Encodes it as a JSON object.
+    fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded>;
+}
+
+impl<A: Message + Serialize> Reply for A {
+    fn into_grpc(self, memory: &MemoryBudget) -> Encoded {
+        whole(framed(&self), memory)
+    }
+
+    fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded> {
+        Ok(whole(json(&self)?.into(), memory))
+    }
+}
+
+/// The response is sent even if the budget is exhausted, because its request may have been a write. Reads are admitted earlier.
+fn whole(data: Bytes, memory: &MemoryBudget) -> Encoded {
+    Encoded::Whole(match memory.try_reserve_response(data.len()) {
+        Ok(memory) if memory.bytes() > 0 => charged(data.into(), memory),
+        Ok(_) | Err(_) => data,
+    })
+}
+
+fn json(value: &impl Serialize) -> Outcome<Vec<u8>> {
+    serde_json::to_vec(value).map_err(internal)
+}
+
+/// The response to a range request, with the memory of its keys and values. A large one is never encoded as a whole.
+pub(crate) struct RangeReply {
+    pub(crate) response: RangeResponse,
+    pub(crate) memory: Reservation,
+}
+
+impl RangeReply {
+    fn is_small(&self) -> bool {
+        self.memory.bytes() == 0 || self.response.kvs.is_empty()
+    }
+
+    /// Splits it into the fields before the items, the items in chunks, and the fields after them.
+    fn split(self) -> (RangeResponse, impl Iterator<Item = Vec<KeyValue>>, RangeResponse) {
+        let Self { response: RangeResponse { header, kvs, more, count }, memory } = self;
+        let mut items = kvs.into_iter();
+        let chunks = iter::from_fn(move || {
+            let (_memory, mut chunk, mut bytes) = (&memory, Vec::new(), 0);
+            while bytes < CHUNK_BYTES
+                && let Some(item) = items.next()
+            {
+                bytes += item.encoded_len();
+                chunk.push(item);
+            }
+            (!chunk.is_empty()).then_some(chunk)
+        });
+        (
+            RangeResponse { header, ..Default::default() },
+            chunks,
+            RangeResponse { more, count, ..Default::default() },
+        )
+    }
+}
+
+impl Reply for RangeReply {
+    fn into_grpc(self, memory: &MemoryBudget) -> Encoded {
+        if self.is_small() {
+            return self.response.into_grpc(memory);
+        }
+        let mut prefix = [0; PREFIX_BYTES];
+        prefix[1..].copy_from_slice(
+            &u32::try_from(self.response.encoded_len()).unwrap_or(u32::MAX).to_be_bytes(),
+        );
+        let (head, chunks, tail) = self.split();
+        // In protobuf, concatenated messages are merged.
+        let parts = iter::once(head)
+            .chain(chunks.map(|kvs| RangeResponse { kvs, ..Default::default() }))
+            .chain([tail]);
+        let parts = iter::once(prefix.to_vec()).chain(parts.map(|part| part.encode_to_vec()));
+        Encoded::Chunks(Box::new(parts.map(|part| Ok(part.into()))))
+    }
+
+    fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded> {
+        if self.is_small() {
+            return self.response.into_json(memory);
+        }
+        let inner = |text: &[u8]| text[1..text.len() - 1].to_vec();
+        let (head, chunks, tail) = self.split();
+        // Neither object is empty: there is a header, and the count is positive.
+        let head = [b"{", &*inner(&json(&head)?), b",\"kvs\":["].concat();
+        let tail = [b"],", &*inner(&json(&tail)?), b"}"].concat();
+        let chunks = chunks.enumerate().map(|(index, chunk)| {
+            let mut text = json(&chunk)?;
+            text.pop();
+            text[0] = b',';
+            Ok(Bytes::from(text).slice(usize::from(index == 0)..))
+        });
+        Ok(Encoded::Chunks(Box::new(
+            iter::once(Ok(head.into())).chain(chunks).chain([Ok(tail.into())]),
+        )))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use etcd_wire::messages::ResponseHeader;
+
+    use super::*;
+
+    #[test]
+    fn chunks_add_up_to_the_plain_encoding_and_hold_their_memory() {
+        let item = |number: u8| KeyValue {
+            key: vec![number].into(),
+            value: vec![number; 50_000].into(),
+            ..Default::default()
+        };
+        let header = Some(ResponseHeader { revision: 7, ..Default::default() });
+        let response =
+            RangeResponse { header, kvs: (0..10).map(item).collect(), more: true, count: 11 };
+        let budget = MemoryBudget::new(1, 8 << 20, None);
+        let reply = || RangeReply {
+            response: response.clone(),
+            memory: budget.try_reserve_response(1 << 20).unwrap(),
+        };
+        let join = |encoded| {
+            let Encoded::Chunks(chunks) = encoded else { panic!("not chunked") };
+            assert_eq!(budget.total().used(), 1 << 20);
+            chunks.flat_map(Result::unwrap).collect::<Vec<u8>>()
+        };
+        assert!(join(reply().into_grpc(&budget)) == framed(&response));
+        assert!(join(reply().into_json(&budget).unwrap()) == json(&response).unwrap());
+        assert_eq!(budget.total().used(), 0);
+    }
+}

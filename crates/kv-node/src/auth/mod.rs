@@ -1,0 +1,51 @@
+//! Authentication and authorization.
+//!
+//! A request is checked against the users and roles that this node has applied. A read is checked again before its response
+//! if they have changed meanwhile. A write carries its user and the epoch of the check, and the state machine repeats the
+//! check if that epoch is not the latest.
+
+mod context;
+mod logins;
+mod secrets;
+mod throttle;
+mod tokens;
+mod user_pass;
+
+use std::sync::Arc;
+
+use kv_state::access::LiveAccess;
+use tokio::sync::watch;
+
+use self::logins::Passwords;
+use crate::base::memory::MemoryBudget;
+
+pub(crate) use self::context::{AuthContext, Principal};
+pub use self::user_pass::UserPass;
+
+/// The users and roles of the cluster, as far as this node has applied them.
+#[derive(Debug)]
+pub(crate) struct Auth {
+    node: u64,
+    pub(crate) live: LiveAccess,
+    /// The log index of their last change.
+    pub(crate) epoch: watch::Sender<u64>,
+    passwords: Arc<Passwords>,
+}
+
+impl Auth {
+    pub(crate) fn new(node: u64, live: LiveAccess, memory: Arc<MemoryBudget>) -> Self {
+        let epoch = watch::Sender::new(live.epoch());
+        Self { node, live, epoch, passwords: Arc::new(Passwords::new(node, memory)) }
+    }
+
+    /// Takes a snapshot of a principal's permissions.
+    pub(crate) fn context(&self, principal: Principal) -> Arc<AuthContext> {
+        Arc::new(AuthContext::new(self.node, &self.live, principal))
+    }
+
+    /// Announces the current epoch, and returns whether it is new.
+    pub(crate) fn publish(&self) -> bool {
+        let epoch = self.live.epoch();
+        self.epoch.send_if_modified(|known| std::mem::replace(known, epoch) != epoch)
+    }
+}

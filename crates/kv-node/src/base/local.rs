@@ -1,0 +1,48 @@
+//! [`LocalNode`]: the identity, settings and clock of this node.
+
+use std::{path::PathBuf, sync::Arc, time::Duration};
+
+use kv_state::{level::Level, limits::Limits};
+use lsm_store::vfs::Vfs;
+use raft_core::{LogIndex, NodeId};
+use raft_rpc::Hello;
+
+use super::{clock::Clock, lifecycle::Lifecycle};
+use crate::config::operations::LiveOperations;
+
+/// The facts about this node that every layer may use.
+#[derive(Debug)]
+pub(crate) struct LocalNode {
+    pub(crate) id: NodeId,
+    /// Its handshake, without the purpose and the feature levels.
+    pub(crate) hello: Hello,
+    pub(crate) limits: Limits,
+    /// The settings that can be reloaded.
+    pub(crate) settings: LiveOperations,
+    /// The settings that should be the same on all nodes, as text.
+    pub(crate) comparable: Vec<(String, String)>,
+    pub(crate) election_timeout: Duration,
+    /// The newest feature level that this release applies.
+    pub(crate) newest_level: Level,
+    /// Whether it started with an empty directory and did not join an existing cluster.
+    pub(crate) may_bootstrap: bool,
+    /// The last index of its log at startup.
+    pub(crate) log_end: LogIndex,
+    pub(crate) vfs: Arc<dyn Vfs>,
+    pub(crate) data_dir: PathBuf,
+    pub(crate) clock: Clock,
+    pub(crate) lifecycle: Arc<Lifecycle>,
+}
+
+impl LocalNode {
+    /// Returns the id as it appears on the wire.
+    pub(crate) const fn node(&self) -> u64 {
+        self.id.get()
+    }
+
+    /// Returns the feature level that a new cluster is raised to.
+    pub(crate) fn first_level(&self) -> Level {
+        let first = Level::new(self.settings.load().first_level).unwrap_or_default();
+        first.min(self.newest_level)
+    }
+}

@@ -1,0 +1,16 @@
+//! Queues, clocks and the lifecycle of a node.
+
+pub(crate) mod clock;
+pub(crate) mod consensus_queue;
+#[cfg(test)]
+mod consensus_queue_tests;
+pub(crate) mod inbox;
+#[cfg(test)]
+mod inbox_tests;
+pub mod lifecycle;
+pub(crate) mod local;
+pub(crate) mod memory;
+pub(crate) mod memory_limit;
+pub(crate) mod process;
+pub(crate) mod read_request;
+pub(crate) mod sync;

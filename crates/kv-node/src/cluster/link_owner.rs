@@ -1,0 +1,95 @@
+//! The node's side of its links to the others: its part of the handshake, and what it does about refusals.
+
+use std::sync::Arc;
+
+use futures::future::BoxFuture;
+use kv_replica::{ConsensusInput, PeerPins, ReplicaFailure};
+use raft_core::{Envelope, LogIndex, Message, NodeId, Term};
+use raft_rpc::{Hello, LinkOwner, Purpose, Refusal, Refused};
+
+use crate::{
+    cluster::{ClusterHandle, admission::check_peer, peers::Cluster},
+    handle::work::Work,
+};
+
+const LOG_TARGET: &str = "kv_server::server::link_owner";
+
+/// The node's side of its links.
+pub(crate) struct Owner {
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) pins: PeerPins,
+}
+
+impl LinkOwner for Owner {
+    fn hello(&self) -> Hello {
+        let address = self.cluster.current().address(self.cluster.local.id);
+        Hello { address, ..self.cluster.hello(Purpose::Raft) }
+    }
+
+    fn outdated<'a>(&'a self, said: &'a Hello) -> BoxFuture<'a, ()> {
+        Box::pin(async move {
+            let mut cluster = self.cluster.subscribe();
+            let moved = |cluster: &Arc<Cluster>| {
+                let address = cluster.address(self.cluster.local.id);
+                address.is_some() && address != said.address
+            };
+            // An error would mean that the sender is gone, and `self` holds it.
+            drop(cluster.wait_for(moved).await);
+        })
+    }
+
+    fn admit<'a>(&'a self, answer: &'a Hello) -> BoxFuture<'a, Result<(), Refused>> {
+        Box::pin(async move {
+            let Some(peer) = answer.node else {
+                return Err(Refusal::UnknownNode { node: 0 }.into());
+            };
+            match check_peer(&self.cluster, &self.pins, peer, answer).await {
+                Ok(admitted) => admitted,
+                Err(error) => {
+                    tracing::error!(target: LOG_TARGET, peer = peer.get(), %error, "peer not admitted");
+                    Err(Refusal::Stopping.into())
+                }
+            }
+        })
+    }
+
+    fn broken(&self, peer: NodeId) {
+        self.cluster.consensus.queue.push(Work::Input(ConsensusInput::PeerUnreachable(peer)));
+    }
+
+    /// A refusal because this node was removed counts like the message that says so.
+    ///
+    /// A refusal because of its storage stops the node, unless the cluster has recorded that storage: its disk was wiped.
+    /// Several such nodes could otherwise form a cluster of their own without the data.
+    fn refused(&self, peer: NodeId, refusal: Refusal) {
+        let node = self.cluster.local.node();
+        let cluster = self.cluster.current();
+        let is_member = cluster.membership().nodes().contains_key(&peer);
+        if refusal == Refusal::COPY && is_member {
+            let reason = format!(
+                "another process runs as node {node}, with a copy of this data directory: both would vote. Let one of them \
+                 run; another node needs an empty directory and `kvctl members add`"
+            );
+            self.cluster.local.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
+        }
+        if let Refusal::Storage { .. } = refusal
+            && is_member
+            && cluster.storage_id(self.cluster.local.id).is_none()
+        {
+            let reason = format!(
+                "node {peer} knows node {node} with other data, so its disk was replaced or emptied, and it must not come \
+                 back under its id: put the old data back, or remove it with `kvctl members remove {node}` and add a new \
+                 one with `kvctl members add`; if most nodes have lost their data, `kv-server recover` makes a cluster \
+                 of what one of the others has"
+            );
+            self.cluster.local.lifecycle.fail(ReplicaFailure::Apply { reason }.into());
+        }
+        if let Refusal::Removed { node, at } = refusal
+            && node == self.cluster.local.node()
+        {
+            let msg = Message::Removed { at: LogIndex(at) };
+            let told = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };
+            self.cluster.consensus.queue.push(Work::Messages(vec![told]));
+        }
+    }
+}

@@ -1,0 +1,4 @@
+//! The settings of a node.
+
+pub mod operations;
+pub mod server;

@@ -1,0 +1,236 @@
+//! [`Dispatcher`]: sends authorized requests to where they are served.
+//!
+//! | request | destination |
+//! |---|---|
+//! | write or admin request on the leader | the queue of consensus |
+//! | the same on a follower | the leader, in one hop |
+//! | linearizable read | consensus for a read index, then the read gate |
+//! | other read | the read gate |
+//!
+//! Dispatching does not wait, so the requests of one connection keep their order, except for writes that are measured first
+//! (see [`Preflight`]). Dropping a [`Batch`] cancels nothing.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use kv_replica::Proposal;
+use kv_state::{
+    jobs::Answer,
+    level::{self, Level},
+};
+use raft_core::{LogIndex, NodeId};
+use raft_rpc::{AdminRequest, Consistency, WireError};
+use tokio::time::timeout;
+
+use super::{bootstrap, preflight::Preflight};
+use crate::{
+    auth::{Auth, AuthContext, Principal},
+    base::{
+        inbox::{Class, Load},
+        local::LocalNode,
+        memory::overloaded,
+        read_request::ReadRequest,
+    },
+    cluster::{
+        ClusterHandle,
+        forward::{ForwardJob, Forwarded},
+    },
+    handle::{
+        ConsensusHandle,
+        pending::{Batch, Read, ReadJob, Slot, Waiter},
+        work::Work,
+    },
+    read::gate::{ReadGate, check_age},
+};
+
+/// One attempt at a request.
+#[derive(Debug)]
+pub(crate) enum Job {
+    Write { command: Bytes, return_previous: bool },
+    Read(ReadRequest, Arc<AuthContext>),
+    Admin(AdminRequest),
+}
+
+/// The routes from this node to consensus, the leader and the readers.
+#[derive(Debug)]
+pub(crate) struct Dispatcher {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) gate: Arc<ReadGate>,
+    pub(crate) preflight: Arc<Preflight>,
+}
+
+impl Dispatcher {
+    /// Dispatches jobs, and returns the batch that collects their results. `leader` overrides the leader that this node knows.
+    pub(crate) fn dispatch(
+        &self,
+        jobs: impl ExactSizeIterator<Item = Job>,
+        deadline: Instant,
+        leader: Option<NodeId>,
+    ) -> Arc<Batch> {
+        let batch = Batch::new(self.local.node(), jobs.len());
+        let (mut writes, mut linearizable, mut stale) = (Vec::new(), Vec::new(), Vec::new());
+        let read_job = |reads| ReadJob::new(Arc::clone(&batch), reads, deadline);
+        for (index, job) in jobs.enumerate() {
+            match job {
+                Job::Write { command, return_previous } => {
+                    writes.push(Proposal { command, return_previous, waiter: batch.slot(index) });
+                }
+                Job::Admin(request) => {
+                    self.administer(batch.slot(index), request, deadline, leader)
+                }
+                Job::Read(request, auth) => {
+                    let (consistency, read) =
+                        (request.consistency(), Read { index, request, auth });
+                    match self.check_local_read(consistency).map(|()| consistency) {
+                        Ok(Consistency::Linearizable) => linearizable.push(read),
+                        Ok(Consistency::AtLeast(revision)) => {
+                            self.gate.when_at_revision(revision, read_job(vec![read]))
+                        }
+                        Ok(Consistency::Stale { .. }) => stale.push(read),
+                        Err(error) => batch.slot(index).fill(Err(error)),
+                    }
+                }
+            }
+        }
+        if !stale.is_empty() {
+            self.gate.serve(read_job(stale));
+        }
+        if !linearizable.is_empty() {
+            let load = Load { items: linearizable.len(), bytes: 0 };
+            if let Err(Work::Read(job)) =
+                self.consensus.queue.offer(Class::Client, load, Work::Read(read_job(linearizable)))
+            {
+                job.refuse(&overloaded(self.local.node()));
+            }
+        }
+        if !writes.is_empty() {
+            self.write(writes, deadline, leader);
+        }
+        batch
+    }
+
+    /// Checks that the local state is good enough for a read that does not consult the leader.
+    fn check_local_read(&self, consistency: Consistency) -> Result<(), WireError> {
+        let node = self.local.node();
+        match consistency {
+            Consistency::Linearizable => Ok(()),
+            // A node that has never had any data cannot tell that a key is missing.
+            Consistency::Stale { .. } | Consistency::AtLeast(_)
+                if self.gate.applied().index == LogIndex(0) =>
+            {
+                Err(WireError::NoLeader { node })
+            }
+            Consistency::AtLeast(_) => Ok(()),
+            Consistency::Stale { .. } if !self.consensus.is_recovered() => {
+                let reason = "it is recovering its data from the other nodes".to_owned();
+                Err(WireError::Storage { node, reason })
+            }
+            Consistency::Stale { max_age_ms } => {
+                check_age(node, self.consensus.leader_age(), max_age_ms)
+            }
+        }
+    }
+
+    fn write(&self, writes: Vec<Proposal<Slot>>, deadline: Instant, leader: Option<NodeId>) {
+        let leader = leader.or_else(|| self.consensus.role().leader);
+        if leader == Some(self.local.id) {
+            let proposals =
+                writes.into_iter().map(|Proposal { command, return_previous, waiter }| Proposal {
+                    command,
+                    return_previous,
+                    waiter: Waiter::Write(waiter),
+                });
+            return self.preflight.propose(proposals, deadline);
+        }
+        let jobs =
+            writes.into_iter().map(|Proposal { command, return_previous, waiter }| ForwardJob {
+                what: Forwarded::Write { command, return_previous },
+                deadline,
+                slot: waiter,
+            });
+        self.forward(jobs.collect(), leader);
+    }
+
+    fn administer(
+        &self,
+        slot: Slot,
+        request: AdminRequest,
+        deadline: Instant,
+        leader: Option<NodeId>,
+    ) {
+        let leader = leader.or_else(|| self.consensus.role().leader);
+        if leader != Some(self.local.id) {
+            return self.forward(
+                vec![ForwardJob { what: Forwarded::Admin(request), deadline, slot }],
+                leader,
+            );
+        }
+        let (work, load) =
+            (Work::Administer { request, slot, deadline }, Load { items: 1, bytes: 0 });
+        if let Err(Work::Administer { slot, .. }) =
+            self.consensus.queue.offer(Class::Client, load, work)
+        {
+            slot.fill(Err(overloaded(self.local.node())));
+        }
+    }
+
+    fn forward(&self, jobs: Vec<ForwardJob>, leader: Option<NodeId>) {
+        let (node, cluster) = (self.local.node(), self.cluster.current());
+        let (rejected, error) = match leader.and_then(|leader| cluster.peer(leader)) {
+            Some(peer) => (peer.forwarder.send(jobs).err().unwrap_or_default(), overloaded(node)),
+            None => (jobs, WireError::NoLeader { node }),
+        };
+        for job in rejected {
+            job.slot.fill(Err(error.clone()));
+        }
+    }
+
+    /// Proposes a command of this node's own. Best effort; the caller retries.
+    pub(crate) fn propose_internal(&self, command: Bytes, deadline: Instant) {
+        self.dispatch([Job::Write { command, return_previous: false }].into_iter(), deadline, None);
+    }
+
+    /// Makes one attempt at a read of this node's own.
+    pub(crate) async fn read_internal(&self, request: ReadRequest, deadline: Instant) -> Answer {
+        let job = Job::Read(request, self.auth.context(Principal::Superuser));
+        let batch = self.dispatch([job].into_iter(), deadline, None);
+        let response = batch.wait_until(deadline).await.pop().flatten();
+        response.unwrap_or(Err(WireError::Timeout { node: self.local.node() }))
+    }
+
+    /// Checks that the cluster is at the feature level that a request needs.
+    pub(crate) fn check_level(&self, needed: Level) -> Result<(), WireError> {
+        let node = self.local.node();
+        match needed {
+            Level::ONE => Ok(()),
+            // The client retries this error.
+            _ if self.is_about_to_reach(needed) => Err(WireError::NoLeader { node }),
+            _ => level::check(node, needed, self.gate.applied().level),
+        }
+    }
+
+    /// Returns whether a new cluster is about to reach a feature level.
+    pub(crate) fn is_about_to_reach(&self, level: Level) -> bool {
+        *self.consensus.level.borrow() < level
+            && bootstrap::is_under_way(
+                level,
+                self.local.first_level(),
+                self.local.clock.now(),
+                &self.gate.applied(),
+            )
+    }
+
+    /// Waits while a new cluster is about to reach its first feature level. It does not while a member is missing.
+    pub(crate) async fn wait_for_first_level(&self, wait_max: Duration) {
+        let (target, mut level) = (self.local.first_level(), self.consensus.level.subscribe());
+        if self.is_about_to_reach(target) {
+            drop(timeout(wait_max, level.wait_for(|level| *level >= target)).await);
+        }
+    }
+}

@@ -1,0 +1,126 @@
+//! The way of a write into consensus on the leader. A command that may be expensive is measured first, off the apply thread, and
+//! rejected if it would hold up other writes (see [`Footprint`]). Other commands overtake it meanwhile.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kv_replica::Proposal;
+use kv_state::{Budget, Footprint, StateReader};
+use raft_rpc::WireError;
+use tokio::{sync::Semaphore, time::timeout_at};
+
+use crate::{
+    base::{
+        inbox::{Class, Load},
+        local::LocalNode,
+        memory::overloaded,
+    },
+    handle::{ConsensusHandle, pending::Waiter, work::Work},
+};
+
+/// A measurement that takes longer starts over in the slow lane, so that a lock never waits behind a large delete.
+const FAST_LANE_TIME: Duration = Duration::from_millis(20);
+const FAST_LANE_THREADS: usize = 2;
+/// Bytes of the commands that wait to be measured.
+const QUEUE_BYTES: usize = 128 << 20;
+/// The memory that a waiting command takes beyond its own bytes.
+const TASK_BYTES: usize = 2 << 10;
+
+/// The queue and threads for measuring commands.
+#[derive(Debug)]
+pub(crate) struct Preflight {
+    local: Arc<LocalNode>,
+    consensus: Arc<ConsensusHandle>,
+    state: StateReader,
+    queue: Semaphore,
+    fast_lane: Semaphore,
+    slow_lane: Semaphore,
+}
+
+impl Preflight {
+    pub(crate) fn new(
+        local: Arc<LocalNode>,
+        consensus: Arc<ConsensusHandle>,
+        state: StateReader,
+    ) -> Self {
+        Self {
+            local,
+            consensus,
+            state,
+            queue: Semaphore::new(QUEUE_BYTES),
+            fast_lane: Semaphore::new(FAST_LANE_THREADS),
+            slow_lane: Semaphore::new(1),
+        }
+    }
+
+    /// Proposes cheap commands at once, and the others once they have been measured.
+    pub(crate) fn propose(
+        self: &Arc<Self>,
+        proposals: impl ExactSizeIterator<Item = Proposal<Waiter>>,
+        deadline: Instant,
+    ) {
+        let mut cheap = Vec::with_capacity(proposals.len());
+        for proposal in proposals {
+            let Some(footprint) = Footprint::of(&proposal.command) else {
+                cheap.push(proposal);
+                continue;
+            };
+            let this = Arc::clone(self);
+            drop(tokio::spawn(async move {
+                match this.admit(footprint, proposal.command.len(), deadline).await {
+                    Ok(()) => this.enqueue(vec![proposal], deadline),
+                    Err(error) => proposal.waiter.answer(Err(error)),
+                }
+            }));
+        }
+        if !cheap.is_empty() {
+            self.enqueue(cheap, deadline);
+        }
+    }
+
+    fn enqueue(&self, proposals: Vec<Proposal<Waiter>>, deadline: Instant) {
+        let bytes = proposals.iter().map(|proposal| proposal.command.len()).sum();
+        let load = Load { items: proposals.len(), bytes };
+        let work = Work::Propose { proposals, deadline };
+        if let Err(Work::Propose { proposals, .. }) =
+            self.consensus.queue.offer(Class::Client, load, work)
+        {
+            for proposal in proposals {
+                proposal.waiter.answer(Err(overloaded(self.local.node())));
+            }
+        }
+    }
+
+    async fn admit(
+        self: &Arc<Self>,
+        footprint: Footprint,
+        command_bytes: usize,
+        deadline: Instant,
+    ) -> Result<(), WireError> {
+        let node = self.local.node();
+        let bytes = u32::try_from(command_bytes + TASK_BYTES).unwrap_or(u32::MAX);
+        let Ok(_queued) = self.queue.try_acquire_many(bytes) else { return Err(overloaded(node)) };
+        // Leave time to commit and apply: a rejection is better than an unknown outcome.
+        let timeout = deadline.saturating_duration_since(Instant::now()) * 3 / 4;
+        let (deadline, footprint) = (Instant::now() + timeout, Arc::new(footprint));
+        for (lane, time) in [(&self.fast_lane, FAST_LANE_TIME), (&self.slow_lane, timeout)] {
+            let Ok(Ok(_permit)) = timeout_at(deadline.into(), lane.acquire()).await else { break };
+            let (this, footprint) = (Arc::clone(self), Arc::clone(&footprint));
+            let checked = tokio::task::spawn_blocking(move || {
+                let until = deadline.min(Instant::now() + time);
+                let is_late = || Instant::now() >= until || this.local.lifecycle.is_winding_down();
+                footprint.check(&this.state, Budget::default(), &is_late)
+            });
+            match checked.await {
+                Ok(Err(WireError::Timeout { .. })) => {}
+                // The applier hits the same fault, and has the node repaired.
+                Ok(Err(WireError::Storage { .. })) => return Ok(()),
+                Ok(verdict) => return verdict,
+                Err(_cancelled) => return Err(WireError::ShuttingDown { node }),
+            }
+        }
+        Err(WireError::Timeout { node })
+    }
+}

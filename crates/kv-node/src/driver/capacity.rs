@@ -1,0 +1,293 @@
+//! [`Capacity`]: how full a node is, and the thread that frees the space of compacted history.
+//!
+//! Every node reclaims its own space after it has applied a compaction. The fuller it is, the less garbage justifies rewriting
+//! a table, so routine compactions of a large store write little.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use kv_replica::{ApplyJob, DiskReport, RESUME_PERCENT, Space, StateReader, Usage, WARN_PERCENT};
+use kv_state::{DATA, FIRST_REVISION};
+use lsm_store::Store;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::{
+    base::{inbox::Inbox, local::LocalNode},
+    config::operations::LiveOperations,
+    dispatch::dispatcher::Dispatcher,
+    handle::pending::Waiter,
+    read::gate::ReadGate,
+};
+
+const LOG_TARGET: &str = "kv_server::server::capacity";
+
+const POLL: Duration = Duration::from_millis(200);
+const FLUSH_POLL: Duration = Duration::from_millis(20);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Between passes that are not urgent, the thread rests this many times as long as the last pass took, and at least `REST_MIN`.
+const REST_FACTOR: u32 = 10;
+const REST_MIN: Duration = Duration::from_secs(2);
+/// Time for the result of a pass to reach consensus: disks are measured periodically, and followers finish a little later.
+const SETTLING: Duration = Duration::from_millis(1_500);
+/// Data takes more space in a memtable than in a table, so near the quota memtables are kept below this fraction of it.
+const MEMTABLE_DIVISOR: u64 = 16;
+/// Smaller memtables are not worth a table.
+const MEMTABLE_BYTES_MIN: u64 = 64 << 10;
+
+/// The state that the reclaiming thread shares with the rest of the node.
+#[derive(Debug)]
+pub(crate) struct Capacity {
+    state: StateReader,
+    operations: LiveOperations,
+    /// The last significant measurement of the disk.
+    pub(crate) disk: watch::Sender<Option<Space>>,
+    reclaimed: Mutex<Reclaimed>,
+    /// The number of defragmentations requested since the start.
+    requests: AtomicU64,
+    defragmented: watch::Sender<Defragmented>,
+}
+
+/// The newest compaction that a pass has followed.
+#[derive(Clone, Copy, Debug)]
+struct Reclaimed {
+    revision: u64,
+    at: Option<Instant>,
+}
+
+/// The result of the last defragmentation, which served all requests up to `request`.
+#[derive(Debug, Default)]
+struct Defragmented {
+    request: u64,
+    error: Option<String>,
+}
+
+#[derive(Debug, thiserror::Error)]
+enum ReclaimError {
+    #[error("the memtable could not be flushed: the disk is full or slow")]
+    Flush,
+    #[error(transparent)]
+    Engine(lsm_store::Error),
+}
+
+/// The urgency of freeing space.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+enum Urgency {
+    Routine,
+    NearlyFull,
+    Full,
+}
+
+impl Urgency {
+    /// Returns the share of garbage that justifies rewriting a table.
+    const fn garbage_percent(self) -> u8 {
+        match self {
+            Self::Routine => 33,
+            Self::NearlyFull => 10,
+            Self::Full => 1,
+        }
+    }
+}
+
+impl Capacity {
+    pub(crate) fn new(state: StateReader, operations: LiveOperations) -> Self {
+        Self {
+            state,
+            operations,
+            disk: watch::Sender::default(),
+            reclaimed: Mutex::new(Reclaimed { revision: FIRST_REVISION, at: None }),
+            requests: AtomicU64::new(0),
+            defragmented: watch::Sender::default(),
+        }
+    }
+
+    /// Measures the data. Takes no lock and does no I/O.
+    pub(crate) fn usage(&self) -> Usage {
+        Usage::new(self.state.engine().size().total(), self.operations.load().quota_bytes)
+    }
+
+    /// Measures the data only if there is a quota: consensus calls this in every iteration.
+    pub(crate) fn limited_usage(&self) -> Usage {
+        if self.operations.load().quota_bytes == 0 { Usage::default() } else { self.usage() }
+    }
+
+    /// Returns whether the compaction at `revision` may still free space.
+    pub(crate) fn is_reclaiming(&self, revision: u64) -> bool {
+        let reclaimed = *self.reclaimed.lock();
+        revision > reclaimed.revision || reclaimed.at.is_some_and(|at| at.elapsed() < SETTLING)
+    }
+
+    /// Frees the space of all compacted history, and waits for that. Never completes once the node is stopping.
+    pub(crate) async fn defragment(&self) -> Result<(), String> {
+        let request = self.requests.fetch_add(1, Ordering::AcqRel) + 1;
+        let mut results = self.defragmented.subscribe();
+        let done = results.wait_for(|done| done.request >= request).await;
+        done.map_err(|closed| closed.to_string())?.error.clone().map_or(Ok(()), Err)
+    }
+
+    fn urgency(&self) -> Urgency {
+        let (usage, disk) = (self.usage(), *self.disk.borrow());
+        let is_requested =
+            self.requests.load(Ordering::Acquire) > self.defragmented.borrow().request;
+        if is_requested || usage.exceeds(RESUME_PERCENT) || disk.is_some_and(|disk| disk.is_full) {
+            Urgency::Full
+        } else if usage.exceeds(WARN_PERCENT) || disk.is_some_and(|disk| disk.is_short) {
+            Urgency::NearlyFull
+        } else {
+            Urgency::Routine
+        }
+    }
+}
+
+/// The reclaiming thread.
+pub(crate) struct Reclaimer<'a> {
+    local: &'a LocalNode,
+    capacity: &'a Capacity,
+    gate: &'a ReadGate,
+    apply: &'a Inbox<ApplyJob<Waiter>>,
+    /// The urgency of the last pass.
+    urgency: Urgency,
+    /// Whether the last pass failed, or a reader still needed compacted history.
+    must_retry: bool,
+    has_failed: bool,
+    rests_until: Instant,
+}
+
+impl<'a> Reclaimer<'a> {
+    /// Runs until the node stops.
+    pub(crate) fn run(
+        local: &'a LocalNode,
+        capacity: &'a Capacity,
+        gate: &'a ReadGate,
+        apply: &'a Inbox<ApplyJob<Waiter>>,
+    ) {
+        let (urgency, rests_until) = (Urgency::Routine, Instant::now());
+        let mut this = Self {
+            local,
+            capacity,
+            gate,
+            apply,
+            urgency,
+            must_retry: false,
+            has_failed: false,
+            rests_until,
+        };
+        while !local.lifecycle.has_ended_within(POLL) {
+            this.poll();
+        }
+    }
+
+    fn poll(&mut self) {
+        let capacity = self.capacity;
+        let request = capacity.requests.load(Ordering::Acquire);
+        let is_requested = request > capacity.defragmented.borrow().request;
+        let revision = self.gate.applied().oldest_revision;
+        let is_compacted = revision > capacity.reclaimed.lock().revision;
+        let (urgency, usage, store) =
+            (capacity.urgency(), capacity.usage(), capacity.state.engine());
+        let is_bloated = usage.exceeds(WARN_PERCENT)
+            && store.size().memtables > MEMTABLE_BYTES_MIN.max(usage.quota / MEMTABLE_DIVISOR);
+        let is_urgent =
+            is_requested || urgency > self.urgency || is_compacted && urgency == Urgency::Full;
+        let is_wanted = is_compacted || self.must_retry;
+        if !(is_urgent || is_wanted && Instant::now() >= self.rests_until) {
+            if is_bloated {
+                // The engine reports a failed flush and retries it.
+                drop(self.flush(&store));
+            }
+            return;
+        }
+
+        let flushed =
+            if is_requested || is_wanted || is_bloated { self.flush(&store) } else { Ok(()) };
+        let flushed_at = Instant::now();
+        let is_pinned = oldest_needed(&store) < revision;
+        let is_cancelled = || self.local.lifecycle.is_stopping() || capacity.urgency() > urgency;
+        // Also after a failed flush, which may have lacked the very space that this frees.
+        let result = store
+            .reclaim(urgency.garbage_percent(), is_cancelled)
+            .map_err(ReclaimError::Engine)
+            .and(flushed);
+        if is_cancelled() {
+            self.urgency = urgency;
+            return;
+        }
+        self.log(&result, usage.used.saturating_sub(store.size().total()), urgency);
+        (self.urgency, self.has_failed) = (urgency, result.is_err());
+        self.must_retry = is_pinned || self.has_failed;
+        self.rests_until = Instant::now() + REST_MIN.max(flushed_at.elapsed() * REST_FACTOR);
+        if is_compacted {
+            *capacity.reclaimed.lock() = Reclaimed { revision, at: Some(Instant::now()) };
+        }
+        if is_requested {
+            let error = result.err().map(|error| error.to_string());
+            capacity.defragmented.send_replace(Defragmented { request, error });
+        }
+    }
+
+    /// Flushes through the apply thread, which has to write the sessions first.
+    fn flush(&self, store: &Store) -> Result<(), ReclaimError> {
+        let index = store.visible_position().index;
+        self.apply.push(ApplyJob::Flush);
+        // Polled: the apply thread of a failed node never gets to the job, and a full disk may need `reclaim` first.
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        let failures = store.metrics().job_failures;
+        while store.durable_position().index < index {
+            let has_failed = store.waits_for_space() || store.metrics().job_failures > failures;
+            if has_failed
+                || Instant::now() >= deadline
+                || self.local.lifecycle.has_ended_within(FLUSH_POLL)
+            {
+                return Err(ReclaimError::Flush);
+            }
+        }
+        Ok(())
+    }
+
+    fn log(&self, result: &Result<(), ReclaimError>, bytes: u64, urgency: Urgency) {
+        let node = self.local.node();
+        match result {
+            Ok(()) if bytes > 0 && urgency == Urgency::Full => {
+                tracing::info!(target: LOG_TARGET, node, bytes, "space reclaimed")
+            }
+            // A snapshot has replaced the engine.
+            Ok(()) | Err(ReclaimError::Engine(lsm_store::Error::Closed)) => {}
+            Err(_) if self.has_failed => {}
+            Err(error) => {
+                tracing::warn!(target: LOG_TARGET, node, %error, "cannot reclaim space; retrying")
+            }
+        }
+    }
+}
+
+/// Returns the oldest revision that the engine has to keep readable.
+fn oldest_needed(store: &Store) -> u64 {
+    let metrics = store.metrics();
+    let view = metrics.partitions.get(usize::from(DATA.0)).and_then(|data| data.oldest_view);
+    store.floor(DATA).0.min(view.unwrap_or(u64::MAX)).max(FIRST_REVISION)
+}
+
+/// Sends the leader a [`DiskReport`] periodically while the disk is full, and once when it no longer is.
+pub(crate) async fn report_disk(capacity: Arc<Capacity>, dispatcher: Arc<Dispatcher>) {
+    let local = &dispatcher.local;
+    let mut measurements = capacity.disk.subscribe();
+    let mut is_full = false;
+    loop {
+        let latest = *measurements.borrow_and_update();
+        if let Some(space) = latest.filter(|space| space.is_full || is_full) {
+            is_full = space.is_full;
+            let report = DiskReport::new(local.id, space);
+            dispatcher.propose_internal(report.encode(), Instant::now() + DiskReport::INTERVAL);
+        }
+        tokio::select! {
+            () = local.lifecycle.winding_down() => return,
+            _changed = measurements.changed() => {}
+            () = tokio::time::sleep(DiskReport::INTERVAL), if is_full => {}
+        }
+    }
+}

@@ -1,0 +1,429 @@
+//! Consensus between the threads: feeds all input to the replica, and hands its output on.
+//!
+//! ```text
+//!  network ──► inbox ──► consensus ──► log inbox   ──► log thread: append, sync ──┐
+//!                ▲           ├───────► apply inbox ──► apply thread ──────────────┤
+//!                │           ├───────► fetch inbox ──► fetch thread ──────────────┤
+//!                │           └───────► links, answers, reads                      │
+//!                └──────────────────── notices ◄──────────────────────────────────┘
+//! ```
+//!
+//! Every thread takes everything that waits at each wake-up, so batches form by themselves under load and
+//! nothing waits when idle. Consensus never waits for another thread: it pushes to inboxes that always
+//! take, and what is under way there is bounded by its own windows (unapplied bytes, at most four apply
+//! batches, messages and bytes in flight per peer).
+//!
+//! Invariants
+//! 1. Messages leave before the log is written, so the leader's disk does not delay its followers (Raft §10.2.1
+//!    of the thesis); consensus itself holds back what may not be said before it is durable.
+//! 2. After a failure consensus takes nothing more; its callers learn that the outcome is unknown.
+
+use std::{ops::ControlFlow, sync::Arc, time::Instant};
+
+use kv_replica::{
+    self, Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
+    pipeline::HeldWrites,
+};
+use raft_core::{
+    Envelope, LogIndex, MembershipChange, Message, Micros, NodeId, RoleKind, SnapshotMeta,
+};
+use raft_rpc::{AdminRequest, AdminResponse, MemberChange, Response, WireError};
+use tokio::sync::oneshot;
+
+use crate::{
+    base::{
+        consensus_queue::{After, Driver},
+        inbox::{Inbox, Load},
+        lifecycle::ServerFailure,
+        local::LocalNode,
+    },
+    cluster::peers::PeerKeeper,
+    dispatch::bootstrap::Founding,
+    driver::{
+        capacity::Capacity, roles, snapshots::SnapshotWork, storage_events,
+        storage_ids::StorageNotes, storage_threads::StorageThreads,
+    },
+    handle::{
+        ConsensusHandle,
+        pending::{Slot, Stage, Waiter},
+        work::{Replica, Work, misdirected},
+    },
+    read::gate::ReadGate,
+    telemetry::Telemetry,
+};
+
+/// When a caller should ask again whether a change is complete, in milliseconds.
+const RETRY_AFTER_MS: u32 = 50;
+
+/// What the consensus thread hands work to.
+#[derive(Debug)]
+pub(crate) struct Downstream {
+    /// The log thread's.
+    pub log: Arc<Inbox<LogJob>>,
+    /// The apply thread's.
+    pub apply: Arc<Inbox<ApplyJob<Waiter>>>,
+    /// The fetch thread's.
+    pub fetch: Arc<Inbox<FetchJob>>,
+    /// The snapshot thread's.
+    pub snapshots: Arc<Inbox<SnapshotWork>>,
+    /// The damaged files, until the node has recovered everything.
+    pub set_aside: SetAside,
+}
+
+impl Downstream {
+    /// Empty inboxes, before the threads that take from them.
+    pub(crate) fn new(set_aside: SetAside) -> Self {
+        // Only pushed to: what consensus hands out is bounded by its own windows.
+        Self {
+            log: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
+            apply: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
+            fetch: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
+            snapshots: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
+            set_aside,
+        }
+    }
+}
+
+impl Drop for Downstream {
+    /// The other threads end with consensus, once they have done what was handed to them.
+    fn drop(&mut self) {
+        self.log.close();
+        self.apply.close();
+        self.fetch.close();
+        self.snapshots.close();
+    }
+}
+
+/// The consensus of the replica with all that it hands work to. Who runs it is decided in `consensus_queue.rs`.
+pub(crate) struct ConsensusDriver {
+    local: Arc<LocalNode>,
+    handle: Arc<ConsensusHandle>,
+    telemetry: Arc<Telemetry>,
+    gate: Arc<ReadGate>,
+    capacity: Arc<Capacity>,
+    consensus: Consensus<Waiter>,
+    downstream: Downstream,
+    peers: PeerKeeper,
+    storage_notes: StorageNotes,
+    founding: Founding,
+    held: HeldWrites<Waiter>,
+    out: Outputs<Waiter>,
+    /// Outgoing messages by peer, reused.
+    outgoing: Vec<Vec<Envelope>>,
+    reads: Vec<Waiter>,
+    /// Requests for the metadata of a snapshot at an index.
+    metas: Vec<(LogIndex, oneshot::Sender<Option<SnapshotMeta>>)>,
+    /// The last deadline, and when that is. Computed once: two clocks make it differ a little each time, and whoever leaves
+    /// consensus with an earlier one has to wake its thread.
+    due: Option<(Micros, Option<Instant>)>,
+    ended: bool,
+}
+
+impl Driver for ConsensusDriver {
+    type Work = Work;
+
+    /// The first time it also tells who the peers are.
+    fn take_turn(&mut self, work: &mut Vec<Work>) -> After {
+        if self.ended {
+            return After::End;
+        }
+        self.consensus.set_usage(self.capacity.limited_usage());
+        let is_reclaiming = || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
+        self.held.release(self.local.clock.now(), &mut self.consensus, &is_reclaiming);
+        for item in work.drain(..) {
+            self.ended |= self.handle(item);
+        }
+        let now = self.local.clock.now();
+        self.handle.record_step(now);
+        if !self.reads.is_empty() {
+            let reads = std::mem::take(&mut self.reads);
+            self.consensus.handle(now, ConsensusInput::Read(reads));
+        }
+        if now >= self.consensus.deadline() {
+            self.consensus.handle(now, ConsensusInput::Timer);
+        }
+        let role = self.handle.role();
+        if role.role == RoleKind::Leader {
+            self.improve_cluster(now);
+        }
+        self.ended |= self.flush();
+        if self.ended {
+            return After::End;
+        }
+        let deadline = self.consensus.deadline();
+        let due = match self.due {
+            Some((same, due)) if same == deadline => due,
+            Some(_) | None => self.local.clock.instant(deadline),
+        };
+        self.due = Some((deadline, due));
+        let held = self.held.deadline(now).and_then(|due| self.local.clock.instant(due));
+        After::Next(due.into_iter().chain(held).min())
+    }
+}
+
+impl ConsensusDriver {
+    /// Around `consensus`.
+    pub(crate) fn new(
+        handles: &StorageThreads,
+        consensus: Consensus<Waiter>,
+        downstream: Downstream,
+        peers: PeerKeeper,
+        storage_notes: StorageNotes,
+        founding: Founding,
+    ) -> Self {
+        Self {
+            local: Arc::clone(&handles.local),
+            handle: Arc::clone(&handles.consensus),
+            telemetry: Arc::clone(&handles.telemetry),
+            gate: Arc::clone(&handles.gate),
+            capacity: Arc::clone(&handles.capacity),
+            consensus,
+            downstream,
+            peers,
+            storage_notes,
+            founding,
+            held: HeldWrites::default(),
+            out: Outputs::new(),
+            outgoing: Vec::new(),
+            reads: Vec::new(),
+            metas: Vec::new(),
+            due: None,
+            ended: false,
+        }
+    }
+
+    /// What a leader does to the cluster by itself.
+    fn improve_cluster(&mut self, now: Micros) {
+        let waiter = Waiter::Nobody;
+        if let Some(change) = self.storage_notes.due(now, self.peers.cluster().membership()) {
+            self.consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter });
+        } else if let Some(to) = self.founding.due(now, &self.gate.applied()) {
+            let programs = self.peers.cluster().programs();
+            self.consensus.handle(now, ConsensusInput::RaiseLevel { to, programs, waiter });
+        }
+    }
+
+    /// Takes the outputs and hands them on; `true` if the replica cannot go on.
+    fn flush(&mut self) -> bool {
+        self.consensus.flush(self.local.clock.now(), &mut self.out);
+        if !self.metas.is_empty() {
+            self.describe_snapshots();
+        }
+        self.dispatch()
+    }
+
+    /// Feeds one item; `true` if the thread shall end.
+    fn handle(&mut self, item: Work) -> bool {
+        let (now, node) = (self.local.clock.now(), self.local.node());
+        match item {
+            Work::Input(input) => self.consensus.handle(now, input),
+            Work::Messages(messages) => {
+                for message in messages {
+                    self.note_contact(&message);
+                    self.consensus.handle(now, ConsensusInput::Message(message));
+                }
+            }
+            Work::Propose { proposals, deadline } if Instant::now() >= deadline => {
+                for proposal in proposals {
+                    proposal.waiter.answer(Err(WireError::Timeout { node }));
+                }
+            }
+            Work::Propose { proposals, deadline } => {
+                // They are of one call.
+                if let Some(first) = proposals.first() {
+                    first.waiter.reached(Stage::Taken, Instant::now());
+                }
+                let timeout = deadline.saturating_duration_since(Instant::now());
+                let is_reclaiming =
+                    || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
+                self.held.propose(now, &mut self.consensus, proposals, timeout, &is_reclaiming);
+            }
+            Work::Administer { slot, deadline, .. } if Instant::now() >= deadline => {
+                slot.fill(Err(WireError::Timeout { node }));
+            }
+            Work::Administer { request, slot, deadline: _ } => self.administer(request, slot),
+            // One read index serves all reads that wait now.
+            Work::Read(job) => {
+                job.reached(Stage::Taken, Instant::now());
+                self.reads.push(Waiter::Read(job));
+            }
+            Work::SnapshotMeta { index, reply } => self.metas.push((index, reply)),
+            Work::Connected { peer, address } => self.peers.connected(peer, address),
+            Work::Disconnected(peer) => {
+                if self.peers.disconnected(peer) {
+                    self.consensus.handle(now, ConsensusInput::PeerDisconnected(peer));
+                }
+            }
+            // The caller may have given up.
+            Work::Status(asked) => {
+                let status = self.consensus.status();
+                let (peers, leases) = (self.consensus.peers(), self.consensus.leases());
+                drop(asked.send(Replica { status, peers, leases }));
+            }
+            Work::Stop => return true,
+        }
+        false
+    }
+
+    /// Answers the requests for snapshot metadata whose index consensus knows to be applied.
+    fn describe_snapshots(&mut self) {
+        let applied = self.consensus.status().applied.index;
+        for (index, reply) in self.metas.extract_if(.., |(index, _reply)| *index <= applied) {
+            // The caller may have ended.
+            drop(reply.send(self.consensus.snapshot_meta(index)));
+        }
+    }
+
+    /// Asks consensus for a change of the cluster itself, unless it is in force already.
+    fn administer(&mut self, request: AdminRequest, slot: Slot) {
+        let (node, waiter) = (self.local.node(), Waiter::Write(slot));
+        let role = self.handle.role();
+        let leads = role.role == RoleKind::Leader;
+        let input = match request {
+            // A follower may have an old membership, and consensus refuses the change there anyway.
+            AdminRequest::ChangeMembers { .. } if !leads => {
+                ConsensusInput::ChangeMembership { change: MembershipChange(Vec::new()), waiter }
+            }
+            AdminRequest::ChangeMembers { changes } => match self.plan(&changes) {
+                ControlFlow::Continue(change) => {
+                    ConsensusInput::ChangeMembership { change, waiter }
+                }
+                ControlFlow::Break(answer) => return waiter.answer(answer),
+            },
+            AdminRequest::TransferLeader { from: Some(from), to: None }
+                if leads && from != node =>
+            {
+                let told = AdminResponse::HandedOver { leader: Some(node), term: role.term.0 };
+                return waiter.answer(Ok(Response::Admin(told)));
+            }
+            AdminRequest::TransferLeader { from: _, to } => {
+                ConsensusInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
+            }
+            AdminRequest::RaiseLevel { to } => {
+                let level = self.gate.applied().level.get();
+                if to <= level {
+                    let told = AdminResponse::LevelRaised { level };
+                    return waiter.answer(Ok(Response::Admin(told)));
+                }
+                let programs = self.peers.cluster().programs();
+                ConsensusInput::RaiseLevel { to, programs, waiter }
+            }
+            AdminRequest::KeepAlive { leases } => {
+                ConsensusInput::KeepAlive { leases: Some(leases), waiter }
+            }
+            AdminRequest::Leases => ConsensusInput::KeepAlive { leases: None, waiter },
+            AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. } => {
+                return waiter.answer(Err(misdirected()));
+            }
+            AdminRequest::Members | AdminRequest::Access | AdminRequest::AccessBackup => {
+                let reason = "this is read, and needs no leader".to_owned();
+                return waiter.answer(Err(WireError::BadInput { reason }));
+            }
+        };
+        self.consensus.handle(self.local.clock.now(), input);
+    }
+
+    /// What consensus has to be asked for, or the answer, if there is nothing to ask for.
+    fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Answer, MembershipChange> {
+        let refused = |reason, retry_after_ms| {
+            let node = self.local.node();
+            ControlFlow::Break(Err(WireError::ChangeRefused { node, reason, retry_after_ms }))
+        };
+        let cluster = self.peers.cluster();
+        match kv_replica::plan(cluster.membership(), changes) {
+            Err(reason) => refused(reason, 0),
+            Ok(change) if !change.0.is_empty() => ControlFlow::Continue(change),
+            Ok(_) if !cluster.is_settled() => {
+                refused("that change is still under way".to_owned(), RETRY_AFTER_MS)
+            }
+            Ok(_) => ControlFlow::Break(Ok(Response::Admin(AdminResponse::Members {
+                revision: self.gate.applied().revision,
+                members: kv_replica::members(cluster.membership()),
+            }))),
+        }
+    }
+
+    /// Hands the outputs on; `true` if the replica cannot go on.
+    fn dispatch(&mut self) -> bool {
+        self.send();
+        let out = &mut self.out;
+        // After the messages: one of them tells a removed node that it is.
+        if let Some(membership) = out.membership.take() {
+            self.peers.follow(&membership);
+        }
+        if !out.log.is_empty() {
+            self.downstream.log.push_all(out.log.drain(..));
+        }
+        if !out.apply.is_empty() {
+            self.downstream.apply.push_all(out.apply.drain(..));
+        }
+        if !out.fetch.is_empty() {
+            self.downstream.fetch.push_all(out.fetch.drain(..));
+        }
+        if !out.snapshot.is_empty() {
+            self.downstream.snapshots.push_all(out.snapshot.drain(..).map(SnapshotWork::Job));
+        }
+        for event in out.events.drain(..) {
+            roles::publish(self.local.node(), &self.handle, event);
+        }
+        for (waiter, answer) in out.answers.drain(..) {
+            waiter.answer(answer);
+        }
+        for ready in out.reads_ready.drain(..) {
+            for waiter in ready.waiters {
+                match waiter {
+                    Waiter::Read(job) => {
+                        job.reached(Stage::Agreed, Instant::now());
+                        self.gate.when_applied(ready.index, job);
+                    }
+                    Waiter::Write(slot) => drop(slot),
+                    Waiter::Nobody => {}
+                }
+            }
+        }
+        if let Some(is_whole) = out.is_whole.take() {
+            self.handle.set_recovered(is_whole);
+            storage_events::report_recovery(&self.local, is_whole, &self.downstream.set_aside);
+        }
+        if let Some(failure) = out.fatal.take() {
+            self.local.lifecycle.fail(ServerFailure::Replica(failure));
+            return true;
+        }
+        false
+    }
+
+    /// One batch per peer. A batch that a link does not take is lost, and consensus is told.
+    fn send(&mut self) {
+        if self.out.send.is_empty() {
+            return;
+        }
+        let now = self.local.clock.now();
+        let peers = self.peers.cluster().peers();
+        self.outgoing.resize_with(peers.len(), Vec::new);
+        for envelope in self.out.send.drain(..) {
+            let to = envelope.to;
+            let place = peers.binary_search_by_key(&to, |peer| peer.id).ok();
+            match place.and_then(|place| self.outgoing.get_mut(place)) {
+                Some(batch) => batch.push(envelope),
+                // It was added just now, or is gone.
+                None => self.consensus.handle(now, ConsensusInput::PeerUnreachable(to)),
+            }
+        }
+        for (peer, batch) in peers.iter().zip(&mut self.outgoing) {
+            if !batch.is_empty() && peer.link.send(std::mem::take(batch)).is_err() {
+                self.consensus.handle(now, ConsensusInput::PeerUnreachable(peer.id));
+            }
+        }
+    }
+
+    fn note_contact(&self, message: &Envelope) {
+        if let Message::AppendOk { echo, .. } = &message.msg {
+            let took = self.local.clock.now().since(*echo);
+            self.telemetry.metrics.answered_by(message.from, took);
+        }
+        if matches!(message.msg, Message::Append { .. }) && message.term >= self.handle.role().term
+        {
+            self.handle.record_contact(self.local.clock.now());
+        }
+    }
+}

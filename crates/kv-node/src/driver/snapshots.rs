@@ -1,0 +1,426 @@
+//! Snapshots over the network: a thread around the two machines, the service for other nodes, and the task that asks other
+//! nodes.
+//!
+//! ```text
+//!  other nodes ──► SnapshotService ──► ┌─ thread ─────────┐ ◄── jobs ── consensus
+//!                       (paced)        │ SnapshotSource   │ ──► news ──► consensus
+//!  other nodes ◄── SnapshotFetcher ◄── │ SnapshotReceiver │ ──► flush ─► apply thread
+//!                                      └──────────────────┘
+//! ```
+//!
+//! The thread may wait for disks, for a flush and for consensus. Only nodes that fetch a snapshot wait for it.
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::{Duration, Instant},
+};
+
+use kv_replica::{
+    ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews,
+    snapshot::{Received, SnapshotAnswer, SnapshotQuestion, SnapshotReceiver, SnapshotSource},
+};
+use parking_lot::Mutex;
+use raft_core::{FetchId, NodeId};
+use raft_rpc::{
+    ConnectOptions, Connector, Purpose, SnapshotAsk, SnapshotPart, SnapshotRefusal, Snapshots,
+    SnapshotsClient, connect_snapshots, context_for,
+};
+use tarpc::context::Context;
+use tokio::sync::{mpsc, oneshot};
+
+use crate::{
+    base::{
+        inbox::{Inbox, Taken},
+        local::LocalNode,
+    },
+    cluster::ClusterHandle,
+    handle::{ConsensusHandle, pending::Waiter, work::Work},
+    telemetry::{Telemetry, metrics::Metrics},
+};
+
+const LOG_TARGET: &str = "kv_server::server::snapshots";
+
+/// How long another node may take to make a snapshot: it waits for a flush.
+const DESCRIBE_PATIENCE: Duration = Duration::from_secs(60);
+/// How long it may take to read a piece.
+const READ_PATIENCE: Duration = Duration::from_secs(10);
+/// An idle connection is closed after this time.
+const CONNECTION_IDLE: Duration = Duration::from_secs(1);
+/// Requests under way on a connection: a receiver has one, and a second one after it has started again.
+pub(crate) const QUESTIONS_MAX: usize = 4;
+/// The bytes of a second are sent in at least this many pieces, so that other traffic gets in between.
+const PIECES_A_SECOND: u64 = 32;
+
+/// The answer to a question of another node.
+type Answered = Result<SnapshotPart, SnapshotRefusal>;
+
+/// What the thread is woken for.
+#[derive(Debug)]
+pub(crate) enum SnapshotWork {
+    /// From consensus.
+    Job(SnapshotJob),
+    /// From another node, to a question of the receiver.
+    Answer(SnapshotAnswer),
+    /// Another node asks.
+    Ask {
+        /// What.
+        ask: SnapshotAsk,
+        /// Where the answer goes.
+        reply: oneshot::Sender<Answered>,
+    },
+}
+
+/// The thread around the machines.
+pub(crate) struct SnapshotThread {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
+    pub(crate) apply: Arc<Inbox<ApplyJob<Waiter>>>,
+    pub(crate) questions: mpsc::Sender<SnapshotQuestion>,
+    pub(crate) source: SnapshotSource,
+    pub(crate) receiver: SnapshotReceiver,
+    /// The request under way, and since when.
+    pub(crate) fetching: Option<(FetchId, Instant)>,
+}
+
+impl SnapshotThread {
+    /// Runs until the inbox is closed.
+    pub(crate) fn run(mut self) {
+        let clock = self.local.clock;
+        let mut taken = Vec::new();
+        loop {
+            let due = self.source.deadline().and_then(|due| clock.instant(due));
+            if self.inbox.take(&mut taken, due) == Taken::Closed {
+                return;
+            }
+            for work in taken.drain(..) {
+                match work {
+                    SnapshotWork::Job(job) => {
+                        if let SnapshotJob::Fetch { id, .. } = job {
+                            self.fetching = Some((id, Instant::now()));
+                        }
+                        let received = self.receiver.handle(job);
+                        self.hand_on(received);
+                    }
+                    SnapshotWork::Answer(answer) => {
+                        let received = self.receiver.answer(answer);
+                        self.hand_on(received);
+                    }
+                    SnapshotWork::Ask { ask, reply } => {
+                        let answered = self.answer(ask);
+                        // The caller may have given up.
+                        drop(reply.send(answered));
+                    }
+                }
+            }
+            self.source.expire(clock.now());
+        }
+    }
+
+    fn answer(&mut self, ask: SnapshotAsk) -> Answered {
+        let clock = self.local.clock;
+        if self.source.has_to_make(clock.now(), &ask) {
+            self.make().inspect_err(|refusal| {
+                tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");
+            })?;
+        }
+        self.source.answer(clock.now(), ask).inspect_err(|refusal| match refusal {
+            SnapshotRefusal::Damaged { .. } => {
+                tracing::error!(target: LOG_TARGET, %refusal, "cannot send a snapshot");
+            }
+            SnapshotRefusal::NotNow { .. } | SnapshotRefusal::Unknown { .. } => {
+                tracing::debug!(target: LOG_TARGET, %refusal, "cannot send a piece of a snapshot");
+            }
+        })
+    }
+
+    /// Makes a snapshot of everything that is applied by now.
+    fn make(&mut self) -> Result<(), SnapshotRefusal> {
+        let started = Instant::now();
+        let applied = self.source.applied();
+        self.apply.push(ApplyJob::Flush);
+        self.source.wait_for_tables(applied)?;
+        let inbox = &self.consensus.queue;
+        let made = self.source.make(self.local.clock.now(), |index| {
+            let (reply, answer) = oneshot::channel();
+            inbox.push(Work::SnapshotMeta { index, reply });
+            answer.blocking_recv().ok().flatten()
+        })?;
+        tracing::info!(target: LOG_TARGET, index = made.index.0,
+            tables = made.tables,
+            bytes = made.bytes,
+            took_ms = millis(started),
+            "snapshot made"
+        );
+        Ok(())
+    }
+
+    fn hand_on(&mut self, received: Received) {
+        let Received { question, news } = received;
+        if let Some(question) = question
+            && self.questions.try_send(question).is_err()
+        {
+            // The node stops, or the task is busy with outdated requests: the core tries again.
+            let result = Err("the question could not be sent".to_owned());
+            self.inbox.push(SnapshotWork::Answer(SnapshotAnswer { id: question.id, result }));
+        }
+        let Some(news) = news else { return };
+        let since = |id| match self.fetching {
+            Some((fetching, since)) if fetching == id => millis(since),
+            Some(_) | None => 0,
+        };
+        match &news {
+            SnapshotNews::Progress { at, .. } => {
+                tracing::debug!(target: LOG_TARGET, index = at.0, "a snapshot is being received");
+            }
+            SnapshotNews::Staged { id, meta, bytes } => {
+                let (index, took_ms) = (meta.pos.index.0, since(*id));
+                self.telemetry.metrics.snapshots_received.add(1);
+                self.telemetry.metrics.snapshot_bytes_received.add(*bytes);
+                tracing::info!(target: LOG_TARGET, index, bytes, took_ms, "snapshot received");
+            }
+            SnapshotNews::Failed { reason, .. } => {
+                if self.telemetry.refusals.is_new("snapshot", reason) {
+                    tracing::warn!(target: LOG_TARGET, %reason, "cannot get a snapshot yet; retrying");
+                }
+            }
+        }
+        self.consensus.queue.push(Work::Input(ConsensusInput::Snapshot(news)));
+    }
+}
+
+fn millis(since: Instant) -> u64 {
+    u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Spreads the bytes of all snapshots that are sent over time.
+#[derive(Debug)]
+pub(crate) struct Pace {
+    bytes_a_second: AtomicU64,
+    /// Everything reserved so far will have been sent by then.
+    free_at: Mutex<Instant>,
+}
+
+impl Pace {
+    /// Limits the rate to `bytes_a_second`, which is at least 1.
+    pub(crate) fn new(bytes_a_second: u64) -> Self {
+        let bytes_a_second = AtomicU64::new(bytes_a_second.max(1));
+        Self { bytes_a_second, free_at: Mutex::new(Instant::now()) }
+    }
+
+    /// Another rate from now on.
+    pub(crate) fn change(&self, bytes_a_second: u64) {
+        self.bytes_a_second.store(bytes_a_second.max(1), Ordering::Relaxed);
+    }
+
+    fn rate(&self) -> u64 {
+        self.bytes_a_second.load(Ordering::Relaxed)
+    }
+
+    /// How many bytes to send at once.
+    fn piece(&self) -> u32 {
+        u32::try_from((self.rate() / PIECES_A_SECOND).max(4 << 10)).unwrap_or(u32::MAX)
+    }
+
+    /// Reserves time for `bytes`. Returns when they will have been sent.
+    fn reserve(&self, now: Instant, bytes: usize) -> Instant {
+        let nanos = bytes as u128 * 1_000_000_000 / u128::from(self.rate());
+        let takes = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        let mut free_at = self.free_at.lock();
+        *free_at = (*free_at).max(now) + takes;
+        *free_at
+    }
+}
+
+/// What one connection has sent; logged when it ends.
+#[derive(Debug)]
+struct Sent {
+    metrics: Arc<Metrics>,
+    to: NodeId,
+    since: Instant,
+    index: AtomicU64,
+    bytes: AtomicU64,
+}
+
+impl Drop for Sent {
+    fn drop(&mut self) {
+        let (index, bytes) = (*self.index.get_mut(), *self.bytes.get_mut());
+        if bytes > 0 {
+            self.metrics.snapshots_sent.add(1);
+            let took_ms = millis(self.since);
+            tracing::info!(target: LOG_TARGET, peer = self.to.get(), index, bytes, took_ms, "snapshot sent");
+        }
+    }
+}
+
+/// Serves one other node.
+#[derive(Clone)]
+pub(crate) struct SnapshotService {
+    node: u64,
+    inbox: Arc<Inbox<SnapshotWork>>,
+    pace: Arc<Pace>,
+    sent: Arc<Sent>,
+}
+
+/// What every connection needs.
+#[derive(Clone, Debug)]
+pub(crate) struct SnapshotDoor {
+    pub(crate) node: u64,
+    pub(crate) metrics: Arc<Metrics>,
+    pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
+    pub(crate) pace: Arc<Pace>,
+}
+
+impl SnapshotDoor {
+    /// For a connection of `to`.
+    pub(crate) fn service(&self, to: NodeId) -> SnapshotService {
+        let (index, bytes) = (AtomicU64::new(0), AtomicU64::new(0));
+        let metrics = Arc::clone(&self.metrics);
+        SnapshotService {
+            node: self.node,
+            inbox: Arc::clone(&self.inbox),
+            pace: Arc::clone(&self.pace),
+            sent: Arc::new(Sent { metrics, to, since: Instant::now(), index, bytes }),
+        }
+    }
+}
+
+impl Snapshots for SnapshotService {
+    async fn fetch(self, _: Context, mut ask: SnapshotAsk) -> Answered {
+        if let SnapshotAsk::Read { max_bytes, .. } = &mut ask {
+            *max_bytes = (*max_bytes).min(self.pace.piece());
+        }
+        let (reply, answer) = oneshot::channel();
+        self.inbox.push(SnapshotWork::Ask { ask, reply });
+        let answer = answer.await.unwrap_or_else(|_stopped| {
+            let reason = "it is shutting down".to_owned();
+            Err(SnapshotRefusal::NotNow { node: self.node, reason })
+        });
+        match &answer {
+            Ok(SnapshotPart::Description(about)) => {
+                self.sent.index.store(about.pos.index.0, Ordering::Relaxed);
+            }
+            Ok(SnapshotPart::Chunk(chunk)) => {
+                let len = chunk.bytes.len();
+                let due = self.pace.reserve(Instant::now(), len);
+                tokio::time::sleep_until(due.into()).await;
+                self.sent.bytes.fetch_add(len as u64, Ordering::Relaxed);
+                self.sent.metrics.snapshot_bytes_sent.add(len as u64);
+            }
+            Err(_refusal) => {}
+        }
+        answer
+    }
+}
+
+/// Asks other nodes what the receiver wants to know.
+pub(crate) struct SnapshotFetcher {
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) connector: Arc<dyn Connector>,
+    pub(crate) max_frame_bytes: usize,
+    pub(crate) questions: mpsc::Receiver<SnapshotQuestion>,
+    pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
+}
+
+impl SnapshotFetcher {
+    /// Runs until the thread has ended.
+    pub(crate) async fn run(mut self) {
+        let mut next = None;
+        let mut open: Option<(NodeId, SnapshotsClient)> = None;
+        loop {
+            if next.is_none() {
+                next = match tokio::time::timeout(CONNECTION_IDLE, self.questions.recv()).await {
+                    Ok(question) => question,
+                    Err(_idle) => {
+                        open = None;
+                        self.questions.recv().await
+                    }
+                };
+            }
+            let Some(question) = next.take() else { return };
+            let client = open.take_if(|(peer, _client)| *peer == question.to);
+            let asked =
+                ask(&self.cluster, &*self.connector, self.max_frame_bytes, question, client);
+            let result = tokio::select! {
+                result = asked => result,
+                // The receiver makes one request at a time: the one before is outdated.
+                newer = self.questions.recv() => {
+                    next = newer;
+                    if next.is_none() { return }
+                    continue;
+                }
+            };
+            let result = result.map(|(part, client)| {
+                open = Some((question.to, client));
+                part
+            });
+            self.inbox.push(SnapshotWork::Answer(SnapshotAnswer { id: question.id, result }));
+        }
+    }
+}
+
+/// One request and its answer, over the connection `open` if there is one.
+async fn ask(
+    cluster: &ClusterHandle,
+    connector: &dyn Connector,
+    max_frame_bytes: usize,
+    question: SnapshotQuestion,
+    open: Option<(NodeId, SnapshotsClient)>,
+) -> Result<(SnapshotPart, SnapshotsClient), String> {
+    let client = match open {
+        Some((_peer, client)) => client,
+        None => connect(cluster, connector, max_frame_bytes, question.to).await?,
+    };
+    let patience = match question.ask {
+        SnapshotAsk::Describe { .. } => DESCRIBE_PATIENCE,
+        SnapshotAsk::Read { .. } => READ_PATIENCE,
+    };
+    let answer = client.fetch(context_for(patience), question.ask).await;
+    let answer =
+        answer.map_err(|error| format!("node {} does not answer: {error}", question.to))?;
+    answer.map(|part| (part, client)).map_err(|refusal| refusal.to_string())
+}
+
+/// Dials a node at any of its known addresses.
+async fn connect(
+    cluster: &ClusterHandle,
+    connector: &dyn Connector,
+    max_frame_bytes: usize,
+    to: NodeId,
+) -> Result<SnapshotsClient, String> {
+    let ours = cluster.hello(Purpose::Snapshot);
+    let options = ConnectOptions { max_frame_bytes, ..ConnectOptions::default() };
+    let peer = cluster.current().peer(to).cloned();
+    let mut failure = format!("the address of node {to} is not known");
+    for address in peer.into_iter().flat_map(|peer| peer.addresses) {
+        match connect_snapshots(connector, &address, &ours, to, &options).await {
+            Ok(connection) => {
+                drop(tokio::spawn(connection.dispatch));
+                return Ok(connection.client);
+            }
+            Err(error) => failure = error.to_string(),
+        }
+    }
+    Err(failure)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bytes_are_spread_over_time_and_an_idle_second_is_not_made_up_for() {
+        let pace = Pace::new(1_000_000);
+        let start = Instant::now() + Duration::from_secs(60);
+        let millis = |due: Instant| due.duration_since(start).as_millis();
+        assert_eq!(millis(pace.reserve(start, 250_000)), 250);
+        assert_eq!(millis(pace.reserve(start, 250_000)), 500, "after the first");
+        let later = start + Duration::from_secs(5);
+        assert_eq!(millis(pace.reserve(later, 250_000)), 5_250, "from now on");
+        assert_eq!(pace.piece(), 31_250);
+    }
+}

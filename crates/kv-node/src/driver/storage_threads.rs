@@ -1,0 +1,195 @@
+//! The threads that wait for the disk: log, apply and fetch. Each drives one machine of the replica.
+//!
+//! Invariants
+//! 1. Applied entries are visible to readers, and lease changes are queued for consensus, before clients get a response.
+//! 2. After a failure a thread does nothing more: consensus hears of it, and the node stops.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kv_replica::{
+    Applied, Applier, ApplyDone, ApplyJob, ConsensusInput, FetchJob, LogDone, LogJob, LogReader,
+    LogWriter, SpaceWatch,
+};
+use kv_state::HistoryPin;
+use raft_rpc::ROOT;
+
+use crate::{
+    auth::Auth,
+    base::{
+        inbox::{Inbox, Taken},
+        local::LocalNode,
+    },
+    driver::{capacity::Capacity, storage_events::check_space},
+    handle::{
+        ConsensusHandle,
+        pending::{Stage, Waiter},
+        work::Work,
+    },
+    read::{gate::ReadGate, watchers::Watchers},
+    telemetry::{Telemetry, audit::Record},
+};
+
+const LOG_TARGET: &str = "kv_server::server::storage_threads";
+
+/// How long the log has to be idle before it records on disk how far it is durable.
+const LOG_IDLE: Duration = Duration::from_millis(100);
+
+/// How often a full disk is measured again.
+const FULL_DISK: Duration = Duration::from_millis(500);
+
+/// The handles of the threads that wait for the disk.
+pub(crate) struct StorageThreads {
+    pub(crate) local: Arc<LocalNode>,
+    pub(crate) consensus: Arc<ConsensusHandle>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) auth: Arc<Auth>,
+    pub(crate) gate: Arc<ReadGate>,
+    pub(crate) watchers: Arc<Watchers>,
+    pub(crate) capacity: Arc<Capacity>,
+}
+
+impl StorageThreads {
+    /// The log thread: everything that waits is one append and one sync. When idle, and at the end, it records
+    /// how far the log is durable, so that later damage to its last records is not taken for a torn tail. It also
+    /// measures the free disk space after each write, and regularly while there is too little.
+    pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
+        let mut taken = Vec::new();
+        let mut idle_at = None;
+        // A start may find the disk full.
+        check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
+        loop {
+            let full_at = (space.is_full() || log.lacks_room()).then(|| Instant::now() + FULL_DISK);
+            let until = [idle_at, full_at].into_iter().flatten().min();
+            if jobs.take(&mut taken, until) == Taken::Closed {
+                break;
+            }
+            if full_at.is_some() || !taken.is_empty() {
+                check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
+            }
+            if taken.is_empty() && !log.lacks_room() {
+                if idle_at.is_none_or(|at| at > Instant::now()) {
+                    continue;
+                }
+                idle_at = None;
+                if let Err(error) = log.note_durable() {
+                    let failed = LogDone::Failed { reason: error.to_string() };
+                    self.consensus.queue.push(Work::Input(ConsensusInput::LogDone(failed)));
+                    return;
+                }
+                continue;
+            }
+            let entries = taken.iter().map(LogJob::entries).sum::<usize>();
+            let begun = Instant::now();
+            let done = log.handle(std::mem::take(&mut taken));
+            self.telemetry.metrics.log_write.record(begun.elapsed());
+            self.telemetry.metrics.log_entries.add(entries as u64);
+            idle_at = Some(Instant::now() + LOG_IDLE);
+            let failed = matches!(done, LogDone::Failed { .. });
+            self.consensus.queue.push_in_place(Work::Input(ConsensusInput::LogDone(done)));
+            if failed {
+                return;
+            }
+        }
+        if let Err(error) = log.close() {
+            tracing::warn!(target: LOG_TARGET, %error, "cannot record how far the log is durable; everything acknowledged is on disk");
+        }
+    }
+
+    /// The apply thread. At the end it flushes everything applied, so that the next start replays little.
+    pub(crate) fn run_apply(&self, jobs: &Inbox<ApplyJob<Waiter>>, mut applier: Applier) {
+        let mut taken = Vec::new();
+        while jobs.take(&mut taken, None) == Taken::Open {
+            let is_single = taken.len() == 1;
+            for job in taken.drain(..) {
+                let adopts = matches!(job, ApplyJob::Adopt { .. }).then(Instant::now);
+                while applier.waits_for_space() {
+                    if self.local.lifecycle.has_ended_within(FULL_DISK) {
+                        // The log holds the entries.
+                        return;
+                    }
+                }
+                let begun = Instant::now();
+                if let ApplyJob::Entries { waiters, .. } = &job {
+                    waiters.iter().for_each(|it| it.waiter.reached(Stage::Agreed, begun));
+                }
+                applier.set_audit_scope(self.telemetry.audit.scope());
+                let pin = self.watchers.pin_history();
+                let (result, answers) = applier.handle(job);
+                self.telemetry.metrics.apply.record(begun.elapsed());
+                let failed = match &result {
+                    ApplyDone::Applied(applied) => {
+                        self.publish(&mut applier, applied, pin);
+                        if let Some(since) = adopts {
+                            let took_ms = since.elapsed().as_millis();
+                            let Applied { index, revision, .. } = *applied;
+                            // The commands that the snapshot covers are never applied here.
+                            self.telemetry.audit.record(|| {
+                                Record::new("install_snapshot", ROOT, "the log", "ok")
+                                    .with("index", index.0)
+                            });
+                            tracing::info!(target: LOG_TARGET, index = index.0, revision, took_ms, "snapshot installed");
+                        }
+                        false
+                    }
+                    ApplyDone::Failed { .. } | ApplyDone::Damaged { .. } => true,
+                };
+                let news = applier.take_lease_news();
+                let is_urgent = failed || !is_single || !news.is_empty();
+                if !news.is_empty() {
+                    self.consensus.queue.push(Work::Input(ConsensusInput::Leases(news)));
+                }
+                for (waiter, answer) in answers {
+                    waiter.answer(answer);
+                }
+                // Report each job at once: the next one may hang. A single report need not wake consensus, which dispatches
+                // several batches at a time and so never waits for the report of one.
+                let done = Work::Input(ConsensusInput::ApplyDone(result));
+                if is_urgent {
+                    self.consensus.queue.push(done);
+                } else {
+                    self.consensus.queue.push_lazily(done);
+                }
+                if failed {
+                    return;
+                }
+            }
+        }
+        if self.local.lifecycle.failure().is_none()
+            && let Err(reason) = applier.close()
+        {
+            tracing::warn!(target: LOG_TARGET, %reason, "the last flush failed; the log holds everything");
+        }
+    }
+
+    /// The fetch thread: old entries for slow followers and for apply.
+    pub(crate) fn run_fetch(&self, jobs: &Inbox<FetchJob>, reader: &LogReader) {
+        let mut taken = Vec::new();
+        while jobs.take(&mut taken, None) == Taken::Open {
+            for job in taken.drain(..) {
+                let done = reader.handle(job);
+                self.consensus.queue.push(Work::Input(ConsensusInput::Fetched(done)));
+            }
+        }
+    }
+
+    /// Makes the result of an apply job known to readers, watches and the audit log.
+    fn publish(&self, applier: &mut Applier, applied: &Applied, pin: HistoryPin) {
+        self.gate.publish(*applied);
+        self.consensus
+            .level
+            .send_if_modified(|level| std::mem::replace(level, applied.level) != applied.level);
+        if self.auth.publish() {
+            self.watchers.wake_all();
+        }
+        self.telemetry.audit.record_applied(applier.take_audit(), self.local.log_end.0);
+        let checks = applier.take_checks();
+        if !checks.is_empty() {
+            let mut divergence = self.telemetry.divergence.lock();
+            checks.into_iter().for_each(|checked| divergence.record(checked));
+        }
+        self.watchers.publish(applied, pin);
+    }
+}

@@ -1,0 +1,124 @@
+//! [`ConsensusHandle`]: the queue into consensus, and the state that consensus publishes.
+
+pub(crate) mod pending;
+pub(crate) mod work;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use kv_state::level::Level;
+use raft_core::{Micros, RoleChange, RoleKind, Term};
+use tokio::sync::watch;
+
+use self::work::Work;
+use crate::base::{
+    clock::Clock,
+    consensus_queue::{ConsensusQueue, Driver},
+    inbox::Load,
+};
+
+/// The bytes of client requests that may wait for consensus.
+const CLIENT_BYTES_MAX: usize = 64 << 20;
+/// The messages of peers that may wait for consensus: the full windows of a few peers.
+const PEER_LOAD_MAX: Load = Load { items: 65_536, bytes: 64 << 20 };
+
+/// The queue of consensus. The driver is boxed because it belongs to a higher layer.
+pub(crate) type Queue = ConsensusQueue<Box<dyn Driver<Work = Work> + Send>>;
+
+/// The interface between consensus and the rest of the node. No method waits.
+#[derive(Debug)]
+pub(crate) struct ConsensusHandle {
+    pub(crate) queue: Arc<Queue>,
+    /// The role of this node, and the leader that it knows of.
+    pub(crate) leadership: watch::Sender<RoleChange>,
+    /// The applied feature level.
+    pub(crate) level: watch::Sender<Level>,
+    clock: Clock,
+    leads_since: AtomicU64,
+    last_contact: AtomicU64,
+    last_step: AtomicU64,
+    is_recovered: AtomicBool,
+}
+
+impl ConsensusHandle {
+    /// Creates a handle whose queue takes up to `queue_max` client requests.
+    pub(crate) fn new(clock: Clock, queue_max: usize, level: Level, is_recovered: bool) -> Self {
+        let clients = Load { items: queue_max, bytes: CLIENT_BYTES_MAX };
+        let no_leader = RoleChange { role: RoleKind::Follower, term: Term(0), leader: None };
+        Self {
+            queue: Arc::new(Queue::new(clients, PEER_LOAD_MAX)),
+            leadership: watch::Sender::new(no_leader),
+            level: watch::Sender::new(level),
+            clock,
+            leads_since: AtomicU64::new(0),
+            last_contact: AtomicU64::new(0),
+            last_step: AtomicU64::new(0),
+            is_recovered: AtomicBool::new(is_recovered),
+        }
+    }
+
+    pub(crate) fn role(&self) -> RoleChange {
+        *self.leadership.borrow()
+    }
+
+    pub(crate) fn is_leader(&self) -> bool {
+        self.role().role == RoleKind::Leader
+    }
+
+    pub(crate) fn publish_role(&self, change: RoleChange) {
+        let before = self.role();
+        if change.role == RoleKind::Leader
+            && (before.role, before.term) != (change.role, change.term)
+        {
+            self.leads_since.store(self.clock.now().0, Ordering::Relaxed);
+        }
+        self.leadership.send_replace(change);
+    }
+
+    /// Returns for how many milliseconds this node has been the leader: at least 1 if it is, and otherwise 0.
+    pub(crate) fn leads_for_ms(&self) -> u64 {
+        if !self.is_leader() {
+            return 0;
+        }
+        u64::try_from(self.since(&self.leads_since).as_millis()).map_or(u64::MAX, |ms| ms.max(1))
+    }
+
+    /// Records a message from the leader.
+    pub(crate) fn record_contact(&self, now: Micros) {
+        self.last_contact.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Returns the time since the last message from a leader, or since the start. It is zero on the leader.
+    pub(crate) fn leader_age(&self) -> Duration {
+        if self.is_leader() { Duration::ZERO } else { self.since(&self.last_contact) }
+    }
+
+    /// Records that consensus has run.
+    pub(crate) fn record_step(&self, now: Micros) {
+        self.last_step.store(now.0, Ordering::Relaxed);
+    }
+
+    /// Returns the time since consensus last ran.
+    pub(crate) fn idle_for(&self) -> Duration {
+        self.since(&self.last_step)
+    }
+
+    /// Returns whether the node has recovered all data that it lost. Until then, its state may be older than its earlier
+    /// responses.
+    pub(crate) fn is_recovered(&self) -> bool {
+        self.is_recovered.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn set_recovered(&self, is_recovered: bool) {
+        self.is_recovered.store(is_recovered, Ordering::Release);
+    }
+
+    fn since(&self, time: &AtomicU64) -> Duration {
+        self.clock.now().since(Micros(time.load(Ordering::Relaxed)))
+    }
+}

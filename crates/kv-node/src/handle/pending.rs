@@ -1,0 +1,321 @@
+//! Waiting callers: one [`Batch`] per call, one slot per request in it, one wake-up when the last is filled.
+//!
+//! A one-shot channel per request would cost an allocation and a wake-up each. Here a slot is a counted
+//! reference and a number, and the calling task is woken once.
+//!
+//! Invariants
+//! 1. A slot is filled exactly once: by [`Slot::fill`], or, if it is dropped on the way, with the truth
+//!    about that: a write may or may not take effect.
+//! 2. Filling a slot never blocks.
+
+use std::{
+    future::poll_fn,
+    sync::{
+        Arc,
+        atomic::{AtomicU32, Ordering},
+    },
+    task::{Poll, Waker},
+    time::{Duration, Instant},
+};
+
+use kv_replica::Answer;
+use kv_state::response_size::total_bytes as response_bytes;
+use parking_lot::Mutex;
+use raft_rpc::{Reservation, WireError};
+
+use crate::{
+    auth::AuthContext,
+    base::{memory::MemoryBudget, read_request::ReadRequest},
+};
+
+/// What a call reaches on its way, one after the other.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Stage {
+    /// Consensus has taken it from its queue.
+    Taken,
+    /// A quorum has the write, or has confirmed the leader for a read.
+    Agreed,
+}
+
+/// The answers of one call.
+#[derive(Debug)]
+pub(crate) struct Batch {
+    node: u64,
+    begun: Instant,
+    /// When each [`Stage`] was reached, in microseconds since the begin; 0 if it was not.
+    stages: [AtomicU32; 2],
+    state: Mutex<BatchState>,
+}
+
+#[derive(Debug)]
+struct BatchState {
+    answers: Vec<Option<Answer>>,
+    missing: usize,
+    waker: Option<Waker>,
+    /// The memory of the responses, held until the batch is dropped.
+    memory: Reservation,
+}
+
+impl Batch {
+    /// A call of `size` requests to `node`.
+    pub(crate) fn new(node: u64, size: usize) -> Arc<Self> {
+        let answers = std::iter::repeat_with(|| None).take(size).collect();
+        let state =
+            BatchState { answers, missing: size, waker: None, memory: Reservation::default() };
+        let stages = Default::default();
+        Arc::new(Self { node, begun: Instant::now(), stages, state: Mutex::new(state) })
+    }
+
+    /// How long ago the call began.
+    pub(crate) fn age(&self) -> Duration {
+        self.begun.elapsed()
+    }
+
+    fn reached(&self, stage: Stage, now: Instant) {
+        let after = now.saturating_duration_since(self.begun);
+        let after = u32::try_from(after.as_micros()).unwrap_or(u32::MAX);
+        self.stages[stage as usize].store(after.max(1), Ordering::Relaxed);
+    }
+
+    /// How long after its begin the call reached a stage on this node, if it did.
+    pub(crate) fn when(&self, stage: Stage) -> Option<Duration> {
+        let after = self.stages[stage as usize].load(Ordering::Relaxed);
+        (after > 0).then(|| Duration::from_micros(after.into()))
+    }
+
+    /// The place of request `index` in this call. Take each once.
+    pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
+        Slot { batch: Some(Arc::clone(self)), index }
+    }
+
+    /// Waits until every slot is filled or the time has come; `None` stands for what is not filled.
+    pub(crate) async fn wait_until(&self, deadline: Instant) -> Vec<Option<Answer>> {
+        let filled = poll_fn(|cx| {
+            let mut state = self.state.lock();
+            if state.missing == 0 {
+                return Poll::Ready(());
+            }
+            match &mut state.waker {
+                Some(waker) => waker.clone_from(cx.waker()),
+                None => state.waker = Some(cx.waker().clone()),
+            }
+            Poll::Pending
+        });
+        let deadline = tokio::time::Instant::from_std(deadline);
+        // In time or not, the answers that are there are returned.
+        drop(tokio::time::timeout_at(deadline, filled).await);
+        std::mem::take(&mut self.state.lock().answers)
+    }
+
+    /// Takes the memory that is reserved for the responses.
+    pub(crate) fn take_memory(&self) -> Reservation {
+        std::mem::take(&mut self.state.lock().memory)
+    }
+
+    fn fill(&self, index: usize, answer: Answer) {
+        let mut state = self.state.lock();
+        // After a timeout the caller is gone, and the list is empty.
+        if let Some(slot) = state.answers.get_mut(index) {
+            assert!(slot.is_none(), "request {index} of a call was answered twice");
+            *slot = Some(answer);
+        }
+        state.missing = state.missing.saturating_sub(1);
+        if state.missing == 0
+            && let Some(waker) = state.waker.take()
+        {
+            drop(state);
+            waker.wake();
+        }
+    }
+}
+
+/// The place where one answer goes.
+#[derive(Debug)]
+pub(crate) struct Slot {
+    batch: Option<Arc<Batch>>,
+    index: usize,
+}
+
+impl Slot {
+    /// Answers the caller.
+    pub(crate) fn fill(mut self, answer: Answer) {
+        if let Some(batch) = self.batch.take() {
+            batch.fill(self.index, answer);
+        }
+    }
+}
+
+impl Drop for Slot {
+    fn drop(&mut self) {
+        if let Some(batch) = self.batch.take() {
+            let reason = "the node stopped while the write was under way".to_owned();
+            batch.fill(self.index, Err(WireError::OutcomeUnknown { node: batch.node, reason }));
+        }
+    }
+}
+
+/// The reads of one call that need the same freshness; they travel together.
+#[derive(Debug)]
+pub(crate) struct ReadJob {
+    batch: Arc<Batch>,
+    requests: Vec<Read>,
+    deadline: Instant,
+}
+
+/// One read of a [`ReadJob`].
+#[derive(Debug)]
+pub(crate) struct Read {
+    /// Its index in the batch.
+    pub(crate) index: usize,
+    pub(crate) request: ReadRequest,
+    pub(crate) auth: Arc<AuthContext>,
+}
+
+impl ReadJob {
+    /// Creates a job for some reads of `batch`.
+    pub(crate) const fn new(batch: Arc<Batch>, requests: Vec<Read>, deadline: Instant) -> Self {
+        Self { batch, requests, deadline }
+    }
+
+    /// Notes that the call of these reads got so far.
+    pub(crate) fn reached(&self, stage: Stage, now: Instant) {
+        self.batch.reached(stage, now);
+    }
+
+    /// How many.
+    pub(crate) const fn len(&self) -> usize {
+        self.requests.len()
+    }
+
+    /// Whether the caller has given up.
+    pub(crate) fn is_late(&self, now: Instant) -> bool {
+        now >= self.deadline
+    }
+
+    /// Gives every read the same response.
+    pub(crate) fn respond(mut self, response: &Answer) {
+        for read in self.requests.drain(..) {
+            self.batch.fill(read.index, response.clone());
+        }
+    }
+
+    /// Responds to the reads for which `execute` returns a result, and returns a job with the rest. A result is withheld if its
+    /// permission has been withdrawn meanwhile, or if `memory` cannot hold it.
+    pub(crate) fn execute(
+        mut self,
+        memory: &MemoryBudget,
+        mut execute: impl FnMut(&ReadRequest) -> Option<Answer>,
+    ) -> Option<Self> {
+        let batch = &self.batch;
+        self.requests.retain(|Read { index, request, auth }| {
+            let Some(result) = execute(request) else { return true };
+            let result = auth.recheck_read(request).and(result).and_then(|response| {
+                let reserved = memory.try_reserve_response(response_bytes(&response))?;
+                if reserved.bytes() > 0 {
+                    batch.state.lock().memory.merge(reserved);
+                }
+                Ok(response)
+            });
+            batch.fill(*index, result);
+            false
+        });
+        (!self.requests.is_empty()).then_some(self)
+    }
+
+    /// When the caller gives up.
+    pub(crate) const fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
+    /// Answers all with the same error.
+    pub(crate) fn refuse(self, error: &WireError) {
+        self.respond(&Err(error.clone()));
+    }
+}
+
+impl Drop for ReadJob {
+    fn drop(&mut self) {
+        let node = self.batch.node;
+        for read in self.requests.drain(..) {
+            self.batch.fill(read.index, Err(WireError::ShuttingDown { node }));
+        }
+    }
+}
+
+/// A caller that waits for the replica: what [`Consensus`](kv_replica::Consensus) and
+/// [`Applier`](kv_replica::Applier) carry.
+#[derive(Debug)]
+pub(crate) enum Waiter {
+    /// For a write.
+    Write(Slot),
+    /// For a read index.
+    Read(ReadJob),
+    /// No caller: the node itself asked, and will see the effect.
+    Nobody,
+}
+
+impl Waiter {
+    /// Notes that the call got so far.
+    pub(crate) fn reached(&self, stage: Stage, now: Instant) {
+        match self {
+            Self::Write(slot) => slot.batch.iter().for_each(|batch| batch.reached(stage, now)),
+            Self::Read(job) => job.reached(stage, now),
+            Self::Nobody => {}
+        }
+    }
+
+    /// Passes the replica's answer on.
+    pub(crate) fn answer(self, answer: Answer) {
+        match (self, answer) {
+            (Self::Write(slot), answer) => slot.fill(answer),
+            (Self::Read(job), answer) => job.respond(&answer),
+            (Self::Nobody, _) => {}
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use raft_rpc::Response;
+
+    use super::*;
+
+    fn block_on<F: Future>(future: F) -> F::Output {
+        let runtime =
+            tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+        runtime.block_on(future)
+    }
+
+    fn written(revision: u64) -> Answer {
+        Ok(Response::Written { revision, previous: None })
+    }
+
+    #[test]
+    fn a_call_ends_with_its_last_answer_and_a_dropped_write_is_unknown() {
+        let batch = Batch::new(3, 3);
+        let slots: Vec<Slot> = (0..3).map(|index| batch.slot(index)).collect();
+        let filler = std::thread::spawn(move || {
+            for (index, slot) in slots.into_iter().enumerate() {
+                match index {
+                    1 => drop(slot),
+                    _ => slot.fill(written(index as u64)),
+                }
+            }
+        });
+        let answers = block_on(batch.wait_until(Instant::now() + Duration::from_secs(60)));
+        filler.join().expect("no panic");
+        assert_eq!(answers[0], Some(written(0)));
+        assert!(matches!(answers[1], Some(Err(WireError::OutcomeUnknown { node: 3, .. }))));
+        assert_eq!(answers[2], Some(written(2)));
+    }
+
+    #[test]
+    fn what_is_late_is_none_and_a_later_answer_does_no_harm() {
+        let batch = Batch::new(3, 2);
+        batch.slot(0).fill(written(1));
+        let late = batch.slot(1);
+        let answers = block_on(batch.wait_until(Instant::now()));
+        assert_eq!(answers, [Some(written(1)), None]);
+        late.fill(written(2));
+    }
+}

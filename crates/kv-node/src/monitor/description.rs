@@ -1,0 +1,100 @@
+//! The [`NodeDescription`] of this node, and the parts of a report that need no permission.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant, SystemTime, UNIX_EPOCH},
+};
+
+use bytes::Bytes;
+use kv_state::level::RELEASE;
+use raft_rpc::{
+    Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus, RESTORE_MARKER,
+    Response, SelfReport,
+};
+
+use crate::{base::read_request::ReadRequest, monitor::Monitor, telemetry::divergence::Verdict};
+
+/// A node must describe itself even if its disk hangs.
+const READ_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// Describes this node.
+pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
+    let is_restoring = is_restoring(monitor).await;
+    let (plain_peers, plain_clients) = monitor.telemetry.plaintext.all();
+    let unix = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+    let members = Arc::clone(monitor.cluster.current().membership());
+    let verdict = monitor.telemetry.divergence.lock().verdict(&members);
+    NodeDescription {
+        release: RELEASE.to_owned(),
+        levels: monitor.cluster.levels(),
+        leads_for_ms: monitor.consensus.leads_for_ms(),
+        advice: monitor.telemetry.advice.load().to_vec(),
+        settings: monitor.local.comparable.clone(),
+        unix_ms: u64::try_from(unix.as_millis()).unwrap_or_default(),
+        has_certificate: monitor.local.settings.load().tls.is_some(),
+        plain_peers,
+        plain_clients,
+        has_disk_space: monitor.has_disk_space(),
+        is_diverged: verdict != Verdict::Fine,
+        is_restoring,
+        is_misaddressed: monitor.telemetry.addresses.problem().is_some(),
+        client_addr_hint: monitor.telemetry.addresses.client_hint(),
+    }
+}
+
+async fn is_restoring(monitor: &Monitor) -> bool {
+    let request = ReadRequest::Get(GetRequest {
+        key: Bytes::from_static(RESTORE_MARKER.as_bytes()),
+        revision: None,
+        consistency: Consistency::Stale { max_age_ms: None },
+    });
+    let response = monitor.dispatcher.read_internal(request, Instant::now() + READ_TIMEOUT).await;
+    matches!(response, Ok(Response::Value { found: Some(_), .. }))
+}
+
+/// A report with details that only operators may see.
+pub(crate) trait Redact {
+    /// Keeps what any client needs in order to find the leader and to tell whether the cluster works.
+    fn redact(self) -> Self;
+}
+
+impl Redact for NodeStatus {
+    fn redact(self) -> Self {
+        Self { alarms: Vec::new(), peers: Vec::new(), state_hash: String::new(), ..self }
+    }
+}
+
+impl Redact for NodeDescription {
+    fn redact(self) -> Self {
+        Self {
+            release: self.release,
+            levels: self.levels,
+            leads_for_ms: self.leads_for_ms,
+            has_disk_space: self.has_disk_space,
+            is_diverged: self.is_diverged,
+            is_restoring: self.is_restoring,
+            is_misaddressed: self.is_misaddressed,
+            ..Self::default()
+        }
+    }
+}
+
+impl Redact for Inspection {
+    fn redact(self) -> Self {
+        match self {
+            Self::Report(report) => {
+                let SelfReport { status, description, .. } = report.into_inner();
+                Self::Report(Box::new(Growing(SelfReport {
+                    status: status.redact(),
+                    description: Growing(description.into_inner().redact()),
+                    node_json: String::new(),
+                })))
+            }
+            Self::Connected { .. } => self,
+            Self::Misaddressed(_) => Self::Misaddressed(
+                "the node is running, but its peers cannot connect to it: see its log".to_owned(),
+            ),
+            Self::Unreachable(_) => Self::Unreachable("not connected".to_owned()),
+        }
+    }
+}

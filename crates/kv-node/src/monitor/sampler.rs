@@ -1,0 +1,252 @@
+//! Measures every second what alarms depend on, and tells when one begins or ends: one line each in the log.
+//!
+//! A module of its own, so that the log can be filtered for just these: `kv_server::server::vitals`.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::SocketAddr,
+    path::Path,
+    sync::Arc,
+    time::Duration,
+};
+
+use raft_core::Micros;
+use rustix::time::{ClockId, clock_gettime};
+use tokio::time::MissedTickBehavior;
+
+use crate::{
+    base::{memory_limit::memory_limit, process::Process},
+    monitor::Monitor,
+    telemetry::{
+        advice::{Elections, FileSystem, Situation, advice},
+        alarms::{Change, Facts, Part},
+        metrics::Counts,
+        rates::Rates,
+    },
+};
+
+const LOG_TARGET: &str = "kv_server::server::vitals";
+
+const INTERVAL: Duration = Duration::from_secs(1);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// Counting all open files takes long if there are many: only at every so many looks.
+const FILES_EVERY: u64 = 10;
+
+/// See the module.
+pub(crate) struct Sampler {
+    pub(crate) monitor: Arc<Monitor>,
+    pub(crate) reserve: u64,
+    /// For clients, and for peers.
+    pub(crate) ports: [SocketAddr; 2],
+}
+
+/// A sample of the free space every so many looks, and how many of them tell how fast the disk fills.
+const SPACE_EVERY: u64 = 60;
+const SPACE_SAMPLES: usize = 60;
+/// Fewer samples tell nothing.
+const SPACE_SAMPLES_MIN: usize = 10;
+/// A client is named if it asked so often within the last second at least.
+const BUSY: u64 = 100;
+
+/// What the next look is compared with.
+#[derive(Default)]
+struct Last {
+    reads: Counts,
+    writes: Counts,
+    clients: BTreeMap<Arc<str>, u64>,
+    /// Free space and when, once a minute.
+    space: VecDeque<(Duration, u64)>,
+    log_writes: Counts,
+    /// The time of day, less the time on the node's clock.
+    clock_offset: Duration,
+    memory: Option<Part>,
+    files: Option<Part>,
+    elections: Elections,
+}
+
+impl Sampler {
+    /// Looks until the node winds down.
+    pub(crate) async fn run(self) {
+        let mut last =
+            Last { clock_offset: offset(self.monitor.local.clock.now()), ..Last::default() };
+        let mut ticks = tokio::time::interval(INTERVAL);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        for look in 0_u64.. {
+            tokio::select! {
+                biased;
+                () = self.monitor.local.lifecycle.winding_down() => return,
+                _tick = ticks.tick() => {}
+            }
+            if look % FILES_EVERY == 0
+                && let Ok((memory, files)) = tokio::task::spawn_blocking(resources).await
+            {
+                (last.memory, last.files) = (memory, files);
+            }
+            let facts = self.measure(&mut last).await;
+            let now = Duration::from_micros(self.monitor.local.clock.now().0);
+            if let Some(free) = facts.free
+                && look % SPACE_EVERY == 0
+            {
+                last.space.push_back((now, free));
+                if last.space.len() > SPACE_SAMPLES {
+                    last.space.pop_front();
+                }
+            }
+            let figures = self.figures(&mut last, &facts);
+            if look % FILES_EVERY == 0 {
+                let advice = advice(&self.situation(&mut last, &figures, now));
+                self.monitor.telemetry.advice.store(Arc::new(advice));
+            }
+            self.monitor.telemetry.rates.store(Arc::new(figures));
+            let changes = self.monitor.telemetry.alarms.lock().update(now, &facts);
+            for change in changes {
+                match change {
+                    Change::Begins(alarm) => {
+                        tracing::warn!(target: LOG_TARGET, alarm = alarm.kind.word(), "{alarm}");
+                    }
+                    Change::Ends(alarm) => {
+                        let lasted_s = (now - alarm.since).as_secs();
+                        tracing::info!(target: LOG_TARGET, alarm = alarm.kind.word(), lasted_s, "the alarm has ended");
+                    }
+                }
+            }
+        }
+    }
+
+    fn figures(&self, last: &mut Last, facts: &Facts) -> Rates {
+        let metrics = &self.monitor.telemetry.metrics;
+        let (reads, writes) = metrics.requests.reads_and_writes();
+        let new_reads = reads.since(&last.reads);
+        let new_writes = writes.since(&last.writes);
+        (last.reads, last.writes) = (reads, writes);
+        let mut all = new_reads.clone();
+        all.add(&new_writes);
+        let clients = metrics.clients.counts();
+        let before = std::mem::replace(&mut last.clients, clients);
+        let asked = last.clients.iter().map(|(client, count)| {
+            (client, count - before.get(client).copied().unwrap_or_default().min(*count))
+        });
+        let total: u64 = asked.clone().map(|(_, count)| count).sum();
+        let busiest = asked.max_by_key(|(_, count)| *count).filter(|(_, count)| *count >= BUSY);
+        let millis = |seconds: f64| seconds * 1e3;
+        Rates {
+            writes: new_writes.count(),
+            reads: new_reads.count(),
+            p50_ms: millis(all.quantile(0.5)),
+            p99_ms: millis(all.quantile(0.99)),
+            log_write_p99_ms: millis(facts.log_write_p99),
+            busiest: busiest
+                .map(|(client, count)| (client.to_string(), count as f64 / total as f64)),
+            disk_full_in_s: full_in(&last.space, self.reserve).map(|left| left.as_secs()),
+        }
+    }
+
+    fn situation(&self, last: &mut Last, figures: &Rates, now: Duration) -> Situation {
+        let access = self.monitor.auth.live.now();
+        let (tls, operations) = (self.monitor.tls.as_ref(), self.monitor.local.settings.load());
+        let needs_tls = tls.is_some_and(|tls| tls.is_required() || access.requires_tls());
+        let knows_clients = access.is_enabled()
+            || needs_tls && operations.tls.as_ref().is_some_and(|tls| tls.client_cert);
+        let ports = self.ports.iter().zip([knows_clients, needs_tls]);
+        let open_ports = ports.filter(|(port, is_closed)| !is_closed && !port.ip().is_loopback());
+        let election =
+            self.monitor.local.comparable.iter().find(|(name, _)| name == "raft.election");
+        Situation {
+            elections: last.elections.count(now, self.monitor.consensus.role().term.0),
+            election: election.map(|(_, value)| value.clone()).unwrap_or_default(),
+            file_system: file_system(&self.monitor.local.data_dir),
+            open_ports: open_ports.map(|(port, _)| port.to_string()).collect(),
+            requests: figures.reads + figures.writes,
+            busiest: figures.busiest.clone(),
+            clients: last.clients.len(),
+        }
+    }
+
+    async fn measure(&self, last: &mut Last) -> Facts {
+        let replica = self.monitor.ask().await.status;
+        let log_writes = self.monitor.telemetry.metrics.log_write.counts();
+        let log_write_p99 = log_writes.since(&last.log_writes).quantile(0.99);
+        last.log_writes = log_writes;
+        let offset = offset(self.monitor.local.clock.now());
+        let clock_changed = offset.abs_diff(std::mem::replace(&mut last.clock_offset, offset));
+        let cluster = self.monitor.cluster.current();
+        let members = cluster.membership().nodes();
+        let peers = cluster.peers().iter().filter(|peer| members.contains_key(&peer.id));
+        let down = peers.filter(|peer| !peer.link.status().connected);
+        let needs_tls = self.monitor.auth.live.now().requires_tls();
+        Facts {
+            // One call of the system, which does not wait for the disk.
+            free: self.monitor.disk_free(),
+            reserve: self.reserve,
+            log_write_p99,
+            is_stalled: replica.is_stalled,
+            memory: last.memory,
+            files: last.files,
+            clock_changed,
+            certificate: self.monitor.tls.as_ref().and_then(|tls| tls.expires_at()).map(time_until),
+            has_leader: replica.leader.is_some(),
+            peers_down: down.map(|peer| peer.id.get()).collect(),
+            is_quarantined: replica.quarantine.is_some() || !replica.is_whole,
+            usage: self.monitor.capacity.usage(),
+            is_over_quota: replica.is_over_quota,
+            lacks_certificate: needs_tls && self.monitor.tls.is_none(),
+            state: self.monitor.telemetry.divergence.lock().verdict(cluster.membership()),
+            address_problem: self.monitor.telemetry.addresses.problem(),
+        }
+    }
+}
+
+/// What the data is kept on, if that is not made for it.
+fn file_system(dir: &Path) -> Option<FileSystem> {
+    #[cfg(target_os = "linux")]
+    return FileSystem::of_kind(u64::try_from(rustix::fs::statfs(dir).ok()?.f_type).ok()?);
+    #[cfg(not(target_os = "linux"))]
+    return None;
+}
+
+/// When only the reserve is left, if the disk goes on filling as between the first sample and the last; `None` if that takes
+/// longer than a day.
+fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> {
+    let ((begun, before), (now, free)) = space.front().zip(space.back())?;
+    let (taken, time) = (before.checked_sub(*free)?, *now - *begun);
+    if space.len() < SPACE_SAMPLES_MIN || taken == 0 {
+        return None;
+    }
+    let left = time.mul_f64(free.saturating_sub(reserve) as f64 / taken as f64);
+    (left < DAY).then_some(left)
+}
+
+/// How long it takes until a time in seconds since 1970.
+fn time_until(then: u64) -> Duration {
+    let now = Duration::try_from(clock_gettime(ClockId::Realtime)).unwrap_or_default();
+    Duration::from_secs(then).saturating_sub(now)
+}
+
+fn offset(now: Micros) -> Duration {
+    let time_of_day = Duration::try_from(clock_gettime(ClockId::Realtime)).unwrap_or_default();
+    time_of_day.saturating_sub(Duration::from_micros(now.0))
+}
+
+/// What the process uses of memory and of files.
+fn resources() -> (Option<Part>, Option<Part>) {
+    let Some(process) = Process::now() else { return (None, None) };
+    let memory = memory_limit().map(|whole| Part { used: process.resident_bytes, whole });
+    let files = process.files_max.map(|whole| Part { used: process.open_files, whole });
+    (memory, files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_that_fills_is_full_when_only_the_reserve_is_left() {
+        let minute = |minute: u64| Duration::from_secs(60 * minute);
+        let space = |taken: u64| (0..11).map(|at| (minute(at), 10_000 - at * taken)).collect();
+        assert_eq!(full_in(&space(100), 1_000), Some(minute(80)), "8,000 at 100 a minute");
+        assert_eq!(full_in(&space(0), 1_000), None, "it does not fill");
+        assert_eq!(full_in(&space(1), 1_000), None, "it takes days");
+        let few = space(100).into_iter().take(5).collect();
+        assert_eq!(full_in(&few, 1_000), None, "too early to tell");
+    }
+}

@@ -1,0 +1,193 @@
+//! The status of a node: the replica's numbers, the links, the counters.
+
+use std::time::Duration;
+
+use kv_replica::{self, ReplicaStatus, WARN_PERCENT};
+use raft_core::{NodeId, Quarantine, RoleKind};
+use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
+use tokio::sync::oneshot;
+
+use crate::{
+    base::inbox::{Class, Load},
+    handle::work::{Replica, Work},
+    monitor::Monitor,
+    telemetry::alarms::{Kind, quota_exceeded},
+};
+
+/// How long the consensus thread is waited for before the last known numbers are given instead.
+const PATIENCE: Duration = Duration::from_millis(500);
+/// The node counts as stalled if consensus has not run for this long. The health sampler wakes it every second.
+const STALLED_AFTER: Duration = Duration::from_secs(3);
+
+impl Monitor {
+    /// Returns the free disk space. The system call does not wait for the disk.
+    pub(crate) fn disk_free(&self) -> Option<u64> {
+        self.local.vfs.free_space(&self.local.data_dir).ok()
+    }
+
+    /// Returns whether the free disk space was above the reserve in the last status.
+    pub(crate) fn has_disk_space(&self) -> bool {
+        self.last_status.lock().status.space.is_none()
+    }
+
+    /// The status now. It works while there is no leader, and after the replica has stopped.
+    pub(crate) async fn collect(&self) -> NodeStatus {
+        self.describe(&self.ask().await.status)
+    }
+
+    /// What consensus says, or said last.
+    pub(crate) async fn ask(&self) -> Replica {
+        // Read before consensus is asked, so that it is neither older than what a client was told before it
+        // asked, nor newer than the commit index.
+        let applied = self.gate.applied();
+        let (sender, answer) = oneshot::channel();
+        let load = Load { items: 1, bytes: 0 };
+        // Refused when the queue is full or the replica has stopped: then the channel ends at once.
+        drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
+        let response = tokio::time::timeout(PATIENCE, answer).await;
+        let is_current = matches!(response, Ok(Ok(_)));
+        let mut replica = match response {
+            Ok(Ok(now)) => {
+                self.last_status.lock().clone_from(&now);
+                now
+            }
+            Ok(Err(_refused)) => self.last_status.lock().clone(),
+            Err(_late) => self.last_status.lock().clone(),
+        };
+        replica.status.is_stalled |= !is_current && self.consensus.idle_for() >= STALLED_AFTER;
+        if applied.index > replica.status.applied.index {
+            replica.status.applied = applied;
+        }
+        replica
+    }
+
+    pub(crate) fn describe(&self, replica: &ReplicaStatus) -> NodeStatus {
+        let failure = self.local.lifecycle.failure();
+        let membership = &replica.membership;
+        let voter = membership.is_voter(self.local.id);
+        let role = match replica.role {
+            _ if failure.is_some() => Role::Halted,
+            RoleKind::Halted => Role::Halted,
+            RoleKind::Follower if replica.quarantine.is_some() => Role::Quarantined,
+            RoleKind::Follower if !voter => Role::Learner,
+            RoleKind::Follower => Role::Follower,
+            RoleKind::PreCandidate => Role::PreCandidate,
+            RoleKind::Candidate => Role::Candidate,
+            RoleKind::Leader => Role::Leader,
+        };
+        let cluster = self.cluster.current();
+        let links: Vec<LinkStatus> =
+            cluster.peers().iter().map(|peer| peer.link.status()).collect();
+        let peers: Vec<PeerStatus> = links
+            .iter()
+            .map(|link| PeerStatus {
+                id: link.peer.get(),
+                connected: link.connected,
+                changes: link.changes,
+            })
+            .collect();
+        let mut alarms: Vec<String> = failure.iter().map(ToString::to_string).collect();
+        alarms.extend(self.telemetry.addresses.problem());
+        alarms.extend(storage_alarms(replica));
+        let usage = self.capacity.usage();
+        alarms.extend(replica.is_over_quota.then(|| quota_exceeded(usage)));
+        let nears_quota = !replica.is_over_quota && usage.exceeds(WARN_PERCENT);
+        for link in links.iter().filter(|link| !link.connected) {
+            if let Some(error) = &link.last_error {
+                alarms.push(format!("no connection to node {}: {error}", link.peer));
+            }
+        }
+        // The others are told above, as soon as there is a reason.
+        let slowly = [
+            Kind::DiskLow,
+            Kind::DiskSlow,
+            Kind::Memory,
+            Kind::Files,
+            Kind::Clock,
+            Kind::Certificate,
+            Kind::PlainText,
+            Kind::Diverged,
+        ];
+        let lasting = self.telemetry.alarms.lock();
+        let lasting = lasting.all().filter(|alarm| {
+            let is_told = alarm.kind == Kind::DiskSlow && replica.is_stalled;
+            let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
+            is_quota || slowly.contains(&alarm.kind) && !is_told
+        });
+        alarms.extend(lasting.map(ToString::to_string));
+        let dropped = self.telemetry.metrics.dropped_batches.get();
+        if dropped > 0 {
+            alarms.push(format!("{dropped} batches of peers were dropped: the queue was full"));
+        }
+        NodeStatus {
+            id: self.local.node(),
+            cluster_id: format!("{:032x}", replica.cluster_id),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            role,
+            voter,
+            term: replica.term.0,
+            leader: replica.leader.map(NodeId::get),
+            revision: replica.applied.revision,
+            last_index: replica.last_index.0,
+            commit_index: replica.commit_index.0,
+            applied_index: replica.applied.index.0,
+            state_hash: format!("{:016x}", replica.applied.state_hash),
+            storage: if failure.is_some() { StorageState::Damaged } else { storage(replica) },
+            alarms,
+            elections: replica.elections,
+            role_changes: replica.role_changes,
+            connection_changes: peers.iter().map(|peer| peer.changes).sum(),
+            forwarded: self.telemetry.metrics.forwarded.get(),
+            members: kv_replica::members(membership),
+            peers,
+        }
+    }
+}
+
+/// The worst problem of the storage.
+const fn storage(replica: &ReplicaStatus) -> StorageState {
+    if replica.damage.is_some() {
+        StorageState::Damaged
+    } else if !replica.is_whole {
+        StorageState::Quarantined
+    } else if replica.is_stalled && replica.space.is_none() {
+        // On a full disk, the lack of space is the cause of the stall.
+        StorageState::Stalled
+    } else if replica.space.is_some() || replica.is_over_quota {
+        StorageState::Full
+    } else {
+        StorageState::Ok
+    }
+}
+
+/// All problems of the storage, with what to do.
+fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
+    let mut alarms = Vec::new();
+    if let Some(damage) = &replica.damage {
+        alarms.push(format!(
+            "{damage}; no other voter has the data: restore a backup, or use `lsmctl repair`"
+        ));
+    }
+    if !replica.is_whole {
+        let lost = "this node has lost data and is recovering it from the others";
+        alarms.push(match replica.quarantine {
+            Some(Quarantine::Until(had)) => {
+                format!("{lost}: the log is back up to {} of {had}", replica.durable_index)
+            }
+            Some(Quarantine::After(term)) => format!(
+                "{lost}; only the leader knows how much. If the leader runs release 0.1.0, this node waits for a new leader after term {term}: `kvctl transfer-leader` elects one"
+            ),
+            None => lost.to_owned(),
+        });
+    }
+    if let Some(space) = replica.space {
+        alarms.push(format!(
+            "the disk is full: {} bytes are free, {} must be free before writes are accepted again",
+            space.free, space.needed
+        ));
+    }
+    if replica.is_stalled {
+        alarms.push("the disk is stalled: writing or applying the log does not finish".to_owned());
+    }
+    alarms
+}

@@ -1,0 +1,171 @@
+//! [`PeerPort`]: the services that a node offers to other nodes.
+
+mod incarnations;
+mod services;
+
+use std::sync::Arc;
+
+use kv_replica::{PeerPins, PeerRefused};
+use raft_core::NodeId;
+use raft_rpc::{
+    DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Io, Peer as _, Purpose, Refusal,
+    Refused, Snapshots as _, serve, serve_with_delay, server_transport,
+};
+
+use self::{
+    incarnations::PeerProcesses,
+    services::{ForwardService, PeerService, overloaded_forward, overloaded_peer},
+};
+use crate::{
+    cluster::admission::check_peer,
+    config::server::FrameLimits,
+    driver::snapshots::{QUESTIONS_MAX, SnapshotDoor},
+    handle::work::Work,
+    monitor::Monitor,
+};
+
+/// The limit on batches in flight from one peer. It is never reached, because delivery does not wait.
+const DELIVERIES_MAX: usize = 1_024;
+
+/// Admits and serves the connections of other nodes.
+#[derive(Debug)]
+pub struct PeerPort {
+    monitor: Arc<Monitor>,
+    pins: PeerPins,
+    snapshots: SnapshotDoor,
+    frames: FrameLimits,
+    processes: PeerProcesses,
+}
+
+impl PeerPort {
+    pub(crate) fn new(
+        monitor: Arc<Monitor>,
+        pins: PeerPins,
+        snapshots: SnapshotDoor,
+        frames: FrameLimits,
+    ) -> Self {
+        Self { monitor, pins, snapshots, frames, processes: PeerProcesses::default() }
+    }
+
+    /// Returns this node's handshake, which is the same on both ports.
+    #[must_use]
+    pub fn hello(&self, purpose: Purpose) -> Hello {
+        self.monitor.cluster.hello(purpose)
+    }
+
+    /// Decides whether to accept a peer.
+    ///
+    /// # Errors
+    /// The storage id of a new peer cannot be stored.
+    pub async fn admit(&self, theirs: &Hello) -> Result<Result<(), Refused>, PeerRefused> {
+        let Some(node) = theirs.node.filter(|node| !self.is_non_member(*node)) else {
+            return Ok(Err(
+                Refusal::UnknownNode { node: theirs.node.map_or(0, NodeId::get) }.into()
+            ));
+        };
+        let checked = check_peer(&self.monitor.cluster, &self.pins, node, theirs).await?;
+        if checked.is_ok()
+            && let Some(start) = theirs.start
+            && self.processes.another_runs(node, start).await
+        {
+            return Ok(Err(Refusal::COPY.into()));
+        }
+        Ok(checked)
+    }
+
+    /// Only the leader can be sure. A follower may have missed that the node was added, and that node may even lead.
+    fn is_non_member(&self, node: NodeId) -> bool {
+        let cluster = self.monitor.cluster.current();
+        self.monitor.consensus.is_leader()
+            && cluster.peer(node).is_none()
+            && cluster.check_removed(node).is_ok()
+    }
+
+    /// Serves an admitted connection until it ends, the peer is removed, or this node stops.
+    ///
+    /// # Errors
+    /// The connection broke.
+    pub async fn serve(&self, io: Io, theirs: &Hello, version: u16) -> Result<(), FrameError> {
+        let (monitor, Some(from)) = (&self.monitor, theirs.node) else { return Ok(()) };
+        let stop = async {
+            tokio::select! {
+                () = monitor.local.lifecycle.winding_down() => {}
+                // It reconnects, and the handshake then tells it that it was removed.
+                () = monitor.cluster.removed(from) => {}
+            }
+        };
+        match theirs.purpose {
+            Purpose::Raft => self.serve_raft(io, from, theirs, version, stop).await,
+            Purpose::Forward => {
+                let transport = server_transport(io, version, self.frames.client);
+                let service = ForwardService { monitor: Arc::clone(monitor), from };
+                let overloaded = |request: &_| overloaded_forward(monitor.local.node(), request);
+                serve(
+                    transport,
+                    service.serve(),
+                    monitor.local.limits.requests_per_connection,
+                    overloaded,
+                    stop,
+                )
+                .await
+            }
+            Purpose::Snapshot => {
+                let transport = server_transport(io, version, self.frames.peer);
+                serve(
+                    transport,
+                    self.snapshots.service(from).serve(),
+                    QUESTIONS_MAX,
+                    |_request| None,
+                    stop,
+                )
+                .await
+            }
+            // The handshake refuses it.
+            Purpose::Client => Ok(()),
+        }
+    }
+
+    async fn serve_raft(
+        &self,
+        io: Io,
+        from: NodeId,
+        theirs: &Hello,
+        version: u16,
+        stop: impl Future<Output = ()>,
+    ) -> Result<(), FrameError> {
+        let monitor = &self.monitor;
+        monitor
+            .consensus
+            .queue
+            .push(Work::Connected { peer: from, address: theirs.address.clone() });
+        // The peer is alive, so our link to it need not wait out its backoff.
+        if let Some(peer) = monitor.cluster.current().peer(from) {
+            peer.link.nudge();
+        }
+        let (process, predecessor) =
+            theirs.start.map(|start| self.processes.connected(from, start)).unzip();
+        let stop = async {
+            let Some(predecessor) = predecessor else { return stop.await };
+            tokio::select! {
+                () = stop => {}
+                () = self.processes.speaks_again(from, predecessor) => {}
+            }
+        };
+        let transport = server_transport(io, version, self.frames.peer);
+        let service = PeerService::new(Arc::clone(monitor), from, process).serve();
+        let served = serve_with_delay(
+            transport,
+            service,
+            DELIVERIES_MAX,
+            overloaded_peer,
+            Some(DELIVER_ANSWER_DELAY),
+            stop,
+        )
+        .await;
+        // A stopping node closes its connections itself, which says nothing about the peer.
+        if !monitor.local.lifecycle.is_winding_down() {
+            monitor.consensus.queue.push(Work::Disconnected(from));
+        }
+        served
+    }
+}

@@ -1,0 +1,309 @@
+//! Reads: when each may be served, and who serves it.
+//!
+//! ```text
+//! linearizable   consensus gives a read index ──► wait until it is applied here ──┐
+//! at least R     wait until revision R is applied here ───────────────────────────┼──► reader thread ──► answer
+//! stale          heard from a leader lately? ─────────────────────────────────────┘
+//! ```
+//!
+//! A read never blocks a network thread on the disk: it is served by a small pool behind a bounded queue. One that takes
+//! long, such as a count of millions of keys, is started again on a thread for those alone, so that the pool stays free.
+//! No thread is woken before its read can be served, and the caller's task only when all its reads are answered. A lone
+//! read of a key that is in memory is answered by whoever finds that it may be: that is quicker than waking a thread.
+//!
+//! Threads: [`ReadGate::publish`] is called by the apply thread alone, everything else by anybody. The
+//! lock guards the lists of waiting reads and is held for a few map operations.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, Sender, TrySendError};
+use kv_replica::{self, Applied, StateReader};
+use parking_lot::{Mutex, RwLock};
+use raft_core::LogIndex;
+use raft_rpc::WireError;
+
+use crate::{
+    base::{
+        memory::{MemoryBudget, overloaded},
+        read_request::ReadRequest,
+    },
+    handle::pending::ReadJob,
+};
+
+/// Calls whose reads wait for a reader thread; beyond it they are answered "overloaded".
+const POOL_QUEUE: usize = 4_096;
+
+/// Holds reads back until the state they need is applied.
+#[derive(Debug)]
+pub(crate) struct ReadGate {
+    node: u64,
+    /// Requests that may wait in the lists.
+    waiting_max: usize,
+    waiting: Mutex<Waiting>,
+    /// For what is in memory.
+    state: Option<StateReader>,
+    memory: Arc<MemoryBudget>,
+    /// `None` once the node stops.
+    pool: RwLock<Option<Sender<ReadJob>>>,
+}
+
+#[derive(Debug, Default)]
+struct Waiting {
+    applied: Applied,
+    for_index: BTreeMap<LogIndex, Vec<ReadJob>>,
+    for_revision: BTreeMap<u64, Vec<ReadJob>>,
+    /// Requests in both lists.
+    count: usize,
+}
+
+impl ReadGate {
+    /// A gate before `applied`, and the queue that a reader thread empties.
+    pub(crate) fn new(
+        node: u64,
+        waiting_max: usize,
+        applied: Applied,
+        state: Option<StateReader>,
+        memory: Arc<MemoryBudget>,
+    ) -> (Self, Receiver<ReadJob>) {
+        let (pool, jobs) = crossbeam_channel::bounded(POOL_QUEUE);
+        let waiting = Mutex::new(Waiting { applied, ..Waiting::default() });
+        (Self { node, waiting_max, waiting, state, memory, pool: RwLock::new(Some(pool)) }, jobs)
+    }
+
+    /// Serves `job` once everything up to `index` is applied here.
+    pub(crate) fn when_applied(&self, index: LogIndex, job: ReadJob) {
+        let mut waiting = self.waiting.lock();
+        if waiting.applied.index >= index {
+            drop(waiting);
+            return self.serve(job);
+        }
+        match waiting.admit(self.waiting_max, &job) {
+            true => waiting.for_index.entry(index).or_default().push(job),
+            false => {
+                drop(waiting);
+                job.refuse(&overloaded(self.node));
+            }
+        }
+    }
+
+    /// Serves `job` once `revision` is applied here.
+    pub(crate) fn when_at_revision(&self, revision: u64, job: ReadJob) {
+        let mut waiting = self.waiting.lock();
+        if waiting.applied.revision >= revision {
+            drop(waiting);
+            return self.serve(job);
+        }
+        match waiting.admit(self.waiting_max, &job) {
+            true => waiting.for_revision.entry(revision).or_default().push(job),
+            false => {
+                drop(waiting);
+                job.refuse(&overloaded(self.node));
+            }
+        }
+    }
+
+    /// Serves `job` from what is applied now.
+    pub(crate) fn serve(&self, job: ReadJob) {
+        let Some(job) = self.answer_from_memory(job) else { return };
+        let sent = match &*self.pool.read() {
+            Some(pool) => pool.try_send(job),
+            None => Err(TrySendError::Disconnected(job)),
+        };
+        match sent {
+            Ok(()) => {}
+            Err(TrySendError::Full(job)) => job.refuse(&overloaded(self.node)),
+            Err(TrySendError::Disconnected(job)) => {
+                job.refuse(&WireError::ShuttingDown { node: self.node });
+            }
+        }
+    }
+
+    /// Answers a lone read if nothing but memory is needed for it, and returns it otherwise.
+    fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
+        let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
+        job.execute(&self.memory, |request| match request {
+            ReadRequest::Get(get) => state.get_in_memory(get),
+            ReadRequest::Range(_)
+            | ReadRequest::Transaction(..)
+            | ReadRequest::Members
+            | ReadRequest::Access
+            | ReadRequest::AccessBackup
+            | ReadRequest::Changes(..) => None,
+        })
+    }
+
+    /// Calls whose reads wait for a reader thread.
+    pub(crate) fn queued(&self) -> usize {
+        self.pool.read().as_ref().map_or(0, Sender::len)
+    }
+
+    /// What is applied and visible to readers.
+    pub(crate) fn applied(&self) -> Applied {
+        self.waiting.lock().applied
+    }
+
+    /// Everything in `applied` is visible to readers now.
+    pub(crate) fn publish(&self, applied: Applied) {
+        let mut ready = Vec::new();
+        {
+            let mut waiting = self.waiting.lock();
+            waiting.applied = applied;
+            while let Some(first) = waiting.for_index.first_entry()
+                && *first.key() <= applied.index
+            {
+                ready.append(&mut first.remove());
+            }
+            while let Some(first) = waiting.for_revision.first_entry()
+                && *first.key() <= applied.revision
+            {
+                ready.append(&mut first.remove());
+            }
+            waiting.count -= ready.iter().map(ReadJob::len).sum::<usize>();
+        }
+        for job in ready {
+            self.serve(job);
+        }
+    }
+
+    /// Answers everything that waits with "shutting down", and ends the readers.
+    pub(crate) fn close(&self) {
+        drop(self.pool.write().take());
+        let mut waiting = self.waiting.lock();
+        waiting.count = 0;
+        let lists =
+            (std::mem::take(&mut waiting.for_index), std::mem::take(&mut waiting.for_revision));
+        drop(waiting);
+        drop(lists);
+    }
+}
+
+impl Waiting {
+    /// Counts `job` in if there is room. Reads whose callers have given up are dropped first: a revision far
+    /// in the future would keep them for ever.
+    fn admit(&mut self, waiting_max: usize, job: &ReadJob) -> bool {
+        if self.count + job.len() > waiting_max {
+            let now = Instant::now();
+            for list in self.for_index.values_mut().chain(self.for_revision.values_mut()) {
+                list.retain(|job| !job.is_late(now));
+            }
+            self.for_index.retain(|_index, list| !list.is_empty());
+            self.for_revision.retain(|_revision, list| !list.is_empty());
+            let lists = self.for_index.values().chain(self.for_revision.values());
+            self.count = lists.flatten().map(ReadJob::len).sum();
+        }
+        let fits = self.count + job.len() <= waiting_max;
+        if fits {
+            self.count += job.len();
+        }
+        fits
+    }
+}
+
+/// Whether a stale read may be served: `age` is how long ago this node heard from a leader.
+///
+/// # Errors
+/// [`WireError::TooStale`] if that is too long ago.
+pub(crate) fn check_age(
+    node: u64,
+    age: Duration,
+    max_age_ms: Option<u64>,
+) -> Result<(), WireError> {
+    let age_ms = u64::try_from(age.as_millis()).unwrap_or(u64::MAX);
+    match max_age_ms {
+        Some(max_age_ms) if age_ms > max_age_ms => {
+            Err(WireError::TooStale { node, age_ms, max_age_ms })
+        }
+        Some(_) | None => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use raft_rpc::{Consistency, GetRequest};
+
+    use super::*;
+    use crate::{
+        auth::{AuthContext, Principal},
+        handle::pending::{Batch, Read},
+    };
+
+    fn gate(waiting_max: usize) -> (ReadGate, Receiver<ReadJob>) {
+        ReadGate::new(
+            1,
+            waiting_max,
+            applied(5, 50),
+            None,
+            Arc::new(MemoryBudget::new(1, 1 << 20, None)),
+        )
+    }
+
+    fn job(deadline: Instant) -> ReadJob {
+        let get = GetRequest {
+            key: Bytes::from_static(b"k"),
+            revision: None,
+            consistency: Consistency::Linearizable,
+        };
+        let auth = Arc::new(AuthContext::new(
+            1,
+            &kv_state::access::LiveAccess::default(),
+            Principal::Superuser,
+        ));
+        ReadJob::new(
+            Batch::new(1, 1),
+            vec![Read { index: 0, request: ReadRequest::Get(get), auth }],
+            deadline,
+        )
+    }
+
+    fn applied(index: u64, revision: u64) -> Applied {
+        Applied { index: LogIndex(index), revision, ..Applied::default() }
+    }
+
+    fn soon() -> Instant {
+        Instant::now() + Duration::from_secs(60)
+    }
+
+    #[test]
+    fn a_read_passes_when_its_index_or_revision_is_applied_and_not_before() {
+        let (gate, jobs) = gate(10);
+        gate.when_applied(LogIndex(5), job(soon()));
+        assert_eq!(jobs.len(), 1, "applied already");
+        gate.when_applied(LogIndex(6), job(soon()));
+        gate.when_at_revision(52, job(soon()));
+        gate.publish(applied(5, 50));
+        assert_eq!(jobs.len(), 1, "nothing new");
+        gate.publish(applied(6, 51));
+        assert_eq!(jobs.len(), 2, "the index is there, the revision is not");
+        gate.publish(applied(7, 52));
+        assert_eq!(jobs.len(), 3);
+    }
+
+    #[test]
+    fn waiting_reads_are_bounded_and_late_ones_make_room() {
+        let (gate, _jobs) = gate(2);
+        let late = Instant::now();
+        gate.when_at_revision(u64::MAX, job(late));
+        gate.when_at_revision(u64::MAX, job(late));
+        gate.when_at_revision(99, job(soon()));
+        gate.when_applied(LogIndex(9), job(soon()));
+        assert_eq!(gate.waiting.lock().count, 2, "the late ones are gone");
+        gate.when_applied(LogIndex(9), job(soon()));
+        let waiting = gate.waiting.lock();
+        assert_eq!(waiting.count, 2, "no room");
+        assert_eq!(waiting.for_index.values().map(Vec::len).sum::<usize>(), 1);
+    }
+
+    #[test]
+    fn a_stale_read_is_refused_beyond_its_age() {
+        let age = Duration::from_millis(500);
+        assert_eq!(check_age(1, age, None), Ok(()));
+        assert_eq!(check_age(1, age, Some(500)), Ok(()));
+        let refused = Err(WireError::TooStale { node: 1, age_ms: 500, max_age_ms: 499 });
+        assert_eq!(check_age(1, age, Some(499)), refused);
+    }
+}

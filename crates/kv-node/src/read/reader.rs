@@ -1,0 +1,101 @@
+//! The threads that serve reads.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::{Receiver, Sender, TrySendError};
+use kv_state::{StateReader, answer_bytes, jobs::Answer};
+use raft_rpc::{AdminResponse, Growing, Response, WireError};
+
+use crate::{
+    base::{
+        memory::{MemoryBudget, overloaded},
+        read_request::ReadRequest,
+    },
+    cluster::ClusterHandle,
+    handle::pending::ReadJob,
+    telemetry::Telemetry,
+};
+
+/// Calls that wait for the thread of long reads.
+pub(crate) const PATIENT_QUEUE: usize = 256;
+/// Reads that take longer than this go there.
+const SLICE: Duration = Duration::from_millis(20);
+
+/// One of the threads that serve reads.
+#[derive(Clone)]
+pub(crate) struct Reader {
+    pub(crate) node: u64,
+    pub(crate) state: StateReader,
+    pub(crate) cluster: Arc<ClusterHandle>,
+    pub(crate) telemetry: Arc<Telemetry>,
+    pub(crate) memory: Arc<MemoryBudget>,
+    /// The most bytes of the answers of one call; reads beyond it are answered "overloaded", to be tried again.
+    pub(crate) answer_bytes_max: usize,
+    /// The queue of the thread for long reads; `None` on that thread itself.
+    pub(crate) patient: Option<Sender<ReadJob>>,
+}
+
+impl Reader {
+    /// Serves reads until nobody can ask any more.
+    pub(crate) fn run(self, jobs: &Receiver<ReadJob>) {
+        let node = self.node;
+        for job in jobs {
+            let begun = Instant::now();
+            if job.is_late(begun) {
+                job.refuse(&WireError::Timeout { node });
+                continue;
+            }
+            let until = match &self.patient {
+                Some(_) => job.deadline().min(begun + SLICE),
+                None => job.deadline(),
+            };
+            let mut bytes = 0_usize;
+            let rest = job.execute(&self.memory, |request| {
+                if bytes > self.answer_bytes_max {
+                    return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
+                }
+                let answer = self.read(request, until);
+                if self.patient.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
+                    return None;
+                }
+                bytes = bytes.saturating_add(answer.as_ref().map_or(0, answer_bytes));
+                Some(answer)
+            });
+            let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
+            self.telemetry.metrics.read_time_us.add(took);
+            let (Some(rest), Some(patient)) = (rest, &self.patient) else { continue };
+            if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) =
+                patient.try_send(rest)
+            {
+                job.refuse(&overloaded(node));
+            }
+        }
+    }
+
+    fn read(&self, request: &ReadRequest, until: Instant) -> Answer {
+        match request {
+            ReadRequest::Get(get) => self.state.get(get),
+            ReadRequest::Range(range) => self.state.range_until(range, Some(until)),
+            ReadRequest::Changes(request, pin) => {
+                self.state.changes_until(request, pin.as_ref(), Some(until))
+            }
+            ReadRequest::Transaction(transaction, _) => self.state.read_in_order(transaction),
+            ReadRequest::Access => {
+                let report = self.state.access().now().report();
+                Ok(Response::Admin(AdminResponse::Access(Growing(report))))
+            }
+            ReadRequest::AccessBackup => {
+                let backup = self.state.access().now().backup();
+                Ok(Response::Admin(AdminResponse::AccessBackup(backup)))
+            }
+            // What is applied is in the log, and a membership is in force from its append on.
+            ReadRequest::Members => Ok(Response::Admin(AdminResponse::Members {
+                revision: self.state.applied().revision,
+                members: kv_replica::members(self.cluster.current().membership()),
+            })),
+        }
+    }
+}

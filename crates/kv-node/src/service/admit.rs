@@ -1,0 +1,217 @@
+//! The stages before dispatch: admit, validate and authorize.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use kv_replica::pipeline::{RequestKind, Retries};
+use kv_state::{
+    access::{Keys, Need},
+    command, first_key,
+    level::{self, Level},
+};
+use raft_rpc::{
+    AdminRequest, Consistency, KeyRange, MemberChange, Request, WireError, WriteOperation,
+    WriteRequest,
+};
+
+use super::{Op, Operation, RequestContext, Service, sessions::PooledTag};
+use crate::{
+    auth::AuthContext, base::read_request::ReadRequest, handle::work::misdirected,
+    monitor::inspection::is_diagnostic, telemetry::audit::Record,
+};
+
+pub(super) const ALL_KEYS: KeyRange = KeyRange { start: Bytes::new(), end: None };
+
+/// An authorized request that has no response yet.
+#[derive(Debug)]
+pub(super) struct Pending {
+    pub(super) ctx: RequestContext,
+    pub(super) auth: Arc<AuthContext>,
+    pub(super) operation: Operation,
+    pub(super) action: Action,
+    pub(super) arrived: Instant,
+    pub(super) timeout: Duration,
+    pub(super) retries: Retries,
+    /// The tag that a write has borrowed from the session pool.
+    pub(super) tag: Option<PooledTag>,
+    /// The audit record of an administrative request, still without its outcome.
+    pub(super) audit: Option<Record>,
+}
+
+#[derive(Debug)]
+pub(super) enum Action {
+    Write {
+        /// The command without its user and origin.
+        command: Bytes,
+        return_previous: bool,
+        changes_access: bool,
+    },
+    Read(ReadRequest),
+    Admin(AdminRequest),
+}
+
+impl Action {
+    pub(super) const fn kind(&self) -> RequestKind<'_> {
+        match self {
+            Self::Write { command, .. } => RequestKind::Write(command),
+            Self::Read(_) => RequestKind::Read,
+            Self::Admin(request) => RequestKind::Admin(request),
+        }
+    }
+
+    pub(super) fn first_key(&self) -> Option<Bytes> {
+        match self {
+            Self::Write { command, .. } => first_key(command.clone()),
+            Self::Read(ReadRequest::Get(get)) => Some(get.key.clone()),
+            Self::Read(ReadRequest::Range(range)) => Some(range.range.start.clone()),
+            Self::Read(_) | Self::Admin(_) => None,
+        }
+    }
+
+    fn of(request: Request, is_serializable: bool) -> Self {
+        Self::Read(match request {
+            // It changes nothing, so it need not be logged.
+            Request::Write(WriteRequest {
+                operation: WriteOperation::Ordered(transaction),
+                ..
+            }) if transaction.only_reads() => {
+                let consistency = match is_serializable {
+                    true => Consistency::Stale { max_age_ms: None },
+                    false => Consistency::Linearizable,
+                };
+                ReadRequest::Transaction(Arc::new(transaction), consistency)
+            }
+            Request::Write(write) => {
+                return Self::Write {
+                    command: command::encode(&write),
+                    return_previous: command::returns_previous(&write),
+                    changes_access: matches!(write.operation, WriteOperation::Access(_)),
+                };
+            }
+            Request::Get(get) => ReadRequest::Get(get),
+            Request::Range(range) => ReadRequest::Range(range),
+            Request::Watch(watch) => ReadRequest::Changes(watch, None),
+            Request::Admin(AdminRequest::Members) => ReadRequest::Members,
+            Request::Admin(AdminRequest::Access) => ReadRequest::Access,
+            Request::Admin(AdminRequest::AccessBackup) => ReadRequest::AccessBackup,
+            Request::Admin(request) => return Self::Admin(request),
+        })
+    }
+}
+
+impl Service {
+    /// Takes a request through the stages before dispatch, and records it if it is rejected.
+    ///
+    /// Ordinary reads and writes never wait here, which keeps the requests of a connection in order.
+    pub(super) async fn admit(
+        &self,
+        ctx: &RequestContext,
+        auth: &Arc<AuthContext>,
+        op: Op,
+    ) -> Result<Pending, WireError> {
+        let (arrived, operation, timeout) =
+            (Instant::now(), Operation::of(&op.request), op.timeout);
+        let audit =
+            if let Request::Admin(request) = &op.request { Record::admin(request) } else { None };
+        match self.check(ctx, auth, op).await {
+            Ok(action) => {
+                let (ctx, auth, retries) = (ctx.clone(), Arc::clone(auth), Retries::default());
+                Ok(Pending {
+                    ctx,
+                    auth,
+                    operation,
+                    action,
+                    arrived,
+                    timeout,
+                    retries,
+                    tag: None,
+                    audit,
+                })
+            }
+            Err(error) => {
+                self.record(ctx, operation, audit, Some(&error), Duration::ZERO);
+                Err(error)
+            }
+        }
+    }
+
+    async fn check(
+        &self,
+        ctx: &RequestContext,
+        auth: &AuthContext,
+        op: Op,
+    ) -> Result<Action, WireError> {
+        let Op { mut request, timeout, is_serializable } = op;
+        let (node, level) = (self.local.node(), level::needed(&request));
+        if timeout.is_zero() {
+            return Err(WireError::Timeout { node });
+        }
+        if is_diagnostic(&request) {
+            return Err(misdirected());
+        }
+        if level > Level::ONE
+            && ctx.protocol.server_retries()
+            && self.dispatcher.is_about_to_reach(level)
+        {
+            Box::pin(self.dispatcher.wait_for_first_level(timeout / 2)).await;
+        }
+        if let Request::Write(WriteRequest { operation: WriteOperation::Access(change), .. }) =
+            &mut request
+        {
+            Box::pin(self.auth.prepare(auth, change)).await?;
+        }
+
+        let limits = if ctx.protocol.is_etcd() { &self.etcd_limits } else { &self.local.limits };
+        limits.check(node, &request)?;
+        self.dispatcher.check_level(level::needed(&request))?;
+
+        let action = Action::of(request, is_serializable);
+        match &action {
+            Action::Write { command, return_previous, .. } => {
+                auth.check_command(command, *return_previous)?
+            }
+            Action::Read(request) => auth.check_read(request)?,
+            Action::Admin(request) => Box::pin(self.check_admin(auth, request)).await?,
+        }
+        Ok(action)
+    }
+
+    pub(super) async fn check_admin(
+        &self,
+        auth: &AuthContext,
+        request: &AdminRequest,
+    ) -> Result<(), WireError> {
+        auth.check_admin(request)?;
+        if let AdminRequest::KeepAlive { leases } = request {
+            self.check_renewal(auth, leases).await?;
+        }
+        // Until TLS is required, a new address gets a copy of all data without a certificate.
+        if let AdminRequest::ChangeMembers { changes } = request
+            && changes
+                .iter()
+                .any(|it| matches!(it, MemberChange::Add { .. } | MemberChange::Move { .. }))
+            && self.monitor.tls.is_some()
+            && !self.view.requires_tls()
+        {
+            auth.check(Need::Read(Keys::Range(&ALL_KEYS)))?;
+        }
+        Ok(())
+    }
+
+    /// Checks a permission for a request that a front end serves from [`view`](Self::view), and records a denial.
+    ///
+    /// # Errors
+    /// `Denied`, or `LoginRefused` if the login has ended.
+    pub fn authorize(
+        &self,
+        ctx: &RequestContext,
+        operation: Operation,
+        need: Need<'_>,
+    ) -> Result<(), WireError> {
+        let checked = self.auth.context(ctx.principal.clone()).check(need);
+        checked.inspect_err(|error| self.reject(ctx, operation, error))
+    }
+}

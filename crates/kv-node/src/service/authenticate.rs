@@ -1,0 +1,105 @@
+//! The first stage: from a connection and its credentials to a [`RequestContext`].
+
+use std::sync::Arc;
+
+use raft_rpc::{LoggedIn, Login, WireError};
+
+use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
+use crate::auth::Principal;
+
+/// No user has a longer name, so the rest of one is not worth memory or space in the audit log.
+const NAME_BYTES_MAX: usize = 256;
+
+impl Service {
+    /// Returns the context that a connection has without credentials. A certificate is looked up again on each call.
+    #[must_use]
+    pub fn context(&self, conn: &Arc<ConnInfo>, protocol: Protocol) -> RequestContext {
+        let principal = match &conn.transport {
+            Transport::Local => Principal::Superuser,
+            Transport::Tls(Some(holder)) => {
+                Principal::of_certificate(holder, &self.auth.live.now())
+            }
+            Transport::Tls(None) | Transport::Loopback | Transport::Plaintext => {
+                Principal::Anonymous
+            }
+        };
+        RequestContext { conn: Arc::clone(conn), protocol, principal }
+    }
+
+    /// Authenticates a request that may carry credentials. They are ignored while authentication is disabled.
+    ///
+    /// A password counts as a login. A valid token does not, since it stems from one.
+    ///
+    /// # Errors
+    /// `LoginRefused`, or `Overloaded`.
+    pub async fn authenticate(
+        &self,
+        mut ctx: RequestContext,
+        credentials: Option<Login>,
+    ) -> Result<RequestContext, WireError> {
+        let Some(login) = credentials.filter(|_| self.view.is_auth_enabled()) else {
+            return Ok(ctx);
+        };
+        let is_new_login = login.token.is_empty();
+        ctx.principal = self.verify(&ctx, login).await?;
+        if is_new_login {
+            self.record_login(&ctx, ctx.principal.name(), None);
+        }
+        Ok(ctx)
+    }
+
+    /// Logs a client in. Returns its new context, and a token for other connections.
+    ///
+    /// # Errors
+    /// `LoginRefused`, or `Overloaded`.
+    pub async fn login(
+        &self,
+        ctx: &RequestContext,
+        login: Login,
+    ) -> Result<(RequestContext, LoggedIn), WireError> {
+        let presented = login.token.clone();
+        let principal = self.verify(ctx, login).await?;
+        let logged_in = self.auth.issue_token(&principal, presented).await;
+        self.record_login(ctx, principal.name(), logged_in.as_ref().err());
+        Ok((RequestContext { principal, ..ctx.clone() }, logged_in?))
+    }
+
+    /// Verifies credentials, and records a failure.
+    async fn verify(&self, ctx: &RequestContext, mut login: Login) -> Result<Principal, WireError> {
+        let user = login.user[..login.user.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
+        login.user = user.clone();
+        let mut attempt = LoginAttempt { service: self, ctx, user, is_decided: false };
+        let verified = self.auth.verify(login, &ctx.conn.address, ctx.conn.is_secure()).await;
+        attempt.is_decided = true;
+        verified.inspect_err(|error| self.record_login(ctx, &attempt.user, Some(error)))
+    }
+
+    /// Returns whether the login of a context has ended, so that its client must authenticate again.
+    #[must_use]
+    pub fn is_logged_out(&self, ctx: &RequestContext) -> bool {
+        ctx.principal.user(&self.auth.live.now()).is_none()
+    }
+
+    /// Returns a token that authenticates this node on the client port of another, if there is a signing key.
+    #[must_use]
+    pub fn node_token(&self) -> Option<String> {
+        self.auth.node_token()
+    }
+}
+
+/// Records a login whose client disconnects before the result is known.
+struct LoginAttempt<'a> {
+    service: &'a Service,
+    ctx: &'a RequestContext,
+    user: String,
+    is_decided: bool,
+}
+
+impl Drop for LoginAttempt<'_> {
+    fn drop(&mut self) {
+        if !self.is_decided {
+            let error = WireError::Timeout { node: self.service.local.node() };
+            self.service.record_login(self.ctx, &self.user, Some(&error));
+        }
+    }
+}

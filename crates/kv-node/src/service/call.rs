@@ -1,0 +1,237 @@
+//! [`Call`]: dispatches a batch of authorized requests, and retries them until each has its response.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kv_replica::pipeline::{Attempt, Decision};
+use kv_state::{
+    audit::AuditScope,
+    command::{self, Origin},
+    jobs::Answer,
+    level::Level,
+};
+use raft_core::{NodeId, RoleChange};
+use raft_rpc::{AdminResponse, Response, WireError};
+use tokio::time::timeout_at;
+
+use super::{
+    Operation, Service,
+    admit::{Action, Pending},
+};
+use crate::{
+    base::read_request::ReadRequest,
+    dispatch::dispatcher::Job,
+    handle::pending::{Batch, Stage},
+    telemetry::metrics::Held,
+};
+
+/// The number of redirects in a row after which a call waits for this node to learn of a leader.
+const REDIRECTS_MAX: u32 = 2;
+/// The pause before a retry at the same leader, which may just have been unreachable or busy.
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// Requests that are dispatched together. Dropping it records those that are still open.
+pub(super) struct Call<'a> {
+    service: &'a Service,
+    responses: Vec<Option<Answer>>,
+    /// The requests without a response, each with its index.
+    open: Vec<(usize, Pending)>,
+    _in_flight: Held,
+}
+
+/// The way to the next attempt.
+#[derive(Default)]
+struct Retry {
+    redirect: Option<NodeId>,
+    must_wait: bool,
+}
+
+impl<'a> Call<'a> {
+    pub(super) fn new(service: &'a Service, size: usize) -> Self {
+        let _in_flight = service.telemetry.metrics.requests.in_flight.hold(size as u64);
+        Self {
+            service,
+            responses: Vec::with_capacity(size),
+            open: Vec::with_capacity(size),
+            _in_flight,
+        }
+    }
+
+    /// Adds the next request, or the error that rejected it.
+    pub(super) fn push(&mut self, admitted: Result<Pending, WireError>) {
+        match admitted {
+            Ok(pending) => {
+                self.open.push((self.responses.len(), pending));
+                self.responses.push(None);
+            }
+            Err(error) => self.responses.push(Some(Err(error))),
+        }
+    }
+
+    /// Returns the responses in the order of the requests.
+    pub(super) async fn run(mut self) -> Vec<Answer> {
+        let (service, requests) = (self.service, || self.open.iter().map(|(_, pending)| pending));
+        if let Some(deadline) = requests().map(|it| it.arrived + it.timeout).max() {
+            // The second half is left to the last attempt.
+            let retry_until =
+                requests().map(|it| it.arrived + it.timeout / 2).max().unwrap_or(deadline);
+            let changes_access = requests()
+                .any(|it| matches!(it.action, Action::Write { changes_access: true, .. }));
+            self.retry_until_done(deadline, retry_until).await;
+            if changes_access {
+                // Wait for the local apply, so that the next request sees the new permissions.
+                drop(
+                    Box::pin(service.dispatcher.read_internal(ReadRequest::Members, deadline))
+                        .await,
+                );
+            }
+        }
+        let timeout = || Err(WireError::Timeout { node: service.local.node() });
+        self.responses.drain(..).map(|response| response.unwrap_or_else(timeout)).collect()
+    }
+
+    async fn retry_until_done(&mut self, deadline: Instant, retry_until: Instant) {
+        let service = self.service;
+        let (mut redirect, mut redirects) = (None, 0);
+        while !self.open.is_empty() {
+            if self.open.iter_mut().any(|(_, pending)| !service.try_tag(pending)) {
+                Box::pin(self.wait_for_sessions(deadline)).await;
+            }
+            let role = service.dispatcher.consensus.role();
+            let scope = service.telemetry.audit.scope();
+            let jobs = self.open.iter().map(|(_, pending)| service.job(pending, scope));
+            let batch = service.dispatcher.dispatch(jobs, deadline, redirect);
+            let mut results = batch.wait_until(deadline).await;
+            for ((_, pending), result) in self.open.iter().zip(&mut results) {
+                if let Some(Ok(Response::Admin(AdminResponse::Leases(leases)))) = result {
+                    Box::pin(service.hide_leases(&pending.auth, leases)).await;
+                }
+            }
+            let retry = self.settle(&batch, results, retry_until);
+            redirect = retry.redirect.filter(|_| redirects < REDIRECTS_MAX);
+            redirects = if redirect.is_some() { redirects + 1 } else { 0 };
+            if retry.must_wait && redirect.is_none() {
+                drop(batch);
+                Box::pin(self.wait_for_leader(role, retry_until)).await;
+            }
+        }
+    }
+
+    /// Registers the sessions that are missing, and fails the writes that get none.
+    async fn wait_for_sessions(&mut self, deadline: Instant) {
+        let mut at = 0;
+        while let Some((_, pending)) = self.open.get_mut(at) {
+            match self.service.tag(pending, deadline).await {
+                Ok(()) => at += 1,
+                Err(error) => {
+                    let (index, pending) = self.open.remove(at);
+                    self.respond(index, pending, Err(error), None);
+                }
+            }
+        }
+    }
+
+    /// Responds to the requests that are not retried.
+    fn settle(
+        &mut self,
+        batch: &Batch,
+        results: Vec<Option<Answer>>,
+        retry_until: Instant,
+    ) -> Retry {
+        let service = self.service;
+        if let Some((_, Pending { action: Action::Write { .. }, .. })) = self.open.first()
+            && let Some((taken, agreed)) = batch.when(Stage::Taken).zip(batch.when(Stage::Agreed))
+        {
+            service.telemetry.metrics.commit.record(agreed.saturating_sub(taken));
+        }
+        let (has_time, level) =
+            (Instant::now() < retry_until, *service.dispatcher.consensus.level.borrow());
+        let mut retry = Retry::default();
+        for ((index, mut pending), result) in
+            std::mem::take(&mut self.open).into_iter().zip(results)
+        {
+            if let Some((tag, result)) = pending.tag.as_ref().zip(result.as_ref()) {
+                tag.observe(service.local.clock, result);
+            }
+            let (kind, server_retries) =
+                (pending.action.kind(), pending.ctx.protocol.server_retries());
+            let attempt = Attempt { node: service.local.id, level, kind, server_retries, has_time };
+            match pending.retries.decide(&attempt, result) {
+                Decision::Respond(response) => {
+                    self.respond(index, pending, response, Some(batch));
+                    continue;
+                }
+                Decision::Retry { redirect } => {
+                    retry = Retry { redirect: redirect.or(retry.redirect), must_wait: true }
+                }
+                Decision::NewSession => pending.tag = None,
+            }
+            self.open.push((index, pending));
+        }
+        retry
+    }
+
+    fn respond(&mut self, index: usize, pending: Pending, response: Answer, batch: Option<&Batch>) {
+        self.service.record_response(pending, response.as_ref().err(), batch);
+        self.responses[index] = Some(response);
+    }
+
+    /// Waits until this node knows of another leader than the one in `tried`, or for a pause.
+    async fn wait_for_leader(&self, tried: RoleChange, retry_until: Instant) {
+        let mut leadership = self.service.dispatcher.consensus.leadership.subscribe();
+        let elected = leadership.wait_for(|it| {
+            it.leader.is_some() && (it.term, it.leader) != (tried.term, tried.leader)
+        });
+        let until = match tried.leader {
+            Some(_) => retry_until.min(Instant::now() + RETRY_PAUSE),
+            None => retry_until,
+        };
+        drop(timeout_at(until.into(), elected).await);
+    }
+}
+
+impl Drop for Call<'_> {
+    fn drop(&mut self) {
+        for (_, pending) in self.open.drain(..) {
+            let reason = "the client has disconnected".to_owned();
+            let error = WireError::OutcomeUnknown { node: self.service.local.node(), reason };
+            self.service.record_response(pending, Some(&error), None);
+        }
+    }
+}
+
+impl Service {
+    pub(super) async fn call_alone(&self, pending: Pending) -> Answer {
+        let mut call = Call::new(self, 1);
+        call.push(Ok(pending));
+        call.run().await.pop().unwrap_or(Err(WireError::Timeout { node: self.local.node() }))
+    }
+
+    /// Builds one attempt at a request. A write gets its user, and its origin if it will be audited.
+    fn job(&self, pending: &Pending, scope: AuditScope) -> Job {
+        match &pending.action {
+            Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
+            Action::Admin(request) => Job::Admin(request.clone()),
+            Action::Write { command, return_previous, changes_access } => {
+                let mut command = pending.auth.attribute(command.clone());
+                let needed = if *changes_access { AuditScope::Access } else { AuditScope::Writes };
+                if scope >= needed
+                    && pending.operation != Operation::Session
+                    && *self.dispatcher.consensus.level.borrow() >= Level::FOUR
+                {
+                    let (protocol, address) =
+                        (pending.ctx.protocol.name(), &*pending.ctx.conn.address);
+                    let origin = Origin {
+                        node: self.local.node(),
+                        protocol: protocol.to_owned(),
+                        address: address.to_owned(),
+                    };
+                    command = command::with_origin(&command, &origin);
+                }
+                Job::Write { command, return_previous: *return_previous }
+            }
+        }
+    }
+}

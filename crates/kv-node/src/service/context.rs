@@ -1,0 +1,135 @@
+//! [`ConnInfo`] and [`RequestContext`]: the origin of a request.
+
+use std::sync::Arc;
+
+use raft_rpc::tls::Holder;
+
+use super::Service;
+use crate::{auth::Principal, telemetry::metrics::Counter};
+
+/// The kind of a connection.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub enum Transport {
+    /// The admin socket, or a connection within the process. Its client can read the node's files anyway.
+    Local,
+    /// TLS, with the holder of the client's certificate if there is one.
+    Tls(Option<Holder>),
+    /// Plain text from the same machine.
+    Loopback,
+    /// Plain text over the network.
+    Plaintext,
+}
+
+/// A client's connection.
+#[derive(Debug)]
+pub struct ConnInfo {
+    pub(super) address: Arc<str>,
+    pub(super) transport: Transport,
+    /// The number of requests from this address.
+    pub(super) requests: Arc<Counter>,
+}
+
+impl ConnInfo {
+    /// Returns whether the connection is safe from eavesdropping: it uses TLS, or does not leave the machine.
+    #[must_use]
+    pub const fn is_secure(&self) -> bool {
+        !matches!(self.transport, Transport::Plaintext)
+    }
+
+    /// Returns whether the connection uses TLS.
+    #[must_use]
+    pub const fn is_encrypted(&self) -> bool {
+        matches!(self.transport, Transport::Tls(_))
+    }
+}
+
+/// The front end that decoded a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Protocol {
+    /// The protocol of `kv-client`.
+    Native,
+    /// etcd's protocol over gRPC.
+    Grpc,
+    /// etcd's protocol over HTTP with JSON.
+    Json,
+    /// The web console and `/metrics`.
+    Http,
+    /// The node itself.
+    Internal,
+}
+
+impl Protocol {
+    /// Returns the name in the audit log.
+    pub(super) const fn name(self) -> &'static str {
+        match self {
+            Self::Native => "native",
+            Self::Grpc => "grpc",
+            Self::Json => "json",
+            Self::Http => "http",
+            Self::Internal => "internal",
+        }
+    }
+
+    pub(super) const fn is_etcd(self) -> bool {
+        matches!(self, Self::Grpc | Self::Json)
+    }
+
+    /// Returns whether the node retries on behalf of the client. Only a native client can do that safely itself.
+    pub(super) const fn server_retries(self) -> bool {
+        !matches!(self, Self::Native)
+    }
+}
+
+/// The connection, protocol and principal of a request.
+///
+/// It holds no permissions. Those are looked up for each operation, so a stream follows changes in both directions.
+#[derive(Clone, Debug)]
+pub struct RequestContext {
+    pub(super) conn: Arc<ConnInfo>,
+    pub(super) protocol: Protocol,
+    pub(super) principal: Principal,
+}
+
+impl RequestContext {
+    /// Returns the connection.
+    #[must_use]
+    pub fn conn(&self) -> &ConnInfo {
+        &self.conn
+    }
+
+    /// Returns whether the client has not authenticated.
+    #[must_use]
+    pub const fn is_anonymous(&self) -> bool {
+        matches!(self.principal, Principal::Anonymous)
+    }
+
+    /// Returns the name of the authenticated user.
+    #[must_use]
+    pub fn user(&self) -> Option<&str> {
+        matches!(self.principal, Principal::User { .. }).then(|| self.principal.name())
+    }
+}
+
+impl Service {
+    /// Registers a connection from `address`.
+    #[must_use]
+    pub fn connect(&self, address: Arc<str>, transport: Transport) -> Arc<ConnInfo> {
+        let requests = self.telemetry.metrics.clients.of(&address);
+        Arc::new(ConnInfo { address, transport, requests })
+    }
+
+    /// Returns a context with all permissions, for work that the node does on its own authority.
+    #[must_use]
+    pub fn internal_context(&self) -> RequestContext {
+        let conn = ConnInfo {
+            address: "this node".into(),
+            transport: Transport::Local,
+            requests: Arc::default(),
+        };
+        RequestContext {
+            conn: Arc::new(conn),
+            protocol: Protocol::Internal,
+            principal: Principal::Superuser,
+        }
+    }
+}

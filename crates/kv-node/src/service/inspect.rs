@@ -1,0 +1,151 @@
+//! Reports about the node, and maintenance. None of these go through the log.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
+use kv_state::{StateReader, access::Need};
+use raft_rpc::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
+use tokio::time::sleep;
+
+use super::{Format, NodeSummary, Operation, RequestContext, Service};
+use crate::{
+    base::read_request::ReadRequest,
+    monitor::{
+        description::{Redact, describe},
+        exposition::Exposition,
+        inspection::inspect,
+    },
+    telemetry::audit::Record,
+};
+
+/// How long a description waits for the first feature level of a new cluster.
+const FIRST_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
+const BARRIER_PAUSE: Duration = Duration::from_millis(20);
+
+impl Service {
+    /// Returns the status of this node, redacted unless the principal is an operator.
+    pub async fn status(&self, ctx: &RequestContext) -> NodeStatus {
+        self.disclose(ctx, self.monitor.collect().await)
+    }
+
+    /// Returns the description of this node, redacted unless the principal is an operator.
+    pub async fn describe(&self, ctx: &RequestContext) -> NodeDescription {
+        // Otherwise the client of a new cluster would be advised to finish an upgrade. A node that has replayed its log knows
+        // the level, and a low one then does mean an upgrade.
+        let may_rise = self.local.may_bootstrap || self.view.applied().index < self.local.log_end;
+        if may_rise && self.view.role().leader.is_some() {
+            self.dispatcher.wait_for_first_level(FIRST_LEVEL_TIMEOUT).await;
+        }
+        self.disclose(ctx, describe(&self.monitor).await)
+    }
+
+    /// Returns a report on any member, redacted unless the principal is an operator.
+    pub async fn inspect(&self, ctx: &RequestContext, node: u64) -> Inspection {
+        self.disclose(ctx, inspect(&self.monitor, node).await)
+    }
+
+    fn disclose<T: Redact>(&self, ctx: &RequestContext, report: T) -> T {
+        match self.auth.context(ctx.principal.clone()).permits(Need::Operate) {
+            true => report,
+            false => report.redact(),
+        }
+    }
+
+    /// Returns the summary of this node for the web console.
+    ///
+    /// # Errors
+    /// The principal is not an operator.
+    pub async fn summary(&self, ctx: &RequestContext) -> Result<NodeSummary, WireError> {
+        self.authorize(ctx, Operation::Admin, Need::Operate)?;
+        Ok(NodeSummary::new(
+            &self.monitor,
+            &self.monitor.collect().await,
+            &describe(&self.monitor).await,
+        ))
+    }
+
+    /// Returns all metrics.
+    ///
+    /// # Errors
+    /// The principal is not an operator, or the node is stopping.
+    pub async fn metrics(&self, ctx: &RequestContext, format: Format) -> Result<String, WireError> {
+        self.authorize(ctx, Operation::Admin, Need::Operate)?;
+        let text = Exposition { monitor: Arc::clone(&self.monitor) }.text(format).await;
+        text.ok_or(WireError::ShuttingDown { node: self.local.node() })
+    }
+
+    /// Waits until this node has applied every write that was acknowledged before the call.
+    ///
+    /// # Errors
+    /// There was no leader or quorum in time.
+    pub async fn barrier(&self, timeout: Duration) -> Result<(), WireError> {
+        let (begun, mut retries) = (Instant::now(), Retries::default());
+        loop {
+            let result = self.dispatcher.read_internal(ReadRequest::Members, begun + timeout).await;
+            let attempt = Attempt {
+                node: self.local.id,
+                level: self.view.applied().level,
+                kind: RequestKind::Read,
+                server_retries: true,
+                has_time: begun.elapsed() < timeout / 2,
+            };
+            match retries.decide(&attempt, Some(result)) {
+                Decision::Respond(response) => return response.map(drop),
+                Decision::Retry { .. } | Decision::NewSession => sleep(BARRIER_PAUSE).await,
+            }
+        }
+    }
+
+    /// Gives an administrator the whole state, with password hashes, for a backup.
+    ///
+    /// # Errors
+    /// The principal is not an administrator, or there is no leader.
+    pub async fn export(
+        &self,
+        ctx: &RequestContext,
+        timeout: Duration,
+    ) -> Result<(StateReader, AccessBackup), WireError> {
+        self.maintain(ctx, "snapshot", self.barrier(timeout)).await?;
+        Ok((self.monitor.state.clone(), self.auth.live.now().backup()))
+    }
+
+    /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
+    ///
+    /// # Errors
+    /// The principal is not an administrator, or the space cannot be reclaimed.
+    pub async fn defragment(&self, ctx: &RequestContext) -> Result<(), WireError> {
+        let node = self.local.node();
+        self.maintain(ctx, "defragment", async {
+            // The compaction may have gone through another node. Without a leader, the local state has to do.
+            drop(self.barrier(self.view.leaderless_max()).await);
+            tokio::select! {
+                () = self.view.stopping() => Err(WireError::ShuttingDown { node }),
+                result = self.monitor.capacity.defragment() => result.map_err(|reason| WireError::Storage { node, reason }),
+            }
+        })
+        .await
+    }
+
+    /// Authorizes, runs and records a task that only an administrator may request.
+    async fn maintain(
+        &self,
+        ctx: &RequestContext,
+        action: &str,
+        task: impl Future<Output = Result<(), WireError>>,
+    ) -> Result<(), WireError> {
+        let checked = self.auth.context(ctx.principal.clone()).check(Need::Admin);
+        // Recorded when it starts, since the client may disconnect before it ends.
+        self.record(
+            ctx,
+            Operation::Admin,
+            Some(Record::action(action)),
+            checked.as_ref().err(),
+            Duration::ZERO,
+        );
+        checked?;
+        task.await
+    }
+}

@@ -1,0 +1,120 @@
+//! Lease operations, which respect the permissions on the attached keys. The state machine checks revocations.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+use kv_state::access::{Keys, Need};
+use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
+use tokio::{
+    task::spawn_blocking,
+    time::{sleep, timeout},
+};
+
+use super::{Op, Operation, RequestContext, Service, admit::ALL_KEYS};
+use crate::auth::AuthContext;
+
+/// How long renewals are collected for one request. Each request costs a quorum round, and no renewal is urgent.
+const COALESCE_FOR: Duration = Duration::from_millis(10);
+const RENEWAL_TIMEOUT: Duration = Duration::from_secs(7);
+/// A renewal goes ahead if its keys cannot be read in this time, because a slow disk must not expire a lease.
+const KEYS_TIMEOUT: Duration = Duration::from_millis(250);
+
+impl Service {
+    /// Renews a lease together with others, and returns its TTL in milliseconds, or 0 if it has expired.
+    ///
+    /// # Errors
+    /// The renewal is denied, or there is no leader.
+    pub async fn keep_alive(
+        self: &Arc<Self>,
+        ctx: &RequestContext,
+        lease: u64,
+    ) -> Result<u64, WireError> {
+        let auth = self.auth.context(ctx.principal.clone());
+        if auth.is_enabled() {
+            let checked =
+                self.check_admin(&auth, &AdminRequest::KeepAlive { leases: vec![lease] }).await;
+            checked.inspect_err(|error| self.reject(ctx, Operation::Admin, error))?;
+        }
+        let ttl = self
+            .batcher
+            .renewals
+            .push(lease, || drop(tokio::spawn(Arc::clone(self).flush_renewals())));
+        ttl.await.unwrap_or(Err(WireError::ShuttingDown { node: self.local.node() }))
+    }
+
+    async fn flush_renewals(self: Arc<Self>) {
+        sleep(COALESCE_FOR).await;
+        let (leases, senders): (Vec<_>, Vec<_>) = self.batcher.renewals.take().into_iter().unzip();
+        let op = Op::new(Request::Admin(AdminRequest::KeepAlive { leases }), RENEWAL_TIMEOUT);
+        let response = self.call(&self.internal_context(), op).await;
+        for (index, sender) in senders.into_iter().enumerate() {
+            drop(sender.send(match &response {
+                Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms })) => {
+                    Ok(ttls_ms.get(index).copied().unwrap_or(0))
+                }
+                Ok(_) => Err(WireError::Timeout { node: self.local.node() }),
+                Err(error) => Err(error.clone()),
+            }));
+        }
+    }
+
+    /// Checks that a principal may write all keys that a renewal would keep alive.
+    pub(super) async fn check_renewal(
+        &self,
+        auth: &AuthContext,
+        leases: &[u64],
+    ) -> Result<(), WireError> {
+        if auth.permits(Need::Write(Keys::Range(&ALL_KEYS))) {
+            return Ok(());
+        }
+        let (state, auth, leases) = (self.monitor.state.clone(), auth.clone(), leases.to_vec());
+        let check = spawn_blocking(move || {
+            let keys =
+                leases.into_iter().flat_map(|lease| state.keys_of_lease(lease).unwrap_or_default());
+            keys.into_iter().try_for_each(|key| auth.check(Need::Write(Keys::One(&key))))
+        });
+        timeout(KEYS_TIMEOUT, check).await.ok().and_then(Result::ok).unwrap_or(Ok(()))
+    }
+
+    /// Removes from a listing the leases of others that hold a key which the principal may not read.
+    pub(super) async fn hide_leases(&self, auth: &Arc<AuthContext>, leases: &mut Vec<LeaseStatus>) {
+        if auth.permits(Need::Operate) || auth.permits(Need::Read(Keys::Range(&ALL_KEYS))) {
+            return;
+        }
+        let (state, auth, mut all) =
+            (self.monitor.state.clone(), Arc::clone(auth), std::mem::take(leases));
+        let visible = spawn_blocking(move || {
+            let is_own = |lease| {
+                auth.user() != kv_state::NOBODY && state.access().lease_owner(lease) == auth.user()
+            };
+            let may_read =
+                |keys: Vec<Bytes>| keys.iter().all(|key| auth.permits(Need::Read(Keys::One(key))));
+            all.retain(|it| is_own(it.lease) || state.keys_of_lease(it.lease).is_ok_and(may_read));
+            all
+        });
+        *leases = visible.await.unwrap_or_default();
+    }
+
+    /// Returns the keys that are attached to a lease.
+    ///
+    /// # Errors
+    /// The principal may not read one of them, or there is no leader.
+    pub async fn lease_keys(
+        &self,
+        ctx: &RequestContext,
+        lease: u64,
+        timeout: Duration,
+    ) -> Result<Vec<Bytes>, WireError> {
+        self.barrier(timeout).await?;
+        let state = self.monitor.state.clone();
+        let keys = spawn_blocking(move || state.keys_of_lease(lease)).await;
+        let keys =
+            keys.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })??;
+        let checked = self
+            .auth
+            .context(ctx.principal.clone())
+            .check_all(keys.iter().map(|key| Need::Read(Keys::One(key))));
+        checked.inspect_err(|error| self.reject(ctx, Operation::Lease, error))?;
+        Ok(keys)
+    }
+}

@@ -1,0 +1,169 @@
+//! [`Service`]: the one request pipeline behind every front end.
+//!
+//! ```text
+//! authenticate ─► admit ─► validate ─► authorize ─► batch ─► dispatch ⇄ retry ─► record
+//!  authenticate   └─────────── admit ──────────┘   batcher   └───── call ─────┘   record
+//! ```
+//!
+//! A front end decodes a request, calls the service and encodes the response. It holds nothing else of the node, so it cannot
+//! forget a permission check, a limit, a counter or an audit record. Every outcome reaches `record`: a rejection at any stage,
+//! and a request whose client disconnects.
+
+mod admit;
+mod authenticate;
+mod batcher;
+mod call;
+mod context;
+mod inspect;
+mod leases;
+mod record;
+mod sessions;
+pub(crate) mod token_key;
+mod view;
+mod watch;
+
+use std::{sync::Arc, time::Duration};
+
+use kv_state::{
+    jobs::Answer,
+    limits::{Limits, VALUE_BYTES_MAX},
+};
+use raft_rpc::{AdminRequest, AdminResponse, Request, Response, TimedRequest};
+
+use self::{batcher::Batcher, call::Call, sessions::Sessions};
+use crate::{
+    auth::Auth, base::local::LocalNode, dispatch::dispatcher::Dispatcher, monitor::Monitor,
+    telemetry::Telemetry,
+};
+
+pub use self::{
+    context::{ConnInfo, Protocol, RequestContext, Transport},
+    view::NodeView,
+};
+pub use crate::{
+    base::{
+        clock::entropy,
+        memory::{MemoryBudget, MemoryUse, overloaded},
+    },
+    monitor::{
+        health::{Health, Verdict},
+        summary::{AlarmView, NodeSummary},
+    },
+    telemetry::metrics::{Operation, families::Format},
+};
+
+/// The version of etcd that a node reports, because clients select features by it.
+pub const ETCD_VERSION: &str = "3.6.14";
+
+/// A request, and the terms of its execution.
+#[derive(Debug)]
+pub struct Op {
+    /// The request.
+    pub request: Request,
+    /// The time that the client waits for the response.
+    pub timeout: Duration,
+    /// Whether a read-only transaction may be served from the local state. Other reads carry their own consistency.
+    pub is_serializable: bool,
+}
+
+impl Op {
+    /// Creates an operation with the default terms.
+    #[must_use]
+    pub const fn new(request: Request, timeout: Duration) -> Self {
+        Self { request, timeout, is_serializable: false }
+    }
+}
+
+impl From<TimedRequest> for Op {
+    fn from(timed: TimedRequest) -> Self {
+        Self::new(timed.request, Duration::from_millis(timed.timeout_ms.into()))
+    }
+}
+
+/// The request pipeline of one node.
+#[derive(Debug)]
+pub struct Service {
+    local: Arc<LocalNode>,
+    auth: Arc<Auth>,
+    telemetry: Arc<Telemetry>,
+    dispatcher: Arc<Dispatcher>,
+    monitor: Arc<Monitor>,
+    view: NodeView,
+    health: Health,
+    etcd_limits: Limits,
+    batcher: Batcher,
+    sessions: Sessions,
+}
+
+impl Service {
+    pub(crate) fn new(monitor: Arc<Monitor>) -> Self {
+        Self {
+            local: Arc::clone(&monitor.local),
+            auth: Arc::clone(&monitor.auth),
+            telemetry: Arc::clone(&monitor.telemetry),
+            dispatcher: Arc::clone(&monitor.dispatcher),
+            view: NodeView::new(Arc::clone(&monitor)),
+            health: Health::new(Arc::clone(&monitor)),
+            // As in etcd, a value is limited only by the size of its request.
+            etcd_limits: Limits { value_bytes: VALUE_BYTES_MAX, ..monitor.local.limits.clone() },
+            batcher: Batcher::default(),
+            sessions: Sessions::default(),
+            monitor,
+        }
+    }
+
+    /// Executes a batch of requests concurrently, and returns their responses in the same order.
+    ///
+    /// A watch or an inspection waits on purpose, so it must come alone.
+    pub async fn execute(&self, ctx: &RequestContext, mut batch: Vec<TimedRequest>) -> Vec<Answer> {
+        if let [TimedRequest { request: Request::Watch(_), .. }] = &*batch
+            && let Some(Op { request: Request::Watch(request), timeout, .. }) =
+                batch.pop().map(Op::from)
+        {
+            return vec![Box::pin(self.watch_once(ctx, request, timeout)).await];
+        }
+        if let [TimedRequest { request: Request::Admin(AdminRequest::Inspect { node }), .. }] =
+            *batch
+        {
+            let inspection = Box::pin(self.inspect(ctx, node)).await;
+            return vec![Ok(Response::Admin(AdminResponse::Inspected(inspection)))];
+        }
+        let auth = self.auth.context(ctx.principal.clone());
+        let mut call = Call::new(self, batch.len());
+        for timed in batch {
+            call.push(self.admit(ctx, &auth, timed.into()).await);
+        }
+        call.run().await
+    }
+
+    /// Executes one request. Small requests that arrive at the same time are dispatched together, even those of different users.
+    ///
+    /// # Errors
+    /// The request was rejected, or has failed.
+    pub async fn call(self: &Arc<Self>, ctx: &RequestContext, op: Op) -> Answer {
+        let lane = batcher::lane(&op);
+        let pending = self.admit(ctx, &self.auth.context(ctx.principal.clone()), op).await?;
+        match lane {
+            Some(lane) => self.submit(lane, pending).await,
+            None => Box::pin(self.call_alone(pending)).await,
+        }
+    }
+
+    /// Returns the facts about the node that need no permission.
+    #[must_use]
+    pub const fn view(&self) -> &NodeView {
+        &self.view
+    }
+
+    /// Returns the health checks. They need no permission and no memory reservation, so a probe always gets a response.
+    #[must_use]
+    pub const fn health(&self) -> &Health {
+        &self.health
+    }
+
+    /// Returns the memory budget, for the buffers that only a front end knows about.
+    #[must_use]
+    pub fn memory(&self) -> &MemoryBudget {
+        &self.monitor.memory
+    }
+}

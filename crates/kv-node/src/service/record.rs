@@ -1,0 +1,86 @@
+//! The last stage: metrics, the audit log and the slow request log.
+
+use std::time::Duration;
+
+use raft_rpc::WireError;
+
+use super::{Operation, RequestContext, Service, admit::Pending};
+use crate::{
+    handle::pending::{Batch, Stage},
+    telemetry::{audit::Record, slow_requests::Answered},
+};
+
+impl Service {
+    /// Records a request that a front end has rejected while decoding it.
+    pub fn reject(&self, ctx: &RequestContext, operation: Operation, error: &WireError) {
+        self.record(ctx, operation, None, Some(error), Duration::ZERO);
+    }
+
+    /// Counts a request, and audits it if it was denied or has a `record` of its own. Writes are audited when they are applied.
+    pub(super) fn record(
+        &self,
+        ctx: &RequestContext,
+        operation: Operation,
+        record: Option<Record>,
+        error: Option<&WireError>,
+        took: Duration,
+    ) {
+        ctx.conn.requests.add(1);
+        self.telemetry.metrics.requests.record(operation, error, took);
+        if record.is_some()
+            || matches!(error, Some(WireError::Denied { .. } | WireError::LoginRefused { .. }))
+        {
+            let record = || record.unwrap_or_else(|| Record::action(operation.word()));
+            self.audit(ctx, ctx.principal.name(), record, error);
+        }
+    }
+
+    pub(super) fn record_login(&self, ctx: &RequestContext, user: &str, error: Option<&WireError>) {
+        self.telemetry.metrics.logins.count(error.is_none());
+        self.audit(ctx, user, || Record::action("login"), error);
+    }
+
+    /// Records a request that was dispatched. `batch` is its last attempt.
+    pub(super) fn record_response(
+        &self,
+        pending: Pending,
+        error: Option<&WireError>,
+        batch: Option<&Batch>,
+    ) {
+        let Pending { ctx, operation, action, arrived, audit, .. } = pending;
+        let took = arrived.elapsed();
+        self.record(&ctx, operation, audit, error, took);
+        if self.telemetry.slow_requests.includes(took) {
+            self.telemetry.metrics.requests.was_slow(operation);
+            let [queued, agreed] = [Stage::Taken, Stage::Agreed].map(|stage| batch?.when(stage));
+            let request = Answered {
+                operation,
+                from: &ctx.conn.address,
+                took,
+                queued,
+                quorum: agreed.zip(queued).map(|(agreed, queued)| agreed.saturating_sub(queued)),
+                data: batch.zip(agreed).map(|(batch, agreed)| batch.age().saturating_sub(agreed)),
+                is_ok: error.is_none(),
+            };
+            self.telemetry.slow_requests.log(&request, || action.first_key());
+        }
+    }
+
+    fn audit(
+        &self,
+        ctx: &RequestContext,
+        user: &str,
+        record: impl FnOnce() -> Record,
+        error: Option<&WireError>,
+    ) {
+        self.telemetry.audit.record(|| {
+            let outcome = match error {
+                None => "ok".to_owned(),
+                Some(WireError::Denied { reason, .. }) => reason.clone(),
+                Some(error) => error.to_string(),
+            };
+            let record = record().with("user", user).with("outcome", outcome);
+            record.with("from", &*ctx.conn.address).with("protocol", ctx.protocol.name())
+        });
+    }
+}

@@ -1,0 +1,116 @@
+//! [`NodeView`]: the read-only facts that front ends need for headers, redirects and shutdown.
+
+use std::{sync::Arc, time::Duration};
+
+use kv_replica::Usage;
+use kv_state::jobs::Applied;
+use raft_core::{Membership, NodeId, RoleChange};
+use raft_rpc::ClusterId;
+use tokio::sync::watch;
+
+use crate::{config::operations::OperationsConfig, monitor::Monitor};
+
+/// An election normally takes fewer timeouts than this.
+const LEADERLESS_ELECTIONS: u32 = 3;
+
+/// The state of a node as its front ends see it. It gives no access to keys or users.
+#[derive(Debug)]
+pub struct NodeView(Arc<Monitor>);
+
+impl NodeView {
+    pub(super) const fn new(monitor: Arc<Monitor>) -> Self {
+        Self(monitor)
+    }
+
+    /// Returns the id of this node.
+    #[must_use]
+    pub fn id(&self) -> NodeId {
+        self.0.local.id
+    }
+
+    /// Returns the id of the cluster.
+    #[must_use]
+    pub fn cluster_id(&self) -> Option<ClusterId> {
+        self.0.local.hello.cluster
+    }
+
+    /// Returns the current settings.
+    #[must_use]
+    pub fn settings(&self) -> arc_swap::Guard<Arc<OperationsConfig>> {
+        self.0.local.settings.load()
+    }
+
+    /// Returns the position of the applied state.
+    #[must_use]
+    pub fn applied(&self) -> Applied {
+        self.0.gate.applied()
+    }
+
+    /// Returns the size of the data, and its quota.
+    #[must_use]
+    pub fn usage(&self) -> Usage {
+        self.0.capacity.usage()
+    }
+
+    /// Returns the members as far as this node knows them.
+    #[must_use]
+    pub fn membership(&self) -> Arc<Membership> {
+        Arc::clone(self.0.cluster.current().membership())
+    }
+
+    /// Returns the same as a list for clients.
+    #[must_use]
+    pub fn members(&self) -> Vec<raft_rpc::MemberStatus> {
+        kv_replica::members(&self.membership())
+    }
+
+    /// Returns this node's role, and the leader that it knows of.
+    #[must_use]
+    pub fn role(&self) -> RoleChange {
+        self.0.consensus.role()
+    }
+
+    /// Subscribes to changes of the [`role`](Self::role).
+    #[must_use]
+    pub fn roles(&self) -> watch::Receiver<RoleChange> {
+        self.0.consensus.leadership.subscribe()
+    }
+
+    /// Returns the time without a leader that an election can explain.
+    #[must_use]
+    pub fn leaderless_max(&self) -> Duration {
+        self.0.local.election_timeout * LEADERLESS_ELECTIONS
+    }
+
+    /// Returns whether clients must authenticate.
+    #[must_use]
+    pub fn is_auth_enabled(&self) -> bool {
+        self.0.auth.live.now().is_enabled()
+    }
+
+    /// Subscribes to changes of users, roles and security settings. The value is the log index of the last change.
+    #[must_use]
+    pub fn access_changes(&self) -> watch::Receiver<u64> {
+        self.0.auth.epoch.subscribe()
+    }
+
+    /// Returns whether this node refuses connections without TLS.
+    #[must_use]
+    pub fn requires_tls(&self) -> bool {
+        self.0
+            .tls
+            .as_ref()
+            .is_some_and(|tls| tls.is_required() || self.0.auth.live.now().requires_tls())
+    }
+
+    /// Returns whether the node is shutting down.
+    #[must_use]
+    pub fn is_stopping(&self) -> bool {
+        self.0.local.lifecycle.is_winding_down()
+    }
+
+    /// Completes when the node begins to shut down.
+    pub async fn stopping(&self) {
+        self.0.local.lifecycle.winding_down().await;
+    }
+}

@@ -1,0 +1,518 @@
+//! [`Node`]: opens a replica, assembles the layers around it, and starts their threads and tasks.
+
+use std::{
+    io,
+    net::SocketAddr,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use crossbeam_channel::Receiver;
+use kv_replica::{OpenError, Parts, Progress, StartReport};
+use kv_state::level::Level;
+use lsm_store::{Executor, vfs::Vfs};
+use parking_lot::Mutex;
+use raft_core::MembershipError;
+use raft_rpc::{AdminRequest, ClusterId, Connector, Hello, Purpose, StorageId};
+use tokio::{
+    runtime::Handle,
+    sync::{mpsc, watch},
+};
+
+use crate::{
+    auth::Auth,
+    base::{
+        clock::{Clock, entropy},
+        inbox::Inbox,
+        lifecycle::Lifecycle,
+        local::LocalNode,
+        memory::MemoryBudget,
+        memory_limit::memory_limit,
+    },
+    cluster::{
+        ClusterHandle,
+        link_owner::Owner,
+        peers::PeerKeeper,
+        tls::{NodeTls, PeerConnector},
+    },
+    config::{
+        operations::LiveOperations,
+        server::{FrameLimits, ServerConfig},
+    },
+    control::Control,
+    dispatch::{bootstrap::Founding, dispatcher::Dispatcher, preflight::Preflight},
+    driver::{
+        capacity::{Capacity, Reclaimer, report_disk},
+        consensus::{ConsensusDriver, Downstream},
+        replica_config::replica_config,
+        snapshots::{
+            Pace, QUESTIONS_MAX, SnapshotDoor, SnapshotFetcher, SnapshotThread, SnapshotWork,
+        },
+        storage_events,
+        storage_ids::StorageNotes,
+        storage_threads::StorageThreads,
+    },
+    handle::{
+        ConsensusHandle,
+        pending::{Batch, ReadJob, Waiter},
+        work::{Replica, Work},
+    },
+    monitor::{Monitor, addresses::AddressMonitor, divergence::StateChecker, sampler::Sampler},
+    peer::PeerPort,
+    read::{
+        gate::ReadGate,
+        reader::{PATIENT_QUEUE, Reader},
+        watchers::Watchers,
+    },
+    service::{Service, token_key::maintain_token_key},
+    telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector},
+};
+
+const LOG_TARGET: &str = "kv_server::server";
+
+/// A disk that hangs must not keep the process running.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The surroundings of a node.
+#[derive(Debug)]
+pub struct Environment {
+    /// The runtime for its tasks.
+    pub runtime: Handle,
+    /// Its file system.
+    pub vfs: Arc<dyn Vfs>,
+    /// The way to other nodes, below TLS.
+    pub connector: Arc<dyn Connector>,
+    /// Its certificate, if it has one.
+    pub tls: Option<Arc<NodeTls>>,
+    /// The settings that can be reloaded.
+    pub settings: LiveOperations,
+    /// The settings that should be the same on all nodes, as text.
+    pub comparable: Vec<(String, String)>,
+    /// Receives the progress of opening the data directory.
+    pub progress: Arc<Progress>,
+    /// The address of the client port.
+    pub client_addr: SocketAddr,
+    /// The address of the peer port.
+    pub peer_addr: SocketAddr,
+}
+
+/// The reason why a node does not start.
+#[derive(Debug, thiserror::Error)]
+pub enum NodeError {
+    /// The list of members is invalid.
+    #[error(transparent)]
+    Membership(#[from] MembershipError),
+    /// The data directory does not open.
+    #[error(transparent)]
+    Open(#[from] OpenError),
+    /// The audit log does not open.
+    #[error(transparent)]
+    Audit(io::Error),
+    /// A thread does not start.
+    #[error(transparent)]
+    Threads(io::Error),
+}
+
+/// A running node without its listeners. Dropping it stops its threads, and waits for them.
+#[derive(Debug)]
+pub struct Node {
+    /// The pipeline for clients.
+    pub service: Arc<Service>,
+    /// The services for other nodes.
+    pub peers: Arc<PeerPort>,
+    /// A connector to other nodes, with TLS if this node has a certificate.
+    pub connector: Arc<dyn Connector>,
+    /// The state of the data directory at startup.
+    pub report: StartReport,
+    /// Whether the node knew no members at startup, and waits for a leader to contact it.
+    pub is_joining: bool,
+    pace: Arc<Pace>,
+    threads: Threads,
+}
+
+/// Stops the threads of a node when it is dropped, even if only some have started.
+#[derive(Debug)]
+struct Threads {
+    monitor: Arc<Monitor>,
+    is_joined: bool,
+}
+
+impl Node {
+    /// Opens the data directory and starts the node. Blocks while the log is replayed.
+    ///
+    /// # Errors
+    /// See [`NodeError`].
+    pub fn start(config: &ServerConfig, env: &Environment) -> Result<Self, NodeError> {
+        let (clock, settings) = (Clock::start(), env.settings.load_full());
+        let audit = Audit::new(config.node_id.get());
+        let (events, engine_events) = storage_events::listen(config.node_id);
+        let mut replica_config = replica_config(config)?;
+        (replica_config.storage.events, replica_config.progress) =
+            (events, Arc::clone(&env.progress));
+        let options = kv_replica::OpenOptions {
+            executor: Executor::Threads,
+            seed: entropy(),
+            now: clock.now(),
+            audit: Audit::scope_of(settings.audit_file.as_deref(), settings.audit_writes),
+        };
+        let mut replica = kv_replica::open_with(
+            Arc::clone(&env.vfs),
+            &config.data_dir,
+            &replica_config,
+            options,
+        )?;
+        // After the data directory, which may be where the file goes.
+        audit
+            .write_to(settings.audit_file.as_deref(), settings.audit_writes)
+            .map_err(NodeError::Audit)?;
+        audit.record_applied(replica.applier.take_audit(), replica.report.last.index.0);
+
+        let local = local_node(config, env, &replica, replica_config.newest_level, clock);
+        let (monitor, read_jobs) = assemble(config, env, local, audit, &replica);
+        let threads = Threads { monitor: Arc::clone(&monitor), is_joined: false };
+        engine_events.forward_to(&monitor.consensus, replica.report.mended.is_empty());
+        let connector = secure(env, &monitor);
+        let is_joining = replica.consensus.status().membership.nodes().is_empty();
+        let (report, pins, frames) =
+            (replica.report.clone(), replica.peer_pins.clone(), FrameLimits::of(config));
+        threads.start_readers(config, &read_jobs).map_err(NodeError::Threads)?;
+        let inbox = threads
+            .start_replica(replica, &env.runtime, &connector, frames)
+            .map_err(NodeError::Threads)?;
+
+        let pace = Arc::new(Pace::new(config.storage.snapshot_bytes_a_second));
+        let metrics = Arc::clone(&monitor.telemetry.metrics);
+        let snapshots =
+            SnapshotDoor { node: config.node_id.get(), metrics, inbox, pace: Arc::clone(&pace) };
+        let peers = Arc::new(PeerPort::new(Arc::clone(&monitor), pins, snapshots, frames));
+        let service = Arc::new(Service::new(Arc::clone(&monitor)));
+        spawn_tasks(config, env, &monitor, &service);
+        Ok(Self { service, peers, connector, report, is_joining, pace, threads })
+    }
+
+    /// Returns the lifecycle, through which the node is asked to stop and reports failures.
+    #[must_use]
+    pub fn lifecycle(&self) -> &Arc<Lifecycle> {
+        &self.threads.monitor.local.lifecycle
+    }
+
+    /// Returns the telemetry, in which listeners record their connections.
+    #[must_use]
+    pub fn telemetry(&self) -> &Arc<Telemetry> {
+        &self.threads.monitor.telemetry
+    }
+
+    /// Subscribes to the feature level of the cluster.
+    #[must_use]
+    pub fn level(&self) -> watch::Receiver<Level> {
+        self.threads.monitor.consensus.level.subscribe()
+    }
+
+    /// Returns a handle for the process around the node.
+    #[must_use]
+    pub fn control(&self) -> Control {
+        let Monitor { local, consensus, telemetry, auth, .. } = &*self.threads.monitor;
+        Control {
+            local: Arc::clone(local),
+            consensus: Arc::clone(consensus),
+            telemetry: Arc::clone(telemetry),
+            auth: Arc::clone(auth),
+            pace: Arc::clone(&self.pace),
+        }
+    }
+
+    /// Transfers leadership if that takes no longer than an election would, and tells connections to finish their requests.
+    pub async fn wind_down(&self) {
+        let Monitor { local, consensus, watchers, .. } = &*self.threads.monitor;
+        if local.lifecycle.failure().is_none() && consensus.is_leader() {
+            let deadline = Instant::now() + local.election_timeout;
+            let (batch, request) = (
+                Batch::new(local.node(), 1),
+                AdminRequest::TransferLeader { from: None, to: None },
+            );
+            // Pushed, so that a queue full of client requests cannot reject it.
+            consensus.queue.push(Work::Administer { request, slot: batch.slot(0), deadline });
+            match batch.wait_until(deadline).await.pop().flatten() {
+                Some(Ok(_)) => tracing::info!(target: LOG_TARGET, "another node leads from now on"),
+                Some(Err(error)) => {
+                    tracing::info!(target: LOG_TARGET, %error, "leadership was not handed over")
+                }
+                None => {
+                    tracing::info!(target: LOG_TARGET, "leadership was not handed over in time")
+                }
+            }
+        }
+        local.lifecycle.stop();
+        local.lifecycle.wind_down();
+        watchers.wake_all();
+    }
+
+    /// Stops the threads and waits for them. Requests that still wait for consensus fail with an unknown outcome.
+    pub fn join(&mut self) {
+        self.threads.join();
+    }
+}
+
+fn local_node(
+    config: &ServerConfig,
+    env: &Environment,
+    replica: &Parts<Waiter>,
+    newest_level: Level,
+    clock: Clock,
+) -> LocalNode {
+    let identity = &replica.identity;
+    let (cluster, storage) = (ClusterId(identity.cluster_id), StorageId(identity.storage_id));
+    let hello =
+        Hello::of_node(config.node_id, cluster, identity.generation, storage, Purpose::Raft);
+    LocalNode {
+        id: config.node_id,
+        hello: Hello { start: Some(entropy()), ..hello },
+        limits: config.limits.clone(),
+        settings: Arc::clone(&env.settings),
+        comparable: env.comparable.clone(),
+        election_timeout: config.raft.election,
+        newest_level,
+        may_bootstrap: replica.report.formatted && config.join.is_none(),
+        log_end: replica.report.last.index,
+        vfs: Arc::clone(&env.vfs),
+        data_dir: config.data_dir.clone(),
+        clock,
+        lifecycle: Lifecycle::new(),
+    }
+}
+
+/// Builds the layers from the bottom up. Returns the top one, and the queue of the reader threads.
+fn assemble(
+    config: &ServerConfig,
+    env: &Environment,
+    local: LocalNode,
+    audit: Audit,
+    replica: &Parts<Waiter>,
+) -> (Arc<Monitor>, Receiver<ReadJob>) {
+    let (local, state, status) =
+        (Arc::new(local), &replica.state_reader, replica.consensus.status());
+    let (node, applied) = (local.node(), state.applied());
+    let memory =
+        Arc::new(MemoryBudget::new(node, env.settings.load().client_memory_bytes, memory_limit()));
+    let telemetry = Arc::new(Telemetry::new(&local, audit, applied.index));
+    let auth = Arc::new(Auth::new(node, state.access().clone(), Arc::clone(&memory)));
+    let consensus = Arc::new(ConsensusHandle::new(
+        local.clock,
+        local.limits.queue,
+        applied.level,
+        status.is_whole,
+    ));
+    let cluster = Arc::new(ClusterHandle::new(
+        Arc::clone(&local),
+        Arc::clone(&consensus),
+        Arc::clone(&telemetry),
+    ));
+    let (gate, read_jobs) = ReadGate::new(
+        node,
+        config.raft.waiting_reads_max,
+        applied,
+        Some(state.clone()),
+        Arc::clone(&memory),
+    );
+    let gate = Arc::new(gate);
+    let dispatcher = Dispatcher {
+        local: Arc::clone(&local),
+        consensus: Arc::clone(&consensus),
+        cluster: Arc::clone(&cluster),
+        auth: Arc::clone(&auth),
+        gate: Arc::clone(&gate),
+        preflight: Arc::new(Preflight::new(
+            Arc::clone(&local),
+            Arc::clone(&consensus),
+            state.clone(),
+        )),
+    };
+    let monitor = Monitor {
+        local,
+        consensus,
+        cluster,
+        telemetry,
+        auth,
+        gate,
+        watchers: Arc::new(Watchers::new(state.clone())),
+        capacity: Arc::new(Capacity::new(state.clone(), Arc::clone(&env.settings))),
+        memory,
+        dispatcher: Arc::new(dispatcher),
+        state: state.clone(),
+        tls: env.tls.clone(),
+        last_status: Mutex::new(Replica { status, peers: Vec::new(), leases: 0 }),
+    };
+    (Arc::new(monitor), read_jobs)
+}
+
+/// Adds TLS to the connector, if the node has a certificate.
+fn secure(env: &Environment, monitor: &Monitor) -> Arc<dyn Connector> {
+    let connector = Arc::clone(&env.connector);
+    let Some(tls) = env.tls.clone() else { return connector };
+    Arc::new(PeerConnector {
+        tls,
+        connector,
+        access: monitor.auth.live.clone(),
+        secured: Arc::default(),
+    })
+}
+
+fn spawn_tasks(
+    config: &ServerConfig,
+    env: &Environment,
+    monitor: &Arc<Monitor>,
+    service: &Arc<Service>,
+) {
+    let Environment { runtime, client_addr, peer_addr, .. } = env;
+    let checker = StateChecker {
+        local: Arc::clone(&monitor.local),
+        consensus: Arc::clone(&monitor.consensus),
+        cluster: Arc::clone(&monitor.cluster),
+        telemetry: Arc::clone(&monitor.telemetry),
+        gate: Arc::clone(&monitor.gate),
+        dispatcher: Arc::clone(&monitor.dispatcher),
+    };
+    let addresses = AddressMonitor {
+        monitor: Arc::clone(monitor),
+        client_addr: *client_addr,
+        peer_addr: *peer_addr,
+    };
+    let sampler = Sampler {
+        monitor: Arc::clone(monitor),
+        reserve: config.storage.reserve_bytes,
+        ports: [*client_addr, *peer_addr],
+    };
+    drop(runtime.spawn(Arc::clone(&monitor.watchers).run()));
+    drop(runtime.spawn(checker.run()));
+    drop(runtime.spawn(addresses.run()));
+    drop(runtime.spawn(sampler.run()));
+    drop(
+        runtime.spawn(report_disk(Arc::clone(&monitor.capacity), Arc::clone(&monitor.dispatcher))),
+    );
+    drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
+    if let Some(tls) = env.tls.clone() {
+        drop(runtime.spawn(tls.follow_files(Arc::clone(&monitor.local.lifecycle))));
+    }
+}
+
+impl Threads {
+    /// Starts the pool that serves reads, and the thread for long reads.
+    fn start_readers(&self, config: &ServerConfig, jobs: &Receiver<ReadJob>) -> io::Result<()> {
+        let Monitor { local, cluster, telemetry, memory, state, .. } = &*self.monitor;
+        let (long, long_jobs) = crossbeam_channel::bounded(PATIENT_QUEUE);
+        let reader = Reader {
+            node: local.node(),
+            state: state.clone(),
+            cluster: Arc::clone(cluster),
+            telemetry: Arc::clone(telemetry),
+            memory: Arc::clone(memory),
+            answer_bytes_max: FrameLimits::of(config).client / 2,
+            patient: None,
+        };
+        for _ in 0..config.storage.reader_threads.max(1) {
+            let (reader, jobs) =
+                (Reader { patient: Some(long.clone()), ..reader.clone() }, jobs.clone());
+            local.lifecycle.spawn("kv-read", move || reader.run(&jobs))?;
+        }
+        local.lifecycle.spawn("kv-read-long", move || reader.run(&long_jobs))
+    }
+
+    /// Gives each part of the replica its thread, consensus last because it feeds the others. Returns the inbox of the snapshot
+    /// thread.
+    fn start_replica(
+        &self,
+        replica: Parts<Waiter>,
+        runtime: &Handle,
+        connector: &Arc<dyn Connector>,
+        frames: FrameLimits,
+    ) -> io::Result<Arc<Inbox<SnapshotWork>>> {
+        let Monitor {
+            local, consensus, cluster, telemetry, auth, gate, watchers, capacity, ..
+        } = &*self.monitor;
+        let Parts { log_writer, applier, log_reader, space, peer_pins, .. } = replica;
+        let traffic = Arc::clone(&telemetry.metrics.connections.peer_traffic);
+        let connector: Arc<dyn Connector> =
+            Arc::new(MeteredConnector { connector: Arc::clone(connector), traffic });
+        let storage = Arc::new(StorageThreads {
+            local: Arc::clone(local),
+            consensus: Arc::clone(consensus),
+            telemetry: Arc::clone(telemetry),
+            auth: Arc::clone(auth),
+            gate: Arc::clone(gate),
+            watchers: Arc::clone(watchers),
+            capacity: Arc::clone(capacity),
+        });
+        // If a thread does not start, dropping this ends the ones before it.
+        let downstream = Downstream::new(replica.set_aside);
+        let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.log));
+        local.lifecycle.spawn("kv-log", move || handles.run_log(&jobs, log_writer, space))?;
+        let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.apply));
+        local.lifecycle.spawn("kv-apply", move || handles.run_apply(&jobs, applier))?;
+        let (handles, jobs) = (Arc::clone(&storage), Arc::clone(&downstream.fetch));
+        local.lifecycle.spawn("kv-fetch", move || handles.run_fetch(&jobs, &log_reader))?;
+        let (handles, apply) = (Arc::clone(&storage), Arc::clone(&downstream.apply));
+        local.lifecycle.spawn("kv-reclaim", move || {
+            Reclaimer::run(&handles.local, &handles.capacity, &handles.gate, &apply)
+        })?;
+
+        let inbox = Arc::clone(&downstream.snapshots);
+        let (requests, received) = mpsc::channel(QUESTIONS_MAX);
+        let fetcher = SnapshotFetcher {
+            cluster: Arc::clone(cluster),
+            connector: Arc::clone(&connector),
+            max_frame_bytes: frames.peer,
+            questions: received,
+            inbox: Arc::clone(&inbox),
+        };
+        drop(runtime.spawn(fetcher.run()));
+        let snapshots = SnapshotThread {
+            local: Arc::clone(local),
+            consensus: Arc::clone(consensus),
+            telemetry: Arc::clone(telemetry),
+            inbox: Arc::clone(&inbox),
+            apply: Arc::clone(&downstream.apply),
+            questions: requests,
+            source: replica.snapshot_source,
+            receiver: replica.snapshot_receiver,
+            fetching: None,
+        };
+        local.lifecycle.spawn("kv-snapshot", move || snapshots.run())?;
+
+        let storage_ids =
+            StorageNotes::new(peer_pins.clone(), (local.id, replica.identity.storage_id));
+        let owner = Arc::new(Owner { cluster: Arc::clone(cluster), pins: peer_pins });
+        let peers =
+            PeerKeeper::new(Arc::clone(cluster), connector, owner, runtime.clone(), frames.peer);
+        let bootstrap = Founding::new(local.may_bootstrap, local.first_level());
+        let driver = ConsensusDriver::new(
+            &storage,
+            replica.consensus,
+            downstream,
+            peers,
+            storage_ids,
+            bootstrap,
+        );
+        let queue = Arc::clone(&consensus.queue);
+        local.lifecycle.spawn("kv-consensus", move || queue.run(Box::new(driver)))?;
+        Ok(inbox)
+    }
+
+    fn join(&mut self) {
+        if std::mem::replace(&mut self.is_joined, true) {
+            return;
+        }
+        let Monitor { local, consensus, gate, .. } = &*self.monitor;
+        local.lifecycle.stop();
+        consensus.queue.push(Work::Stop);
+        gate.close();
+        if !local.lifecycle.join(JOIN_TIMEOUT) {
+            tracing::error!(target: LOG_TARGET, "some threads did not end in time; the disk may not answer");
+        }
+    }
+}
+
+impl Drop for Threads {
+    fn drop(&mut self) {
+        self.join();
+    }
+}

@@ -1,0 +1,458 @@
+//! Alarms: what an operator has to look at, computed anew every second from what was measured. Nobody acknowledges them:
+//! they end when their reason does, and none is stored.
+//!
+//! | alarm | begins | ends |
+//! |---|---|---|
+//! | `disk_low` | free space below 4 times `storage.reserve` | 5 times |
+//! | `disk_full` | below `storage.reserve`, or the data takes more than `quota.size` | an eighth more; 95 % of the quota |
+//! | `quota_low` | the data takes more than 80 % of `quota.size` | 75 % |
+//! | `disk_slow` | 1 % of the log writes took over 100 ms, for a minute; or a write or apply takes longer than `raft.disk-stall` | half of it, for a minute |
+//! | `memory` | the process uses 85 % of what the machine or container has | 80 % |
+//! | `files` | 80 % of the files and connections are open that may be | 75 % |
+//! | `clock` | the time of day was changed by more than a second | 10 minutes later |
+//! | `certificate` | the node's certificate expires within 30 days | it was renewed |
+//! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
+//! | `diverged` | the node's data differ from those of the majority, or there is none | they are the same |
+//! | `address` | no peer has been able to connect to the node since it started | one connects |
+//! | `no_quorum`, `peer_down`, `quarantined` | 10 seconds after the fact | at once |
+//!
+//! [`Alarms::update`] depends on its arguments alone.
+
+use std::{fmt, time::Duration};
+
+use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
+
+use crate::telemetry::{divergence::Verdict, metrics::words};
+
+const SECOND: Duration = Duration::from_secs(1);
+const MINUTE: Duration = Duration::from_secs(60);
+const DAY: Duration = Duration::from_secs(24 * 60 * 60);
+/// How long a node may be alone before that is worth an alarm.
+const PATIENCE: Duration = Duration::from_secs(10);
+
+words! {
+    /// The alarms there are.
+    pub(crate) Kind {
+        DiskLow = "disk_low",
+        DiskFull = "disk_full",
+        QuotaLow = "quota_low",
+        DiskSlow = "disk_slow",
+        Memory = "memory",
+        Files = "files",
+        Clock = "clock",
+        Certificate = "certificate",
+        NoQuorum = "no_quorum",
+        PeerDown = "peer_down",
+        Quarantined = "quarantined",
+        PlainText = "plain_text",
+        Diverged = "diverged",
+        Address = "address",
+    }
+}
+
+/// What was measured within the last second.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Facts {
+    /// On the disk with the data, in bytes.
+    pub(crate) free: Option<u64>,
+    /// `storage.reserve`.
+    pub(crate) reserve: u64,
+    /// 99 % of the log writes took no longer, in seconds; 0 if there were none.
+    pub(crate) log_write_p99: f64,
+    /// Writing or applying the log takes longer than `raft.disk-stall`.
+    pub(crate) is_stalled: bool,
+    /// What the process uses of how much memory.
+    pub(crate) memory: Option<Part>,
+    /// How many files and connections are open of how many that may be.
+    pub(crate) files: Option<Part>,
+    /// By how much the time of day has changed, beside the time that passed.
+    pub(crate) clock_changed: Duration,
+    /// How long the node's certificate is valid; zero if it has expired.
+    pub(crate) certificate: Option<Duration>,
+    pub(crate) has_leader: bool,
+    /// Members without a connection to this node.
+    pub(crate) peers_down: Vec<u64>,
+    pub(crate) is_quarantined: bool,
+    pub(crate) usage: Usage,
+    /// The quota is exceeded, and writes have not resumed yet.
+    pub(crate) is_over_quota: bool,
+    /// The cluster requires TLS, and this node has none.
+    pub(crate) lacks_certificate: bool,
+    /// What the comparison with the other nodes says.
+    pub(crate) state: Verdict,
+    /// Why peers cannot connect to this node.
+    pub(crate) address_problem: Option<String>,
+}
+
+/// Some of a whole.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) struct Part {
+    pub(crate) used: u64,
+    pub(crate) whole: u64,
+}
+
+impl Part {
+    fn percent(self) -> u64 {
+        u64::try_from(u128::from(self.used) * 100 / u128::from(self.whole.max(1)))
+            .unwrap_or(u64::MAX)
+    }
+}
+
+/// One that lasts.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) struct Alarm {
+    pub(crate) kind: Kind,
+    /// Since the node's start.
+    pub(crate) since: Duration,
+    /// What is wrong, and what to do.
+    pub(crate) text: String,
+}
+
+impl fmt::Display for Alarm {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+/// What became of an alarm.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Change {
+    Begins(Alarm),
+    Ends(Alarm),
+}
+
+/// What a fact says about an alarm.
+enum Finding {
+    /// There is reason for it, with its text and how long that has to last.
+    Bad { text: String, for_time: Duration },
+    /// Between begin and end: it stays as it is.
+    Between,
+    /// There is none; how long that has to last.
+    Good { for_time: Duration },
+}
+
+/// The alarms of a node.
+#[derive(Debug, Default)]
+pub(crate) struct Alarms {
+    states: [State; Kind::ALL.len()],
+}
+
+#[derive(Debug, Default)]
+struct State {
+    bad_since: Option<Duration>,
+    good_since: Option<Duration>,
+    alarm: Option<Alarm>,
+}
+
+impl Alarms {
+    /// Those that last, as [`Kind`] orders them.
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Alarm> {
+        self.states.iter().filter_map(|state| state.alarm.as_ref())
+    }
+
+    /// All alarms there are, and whether each lasts.
+    pub(crate) fn names(&self) -> [(&'static str, bool); Kind::ALL.len()] {
+        Kind::ALL.map(|kind| (kind.word(), self.states[kind as usize].alarm.is_some()))
+    }
+
+    /// Takes what was measured at `now`, since the node's start.
+    pub(crate) fn update(&mut self, now: Duration, facts: &Facts) -> Vec<Change> {
+        let each = Kind::ALL.into_iter().zip(&mut self.states);
+        each.filter_map(|(kind, state)| state.update(now, kind, judge(kind, facts))).collect()
+    }
+}
+
+impl State {
+    fn update(&mut self, now: Duration, kind: Kind, finding: Finding) -> Option<Change> {
+        match finding {
+            Finding::Bad { text, for_time } => {
+                self.good_since = None;
+                let since = *self.bad_since.get_or_insert(now);
+                if let Some(alarm) = &mut self.alarm {
+                    alarm.text = text;
+                    return None;
+                }
+                if now - since < for_time {
+                    return None;
+                }
+                let alarm = Alarm { kind, since, text };
+                self.alarm = Some(alarm.clone());
+                Some(Change::Begins(alarm))
+            }
+            Finding::Between => {
+                (self.bad_since, self.good_since) = (None, None);
+                None
+            }
+            Finding::Good { for_time } => {
+                self.bad_since = None;
+                let since = *self.good_since.get_or_insert(now);
+                if now - since < for_time {
+                    return None;
+                }
+                self.alarm.take().map(Change::Ends)
+            }
+        }
+    }
+}
+
+fn judge(kind: Kind, facts: &Facts) -> Finding {
+    let at_once = Duration::ZERO;
+    match kind {
+        Kind::DiskLow => below(
+            facts,
+            (4, 1),
+            (5, 1),
+            "old history is discarded, and writes will be refused: delete files, or enlarge the disk",
+        ),
+        Kind::DiskFull if facts.is_over_quota => {
+            Finding::Bad { text: quota_exceeded(facts.usage), for_time: at_once }
+        }
+        Kind::DiskFull => below(
+            facts,
+            (1, 1),
+            (9, 8),
+            "writes are refused, reads and deletes still work: delete keys and discard their history (`kvctl compact`), or enlarge the disk",
+        ),
+        Kind::QuotaLow if facts.usage.exceeds(WARN_PERCENT) => Finding::Bad {
+            text: quota_text(facts.usage, "writes will be refused at the limit"),
+            for_time: at_once,
+        },
+        Kind::QuotaLow if facts.usage.exceeds(WARN_PERCENT - 5) => Finding::Between,
+        Kind::QuotaLow => Finding::Good { for_time: at_once },
+        Kind::DiskSlow if facts.is_stalled => Finding::Bad {
+            text:
+                "writing or applying the log does not finish: check whether the disk hangs"
+                    .to_owned(),
+            for_time: at_once,
+        },
+        Kind::DiskSlow => match facts.log_write_p99 {
+            slow if slow > 0.1 => Finding::Bad {
+                text: format!(
+                    "the disk is slow: 1 % of the writes to the log take over {} ms; give it to this node alone, or use a faster one",
+                    (slow * 1000.0).round(),
+                ),
+                for_time: MINUTE,
+            },
+            quick if quick <= 0.05 => Finding::Good { for_time: MINUTE },
+            _ => Finding::Between,
+        },
+        Kind::Memory => part(facts.memory, 85, 80, |percent| {
+            format!(
+                "the process uses {percent} % of the memory there is: lower `storage.block-cache` and `storage.memtable`"
+            )
+        }),
+        Kind::Files => part(facts.files, 80, 75, |percent| {
+            format!(
+                "{percent} % of the files and connections are open that this process may open: raise its limit (`ulimit -n`, LimitNOFILE)"
+            )
+        }),
+        Kind::Clock if facts.clock_changed > SECOND => Finding::Bad {
+            text: format!(
+                "the time of day was changed by {} s: see that the machine's clock is synchronised",
+                facts.clock_changed.as_secs()
+            ),
+            for_time: at_once,
+        },
+        Kind::Clock => Finding::Good { for_time: 10 * MINUTE },
+        Kind::Certificate => match facts.certificate {
+            Some(left) if left < 30 * DAY => Finding::Bad {
+                text: format!(
+                    "the certificate of this node {}: renew it with `kvctl tls node`",
+                    match left.as_secs() / DAY.as_secs() {
+                        0 if left.is_zero() => "has expired".to_owned(),
+                        days => format!("expires in {days} days"),
+                    }
+                ),
+                for_time: at_once,
+            },
+            Some(_) | None => Finding::Good { for_time: at_once },
+        },
+        Kind::NoQuorum => fact(!facts.has_leader, || {
+            "there is no leader, so nothing can be written: see which nodes are down, and whether they reach each other".to_owned()
+        }),
+        Kind::PeerDown => fact(!facts.peers_down.is_empty(), || {
+            let down: Vec<String> = facts.peers_down.iter().map(ToString::to_string).collect();
+            format!(
+                "no connection to node {}: see whether it runs and can be reached",
+                down.join(", ")
+            )
+        }),
+        Kind::PlainText if facts.lacks_certificate => Finding::Bad {
+            text: "the cluster requires TLS, but this node has no certificate and takes connections without: see `kvctl tls node`"
+                .to_owned(),
+            for_time: at_once,
+        },
+        Kind::PlainText => Finding::Good { for_time: at_once },
+        Kind::Diverged => match facts.state {
+            Verdict::Fine => Finding::Good { for_time: at_once },
+            Verdict::Wrong => Finding::Bad {
+                text: "this node has other data than the majority: it gets theirs".to_owned(),
+                for_time: at_once,
+            },
+            Verdict::Unclear => Finding::Bad {
+                text: "the nodes have different data, and no majority has the same: see `kvctl status`, and replace the nodes that you trust least"
+                    .to_owned(),
+                for_time: PATIENCE,
+            },
+        },
+        Kind::Address => match &facts.address_problem {
+            Some(problem) => Finding::Bad { text: problem.clone(), for_time: at_once },
+            None => Finding::Good { for_time: at_once },
+        },
+        Kind::Quarantined => fact(facts.is_quarantined, || {
+            "this node has lost data and is getting it from the others; it does not vote until then"
+                .to_owned()
+        }),
+    }
+}
+
+/// Describes an exceeded quota and how to recover.
+pub(crate) fn quota_exceeded(usage: Usage) -> String {
+    quota_text(usage, &format!("writes are refused until it is down to {RESUME_PERCENT} %"))
+}
+
+fn quota_text(usage: Usage, consequence: &str) -> String {
+    let [used, quota] = [usage.used, usage.quota].map(|bytes| bytes as f64 / f64::from(1 << 20));
+    format!(
+        "the data takes {used:.1} MiB, and `quota.size` permits {quota:.1} MiB; {consequence}: delete keys and discard their history (`kvctl compact`), or raise the quota"
+    )
+}
+
+/// The disk has less than the first part of the reserve free, or at least the second.
+fn below(facts: &Facts, bad: (u64, u64), good: (u64, u64), advice: &str) -> Finding {
+    let part = |(times, of): (u64, u64)| facts.reserve / of * times;
+    match facts.free {
+        Some(free) if free < part(bad) => Finding::Bad {
+            text: format!("{} MiB of the disk are free: {advice}", free >> 20),
+            for_time: Duration::ZERO,
+        },
+        Some(free) if free < part(good) => Finding::Between,
+        Some(_) | None => Finding::Good { for_time: Duration::ZERO },
+    }
+}
+
+fn part(part: Option<Part>, bad: u64, good: u64, text: impl FnOnce(u64) -> String) -> Finding {
+    match part.map(Part::percent) {
+        Some(percent) if percent >= bad => {
+            Finding::Bad { text: text(percent), for_time: Duration::ZERO }
+        }
+        Some(percent) if percent >= good => Finding::Between,
+        Some(_) | None => Finding::Good { for_time: Duration::ZERO },
+    }
+}
+
+fn fact(is_bad: bool, text: impl FnOnce() -> String) -> Finding {
+    match is_bad {
+        true => Finding::Bad { text: text(), for_time: PATIENCE },
+        false => Finding::Good { for_time: Duration::ZERO },
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn well() -> Facts {
+        Facts {
+            free: Some(10_000 * MIB),
+            reserve: 256 * MIB,
+            has_leader: true,
+            memory: Some(Part { used: 10, whole: 100 }),
+            ..Facts::default()
+        }
+    }
+
+    /// Feeds facts at these seconds, and tells which alarms began (`+`) and ended (`-`) when.
+    fn history(facts: impl IntoIterator<Item = (u64, Facts)>) -> Vec<String> {
+        let mut alarms = Alarms::default();
+        let mut seen = Vec::new();
+        for (second, facts) in facts {
+            for change in alarms.update(Duration::from_secs(second), &facts) {
+                seen.push(match change {
+                    Change::Begins(alarm) => format!("{second} +{}", alarm.kind.word()),
+                    Change::Ends(alarm) => format!("{second} -{}", alarm.kind.word()),
+                });
+            }
+        }
+        seen
+    }
+
+    #[test]
+    fn a_healthy_node_has_none() {
+        assert_eq!(history((0..2_000).map(|second| (second, well()))), Vec::<String>::new());
+    }
+
+    #[test]
+    fn space_comes_back_with_some_room_to_spare() {
+        let free = [1025, 1023, 255, 280, 288, 1279, 1280];
+        let facts = free.map(|free| Facts { free: Some(free * MIB), ..well() });
+        let expected = ["1 +disk_low", "2 +disk_full", "4 -disk_full", "6 -disk_low"];
+        assert_eq!(history((0..).zip(facts)), expected);
+    }
+
+    #[test]
+    fn the_quota_warns_at_80_percent() {
+        let facts = [79, 81, 101, 76, 75].map(|used| Facts {
+            usage: Usage::new(used, 100),
+            is_over_quota: used > 100,
+            ..well()
+        });
+        let expected = ["1 +quota_low", "2 +disk_full", "3 -disk_full", "4 -quota_low"];
+        assert_eq!(history((0..).zip(facts)), expected);
+    }
+
+    #[test]
+    fn a_disk_is_slow_after_a_minute_and_one_that_hangs_at_once() {
+        let takes = |second: u64| match second {
+            0..100 => 0.25,
+            100..130 => 0.07,
+            _ => 0.01,
+        };
+        let slow =
+            (0..300).map(|second| (second, Facts { log_write_p99: takes(second), ..well() }));
+        assert_eq!(history(slow), ["60 +disk_slow", "190 -disk_slow"]);
+        let hangs = [(0, Facts { is_stalled: true, ..well() })];
+        assert_eq!(history(hangs), ["0 +disk_slow"]);
+    }
+
+    #[test]
+    fn a_short_interruption_is_no_alarm() {
+        let alone = |second: u64| (5..12).contains(&second) || (20..40).contains(&second);
+        let facts = (0..60).map(|second| {
+            let is_alone = alone(second);
+            let peers_down = if is_alone { vec![2, 3] } else { Vec::new() };
+            (second, Facts { has_leader: !is_alone, peers_down, ..well() })
+        });
+        let expected = ["30 +no_quorum", "30 +peer_down", "40 -no_quorum", "40 -peer_down"];
+        assert_eq!(history(facts), expected);
+    }
+
+    #[test]
+    fn the_text_follows_the_facts_and_names_what_to_do() {
+        let mut alarms = Alarms::default();
+        for used in [86, 91] {
+            let memory = Some(Part { used, whole: 100 });
+            drop(alarms.update(SECOND, &Facts { memory, ..well() }));
+        }
+        let texts: Vec<String> = alarms.all().map(ToString::to_string).collect();
+        let expected = "the process uses 91 % of the memory there is: lower `storage.block-cache` and `storage.memtable`";
+        assert_eq!(texts, [expected]);
+    }
+
+    #[test]
+    fn a_certificate_is_to_be_renewed_in_time() {
+        let left = [40, 29, 0, 365].map(|days| Some(days * DAY));
+        let facts = left.map(|certificate| Facts { certificate, ..well() });
+        assert_eq!(history((0..).zip(facts)), ["1 +certificate", "3 -certificate"]);
+    }
+
+    #[test]
+    fn a_changed_clock_is_told_for_ten_minutes() {
+        let changed = |second| if second == 5 { Duration::from_secs(7) } else { Duration::ZERO };
+        let facts =
+            (0..1_000).map(|second| (second, Facts { clock_changed: changed(second), ..well() }));
+        assert_eq!(history(facts), ["5 +clock", "606 -clock"]);
+    }
+}

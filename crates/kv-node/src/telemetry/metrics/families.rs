@@ -1,0 +1,249 @@
+//! [`Sheet`]: metrics with their names, and as text in both formats that Prometheus reads.
+
+use std::fmt;
+
+use prometheus_client::{
+    collector::Collector,
+    encoding::{DescriptorEncoder, MetricEncoder, text},
+    metrics::{MetricType, exemplar::Exemplar},
+    registry::Registry,
+};
+
+use crate::telemetry::metrics::Counts;
+
+/// The formats, by their content types.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Format {
+    /// What Prometheus asks for.
+    OpenMetrics,
+    /// For everybody else.
+    Text,
+}
+
+impl Format {
+    /// What the header `Accept` of a request asks for.
+    pub fn accepted(accept: &str) -> Self {
+        if accept.contains("application/openmetrics-text") { Self::OpenMetrics } else { Self::Text }
+    }
+
+    pub const fn content_type(self) -> &'static str {
+        match self {
+            Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
+            Self::Text => "text/plain; version=0.0.4; charset=utf-8",
+        }
+    }
+}
+
+/// Names and values of labels.
+pub(crate) type Labels = Vec<(&'static str, String)>;
+
+/// Of one metric and its labels.
+#[derive(Clone, PartialEq, Debug)]
+pub(crate) enum Value {
+    Whole(u64),
+    Real(f64),
+    Times(Counts),
+}
+
+impl From<u64> for Value {
+    fn from(number: u64) -> Self {
+        Self::Whole(number)
+    }
+}
+
+impl From<usize> for Value {
+    fn from(number: usize) -> Self {
+        Self::Whole(number as u64)
+    }
+}
+
+impl From<bool> for Value {
+    fn from(is: bool) -> Self {
+        Self::Whole(is.into())
+    }
+}
+
+impl From<f64> for Value {
+    fn from(number: f64) -> Self {
+        Self::Real(number)
+    }
+}
+
+impl From<Counts> for Value {
+    fn from(counts: Counts) -> Self {
+        Self::Times(counts)
+    }
+}
+
+struct Family {
+    name: &'static str,
+    help: &'static str,
+    kind: MetricType,
+    samples: Vec<(Labels, Value)>,
+}
+
+/// See the module.
+#[derive(Default)]
+pub(crate) struct Sheet(Vec<Family>);
+
+impl Sheet {
+    /// What only rises; the format adds `_total` to its name.
+    pub(crate) fn counter<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
+        self.add(name, help, MetricType::Counter, value);
+    }
+
+    /// What rises and falls.
+    pub(crate) fn gauge<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
+        self.add(name, help, MetricType::Gauge, value);
+    }
+
+    /// How long something took.
+    pub(crate) fn times<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
+        self.add(name, help, MetricType::Histogram, value);
+    }
+
+    fn add<S: Samples>(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        kind: MetricType,
+        value: S,
+    ) {
+        self.0.push(Family { name, help, kind, samples: value.samples() });
+    }
+
+    /// All of it.
+    pub(crate) fn text(self, format: Format) -> String {
+        let counters: Vec<&str> = self
+            .0
+            .iter()
+            .filter(|family| matches!(family.kind, MetricType::Counter))
+            .map(|family| family.name)
+            .collect();
+        let mut registry = Registry::default();
+        registry.register_collector(Box::new(self));
+        let mut text = String::new();
+        text::encode(&mut text, &registry).expect("a string takes everything");
+        match format {
+            Format::OpenMetrics => text,
+            Format::Text => older(&text, &counters),
+        }
+    }
+}
+
+/// The older format has `_total` in the descriptions of counters too, and no mark at the end.
+fn older(text: &str, counters: &[&str]) -> String {
+    let mut out = String::with_capacity(text.len());
+    for line in text.lines().filter(|line| *line != "# EOF") {
+        let mut words = line.splitn(4, ' ');
+        match (words.next(), words.next(), words.next(), words.next()) {
+            (Some("#"), Some(what), Some(name), Some(rest)) if counters.contains(&name) => {
+                out.extend(["# ", what, " ", name, "_total ", rest, "\n"]);
+            }
+            _ => out.extend([line, "\n"]),
+        }
+    }
+    out
+}
+
+/// One value, or several with their labels.
+pub(crate) trait Samples {
+    fn samples(self) -> Vec<(Labels, Value)>;
+}
+
+impl<V: Into<Value>> Samples for V {
+    fn samples(self) -> Vec<(Labels, Value)> {
+        vec![(Labels::new(), self.into())]
+    }
+}
+
+/// Several values with their labels.
+pub(crate) struct Each<I>(pub(crate) I);
+
+impl<I: IntoIterator<Item = (Labels, V)>, V: Into<Value>> Samples for Each<I> {
+    fn samples(self) -> Vec<(Labels, Value)> {
+        self.0.into_iter().map(|(labels, value)| (labels, value.into())).collect()
+    }
+}
+
+/// A label.
+pub(crate) fn label(name: &'static str, value: impl ToString) -> (&'static str, String) {
+    (name, value.to_string())
+}
+
+const NO_EXEMPLAR: Option<&Exemplar<Labels, u64>> = None;
+
+fn encode(mut encoder: MetricEncoder<'_>, kind: MetricType, value: &Value) -> fmt::Result {
+    match (value, kind) {
+        (Value::Whole(number), MetricType::Counter) => encoder.encode_counter(number, NO_EXEMPLAR),
+        (Value::Real(number), MetricType::Counter) => encoder.encode_counter(number, NO_EXEMPLAR),
+        (Value::Whole(number), _) => encoder.encode_gauge(number),
+        (Value::Real(number), _) => encoder.encode_gauge(number),
+        (Value::Times(counts), _) => {
+            encoder.encode_histogram::<Labels>(counts.sum, counts.count(), &counts.buckets, None)
+        }
+    }
+}
+
+impl Collector for Sheet {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
+        for Family { name, help, kind, samples } in &self.0 {
+            if samples.is_empty() {
+                continue;
+            }
+            let mut family = encoder.encode_descriptor(name, help, None, *kind)?;
+            for (labels, value) in samples {
+                if labels.is_empty() {
+                    // Without labels it is the only one.
+                    encode(family, *kind, value)?;
+                    break;
+                }
+                encode(family.encode_family(labels)?, *kind, value)?;
+            }
+        }
+        Ok(())
+    }
+}
+
+impl fmt::Debug for Sheet {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_list().entries(self.0.iter().map(|family| family.name)).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn sheet() -> Sheet {
+        let mut sheet = Sheet::default();
+        sheet.counter("kv_things", "Things done.", 5_u64);
+        let sizes =
+            [(vec![label("level", 0), label("what", "a\"b")], 1.5), (vec![label("level", 1)], 2.0)];
+        sheet.gauge("kv_size", "Size.", Each(sizes));
+        let counts = Counts { sum: 0.5, buckets: vec![(0.1, 1), (f64::INFINITY, 2)] };
+        sheet.times("kv_wait_seconds", "Waits.", counts);
+        sheet.gauge("kv_none", "Nothing to tell.", Each(Vec::<(Labels, u64)>::new()));
+        sheet
+    }
+
+    #[test]
+    fn both_formats_have_the_same_values_and_each_its_own_descriptions() {
+        const SAMPLES: &str = "# HELP kv_size Size.
+# TYPE kv_size gauge
+kv_size{level=\"0\",what=\"a\\\"b\"} 1.5
+kv_size{level=\"1\"} 2.0
+# HELP kv_wait_seconds Waits.
+# TYPE kv_wait_seconds histogram
+kv_wait_seconds_sum 0.5
+kv_wait_seconds_count 3
+kv_wait_seconds_bucket{le=\"0.1\"} 1
+kv_wait_seconds_bucket{le=\"+Inf\"} 3
+";
+        let newer = "# HELP kv_things Things done.\n# TYPE kv_things counter\nkv_things_total 5\n";
+        let expected = format!("{newer}{SAMPLES}# EOF\n");
+        assert_eq!(sheet().text(Format::accepted("application/openmetrics-text;q=0.5")), expected);
+        let older = "# HELP kv_things_total Things done.\n# TYPE kv_things_total counter\nkv_things_total 5\n";
+        assert_eq!(sheet().text(Format::accepted("*/*")), format!("{older}{SAMPLES}"));
+    }
+}

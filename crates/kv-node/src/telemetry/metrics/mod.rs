@@ -1,0 +1,374 @@
+//! What a node counts and measures while it works. Everybody adds to these numbers; [`exposition`] prints them with those
+//! that others keep.
+
+pub(crate) mod families;
+pub(crate) mod histogram;
+pub mod traffic;
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+    time::Duration,
+};
+
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_rpc::{Projection, RangeRequest, Request, WireError, WriteOperation, WriteRequest};
+
+pub(crate) use histogram::{Counts, Histogram};
+pub(crate) use traffic::{MeteredConnector, Traffic};
+
+/// A number that only rises.
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU64);
+
+impl Counter {
+    pub(crate) fn add(&self, more: u64) {
+        self.0.fetch_add(more, Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// How many there are now.
+#[derive(Debug, Default)]
+pub struct Gauge(AtomicU64);
+
+impl Gauge {
+    /// Counts `more` in until the guard is dropped.
+    pub fn hold(self: &Arc<Self>, more: u64) -> Held {
+        self.0.fetch_add(more, Ordering::Relaxed);
+        Held { gauge: Arc::clone(self), count: more }
+    }
+
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+}
+
+/// Is counted in a [`Gauge`].
+#[derive(Debug)]
+pub struct Held {
+    gauge: Arc<Gauge>,
+    count: u64,
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.gauge.0.fetch_sub(self.count, Ordering::Relaxed);
+    }
+}
+
+/// The numbers of one node.
+#[derive(Debug, Default)]
+pub struct Metrics {
+    pub(crate) requests: Requests,
+    pub connections: Connections,
+    pub(crate) clients: Clients,
+    pub(crate) logins: Logins,
+    /// From the time a write was handed to consensus until a majority had it.
+    pub(crate) commit: Histogram,
+    /// One append and one sync.
+    pub(crate) log_write: Histogram,
+    pub(crate) log_entries: Counter,
+    /// One batch of committed entries.
+    pub(crate) apply: Histogram,
+    pub(crate) watch_events: Counter,
+    /// Client requests forwarded to the leader.
+    pub(crate) forwarded: Counter,
+    /// Batches of peer messages that were dropped because the queue was full.
+    pub(crate) dropped_batches: Counter,
+    /// Time that reader threads spent on reads.
+    pub(crate) read_time_us: Counter,
+    pub(crate) snapshots_sent: Counter,
+    pub(crate) snapshots_received: Counter,
+    pub(crate) snapshot_bytes_sent: Counter,
+    pub(crate) snapshot_bytes_received: Counter,
+    /// By peer, as its leader has measured them.
+    round_trips: Mutex<BTreeMap<NodeId, Histogram>>,
+}
+
+impl Metrics {
+    /// A peer has answered a message.
+    pub(crate) fn answered_by(&self, peer: NodeId, after: Duration) {
+        self.round_trips.lock().entry(peer).or_default().record(after);
+    }
+
+    pub(crate) fn round_trips(&self) -> Vec<(NodeId, Counts)> {
+        self.round_trips.lock().iter().map(|(peer, times)| (*peer, times.counts())).collect()
+    }
+}
+
+/// Logins by what became of them.
+#[derive(Debug, Default)]
+pub(crate) struct Logins {
+    pub(crate) accepted: Counter,
+    pub(crate) refused: Counter,
+}
+
+impl Logins {
+    pub(crate) fn count(&self, is_accepted: bool) {
+        if is_accepted { self.accepted.add(1) } else { self.refused.add(1) }
+    }
+}
+
+/// Requests by the address that they came from.
+#[derive(Debug, Default)]
+pub(crate) struct Clients(Mutex<BTreeMap<Arc<str>, Arc<Counter>>>);
+
+/// Beyond that, those without a connection are forgotten.
+const CLIENTS_MAX: usize = 1_024;
+
+impl Clients {
+    /// The counter of one of them.
+    pub(crate) fn of(&self, client: &Arc<str>) -> Arc<Counter> {
+        let mut clients = self.0.lock();
+        if clients.len() >= CLIENTS_MAX {
+            clients.retain(|_, counter| Arc::strong_count(counter) > 1);
+        }
+        Arc::clone(clients.entry(Arc::clone(client)).or_default())
+    }
+
+    pub(crate) fn counts(&self) -> BTreeMap<Arc<str>, u64> {
+        self.0.lock().iter().map(|(client, counter)| (Arc::clone(client), counter.get())).collect()
+    }
+}
+
+/// Connections that others have made to this node.
+#[derive(Debug, Default)]
+pub struct Connections {
+    pub clients: Arc<Gauge>,
+    pub peers: Arc<Gauge>,
+    pub http: Arc<Gauge>,
+    pub client_traffic: Arc<Traffic>,
+    pub peer_traffic: Arc<Traffic>,
+    refused: Mutex<BTreeMap<&'static str, u64>>,
+}
+
+impl Connections {
+    /// Counts a refusal.
+    pub fn refuse(&self, reason: &'static str) {
+        *self.refused.lock().entry(reason).or_default() += 1;
+    }
+
+    pub(crate) fn refused(&self) -> BTreeMap<&'static str, u64> {
+        self.refused.lock().clone()
+    }
+}
+
+/// A variant for each word, in this order.
+macro_rules! words {
+    ($(#[$about:meta])* $vis:vis $name:ident {
+        $($(#[$what:meta])* $variant:ident = $word:literal),* $(,)?
+    }) => {
+        $(#[$about])*
+        #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+        $vis enum $name { $($(#[$what])* #[doc = concat!("Labelled `", $word, "`.")] $variant),* }
+
+        impl $name {
+            pub(crate) const ALL: [Self; [$($word),*].len()] = [$(Self::$variant),*];
+
+            /// As it stands in labels and in the log.
+            pub(crate) const fn word(self) -> &'static str {
+                match self { $(Self::$variant => $word),* }
+            }
+        }
+    };
+}
+
+pub(crate) use words;
+
+words! {
+    /// What a client asks for.
+    pub Operation {
+        Get = "get",
+        Range = "range",
+        Count = "count",
+        Watch = "watch",
+        Put = "put",
+        Delete = "delete",
+        DeleteRange = "delete_range",
+        Transaction = "transaction",
+        Lease = "lease",
+        Session = "session",
+        Compact = "compact",
+        Admin = "admin",
+    }
+}
+
+words! {
+    /// What it gets.
+    pub(crate) Outcome {
+        Ok = "ok",
+        /// Who asked may not do it.
+        Denied = "denied",
+        /// What it asked for makes no sense, is too large, or is not there any more.
+        Refused = "refused",
+        NoLeader = "no_leader",
+        Overloaded = "overloaded",
+        Timeout = "timeout",
+        Unknown = "unknown",
+        NoSpace = "no_space",
+        Storage = "storage",
+        Stopping = "stopping",
+    }
+}
+
+impl Operation {
+    const fn is_read(self) -> bool {
+        matches!(self, Self::Get | Self::Range | Self::Count | Self::Watch)
+    }
+
+    pub const fn of(request: &Request) -> Self {
+        match request {
+            Request::Get(_) => Self::Get,
+            Request::Range(RangeRequest { projection: Projection::Count, .. }) => Self::Count,
+            Request::Range(_) => Self::Range,
+            Request::Watch(_) => Self::Watch,
+            Request::Admin(_) => Self::Admin,
+            Request::Write(WriteRequest { operation, .. }) => match operation {
+                WriteOperation::Put { .. } | WriteOperation::Update(_) => Self::Put,
+                WriteOperation::Delete { .. } => Self::Delete,
+                WriteOperation::DeleteRange { .. } => Self::DeleteRange,
+                WriteOperation::Transaction(_) | WriteOperation::Ordered(_) => Self::Transaction,
+                WriteOperation::GrantLease { .. }
+                | WriteOperation::GrantLeaseAs { .. }
+                | WriteOperation::RevokeLease { .. } => Self::Lease,
+                WriteOperation::RegisterSession => Self::Session,
+                WriteOperation::Compact { .. } | WriteOperation::RaiseRevision { .. } => {
+                    Self::Compact
+                }
+                WriteOperation::Access(_) | WriteOperation::Import(_) => Self::Admin,
+            },
+        }
+    }
+}
+
+impl Outcome {
+    const fn of(error: Option<&WireError>) -> Self {
+        match error {
+            None => Self::Ok,
+            Some(error) => match error {
+                WireError::Denied { .. } | WireError::LoginRefused { .. } => Self::Denied,
+                WireError::NotLeader { .. } | WireError::NoLeader { .. } => Self::NoLeader,
+                WireError::Overloaded { .. } => Self::Overloaded,
+                WireError::Timeout { .. } => Self::Timeout,
+                WireError::OutcomeUnknown { .. } => Self::Unknown,
+                WireError::TooLarge { .. }
+                | WireError::BadInput { .. }
+                | WireError::Compacted { .. }
+                | WireError::FutureRevision { .. }
+                | WireError::SessionExpired { .. }
+                | WireError::BadSequence { .. }
+                | WireError::TooStale { .. }
+                | WireError::ChangeRefused { .. }
+                | WireError::LeaseNotFound { .. }
+                | WireError::Unsupported { .. } => Self::Refused,
+                WireError::ShuttingDown { .. } => Self::Stopping,
+                WireError::Storage { .. } => Self::Storage,
+                WireError::NoSpace { .. } => Self::NoSpace,
+            },
+        }
+    }
+}
+
+/// The requests of clients, each counted where the client asked.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    outcomes: [[Counter; Outcome::ALL.len()]; Operation::ALL.len()],
+    /// Nothing for watches, which wait on purpose.
+    durations: [Histogram; Operation::ALL.len()],
+    slow: [Counter; Operation::ALL.len()],
+    pub(crate) in_flight: Arc<Gauge>,
+}
+
+impl Requests {
+    /// A request was answered `after` it had arrived.
+    pub(crate) fn record(&self, operation: Operation, error: Option<&WireError>, after: Duration) {
+        self.outcomes[operation as usize][Outcome::of(error) as usize].add(1);
+        if operation != Operation::Watch {
+            self.durations[operation as usize].record(after);
+        }
+    }
+
+    /// One of them took long.
+    pub(crate) fn was_slow(&self, operation: Operation) {
+        self.slow[operation as usize].add(1);
+    }
+
+    /// What was answered how often: only what there was.
+    pub(crate) fn outcomes(&self) -> impl Iterator<Item = (Operation, Outcome, u64)> {
+        let all = Operation::ALL.into_iter().zip(&self.outcomes);
+        let all = all.flat_map(|(operation, counters)| {
+            let each = Outcome::ALL.into_iter().zip(counters);
+            each.map(move |(outcome, count)| (operation, outcome, count.get()))
+        });
+        all.filter(|(_, _, count)| *count > 0)
+    }
+
+    /// How long reads took, and how long writes.
+    pub(crate) fn reads_and_writes(&self) -> (Counts, Counts) {
+        let (mut reads, mut writes) = (Counts::default(), Counts::default());
+        for (operation, counts) in self.durations() {
+            if operation.is_read() { reads.add(&counts) } else { writes.add(&counts) }
+        }
+        (reads, writes)
+    }
+
+    /// Writes that had no leader, no room or no answer in time.
+    pub(crate) fn failed_writes(&self) -> u64 {
+        let failed = self.outcomes().filter(|(operation, outcome, _count)| {
+            !operation.is_read() && !matches!(outcome, Outcome::Ok | Outcome::Refused)
+        });
+        failed.map(|(_, _, count)| count).sum()
+    }
+
+    pub(crate) fn durations(&self) -> impl Iterator<Item = (Operation, Counts)> {
+        let all = Operation::ALL.into_iter().zip(&self.durations);
+        let all = all.map(|(operation, times)| (operation, times.counts()));
+        all.filter(|(_, counts)| counts.count() > 0)
+    }
+
+    pub(crate) fn slow(&self) -> impl Iterator<Item = (Operation, u64)> {
+        Operation::ALL.into_iter().zip(self.slow.iter().map(Counter::get))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    #[test]
+    fn requests_are_counted_by_what_was_asked_and_answered() {
+        let requests = Requests::default();
+        let refused = WireError::BadInput { reason: "on purpose".to_owned() };
+        requests.record(Operation::Put, None, Duration::from_millis(1));
+        requests.record(Operation::Put, None, Duration::from_millis(1));
+        requests.record(Operation::Admin, Some(&refused), Duration::ZERO);
+        requests.record(Operation::Watch, None, Duration::from_secs(9));
+        let found: Vec<_> = requests.outcomes().collect();
+        let expected = [
+            (Operation::Watch, Outcome::Ok, 1),
+            (Operation::Put, Outcome::Ok, 2),
+            (Operation::Admin, Outcome::Refused, 1),
+        ];
+        assert_eq!(found, expected);
+        let timed: Vec<Operation> = requests.durations().map(|(operation, _)| operation).collect();
+        assert_eq!(timed, [Operation::Put, Operation::Admin], "watches wait on purpose");
+    }
+
+    #[test]
+    fn a_gauge_falls_when_its_guard_goes() {
+        let gauge = Arc::new(Gauge::default());
+        let held = gauge.hold(3);
+        assert_eq!(gauge.get(), 3);
+        drop(held);
+        assert_eq!(gauge.get(), 0);
+    }
+}

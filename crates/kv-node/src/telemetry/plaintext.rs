@@ -1,0 +1,101 @@
+//! Who connects without TLS: an operator has to know before it is required.
+
+use std::{
+    collections::BTreeMap,
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use parking_lot::Mutex;
+use raft_core::NodeId;
+
+/// How long those are remembered who have left.
+const REMEMBERED: Duration = Duration::from_secs(60 * 60);
+/// Beyond this many, the oldest is forgotten.
+const REMEMBERED_MAX: usize = 1_000;
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub enum Who {
+    Client(Arc<str>),
+    Peer(NodeId),
+}
+
+/// See the module.
+#[derive(Debug, Default)]
+pub struct PlainText(Mutex<BTreeMap<Who, Seen>>);
+
+#[derive(Debug)]
+struct Seen {
+    connections: usize,
+    last: Instant,
+}
+
+/// A connection, until it is dropped.
+#[derive(Debug)]
+pub struct Plain {
+    all: Arc<PlainText>,
+    who: Who,
+}
+
+impl PlainText {
+    /// Somebody has connected.
+    pub fn connected(self: &Arc<Self>, who: Who) -> Plain {
+        let mut all = self.0.lock();
+        let now = Instant::now();
+        all.retain(|_who, seen| seen.connections > 0 || now - seen.last < REMEMBERED);
+        if all.len() >= REMEMBERED_MAX
+            && let Some((oldest, _)) = all.iter().min_by_key(|(_who, seen)| seen.last)
+        {
+            let oldest = oldest.clone();
+            all.remove(&oldest);
+        }
+        let seen = all.entry(who.clone()).or_insert(Seen { connections: 0, last: now });
+        seen.connections += 1;
+        drop(all);
+        Plain { all: Arc::clone(self), who }
+    }
+
+    /// The nodes that are connected so, and the clients that are or were within the last hour.
+    pub(crate) fn all(&self) -> (Vec<u64>, Vec<String>) {
+        let (mut peers, mut clients) = (Vec::new(), Vec::new());
+        for (who, seen) in &*self.0.lock() {
+            match who {
+                Who::Peer(node) if seen.connections > 0 => peers.push(node.get()),
+                Who::Client(from) if seen.connections > 0 || seen.last.elapsed() < REMEMBERED => {
+                    clients.push(from.to_string());
+                }
+                Who::Peer(_) | Who::Client(_) => {}
+            }
+        }
+        (peers, clients)
+    }
+}
+
+impl Drop for Plain {
+    fn drop(&mut self) {
+        if let Some(seen) = self.all.0.lock().get_mut(&self.who) {
+            seen.connections = seen.connections.saturating_sub(1);
+            seen.last = Instant::now();
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_are_remembered_and_nodes_are_not() {
+        let all = Arc::new(PlainText::default());
+        let (node, client) = (NodeId::new(3).unwrap(), Who::Client("10.0.0.9".into()));
+        let open = [all.connected(Who::Peer(node)), all.connected(client.clone())];
+        let clients = vec!["10.0.0.9".to_owned()];
+        assert_eq!(all.all(), (vec![3], clients.clone()));
+        drop(open);
+        assert_eq!(all.all(), (Vec::new(), clients));
+        for number in 0..2 * REMEMBERED_MAX {
+            drop(all.connected(Who::Client(number.to_string().into())));
+        }
+        assert!(all.0.lock().len() <= REMEMBERED_MAX);
+    }
+}

@@ -1,0 +1,35 @@
+//! Deduplicates log lines about refused connections.
+
+use std::{
+    collections::BTreeSet,
+    sync::atomic::{AtomicU64, Ordering},
+};
+
+use parking_lot::Mutex;
+
+/// Remembers which refusals were logged, so that a stranger that keeps dialling causes one line.
+#[derive(Debug, Default)]
+pub struct RefusedLog {
+    seen: Mutex<BTreeSet<(String, String)>>,
+    count: AtomicU64,
+}
+
+/// The most refusals that are remembered. Beyond that all are forgotten, and a line may appear again.
+const REFUSALS_REMEMBERED: usize = 1_024;
+
+impl RefusedLog {
+    /// Whether this refusal is new and has to be logged. Counts it in any case.
+    pub fn is_new(&self, who: &str, reason: &str) -> bool {
+        self.count.fetch_add(1, Ordering::Relaxed);
+        let mut seen = self.seen.lock();
+        if seen.len() >= REFUSALS_REMEMBERED {
+            seen.clear();
+        }
+        seen.insert((who.to_owned(), reason.to_owned()))
+    }
+
+    /// Refusals since the start.
+    pub fn count(&self) -> u64 {
+        self.count.load(Ordering::Relaxed)
+    }
+}

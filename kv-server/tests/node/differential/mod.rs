@@ -1,0 +1,663 @@
+//! The same random requests to a real etcd and to this store: the answers have to be equal, field by field.
+//!
+//! ```text
+//! ETCD_SEEDS=100 cargo test -p kv-server --test node differential
+//! ```
+
+mod json;
+mod transcript;
+mod watches;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
+use kv_server::{require, testing::TestCluster};
+use kv_state::matches;
+use prost::Message;
+use raft_rpc::{
+    KeyRange,
+    etcd::{client::Channel, messages::*},
+};
+use tempfile::TempDir;
+use tokio::time::timeout;
+
+pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+/// How long fewer requests with a difference are looked for.
+const SHRINK_TIME: Duration = Duration::from_secs(60);
+/// Long enough that none ends while a test runs.
+const TTL: i64 = 10_000;
+/// Leases are named by their place here, as each side has its own ids.
+const LEASES: u8 = 4;
+/// The gRPC status code of a timeout or a lost leader.
+const UNAVAILABLE: i32 = 14;
+/// How often a seed is run before `Unavailable` fails the test.
+const ATTEMPTS: usize = 3;
+/// How deep transactions stand within others.
+const NESTING: u8 = 2;
+const NO_LEASE: i64 = 99_999_999;
+
+/// Numbers that look random, and are the same for the same seed.
+pub(crate) struct Dice {
+    state: u64,
+    /// What may be wrong with the present request: if there was more, each side could name something else.
+    fault: Fault,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+enum Fault {
+    NoLease,
+    Revision,
+    NoKey,
+}
+
+impl Dice {
+    pub(crate) const fn new(seed: u64) -> Self {
+        Self { state: seed, fault: Fault::NoKey }
+    }
+
+    fn next(&mut self) -> u64 {
+        self.state = self.state.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.state ^ (self.state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    pub(crate) fn below(&mut self, limit: u8) -> u8 {
+        (self.next() % u64::from(limit)).to_le_bytes()[0]
+    }
+
+    /// Once in `times`.
+    pub(crate) fn once_in(&mut self, times: u8) -> bool {
+        self.below(times) == 0
+    }
+
+    pub(crate) fn pick<T: Clone>(&mut self, from: &[T]) -> T {
+        from[usize::from(self.below(u8::try_from(from.len()).unwrap()))].clone()
+    }
+
+    fn key(&mut self) -> Bytes {
+        let long = [b'k'; 300];
+        let keys: [&[u8]; 11] =
+            [b"\0", b"a", b"a\0", b"a/", b"a/1", b"a/2", b"b", b"\xff", b"\xff\xff", &long, b"~"];
+        if self.once_in(60) { Bytes::new() } else { Bytes::copy_from_slice(self.pick(&keys)) }
+    }
+
+    /// Of a range: none, everything, any key, or the next prefix.
+    fn end(&mut self) -> Bytes {
+        match self.below(10) {
+            0..4 => Bytes::new(),
+            4 => "\0".into(),
+            5..8 => self.key(),
+            _ => self.pick(&["a0", "b", "c", "a0"]).into(),
+        }
+    }
+
+    fn value(&mut self) -> Bytes {
+        if self.once_in(50) { vec![b'v'; 10_000].into() } else { self.pick(&["", "x", "y"]).into() }
+    }
+
+    fn revision(&mut self, now: i64) -> i64 {
+        let past = now - i64::from(self.below(30));
+        if self.fault != Fault::Revision || self.below(4) > 0 {
+            0
+        } else {
+            self.pick(&[-1, now, past, past, 1, now + 1, now + 1_000])
+        }
+    }
+
+    fn lease(&mut self) -> i64 {
+        match self.below(12) {
+            0..4 if self.fault != Fault::NoLease => 0,
+            0 => NO_LEASE,
+            1..4 => 1 + i64::from(self.below(LEASES)),
+            _ => 0,
+        }
+    }
+
+    fn range(&mut self, now: i64) -> RangeRequest {
+        let bound = |dice: &mut Self| {
+            if dice.once_in(12) { now - i64::from(dice.below(20)) } else { 0 }
+        };
+        RangeRequest {
+            key: self.key(),
+            range_end: self.end(),
+            limit: self.pick(&[0, 0, 0, 1, 2, 5, -1]),
+            revision: self.revision(now),
+            sort_order: self.pick(&[0, 0, 0, 1, 2]),
+            sort_target: self.pick(&[0, 0, 0, 1, 2, 3, 4]),
+            serializable: false,
+            keys_only: self.once_in(6),
+            count_only: self.once_in(8),
+            min_mod_revision: bound(self),
+            max_mod_revision: bound(self),
+            min_create_revision: bound(self),
+            max_create_revision: bound(self),
+        }
+    }
+
+    fn put(&mut self) -> PutRequest {
+        let keeps = self.fault == Fault::NoKey;
+        let (ignore_value, ignore_lease) = (keeps && self.once_in(5), keeps && self.once_in(5));
+        let value = if ignore_value && !self.once_in(5) { Bytes::new() } else { self.value() };
+        let lease = if ignore_lease && !self.once_in(5) { 0 } else { self.lease() };
+        PutRequest {
+            key: self.key(),
+            value,
+            lease,
+            prev_kv: self.once_in(3),
+            ignore_value,
+            ignore_lease,
+        }
+    }
+
+    fn delete(&mut self) -> DeleteRangeRequest {
+        DeleteRangeRequest { key: self.key(), range_end: self.end(), prev_kv: self.once_in(2) }
+    }
+
+    fn compare(&mut self, now: i64) -> Compare {
+        let target = i32::from(self.below(5));
+        let number = self.pick(&[0, 1, 2, now, now - 3, -1]);
+        let operand = match target {
+            0 => Operand::Version(number),
+            1 => Operand::CreateRevision(number),
+            2 => Operand::ModRevision(number),
+            3 => Operand::Value(self.value()),
+            _ => Operand::Lease(self.lease()),
+        };
+        let result = i32::from(self.below(4));
+        // Ids of leases stand in no order: other than 0, they are equal or not.
+        let is_ordered = !matches!(operand, Operand::Lease(lease) if lease != 0);
+        Compare {
+            result: if is_ordered || result == 0 { result } else { 3 },
+            target,
+            key: self.key(),
+            operand: (!self.once_in(10)).then_some(operand),
+            range_end: if self.once_in(4) { self.end() } else { Bytes::new() },
+        }
+    }
+
+    fn transaction(&mut self, now: i64, depth: u8) -> TxnRequest {
+        let list = |dice: &mut Self| {
+            let count = dice.below(5);
+            let operation = |dice: &mut Self| match dice.below(12) {
+                0..3 => {
+                    let range = dice.range(now);
+                    // What a negative one means depends on the last compaction.
+                    let revision = range.revision.max(0);
+                    Operation::Range(RangeRequest { revision, ..range })
+                }
+                3..7 => Operation::Put(dice.put()),
+                7..10 if depth > 0 => Operation::Txn(dice.transaction(now, depth - 1)),
+                _ => {
+                    let mut delete = dice.delete();
+                    if dice.fault == Fault::NoKey && delete.range_end == "\0" {
+                        // etcd ends with a panic where a put keeps the value of a key that was just deleted so.
+                        delete.range_end = "b".into();
+                    }
+                    Operation::DeleteRange(delete)
+                }
+            };
+            (0..count).map(|_| RequestOp { request: Some(operation(dice)) }).collect()
+        };
+        let compares = self.below(3);
+        TxnRequest {
+            compare: (0..compares).map(|_| self.compare(now)).collect(),
+            success: list(self),
+            failure: list(self),
+        }
+    }
+
+    fn request(&mut self, now: i64) -> Asked {
+        self.fault = self.pick(&[Fault::NoLease, Fault::Revision, Fault::NoKey]);
+        match self.below(100) {
+            0..30 => Asked::Range(self.range(now)),
+            30..55 => Asked::Put(self.put()),
+            55..80 => Asked::Txn(self.transaction(now, NESTING)),
+            80..88 => Asked::Delete(self.delete()),
+            88..91 => Asked::Grant(1 + i64::from(self.below(LEASES))),
+            91..93 => Asked::Revoke(1 + i64::from(self.below(LEASES))),
+            93..96 => Asked::TimeToLive(1 + i64::from(self.below(LEASES))),
+            96..98 => Asked::Compact((now - i64::from(self.below(40))).max(2)),
+            _ => Asked::Watch(WatchCreateRequest {
+                key: self.key(),
+                range_end: self.end(),
+                start_revision: self.pick(&[1, now - 10, now - 30, now]).max(1),
+                filters: self.pick(&[vec![], vec![], vec![0], vec![1]]),
+                prev_kv: self.once_in(2),
+                ..WatchCreateRequest::default()
+            }),
+        }
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Asked {
+    Range(RangeRequest),
+    Put(PutRequest),
+    Txn(TxnRequest),
+    Delete(DeleteRangeRequest),
+    Grant(i64),
+    Revoke(i64),
+    TimeToLive(i64),
+    Compact(i64),
+    /// Everything since, up to a change that is made for it.
+    Watch(WatchCreateRequest),
+}
+
+/// One of the two stores.
+pub(crate) struct Side {
+    pub(crate) channels: Vec<Channel>,
+    turn: usize,
+    leases: BTreeMap<i64, i64>,
+    /// All there ever were.
+    lease_ids: Vec<i64>,
+    /// Whether a request has failed with [`UNAVAILABLE`].
+    was_unavailable: bool,
+    /// Revisions of transactions that have put and deleted the same key: etcd tells both, this store what came last.
+    pub(crate) rewritten: BTreeSet<i64>,
+}
+
+impl Side {
+    pub(crate) async fn of(cluster: &TestCluster) -> Self {
+        let mut nodes = Vec::new();
+        for address in cluster.endpoints() {
+            nodes.push(Channel::connect(&address).await.unwrap());
+        }
+        Self::new(nodes)
+    }
+
+    pub(crate) const fn new(channels: Vec<Channel>) -> Self {
+        Self {
+            channels,
+            turn: 0,
+            leases: BTreeMap::new(),
+            lease_ids: Vec::new(),
+            was_unavailable: false,
+            rewritten: BTreeSet::new(),
+        }
+    }
+
+    fn lease(&self, place: i64) -> i64 {
+        match place {
+            0 | NO_LEASE => place,
+            place => self.leases.get(&place).copied().unwrap_or(NO_LEASE),
+        }
+    }
+
+    fn with_leases(&self, request: &mut TxnRequest) {
+        for compare in &mut request.compare {
+            if let Some(Operand::Lease(lease)) = &mut compare.operand {
+                *lease = self.lease(*lease);
+            }
+        }
+        for operation in request.success.iter_mut().chain(&mut request.failure) {
+            match &mut operation.request {
+                Some(Operation::Put(put)) => put.lease = self.lease(put.lease),
+                Some(Operation::Txn(nested)) => self.with_leases(nested),
+                _ => {}
+            }
+        }
+    }
+
+    /// Another node each time.
+    async fn call<A: Message + Default>(
+        &mut self,
+        path: &str,
+        message: &impl Message,
+    ) -> Result<A, (Option<i32>, String)> {
+        self.turn = (self.turn + 1) % self.channels.len();
+        let path = format!("etcdserverpb.{path}");
+        let answer = timeout(PATIENCE, self.channels[self.turn].ask(&path, message)).await;
+        answer.expect("no answer in time").map_err(|error| {
+            self.was_unavailable |= error.code == Some(UNAVAILABLE);
+            (error.code, error.message)
+        })
+    }
+
+    /// The answer as text, without what differs between any two clusters.
+    pub(crate) async fn ask(&mut self, asked: &Asked) -> String {
+        let text = match asked.clone() {
+            Asked::Range(it) => format!("{:?}", self.call::<RangeResponse>("KV/Range", &it).await),
+            Asked::Put(mut it) => {
+                it.lease = self.lease(it.lease);
+                format!("{:?}", self.call::<PutResponse>("KV/Put", &it).await)
+            }
+            Asked::Txn(mut it) => {
+                self.with_leases(&mut it);
+                format!("{:?}", self.call::<TxnResponse>("KV/Txn", &it).await)
+            }
+            Asked::Delete(it) => {
+                format!("{:?}", self.call::<DeleteRangeResponse>("KV/DeleteRange", &it).await)
+            }
+            Asked::Compact(revision) => {
+                let request = CompactionRequest { revision, physical: true };
+                format!("{:?}", self.call::<HeaderResponse>("KV/Compact", &request).await)
+            }
+            Asked::Grant(place @ ..=2) if self.leases.contains_key(&place) => String::new(),
+            Asked::Grant(place) => {
+                // Two are chosen by the client, the others by the server.
+                let id = if place > 2 { 1_000 + place } else { 0 };
+                let request = LeaseGrantRequest { ttl: TTL, id };
+                let granted = self.call::<LeaseGrantResponse>("Lease/LeaseGrant", &request).await;
+                let granted = match granted {
+                    Ok(granted) => granted,
+                    Err(error) => return format!("{error:?}"),
+                };
+                self.leases.insert(place, granted.id);
+                self.lease_ids.push(granted.id);
+                // Its header has the revision of the node that answers, which may be behind.
+                granted.ttl.to_string()
+            }
+            Asked::Revoke(place) => {
+                let request = LeaseRequest { id: self.lease(place) };
+                self.leases.remove(&place);
+                format!("{:?}", self.call::<HeaderResponse>("Lease/LeaseRevoke", &request).await)
+            }
+            Asked::TimeToLive(place) => {
+                let request = LeaseTimeToLiveRequest { id: self.lease(place), keys: true };
+                let path = "Lease/LeaseTimeToLive";
+                let answer = self.call::<LeaseTimeToLiveResponse>(path, &request).await;
+                let Ok(mut answer) = answer else { return format!("{answer:?}") };
+                answer.keys.sort();
+                // Some of it has passed.
+                let is_whole = answer.ttl > TTL - 1_000;
+                format!("{is_whole} {} {:?}", answer.granted_ttl, answer.keys)
+            }
+            Asked::Watch(create) => self.watch(create).await,
+        };
+        let text = ["cluster_id", "member_id", "raft_term"]
+            .iter()
+            .fold(text, |text, field| mask(&text, field));
+        self.lease_ids.iter().enumerate().fold(text, |text, (number, id)| {
+            text.replace(&format!("lease: {id} }}"), &format!("lease: #{number} }}"))
+        })
+    }
+
+    /// All events up to a last one, which is written after the watch has begun.
+    async fn watch(&mut self, mut create: WatchCreateRequest) -> String {
+        // In a list that was cut, it may lie in the future.
+        let any = RangeRequest { key: "a".into(), ..RangeRequest::default() };
+        match self.call::<RangeResponse>("KV/Range", &any).await {
+            Ok(now) => {
+                create.start_revision = create.start_revision.min(now.header.unwrap().revision + 1)
+            }
+            failed => return format!("{failed:?}"),
+        }
+        let request = WatchRequest { request: Some(Watching::Create(create.clone())) };
+        self.turn = (self.turn + 1) % self.channels.len();
+        let channel = &self.channels[self.turn];
+        let requests = stream::iter([request]).chain(stream::pending());
+        let mut answers = channel.stream("etcdserverpb.Watch/Watch", requests).await.unwrap();
+        let mut next = async || -> WatchResponse {
+            let answer = timeout(PATIENCE, answers.next()).await.expect("no answer in time");
+            answer.unwrap().expect("the stream has ended")
+        };
+        let mut created = next().await;
+        // That of the node that answers, which may be behind.
+        created.header.as_mut().unwrap().revision = 0;
+        let mut told = format!("{created:?}");
+        if created.canceled {
+            return told;
+        }
+        // One that every watch of these keys sees.
+        let key = if create.key.is_empty() { Bytes::from("\0") } else { create.key };
+        let put = PutRequest { key: key.clone(), value: "end".into(), ..PutRequest::default() };
+        let end = self.call::<PutResponse>("KV/Put", &put).await.unwrap().header.unwrap().revision;
+        let delete = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
+        drop(self.call::<DeleteRangeResponse>("KV/DeleteRange", &delete).await.unwrap());
+        let mut events = Vec::new();
+        loop {
+            let answer = next().await;
+            if answer.canceled {
+                let WatchResponse { compact_revision, cancel_reason, .. } = answer;
+                told += &format!("{compact_revision} {cancel_reason}");
+                break;
+            }
+            events.extend(answer.events.into_iter().map(|event| {
+                let of = event.kv.as_ref().unwrap();
+                (of.mod_revision, of.key.clone(), format!("{event:?}"))
+            }));
+            if events.iter().any(|(revision, ..)| *revision >= end) {
+                break;
+            }
+        }
+        // Those of one revision are in no order, and the delete may have come already.
+        events.retain(|(revision, ..)| *revision <= end && !self.rewritten.contains(revision));
+        assert!(events.is_sorted_by_key(|(revision, ..)| *revision), "{events:?}");
+        events.sort();
+        told + &format!("{events:?}")
+    }
+}
+
+/// Whether a transaction may put and delete the same key.
+fn rewrites(request: &TxnRequest) -> bool {
+    fn add(request: &TxnRequest, put: &mut Vec<Bytes>, deleted: &mut Vec<KeyRange>) {
+        for operation in request.success.iter().chain(&request.failure) {
+            match operation.request.as_ref().unwrap() {
+                Operation::Put(it) => put.push(it.key.clone()),
+                Operation::DeleteRange(it) => {
+                    deleted.extend(match &*it.range_end {
+                        _ if it.key.is_empty() => None,
+                        b"" => Some(raft_rpc::only(&it.key)),
+                        b"\0" => Some(KeyRange { start: it.key.clone(), end: None }),
+                        _ => Some(KeyRange {
+                            start: it.key.clone(),
+                            end: Some(it.range_end.clone()),
+                        }),
+                    });
+                }
+                Operation::Txn(nested) => add(nested, put, deleted),
+                Operation::Range(_) => {}
+            }
+        }
+    }
+    let (mut put, mut deleted) = (Vec::new(), Vec::new());
+    add(request, &mut put, &mut deleted);
+    put.iter().any(|key| matches(&deleted, key))
+}
+
+/// Replaces a number that is not 0.
+fn mask(text: &str, field: &str) -> String {
+    let name = format!("{field}: ");
+    let mut parts = text.split(&name);
+    let first = parts.next().unwrap().to_owned();
+    parts.fold(first, |masked, part| {
+        let rest = part.trim_start_matches(|it: char| it.is_ascii_digit());
+        let shown = if part.starts_with('0') { "0" } else { "#" };
+        format!("{masked}{field}: {shown}{rest}")
+    })
+}
+
+/// A real one, on sockets in its own directory.
+pub(crate) struct Etcd {
+    process: Child,
+    pub(crate) directory: TempDir,
+}
+
+impl Drop for Etcd {
+    fn drop(&mut self) {
+        self.process.kill().unwrap();
+        self.process.wait().unwrap();
+    }
+}
+
+impl Etcd {
+    fn program() -> Option<PathBuf> {
+        require::program("etcd", "etcd-server")
+    }
+
+    /// `None` if it is not installed.
+    pub(crate) fn start() -> Option<Self> {
+        const CLIENTS: &str = "unix://localhost:1";
+        const PEERS: &str = "unix://localhost:2";
+        let program = Self::program()?;
+        let directory = tempfile::tempdir().unwrap();
+        let process = Command::new(program)
+            .current_dir(directory.path())
+            .args(["--name", "a", "--data-dir", "data"])
+            .args(["--listen-client-urls", CLIENTS, "--advertise-client-urls", CLIENTS])
+            .args(["--listen-peer-urls", PEERS, "--initial-advertise-peer-urls", PEERS])
+            .args(["--initial-cluster", &format!("a={PEERS}")])
+            .stderr(Stdio::null())
+            .spawn()
+            .unwrap();
+        Some(Self { process, directory })
+    }
+
+    pub(crate) async fn connect(&self) -> Channel {
+        let socket = format!("unix:{}/localhost:1", self.directory.path().display());
+        let connected = async {
+            loop {
+                match Channel::connect(&socket).await {
+                    Ok(channel) => return channel,
+                    Err(_starting) => tokio::time::sleep(Duration::from_millis(20)).await,
+                }
+            }
+        };
+        timeout(PATIENCE, connected).await.expect("etcd does not start")
+    }
+}
+
+/// Clusters at a time: with more of them than processors, elections find no end.
+const AT_ONCE: usize = 3;
+
+pub(crate) fn setting(name: &str, default: u64) -> u64 {
+    std::env::var(name).map_or(default, |text| text.parse().unwrap())
+}
+
+#[tokio::test]
+async fn answers_are_those_of_etcd() {
+    if Etcd::program().is_none() {
+        return;
+    }
+    let (first, seeds) = (setting("ETCD_SEED", 1), setting("ETCD_SEEDS", 3));
+    let requests = setting("ETCD_REQUESTS", 2_000);
+    let compared = stream::iter(first..first + seeds).map(|seed| compare(seed, requests));
+    let results: Vec<_> = compared.buffer_unordered(AT_ONCE).collect().await;
+    let failures: Vec<_> = results.iter().filter_map(|result| result.clone().err()).collect();
+    assert!(failures.is_empty(), "{}", failures.join("\n"));
+    assert_eq!(results.iter().flatten().sum::<u64>(), seeds * requests, "responses compared");
+}
+
+/// The requests of a seed, which follow from the answers of etcd.
+pub(crate) struct Play {
+    dice: Dice,
+    revision: i64,
+    compacted: i64,
+}
+
+impl Play {
+    pub(crate) const fn new(seed: u64) -> Self {
+        Self { dice: Dice::new(seed), revision: 1, compacted: 0 }
+    }
+
+    pub(crate) fn request(&mut self) -> Asked {
+        let mut asked = self.dice.request(self.revision);
+        if let Asked::Watch(create) = &mut asked
+            && create.start_revision == self.compacted
+        {
+            // etcd forgets which keys were deleted at the very revision of a compaction.
+            create.start_revision += 1;
+        }
+        asked
+    }
+
+    /// Goes on from what etcd has answered; returns a revision of which watches are told something else.
+    pub(crate) fn note(&mut self, asked: &Asked, answer: &str) -> Option<i64> {
+        if let Asked::Compact(revision) = asked
+            && answer.starts_with("Ok")
+        {
+            self.compacted = *revision;
+        }
+        let revision = revision_in(answer);
+        self.revision = revision.unwrap_or(self.revision);
+        revision.filter(|_| matches!(asked, Asked::Txn(request) if rewrites(request)))
+    }
+}
+
+/// The result of sending the same requests to both stores.
+enum Outcome {
+    Equal {
+        compared: u64,
+    },
+    Different(String),
+    /// One store returned `Unavailable`. The request may have taken effect, so later responses cannot be compared.
+    Unavailable(String),
+}
+
+/// Runs a seed, and returns the number of responses compared.
+async fn compare(seed: u64, requests: u64) -> Result<u64, String> {
+    let mut unavailable = Vec::new();
+    // On a busy machine, either store may lose its leader.
+    for _ in 0..ATTEMPTS {
+        let (mut left, mut list) = (0..requests, Vec::new());
+        let drawn = |play: &mut Play| left.next().map(|_| list.push_mut(play.request()).clone());
+        match run(seed, drawn).await {
+            Outcome::Equal { compared } => return Ok(compared),
+            Outcome::Different(difference) => return Err(shrink(seed, list, difference).await),
+            Outcome::Unavailable(report) => unavailable.push(report),
+        }
+    }
+    Err(format!(
+        "ETCD_SEED={seed} ETCD_SEEDS=1: unavailable in every run\n{}",
+        unavailable.join("\n")
+    ))
+}
+
+/// Searches for a shorter list of requests that shows a difference, and returns a report.
+async fn shrink(seed: u64, mut list: Vec<Asked>, mut difference: String) -> String {
+    let (count, until) = (list.len(), Instant::now() + SHRINK_TIME);
+    let mut length = count;
+    while length > 1 {
+        length /= 2;
+        let mut start = 0;
+        while start + length < list.len() && Instant::now() < until {
+            let shorter = [&list[..start], &list[start + length..]].concat();
+            let mut replayed = shorter.iter().cloned();
+            match run(seed, |_play| replayed.next()).await {
+                Outcome::Different(found) => (list, difference) = (shorter, found),
+                Outcome::Equal { .. } | Outcome::Unavailable(_) => start += length,
+            }
+        }
+    }
+    let list: String = list.iter().map(|asked| format!("{asked:?}\n")).collect();
+    format!("ETCD_SEED={seed} ETCD_SEEDS=1 ETCD_REQUESTS={count}\n{list}{difference}\n")
+}
+
+/// Sends the same requests to a new etcd and a new cluster.
+async fn run(seed: u64, mut next: impl FnMut(&mut Play) -> Option<Asked>) -> Outcome {
+    let etcd = Etcd::start().expect("etcd is installed");
+    let cluster = TestCluster::start(if seed.is_multiple_of(2) { 3 } else { 1 }).await.unwrap();
+    let mut theirs = Side::new(vec![etcd.connect().await]);
+    let mut ours = Side::of(&cluster).await;
+    let mut play = Play::new(seed);
+    let mut compared = 0;
+    while let Some(asked) = next(&mut play) {
+        let (expected, answered) = tokio::join!(theirs.ask(&asked), ours.ask(&asked));
+        let report =
+            || format!("request {compared}: {asked:?}\netcd: {expected}\nhere: {answered}");
+        if theirs.was_unavailable || ours.was_unavailable {
+            return Outcome::Unavailable(report());
+        }
+        if expected != answered {
+            return Outcome::Different(report());
+        }
+        compared += 1;
+        let rewritten = play.note(&asked, &expected);
+        theirs.rewritten.extend(rewritten);
+        ours.rewritten.extend(rewritten);
+    }
+    Outcome::Equal { compared }
+}
+
+/// The store's revision, if an answer says it.
+pub(crate) fn revision_in(text: &str) -> Option<i64> {
+    let (_, rest) = text.split_once(" revision: ")?;
+    rest.split(',').next()?.parse().ok().filter(|revision| *revision > 0)
+}
