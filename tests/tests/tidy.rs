@@ -8,6 +8,7 @@
 mod api_0_1;
 mod api_0_3;
 mod documents;
+mod layers;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -25,14 +26,35 @@ const LONG_FILES: [(&str, usize); 1] = [
     ("raft-core/tests/paper.rs", 760),
 ];
 
-/// What each crate may depend on within the workspace, dev-dependencies apart.
-const ARROWS: [(&str, &[&str]); 6] = [
+/// The workspace's crates from the bottom up, each with those that it may depend on. Dev-dependencies are exempt.
+const ARROWS: [(&str, &[&str]); 12] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
-    ("raft-rpc", &["raft-core"]),
+    ("crates/kv-types", &[]),
+    ("crates/etcd-wire", &["kv-types"]),
+    ("raft-rpc", &["etcd-wire", "kv-types", "raft-core"]),
     ("kv-client", &["raft-rpc"]),
-    ("kv-server", &["kv-client", "lsm-store", "raft-core", "raft-rpc"]),
-    ("tests", &["kv-client", "kv-server", "lsm-store", "raft-core", "raft-rpc"]),
+    ("crates/kv-state", &["kv-types", "lsm-store", "raft-core"]),
+    ("crates/kv-replica", &["kv-state", "kv-types", "lsm-store", "raft-core"]),
+    ("crates/kv-node", &["kv-replica", "kv-state", "lsm-store", "raft-core", "raft-rpc"]),
+    ("crates/etcd-gateway", &["etcd-wire", "kv-node", "kv-state", "raft-core", "raft-rpc"]),
+    (
+        "kv-server",
+        &[
+            "etcd-gateway",
+            "kv-client",
+            "kv-node",
+            "kv-replica",
+            "kv-state",
+            "lsm-store",
+            "raft-core",
+            "raft-rpc",
+        ],
+    ),
+    (
+        "tests",
+        &["kv-client", "kv-replica", "kv-server", "kv-state", "lsm-store", "raft-core", "raft-rpc"],
+    ),
 ];
 
 /// Direct dependencies the consensus core may have.
@@ -106,21 +128,20 @@ fn shown(path: &Path) -> String {
 }
 
 #[test]
-fn the_members_are_these_six() {
-    let manifest: toml::Table =
-        fs::read_to_string(root().join("Cargo.toml")).unwrap().parse().unwrap();
-    let members: BTreeSet<&str> = manifest["workspace"]["members"]
-        .as_array()
-        .unwrap()
-        .iter()
-        .map(|member| member.as_str().unwrap())
-        .collect();
-    assert_eq!(members, ARROWS.iter().map(|(member, _)| *member).collect());
+fn every_crate_is_listed() {
+    let directories =
+        ["", "crates"].into_iter().flat_map(|parent| fs::read_dir(root().join(parent)).unwrap());
+    let crates = directories
+        .map(|entry| entry.unwrap().path())
+        .filter(|path| path.join("Cargo.toml").exists());
+    let listed: BTreeSet<String> = ARROWS.iter().map(|(member, _)| (*member).to_owned()).collect();
+    assert_eq!(crates.map(|path| shown(&path)).collect::<BTreeSet<_>>(), listed);
 }
 
 #[test]
 fn arrows_between_crates_point_one_way() {
-    let members: BTreeSet<String> = ARROWS.iter().map(|(member, _)| (*member).to_owned()).collect();
+    let members: BTreeSet<String> =
+        ARROWS.iter().map(|(member, _)| member.trim_start_matches("crates/").to_owned()).collect();
     for (member, allowed) in ARROWS {
         let allowed: BTreeSet<String> = allowed.iter().map(ToString::to_string).collect();
         let manifest = manifest(member);

@@ -6,7 +6,7 @@
 //! than 0 is in the last line. What differs from run to run has a name in brackets, see [`redactions`]. Nodes
 //! have the addresses of `kv-server dev`: 127.0.0.1:3331 and so on stand for those they really have.
 //!
-//! After a change that is meant: `TRANSCRIPTS=overwrite cargo test -p tests --test kvctl`, and read the diff.
+//! After a change that is meant: `BLESS=overwrite cargo test -p tests --test kvctl`, and read the diff.
 
 mod addresses;
 mod compat;
@@ -108,7 +108,7 @@ async fn check(name: &str) {
     let found = replay(name, &text, &programs!()).await;
     compat::check(name, &text, &found).await;
     Assert::new()
-        .action_env("TRANSCRIPTS")
+        .action_env("BLESS")
         // A backslash is no separator of paths here.
         .normalize_paths(false)
         .redact_with(redactions())
