@@ -1,7 +1,7 @@
 //! Scenario transcripts: each file in `transcripts/` lists commands and the nodes' resulting effects.
 //!
 //! Lines that start with `>` are commands and lines that start with `#` are comments. All other lines are recorded
-//! output, which the current output must match. `UPDATE_TRANSCRIPTS=1` rewrites the files; review the diff before
+//! output, which the current output must match. `BLESS=overwrite` rewrites the files; review the diff before
 //! committing it. A scenario's essential assertions are `> expect …` commands, which an update never changes.
 //!
 //! ```text
@@ -125,19 +125,19 @@ fn run(name: &str) {
     };
     let played = panic::catch_unwind(AssertUnwindSafe(|| script.play(name, &text)));
     assert!(played.is_ok(), "output up to the failure:\n{}", script.out);
-    if env::var_os("UPDATE_TRANSCRIPTS").is_some() {
+    if env::var_os("BLESS").is_some() {
         fs::write(&path, &script.out).expect("the transcript can be written");
         return;
     }
     for (number, (now, then)) in (1..).zip(script.out.lines().zip(text.lines())) {
         assert!(
             now == then,
-            "{name}.txt:{number} differs (UPDATE_TRANSCRIPTS=1 rewrites it)\n was: {then}\n now: {now}"
+            "{name}.txt:{number} differs (BLESS=overwrite rewrites it)\n was: {then}\n now: {now}"
         );
     }
     assert!(
         script.out.lines().count() == text.lines().count(),
-        "{name}.txt now has a different number of lines (UPDATE_TRANSCRIPTS=1 rewrites it)"
+        "{name}.txt now has a different number of lines (BLESS=overwrite rewrites it)"
     );
 }
 

@@ -2,7 +2,7 @@
 //! that its version introduced. Any difference breaks compatibility with released programs.
 //!
 //! The protocol grows by appending an enum variant, a service method, or a field to a struct wrapped in `Growing`; see
-//! `PROTOCOL.md`. `BLESS=1 cargo test -p raft-rpc --test protocol` rewrites the file of the newest version while that
+//! `PROTOCOL.md`. `BLESS=overwrite cargo test -p raft-rpc --test protocol` rewrites the file of the newest version while that
 //! is unreleased. Earlier files are never rewritten.
 //!
 //! `v6.txt` holds each `Hello` as release 0.1.0 sent it, and a separate test checks that the current encoding starts

@@ -2,7 +2,7 @@
 //! `versions.rs` for later format versions.
 //!
 //! A change that breaks these tests changes the format. It needs a new version number, a new fixture and an update to
-//! `FORMAT.md`, and the old fixture must stay readable. `UPDATE_FIXTURES=1` regenerates the files.
+//! `FORMAT.md`, and the old fixture must stay readable. `BLESS=overwrite` regenerates the files.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -113,7 +113,7 @@ fn read_fixture(root: &Path, dirs: &[&str]) -> Arc<MemVfs> {
 }
 
 fn updating() -> bool {
-    std::env::var_os("UPDATE_FIXTURES").is_some()
+    std::env::var_os("BLESS").is_some()
 }
 
 fn write_fixture(root: &Path, files: &[(PathBuf, Vec<u8>)]) {
@@ -251,7 +251,7 @@ fn prepared_segment_matches_golden_file() {
     let hex: String = bytes.chunks(32).map(line).collect();
     let golden =
         Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/journal-prepared-segment-v1.hex");
-    if std::env::var_os("UPDATE_FIXTURES").is_some() {
+    if std::env::var_os("BLESS").is_some() {
         std::fs::write(&golden, &hex).expect("written");
     }
     let golden = std::fs::read_to_string(&golden).expect("there");

@@ -1,6 +1,6 @@
 //! What a real etcd has answered, so that the commonest rules are tested where there is none.
 //!
-//! `TRANSCRIPT=overwrite cargo test -p kv-server --test node transcript` asks one again.
+//! `BLESS=overwrite cargo test -p kv-server --test node transcript` asks one again.
 
 use std::fmt::Write as _;
 
@@ -16,7 +16,7 @@ const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/differential
 
 #[tokio::test]
 async fn answers_are_those_of_the_transcript() {
-    if std::env::var("TRANSCRIPT").is_ok_and(|it| it == "overwrite") {
+    if std::env::var("BLESS").is_ok_and(|it| it == "overwrite") {
         return record().await;
     }
     let cluster = TestCluster::start(1).await.unwrap();
