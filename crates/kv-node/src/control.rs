@@ -1,4 +1,4 @@
-//! [`Control`]: what the process around a node asks it and tells it, from any thread and without waiting.
+//! [`Control`]: lets the host process query, reconfigure and stop a node from any thread.
 
 use std::{io, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     telemetry::Telemetry,
 };
 
-/// See the module. It keeps the data directory open, so it has to be dropped before the node can start again.
+/// A handle to a running node. It keeps the data directory open, so it must be dropped before the node restarts.
 #[derive(Clone, Debug)]
 pub struct Control {
     pub(crate) local: Arc<LocalNode>,
@@ -29,12 +29,13 @@ pub struct Control {
 }
 
 impl Control {
-    /// Asks the node to stop.
+    /// Requests a shutdown.
     pub fn stop(&self) {
         self.local.lifecycle.stop();
     }
 
-    /// Whether consensus has taken turns lately. To be asked every second or so: it is woken for the next time.
+    /// Returns whether consensus has run recently. Call this about once per second: each call wakes consensus for the
+    /// next.
     pub fn is_live(&self) -> bool {
         let silent = self.consensus.idle_for();
         let (sender, _nobody_waits) = oneshot::channel();
@@ -44,7 +45,7 @@ impl Control {
         silent < HANGS_AFTER
     }
 
-    /// What the node does, in a few words.
+    /// Returns a short description of the node's current role.
     pub fn activity(&self) -> String {
         if self.local.lifecycle.is_stopping() {
             return "stopping".to_owned();
@@ -57,10 +58,10 @@ impl Control {
         }
     }
 
-    /// Uses other settings from now on. Only those may differ that take effect at once (`Setting::is_live`).
+    /// Applies new settings. Only reloadable settings may differ from the current ones.
     ///
     /// # Errors
-    /// The audit log cannot be written; then nothing has changed.
+    /// The audit log cannot be opened. No setting changes in that case.
     pub fn reload(&self, config: &ServerConfig, operations: &OperationsConfig) -> io::Result<()> {
         self.telemetry.audit.write_to(operations.audit_file.as_deref(), operations.audit_writes)?;
         self.pace.change(config.storage.snapshot_bytes_a_second);

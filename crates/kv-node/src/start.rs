@@ -73,16 +73,16 @@ const LOG_TARGET: &str = "kv_server::server";
 /// A disk that hangs must not keep the process running.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The surroundings of a node.
+/// The resources that the process provides to a node.
 #[derive(Debug)]
 pub struct Environment {
-    /// The runtime for its tasks.
+    /// The runtime for the node's tasks.
     pub runtime: Handle,
-    /// Its file system.
+    /// The file system of the data directory.
     pub vfs: Arc<dyn Vfs>,
-    /// The way to other nodes, below TLS.
+    /// The transport to other nodes, below TLS.
     pub connector: Arc<dyn Connector>,
-    /// Its certificate, if it has one.
+    /// The node's certificate, if it has one.
     pub tls: Option<Arc<NodeTls>>,
     /// The settings that can be reloaded.
     pub settings: LiveOperations,
@@ -102,13 +102,13 @@ pub enum NodeError {
     /// The list of members is invalid.
     #[error(transparent)]
     Membership(#[from] MembershipError),
-    /// The data directory does not open.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The audit log does not open.
+    /// The audit log cannot be opened.
     #[error(transparent)]
     Audit(io::Error),
-    /// A thread does not start.
+    /// A thread cannot be spawned.
     #[error(transparent)]
     Threads(io::Error),
 }

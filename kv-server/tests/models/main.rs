@@ -1,9 +1,9 @@
-//! A model checker draws schedules of the queue of consensus, where a thread may take the place of another that sleeps.
+//! Model-checks the consensus queue, in which a producer may run consensus while the consensus thread sleeps.
 //!
-//! The sources are compiled here once more, against the checker's locks and a clock that stands still unless the test moves
-//! it: they wait with nothing else (see `src/server/sync.rs`).
+//! The sources are compiled again here, against the checker's locks and a manual clock. They use no other blocking
+//! primitives (see `crates/kv-node/src/base/sync.rs`).
 //!
-//! `KV_SCHEDULES` runs more schedules; a failed one is printed and replayed with `shuttle::replay`.
+//! `KV_SCHEDULES` sets the number of schedules. A failing one is printed, and can be replayed with `shuttle::replay`.
 
 mod server;
 
@@ -18,10 +18,10 @@ use shuttle::thread;
 
 const PRODUCERS: u64 = 3;
 const EACH: u64 = 4;
-/// After all that is ever due.
+/// A time after every deadline.
 const LATE: Instant = Instant(1_000);
 
-/// Every sixth item makes something due a little later. It ends when it has had all items, and a turn for all that was due.
+/// A driver that sets a timer for every sixth item, and stops once all items have arrived and all timers have fired.
 #[derive(Default)]
 struct Model {
     taken: Vec<u64>,
@@ -58,7 +58,7 @@ fn schedule() {
             thread::spawn(move || {
                 for item in producer * EACH..(producer + 1) * EACH {
                     match (producer + item) % EACH {
-                        // Never the last of a producer: it waits for something else.
+                        // A lazy item needs a later one to wake the consumer, so it must not be a producer's last.
                         0 if item % EACH < EACH - 1 => queue.push_lazily(item),
                         0 | 1 => queue.offer(Class::Peer, Load::default(), item).expect("open"),
                         2 => queue.push_in_place(item),

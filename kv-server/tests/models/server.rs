@@ -1,4 +1,4 @@
-//! The sources under test, and what stands for the locks and the clock that they import.
+//! The sources under test, and replacements for the locks and the clock that they import.
 
 #[expect(dead_code, reason = "unit tests ask whether the thread sleeps")]
 #[path = "../../../crates/kv-node/src/base/consensus_queue.rs"]
@@ -17,7 +17,7 @@ pub(crate) mod sync {
 
     use shuttle::thread::yield_now;
 
-    /// What [`Instant::now`] says. Schedules run one after the other.
+    /// The value of [`Instant::now`]. Schedules run sequentially, so they can share it.
     static NOW: AtomicU64 = AtomicU64::new(0);
 
     #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -39,7 +39,7 @@ pub(crate) mod sync {
     #[derive(Debug)]
     pub(crate) struct MutexGuard<'a, T> {
         mutex: &'a Mutex<T>,
-        /// Only gone while it waits for a [`Condvar`].
+        /// `None` only during a wait on a [`Condvar`].
         guard: Option<shuttle::sync::MutexGuard<'a, T>>,
     }
 
@@ -71,7 +71,8 @@ pub(crate) mod sync {
         }
     }
 
-    /// Notifies who waits at that moment, and remembers nothing. The checker's own knows no time.
+    /// A condition variable with timeouts on the manual clock, which the checker's own lacks. Notifications are not
+    /// stored.
     #[derive(Debug)]
     pub(crate) struct Condvar(parking_lot::Mutex<Vec<Arc<AtomicBool>>>);
 

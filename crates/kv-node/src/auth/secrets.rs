@@ -16,7 +16,7 @@ use ring::{digest, hmac, rand::SecureRandom as _};
 const PASSWORD: &str = "$argon2id$v=19$m=19456,t=2,p=1$";
 const KEY: &str = "$sha256$";
 
-/// What is random: of the operating system.
+/// Returns random bytes from the operating system.
 fn random<const BYTES: usize>() -> [u8; BYTES] {
     let mut bytes = [0; BYTES];
     ring::rand::SystemRandom::new().fill(&mut bytes).expect("the system gives random bytes");
@@ -27,7 +27,7 @@ pub(crate) fn new_token_key() -> Redacted<Vec<u8>> {
     Redacted::new(random::<32>().to_vec())
 }
 
-/// Takes about 20 ms of a core.
+/// Hashes a password with a new salt. This takes about 20 ms of CPU time.
 pub(crate) fn hash_password(password: &str) -> String {
     let salt: [u8; 16] = random();
     let hash = argon2id(password, &salt);
@@ -52,7 +52,7 @@ fn argon2id(password: &str, salt: &[u8]) -> [u8; 32] {
     hash
 }
 
-/// Whether `stored` is the hash of `given`. Where there is none, it takes as long as with a password.
+/// Returns whether `stored` is the hash of `given`. A missing hash takes as long to check as a password.
 pub(crate) fn verify(stored: &str, given: &str) -> bool {
     // Release 0.3.0 stored the hash of the empty password when a client sent `hashedPassword`.
     if given.is_empty() {
@@ -61,7 +61,7 @@ pub(crate) fn verify(stored: &str, given: &str) -> bool {
     if bcrypt_cost(stored).is_some_and(|cost| cost <= BCRYPT_COST_MAX) {
         return bcrypt::verify(given, stored).unwrap_or(false);
     }
-    // How long it takes says nothing about the hash.
+    // Compares in constant time.
     let is_same = |hash: &str, found: &[u8]| {
         let key = hmac::Key::new(hmac::HMAC_SHA256, &[]);
         let hash = BASE64.decode(hash).unwrap_or_default();

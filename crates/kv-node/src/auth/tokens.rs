@@ -1,11 +1,11 @@
-//! Tokens: what a login is answered with, and shows any node who somebody is.
+//! Bearer tokens, which a login returns and every node accepts.
 //!
 //! ```text
 //! "kvt_" | base64url( user u32 | generation u32 | expiry in seconds since 1970 u64 | HMAC-SHA256 of these )
 //! ```
 //!
-//! The key of the HMAC is a part of the replicated state, so no node has to remember whom another one has let in. A token
-//! ends with its time, and when all logins of its user end.
+//! The HMAC key is part of the replicated state, so nodes need not share sessions. A token is valid until it expires,
+//! its user is signed out, or the key is rotated.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -15,18 +15,18 @@ use ring::hmac;
 
 /// How long a token is valid.
 pub(crate) const LIFETIME: Duration = Duration::from_secs(60 * 60);
-/// By how much the clocks of two nodes may differ.
+/// The tolerated clock skew between nodes.
 const SKEW: Duration = Duration::from_secs(60);
 
 const PREFIX: &str = "kvt_";
 const CONTENT_BYTES: usize = 4 + 4 + 8;
 
-/// What a token says.
+/// The claims of a token.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Token {
     pub(crate) user: UserId,
     pub(crate) generation: u32,
-    /// Since 1970.
+    /// The expiry, as time since the Unix epoch.
     pub(crate) expires: Duration,
 }
 
@@ -45,7 +45,7 @@ impl Token {
         format!("{PREFIX}{}", BASE64.encode(bytes))
     }
 
-    /// Reads a token that is valid at `now`, or says why it is not.
+    /// Parses a token, and verifies that it is valid at `now`.
     pub(crate) fn read(text: &str, key: &[u8], now: Duration) -> Result<Self, &'static str> {
         const FORGED: &str =
             "the token is invalid: it is from another cluster, or the signing key was rotated";

@@ -8,33 +8,33 @@ use std::{
 use raft_core::Micros;
 use rustix::time::{ClockId, clock_gettime};
 
-/// Monotonic time since the node's start, including the time that the machine was suspended: the other nodes ran on, and
-/// their promises to this one have expired.
+/// Monotonic time since the node started. It includes time spent in suspend, because the other nodes keep running and
+/// their promises to this one expire meanwhile.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Clock {
     start: Duration,
 }
 
 impl Clock {
-    /// A clock that begins now.
+    /// Creates a clock that starts at zero.
     pub(crate) fn start() -> Self {
         Self { start: since_boot() }
     }
 
-    /// The time on it.
+    /// Returns the current time.
     pub(crate) fn now(self) -> Micros {
         let elapsed = since_boot().saturating_sub(self.start);
         Micros(u64::try_from(elapsed.as_micros()).unwrap_or(u64::MAX))
     }
 
-    /// When it will show `time`; `None` if that is beyond what a wait can express.
+    /// Converts `time` to an `Instant`, or returns `None` on overflow.
     pub(crate) fn instant(self, time: Micros) -> Option<Instant> {
         let left = time.since(self.now());
         Instant::now().checked_add(left)
     }
 }
 
-/// `CLOCK_MONOTONIC`, and with it `Instant`, stands still while a Linux machine is suspended (`clock_gettime(2)`).
+/// Uses `CLOCK_BOOTTIME` on Linux, where `Instant` does not advance during suspend (`clock_gettime(2)`).
 fn since_boot() -> Duration {
     #[cfg(target_os = "linux")]
     const CLOCK: ClockId = ClockId::Boottime;

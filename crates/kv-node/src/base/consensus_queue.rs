@@ -1,14 +1,14 @@
-//! The queue of consensus, and who empties it: its own thread, or whoever brings work while that thread sleeps.
+//! [`ConsensusQueue`]: the input queue of consensus, drained by its own thread or inline by a producer.
 //!
-//! Waking a thread takes longer than most steps of consensus. So a network thread that brings a request or a message, and
-//! the log thread that reports a sync, take the step themselves if nobody else does. Under load consensus is seldom asleep:
-//! then its thread takes everything that waits at once.
+//! Waking a thread takes longer than most consensus steps. So if the consensus thread is asleep, a network thread with
+//! a request or a message, or the log thread after a sync, runs the step itself. Under load the consensus thread rarely
+//! sleeps, and processes everything that is queued as one batch.
 //!
-//! Invariants
-//! 1. Nobody but the thread that is awake, or the one that has taken its place, touches consensus ([`Substitute`]): whoever
-//!    wants the lock around it waits for a release that is under way at most.
-//! 2. Who takes over leaves nothing behind: it goes on until the queue is empty, or wakes the thread.
-//! 3. A panic ends consensus for good, in whichever thread it happens, and with it the node.
+//! # Invariants
+//! 1. Only the awake consensus thread or its [`Substitute`] accesses the driver. Locking it therefore waits at most for
+//!    an unlock that is already in progress.
+//! 2. A substitute strands no work: it continues until the queue is empty, or wakes the consensus thread.
+//! 3. A panic in any thread ends consensus permanently, and stops the node.
 
 use std::fmt;
 
@@ -17,16 +17,15 @@ use super::{
     sync::{Instant, Mutex},
 };
 
-/// How often in a row a thread that brings work takes what has come meanwhile, before it leaves the rest to consensus' own.
+/// The number of steps that a producer runs inline before it wakes the consensus thread.
 const TURNS_MAX: usize = 4;
 
-/// What does the work, a turn at a time.
+/// A state machine that processes queued work in steps.
 pub(crate) trait Driver {
-    /// What it is handed.
+    /// The type of the queued items.
     type Work;
 
-    /// Does all of `work`, which is empty then, and what is due by now. Says when the next turn is due if nothing comes
-    /// before.
+    /// Drains and processes `work`, and handles expired timers.
     fn take_turn(&mut self, work: &mut Vec<Self::Work>) -> After;
 }
 
@@ -38,32 +37,32 @@ impl<D: Driver + ?Sized> Driver for Box<D> {
     }
 }
 
-/// What comes after a turn.
+/// The result of a step.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum After {
-    /// The next one, when there is work or this time has come.
+    /// Run again when there is work, or at this deadline.
     Next(Option<Instant>),
-    /// Nothing: it was told to stop, or cannot go on.
+    /// The driver was asked to stop, or has failed.
     End,
 }
 
-/// See the module.
+/// An inbox together with the driver that processes it.
 pub(crate) struct ConsensusQueue<D: Driver> {
     inbox: Inbox<D::Work>,
     place: Mutex<Place<D>>,
 }
 
-/// Where the driver is between turns.
+/// The storage of the driver between steps.
 struct Place<D: Driver> {
-    /// `None` before its start, after its end and after a panic.
+    /// `None` before the start, after the end and after a panic.
     driver: Option<D>,
-    /// Empty; kept for its memory.
+    /// An empty buffer, kept to reuse its allocation.
     work: Vec<D::Work>,
 }
 
 impl<D: Driver> Place<D> {
     fn turn(&mut self, work: &mut Vec<D::Work>) -> After {
-        // Put back only if nothing panics.
+        // The driver is not put back after a panic.
         let mut driver = self.driver.take().expect("consensus has panicked in another thread");
         let after = driver.take_turn(work);
         self.driver = Some(driver);
@@ -72,17 +71,17 @@ impl<D: Driver> Place<D> {
 }
 
 impl<D: Driver> ConsensusQueue<D> {
-    /// An empty queue; for the limits see [`Inbox::new`].
+    /// Creates an empty queue. See [`Inbox::new`] for the limits.
     pub(crate) fn new(clients_max: Load, peers_max: Load) -> Self {
         let place = Place { driver: None, work: Vec::new() };
         Self { inbox: Inbox::new(clients_max, peers_max), place: Mutex::new(place) }
     }
 
-    /// Hands over work of a client or peer if there is room. May run consensus: not to be called with anything locked that
-    /// it publishes to.
+    /// Enqueues work from a client or a peer if there is capacity. This may run consensus inline, so the caller must
+    /// not hold a lock that consensus takes.
     ///
     /// # Errors
-    /// The work itself if its class is full or consensus has ended.
+    /// Returns the work if its class is full or consensus has stopped.
     pub(crate) fn offer(&self, class: Class, load: Load, work: D::Work) -> Result<(), D::Work> {
         if let Some(substitute) = self.inbox.offer(class, load, work)? {
             self.stand_in(substitute);
@@ -90,19 +89,19 @@ impl<D: Driver> ConsensusQueue<D> {
         Ok(())
     }
 
-    /// Hands over work of the node itself, and may run consensus, as [`ConsensusQueue::offer`].
+    /// Enqueues internal work, and may run consensus inline like [`ConsensusQueue::offer`].
     pub(crate) fn push_in_place(&self, work: D::Work) {
         if let Some(substitute) = self.inbox.push_in_place(work) {
             self.stand_in(substitute);
         }
     }
 
-    /// Hands over work of the node itself.
+    /// Enqueues internal work.
     pub(crate) fn push(&self, work: D::Work) {
         self.inbox.push(work);
     }
 
-    /// Hands over work of the node itself, with one wake-up.
+    /// Enqueues several internal items with a single wake-up.
     pub(crate) fn push_all(&self, work: impl IntoIterator<Item = D::Work>) {
         self.inbox.push_all(work);
     }
@@ -112,7 +111,7 @@ impl<D: Driver> ConsensusQueue<D> {
         self.inbox.push_lazily(work);
     }
 
-    /// Runs consensus until it is told to stop or cannot go on: the main function of its thread.
+    /// Runs consensus until it is asked to stop or fails. This is the body of the consensus thread.
     ///
     /// # Panics
     /// If consensus has panicked in another thread.
@@ -126,7 +125,7 @@ impl<D: Driver> ConsensusQueue<D> {
                 break;
             }
         }
-        // Dropping the rest tells the callers that still wait.
+        // Dropping the remaining work notifies its callers.
         self.inbox.close();
         while self.inbox.take(&mut work, None) == Taken::Open {
             work.clear();
@@ -135,9 +134,9 @@ impl<D: Driver> ConsensusQueue<D> {
         drop(driver);
     }
 
-    /// Runs consensus in place of its thread.
+    /// Runs consensus on the calling thread.
     fn stand_in(&self, substitute: Substitute<'_, D::Work>) {
-        // Declared before the lock, so that the thread is woken after its release.
+        // Declared before the lock guard, so that the consensus thread is woken after the unlock.
         let mut at_work = Some(substitute);
         let mut place = self.place.lock();
         let mut work = std::mem::take(&mut place.work);
@@ -147,7 +146,7 @@ impl<D: Driver> ConsensusQueue<D> {
             let after = place.turn(&mut work);
             at_work = match after {
                 After::Next(due) => substitute.leave(due).err(),
-                // The thread clears up.
+                // The consensus thread cleans up.
                 After::End => Some(substitute),
             };
             if matches!(after, After::End) {
@@ -160,7 +159,7 @@ impl<D: Driver> ConsensusQueue<D> {
 
 #[cfg(test)]
 impl<D: Driver> ConsensusQueue<D> {
-    /// Whether its thread sleeps.
+    /// Returns whether the consensus thread is asleep.
     pub(crate) fn is_asleep(&self) -> bool {
         self.inbox.is_asleep()
     }

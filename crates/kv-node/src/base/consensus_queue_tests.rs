@@ -1,4 +1,4 @@
-//! What becomes of consensus when a thread panics in its place. Schedules are in `tests/models/`.
+//! Tests a panic in a thread that runs consensus inline. Interleavings are tested in `kv-server/tests/models/`.
 
 use std::{sync::Arc, thread};
 
@@ -7,7 +7,7 @@ use crate::base::{
     inbox::{Class, Load},
 };
 
-/// Cannot stand any work.
+/// A driver that panics on any work.
 struct Fragile;
 
 impl Driver for Fragile {

@@ -1,39 +1,38 @@
-//! The queue in front of a thread: bounded, and emptied whole at every wake-up.
+//! [`Inbox`]: a bounded multi-producer, single-consumer queue that is drained completely on each wake-up.
 //!
-//! A channel hands over item by item and spins before it sleeps; with four nodes on two cores both show.
-//! This one is a list under a lock: the consumer takes the whole list with one lock, and a producer wakes
-//! it only if it sleeps.
+//! A channel delivers items one at a time and spins before it sleeps, and both are measurable with four nodes on two
+//! cores. An inbox is a list under a lock: the consumer takes the whole list at once, and producers only notify it if
+//! it is asleep.
 //!
-//! Two kinds of producers:
-//! * [`Inbox::offer`]: clients and peers. Each class has its own limit in items and bytes; beyond it the
-//!   item comes back, and the producer says "overloaded" or drops it.
-//! * [`Inbox::push`]: the node's own threads. Always taken, so that two threads never wait for each
-//!   other; how many can be under way is bounded by what consensus hands out (windows, unapplied bytes,
-//!   one notice per job).
+//! There are two kinds of producers:
+//! * Clients and peers use [`Inbox::offer`]. Each class has its own limit in items and bytes. Beyond it the item is
+//!   returned, and the producer reports overload or drops it.
+//! * The node's own threads use [`Inbox::push`]. It always succeeds, so two threads never wait for each other. The
+//!   number of such items is bounded by the work that consensus issues (windows, unapplied bytes, one completion per
+//!   job).
 //!
-//! A producer that finds the consumer asleep may take its place instead of waking it ([`Substitute`]): that is quicker where
-//! there is little to do.
+//! A producer that finds the consumer asleep may do the work itself ([`Substitute`]), which is faster under light load.
 //!
-//! Threads: any number of producers, one consumer. The lock is never held across anything that waits. A model checker draws
-//! schedules of what waits here (`tests/models/`), so this file names nothing else to wait with than `sync`.
+//! The lock is never held across a blocking call. This file is model-checked (`kv-server/tests/models/`), so it must
+//! take all blocking primitives from `sync`.
 
 use super::sync::{Condvar, Instant, Mutex, MutexGuard};
 
 /// The source of an offer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Class {
-    /// Clients' requests, of this node's or handed over by another.
+    /// Client requests, received directly or forwarded by another node.
     Client,
-    /// Messages of peers.
+    /// Peer messages.
     Peer,
 }
 
-/// What an offer weighs, or how much of a class may wait.
+/// The size of an offer, or the limit of a class.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(crate) struct Load {
-    /// Requests or messages.
+    /// The number of requests or messages.
     pub items: usize,
-    /// Their bytes.
+    /// Their total size.
     pub bytes: usize,
 }
 
@@ -53,12 +52,12 @@ impl Load {
     }
 }
 
-/// How a wait ended.
+/// The result of [`Inbox::take`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Taken {
-    /// There was something, or the time came.
+    /// Items were taken, or the deadline passed.
     Open,
-    /// Nothing is left and nothing more will come.
+    /// The inbox is closed and empty.
     Closed,
 }
 
@@ -77,19 +76,19 @@ struct State<T> {
     clients: Load,
     peers: Load,
     consumer: Consumer,
-    /// When there is something to do even if nothing comes.
+    /// The time at which the consumer must run even without new items.
     due: Option<Instant>,
-    /// When the sleeping consumer looks at that again.
+    /// The time at which the sleeping consumer next checks `due`.
     alarm: Option<Instant>,
     closed: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Consumer {
-    /// It is at work, or has been woken.
+    /// Running, or already notified.
     Awake,
     Asleep,
-    /// It sleeps, and a [`Substitute`] is at work.
+    /// Asleep while a [`Substitute`] does the work.
     Replaced,
 }
 
@@ -101,8 +100,7 @@ impl<T> State<T> {
 }
 
 impl<T> Inbox<T> {
-    /// An inbox that takes offers up to these limits. An offer that is larger than a limit is taken if
-    /// nothing else of its class waits.
+    /// Creates an inbox with a limit per class. An oversized offer is accepted if nothing else of its class is queued.
     pub(crate) const fn new(clients_max: Load, peers_max: Load) -> Self {
         Self {
             state: Mutex::new(State {
@@ -120,10 +118,10 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Hands an item over if there is room. If the consumer sleeps, the caller is to take its place.
+    /// Enqueues an item if there is capacity. Returns a [`Substitute`] if the consumer is asleep.
     ///
     /// # Errors
-    /// The item itself if its class is full or the inbox is closed.
+    /// Returns the item if its class is full or the inbox is closed.
     pub(crate) fn offer(
         &self,
         class: Class,
@@ -150,7 +148,7 @@ impl<T> Inbox<T> {
         Ok(self.replace(&mut state))
     }
 
-    /// Hands an item of the node itself over, as [`Inbox::offer`]. After [`Inbox::close`] it is dropped.
+    /// Like [`Inbox::push`], but returns a [`Substitute`] instead of waking the consumer.
     pub(crate) fn push_in_place(&self, item: T) -> Option<Substitute<'_, T>> {
         let mut state = self.state.lock();
         if state.closed {
@@ -168,13 +166,12 @@ impl<T> Inbox<T> {
         Some(Substitute { inbox: self, has_left: false })
     }
 
-    /// Hands an item of the node itself over. After [`Inbox::close`] it is dropped.
+    /// Enqueues an internal item regardless of the limits. After [`Inbox::close`] the item is dropped.
     pub(crate) fn push(&self, item: T) {
         self.push_all(std::iter::once(item));
     }
 
-    /// Hands over an item that the consumer needs only when it is at work anyway: it lies there until
-    /// something else comes, a second one included.
+    /// Enqueues an item that is not urgent. The consumer is only woken if another item is queued too.
     pub(crate) fn push_lazily(&self, item: T) {
         let mut state = self.state.lock();
         if state.closed {
@@ -187,7 +184,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Hands items of the node itself over, with one wake-up.
+    /// Enqueues several internal items with a single wake-up.
     pub(crate) fn push_all(&self, items: impl IntoIterator<Item = T>) {
         let mut state = self.state.lock();
         if state.closed {
@@ -200,7 +197,7 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Wakes the consumer if it sleeps, since there is something to do.
+    /// Wakes the consumer if it is asleep.
     fn wake(&self, mut state: MutexGuard<'_, State<T>>) {
         if state.consumer == Consumer::Asleep {
             state.consumer = Consumer::Awake;
@@ -209,20 +206,20 @@ impl<T> Inbox<T> {
         }
     }
 
-    /// Moves everything that waits into `into`, which is empty; if nothing does, sleeps until something
-    /// comes or `until` has come. A [`Substitute`] may change that time.
+    /// Moves all queued items into `into`, which must be empty. If there are none, blocks until an item arrives or
+    /// `until` passes. A [`Substitute`] may change that deadline.
     pub(crate) fn take(&self, into: &mut Vec<T>, until: Option<Instant>) -> Taken {
         let mut state = self.state.lock();
         if state.items.is_empty() && !state.closed {
             (state.consumer, state.due) = (Consumer::Asleep, until);
         }
         while state.consumer != Consumer::Awake {
-            // A substitute says when, or hands back.
+            // While a substitute runs there is no timeout: it sets a new deadline or wakes this thread.
             state.alarm = state.due.filter(|_| state.consumer == Consumer::Asleep);
             match state.alarm {
                 Some(due) if Instant::now() >= due => state.consumer = Consumer::Awake,
                 Some(due) => {
-                    // Seen by the clock.
+                    // The next iteration checks the clock.
                     let _late = self.ready.wait_until(&mut state, due);
                 }
                 None => self.ready.wait(&mut state),
@@ -235,21 +232,21 @@ impl<T> Inbox<T> {
         Taken::Open
     }
 
-    /// Takes no more; what waits is still taken by the consumer.
+    /// Rejects further items. The consumer still receives those that are queued.
     pub(crate) fn close(&self) {
         let mut state = self.state.lock();
         state.closed = true;
         self.wake(state);
     }
 
-    /// Whether the consumer sleeps.
+    /// Returns whether the consumer is asleep.
     #[cfg(test)]
     pub(crate) fn is_asleep(&self) -> bool {
         self.state.lock().consumer == Consumer::Asleep
     }
 }
 
-/// Takes from an inbox in the place of its consumer, which sleeps. Dropped, it wakes the consumer.
+/// The right to drain an inbox while its consumer is asleep. Dropping it wakes the consumer.
 #[derive(Debug)]
 pub(crate) struct Substitute<'a, T> {
     inbox: &'a Inbox<T>,
@@ -257,15 +254,15 @@ pub(crate) struct Substitute<'a, T> {
 }
 
 impl<T> Substitute<'_, T> {
-    /// Moves everything that waits into `into`, which is empty.
+    /// Moves all queued items into `into`, which must be empty.
     pub(crate) fn take(&self, into: &mut Vec<T>) {
         self.inbox.state.lock().take(into);
     }
 
-    /// Leaves the consumer asleep until something comes or `due` has come.
+    /// Gives up the right, and leaves the consumer asleep until an item arrives or `due` passes.
     ///
     /// # Errors
-    /// Itself, if something waits.
+    /// Returns `self` if items are queued or the inbox is closed.
     pub(crate) fn leave(mut self, due: Option<Instant>) -> Result<(), Self> {
         let mut state = self.inbox.state.lock();
         if !state.items.is_empty() || state.closed {

@@ -1,4 +1,4 @@
-//! The queue in front of a thread.
+//! Tests of the limits and wake-ups of an inbox.
 use std::{
     sync::Arc,
     time::{Duration, Instant},

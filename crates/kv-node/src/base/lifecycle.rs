@@ -1,4 +1,4 @@
-//! How a node ends: on request, or because it cannot continue.
+//! [`Lifecycle`]: the shutdown of a node, on request or after a failure.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,45 +8,38 @@ use tokio::sync::watch;
 
 const LOG_TARGET: &str = "kv_server::server::failure";
 
-/// Why a node stopped by itself. One line; the program's exit code is 3.
+/// The reason why a node stopped by itself. It is displayed on one line, and `kv-server` exits with code 3.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ServerFailure {
-    /// Disk, storage or consensus.
+    /// The disk, the storage engine or consensus failed.
     #[error(transparent)]
     Replica(#[from] ReplicaFailure),
-    /// [`StopHandle::kill`](crate::StopHandle::kill).
+    /// The node was stopped with `StopHandle::kill`.
     #[error("the node was killed")]
     Killed,
-    /// A bug: one of the node's threads ended by a panic. Its message was printed where it happened.
+    /// A thread of the node panicked, which is a bug. The panic message has already been printed.
     #[error("thread {name} panicked: this is a bug; the node stopped to keep its data safe")]
     Thread {
-        /// Which.
+        /// The name of the thread.
         name: &'static str,
     },
 }
 
 impl ServerFailure {
-    /// Whether a restart repairs the node: a file is damaged, which the next start sets aside.
+    /// Returns whether a restart repairs the node: a file is damaged, and the next start sets it aside.
     ///
-    /// An embedding program that wants that does as `kv-server run` does, which gives up if it happens too often:
-    ///
-    /// ```no_run
-    /// # fn run(config: &kv_server::config::ServerConfig) -> Result<(), Box<dyn std::error::Error>> {
-    /// use kv_server::Server;
-    /// while Server::start(config)?.wait().is_err_and(|failure| failure.is_mended_by_restart()) {}
-    /// # Ok(())
-    /// # }
-    /// ```
+    /// A program that embeds a node can start it again while this returns `true`. `kv-server run` does so, and gives up
+    /// after repeated failures.
     #[must_use]
     pub const fn is_mended_by_restart(&self) -> bool {
         matches!(self, Self::Replica(ReplicaFailure::Damaged { .. }))
     }
 }
 
-/// The life of a node, as its threads, tasks and owner see it.
+/// The shutdown state that the threads, the tasks and the owner of a node share.
 #[derive(Debug)]
 pub struct Lifecycle {
-    /// `true` once the network shall wind down.
+    /// `true` once connections must drain.
     stopping: watch::Sender<bool>,
     state: Mutex<State>,
     changed: Condvar,
@@ -60,20 +53,20 @@ struct State {
 }
 
 impl Lifecycle {
-    /// Running.
+    /// Creates the lifecycle of a running node.
     pub(crate) fn new() -> Arc<Self> {
         let (stopping, _receiver) = watch::channel(false);
         let state = Mutex::new(State::default());
         Arc::new(Self { stopping, state, changed: Condvar::new() })
     }
 
-    /// Asks for the end.
+    /// Requests a shutdown.
     pub fn stop(&self) {
         self.state.lock().stop = true;
         self.changed.notify_all();
     }
 
-    /// The node cannot continue. Only the first reason counts.
+    /// Reports a fatal failure. Only the first one is kept.
     pub fn fail(&self, failure: ServerFailure) {
         let mut state = self.state.lock();
         if state.failure.is_none() {
@@ -84,12 +77,12 @@ impl Lifecycle {
         self.changed.notify_all();
     }
 
-    /// Why the node failed, if it did.
+    /// Returns the first failure, if there was one.
     pub fn failure(&self) -> Option<ServerFailure> {
         self.state.lock().failure.clone()
     }
 
-    /// Waits until the node is asked to stop or fails.
+    /// Blocks until a shutdown is requested or the node fails.
     pub fn wait_for_end(&self) {
         let mut state = self.state.lock();
         while !state.stop && state.failure.is_none() {
@@ -97,7 +90,7 @@ impl Lifecycle {
         }
     }
 
-    /// Waits for so long; `true` as soon as the node is asked to stop or fails.
+    /// Like [`wait_for_end`](Self::wait_for_end), but returns `false` after `timeout`.
     pub(crate) fn has_ended_within(&self, patience: Duration) -> bool {
         let deadline = std::time::Instant::now() + patience;
         let mut state = self.state.lock();
@@ -109,33 +102,33 @@ impl Lifecycle {
         true
     }
 
-    /// Whether the node was asked to stop, or has to.
+    /// Returns whether a shutdown was requested or the node has failed.
     pub(crate) fn is_stopping(&self) -> bool {
         let state = self.state.lock();
         state.stop || state.failure.is_some()
     }
 
-    /// Tells the network to wind down.
+    /// Signals connections to drain.
     pub(crate) fn wind_down(&self) {
         self.stopping.send_replace(true);
     }
 
-    /// Whether the network winds down.
+    /// Returns whether connections are draining.
     pub(crate) fn is_winding_down(&self) -> bool {
         *self.stopping.borrow()
     }
 
-    /// Done once the network shall wind down.
+    /// Completes when connections must drain.
     pub(crate) async fn winding_down(&self) {
         let mut stopping = self.stopping.subscribe();
-        // An error would mean that the sender is gone, and `self` holds it.
+        // `self` holds the sender, so this cannot fail.
         drop(stopping.wait_for(|stopping| *stopping).await);
     }
 
-    /// Spawns a thread whose end is counted and whose panic is a failure.
+    /// Spawns a thread that [`join`](Self::join) waits for. If it panics, the node fails.
     ///
     /// # Errors
-    /// The operating system's.
+    /// The operating system cannot create the thread.
     pub(crate) fn spawn(
         self: &Arc<Self>,
         name: &'static str,
@@ -150,7 +143,7 @@ impl Lifecycle {
         spawned.map(drop)
     }
 
-    /// Waits until every spawned thread has ended; `false` if some did not in time.
+    /// Waits until all spawned threads have exited. Returns `false` on timeout.
     pub(crate) fn join(&self, patience: Duration) -> bool {
         let deadline = std::time::Instant::now() + patience;
         let mut state = self.state.lock();
@@ -163,7 +156,7 @@ impl Lifecycle {
     }
 }
 
-/// Counts a thread out, however it ends; also when it could not be spawned.
+/// Decrements the thread count when a thread returns, panics or fails to spawn.
 struct Guard {
     lifecycle: Arc<Lifecycle>,
     name: &'static str,

@@ -10,11 +10,11 @@ use raft_rpc::Hello;
 use super::{clock::Clock, lifecycle::Lifecycle};
 use crate::config::operations::LiveOperations;
 
-/// The facts about this node that every layer may use.
+/// The identity, settings and clock of this node, available to every layer.
 #[derive(Debug)]
 pub(crate) struct LocalNode {
     pub(crate) id: NodeId,
-    /// Its handshake, without the purpose and the feature levels.
+    /// The handshake, without the purpose and the feature levels.
     pub(crate) hello: Hello,
     pub(crate) limits: Limits,
     /// The settings that can be reloaded.
@@ -24,9 +24,9 @@ pub(crate) struct LocalNode {
     pub(crate) election_timeout: Duration,
     /// The newest feature level that this release applies.
     pub(crate) newest_level: Level,
-    /// Whether it started with an empty directory and did not join an existing cluster.
+    /// Whether the node started with an empty directory and did not join an existing cluster.
     pub(crate) may_bootstrap: bool,
-    /// The last index of its log at startup.
+    /// The last log index at startup.
     pub(crate) log_end: LogIndex,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,

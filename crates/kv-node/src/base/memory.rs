@@ -88,8 +88,8 @@ impl MemoryBudget {
         }
     }
 
-    /// Waits for the right to wait for memory while holding some. Only one response at a time has it, which rules out a
-    /// deadlock between responses that grow.
+    /// Acquires the right to wait for more memory while holding some. Only one response has it at a time, which
+    /// prevents a deadlock between growing responses.
     pub async fn large_response(&self) -> MutexGuard<'_, ()> {
         self.large_response.lock().await
     }

@@ -1,23 +1,23 @@
-//! What the process uses, as Linux tells it in `/proc`; nothing elsewhere.
+//! Resource usage of the process, read from `/proc`. Only available on Linux.
 
 use std::fs;
 
 use rustix::process::{Resource, getrlimit};
 
-/// Under the names that all programs use for it.
+/// The values of the standard Prometheus process metrics.
 #[derive(Clone, Copy, PartialEq, Debug, Default)]
 pub(crate) struct Process {
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     pub(crate) started_at: f64,
     pub(crate) cpu_seconds: f64,
     pub(crate) resident_bytes: u64,
     pub(crate) open_files: u64,
-    /// How many may be; `None` if there is no limit.
+    /// The limit on open files, if there is one.
     pub(crate) files_max: Option<u64>,
 }
 
 impl Process {
-    /// Now.
+    /// Samples the current usage.
     pub(crate) fn now() -> Option<Self> {
         let stat = fs::read_to_string("/proc/self/stat").ok()?;
         let machine = fs::read_to_string("/proc/stat").ok()?;
@@ -30,7 +30,7 @@ impl Process {
 }
 
 fn parse(stat: &str, machine: &str, ticks_a_second: u64, page: u64) -> Option<Process> {
-    // The name, in parentheses, may hold anything. See proc_pid_stat(5), which counts from 1; after it comes field 3.
+    // The parenthesized name may contain any character. It is followed by field 3, as numbered in proc_pid_stat(5).
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use kv_state::HistoryPin;
 use raft_rpc::{Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest};
 
-/// A read of either kind.
+/// A read of the applied state.
 #[derive(Clone, Debug)]
 pub(crate) enum ReadRequest {
-    /// Of operations that only read.
+    /// A read-only transaction.
     Transaction(Arc<OrderedTransaction>, Consistency),
     /// One key.
     Get(GetRequest),
@@ -18,7 +18,7 @@ pub(crate) enum ReadRequest {
     Members,
     /// Users and roles.
     Access,
-    /// The same with password hashes.
+    /// Users and roles, including password hashes.
     AccessBackup,
     /// Watch events, and the history that is pinned for them.
     Changes(WatchRequest, Option<HistoryPin>),

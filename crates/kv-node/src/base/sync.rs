@@ -1,4 +1,4 @@
-//! What inboxes wait with, and the clock that wakes them. The model checker's stand in their place in `tests/models/`.
+//! The locks and the clock of the inboxes. `kv-server/tests/models/` replaces them with those of a model checker.
 
 pub(crate) use std::time::Instant;
 

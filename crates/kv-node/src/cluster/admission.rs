@@ -7,9 +7,8 @@ use raft_rpc::{Hello, Levels, Refusal, Refused};
 
 use super::ClusterHandle;
 
-/// Whether `node` may take part: it was not removed, it can apply what the log may hold, and its storage is the one
-/// that the membership names, or else the one pinned. The first time this writes and syncs a small file, so it runs where
-/// blocking is allowed.
+/// Checks that `node` may participate: it was not removed, it supports the feature level, and its storage id matches
+/// the membership or else the pinned id. Pinning an id syncs a small file, so it runs on a blocking thread.
 ///
 /// # Errors
 /// The pin cannot be stored.
@@ -49,12 +48,12 @@ pub(crate) async fn check_peer(
     }
 }
 
-/// Whether `node`, which says `theirs`, can apply what the log may hold where `in_force` is the level.
+/// Checks that the handshake of `node` supports the feature level `in_force`.
 fn check_level(node: NodeId, theirs: &Hello, in_force: Level) -> Result<(), Refused> {
     if theirs.levels.unwrap_or(Levels::UNNAMED).highest >= in_force.get() {
         return Ok(());
     }
-    // Release 0.1.0 shows its users the versions; later ones the advice.
+    // Release 0.1.0 displays the versions; later releases display the advice.
     let (found, supported) = (theirs.versions.highest, in_force.protocol_version());
     Err(Refused {
         refusal: Refusal::Version { found: found.into(), supported: supported.into() },

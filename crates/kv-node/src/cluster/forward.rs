@@ -1,14 +1,14 @@
-//! Writes at a follower: forwarded to the leader in one hop, batched, over a `Forward` connection.
+//! Forwards writes from a follower to the leader, in batches and in one hop, over a `Forward` connection.
 //!
-//! One task per peer with a bounded queue in front. It dials when there is something to hand over and keeps
-//! the connection as long as it stands; everything that waits goes in as few calls as the frame limit allows.
-//! Lease renewals have their own queue and connection, so that stalled writes cannot delay them.
+//! Each peer has a task with a bounded queue. The task connects on demand, keeps the connection open, and sends
+//! everything that is queued in as few calls as the frame limit allows. Lease renewals have their own queue and
+//! connection, so that stalled writes cannot delay them.
 //!
-//! What a caller is told:
-//! * nothing was sent (no connection, queue full): the write had no effect, and may be tried elsewhere;
-//! * sent, and the connection broke, another node leads now, or nothing came in time: the outcome is
-//!   unknown. A leader that was replaced may be frozen and never answer;
-//! * else the leader's own answer.
+//! The caller gets one of three results:
+//! * The write was not sent (no connection, or a full queue). It had no effect, and can be retried elsewhere.
+//! * The write was sent, but the connection broke, the leader changed or the call timed out. Its outcome is unknown. A
+//!   deposed leader may be frozen and never respond.
+//! * The leader's response.
 
 use std::{
     sync::Arc,
@@ -31,24 +31,24 @@ use crate::{cluster::ClusterHandle, handle::pending::Slot};
 
 const LOG_TARGET: &str = "kv_server::server::forward";
 
-/// Calls whose writes wait for one peer; beyond it they are answered "overloaded".
+/// The number of calls that may be queued for one peer. Further ones are rejected as overloaded.
 const QUEUE_CALLS: usize = 1_024;
-/// Calls to one peer without an answer.
+/// The maximum number of calls in flight to one peer.
 const IN_FLIGHT_MAX: usize = 64;
-/// How long the leader's answer may take beyond the caller's own time.
+/// The time that the leader's response may take beyond the caller's deadline.
 const GRACE: Duration = Duration::from_millis(100);
 
-/// What only the leader can do.
+/// A request that only the leader can serve.
 #[derive(Debug)]
 pub(crate) enum Forwarded {
     /// A write.
     Write {
         /// The command.
         command: Bytes,
-        /// Answer with what was there before.
+        /// Whether the response includes the previous value.
         return_previous: bool,
     },
-    /// A change of the cluster itself.
+    /// An administrative request.
     Admin(AdminRequest),
 }
 
@@ -61,15 +61,15 @@ impl Forwarded {
 /// A request on its way to the leader.
 #[derive(Debug)]
 pub(crate) struct ForwardJob {
-    /// What is asked.
+    /// The request.
     pub what: Forwarded,
-    /// When its caller gives up.
+    /// The caller's deadline.
     pub deadline: Instant,
-    /// Where the answer goes.
+    /// The destination of the response.
     pub slot: Slot,
 }
 
-/// Hands writes to one peer.
+/// A handle that forwards requests to one peer.
 #[derive(Clone, Debug)]
 pub(crate) struct Forwarder {
     writes: mpsc::Sender<Vec<ForwardJob>>,
@@ -80,7 +80,7 @@ impl Forwarder {
     /// Queues the writes of one call.
     ///
     /// # Errors
-    /// The writes themselves if the queue is full or the node stops.
+    /// Returns the jobs if the queue is full or the node is stopping.
     pub(crate) fn send(&self, jobs: Vec<ForwardJob>) -> Result<(), Vec<ForwardJob>> {
         let is_renewal =
             |job: &ForwardJob| matches!(job.what, Forwarded::Admin(AdminRequest::KeepAlive { .. }));
@@ -106,7 +106,7 @@ struct Lane {
 }
 
 impl ForwardTask {
-    /// A forwarder to `peer`, wherever it is when there is something to hand over, and its task.
+    /// Creates a forwarder to `peer`, and its task. The address is looked up for each new connection.
     pub(crate) fn new(
         cluster: Arc<ClusterHandle>,
         peer: NodeId,
@@ -116,7 +116,7 @@ impl ForwardTask {
         let (writes, write_queue) = mpsc::channel(QUEUE_CALLS);
         let (renewals, renewal_queue) = mpsc::channel(QUEUE_CALLS);
         let batch_bytes_max = max_frame_bytes / 2;
-        // The responses are those of clients, and as large.
+        // The responses can be as large as those on the client port.
         let max_frame_bytes = max_frame_bytes.max(CLIENT_FRAME_BYTES);
         let lane = |queue| Lane {
             cluster: Arc::clone(&cluster),
@@ -130,7 +130,7 @@ impl ForwardTask {
         (Forwarder { writes, renewals }, task)
     }
 
-    /// Runs until every [`Forwarder`] is gone.
+    /// Runs until every [`Forwarder`] is dropped.
     pub(crate) async fn run(self) {
         tokio::join!(self.writes.run(), self.renewals.run());
     }
@@ -170,7 +170,7 @@ impl Lane {
         None
     }
 
-    /// Waits for work and takes all of it.
+    /// Waits for jobs and takes all that are queued. Returns `false` if the queue is closed.
     async fn take(&mut self, jobs: &mut Vec<ForwardJob>) -> bool {
         if !jobs.is_empty() {
             return true;
@@ -181,8 +181,8 @@ impl Lane {
         count > 0
     }
 
-    /// Hands over what comes until the connection ends, or the peer leads no more while writes wait for it. The link to
-    /// the peer notices first that nothing arrives any more; a connection of the same time is as dead then.
+    /// Forwards jobs until the connection ends, or the peer loses leadership with calls in flight. The Raft link
+    /// detects a dead peer first, so a break of that link ends this connection too.
     async fn session(&mut self, connection: Connection<ForwardClient>, jobs: &mut Vec<ForwardJob>) {
         let Connection { client, mut dispatch, .. } = connection;
         let Some(mut link) = self.cluster.current().peer(self.peer).map(|it| it.link.watch())
@@ -219,23 +219,23 @@ impl Lane {
                 }
             }
         }
-        // The dispatch is gone: every call under way ends now, with the reason.
+        // Without the dispatch task, every call in flight fails immediately.
         drop(client);
         drop(dispatch);
         while under_way.next().await.is_some() {}
     }
 }
 
-/// Takes as many writes off the front as fit `bytes_max`, at least one; or one request of another kind.
+/// Removes the next batch: as many writes as fit in `bytes_max` but at least one, or a single administrative request.
 fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<ForwardJob>> {
-    /// Length, time left and mark of one command.
+    /// The length, timeout and flag of one command.
     const FIXED_BYTES: usize = 16;
     let mut bytes = 0_usize;
     let fitting = jobs.iter().take_while(|job| {
         let first = bytes == 0;
         let length = match &job.what {
             Forwarded::Write { command, .. } => command.len() + FIXED_BYTES,
-            // Travels alone.
+            // Always sent alone.
             Forwarded::Admin(_) => bytes_max + 1,
         };
         bytes = bytes.saturating_add(length);
@@ -302,7 +302,7 @@ fn fill(
         Ok(answers) => {
             unknown(format!("node {peer} gave {} answers to {} writes", answers.len(), slots.len()))
         }
-        // Not sent: the leader does not know the message, or it does not fit a frame.
+        // Not sent: the leader does not support the message, or it exceeds the frame limit.
         Err(RpcError::Send(error)) => match error.downcast_ref() {
             Some(FrameError::TooNew { since, .. }) => leader_too_old(cluster, peer, *since),
             Some(_) | None => WireError::BadInput {
@@ -320,7 +320,7 @@ fn fill(
     }
 }
 
-/// The answer to a request that came with protocol version `since`, which `leader` does not speak.
+/// Returns the error for a request that needs protocol version `since`, which `leader` does not support.
 fn leader_too_old(cluster: &ClusterHandle, leader: NodeId, since: u16) -> WireError {
     let known = cluster.current();
     let release = known.peer(leader).map(|peer| peer.link.status().release).unwrap_or_default();

@@ -1,4 +1,4 @@
-//! The node's side of its links to the others: its part of the handshake, and what it does about refusals.
+//! The callbacks of outgoing links: this node's part of the handshake, and its reaction to refusals.
 
 use std::sync::Arc;
 
@@ -14,7 +14,7 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::link_owner";
 
-/// The node's side of its links.
+/// This node's implementation of [`LinkOwner`].
 pub(crate) struct Owner {
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) pins: PeerPins,
@@ -33,7 +33,7 @@ impl LinkOwner for Owner {
                 let address = cluster.address(self.cluster.local.id);
                 address.is_some() && address != said.address
             };
-            // An error would mean that the sender is gone, and `self` holds it.
+            // `self` holds the sender, so this cannot fail.
             drop(cluster.wait_for(moved).await);
         })
     }
@@ -57,10 +57,10 @@ impl LinkOwner for Owner {
         self.cluster.consensus.queue.push(Work::Input(ConsensusInput::PeerUnreachable(peer)));
     }
 
-    /// A refusal because this node was removed counts like the message that says so.
+    /// Treats a refusal because this node was removed like a `Removed` message.
     ///
-    /// A refusal because of its storage stops the node, unless the cluster has recorded that storage: its disk was wiped.
-    /// Several such nodes could otherwise form a cluster of their own without the data.
+    /// A storage mismatch means that this node's disk was wiped. It stops the node unless the membership records a
+    /// storage id for it, because several such nodes could otherwise form a cluster without the data.
     fn refused(&self, peer: NodeId, refusal: Refusal) {
         let node = self.cluster.local.node();
         let cluster = self.cluster.current();

@@ -1,15 +1,15 @@
-//! The other nodes: who belongs to the cluster, as the log says, and the connections to them.
+//! The members of the cluster according to the log, and the connections to them.
 //!
-//! Only the consensus thread changes any of this ([`PeerKeeper`]): it learns of every membership, and of
-//! every node that dials this one, in order. All others read the [`Cluster`] that it has published last.
+//! Only consensus modifies this state, through [`PeerKeeper`]: it sees every membership and every incoming peer
+//! connection in order. Everything else reads the last published [`Cluster`].
 //!
-//! Invariants
-//! 1. There is a link to every node of the membership in force, and of the last committed one: what is not
-//!    committed may be taken back.
-//! 2. There is a link to every node that is connected to this one, at the address it names. So a node that has
-//!    just joined, or has missed changes, can answer a leader that its log does not name yet.
-//!    Of nodes that are not members, only a few are dialled: anybody could name any address.
-//! 3. A node that a committed membership has removed has none, and is told so when it dials.
+//! # Invariants
+//! 1. There is a link to every node of the current membership and of the last committed one, since an uncommitted
+//!    membership may be rolled back.
+//! 2. There is a link to every node that is connected to this one, at the address that it advertises. A node that has
+//!    just joined or has missed changes can thus respond to a leader that is not in its log yet. Only a few non-members
+//!    are dialled, because they can advertise any address.
+//! 3. There is no link to a node whose removal is committed. Its connections are refused with that reason.
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -27,35 +27,35 @@ use crate::{
     },
 };
 
-/// The most nodes that this one dials only because they have connected to it.
+/// The maximum number of non-members that are dialled because they have connected to this node.
 const STRANGERS_MAX: usize = 8;
 
-/// The cluster as this node knows it now.
+/// A snapshot of this node's view of the cluster.
 #[derive(Clone, Debug)]
 pub(crate) struct Cluster {
     in_force: Arc<Membership>,
     committed: Arc<Membership>,
     committed_at: LogIndex,
-    /// By id.
+    /// Sorted by id.
     peers: Vec<Peer>,
 }
 
-/// Another node and the way to it.
+/// Another node and the connections to it.
 #[derive(Clone, Debug)]
 pub(crate) struct Peer {
     pub(crate) id: NodeId,
-    /// Where it may be, the best first.
+    /// The candidate addresses, in order of preference.
     pub(crate) addresses: Vec<String>,
-    /// For consensus.
+    /// Carries Raft messages.
     pub(crate) link: Link,
-    /// For clients' writes while it leads.
+    /// Carries client writes while the peer is the leader.
     pub(crate) forwarder: Forwarder,
-    /// For diagnostics.
+    /// Carries diagnostic requests.
     pub(super) dialer: Arc<Dialer>,
 }
 
 impl Cluster {
-    /// Nothing is known yet.
+    /// Creates a view without members.
     pub(crate) fn unknown() -> Self {
         let nobody = Arc::new(Membership::unknown());
         let committed = Arc::clone(&nobody);
@@ -71,22 +71,22 @@ impl Cluster {
         self.peers.get(at)
     }
 
-    /// The membership in force.
+    /// Returns the current membership, which may be uncommitted.
     pub(crate) const fn membership(&self) -> &Arc<Membership> {
         &self.in_force
     }
 
-    /// Whether the membership in force is committed, and no change of it is under way.
+    /// Returns whether the current membership is committed and not joint.
     pub(crate) fn is_settled(&self) -> bool {
         Arc::ptr_eq(&self.in_force, &self.committed) && !self.in_force.is_joint()
     }
 
-    /// Where peers reach `id`.
+    /// Returns the peer address of `id`.
     pub(crate) fn address(&self, id: NodeId) -> Option<String> {
         self.in_force.nodes().get(&id).map(|info| info.peer_addr.clone())
     }
 
-    /// Whether `id` was removed for good, so that its messages are refused.
+    /// Returns a refusal if the removal of `id` is committed.
     pub(crate) fn check_removed(&self, id: NodeId) -> Result<(), Refusal> {
         if self.committed.is_removed(id) {
             return Err(Refusal::Removed { node: id.get(), at: self.committed_at.0 });
@@ -94,7 +94,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The programs of those that this node is connected to.
+    /// Returns the release and feature levels of each connected peer.
     pub(crate) fn programs(&self) -> BTreeMap<NodeId, PeerProgram> {
         let program = |peer: &Peer| {
             let LinkStatus { connected: true, release, levels, .. } = peer.link.status() else {
@@ -105,7 +105,7 @@ impl Cluster {
         self.peers.iter().filter_map(program).collect()
     }
 
-    /// The storage that the log names for `id`.
+    /// Returns the storage id that the log records for `id`.
     pub(crate) fn storage_id(&self, id: NodeId) -> Option<u128> {
         let known = [&self.in_force, &self.committed];
         known.into_iter().find_map(|membership| membership.nodes().get(&id)?.storage_id)
@@ -120,12 +120,12 @@ pub(crate) struct PeerKeeper {
     runtime: Handle,
     frame_bytes: usize,
     cluster: Arc<Cluster>,
-    /// Who is connected to this node: by how many connections, and where it says it is.
+    /// The number of incoming connections from each node, and its advertised address.
     callers: BTreeMap<NodeId, (usize, Option<String>)>,
 }
 
 impl PeerKeeper {
-    /// `runtime` runs the tasks of links and forwarders; frames hold `frame_bytes`.
+    /// Creates a keeper that spawns links and forwarders on `runtime`, with a frame limit of `frame_bytes`.
     pub(crate) fn new(
         handle: Arc<ClusterHandle>,
         connector: Arc<dyn Connector>,
@@ -138,12 +138,12 @@ impl PeerKeeper {
         Self { handle, connector, owner, runtime, frame_bytes, cluster, callers }
     }
 
-    /// What was published last.
+    /// Returns the last published view.
     pub(crate) const fn cluster(&self) -> &Arc<Cluster> {
         &self.cluster
     }
 
-    /// Another membership is in force, or is committed.
+    /// Handles a membership that has taken effect or has been committed.
     pub(crate) fn follow(&mut self, news: &InForce) {
         let mut next = Cluster::clone(&self.cluster);
         next.in_force = Arc::clone(&news.membership);
@@ -153,7 +153,7 @@ impl PeerKeeper {
         self.publish(next);
     }
 
-    /// `id` has connected to this node, and says that it is at `address`.
+    /// Records an incoming connection from `id`, which advertises `address`.
     pub(crate) fn connected(&mut self, id: NodeId, address: Option<String>) {
         self.handle.telemetry.addresses.mark_reached();
         let (count, place) = self.callers.entry(id).or_default();
@@ -164,7 +164,7 @@ impl PeerKeeper {
         self.publish(Cluster::clone(&self.cluster));
     }
 
-    /// A connection of `id` to this node has ended. `true` if it was the last.
+    /// Records the end of an incoming connection from `id`. Returns whether it was the last one.
     pub(crate) fn disconnected(&mut self, id: NodeId) -> bool {
         let Some((count, _address)) = self.callers.get_mut(&id) else { return false };
         *count -= 1;
@@ -176,7 +176,7 @@ impl PeerKeeper {
         true
     }
 
-    /// Publishes `next` with the links that belong to it. Those that are there already stay as they are.
+    /// Publishes `next` with the links that it needs, reusing existing ones.
     fn publish(&mut self, mut next: Cluster) {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let members = [&next.in_force, &next.committed].into_iter().flat_map(|it| it.nodes());
@@ -219,7 +219,7 @@ impl PeerKeeper {
         drop(known);
         self.cluster = Arc::new(next);
         self.handle.current.send_replace(Arc::clone(&self.cluster));
-        // By now they know where this node is, which they say when they connect.
+        // Spawned after publishing, because their handshakes advertise this node's address from the new view.
         for (link, forwarder) in tasks {
             drop(self.runtime.spawn(link.run()));
             drop(self.runtime.spawn(forwarder.run()));

@@ -1,10 +1,10 @@
-//! [`NodeTls`]: the node's certificate, on connections that it takes and on those that it makes.
+//! [`NodeTls`]: TLS for incoming and outgoing connections.
 //!
-//! A cluster changes to TLS while it runs, node by node: both ports take both kinds, and a peer that does not answer TLS is
-//! dialled again without it. Once it has answered with TLS, it is never again dialled without: whoever answers in its place
-//! could otherwise ask for plain text.
+//! A running cluster migrates to TLS node by node: both ports accept TLS and plaintext, and a peer that does not speak
+//! TLS is redialled without it. Once a peer has used TLS there is no fallback, which prevents a downgrade by an
+//! impostor.
 //!
-//! The files are read again every few seconds. New connections use the new ones; if these cannot be used, the old ones stay.
+//! The files are polled every few seconds. New connections use the new files, unless those are invalid.
 
 use std::{
     collections::BTreeSet,
@@ -31,16 +31,16 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::tls";
 
-/// How often the files are looked at.
+/// The interval at which the files are checked for changes.
 const REREAD: Duration = Duration::from_secs(10);
-/// How long the other side may take to agree on keys.
+/// The timeout of a TLS handshake.
 const HANDSHAKE: Duration = Duration::from_secs(5);
 
-/// See the module.
+/// The certificate, key and CA of a node, reloaded when their files change.
 #[derive(Debug)]
 pub struct NodeTls {
     files: TlsConfig,
-    /// What is required.
+    /// The source of the TLS requirements, which can be reloaded.
     operations: LiveOperations,
     now: ArcSwap<Loaded>,
 }
@@ -49,7 +49,7 @@ pub struct NodeTls {
 struct Loaded {
     server: TlsServer,
     dialler: TlsConnector,
-    /// When the files were changed last.
+    /// The modification times of the files.
     changed: [Option<SystemTime>; 3],
 }
 
@@ -68,10 +68,10 @@ fn changed(files: &TlsConfig) -> [Option<SystemTime>; 3] {
 }
 
 impl NodeTls {
-    /// Reads the files of `node`.
+    /// Loads the TLS files of `node`.
     ///
     /// # Errors
-    /// What is wrong with them.
+    /// A file is unreadable or invalid, or the certificate was not issued to `node`.
     pub fn new(
         files: TlsConfig,
         operations: LiveOperations,
@@ -88,34 +88,37 @@ impl NodeTls {
         Ok(Arc::new(Self { files, operations, now: ArcSwap::from_pointee(loaded) }))
     }
 
-    /// Whether connections without TLS are refused.
+    /// Returns whether this node's settings refuse connections without TLS.
     pub(crate) fn is_required(&self) -> bool {
         self.operations.load().tls.as_ref().is_some_and(|tls| tls.required)
     }
 
-    /// Whether clients need a certificate.
+    /// Returns whether clients must present a certificate.
     pub fn wants_client_cert(&self) -> bool {
         self.operations.load().tls.as_ref().is_some_and(|tls| tls.client_cert)
     }
 
-    /// When the certificate expires, in seconds since 1970.
+    /// Returns the expiry of the certificate, in seconds since the Unix epoch.
     pub(crate) fn expires_at(&self) -> Option<u64> {
         self.now.load().server.expires_at
     }
 
-    /// Whether a connection begins like this.
+    /// Returns whether the first bytes of a connection start a TLS handshake.
     pub const fn begins(first: [u8; 4]) -> bool {
         matches!(first, [0x16, 3, ..])
     }
 
-    /// Speaks TLS with whoever has dialled.
+    /// Performs the server side of the handshake. Returns the stream, and the holder of the client's certificate.
+    ///
+    /// # Errors
+    /// The handshake failed or timed out.
     pub async fn accept(&self, io: Io, port: Port) -> io::Result<(Io, Option<Holder>)> {
         let server = self.now.load().server.clone();
         let late = |_late| io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake in time");
         timeout(HANDSHAKE, server.accept(io, port)).await.map_err(late)?
     }
 
-    /// Reads the files again when they change, until the node winds down.
+    /// Reloads the files when they change, until the node shuts down.
     pub(crate) async fn follow_files(self: Arc<Self>, lifecycle: Arc<Lifecycle>) {
         loop {
             tokio::select! {
@@ -124,7 +127,7 @@ impl NodeTls {
                 () = tokio::time::sleep(REREAD) => {}
             }
             let this = Arc::clone(&self);
-            // It ends with the runtime.
+            // This only fails if the task panics or the runtime shuts down.
             drop(tokio::task::spawn_blocking(move || this.reread()).await);
         }
     }
@@ -146,14 +149,14 @@ impl NodeTls {
     }
 }
 
-/// Dials other nodes: with TLS if they speak it.
+/// A connector that uses TLS with the peers that support it.
 #[derive(Clone, Debug)]
 pub(crate) struct PeerConnector {
     pub(crate) tls: Arc<NodeTls>,
     pub(crate) connector: Arc<dyn Connector>,
-    /// Whether the whole cluster needs TLS.
+    /// The source of the cluster-wide TLS requirement.
     pub(crate) access: LiveAccess,
-    /// Those that have answered with TLS.
+    /// The peers that have completed a TLS handshake.
     pub(crate) secured: Arc<Mutex<BTreeSet<NodeId>>>,
 }
 
@@ -180,7 +183,7 @@ impl Connector for PeerConnector {
                 Err(error) => error,
             };
             let was_secured = expected.is_none_or(|node| secured.lock().contains(&node));
-            // A node without TLS closes the connection without a word.
+            // A node without TLS closes the connection without responding.
             let is_silent = matches!(
                 error.kind(),
                 io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset

@@ -1,68 +1,69 @@
-//! How a node is watched.
+//! Operational settings: front ends, TLS, logging, auditing and quotas.
 
 use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use arc_swap::ArcSwap;
 use kv_state::level::Level;
 
-/// The settings of a running node, some of which may change.
+/// The settings of a running node, some of which can be reloaded.
 pub type LiveOperations = Arc<ArcSwap<OperationsConfig>>;
 
-/// What a node is told besides its [`ServerConfig`](super::ServerConfig), whose fields programs name one by one.
+/// The settings beyond [`ServerConfig`](super::server::ServerConfig), which cannot gain fields because programs
+/// construct it directly.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct OperationsConfig {
-    /// Whether the client port answers HTTP: the page, health and metrics.
+    /// Whether the client port serves HTTP: the web console, health checks and metrics.
     pub http: bool,
-    /// Whether it answers clients of etcd, which speak HTTP/2.
+    /// Whether the client port serves etcd clients over HTTP/2.
     pub etcd: bool,
-    /// Operations, and comparisons, that a transaction of theirs may have.
+    /// The maximum number of operations, and of comparisons, in an etcd transaction.
     pub etcd_operations: usize,
-    /// The largest write of theirs, in bytes.
+    /// The maximum size of an etcd write request, in bytes.
     pub etcd_request_bytes: usize,
-    /// How often their watches are told that nothing has changed, if they want to know.
+    /// The interval of progress notifications for etcd watches that request them.
     pub etcd_progress: Duration,
-    /// Names besides the members' under which the page is given.
+    /// The host names under which the web console is served, in addition to those of the members.
     pub http_hosts: Vec<String>,
-    /// Where else health and metrics are given, in plain text.
+    /// An additional address that serves health checks and metrics without TLS.
     pub http_listen: Option<SocketAddr>,
-    /// The node's certificate; `None`: connections are neither encrypted nor authenticated.
+    /// The TLS settings. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<TlsConfig>,
-    /// Requests that take longer are logged, one line each; 0: none.
+    /// The threshold of the slow request log. Zero disables it.
     pub slow: Duration,
-    /// Whether such a line has the key.
+    /// Whether the slow request log includes keys.
     pub log_keys: bool,
-    /// Whether everybody may read the metrics, also if the cluster has users.
+    /// Whether metrics can be read without authentication, even if it is enabled.
     pub open_metrics: bool,
-    /// A socket on which everybody may do everything who can open it; relative to the data directory.
+    /// The path of a Unix socket whose clients have all permissions, relative to the data directory.
     pub admin_socket: Option<PathBuf>,
-    /// Logins, refusals and changes of users are written here.
+    /// The audit log, which records logins, denials and changes of users.
     pub audit_file: Option<PathBuf>,
-    /// And every write too.
+    /// Whether the audit log also records every write.
     pub audit_writes: bool,
-    /// Memory for large requests of clients, in bytes: beyond it they wait.
+    /// The memory budget for large client requests, in bytes. Requests wait when it is exhausted.
     pub client_memory_bytes: usize,
-    /// The highest level that a new cluster begins at; nodes of a release that does not know it cannot take part.
+    /// The highest feature level at which a new cluster starts. Releases that do not support it cannot join.
     pub first_level: u16,
-    /// Nothing is written while the data takes more, in bytes; 0: no quota.
+    /// The data size above which writes are refused, in bytes. Zero disables the quota.
     pub quota_bytes: u64,
 }
 
-/// Files in PEM format; they are read again when they change.
+/// TLS settings. The files are in PEM format, and are reloaded when they change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct TlsConfig {
-    /// The node's certificate, for `kv://node/ID`, and those between it and the authority.
+    /// The node's certificate for `kv://node/ID`, followed by any intermediate certificates.
     pub cert: PathBuf,
-    /// Its key.
+    /// The private key of the certificate.
     pub key: PathBuf,
-    /// The authority that signs the certificates of all nodes and clients.
+    /// The CA that signs the certificates of all nodes and clients.
     pub ca: PathBuf,
     /// Refuse connections without TLS.
     pub required: bool,
     /// Refuse clients without a certificate.
     pub client_cert: bool,
-    /// How long other nodes may use a certificate that has expired.
+    /// The time for which the expired certificate of another node is still accepted.
     pub grace: Duration,
 }
 

@@ -1,6 +1,4 @@
-//! What a node is told: the plain structs behind every setting, with their defaults.
-//!
-//! Taken by the server, the tests and whoever embeds a node.
+//! [`ServerConfig`]: the core settings of a node, and their defaults.
 
 use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf, time::Duration};
 
@@ -11,41 +9,41 @@ use raft_rpc::{client_frame_limit, peer_frame_limit};
 
 const MIB: usize = 1 << 20;
 
-/// Threads that serve the network. No handler waits for a disk, so one serves 100,000 requests a second; a
-/// second one costs each request a wake-up more and pays on machines with many cores and connections.
+/// The default number of network threads. No handler blocks on the disk, so one thread serves 100,000 requests per
+/// second. A second one adds a wake-up to each request, and only helps with many cores and connections.
 pub const NETWORK_THREADS: usize = 1;
 
-/// Everything a node needs to know to start.
+/// The configuration that a node starts with.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerConfig {
-    /// The node's id: unique in the cluster, never 0, never given to a second machine.
+    /// The node's id. It is nonzero, unique in the cluster, and never reused for another machine.
     pub node_id: NodeId,
-    /// The directory that holds everything the node keeps. Made if missing; locked while the node runs.
+    /// The directory for all persistent state. It is created if missing, and locked while the node runs.
     pub data_dir: PathBuf,
-    /// Where clients connect. Port 0 lets the system choose.
+    /// The listen address for clients. Port 0 selects a free port.
     pub listen_client: SocketAddr,
-    /// Where peers connect. Port 0 lets the system choose.
+    /// The listen address for peers. Port 0 selects a free port.
     pub listen_peer: SocketAddr,
-    /// The members the cluster was founded with, this node included; the same list on every one of them.
-    /// The cluster id is a hash of it. Empty for a node that joins.
+    /// The initial members, including this node. The list must be the same on all of them, because the cluster id is
+    /// its hash. Empty for a node that joins.
     pub initial_cluster: BTreeMap<NodeId, NodeInfo>,
-    /// The id of the cluster to join, for a node that is no founding member. It waits for the cluster's
-    /// leader, which knows of it once it was added.
+    /// The id of the cluster to join, if the node is not an initial member. The node waits for the leader to contact
+    /// it, which happens once it has been added.
     pub join: Option<u128>,
-    /// Timing and windows of consensus.
+    /// Timeouts and flow control of consensus.
     pub raft: RaftSettings,
-    /// What is refused for its size or number.
+    /// Limits on the size and number of requests.
     pub limits: Limits,
-    /// How much history can be read.
+    /// The retention of history.
     pub history: HistoryConfig,
     /// Memory and file sizes of the log and the store.
     pub storage: StorageSettings,
-    /// Threads that serve the network, at least 1.
+    /// The number of network threads, at least 1.
     pub network_threads: usize,
 }
 
 impl ServerConfig {
-    /// A configuration with defaults for everything that has one.
+    /// Creates a configuration with default settings.
     #[must_use]
     pub fn new(
         node_id: NodeId,
@@ -69,7 +67,8 @@ impl ServerConfig {
         }
     }
 
-    /// The same for a node that joins a cluster, under the id it was given when it was added.
+    /// Creates a default configuration for a node that joins a cluster, with the id that it was assigned when it was
+    /// added.
     #[must_use]
     pub fn joining(
         node_id: NodeId,
@@ -84,37 +83,36 @@ impl ServerConfig {
     }
 }
 
-/// Timing and windows of consensus. The timing must be the same order of magnitude on all nodes.
+/// Timeouts and flow control of consensus. The timeouts must be of the same order of magnitude on all nodes.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct RaftSettings {
-    /// How often a leader shows itself to idle followers.
+    /// The interval of the leader's heartbeats to idle followers.
     pub heartbeat: Duration,
-    /// The least time without a leader before a node tries to elect one; also the interval of the
-    /// leader's quorum check.
+    /// The minimum election timeout, and the interval of the leader's quorum check.
     pub election: Duration,
-    /// The most that is added to `election` at random, so that two nodes rarely try at once.
+    /// The maximum random time added to `election`, which makes split votes rare.
     pub election_jitter: Duration,
     /// A leader whose log write takes longer stops its heartbeats, so that another node takes over.
     pub disk_stall: Duration,
-    /// A leader answers reads without contacting the others, as long as these have promised to elect no other one.
-    /// Relies on clocks: see [`raft_core::Config::leases`].
+    /// Whether the leader serves reads without a quorum round while it holds a lease. This relies on clocks: see
+    /// [`raft_core::Config::leases`].
     pub lease_reads: bool,
-    /// Most bytes of entries in one message; a single larger entry still travels, alone.
+    /// The maximum bytes of entries in one message. A larger entry is sent alone.
     pub append_bytes_max: usize,
-    /// Most messages under way to one peer.
+    /// The maximum number of messages in flight to one peer.
     pub inflight_messages_max: usize,
-    /// Most bytes under way to one peer.
+    /// The maximum bytes in flight to one peer.
     pub inflight_bytes_max: usize,
-    /// Most bytes of entries above the applied index; then proposals are answered "overloaded".
+    /// The maximum bytes of unapplied entries. Further proposals are rejected as overloaded.
     pub uncommitted_bytes_max: usize,
-    /// Most bytes of entries handed to the state machine at once.
+    /// The maximum bytes of entries in one batch for the state machine.
     pub apply_bytes_max: usize,
-    /// Most reads that wait for confirmation of leadership.
+    /// The maximum number of reads that wait for leadership to be confirmed.
     pub waiting_reads_max: usize,
 }
 
 impl Default for RaftSettings {
-    /// For a local network.
+    /// Returns settings that suit a local network.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(50),
@@ -132,20 +130,20 @@ impl Default for RaftSettings {
     }
 }
 
-/// Bytes of a write besides its key and values, rounded up.
+/// An upper bound on the size of a write without its key and values.
 const REQUEST_OVERHEAD_BYTES: usize = 256;
 
-/// The largest frames that are sent and taken, in bytes.
+/// The maximum frame sizes for sending and receiving, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub struct FrameLimits {
-    /// On the client port, and for forwarded requests.
+    /// The limit on the client port, and for forwarded requests.
     pub client: usize,
-    /// Between nodes.
+    /// The limit between nodes.
     pub(crate) peer: usize,
 }
 
 impl FrameLimits {
-    /// Enough for the largest request that the limits permit.
+    /// Returns frame sizes that fit the largest request that `config` permits.
     #[must_use]
     pub fn of(config: &ServerConfig) -> Self {
         let largest_request = (2 * config.limits.value_bytes + KEY_BYTES_MAX)

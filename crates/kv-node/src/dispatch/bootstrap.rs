@@ -1,26 +1,26 @@
-//! A new cluster begins at the highest level that is permitted, if all its members know it.
+//! Raises a new cluster to the highest permitted feature level, if all its members support it.
 //!
-//! Later an operator decides when the level rises, since no member can go back to an older release then. Nobody goes back to
-//! one with a cluster of some minutes.
+//! In an established cluster that is the operator's decision, because it rules out downgrades. A cluster that is only
+//! minutes old has no need for one.
 
 use std::time::Duration;
 
 use kv_state::{FIRST_REVISION, jobs::Applied, level::Level};
 use raft_core::Micros;
 
-/// How often a leader looks whether all members are connected.
+/// The interval at which the leader tries to raise the level.
 const INTERVAL: Duration = Duration::from_millis(20);
-/// A cluster is new for so long.
+/// The age up to which a cluster counts as new.
 const NEW_FOR_MS: u64 = 10 * 60 * 1_000;
-/// Members that are there when a node starts have connected by then.
+/// The uptime by which all running members are expected to have connected.
 const SOON: Micros = Micros(10_000_000);
 
-/// Says when the level of a new cluster is to be raised.
+/// The schedule for raising the feature level of a new cluster.
 #[derive(Debug)]
 pub(crate) struct Founding {
-    /// See `LocalNode::may_bootstrap`; `false` once it is done.
+    /// Initially `LocalNode::may_bootstrap`; `false` once there is nothing left to do.
     is_new: bool,
-    /// What its level shall be.
+    /// The feature level to reach.
     target: Level,
     next_look: Micros,
 }
@@ -30,7 +30,7 @@ impl Founding {
         Self { is_new, target, next_look: Micros(0) }
     }
 
-    /// The level to raise the cluster to, if it is new.
+    /// Returns the level to propose, if the cluster is new and an attempt is due.
     pub(crate) fn due(&mut self, now: Micros, applied: &Applied) -> Option<u16> {
         if !self.is_new || now < self.next_look {
             return None;
@@ -41,12 +41,12 @@ impl Founding {
     }
 }
 
-/// Whether nobody has used the cluster for long.
+/// Returns whether the cluster is unused or was created recently.
 fn is_young(applied: &Applied) -> bool {
     applied.revision == FIRST_REVISION || applied.cluster_time_ms < NEW_FOR_MS
 }
 
-/// Whether a new cluster is about to reach a level that is `needed`.
+/// Returns whether a new cluster is about to reach the level `needed`.
 pub(crate) fn is_under_way(
     needed: Level,
     target: Level,

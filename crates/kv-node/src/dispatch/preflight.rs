@@ -1,5 +1,7 @@
-//! The way of a write into consensus on the leader. A command that may be expensive is measured first, off the apply thread, and
-//! rejected if it would hold up other writes (see [`Footprint`]). Other commands overtake it meanwhile.
+//! [`Preflight`]: admits writes to consensus on the leader.
+//!
+//! A potentially expensive command is measured first, off the apply thread, and rejected if it would stall other writes
+//! (see [`Footprint`]). Other commands may overtake it meanwhile.
 
 use std::{
     sync::Arc,

@@ -1,4 +1,4 @@
-//! Consensus between the threads: feeds all input to the replica, and hands its output on.
+//! [`ConsensusDriver`]: feeds all input to the replica, and dispatches its output.
 //!
 //! ```text
 //!  network ──► inbox ──► consensus ──► log inbox   ──► log thread: append, sync ──┐
@@ -8,15 +8,14 @@
 //!                └──────────────────── notices ◄──────────────────────────────────┘
 //! ```
 //!
-//! Every thread takes everything that waits at each wake-up, so batches form by themselves under load and
-//! nothing waits when idle. Consensus never waits for another thread: it pushes to inboxes that always
-//! take, and what is under way there is bounded by its own windows (unapplied bytes, at most four apply
-//! batches, messages and bytes in flight per peer).
+//! Every thread drains its inbox on each wake-up, so batches form under load without adding latency when idle.
+//! Consensus never waits for another thread: its pushes always succeed, and the work in flight is bounded by its own
+//! windows (unapplied bytes, at most four apply batches, and messages and bytes per peer).
 //!
-//! Invariants
-//! 1. Messages leave before the log is written, so the leader's disk does not delay its followers (Raft §10.2.1
-//!    of the thesis); consensus itself holds back what may not be said before it is durable.
-//! 2. After a failure consensus takes nothing more; its callers learn that the outcome is unknown.
+//! # Invariants
+//! 1. Messages are sent before the log is written, so the leader's disk does not delay its followers (Raft thesis,
+//!    §10.2.1). Consensus itself withholds messages that depend on durable state.
+//! 2. After a failure, consensus accepts no more input, and waiting callers get an unknown outcome.
 
 use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
@@ -52,28 +51,24 @@ use crate::{
     telemetry::Telemetry,
 };
 
-/// When a caller should ask again whether a change is complete, in milliseconds.
+/// The delay before a caller should check again whether a change is complete, in milliseconds.
 const RETRY_AFTER_MS: u32 = 50;
 
-/// What the consensus thread hands work to.
+/// The inboxes of the threads that consensus dispatches work to.
 #[derive(Debug)]
 pub(crate) struct Downstream {
-    /// The log thread's.
     pub log: Arc<Inbox<LogJob>>,
-    /// The apply thread's.
     pub apply: Arc<Inbox<ApplyJob<Waiter>>>,
-    /// The fetch thread's.
     pub fetch: Arc<Inbox<FetchJob>>,
-    /// The snapshot thread's.
     pub snapshots: Arc<Inbox<SnapshotWork>>,
     /// The damaged files, until the node has recovered everything.
     pub set_aside: SetAside,
 }
 
 impl Downstream {
-    /// Empty inboxes, before the threads that take from them.
+    /// Creates empty inboxes. Their threads are started later.
     pub(crate) fn new(set_aside: SetAside) -> Self {
-        // Only pushed to: what consensus hands out is bounded by its own windows.
+        // No limits are needed, because the windows of consensus bound its output.
         Self {
             log: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
             apply: Arc::new(Inbox::new(Load::NONE, Load::NONE)),
@@ -85,7 +80,7 @@ impl Downstream {
 }
 
 impl Drop for Downstream {
-    /// The other threads end with consensus, once they have done what was handed to them.
+    /// Closes the inboxes, so that the other threads finish their queued work and exit.
     fn drop(&mut self) {
         self.log.close();
         self.apply.close();
@@ -94,7 +89,7 @@ impl Drop for Downstream {
     }
 }
 
-/// The consensus of the replica with all that it hands work to. Who runs it is decided in `consensus_queue.rs`.
+/// Consensus and the destinations of its output. `base::consensus_queue` decides which thread runs it.
 pub(crate) struct ConsensusDriver {
     local: Arc<LocalNode>,
     handle: Arc<ConsensusHandle>,
@@ -113,8 +108,8 @@ pub(crate) struct ConsensusDriver {
     reads: Vec<Waiter>,
     /// Requests for the metadata of a snapshot at an index.
     metas: Vec<(LogIndex, oneshot::Sender<Option<SnapshotMeta>>)>,
-    /// The last deadline, and when that is. Computed once: two clocks make it differ a little each time, and whoever leaves
-    /// consensus with an earlier one has to wake its thread.
+    /// The last deadline and its `Instant`. The conversion is cached because it reads two clocks and varies slightly,
+    /// and an earlier result would force a substitute to wake the consensus thread.
     due: Option<(Micros, Option<Instant>)>,
     ended: bool,
 }
@@ -122,7 +117,7 @@ pub(crate) struct ConsensusDriver {
 impl Driver for ConsensusDriver {
     type Work = Work;
 
-    /// The first time it also tells who the peers are.
+    /// Runs one step. The first step also publishes the initial membership.
     fn take_turn(&mut self, work: &mut Vec<Work>) -> After {
         if self.ended {
             return After::End;
@@ -162,7 +157,7 @@ impl Driver for ConsensusDriver {
 }
 
 impl ConsensusDriver {
-    /// Around `consensus`.
+    /// Creates a driver for `consensus`.
     pub(crate) fn new(
         handles: &StorageThreads,
         consensus: Consensus<Waiter>,
@@ -192,7 +187,7 @@ impl ConsensusDriver {
         }
     }
 
-    /// What a leader does to the cluster by itself.
+    /// Proposes the changes that a leader makes on its own: storage ids, and the feature level of a new cluster.
     fn improve_cluster(&mut self, now: Micros) {
         let waiter = Waiter::Nobody;
         if let Some(change) = self.storage_notes.due(now, self.peers.cluster().membership()) {
@@ -203,7 +198,7 @@ impl ConsensusDriver {
         }
     }
 
-    /// Takes the outputs and hands them on; `true` if the replica cannot go on.
+    /// Collects and dispatches the outputs. Returns `true` after a fatal failure.
     fn flush(&mut self) -> bool {
         self.consensus.flush(self.local.clock.now(), &mut self.out);
         if !self.metas.is_empty() {
@@ -212,7 +207,7 @@ impl ConsensusDriver {
         self.dispatch()
     }
 
-    /// Feeds one item; `true` if the thread shall end.
+    /// Processes one item. Returns `true` if the thread must stop.
     fn handle(&mut self, item: Work) -> bool {
         let (now, node) = (self.local.clock.now(), self.local.node());
         match item {
@@ -229,7 +224,7 @@ impl ConsensusDriver {
                 }
             }
             Work::Propose { proposals, deadline } => {
-                // They are of one call.
+                // All proposals belong to the same call.
                 if let Some(first) = proposals.first() {
                     first.waiter.reached(Stage::Taken, Instant::now());
                 }
@@ -265,7 +260,7 @@ impl ConsensusDriver {
         false
     }
 
-    /// Answers the requests for snapshot metadata whose index consensus knows to be applied.
+    /// Responds to the requests for snapshot metadata whose index consensus knows to be applied.
     fn describe_snapshots(&mut self) {
         let applied = self.consensus.status().applied.index;
         for (index, reply) in self.metas.extract_if(.., |(index, _reply)| *index <= applied) {
@@ -274,7 +269,7 @@ impl ConsensusDriver {
         }
     }
 
-    /// Asks consensus for a change of the cluster itself, unless it is in force already.
+    /// Submits an administrative request to consensus, unless it has already taken effect.
     fn administer(&mut self, request: AdminRequest, slot: Slot) {
         let (node, waiter) = (self.local.node(), Waiter::Write(slot));
         let role = self.handle.role();
@@ -323,7 +318,7 @@ impl ConsensusDriver {
         self.consensus.handle(self.local.clock.now(), input);
     }
 
-    /// What consensus has to be asked for, or the answer, if there is nothing to ask for.
+    /// Returns the membership change to propose, or the response if there is nothing to propose.
     fn plan(&self, changes: &[MemberChange]) -> ControlFlow<Answer, MembershipChange> {
         let refused = |reason, retry_after_ms| {
             let node = self.local.node();
@@ -343,11 +338,11 @@ impl ConsensusDriver {
         }
     }
 
-    /// Hands the outputs on; `true` if the replica cannot go on.
+    /// Dispatches the outputs. Returns `true` after a fatal failure.
     fn dispatch(&mut self) -> bool {
         self.send();
         let out = &mut self.out;
-        // After the messages: one of them tells a removed node that it is.
+        // After sending, because one of the messages may notify a removed node.
         if let Some(membership) = out.membership.take() {
             self.peers.follow(&membership);
         }
@@ -392,7 +387,7 @@ impl ConsensusDriver {
         false
     }
 
-    /// One batch per peer. A batch that a link does not take is lost, and consensus is told.
+    /// Sends one batch per peer. If a link rejects its batch, the peer is reported as unreachable.
     fn send(&mut self) {
         if self.out.send.is_empty() {
             return;
@@ -405,7 +400,7 @@ impl ConsensusDriver {
             let place = peers.binary_search_by_key(&to, |peer| peer.id).ok();
             match place.and_then(|place| self.outgoing.get_mut(place)) {
                 Some(batch) => batch.push(envelope),
-                // It was added just now, or is gone.
+                // The peer was just added, or has been removed.
                 None => self.consensus.handle(now, ConsensusInput::PeerUnreachable(to)),
             }
         }

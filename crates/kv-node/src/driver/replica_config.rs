@@ -1,4 +1,4 @@
-//! From the settings of a node to those of its replica.
+//! Derives the configuration of the replica from that of the node.
 
 use std::{sync::Arc, time::Duration};
 
@@ -8,12 +8,11 @@ use raft_core::{Compaction, Leases, Membership, MembershipError};
 
 use crate::config::server::ServerConfig;
 
-/// How long a leader waits for entries to bring the commit index to its followers, before it sends that alone. Longer than
-/// a round trip of a caller that writes without a pause, so that its next write brings the commit index of this one; short
-/// for a reader of a follower's stale state.
+/// The time that a leader waits for new entries to carry the commit index, before sending it separately. It exceeds the
+/// round trip of a client that writes continuously, yet adds little staleness to follower reads.
 const COMMIT_DELAY: Duration = Duration::from_millis(2);
 
-/// The configuration of the replica of the node that `config` describes.
+/// Returns the replica configuration for `config`.
 pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, MembershipError> {
     let (cluster_id, initial_membership) = match config.join {
         Some(cluster_id) => (cluster_id, Membership::unknown()),

@@ -1,6 +1,6 @@
-//! Role changes: told to everybody in the node, and logged once each with their numbers.
+//! Publishes role changes within the node, and logs each with its term.
 //!
-//! A module of its own, so that the log can be filtered for just these: `kv_server::server::roles`.
+//! The log target is `kv_server::server::roles`.
 
 use raft_core::{NodeId, RoleChange, RoleKind};
 
@@ -8,7 +8,7 @@ use crate::handle::ConsensusHandle;
 
 const LOG_TARGET: &str = "kv_server::server::roles";
 
-/// Publishes who leads and in which role this node is. Called by the consensus thread alone, in order.
+/// Logs and publishes a role change. Only consensus calls this, so changes stay in order.
 pub(crate) fn publish(node: u64, consensus: &ConsensusHandle, change: RoleChange) {
     let term = change.term.0;
     match (change.role, change.leader.map(NodeId::get)) {

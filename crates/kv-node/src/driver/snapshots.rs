@@ -1,5 +1,5 @@
-//! Snapshots over the network: a thread around the two machines, the service for other nodes, and the task that asks other
-//! nodes.
+//! Snapshot transfer: the thread that drives the source and the receiver, the service for other nodes, and the task
+//! that fetches from them.
 //!
 //! ```text
 //!  other nodes ──► SnapshotService ──► ┌─ thread ─────────┐ ◄── jobs ── consensus
@@ -8,7 +8,7 @@
 //!                                      └──────────────────┘
 //! ```
 //!
-//! The thread may wait for disks, for a flush and for consensus. Only nodes that fetch a snapshot wait for it.
+//! The thread may block on the disk, a flush or consensus. This only delays nodes that fetch a snapshot.
 
 use std::{
     sync::{
@@ -43,37 +43,35 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::snapshots";
 
-/// How long another node may take to make a snapshot: it waits for a flush.
+/// The time that a peer may take to create a snapshot, which includes a flush.
 const DESCRIBE_PATIENCE: Duration = Duration::from_secs(60);
-/// How long it may take to read a piece.
+/// The time that a peer may take to read a chunk.
 const READ_PATIENCE: Duration = Duration::from_secs(10);
 /// An idle connection is closed after this time.
 const CONNECTION_IDLE: Duration = Duration::from_secs(1);
-/// Requests under way on a connection: a receiver has one, and a second one after it has started again.
+/// The limit on requests in flight per connection. A receiver has one, and a second one after it restarts a transfer.
 pub(crate) const QUESTIONS_MAX: usize = 4;
-/// The bytes of a second are sent in at least this many pieces, so that other traffic gets in between.
+/// The minimum number of chunks per second, so that other traffic can interleave.
 const PIECES_A_SECOND: u64 = 32;
 
-/// The answer to a question of another node.
+/// The response to a peer's snapshot request.
 type Answered = Result<SnapshotPart, SnapshotRefusal>;
 
-/// What the thread is woken for.
+/// The input of the snapshot thread.
 #[derive(Debug)]
 pub(crate) enum SnapshotWork {
-    /// From consensus.
+    /// A job from consensus.
     Job(SnapshotJob),
-    /// From another node, to a question of the receiver.
+    /// A peer's response to a request of the receiver.
     Answer(SnapshotAnswer),
-    /// Another node asks.
+    /// A peer's request.
     Ask {
-        /// What.
         ask: SnapshotAsk,
-        /// Where the answer goes.
         reply: oneshot::Sender<Answered>,
     },
 }
 
-/// The thread around the machines.
+/// The thread that drives the snapshot source and receiver.
 pub(crate) struct SnapshotThread {
     pub(crate) local: Arc<LocalNode>,
     pub(crate) consensus: Arc<ConsensusHandle>,
@@ -83,7 +81,7 @@ pub(crate) struct SnapshotThread {
     pub(crate) questions: mpsc::Sender<SnapshotQuestion>,
     pub(crate) source: SnapshotSource,
     pub(crate) receiver: SnapshotReceiver,
-    /// The request under way, and since when.
+    /// The current fetch and its start time.
     pub(crate) fetching: Option<(FetchId, Instant)>,
 }
 
@@ -138,7 +136,7 @@ impl SnapshotThread {
         })
     }
 
-    /// Makes a snapshot of everything that is applied by now.
+    /// Creates a snapshot of the current applied state.
     fn make(&mut self) -> Result<(), SnapshotRefusal> {
         let started = Instant::now();
         let applied = self.source.applied();
@@ -164,7 +162,7 @@ impl SnapshotThread {
         if let Some(question) = question
             && self.questions.try_send(question).is_err()
         {
-            // The node stops, or the task is busy with outdated requests: the core tries again.
+            // The node is stopping, or the task is busy with outdated requests. Consensus retries.
             let result = Err("the question could not be sent".to_owned());
             self.inbox.push(SnapshotWork::Answer(SnapshotAnswer { id: question.id, result }));
         }
@@ -197,7 +195,7 @@ fn millis(since: Instant) -> u64 {
     u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Spreads the bytes of all snapshots that are sent over time.
+/// A rate limiter that all outgoing snapshots share.
 #[derive(Debug)]
 pub(crate) struct Pace {
     bytes_a_second: AtomicU64,
@@ -212,7 +210,7 @@ impl Pace {
         Self { bytes_a_second, free_at: Mutex::new(Instant::now()) }
     }
 
-    /// Another rate from now on.
+    /// Changes the rate.
     pub(crate) fn change(&self, bytes_a_second: u64) {
         self.bytes_a_second.store(bytes_a_second.max(1), Ordering::Relaxed);
     }
@@ -221,7 +219,7 @@ impl Pace {
         self.bytes_a_second.load(Ordering::Relaxed)
     }
 
-    /// How many bytes to send at once.
+    /// Returns the chunk size in bytes.
     fn piece(&self) -> u32 {
         u32::try_from((self.rate() / PIECES_A_SECOND).max(4 << 10)).unwrap_or(u32::MAX)
     }
@@ -236,7 +234,7 @@ impl Pace {
     }
 }
 
-/// What one connection has sent; logged when it ends.
+/// The totals of one connection, logged when it closes.
 #[derive(Debug)]
 struct Sent {
     metrics: Arc<Metrics>,
@@ -257,7 +255,7 @@ impl Drop for Sent {
     }
 }
 
-/// Serves one other node.
+/// The snapshot service for one connection.
 #[derive(Clone)]
 pub(crate) struct SnapshotService {
     node: u64,
@@ -266,7 +264,7 @@ pub(crate) struct SnapshotService {
     sent: Arc<Sent>,
 }
 
-/// What every connection needs.
+/// The state that all snapshot connections share.
 #[derive(Clone, Debug)]
 pub(crate) struct SnapshotDoor {
     pub(crate) node: u64,
@@ -276,7 +274,7 @@ pub(crate) struct SnapshotDoor {
 }
 
 impl SnapshotDoor {
-    /// For a connection of `to`.
+    /// Creates the service for a connection from the peer `to`.
     pub(crate) fn service(&self, to: NodeId) -> SnapshotService {
         let (index, bytes) = (AtomicU64::new(0), AtomicU64::new(0));
         let metrics = Arc::clone(&self.metrics);
@@ -317,7 +315,7 @@ impl Snapshots for SnapshotService {
     }
 }
 
-/// Asks other nodes what the receiver wants to know.
+/// The task that sends the receiver's requests to other nodes.
 pub(crate) struct SnapshotFetcher {
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) connector: Arc<dyn Connector>,
@@ -327,7 +325,7 @@ pub(crate) struct SnapshotFetcher {
 }
 
 impl SnapshotFetcher {
-    /// Runs until the thread has ended.
+    /// Runs until the snapshot thread exits.
     pub(crate) async fn run(mut self) {
         let mut next = None;
         let mut open: Option<(NodeId, SnapshotsClient)> = None;
@@ -347,7 +345,7 @@ impl SnapshotFetcher {
                 ask(&self.cluster, &*self.connector, self.max_frame_bytes, question, client);
             let result = tokio::select! {
                 result = asked => result,
-                // The receiver makes one request at a time: the one before is outdated.
+                // The receiver makes one request at a time, so a new one supersedes the previous one.
                 newer = self.questions.recv() => {
                     next = newer;
                     if next.is_none() { return }
@@ -363,7 +361,7 @@ impl SnapshotFetcher {
     }
 }
 
-/// One request and its answer, over the connection `open` if there is one.
+/// Sends one request, reusing the connection `open` if there is one.
 async fn ask(
     cluster: &ClusterHandle,
     connector: &dyn Connector,

@@ -1,6 +1,6 @@
-//! What happens to the disk and the files of a node: logged, and reported to consensus.
+//! Logs disk and storage engine events, and reports them to consensus.
 //!
-//! A module of its own, so that the log can be filtered for just this: `kv_server::server::storage_events`.
+//! The log target is `kv_server::server::storage_events`.
 
 use std::{
     fmt,
@@ -20,7 +20,7 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::storage_events";
 
-/// Takes the engine's events.
+/// The listener for the engine's events.
 struct EngineListener {
     node: u64,
     receiver: Mutex<Receiver>,
@@ -28,17 +28,17 @@ struct EngineListener {
 
 #[derive(Default)]
 struct Receiver {
-    /// Weak, since the engine may outlive the node; and only the inbox, since the node holds the engine, which one of
-    /// its own threads would then drop here.
+    /// Weak, because the engine may outlive the node. It refers to the queue alone, because the node owns the engine,
+    /// and an engine thread could otherwise end up dropping the engine here.
     inbox: Weak<Queue>,
-    /// Damage that was found before the node had its inbox.
+    /// Damage that was reported before the queue existed.
     early: Vec<String>,
 }
 
-/// The engine's events that consensus has to know of.
+/// The engine events that must reach consensus.
 pub(crate) struct EngineEvents(Arc<EngineListener>);
 
-/// The sink that the engine writes its events to, and the end where they come out.
+/// Returns the event sink for the engine, and its receiving end.
 pub(crate) fn listen(node: NodeId) -> (EventSink, EngineEvents) {
     let receiver = Mutex::default();
     let listener = Arc::new(EngineListener { node: node.get(), receiver });
@@ -46,7 +46,8 @@ pub(crate) fn listen(node: NodeId) -> (EventSink, EngineEvents) {
 }
 
 impl EngineEvents {
-    /// From here on, they go to consensus. Unless `is_same`, the earlier ones are of an engine that was set aside.
+    /// Starts forwarding events to consensus. If `is_same` is false, earlier events belong to an engine that was set
+    /// aside, and are discarded.
     pub(crate) fn forward_to(self, consensus: &ConsensusHandle, is_same: bool) {
         let mut receiver = self.0.receiver.lock();
         receiver.inbox = Arc::downgrade(&consensus.queue);
@@ -70,7 +71,7 @@ impl fmt::Debug for EngineListener {
 impl Listener for EngineListener {
     fn on_event(&self, event: &Event) {
         let node = self.node;
-        // All others are counted, or of no use to an operator.
+        // Other events are covered by metrics, or are of no use to an operator.
         if let Event::Damaged { file, offset, detail } = event {
             let reason = format!("{} is damaged at byte {offset}: {detail}", file.display());
             tracing::error!(target: LOG_TARGET, node, "{reason}");
@@ -124,7 +125,7 @@ pub(crate) fn report_recovery(local: &LocalNode, is_whole: bool, set_aside: &Set
     }
     tracing::info!(target: LOG_TARGET, node, "all lost data has been recovered");
     let set_aside = set_aside.clone();
-    // Large files take long to remove; consensus waits for no disk.
+    // Removing large files is slow, and consensus must not block on the disk.
     let removed = local.lifecycle.spawn("kv-remove", move || {
         if let Err(error) = set_aside.remove() {
             tracing::warn!(target: LOG_TARGET, %error, "the damaged files cannot be removed; the next start tries again");

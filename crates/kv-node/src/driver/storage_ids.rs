@@ -14,7 +14,7 @@ const INTERVAL: Duration = Duration::from_millis(200);
 /// Finds the members whose storage id is known but not recorded.
 pub(crate) struct StorageNotes {
     pins: PeerPins,
-    /// This node and its storage.
+    /// The node id and storage id of this node.
     own: (NodeId, u128),
     next_look: Micros,
 }
@@ -24,8 +24,8 @@ impl StorageNotes {
         Self { pins, own, next_look: Micros(0) }
     }
 
-    /// The change that records everything that is missing in `membership`, if anything is. Returned only once per
-    /// [`INTERVAL`]: a change is refused while another is under way, and then proposed again the next time.
+    /// Returns a change that records the storage ids missing from `membership`, at most once per [`INTERVAL`]. A change
+    /// that is refused because another is in progress is proposed again the next time.
     pub(crate) fn due(&mut self, now: Micros, membership: &Membership) -> Option<MembershipChange> {
         if now < self.next_look {
             return None;

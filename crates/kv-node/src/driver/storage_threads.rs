@@ -1,8 +1,9 @@
-//! The threads that wait for the disk: log, apply and fetch. Each drives one machine of the replica.
+//! The threads that block on the disk: log, apply and fetch. Each drives one component of the replica.
 //!
-//! Invariants
-//! 1. Applied entries are visible to readers, and lease changes are queued for consensus, before clients get a response.
-//! 2. After a failure a thread does nothing more: consensus hears of it, and the node stops.
+//! # Invariants
+//! 1. Applied entries are visible to readers, and lease changes are queued for consensus, before clients get a
+//!    response.
+//! 2. After a failure, a thread reports it to consensus and exits, and the node stops.
 
 use std::{
     sync::Arc,
@@ -52,13 +53,14 @@ pub(crate) struct StorageThreads {
 }
 
 impl StorageThreads {
-    /// The log thread: everything that waits is one append and one sync. When idle, and at the end, it records
-    /// how far the log is durable, so that later damage to its last records is not taken for a torn tail. It also
-    /// measures the free disk space after each write, and regularly while there is too little.
+    /// Runs the log thread, which writes all queued jobs with one append and one sync.
+    ///
+    /// When idle and on exit, it records the durable position, so that later damage to the last records is not mistaken
+    /// for a torn tail. It also measures the free space with each write, and periodically while the disk is full.
     pub(crate) fn run_log(&self, jobs: &Inbox<LogJob>, mut log: LogWriter, mut space: SpaceWatch) {
         let mut taken = Vec::new();
         let mut idle_at = None;
-        // A start may find the disk full.
+        // The disk may already be full at startup.
         check_space(self.local.node(), &self.consensus, &self.capacity, &mut space);
         loop {
             let full_at = (space.is_full() || log.lacks_room()).then(|| Instant::now() + FULL_DISK);
@@ -98,7 +100,7 @@ impl StorageThreads {
         }
     }
 
-    /// The apply thread. At the end it flushes everything applied, so that the next start replays little.
+    /// Runs the apply thread. On exit it flushes the applied state, so that the next start replays little.
     pub(crate) fn run_apply(&self, jobs: &Inbox<ApplyJob<Waiter>>, mut applier: Applier) {
         let mut taken = Vec::new();
         while jobs.take(&mut taken, None) == Taken::Open {
@@ -164,7 +166,7 @@ impl StorageThreads {
         }
     }
 
-    /// The fetch thread: old entries for slow followers and for apply.
+    /// Runs the fetch thread, which reads old entries for slow followers and for the apply thread.
     pub(crate) fn run_fetch(&self, jobs: &Inbox<FetchJob>, reader: &LogReader) {
         let mut taken = Vec::new();
         while jobs.take(&mut taken, None) == Taken::Open {
@@ -175,7 +177,7 @@ impl StorageThreads {
         }
     }
 
-    /// Makes the result of an apply job known to readers, watches and the audit log.
+    /// Publishes the result of an apply job to readers, watches and the audit log.
     fn publish(&self, applier: &mut Applier, applied: &Applied, pin: HistoryPin) {
         self.gate.publish(*applied);
         self.consensus

@@ -1,11 +1,9 @@
-//! Waiting callers: one [`Batch`] per call, one slot per request in it, one wake-up when the last is filled.
+//! Pending responses: one [`Batch`] per call, one slot per request, and one wake-up when the last slot is filled.
 //!
-//! A one-shot channel per request would cost an allocation and a wake-up each. Here a slot is a counted
-//! reference and a number, and the calling task is woken once.
+//! A oneshot channel per request would cost an allocation and a wake-up each. A slot is only an `Arc` and an index.
 //!
-//! Invariants
-//! 1. A slot is filled exactly once: by [`Slot::fill`], or, if it is dropped on the way, with the truth
-//!    about that: a write may or may not take effect.
+//! # Invariants
+//! 1. A slot is filled exactly once: by [`Slot::fill`], or with `OutcomeUnknown` when it is dropped.
 //! 2. Filling a slot never blocks.
 
 use std::{
@@ -28,21 +26,21 @@ use crate::{
     base::{memory::MemoryBudget, read_request::ReadRequest},
 };
 
-/// What a call reaches on its way, one after the other.
+/// The stages that a call passes, in order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Consensus has taken it from its queue.
+    /// Consensus has dequeued the call.
     Taken,
     /// A quorum has the write, or has confirmed the leader for a read.
     Agreed,
 }
 
-/// The answers of one call.
+/// The responses of one call.
 #[derive(Debug)]
 pub(crate) struct Batch {
     node: u64,
     begun: Instant,
-    /// When each [`Stage`] was reached, in microseconds since the begin; 0 if it was not.
+    /// The time of each [`Stage`] in microseconds since `begun`, or 0 if it was not reached.
     stages: [AtomicU32; 2],
     state: Mutex<BatchState>,
 }
@@ -57,7 +55,7 @@ struct BatchState {
 }
 
 impl Batch {
-    /// A call of `size` requests to `node`.
+    /// Creates the batch for a call of `size` requests to `node`.
     pub(crate) fn new(node: u64, size: usize) -> Arc<Self> {
         let answers = std::iter::repeat_with(|| None).take(size).collect();
         let state =
@@ -66,7 +64,7 @@ impl Batch {
         Arc::new(Self { node, begun: Instant::now(), stages, state: Mutex::new(state) })
     }
 
-    /// How long ago the call began.
+    /// Returns the time since the call began.
     pub(crate) fn age(&self) -> Duration {
         self.begun.elapsed()
     }
@@ -77,18 +75,18 @@ impl Batch {
         self.stages[stage as usize].store(after.max(1), Ordering::Relaxed);
     }
 
-    /// How long after its begin the call reached a stage on this node, if it did.
+    /// Returns the time that the call took to reach a stage on this node, if it did.
     pub(crate) fn when(&self, stage: Stage) -> Option<Duration> {
         let after = self.stages[stage as usize].load(Ordering::Relaxed);
         (after > 0).then(|| Duration::from_micros(after.into()))
     }
 
-    /// The place of request `index` in this call. Take each once.
+    /// Returns the slot of request `index`. Must be called at most once per index.
     pub(crate) fn slot(self: &Arc<Self>, index: usize) -> Slot {
         Slot { batch: Some(Arc::clone(self)), index }
     }
 
-    /// Waits until every slot is filled or the time has come; `None` stands for what is not filled.
+    /// Waits until all slots are filled or `deadline` passes. Unfilled slots yield `None`.
     pub(crate) async fn wait_until(&self, deadline: Instant) -> Vec<Option<Answer>> {
         let filled = poll_fn(|cx| {
             let mut state = self.state.lock();
@@ -102,7 +100,7 @@ impl Batch {
             Poll::Pending
         });
         let deadline = tokio::time::Instant::from_std(deadline);
-        // In time or not, the answers that are there are returned.
+        // After a timeout, the responses that have arrived are still returned.
         drop(tokio::time::timeout_at(deadline, filled).await);
         std::mem::take(&mut self.state.lock().answers)
     }
@@ -129,7 +127,7 @@ impl Batch {
     }
 }
 
-/// The place where one answer goes.
+/// The destination of one response.
 #[derive(Debug)]
 pub(crate) struct Slot {
     batch: Option<Arc<Batch>>,
@@ -137,7 +135,7 @@ pub(crate) struct Slot {
 }
 
 impl Slot {
-    /// Answers the caller.
+    /// Delivers the response.
     pub(crate) fn fill(mut self, answer: Answer) {
         if let Some(batch) = self.batch.take() {
             batch.fill(self.index, answer);
@@ -154,7 +152,7 @@ impl Drop for Slot {
     }
 }
 
-/// The reads of one call that need the same freshness; they travel together.
+/// The reads of one call that have the same consistency level, and are served together.
 #[derive(Debug)]
 pub(crate) struct ReadJob {
     batch: Arc<Batch>,
@@ -177,17 +175,17 @@ impl ReadJob {
         Self { batch, requests, deadline }
     }
 
-    /// Notes that the call of these reads got so far.
+    /// Records that the call has reached a stage.
     pub(crate) fn reached(&self, stage: Stage, now: Instant) {
         self.batch.reached(stage, now);
     }
 
-    /// How many.
+    /// Returns the number of reads.
     pub(crate) const fn len(&self) -> usize {
         self.requests.len()
     }
 
-    /// Whether the caller has given up.
+    /// Returns whether the deadline has passed.
     pub(crate) fn is_late(&self, now: Instant) -> bool {
         now >= self.deadline
     }
@@ -222,12 +220,12 @@ impl ReadJob {
         (!self.requests.is_empty()).then_some(self)
     }
 
-    /// When the caller gives up.
+    /// Returns the caller's deadline.
     pub(crate) const fn deadline(&self) -> Instant {
         self.deadline
     }
 
-    /// Answers all with the same error.
+    /// Fails all reads with the same error.
     pub(crate) fn refuse(self, error: &WireError) {
         self.respond(&Err(error.clone()));
     }
@@ -242,20 +240,20 @@ impl Drop for ReadJob {
     }
 }
 
-/// A caller that waits for the replica: what [`Consensus`](kv_replica::Consensus) and
-/// [`Applier`](kv_replica::Applier) carry.
+/// A caller that waits for the replica. [`Consensus`](kv_replica::Consensus) and [`Applier`](kv_replica::Applier) carry
+/// it along with its request.
 #[derive(Debug)]
 pub(crate) enum Waiter {
-    /// For a write.
+    /// A write or an administrative request.
     Write(Slot),
-    /// For a read index.
+    /// Reads that wait for a read index.
     Read(ReadJob),
-    /// No caller: the node itself asked, and will see the effect.
+    /// An internal request, whose response is discarded.
     Nobody,
 }
 
 impl Waiter {
-    /// Notes that the call got so far.
+    /// Records that the call has reached a stage.
     pub(crate) fn reached(&self, stage: Stage, now: Instant) {
         match self {
             Self::Write(slot) => slot.batch.iter().for_each(|batch| batch.reached(stage, now)),
@@ -264,7 +262,7 @@ impl Waiter {
         }
     }
 
-    /// Passes the replica's answer on.
+    /// Delivers the replica's response.
     pub(crate) fn answer(self, answer: Answer) {
         match (self, answer) {
             (Self::Write(slot), answer) => slot.fill(answer),

@@ -12,36 +12,36 @@ use super::pending::{ReadJob, Slot, Waiter};
 /// Everything that can wake the consensus thread.
 #[derive(Debug)]
 pub(crate) enum Work {
-    /// For the replica, as it is.
+    /// Input that is passed to the replica unchanged.
     Input(ConsensusInput<Waiter>),
-    /// A batch of a peer, checked to come from it.
+    /// A batch of messages whose sender has been verified.
     Messages(Vec<Envelope>),
-    /// Writes of one call; after `deadline` nobody waits for them.
+    /// The writes of one call.
     Propose {
         /// The writes.
         proposals: Vec<Proposal<Waiter>>,
-        /// When their callers give up.
+        /// The caller's deadline.
         deadline: Instant,
     },
-    /// A change of the cluster itself; after `deadline` nobody waits for it.
+    /// An administrative request.
     Administer {
-        /// What is asked.
+        /// The request.
         request: AdminRequest,
-        /// Where the answer goes.
+        /// The destination of the response.
         slot: Slot,
-        /// When its caller gives up.
+        /// The caller's deadline.
         deadline: Instant,
     },
     /// Linearizable reads of one call.
     Read(ReadJob),
-    /// A peer has connected to this node; before all that comes over the connection.
+    /// A peer has connected. This precedes all messages of the connection.
     Connected {
-        /// Who.
+        /// The id of the peer.
         peer: NodeId,
-        /// Where it says it is.
+        /// The address that the peer advertises.
         address: Option<String>,
     },
-    /// A connection of a peer to this node has ended; after all that came over it.
+    /// An incoming peer connection has closed. This follows all its messages.
     Disconnected(NodeId),
     /// A request for the status.
     Status(oneshot::Sender<Replica>),
@@ -49,18 +49,18 @@ pub(crate) enum Work {
     SnapshotMeta {
         /// The last index it covers.
         index: LogIndex,
-        /// Where the answer goes.
+        /// The destination of the response.
         reply: oneshot::Sender<Option<SnapshotMeta>>,
     },
-    /// End the thread.
+    /// A request to stop the thread.
     Stop,
 }
 
-/// What consensus says of itself.
+/// The status that consensus reports.
 #[derive(Clone, Debug)]
 pub(crate) struct Replica {
     pub(crate) status: ReplicaStatus,
-    /// While it leads: how far the others are.
+    /// The replication progress of the peers, if this node is the leader.
     pub(crate) peers: Vec<raft_core::PeerStatus>,
     pub(crate) leases: usize,
 }

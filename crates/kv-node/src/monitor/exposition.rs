@@ -1,6 +1,6 @@
-//! [`Exposition`]: everything that a node tells about itself, as metrics.
+//! [`Exposition`]: collects all metrics of a node for a scrape.
 //!
-//! What needs the disk or looks at every table runs where blocking is allowed.
+//! Collection reads the disk and visits every table, so it runs on a blocking thread.
 
 use std::{fs, sync::Arc};
 
@@ -20,17 +20,17 @@ use crate::{
     },
 };
 
-/// The help of metrics with a name of etcd's.
+/// The help text of etcd-compatible metrics.
 const SAME: &str = "As etcd's metric of this name.";
 
-/// Where the numbers come from.
+/// The collector of a node's metrics.
 #[derive(Debug)]
 pub(crate) struct Exposition {
     pub(crate) monitor: Arc<Monitor>,
 }
 
 impl Exposition {
-    /// All metrics now; `None` if the node is ending.
+    /// Collects and encodes all metrics. Returns `None` if the node is shutting down.
     pub(crate) async fn text(self, format: Format) -> Option<String> {
         let replica = self.monitor.ask().await;
         let text = tokio::task::spawn_blocking(move || self.sheet(&replica).text(format));
@@ -287,7 +287,7 @@ impl Exposition {
     }
 
     fn disk(&self, sheet: &mut Sheet) {
-        // Neither is there if the data is not in files.
+        // Both metrics are absent if the data is not on a real file system.
         if let Ok(disk) = rustix::fs::statvfs(&self.monitor.local.data_dir) {
             let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
             sheet.gauge("kv_disk_free_bytes", "Free space on the disk with the data.", free);
@@ -407,7 +407,7 @@ impl Exposition {
         );
     }
 
-    /// What dashboards and alerts for etcd look at.
+    /// Adds the metrics that etcd dashboards and alerts use.
     fn names_of_etcd(&self, sheet: &mut Sheet, status: &ReplicaStatus) {
         let metrics = &self.monitor.telemetry.metrics;
         sheet.gauge("etcd_server_has_leader", SAME, status.leader.is_some());
@@ -431,7 +431,7 @@ impl Exposition {
     }
 }
 
-/// Under the names that every program uses.
+/// Adds the standard process metrics.
 fn describe(sheet: &mut Sheet, process: Process) {
     sheet.gauge(
         "process_start_time_seconds",

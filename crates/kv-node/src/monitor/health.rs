@@ -1,9 +1,9 @@
-//! [`Health`]: whether a node works, as supervisors and load balancers ask.
+//! [`Health`]: liveness and readiness checks for supervisors and load balancers.
 //!
-//! | question | asked by | answered by |
+//! | endpoint | meaning | check |
 //! |---|---|---|
-//! | would a restart help? | `/livez` | consensus takes turns |
-//! | can this node be used now? | `/readyz` | a linearizable read |
+//! | `/livez` | the node needs no restart | consensus makes progress |
+//! | `/readyz` | the node can serve clients | a linearizable read succeeds |
 
 use std::{
     sync::Arc,
@@ -15,17 +15,17 @@ use tokio::sync::Mutex;
 
 use crate::{base::read_request::ReadRequest, monitor::Monitor};
 
-/// Consensus hangs if it has not taken a turn for so long although it was asked to.
+/// Consensus is considered hung if it has not run for this long despite being woken.
 pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(10);
-/// How long the read that shows readiness may take.
+/// The timeout of the readiness read.
 const READ_TIME: Duration = Duration::from_secs(1);
-/// How long its result is given to all who ask.
+/// The time for which the result of the readiness read is cached.
 const READ_COUNTS_FOR: Duration = Duration::from_secs(1);
 
-/// Nothing, or why not, in a few words.
+/// The result of a health check, with a short reason if it failed.
 pub type Verdict = Result<(), String>;
 
-/// See the module.
+/// The health checks of a node.
 #[derive(Debug)]
 pub struct Health {
     monitor: Arc<Monitor>,
@@ -37,12 +37,15 @@ impl Health {
         Self { monitor, last_read: Mutex::new(None) }
     }
 
-    /// Whether there is no reason to restart the node.
+    /// Checks that the node does not need a restart.
+    ///
+    /// # Errors
+    /// The node has failed, or consensus hangs.
     pub async fn is_live(&self) -> Verdict {
         if let Some(failure) = self.monitor.local.lifecycle.failure() {
             return Err(failure.to_string());
         }
-        // Wakes it if it sleeps.
+        // Wakes consensus if it is asleep.
         drop(self.monitor.ask().await);
         let silent = self.monitor.consensus.idle_for();
         if silent >= HANGS_AFTER {
@@ -51,7 +54,10 @@ impl Health {
         Ok(())
     }
 
-    /// Whether clients can use the node. All who ask within a second share one read.
+    /// Checks that the node can serve clients. Calls within one second share a single read.
+    ///
+    /// # Errors
+    /// The node is stopping, or cannot complete a linearizable read in time.
     pub async fn is_ready(&self) -> Verdict {
         if self.monitor.local.lifecycle.is_stopping() {
             return Err("stopping".to_owned());
@@ -84,7 +90,7 @@ impl Health {
         verdict
     }
 
-    /// Whether the disk has room for writes.
+    /// Returns whether the disk and the quota have capacity for writes.
     pub async fn has_space(&self) -> bool {
         self.monitor.collect().await.storage != StorageState::Full
     }

@@ -1,6 +1,6 @@
-//! Measures every second what alarms depend on, and tells when one begins or ends: one line each in the log.
+//! [`Sampler`]: measures the node every second, updates rates and advice, and logs when an alarm is raised or cleared.
 //!
-//! A module of its own, so that the log can be filtered for just these: `kv_server::server::vitals`.
+//! The log target is `kv_server::server::vitals`.
 
 use std::{
     collections::{BTreeMap, VecDeque},
@@ -29,35 +29,35 @@ const LOG_TARGET: &str = "kv_server::server::vitals";
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// Counting all open files takes long if there are many: only at every so many looks.
+/// Counting open files can be slow, so it is done only once in this many ticks.
 const FILES_EVERY: u64 = 10;
 
-/// See the module.
+/// The task that samples the health of the node.
 pub(crate) struct Sampler {
     pub(crate) monitor: Arc<Monitor>,
     pub(crate) reserve: u64,
-    /// For clients, and for peers.
+    /// The client address and the peer address.
     pub(crate) ports: [SocketAddr; 2],
 }
 
-/// A sample of the free space every so many looks, and how many of them tell how fast the disk fills.
+/// The ticks between samples of the free space. The fill rate is estimated from the last `SPACE_SAMPLES` of them.
 const SPACE_EVERY: u64 = 60;
 const SPACE_SAMPLES: usize = 60;
-/// Fewer samples tell nothing.
+/// The minimum number of samples for an estimate.
 const SPACE_SAMPLES_MIN: usize = 10;
-/// A client is named if it asked so often within the last second at least.
+/// The minimum requests per second for a client to be reported as the busiest.
 const BUSY: u64 = 100;
 
-/// What the next look is compared with.
+/// The previous samples, from which differences are computed.
 #[derive(Default)]
 struct Last {
     reads: Counts,
     writes: Counts,
     clients: BTreeMap<Arc<str>, u64>,
-    /// Free space and when, once a minute.
+    /// The time and the free space, sampled once a minute.
     space: VecDeque<(Duration, u64)>,
     log_writes: Counts,
-    /// The time of day, less the time on the node's clock.
+    /// The wall clock minus the node's clock.
     clock_offset: Duration,
     memory: Option<Part>,
     files: Option<Part>,
@@ -65,7 +65,7 @@ struct Last {
 }
 
 impl Sampler {
-    /// Looks until the node winds down.
+    /// Runs until the node shuts down.
     pub(crate) async fn run(self) {
         let mut last =
             Last { clock_offset: offset(self.monitor.local.clock.now()), ..Last::default() };
@@ -175,7 +175,7 @@ impl Sampler {
         let down = peers.filter(|peer| !peer.link.status().connected);
         let needs_tls = self.monitor.auth.live.now().requires_tls();
         Facts {
-            // One call of the system, which does not wait for the disk.
+            // A single system call, which does not block on the disk.
             free: self.monitor.disk_free(),
             reserve: self.reserve,
             log_write_p99,
@@ -196,7 +196,7 @@ impl Sampler {
     }
 }
 
-/// What the data is kept on, if that is not made for it.
+/// Returns the file system of `dir`, if it is unsuitable for the data.
 fn file_system(dir: &Path) -> Option<FileSystem> {
     #[cfg(target_os = "linux")]
     return FileSystem::of_kind(u64::try_from(rustix::fs::statfs(dir).ok()?.f_type).ok()?);
@@ -204,8 +204,7 @@ fn file_system(dir: &Path) -> Option<FileSystem> {
     return None;
 }
 
-/// When only the reserve is left, if the disk goes on filling as between the first sample and the last; `None` if that takes
-/// longer than a day.
+/// Extrapolates from the first and last sample the time until only the reserve is free. Returns `None` beyond a day.
 fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> {
     let ((begun, before), (now, free)) = space.front().zip(space.back())?;
     let (taken, time) = (before.checked_sub(*free)?, *now - *begun);
@@ -216,7 +215,7 @@ fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> 
     (left < DAY).then_some(left)
 }
 
-/// How long it takes until a time in seconds since 1970.
+/// Returns the time until a Unix timestamp in seconds.
 fn time_until(then: u64) -> Duration {
     let now = Duration::try_from(clock_gettime(ClockId::Realtime)).unwrap_or_default();
     Duration::from_secs(then).saturating_sub(now)
@@ -227,7 +226,7 @@ fn offset(now: Micros) -> Duration {
     time_of_day.saturating_sub(Duration::from_micros(now.0))
 }
 
-/// What the process uses of memory and of files.
+/// Returns the memory usage and the file descriptor usage of the process.
 fn resources() -> (Option<Part>, Option<Part>) {
     let Some(process) = Process::now() else { return (None, None) };
     let memory = memory_limit().map(|whole| Part { used: process.resident_bytes, whole });

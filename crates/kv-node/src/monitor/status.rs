@@ -1,4 +1,4 @@
-//! The status of a node: the replica's numbers, the links, the counters.
+//! Builds the status of a node from its replica, links and counters.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::{
     telemetry::alarms::{Kind, quota_exceeded},
 };
 
-/// How long the consensus thread is waited for before the last known numbers are given instead.
+/// The time to wait for consensus before falling back to the last known status.
 const PATIENCE: Duration = Duration::from_millis(500);
 /// The node counts as stalled if consensus has not run for this long. The health sampler wakes it every second.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
@@ -30,19 +30,19 @@ impl Monitor {
         self.last_status.lock().status.space.is_none()
     }
 
-    /// The status now. It works while there is no leader, and after the replica has stopped.
+    /// Returns the current status. This also works without a leader, and after the replica has stopped.
     pub(crate) async fn collect(&self) -> NodeStatus {
         self.describe(&self.ask().await.status)
     }
 
-    /// What consensus says, or said last.
+    /// Queries consensus for its status, and falls back to the last known one.
     pub(crate) async fn ask(&self) -> Replica {
-        // Read before consensus is asked, so that it is neither older than what a client was told before it
-        // asked, nor newer than the commit index.
+        // Read before the query, so that it is neither older than a response that the client has already received, nor
+        // newer than the commit index.
         let applied = self.gate.applied();
         let (sender, answer) = oneshot::channel();
         let load = Load { items: 1, bytes: 0 };
-        // Refused when the queue is full or the replica has stopped: then the channel ends at once.
+        // If the queue is full or the replica has stopped, the sender is dropped and the wait ends immediately.
         drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
         let response = tokio::time::timeout(PATIENCE, answer).await;
         let is_current = matches!(response, Ok(Ok(_)));
@@ -97,7 +97,7 @@ impl Monitor {
                 alarms.push(format!("no connection to node {}: {error}", link.peer));
             }
         }
-        // The others are told above, as soon as there is a reason.
+        // The other kinds were added above, without waiting for the sampler.
         let slowly = [
             Kind::DiskLow,
             Kind::DiskSlow,
@@ -144,7 +144,7 @@ impl Monitor {
     }
 }
 
-/// The worst problem of the storage.
+/// Returns the most severe storage condition.
 const fn storage(replica: &ReplicaStatus) -> StorageState {
     if replica.damage.is_some() {
         StorageState::Damaged
@@ -160,7 +160,7 @@ const fn storage(replica: &ReplicaStatus) -> StorageState {
     }
 }
 
-/// All problems of the storage, with what to do.
+/// Describes all storage problems and their remedies.
 fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
     let mut alarms = Vec::new();
     if let Some(damage) = &replica.damage {

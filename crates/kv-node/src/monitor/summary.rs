@@ -1,4 +1,4 @@
-//! [`NodeSummary`]: what a node says of itself to the page, its own and that of others. Later releases may add fields.
+//! [`NodeSummary`]: the status of a node for the web console. Later releases may add fields.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use crate::{
     telemetry::{alarms::Alarm, rates::Rates},
 };
 
-/// As JSON, from `/node.json`.
+/// The status of a node, as served at `/node.json`.
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSummary {
@@ -36,7 +36,7 @@ pub struct NodeSummary {
     pub figures: Rates,
 }
 
-/// An alarm that lasts.
+/// An active alarm.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AlarmView {

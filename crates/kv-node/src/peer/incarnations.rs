@@ -1,8 +1,8 @@
-//! [`PeerProcesses`]: which process runs as each node.
+//! [`PeerProcesses`]: detects two processes that run as the same node.
 //!
-//! Two processes with copies of one data directory would both vote as the same node. So the later one is refused as long as
-//! the first one sends messages. A restarted node is not taken for a copy: the connections of its old process have
-//! ended, or are silent. Should that one speak again, the later one has to connect once more, and is refused then.
+//! Two processes with copies of one data directory would both vote, so the second is refused while the first sends
+//! messages. A restarted node is not mistaken for a copy, because the connections of its old process are closed or
+//! silent. If the old process resumes, the new one is disconnected, and refused when it reconnects.
 
 use std::{collections::BTreeMap, future::pending, sync::Arc, time::Duration};
 
@@ -15,29 +15,29 @@ use tokio::{
 
 /// Messages of a process that has ended may still arrive for this long.
 const IN_FLIGHT: Duration = Duration::from_millis(100);
-/// A process that sends nothing for this long has ended. Shorter than the time that the dialling node waits for an answer.
+/// A process that is silent for this long is presumed dead. Must be shorter than the handshake timeout of the dialler.
 const SILENCE_MAX: Duration = Duration::from_millis(800);
 
 /// The processes that send messages to this node.
 #[derive(Debug, Default)]
 pub(crate) struct PeerProcesses {
-    /// The last one of each node.
+    /// The latest process of each node.
     last: Mutex<BTreeMap<NodeId, Process>>,
 }
 
-/// The random number of its start, and when its last message came; an error means that its connection has ended.
+/// The random start id of a process, and the time of its last message. The channel closes with the connection.
 type Process = (u64, watch::Receiver<Instant>);
 
 /// The process that ran as a node before another one was admitted.
 #[derive(Debug)]
 pub(crate) struct Predecessor(Option<Process>);
 
-/// A connection from such a process.
+/// The connection of a peer process.
 #[derive(Clone, Debug)]
 pub(crate) struct ProcessConnection(Arc<watch::Sender<Instant>>);
 
 impl PeerProcesses {
-    /// The process of `node` with the start number `start` is connected until the result is dropped.
+    /// Registers the process `start` of `node` as connected, until the returned connection is dropped.
     pub(crate) fn connected(&self, node: NodeId, start: u64) -> (ProcessConnection, Predecessor) {
         let (heard, when) = watch::channel(Instant::now());
         let before = self.last.lock().insert(node, (start, when));
@@ -45,7 +45,7 @@ impl PeerProcesses {
         (ProcessConnection(Arc::new(heard)), Predecessor(before))
     }
 
-    /// Done if the predecessor of a process that runs as `node` is heard again, which is the last one then.
+    /// Completes if the predecessor sends a message again, and reinstates it as the latest process of `node`.
     pub(crate) async fn speaks_again(&self, node: NodeId, predecessor: Predecessor) {
         let Predecessor(Some((start, mut heard))) = predecessor else { return pending().await };
         let since = Instant::now() + IN_FLIGHT;
@@ -55,7 +55,7 @@ impl PeerProcesses {
         self.last.lock().insert(node, (start, heard));
     }
 
-    /// Whether a process other than `start` runs as `node`. Waits until that is certain.
+    /// Returns whether a process other than `start` runs as `node`. Waits up to [`SILENCE_MAX`] to find out.
     pub(crate) async fn another_runs(&self, node: NodeId, start: u64) -> bool {
         let last = self.last.lock().get(&node).cloned();
         let Some((_, mut heard)) = last.filter(|(other, _)| *other != start) else { return false };
@@ -66,7 +66,7 @@ impl PeerProcesses {
 }
 
 impl ProcessConnection {
-    /// A message has arrived.
+    /// Records the arrival of a message.
     pub(crate) fn on_message(&self) {
         self.0.send_replace(Instant::now());
     }

@@ -73,7 +73,8 @@ impl PeerPort {
         Ok(checked)
     }
 
-    /// Only the leader can be sure. A follower may have missed that the node was added, and that node may even lead.
+    /// Returns whether `node` is certainly not a member. Only the leader can know: a follower may have missed its
+    /// addition.
     fn is_non_member(&self, node: NodeId) -> bool {
         let cluster = self.monitor.cluster.current();
         self.monitor.consensus.is_leader()

@@ -1,8 +1,7 @@
-//! The services between nodes, answering side: batches of messages into the inbox, and client writes that
-//! followers hand to this node.
+//! The server side of the peer protocol: Raft messages, and the requests that followers forward.
 //!
-//! `deliver` never waits: what does not fit the queue is dropped, and the protocol repeats what matters.
-//! A message is only taken from the node it says it comes from.
+//! `deliver` never blocks: a batch that does not fit in the queue is dropped, and Raft retransmits. A message is only
+//! accepted over the connection of its sender.
 
 use std::{
     sync::Arc,
@@ -31,7 +30,7 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::peer_service";
 
-/// Takes the messages of one peer.
+/// The service that receives the messages of one peer.
 #[derive(Clone)]
 pub(crate) struct PeerService {
     monitor: Arc<Monitor>,
@@ -40,7 +39,7 @@ pub(crate) struct PeerService {
 }
 
 impl PeerService {
-    /// For a connection of `from`.
+    /// Creates the service for a connection from the peer `from`.
     pub(crate) const fn new(
         monitor: Arc<Monitor>,
         from: NodeId,
@@ -76,13 +75,14 @@ impl Peer for PeerService {
     }
 }
 
-/// The answer to a batch beyond the limit of one connection; it cannot be reached, since `deliver` never waits.
+/// Returns the response to a batch beyond the connection's limit, which is never reached because `deliver` does not
+/// wait.
 pub(crate) const fn overloaded_peer(_request: &PeerRequest) -> Option<PeerResponse> {
     Some(PeerResponse::Deliver(()))
 }
 
-/// Takes the requests that followers forward. They enter the pipeline at dispatch, because the follower has authorized them and
-/// records them. They are never forwarded again.
+/// The service for requests that followers forward. They enter the pipeline at dispatch, because the follower
+/// authorizes and records them. They are never forwarded again.
 #[derive(Clone)]
 pub(crate) struct ForwardService {
     pub(crate) monitor: Arc<Monitor>,
@@ -129,7 +129,7 @@ impl Forward for ForwardService {
     }
 }
 
-/// The answer to a hand-over beyond the limit of one connection.
+/// Returns the response to a forwarded call beyond the connection's limit.
 #[expect(clippy::unnecessary_wraps, reason = "the shape the request loop asks for")]
 pub(crate) fn overloaded_forward(node: u64, request: &ForwardRequest) -> Option<ForwardResponse> {
     let error = overloaded(node);

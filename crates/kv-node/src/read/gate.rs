@@ -1,4 +1,4 @@
-//! Reads: when each may be served, and who serves it.
+//! [`ReadGate`]: delays each read until its consistency level is met, and passes it to a reader.
 //!
 //! ```text
 //! linearizable   consensus gives a read index ──► wait until it is applied here ──┐
@@ -6,13 +6,13 @@
 //! stale          heard from a leader lately? ─────────────────────────────────────┘
 //! ```
 //!
-//! A read never blocks a network thread on the disk: it is served by a small pool behind a bounded queue. One that takes
-//! long, such as a count of millions of keys, is started again on a thread for those alone, so that the pool stays free.
-//! No thread is woken before its read can be served, and the caller's task only when all its reads are answered. A lone
-//! read of a key that is in memory is answered by whoever finds that it may be: that is quicker than waking a thread.
+//! Reads never block a network thread on the disk: a small pool behind a bounded queue serves them. A long read, such
+//! as a count of millions of keys, restarts on a dedicated thread to keep the pool free. No reader is woken before a
+//! read is ready, and the caller is woken once for all its reads. A single read of a key in memory is served inline,
+//! which is faster than waking a thread.
 //!
-//! Threads: [`ReadGate::publish`] is called by the apply thread alone, everything else by anybody. The
-//! lock guards the lists of waiting reads and is held for a few map operations.
+//! Only the apply thread calls [`ReadGate::publish`]; the other methods can be called from any thread. The lock
+//! protects the wait lists, and is held for a few map operations.
 
 use std::{
     collections::BTreeMap,
@@ -34,17 +34,17 @@ use crate::{
     handle::pending::ReadJob,
 };
 
-/// Calls whose reads wait for a reader thread; beyond it they are answered "overloaded".
+/// The number of calls that may be queued for the pool. Further ones are rejected as overloaded.
 const POOL_QUEUE: usize = 4_096;
 
 /// Holds reads back until the state they need is applied.
 #[derive(Debug)]
 pub(crate) struct ReadGate {
     node: u64,
-    /// Requests that may wait in the lists.
+    /// The maximum number of requests in the wait lists.
     waiting_max: usize,
     waiting: Mutex<Waiting>,
-    /// For what is in memory.
+    /// Serves in-memory reads inline.
     state: Option<StateReader>,
     memory: Arc<MemoryBudget>,
     /// `None` once the node stops.
@@ -56,12 +56,12 @@ struct Waiting {
     applied: Applied,
     for_index: BTreeMap<LogIndex, Vec<ReadJob>>,
     for_revision: BTreeMap<u64, Vec<ReadJob>>,
-    /// Requests in both lists.
+    /// The number of requests in both lists.
     count: usize,
 }
 
 impl ReadGate {
-    /// A gate before `applied`, and the queue that a reader thread empties.
+    /// Creates a gate at position `applied`, and the queue of the reader threads.
     pub(crate) fn new(
         node: u64,
         waiting_max: usize,
@@ -106,7 +106,7 @@ impl ReadGate {
         }
     }
 
-    /// Serves `job` from what is applied now.
+    /// Serves `job` from the current applied state.
     pub(crate) fn serve(&self, job: ReadJob) {
         let Some(job) = self.answer_from_memory(job) else { return };
         let sent = match &*self.pool.read() {
@@ -122,7 +122,7 @@ impl ReadGate {
         }
     }
 
-    /// Answers a lone read if nothing but memory is needed for it, and returns it otherwise.
+    /// Serves a single read inline if it needs no I/O. Otherwise returns the job.
     fn answer_from_memory(&self, job: ReadJob) -> Option<ReadJob> {
         let Some(state) = self.state.as_ref().filter(|_| job.len() == 1) else { return Some(job) };
         job.execute(&self.memory, |request| match request {
@@ -136,17 +136,17 @@ impl ReadGate {
         })
     }
 
-    /// Calls whose reads wait for a reader thread.
+    /// Returns the number of calls that are queued for the pool.
     pub(crate) fn queued(&self) -> usize {
         self.pool.read().as_ref().map_or(0, Sender::len)
     }
 
-    /// What is applied and visible to readers.
+    /// Returns the position that is visible to readers.
     pub(crate) fn applied(&self) -> Applied {
         self.waiting.lock().applied
     }
 
-    /// Everything in `applied` is visible to readers now.
+    /// Advances the visible position, and releases the reads that waited for it.
     pub(crate) fn publish(&self, applied: Applied) {
         let mut ready = Vec::new();
         {
@@ -169,7 +169,7 @@ impl ReadGate {
         }
     }
 
-    /// Answers everything that waits with "shutting down", and ends the readers.
+    /// Fails all waiting reads with `ShuttingDown`, and stops the readers.
     pub(crate) fn close(&self) {
         drop(self.pool.write().take());
         let mut waiting = self.waiting.lock();
@@ -182,8 +182,8 @@ impl ReadGate {
 }
 
 impl Waiting {
-    /// Counts `job` in if there is room. Reads whose callers have given up are dropped first: a revision far
-    /// in the future would keep them for ever.
+    /// Counts `job` if there is capacity. When the lists are full, expired reads are evicted first, since a read of a
+    /// far future revision would otherwise stay forever.
     fn admit(&mut self, waiting_max: usize, job: &ReadJob) -> bool {
         if self.count + job.len() > waiting_max {
             let now = Instant::now();
@@ -203,10 +203,10 @@ impl Waiting {
     }
 }
 
-/// Whether a stale read may be served: `age` is how long ago this node heard from a leader.
+/// Checks the staleness bound of a read. `age` is the time since the last contact with a leader.
 ///
 /// # Errors
-/// [`WireError::TooStale`] if that is too long ago.
+/// [`WireError::TooStale`] if `age` exceeds the bound.
 pub(crate) fn check_age(
     node: u64,
     age: Duration,

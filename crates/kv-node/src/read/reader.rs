@@ -19,9 +19,9 @@ use crate::{
     telemetry::Telemetry,
 };
 
-/// Calls that wait for the thread of long reads.
+/// The number of calls that may be queued for the long-read thread.
 pub(crate) const PATIENT_QUEUE: usize = 256;
-/// Reads that take longer than this go there.
+/// A read that takes longer restarts on the long-read thread.
 const SLICE: Duration = Duration::from_millis(20);
 
 /// One of the threads that serve reads.
@@ -32,14 +32,15 @@ pub(crate) struct Reader {
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) memory: Arc<MemoryBudget>,
-    /// The most bytes of the answers of one call; reads beyond it are answered "overloaded", to be tried again.
+    /// The limit on the response bytes of one call. Further reads are rejected as overloaded, and the client retries
+    /// them.
     pub(crate) answer_bytes_max: usize,
     /// The queue of the thread for long reads; `None` on that thread itself.
     pub(crate) patient: Option<Sender<ReadJob>>,
 }
 
 impl Reader {
-    /// Serves reads until nobody can ask any more.
+    /// Serves reads until the queue is closed.
     pub(crate) fn run(self, jobs: &Receiver<ReadJob>) {
         let node = self.node;
         for job in jobs {
@@ -91,7 +92,8 @@ impl Reader {
                 let backup = self.state.access().now().backup();
                 Ok(Response::Admin(AdminResponse::AccessBackup(backup)))
             }
-            // What is applied is in the log, and a membership is in force from its append on.
+            // The current membership is at least as new as the applied state, because it takes effect when it is
+            // appended.
             ReadRequest::Members => Ok(Response::Admin(AdminResponse::Members {
                 revision: self.state.applied().revision,
                 members: kv_replica::members(self.cluster.current().membership()),

@@ -41,7 +41,7 @@ pub(super) struct Call<'a> {
     _in_flight: Held,
 }
 
-/// The way to the next attempt.
+/// The target and timing of the next attempt.
 #[derive(Default)]
 struct Retry {
     redirect: Option<NodeId>,

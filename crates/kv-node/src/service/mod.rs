@@ -55,7 +55,7 @@ pub use crate::{
 /// The version of etcd that a node reports, because clients select features by it.
 pub const ETCD_VERSION: &str = "3.6.14";
 
-/// A request, and the terms of its execution.
+/// A request and its execution options.
 #[derive(Debug)]
 pub struct Op {
     /// The request.
@@ -67,7 +67,7 @@ pub struct Op {
 }
 
 impl Op {
-    /// Creates an operation with the default terms.
+    /// Creates an operation with default options.
     #[must_use]
     pub const fn new(request: Request, timeout: Duration) -> Self {
         Self { request, timeout, is_serializable: false }

@@ -58,7 +58,7 @@ impl NodeView {
         Arc::clone(self.0.cluster.current().membership())
     }
 
-    /// Returns the same as a list for clients.
+    /// Returns the members in the form that clients receive.
     #[must_use]
     pub fn members(&self) -> Vec<raft_rpc::MemberStatus> {
         kv_replica::members(&self.membership())

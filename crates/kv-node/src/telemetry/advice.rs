@@ -1,35 +1,34 @@
-//! What could be better about a node, though nothing is wrong: `kvctl doctor` tells it. Each is a sentence, a colon, and what to
-//! do.
+//! Recommendations for a healthy node, shown by `kvctl doctor`. Each is a finding, a colon, and the remedy.
 //!
-//! [`advice`] depends on its arguments alone.
+//! [`advice`] is a pure function.
 
 use std::{collections::VecDeque, time::Duration};
 
-/// How long changes of the leader are remembered.
+/// The window in which elections are counted.
 const HOUR: Duration = Duration::from_secs(60 * 60);
 /// More elections than this within an hour are too many.
 const ELECTIONS_MAX: usize = 3;
 const REMEMBERED_MAX: usize = 1_000;
-/// A client is named if it makes more than this part of so many requests a second.
+/// A client is reported if it sends more than this share of at least `BUSY` requests per second.
 const LARGE_PART: f64 = 0.5;
 const BUSY: u64 = 1_000;
 
-/// What it depends on.
+/// The input of [`advice`].
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Situation {
-    /// How many elections there were within the last hour.
+    /// The number of elections in the last hour.
     pub(crate) elections: usize,
     /// `raft.election`, as text.
     pub(crate) election: String,
-    /// What holds the data, if that is not made for it.
+    /// The file system of the data directory, if it is unsuitable.
     pub(crate) file_system: Option<FileSystem>,
-    /// Ports that other machines can reach and that ask nobody who he is.
+    /// The ports that other machines can reach without authentication.
     pub(crate) open_ports: Vec<String>,
-    /// Requests within the last second.
+    /// The number of requests in the last second.
     pub(crate) requests: u64,
-    /// The client that made most of them, and its part.
+    /// The client that sent the most requests, and its share.
     pub(crate) busiest: Option<(String, f64)>,
-    /// How many clients there were.
+    /// The number of clients.
     pub(crate) clients: usize,
 }
 
@@ -42,7 +41,7 @@ pub(crate) enum FileSystem {
 }
 
 impl FileSystem {
-    /// By the number that Linux gives to its kind, see statfs(2).
+    /// Classifies the `f_type` of statfs(2).
     pub(crate) const fn of_kind(kind: u64) -> Option<Self> {
         match kind {
             0x0102_1994 | 0x8584_58f6 => Some(Self::Memory),
@@ -69,7 +68,7 @@ impl FileSystem {
     }
 }
 
-/// When there were elections.
+/// The times of recent elections.
 #[derive(Debug, Default)]
 pub(crate) struct Elections {
     last_term: Option<u64>,
@@ -77,7 +76,8 @@ pub(crate) struct Elections {
 }
 
 impl Elections {
-    /// Takes the term at `now`; returns how many have begun within the last hour, without those before the first look.
+    /// Records the term at `now`. Returns the number of terms begun in the last hour, not counting those before the
+    /// first call.
     pub(crate) fn count(&mut self, now: Duration, term: u64) -> usize {
         let new = term.saturating_sub(self.last_term.replace(term).unwrap_or(term));
         self.at.extend((0..new.min(REMEMBERED_MAX as u64)).map(|_| now));
@@ -88,7 +88,7 @@ impl Elections {
     }
 }
 
-/// All that there is to say.
+/// Returns all recommendations that apply.
 pub(crate) fn advice(situation: &Situation) -> Vec<String> {
     let Situation { elections, election, open_ports, requests, .. } = situation;
     let mut all = Vec::new();

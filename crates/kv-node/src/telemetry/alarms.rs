@@ -1,22 +1,22 @@
-//! Alarms: what an operator has to look at, computed anew every second from what was measured. Nobody acknowledges them:
-//! they end when their reason does, and none is stored.
+//! Alarms: conditions that need an operator's attention, recomputed every second from measurements. They are neither
+//! stored nor acknowledged, and clear when their cause does.
 //!
-//! | alarm | begins | ends |
+//! | alarm | raised | cleared |
 //! |---|---|---|
 //! | `disk_low` | free space below 4 times `storage.reserve` | 5 times |
 //! | `disk_full` | below `storage.reserve`, or the data takes more than `quota.size` | an eighth more; 95 % of the quota |
 //! | `quota_low` | the data takes more than 80 % of `quota.size` | 75 % |
 //! | `disk_slow` | 1 % of the log writes took over 100 ms, for a minute; or a write or apply takes longer than `raft.disk-stall` | half of it, for a minute |
-//! | `memory` | the process uses 85 % of what the machine or container has | 80 % |
-//! | `files` | 80 % of the files and connections are open that may be | 75 % |
+//! | `memory` | the process uses 85 % of the memory of the machine or container | 80 % |
+//! | `files` | 80 % of the limit on open files is in use | 75 % |
 //! | `clock` | the time of day was changed by more than a second | 10 minutes later |
 //! | `certificate` | the node's certificate expires within 30 days | it was renewed |
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
-//! | `diverged` | the node's data differ from those of the majority, or there is none | they are the same |
+//! | `diverged` | the node's data differs from the majority, or no majority agrees | the data agrees |
 //! | `address` | no peer has been able to connect to the node since it started | one connects |
-//! | `no_quorum`, `peer_down`, `quarantined` | 10 seconds after the fact | at once |
+//! | `no_quorum`, `peer_down`, `quarantined` | the condition has lasted 10 seconds | immediately |
 //!
-//! [`Alarms::update`] depends on its arguments alone.
+//! [`Alarms::update`] does no I/O and reads no clock.
 
 use std::{fmt, time::Duration};
 
@@ -27,11 +27,11 @@ use crate::telemetry::{divergence::Verdict, metrics::words};
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
-/// How long a node may be alone before that is worth an alarm.
+/// The time that a transient condition may last before it raises an alarm.
 const PATIENCE: Duration = Duration::from_secs(10);
 
 words! {
-    /// The alarms there are.
+    /// The kind of an alarm.
     pub(crate) Kind {
         DiskLow = "disk_low",
         DiskFull = "disk_full",
@@ -50,24 +50,24 @@ words! {
     }
 }
 
-/// What was measured within the last second.
+/// The measurements of the last second.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Facts {
-    /// On the disk with the data, in bytes.
+    /// The free space on the data disk, in bytes.
     pub(crate) free: Option<u64>,
     /// `storage.reserve`.
     pub(crate) reserve: u64,
-    /// 99 % of the log writes took no longer, in seconds; 0 if there were none.
+    /// The 99th percentile of the log write latency in seconds, or 0 without writes.
     pub(crate) log_write_p99: f64,
     /// Writing or applying the log takes longer than `raft.disk-stall`.
     pub(crate) is_stalled: bool,
-    /// What the process uses of how much memory.
+    /// The memory usage of the process, and its limit.
     pub(crate) memory: Option<Part>,
-    /// How many files and connections are open of how many that may be.
+    /// The open files and connections, and their limit.
     pub(crate) files: Option<Part>,
-    /// By how much the time of day has changed, beside the time that passed.
+    /// The size of a jump of the wall clock.
     pub(crate) clock_changed: Duration,
-    /// How long the node's certificate is valid; zero if it has expired.
+    /// The remaining validity of the node's certificate; zero if it has expired.
     pub(crate) certificate: Option<Duration>,
     pub(crate) has_leader: bool,
     /// Members without a connection to this node.
@@ -78,13 +78,13 @@ pub(crate) struct Facts {
     pub(crate) is_over_quota: bool,
     /// The cluster requires TLS, and this node has none.
     pub(crate) lacks_certificate: bool,
-    /// What the comparison with the other nodes says.
+    /// The result of the divergence check.
     pub(crate) state: Verdict,
-    /// Why peers cannot connect to this node.
+    /// The reason why peers cannot connect to this node.
     pub(crate) address_problem: Option<String>,
 }
 
-/// Some of a whole.
+/// The usage of a limited resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Part {
     pub(crate) used: u64,
@@ -98,13 +98,13 @@ impl Part {
     }
 }
 
-/// One that lasts.
+/// An active alarm.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct Alarm {
     pub(crate) kind: Kind,
-    /// Since the node's start.
+    /// The time when the condition began, relative to the node's start.
     pub(crate) since: Duration,
-    /// What is wrong, and what to do.
+    /// The problem and its remedy.
     pub(crate) text: String,
 }
 
@@ -114,20 +114,20 @@ impl fmt::Display for Alarm {
     }
 }
 
-/// What became of an alarm.
+/// A transition of an alarm.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
     Begins(Alarm),
     Ends(Alarm),
 }
 
-/// What a fact says about an alarm.
+/// The evaluation of an alarm's condition.
 enum Finding {
-    /// There is reason for it, with its text and how long that has to last.
+    /// The alarm is raised with `text` once this has lasted `for_time`.
     Bad { text: String, for_time: Duration },
-    /// Between begin and end: it stays as it is.
+    /// The value is between the two thresholds, so the alarm keeps its state.
     Between,
-    /// There is none; how long that has to last.
+    /// The alarm is cleared once this has lasted `for_time`.
     Good { for_time: Duration },
 }
 
@@ -145,17 +145,17 @@ struct State {
 }
 
 impl Alarms {
-    /// Those that last, as [`Kind`] orders them.
+    /// Returns the active alarms in the order of [`Kind`].
     pub(crate) fn all(&self) -> impl Iterator<Item = &Alarm> {
         self.states.iter().filter_map(|state| state.alarm.as_ref())
     }
 
-    /// All alarms there are, and whether each lasts.
+    /// Returns the name of every alarm, and whether it is active.
     pub(crate) fn names(&self) -> [(&'static str, bool); Kind::ALL.len()] {
         Kind::ALL.map(|kind| (kind.word(), self.states[kind as usize].alarm.is_some()))
     }
 
-    /// Takes what was measured at `now`, since the node's start.
+    /// Evaluates the measurements taken at `now`, the time since startup, and returns the transitions.
     pub(crate) fn update(&mut self, now: Duration, facts: &Facts) -> Vec<Change> {
         let each = Kind::ALL.into_iter().zip(&mut self.states);
         each.filter_map(|(kind, state)| state.update(now, kind, judge(kind, facts))).collect()
@@ -318,7 +318,7 @@ fn quota_text(usage: Usage, consequence: &str) -> String {
     )
 }
 
-/// The disk has less than the first part of the reserve free, or at least the second.
+/// Compares the free space with two thresholds, each a fraction of the reserve.
 fn below(facts: &Facts, bad: (u64, u64), good: (u64, u64), advice: &str) -> Finding {
     let part = |(times, of): (u64, u64)| facts.reserve / of * times;
     match facts.free {
@@ -364,7 +364,7 @@ mod tests {
         }
     }
 
-    /// Feeds facts at these seconds, and tells which alarms began (`+`) and ended (`-`) when.
+    /// Feeds timed samples, and returns when alarms were raised (`+`) and cleared (`-`).
     fn history(facts: impl IntoIterator<Item = (u64, Facts)>) -> Vec<String> {
         let mut alarms = Alarms::default();
         let mut seen = Vec::new();

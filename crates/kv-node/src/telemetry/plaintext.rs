@@ -1,4 +1,4 @@
-//! Who connects without TLS: an operator has to know before it is required.
+//! Tracks clients and peers that connect without TLS, so that an operator can find them before requiring it.
 
 use std::{
     collections::BTreeMap,
@@ -9,7 +9,7 @@ use std::{
 use parking_lot::Mutex;
 use raft_core::NodeId;
 
-/// How long those are remembered who have left.
+/// The time for which a disconnected client is remembered.
 const REMEMBERED: Duration = Duration::from_secs(60 * 60);
 /// Beyond this many, the oldest is forgotten.
 const REMEMBERED_MAX: usize = 1_000;
@@ -20,7 +20,7 @@ pub enum Who {
     Peer(NodeId),
 }
 
-/// See the module.
+/// The clients and peers that have recently connected without TLS.
 #[derive(Debug, Default)]
 pub struct PlainText(Mutex<BTreeMap<Who, Seen>>);
 
@@ -30,7 +30,7 @@ struct Seen {
     last: Instant,
 }
 
-/// A connection, until it is dropped.
+/// A guard that counts a plaintext connection as open until it is dropped.
 #[derive(Debug)]
 pub struct Plain {
     all: Arc<PlainText>,
@@ -38,7 +38,7 @@ pub struct Plain {
 }
 
 impl PlainText {
-    /// Somebody has connected.
+    /// Records a new plaintext connection.
     pub fn connected(self: &Arc<Self>, who: Who) -> Plain {
         let mut all = self.0.lock();
         let now = Instant::now();
@@ -55,7 +55,7 @@ impl PlainText {
         Plain { all: Arc::clone(self), who }
     }
 
-    /// The nodes that are connected so, and the clients that are or were within the last hour.
+    /// Returns the peers that are connected without TLS, and the clients that were within the last hour.
     pub(crate) fn all(&self) -> (Vec<u64>, Vec<String>) {
         let (mut peers, mut clients) = (Vec::new(), Vec::new());
         for (who, seen) in &*self.0.lock() {

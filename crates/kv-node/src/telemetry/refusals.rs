@@ -7,18 +7,18 @@ use std::{
 
 use parking_lot::Mutex;
 
-/// Remembers which refusals were logged, so that a stranger that keeps dialling causes one line.
+/// The refusals that were logged, so that a client that keeps reconnecting causes only one line.
 #[derive(Debug, Default)]
 pub struct RefusedLog {
     seen: Mutex<BTreeSet<(String, String)>>,
     count: AtomicU64,
 }
 
-/// The most refusals that are remembered. Beyond that all are forgotten, and a line may appear again.
+/// The set is cleared at this size, so a line may appear again.
 const REFUSALS_REMEMBERED: usize = 1_024;
 
 impl RefusedLog {
-    /// Whether this refusal is new and has to be logged. Counts it in any case.
+    /// Returns whether this refusal is new and should be logged.
     pub fn is_new(&self, who: &str, reason: &str) -> bool {
         self.count.fetch_add(1, Ordering::Relaxed);
         let mut seen = self.seen.lock();

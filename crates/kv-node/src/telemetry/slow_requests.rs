@@ -1,6 +1,6 @@
-//! [`SlowRequests`]: one line in the log for each request that took long, with the part of its time that each step took.
+//! [`SlowRequests`]: logs each slow request with the time that it spent in each stage.
 //!
-//! A module of its own, so that the log can be filtered for just these: `kv_server::server::slow_requests`.
+//! The log target is `kv_server::server::slow_requests`.
 
 use std::time::{Duration, Instant};
 
@@ -11,16 +11,16 @@ use crate::{config::operations::LiveOperations, telemetry::metrics::Operation};
 
 const LOG_TARGET: &str = "kv_server::server::slow_requests";
 
-/// Lines a second; what is beyond is only counted.
+/// The maximum number of lines per second. Further requests are only counted.
 const LINES_MAX: u32 = 10;
 const SECOND: Duration = Duration::from_secs(1);
-/// The longest part of a key that is shown, in bytes.
+/// Keys are truncated to this many bytes.
 const KEY_BYTES_SHOWN: usize = 128;
 
-/// Decides what is logged.
+/// The rate-limited log of slow requests.
 #[derive(Debug)]
 pub(crate) struct SlowRequests {
-    /// `log.slow`, 0 if nothing is slow, and `log.keys`.
+    /// The source of `log.slow` and `log.keys`.
     operations: LiveOperations,
     lines: Mutex<Lines>,
 }
@@ -32,10 +32,10 @@ struct Lines {
     left_out: u64,
 }
 
-/// A request that was answered.
+/// A completed request.
 pub(crate) struct Answered<'a> {
     pub(crate) operation: Operation,
-    /// Who asked.
+    /// The address of the client.
     pub(crate) from: &'a str,
     pub(crate) took: Duration,
     /// The time that its last attempt waited for consensus.
@@ -53,13 +53,13 @@ impl SlowRequests {
         Self { operations, lines }
     }
 
-    /// Whether a request that took so long is slow.
+    /// Returns whether a request of this duration is slow.
     pub(crate) fn includes(&self, took: Duration) -> bool {
         let threshold = self.operations.load().slow;
         took >= threshold && !threshold.is_zero()
     }
 
-    /// Logs a slow request, unless there were many within a second. `key` gives its first key, if it has one.
+    /// Logs a slow request, subject to the rate limit. `key` returns its first key, if it has one.
     pub(crate) fn log(&self, request: &Answered<'_>, key: impl FnOnce() -> Option<Bytes>) {
         let Some(left_out) = self.lines.lock().begin_line(Instant::now()) else { return };
         if left_out > 0 {
@@ -83,7 +83,7 @@ impl SlowRequests {
 }
 
 impl Lines {
-    /// Whether there may be a line now; how many were left out before it.
+    /// Returns the number of lines suppressed since the last one, or `None` if this one is suppressed too.
     fn begin_line(&mut self, now: Instant) -> Option<u64> {
         if now.saturating_duration_since(self.since) >= SECOND {
             (self.since, self.written) = (now, 0);
@@ -97,7 +97,7 @@ impl Lines {
     }
 }
 
-/// A key as text; the log escapes control characters itself.
+/// Formats a key for the log, which escapes control characters itself.
 fn shown(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if text.len() <= KEY_BYTES_SHOWN => text.to_owned(),

@@ -2,9 +2,9 @@
 //!
 //! 1. A node logs a marker: the leader at regular intervals, and every node once after it starts.
 //! 2. Each node computes a hash of its state at the marker. At feature level 3 this is the state hash, which covers commands
-//!    and their outcomes. From level 4 on it also covers a slice of the stored rows (`state_machine/digest.rs`).
+//!    and their outcomes. From level 4 on it also covers a slice of the stored rows ([`kv_state::Slice`]).
 //! 3. The initiator reports its hash. A node that sees a hash other than its own reports, too.
-//! 4. A node that differs from a majority of the voters discards its data and recovers it (`replica/rebuild.rs`).
+//! 4. A node that differs from a majority of the voters discards its data and recovers it from them.
 //!
 //! A node that skipped the marker, by a restart or a snapshot, has no hash for that round and takes no part in it.
 //!

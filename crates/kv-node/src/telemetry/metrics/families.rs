@@ -1,4 +1,4 @@
-//! [`Sheet`]: metrics with their names, and as text in both formats that Prometheus reads.
+//! [`Sheet`]: metric families, and their encoding in both text formats of Prometheus.
 
 use std::fmt;
 
@@ -11,17 +11,17 @@ use prometheus_client::{
 
 use crate::telemetry::metrics::Counts;
 
-/// The formats, by their content types.
+/// An exposition format for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
-    /// What Prometheus asks for.
+    /// OpenMetrics, which Prometheus requests.
     OpenMetrics,
-    /// For everybody else.
+    /// The classic text format, which is the default.
     Text,
 }
 
 impl Format {
-    /// What the header `Accept` of a request asks for.
+    /// Selects the format from the `Accept` header of a request.
     pub fn accepted(accept: &str) -> Self {
         if accept.contains("application/openmetrics-text") { Self::OpenMetrics } else { Self::Text }
     }
@@ -37,7 +37,7 @@ impl Format {
 /// Names and values of labels.
 pub(crate) type Labels = Vec<(&'static str, String)>;
 
-/// Of one metric and its labels.
+/// The value of one sample.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Value {
     Whole(u64),
@@ -82,22 +82,22 @@ struct Family {
     samples: Vec<(Labels, Value)>,
 }
 
-/// See the module.
+/// The metric families of one scrape.
 #[derive(Default)]
 pub(crate) struct Sheet(Vec<Family>);
 
 impl Sheet {
-    /// What only rises; the format adds `_total` to its name.
+    /// Adds a counter. The encoder appends `_total` to its name.
     pub(crate) fn counter<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
         self.add(name, help, MetricType::Counter, value);
     }
 
-    /// What rises and falls.
+    /// Adds a gauge.
     pub(crate) fn gauge<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
         self.add(name, help, MetricType::Gauge, value);
     }
 
-    /// How long something took.
+    /// Adds a latency histogram.
     pub(crate) fn times<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
         self.add(name, help, MetricType::Histogram, value);
     }
@@ -112,7 +112,7 @@ impl Sheet {
         self.0.push(Family { name, help, kind, samples: value.samples() });
     }
 
-    /// All of it.
+    /// Encodes all families.
     pub(crate) fn text(self, format: Format) -> String {
         let counters: Vec<&str> = self
             .0
@@ -131,7 +131,7 @@ impl Sheet {
     }
 }
 
-/// The older format has `_total` in the descriptions of counters too, and no mark at the end.
+/// Converts OpenMetrics to the classic format, which has `_total` in the metadata of counters too, and no `# EOF`.
 fn older(text: &str, counters: &[&str]) -> String {
     let mut out = String::with_capacity(text.len());
     for line in text.lines().filter(|line| *line != "# EOF") {
@@ -166,7 +166,7 @@ impl<I: IntoIterator<Item = (Labels, V)>, V: Into<Value>> Samples for Each<I> {
     }
 }
 
-/// A label.
+/// Creates a label.
 pub(crate) fn label(name: &'static str, value: impl ToString) -> (&'static str, String) {
     (name, value.to_string())
 }
@@ -194,7 +194,7 @@ impl Collector for Sheet {
             let mut family = encoder.encode_descriptor(name, help, None, *kind)?;
             for (labels, value) in samples {
                 if labels.is_empty() {
-                    // Without labels it is the only one.
+                    // A sample without labels is the only one of its family.
                     encode(family, *kind, value)?;
                     break;
                 }

@@ -1,30 +1,30 @@
-//! [`Histogram`]: how long something took, counted by buckets. For hot paths: two additions to atomic numbers.
+//! [`Histogram`]: a latency histogram for hot paths. Recording costs two atomic additions.
 
 use std::{
     sync::atomic::{AtomicU64, Ordering},
     time::Duration,
 };
 
-/// Where the buckets end, in microseconds; what took longer is only in the total.
+/// The upper bounds of the buckets, in microseconds.
 pub(crate) const BOUNDS: [u64; 16] = [
     50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000, 25_000, 50_000, 100_000, 250_000, 500_000,
     1_000_000, 2_500_000, 10_000_000,
 ];
 
-/// Durations since the start.
+/// The durations recorded since startup.
 #[derive(Debug, Default)]
 pub(crate) struct Histogram {
-    /// One more than there are bounds.
+    /// One bucket per bound, and one for overflow.
     buckets: [AtomicU64; BOUNDS.len() + 1],
     sum_us: AtomicU64,
 }
 
-/// What a [`Histogram`] held at a moment.
+/// A snapshot of a [`Histogram`].
 #[derive(Clone, PartialEq, Debug, Default)]
 pub(crate) struct Counts {
-    /// Of everything, in seconds.
+    /// The sum of all durations, in seconds.
     pub(crate) sum: f64,
-    /// The end of each bucket in seconds, and how many fell into it and into none before.
+    /// The upper bound of each bucket in seconds, and its count, which is not cumulative.
     pub(crate) buckets: Vec<(f64, u64)>,
 }
 
@@ -43,7 +43,7 @@ impl Histogram {
 }
 
 impl Counts {
-    /// From the sum of all in microseconds, and the counts up to each of the bounds and beyond the last.
+    /// Creates a snapshot from a sum in microseconds and the count of each bucket, including the overflow bucket.
     pub(crate) fn of_micros(sum: u64, counts: impl IntoIterator<Item = u64>) -> Self {
         let bounds = BOUNDS.iter().map(|bound| seconds(*bound)).chain([f64::INFINITY]);
         Self { sum: seconds(sum), buckets: bounds.zip(counts).collect() }
@@ -64,7 +64,7 @@ impl Counts {
         }
     }
 
-    /// What has come since `before`, which the same histogram held earlier.
+    /// Returns the difference to an earlier snapshot of the same histogram.
     pub(crate) fn since(&self, before: &Self) -> Self {
         let earlier = before.buckets.iter().map(|(_end, count)| *count).chain(std::iter::repeat(0));
         let pairs = self.buckets.iter().zip(earlier);
@@ -74,15 +74,14 @@ impl Counts {
         }
     }
 
-    /// What this share of all did not exceed, in seconds, as if they were spread evenly over each bucket; 0 if there was
-    /// nothing.
+    /// Estimates a quantile in seconds by linear interpolation within its bucket. Returns 0 if there are no samples.
     pub(crate) fn quantile(&self, share: f64) -> f64 {
         let wanted = self.count() as f64 * share;
         let (mut seen, mut begin) = (0.0, 0.0);
         for (end, count) in &self.buckets {
             let count = *count as f64;
             if count > 0.0 && seen + count >= wanted {
-                // The last bucket has no end.
+                // The last bucket is unbounded.
                 let width = if end.is_finite() { end - begin } else { 0.0 };
                 return begin + width * (wanted - seen) / count;
             }
@@ -92,7 +91,7 @@ impl Counts {
     }
 }
 
-/// Microseconds as seconds.
+/// Converts microseconds to seconds.
 pub(crate) fn seconds(micros: u64) -> f64 {
     Duration::from_micros(micros).as_secs_f64()
 }

@@ -1,5 +1,4 @@
-//! What a node counts and measures while it works. Everybody adds to these numbers; [`exposition`] prints them with those
-//! that others keep.
+//! The counters, gauges and histograms of a node. `monitor::exposition` exports them.
 
 pub(crate) mod families;
 pub(crate) mod histogram;
@@ -21,7 +20,7 @@ use raft_rpc::{Projection, RangeRequest, Request, WireError, WriteOperation, Wri
 pub(crate) use histogram::{Counts, Histogram};
 pub(crate) use traffic::{MeteredConnector, Traffic};
 
-/// A number that only rises.
+/// A monotonic counter.
 #[derive(Debug, Default)]
 pub(crate) struct Counter(AtomicU64);
 
@@ -35,12 +34,12 @@ impl Counter {
     }
 }
 
-/// How many there are now.
+/// A count of things that currently exist.
 #[derive(Debug, Default)]
 pub struct Gauge(AtomicU64);
 
 impl Gauge {
-    /// Counts `more` in until the guard is dropped.
+    /// Adds `more` to the gauge until the guard is dropped.
     pub fn hold(self: &Arc<Self>, more: u64) -> Held {
         self.0.fetch_add(more, Ordering::Relaxed);
         Held { gauge: Arc::clone(self), count: more }
@@ -51,7 +50,7 @@ impl Gauge {
     }
 }
 
-/// Is counted in a [`Gauge`].
+/// A guard that decrements its [`Gauge`] when dropped.
 #[derive(Debug)]
 pub struct Held {
     gauge: Arc<Gauge>,
@@ -64,19 +63,19 @@ impl Drop for Held {
     }
 }
 
-/// The numbers of one node.
+/// The metrics of one node.
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub(crate) requests: Requests,
     pub connections: Connections,
     pub(crate) clients: Clients,
     pub(crate) logins: Logins,
-    /// From the time a write was handed to consensus until a majority had it.
+    /// The time from a proposal until its commit.
     pub(crate) commit: Histogram,
-    /// One append and one sync.
+    /// The time of one append and its sync.
     pub(crate) log_write: Histogram,
     pub(crate) log_entries: Counter,
-    /// One batch of committed entries.
+    /// The time to apply one batch of committed entries.
     pub(crate) apply: Histogram,
     pub(crate) watch_events: Counter,
     /// Client requests forwarded to the leader.
@@ -89,12 +88,12 @@ pub struct Metrics {
     pub(crate) snapshots_received: Counter,
     pub(crate) snapshot_bytes_sent: Counter,
     pub(crate) snapshot_bytes_received: Counter,
-    /// By peer, as its leader has measured them.
+    /// The round-trip time to each peer, measured while this node is the leader.
     round_trips: Mutex<BTreeMap<NodeId, Histogram>>,
 }
 
 impl Metrics {
-    /// A peer has answered a message.
+    /// Records the round-trip time of a message to a peer.
     pub(crate) fn answered_by(&self, peer: NodeId, after: Duration) {
         self.round_trips.lock().entry(peer).or_default().record(after);
     }
@@ -104,7 +103,7 @@ impl Metrics {
     }
 }
 
-/// Logins by what became of them.
+/// Login counts by outcome.
 #[derive(Debug, Default)]
 pub(crate) struct Logins {
     pub(crate) accepted: Counter,
@@ -117,15 +116,15 @@ impl Logins {
     }
 }
 
-/// Requests by the address that they came from.
+/// Request counts by client address.
 #[derive(Debug, Default)]
 pub(crate) struct Clients(Mutex<BTreeMap<Arc<str>, Arc<Counter>>>);
 
-/// Beyond that, those without a connection are forgotten.
+/// Beyond this number, clients without a connection are evicted.
 const CLIENTS_MAX: usize = 1_024;
 
 impl Clients {
-    /// The counter of one of them.
+    /// Returns the counter of a client.
     pub(crate) fn of(&self, client: &Arc<str>) -> Arc<Counter> {
         let mut clients = self.0.lock();
         if clients.len() >= CLIENTS_MAX {
@@ -139,7 +138,7 @@ impl Clients {
     }
 }
 
-/// Connections that others have made to this node.
+/// The metrics of incoming connections, and the traffic of each port.
 #[derive(Debug, Default)]
 pub struct Connections {
     pub clients: Arc<Gauge>,
@@ -161,7 +160,7 @@ impl Connections {
     }
 }
 
-/// A variant for each word, in this order.
+/// Defines an enum with a metric label for each variant.
 macro_rules! words {
     ($(#[$about:meta])* $vis:vis $name:ident {
         $($(#[$what:meta])* $variant:ident = $word:literal),* $(,)?
@@ -173,7 +172,7 @@ macro_rules! words {
         impl $name {
             pub(crate) const ALL: [Self; [$($word),*].len()] = [$(Self::$variant),*];
 
-            /// As it stands in labels and in the log.
+            /// Returns the name used in metric labels and logs.
             pub(crate) const fn word(self) -> &'static str {
                 match self { $(Self::$variant => $word),* }
             }
@@ -184,7 +183,7 @@ macro_rules! words {
 pub(crate) use words;
 
 words! {
-    /// What a client asks for.
+    /// The kind of a client request.
     pub Operation {
         Get = "get",
         Range = "range",
@@ -202,12 +201,12 @@ words! {
 }
 
 words! {
-    /// What it gets.
+    /// The outcome of a client request.
     pub(crate) Outcome {
         Ok = "ok",
-        /// Who asked may not do it.
+        /// The client is not authorized.
         Denied = "denied",
-        /// What it asked for makes no sense, is too large, or is not there any more.
+        /// The request is invalid or too large, or refers to something that no longer exists.
         Refused = "refused",
         NoLeader = "no_leader",
         Overloaded = "overloaded",
@@ -277,18 +276,18 @@ impl Outcome {
     }
 }
 
-/// The requests of clients, each counted where the client asked.
+/// The metrics of client requests, recorded on the node that received them.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
     outcomes: [[Counter; Outcome::ALL.len()]; Operation::ALL.len()],
-    /// Nothing for watches, which wait on purpose.
+    /// Excludes watches, which wait by design.
     durations: [Histogram; Operation::ALL.len()],
     slow: [Counter; Operation::ALL.len()],
     pub(crate) in_flight: Arc<Gauge>,
 }
 
 impl Requests {
-    /// A request was answered `after` it had arrived.
+    /// Records a request that completed `after` its arrival.
     pub(crate) fn record(&self, operation: Operation, error: Option<&WireError>, after: Duration) {
         self.outcomes[operation as usize][Outcome::of(error) as usize].add(1);
         if operation != Operation::Watch {
@@ -296,12 +295,12 @@ impl Requests {
         }
     }
 
-    /// One of them took long.
+    /// Counts a slow request.
     pub(crate) fn was_slow(&self, operation: Operation) {
         self.slow[operation as usize].add(1);
     }
 
-    /// What was answered how often: only what there was.
+    /// Returns the nonzero counts by operation and outcome.
     pub(crate) fn outcomes(&self) -> impl Iterator<Item = (Operation, Outcome, u64)> {
         let all = Operation::ALL.into_iter().zip(&self.outcomes);
         let all = all.flat_map(|(operation, counters)| {
@@ -311,7 +310,7 @@ impl Requests {
         all.filter(|(_, _, count)| *count > 0)
     }
 
-    /// How long reads took, and how long writes.
+    /// Returns the latencies of all reads and of all writes.
     pub(crate) fn reads_and_writes(&self) -> (Counts, Counts) {
         let (mut reads, mut writes) = (Counts::default(), Counts::default());
         for (operation, counts) in self.durations() {
@@ -320,7 +319,7 @@ impl Requests {
         (reads, writes)
     }
 
-    /// Writes that had no leader, no room or no answer in time.
+    /// Returns the number of writes that failed for a reason other than being invalid.
     pub(crate) fn failed_writes(&self) -> u64 {
         let failed = self.outcomes().filter(|(operation, outcome, _count)| {
             !operation.is_read() && !matches!(outcome, Outcome::Ok | Outcome::Refused)

@@ -1,4 +1,4 @@
-//! [`Traffic`]: the bytes that go over connections.
+//! [`Traffic`]: byte counters for connections.
 
 use std::{
     io::{self, IoSlice},
@@ -14,7 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use crate::telemetry::metrics::Counter;
 
-/// Bytes since the start.
+/// The bytes received and sent since startup.
 #[derive(Debug, Default)]
 pub struct Traffic {
     pub(crate) received: Counter,
@@ -22,7 +22,7 @@ pub struct Traffic {
 }
 
 impl Traffic {
-    /// Counts what goes over `io`.
+    /// Wraps `io` so that its traffic is counted.
     pub fn measure(self: &Arc<Self>, io: Io) -> Io {
         Box::new(MeteredIo { io, traffic: Arc::clone(self) })
     }
@@ -87,7 +87,7 @@ impl AsyncWrite for MeteredIo {
     }
 }
 
-/// Counts what goes over the connections that this node makes.
+/// A connector that counts the traffic of outgoing connections.
 #[derive(Clone, Debug)]
 pub(crate) struct MeteredConnector {
     pub(crate) connector: Arc<dyn Connector>,
