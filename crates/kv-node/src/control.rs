@@ -12,9 +12,9 @@ use crate::{
         local::LocalNode,
     },
     config::{operations::OperationsConfig, server::ServerConfig},
-    driver::snapshots::Pace,
+    driver::snapshots::RateLimiter,
     handle::{ConsensusHandle, work::Work},
-    monitor::health::HANGS_AFTER,
+    monitor::health::LIVENESS_TIMEOUT,
     telemetry::Telemetry,
 };
 
@@ -25,7 +25,7 @@ pub struct Control {
     pub(crate) consensus: Arc<ConsensusHandle>,
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) auth: Arc<Auth>,
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) rate_limiter: Arc<RateLimiter>,
 }
 
 impl Control {
@@ -42,7 +42,7 @@ impl Control {
         let load = Load { items: 1, bytes: 0 };
         // A full queue wakes it as well.
         drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
-        silent < HANGS_AFTER
+        silent < LIVENESS_TIMEOUT
     }
 
     /// Returns a short description of the node's current role.
@@ -64,7 +64,7 @@ impl Control {
     /// The audit log cannot be opened. No setting changes in that case.
     pub fn reload(&self, config: &ServerConfig, operations: &OperationsConfig) -> io::Result<()> {
         self.telemetry.audit.write_to(operations.audit_file.as_deref(), operations.audit_writes)?;
-        self.pace.change(config.storage.snapshot_bytes_a_second);
+        self.rate_limiter.set_rate(config.storage.snapshot_bytes_a_second);
         self.local.settings.store(Arc::new(operations.clone()));
         // Connections that the new settings do not allow are closed.
         self.auth.epoch.send_modify(|_same| {});

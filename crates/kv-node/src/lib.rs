@@ -1,4 +1,29 @@
-//! The node behind every front end.
+//! A running node of the key-value store, without its listeners.
+//!
+//! [`start::Node`] opens a replica and runs its threads and tasks. Front ends pass decoded client requests to
+//! [`service::Service`], and peer connections to [`peer::PeerPort`]. To embed a node in a program, use `kv-server`: only
+//! the items that it re-exports are stable.
+//!
+//! # Modules
+//!
+//! Each module depends only on those above it.
+//!
+//! | module | responsibility |
+//! |---|---|
+//! | [`config`] | settings and their defaults |
+//! | [`base`] | queues, the clock, the memory budget and the lifecycle |
+//! | [`telemetry`] | metrics, alarms, the audit log and the slow request log |
+//! | [`auth`] | authentication and authorization |
+//! | `handle` | the queue into consensus, its published state, and pending responses |
+//! | [`cluster`] | the membership, outgoing peer connections, forwarding and TLS |
+//! | `read` | the read gate, the reader threads and waiting watches |
+//! | `dispatch` | the routing of authorized requests to consensus, the leader or the readers |
+//! | `driver` | the threads that drive the replica: consensus, log, apply, snapshots and space reclamation |
+//! | `monitor` | status reports, health checks and periodic self-checks |
+//! | [`peer`] | the services for other nodes |
+//! | [`service`] | the request pipeline that all front ends share |
+//! | [`control`] | the handle through which the host process reconfigures and stops a node |
+//! | [`start`] | the assembly, startup and shutdown of a node |
 
 pub mod auth;
 pub mod base;

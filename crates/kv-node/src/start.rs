@@ -40,16 +40,17 @@ use crate::{
         server::{FrameLimits, ServerConfig},
     },
     control::Control,
-    dispatch::{bootstrap::Founding, dispatcher::Dispatcher, preflight::Preflight},
+    dispatch::{bootstrap::Bootstrap, dispatcher::Dispatcher, preflight::Preflight},
     driver::{
         capacity::{Capacity, Reclaimer, report_disk},
         consensus::{ConsensusDriver, Downstream},
         replica_config::replica_config,
         snapshots::{
-            Pace, QUESTIONS_MAX, SnapshotDoor, SnapshotFetcher, SnapshotThread, SnapshotWork,
+            RateLimiter, SNAPSHOT_REQUESTS_MAX, SnapshotFetcher, SnapshotServer, SnapshotThread,
+            SnapshotWork,
         },
         storage_events,
-        storage_ids::StorageNotes,
+        storage_ids::StorageIds,
         storage_threads::StorageThreads,
     },
     handle::{
@@ -61,7 +62,7 @@ use crate::{
     peer::PeerPort,
     read::{
         gate::ReadGate,
-        reader::{PATIENT_QUEUE, Reader},
+        reader::{LONG_READ_QUEUE, Reader},
         watchers::Watchers,
     },
     service::{Service, token_key::maintain_token_key},
@@ -126,7 +127,7 @@ pub struct Node {
     pub report: StartReport,
     /// Whether the node knew no members at startup, and waits for a leader to contact it.
     pub is_joining: bool,
-    pace: Arc<Pace>,
+    rate_limiter: Arc<RateLimiter>,
     threads: Threads,
 }
 
@@ -180,14 +181,18 @@ impl Node {
             .start_replica(replica, &env.runtime, &connector, frames)
             .map_err(NodeError::Threads)?;
 
-        let pace = Arc::new(Pace::new(config.storage.snapshot_bytes_a_second));
+        let rate_limiter = Arc::new(RateLimiter::new(config.storage.snapshot_bytes_a_second));
         let metrics = Arc::clone(&monitor.telemetry.metrics);
-        let snapshots =
-            SnapshotDoor { node: config.node_id.get(), metrics, inbox, pace: Arc::clone(&pace) };
+        let snapshots = SnapshotServer {
+            node: config.node_id.get(),
+            metrics,
+            inbox,
+            rate_limiter: Arc::clone(&rate_limiter),
+        };
         let peers = Arc::new(PeerPort::new(Arc::clone(&monitor), pins, snapshots, frames));
         let service = Arc::new(Service::new(Arc::clone(&monitor)));
         spawn_tasks(config, env, &monitor, &service);
-        Ok(Self { service, peers, connector, report, is_joining, pace, threads })
+        Ok(Self { service, peers, connector, report, is_joining, rate_limiter, threads })
     }
 
     /// Returns the lifecycle, through which the node is asked to stop and reports failures.
@@ -217,7 +222,7 @@ impl Node {
             consensus: Arc::clone(consensus),
             telemetry: Arc::clone(telemetry),
             auth: Arc::clone(auth),
-            pace: Arc::clone(&self.pace),
+            rate_limiter: Arc::clone(&self.rate_limiter),
         }
     }
 
@@ -233,12 +238,12 @@ impl Node {
             // Pushed, so that a queue full of client requests cannot reject it.
             consensus.queue.push(Work::Administer { request, slot: batch.slot(0), deadline });
             match batch.wait_until(deadline).await.pop().flatten() {
-                Some(Ok(_)) => tracing::info!(target: LOG_TARGET, "another node leads from now on"),
+                Some(Ok(_)) => tracing::info!(target: LOG_TARGET, "leadership transferred"),
                 Some(Err(error)) => {
-                    tracing::info!(target: LOG_TARGET, %error, "leadership was not handed over")
+                    tracing::info!(target: LOG_TARGET, %error, "leadership transfer failed")
                 }
                 None => {
-                    tracing::info!(target: LOG_TARGET, "leadership was not handed over in time")
+                    tracing::info!(target: LOG_TARGET, "leadership transfer timed out")
                 }
             }
         }
@@ -391,7 +396,7 @@ fn spawn_tasks(
     );
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
     if let Some(tls) = env.tls.clone() {
-        drop(runtime.spawn(tls.follow_files(Arc::clone(&monitor.local.lifecycle))));
+        drop(runtime.spawn(tls.watch_files(Arc::clone(&monitor.local.lifecycle))));
     }
 }
 
@@ -399,7 +404,7 @@ impl Threads {
     /// Starts the pool that serves reads, and the thread for long reads.
     fn start_readers(&self, config: &ServerConfig, jobs: &Receiver<ReadJob>) -> io::Result<()> {
         let Monitor { local, cluster, telemetry, memory, state, .. } = &*self.monitor;
-        let (long, long_jobs) = crossbeam_channel::bounded(PATIENT_QUEUE);
+        let (long, long_jobs) = crossbeam_channel::bounded(LONG_READ_QUEUE);
         let reader = Reader {
             node: local.node(),
             state: state.clone(),
@@ -407,11 +412,11 @@ impl Threads {
             telemetry: Arc::clone(telemetry),
             memory: Arc::clone(memory),
             answer_bytes_max: FrameLimits::of(config).client / 2,
-            patient: None,
+            long_reads: None,
         };
         for _ in 0..config.storage.reader_threads.max(1) {
             let (reader, jobs) =
-                (Reader { patient: Some(long.clone()), ..reader.clone() }, jobs.clone());
+                (Reader { long_reads: Some(long.clone()), ..reader.clone() }, jobs.clone());
             local.lifecycle.spawn("kv-read", move || reader.run(&jobs))?;
         }
         local.lifecycle.spawn("kv-read-long", move || reader.run(&long_jobs))
@@ -456,12 +461,12 @@ impl Threads {
         })?;
 
         let inbox = Arc::clone(&downstream.snapshots);
-        let (requests, received) = mpsc::channel(QUESTIONS_MAX);
+        let (requests, received) = mpsc::channel(SNAPSHOT_REQUESTS_MAX);
         let fetcher = SnapshotFetcher {
             cluster: Arc::clone(cluster),
             connector: Arc::clone(&connector),
             max_frame_bytes: frames.peer,
-            questions: received,
+            requests: received,
             inbox: Arc::clone(&inbox),
         };
         drop(runtime.spawn(fetcher.run()));
@@ -471,7 +476,7 @@ impl Threads {
             telemetry: Arc::clone(telemetry),
             inbox: Arc::clone(&inbox),
             apply: Arc::clone(&downstream.apply),
-            questions: requests,
+            requests,
             source: replica.snapshot_source,
             receiver: replica.snapshot_receiver,
             fetching: None,
@@ -479,11 +484,11 @@ impl Threads {
         local.lifecycle.spawn("kv-snapshot", move || snapshots.run())?;
 
         let storage_ids =
-            StorageNotes::new(peer_pins.clone(), (local.id, replica.identity.storage_id));
+            StorageIds::new(peer_pins.clone(), (local.id, replica.identity.storage_id));
         let owner = Arc::new(Owner { cluster: Arc::clone(cluster), pins: peer_pins });
         let peers =
             PeerKeeper::new(Arc::clone(cluster), connector, owner, runtime.clone(), frames.peer);
-        let bootstrap = Founding::new(local.may_bootstrap, local.first_level());
+        let bootstrap = Bootstrap::new(local.may_bootstrap, local.first_level());
         let driver = ConsensusDriver::new(
             &storage,
             replica.consensus,
@@ -506,7 +511,7 @@ impl Threads {
         consensus.queue.push(Work::Stop);
         gate.close();
         if !local.lifecycle.join(JOIN_TIMEOUT) {
-            tracing::error!(target: LOG_TARGET, "some threads did not end in time; the disk may not answer");
+            tracing::error!(target: LOG_TARGET, "some threads did not exit in time; the disk may be hung");
         }
     }
 }

@@ -10,7 +10,7 @@ mod server;
 use std::sync::Arc;
 
 use server::{
-    consensus_queue::{After, ConsensusQueue, Driver},
+    consensus_queue::{ConsensusQueue, Driver, Step},
     inbox::{Class, Load},
     sync::Instant,
 };
@@ -31,7 +31,7 @@ struct Model {
 impl Driver for Model {
     type Work = u64;
 
-    fn take_turn(&mut self, work: &mut Vec<u64>) -> After {
+    fn step(&mut self, work: &mut Vec<u64>) -> Step {
         let now = Instant::now();
         self.due.retain(|due| *due > now);
         let alarming = work.iter().filter(|item| **item % 6 == 0);
@@ -43,9 +43,9 @@ impl Driver for Model {
                 let own = self.taken.iter().filter(|item| **item / EACH == producer);
                 assert!(own.clone().count() as u64 == EACH && own.is_sorted(), "{:?}", self.taken);
             }
-            return After::End;
+            return Step::Stop;
         }
-        After::Next(self.due.iter().min().copied())
+        Step::Continue(self.due.iter().min().copied())
     }
 }
 
@@ -61,7 +61,7 @@ fn schedule() {
                         // A lazy item needs a later one to wake the consumer, so it must not be a producer's last.
                         0 if item % EACH < EACH - 1 => queue.push_lazily(item),
                         0 | 1 => queue.offer(Class::Peer, Load::default(), item).expect("open"),
-                        2 => queue.push_in_place(item),
+                        2 => queue.push_inline(item),
                         _ => queue.push(item),
                     }
                 }
@@ -87,7 +87,7 @@ fn schedule() {
 }
 
 #[test]
-fn consensus_gets_every_item_once_and_oversleeps_nothing_whoever_runs_it() {
+fn queue_loses_no_item_or_deadline() {
     let schedules = std::env::var("KV_SCHEDULES").ok().and_then(|n| n.parse().ok());
     shuttle::check_random(schedule, schedules.unwrap_or(20_000));
 }

@@ -1,6 +1,6 @@
 //! The sources under test, and replacements for the locks and the clock that they import.
 
-#[expect(dead_code, reason = "unit tests ask whether the thread sleeps")]
+#[expect(dead_code, reason = "`is_asleep` is only used by unit tests")]
 #[path = "../../../crates/kv-node/src/base/consensus_queue.rs"]
 pub(crate) mod consensus_queue;
 #[path = "../../../crates/kv-node/src/base/inbox.rs"]

@@ -82,7 +82,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_known_by_its_hash_and_no_other_is() {
+    fn hash_verifies_only_its_secret() {
         for stored in [hash_password("hunter2"), hash_key("hunter2")] {
             assert!(!stored.contains("hunter2"), "{stored}");
             assert!(verify(&stored, "hunter2"), "{stored}");
@@ -103,7 +103,7 @@ mod tests {
 
     /// Computed with the reference implementation: `echo -n password | argon2 somesaltsomesalt -id -k 19456 -t 2 -p 1`.
     #[test]
-    fn other_programs_compute_the_same_hash() {
+    fn matches_reference_argon2() {
         let stored = "$argon2id$v=19$m=19456,t=2,p=1$c29tZXNhbHRzb21lc2FsdA$K13EBUiG7JV+9ZxztmHFTdb7J0WQsnj2V8bZaqyPptE";
         assert!(verify(stored, "password"));
     }

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_valid_for_its_time_and_with_its_key_alone() {
+    fn rejects_expired_and_forged_tokens() {
         let (key, hour) = ([7; 32], Duration::from_secs(3_600));
         let token = Token { user: 3, generation: 5, expires: hour };
         let text = token.write(&key);

@@ -18,7 +18,7 @@ use super::{
 };
 
 /// The number of steps that a producer runs inline before it wakes the consensus thread.
-const TURNS_MAX: usize = 4;
+const INLINE_STEPS_MAX: usize = 4;
 
 /// A state machine that processes queued work in steps.
 pub(crate) trait Driver {
@@ -26,55 +26,55 @@ pub(crate) trait Driver {
     type Work;
 
     /// Drains and processes `work`, and handles expired timers.
-    fn take_turn(&mut self, work: &mut Vec<Self::Work>) -> After;
+    fn step(&mut self, work: &mut Vec<Self::Work>) -> Step;
 }
 
 impl<D: Driver + ?Sized> Driver for Box<D> {
     type Work = D::Work;
 
-    fn take_turn(&mut self, work: &mut Vec<Self::Work>) -> After {
-        (**self).take_turn(work)
+    fn step(&mut self, work: &mut Vec<Self::Work>) -> Step {
+        (**self).step(work)
     }
 }
 
 /// The result of a step.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum After {
+pub(crate) enum Step {
     /// Run again when there is work, or at this deadline.
-    Next(Option<Instant>),
+    Continue(Option<Instant>),
     /// The driver was asked to stop, or has failed.
-    End,
+    Stop,
 }
 
 /// An inbox together with the driver that processes it.
 pub(crate) struct ConsensusQueue<D: Driver> {
     inbox: Inbox<D::Work>,
-    place: Mutex<Place<D>>,
+    slot: Mutex<DriverSlot<D>>,
 }
 
 /// The storage of the driver between steps.
-struct Place<D: Driver> {
+struct DriverSlot<D: Driver> {
     /// `None` before the start, after the end and after a panic.
     driver: Option<D>,
     /// An empty buffer, kept to reuse its allocation.
     work: Vec<D::Work>,
 }
 
-impl<D: Driver> Place<D> {
-    fn turn(&mut self, work: &mut Vec<D::Work>) -> After {
+impl<D: Driver> DriverSlot<D> {
+    fn step(&mut self, work: &mut Vec<D::Work>) -> Step {
         // The driver is not put back after a panic.
         let mut driver = self.driver.take().expect("consensus has panicked in another thread");
-        let after = driver.take_turn(work);
+        let result = driver.step(work);
         self.driver = Some(driver);
-        after
+        result
     }
 }
 
 impl<D: Driver> ConsensusQueue<D> {
     /// Creates an empty queue. See [`Inbox::new`] for the limits.
     pub(crate) fn new(clients_max: Load, peers_max: Load) -> Self {
-        let place = Place { driver: None, work: Vec::new() };
-        Self { inbox: Inbox::new(clients_max, peers_max), place: Mutex::new(place) }
+        let slot = DriverSlot { driver: None, work: Vec::new() };
+        Self { inbox: Inbox::new(clients_max, peers_max), slot: Mutex::new(slot) }
     }
 
     /// Enqueues work from a client or a peer if there is capacity. This may run consensus inline, so the caller must
@@ -84,15 +84,15 @@ impl<D: Driver> ConsensusQueue<D> {
     /// Returns the work if its class is full or consensus has stopped.
     pub(crate) fn offer(&self, class: Class, load: Load, work: D::Work) -> Result<(), D::Work> {
         if let Some(substitute) = self.inbox.offer(class, load, work)? {
-            self.stand_in(substitute);
+            self.run_inline(substitute);
         }
         Ok(())
     }
 
     /// Enqueues internal work, and may run consensus inline like [`ConsensusQueue::offer`].
-    pub(crate) fn push_in_place(&self, work: D::Work) {
-        if let Some(substitute) = self.inbox.push_in_place(work) {
-            self.stand_in(substitute);
+    pub(crate) fn push_inline(&self, work: D::Work) {
+        if let Some(substitute) = self.inbox.push_inline(work) {
+            self.run_inline(substitute);
         }
     }
 
@@ -116,11 +116,11 @@ impl<D: Driver> ConsensusQueue<D> {
     /// # Panics
     /// If consensus has panicked in another thread.
     pub(crate) fn run(&self, driver: D) {
-        self.place.lock().driver = Some(driver);
+        self.slot.lock().driver = Some(driver);
         let mut work = Vec::new();
         loop {
-            let after = self.place.lock().turn(&mut work);
-            let After::Next(due) = after else { break };
+            let result = self.slot.lock().step(&mut work);
+            let Step::Continue(due) = result else { break };
             if self.inbox.take(&mut work, due) == Taken::Closed {
                 break;
             }
@@ -130,30 +130,30 @@ impl<D: Driver> ConsensusQueue<D> {
         while self.inbox.take(&mut work, None) == Taken::Open {
             work.clear();
         }
-        let driver = self.place.lock().driver.take();
+        let driver = self.slot.lock().driver.take();
         drop(driver);
     }
 
     /// Runs consensus on the calling thread.
-    fn stand_in(&self, substitute: Substitute<'_, D::Work>) {
+    fn run_inline(&self, substitute: Substitute<'_, D::Work>) {
         // Declared before the lock guard, so that the consensus thread is woken after the unlock.
-        let mut at_work = Some(substitute);
-        let mut place = self.place.lock();
-        let mut work = std::mem::take(&mut place.work);
-        for _ in 0..TURNS_MAX {
-            let Some(substitute) = at_work.take() else { break };
+        let mut active = Some(substitute);
+        let mut slot = self.slot.lock();
+        let mut work = std::mem::take(&mut slot.work);
+        for _ in 0..INLINE_STEPS_MAX {
+            let Some(substitute) = active.take() else { break };
             substitute.take(&mut work);
-            let after = place.turn(&mut work);
-            at_work = match after {
-                After::Next(due) => substitute.leave(due).err(),
+            let result = slot.step(&mut work);
+            active = match result {
+                Step::Continue(due) => substitute.release(due).err(),
                 // The consensus thread cleans up.
-                After::End => Some(substitute),
+                Step::Stop => Some(substitute),
             };
-            if matches!(after, After::End) {
+            if matches!(result, Step::Stop) {
                 break;
             }
         }
-        place.work = work;
+        slot.work = work;
     }
 }
 

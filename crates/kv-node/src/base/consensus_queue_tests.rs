@@ -3,28 +3,28 @@
 use std::{sync::Arc, thread};
 
 use crate::base::{
-    consensus_queue::{After, ConsensusQueue, Driver},
+    consensus_queue::{ConsensusQueue, Driver, Step},
     inbox::{Class, Load},
 };
 
 /// A driver that panics on any work.
-struct Fragile;
+struct PanickingDriver;
 
-impl Driver for Fragile {
+impl Driver for PanickingDriver {
     type Work = u64;
 
-    fn take_turn(&mut self, work: &mut Vec<u64>) -> After {
+    fn step(&mut self, work: &mut Vec<u64>) -> Step {
         assert!(work.is_empty(), "on purpose");
-        After::Next(None)
+        Step::Continue(None)
     }
 }
 
 #[test]
-fn a_panic_in_place_of_the_thread_ends_the_thread_too() {
+fn inline_panic_stops_consensus_thread() {
     let queue = Arc::new(ConsensusQueue::new(Load::NONE, Load::NONE));
     let own = thread::spawn({
         let queue = Arc::clone(&queue);
-        move || queue.run(Fragile)
+        move || queue.run(PanickingDriver)
     });
     while !queue.is_asleep() {
         thread::yield_now();
@@ -33,6 +33,6 @@ fn a_panic_in_place_of_the_thread_ends_the_thread_too() {
         let queue = Arc::clone(&queue);
         move || queue.offer(Class::Client, Load::default(), 7)
     });
-    assert!(other.join().is_err(), "the thread that brought it took it");
-    assert!(own.join().is_err(), "and the other learns of it");
+    assert!(other.join().is_err(), "the producer ran consensus inline");
+    assert!(own.join().is_err(), "the consensus thread panics too");
 }

@@ -79,7 +79,7 @@ struct State<T> {
     /// The time at which the consumer must run even without new items.
     due: Option<Instant>,
     /// The time at which the sleeping consumer next checks `due`.
-    alarm: Option<Instant>,
+    wake_at: Option<Instant>,
     closed: bool,
 }
 
@@ -109,7 +109,7 @@ impl<T> Inbox<T> {
                 peers: Load { items: 0, bytes: 0 },
                 consumer: Consumer::Awake,
                 due: None,
-                alarm: None,
+                wake_at: None,
                 closed: false,
             }),
             ready: Condvar::new(),
@@ -149,7 +149,7 @@ impl<T> Inbox<T> {
     }
 
     /// Like [`Inbox::push`], but returns a [`Substitute`] instead of waking the consumer.
-    pub(crate) fn push_in_place(&self, item: T) -> Option<Substitute<'_, T>> {
+    pub(crate) fn push_inline(&self, item: T) -> Option<Substitute<'_, T>> {
         let mut state = self.state.lock();
         if state.closed {
             return None;
@@ -163,7 +163,7 @@ impl<T> Inbox<T> {
             return None;
         }
         state.consumer = Consumer::Replaced;
-        Some(Substitute { inbox: self, has_left: false })
+        Some(Substitute { inbox: self, is_released: false })
     }
 
     /// Enqueues an internal item regardless of the limits. After [`Inbox::close`] the item is dropped.
@@ -215,8 +215,8 @@ impl<T> Inbox<T> {
         }
         while state.consumer != Consumer::Awake {
             // While a substitute runs there is no timeout: it sets a new deadline or wakes this thread.
-            state.alarm = state.due.filter(|_| state.consumer == Consumer::Asleep);
-            match state.alarm {
+            state.wake_at = state.due.filter(|_| state.consumer == Consumer::Asleep);
+            match state.wake_at {
                 Some(due) if Instant::now() >= due => state.consumer = Consumer::Awake,
                 Some(due) => {
                     // The next iteration checks the clock.
@@ -250,7 +250,7 @@ impl<T> Inbox<T> {
 #[derive(Debug)]
 pub(crate) struct Substitute<'a, T> {
     inbox: &'a Inbox<T>,
-    has_left: bool,
+    is_released: bool,
 }
 
 impl<T> Substitute<'_, T> {
@@ -263,26 +263,26 @@ impl<T> Substitute<'_, T> {
     ///
     /// # Errors
     /// Returns `self` if items are queued or the inbox is closed.
-    pub(crate) fn leave(mut self, due: Option<Instant>) -> Result<(), Self> {
+    pub(crate) fn release(mut self, due: Option<Instant>) -> Result<(), Self> {
         let mut state = self.inbox.state.lock();
         if !state.items.is_empty() || state.closed {
             drop(state);
             return Err(self);
         }
         (state.consumer, state.due) = (Consumer::Asleep, due);
-        let oversleeps = due.is_some_and(|due| state.alarm.is_none_or(|alarm| alarm > due));
+        let oversleeps = due.is_some_and(|due| state.wake_at.is_none_or(|wake_at| wake_at > due));
         drop(state);
         if oversleeps {
             self.inbox.ready.notify_one();
         }
-        self.has_left = true;
+        self.is_released = true;
         Ok(())
     }
 }
 
 impl<T> Drop for Substitute<'_, T> {
     fn drop(&mut self) {
-        if !self.has_left {
+        if !self.is_released {
             self.inbox.state.lock().consumer = Consumer::Awake;
             self.inbox.ready.notify_one();
         }

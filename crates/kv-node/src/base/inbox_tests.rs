@@ -13,22 +13,25 @@ fn load(items: usize, bytes: usize) -> Load {
 }
 
 #[test]
-fn an_offer_beyond_the_limit_comes_back_and_pushes_are_always_taken() {
+fn limits_apply_to_offers_only() {
     let inbox = Inbox::new(SMALL, SMALL);
     assert!(inbox.offer(Class::Client, load(3, 10), "a").is_ok());
     assert_eq!(inbox.offer(Class::Client, load(2, 10), "items").err(), Some("items"));
     assert_eq!(inbox.offer(Class::Client, load(1, 91), "bytes").err(), Some("bytes"));
-    assert!(inbox.offer(Class::Peer, load(4, 100), "b").is_ok(), "classes are apart");
+    assert!(inbox.offer(Class::Peer, load(4, 100), "b").is_ok(), "each class has its own limit");
     inbox.push("c");
     let mut taken = Vec::new();
     assert_eq!(inbox.take(&mut taken, None), Taken::Open);
     assert_eq!(taken, ["a", "b", "c"], "everything at once, in order");
     taken.clear();
-    assert!(inbox.offer(Class::Client, load(9, 999), "large").is_ok(), "alone it is taken");
+    assert!(
+        inbox.offer(Class::Client, load(9, 999), "large").is_ok(),
+        "an oversized item fits an empty queue"
+    );
 }
 
 #[test]
-fn a_lazy_item_wakes_nobody_and_is_there_with_the_next() {
+fn single_lazy_item_does_not_wake_consumer() {
     let inbox = Arc::new(Inbox::<u32>::new(SMALL, SMALL));
     let consumer = {
         let inbox = Arc::clone(&inbox);
@@ -49,7 +52,7 @@ fn a_lazy_item_wakes_nobody_and_is_there_with_the_next() {
 }
 
 #[test]
-fn the_time_ends_a_wait_and_so_does_closing() {
+fn take_returns_on_deadline_or_close() {
     let inbox = Arc::new(Inbox::<u32>::new(SMALL, SMALL));
     let mut taken = Vec::new();
     assert_eq!(inbox.take(&mut taken, Some(Instant::now())), Taken::Open);

@@ -91,8 +91,8 @@ impl Lifecycle {
     }
 
     /// Like [`wait_for_end`](Self::wait_for_end), but returns `false` after `timeout`.
-    pub(crate) fn has_ended_within(&self, patience: Duration) -> bool {
-        let deadline = std::time::Instant::now() + patience;
+    pub(crate) fn has_ended_within(&self, timeout: Duration) -> bool {
+        let deadline = std::time::Instant::now() + timeout;
         let mut state = self.state.lock();
         while !state.stop && state.failure.is_none() {
             if self.changed.wait_until(&mut state, deadline).timed_out() {
@@ -144,8 +144,8 @@ impl Lifecycle {
     }
 
     /// Waits until all spawned threads have exited. Returns `false` on timeout.
-    pub(crate) fn join(&self, patience: Duration) -> bool {
-        let deadline = std::time::Instant::now() + patience;
+    pub(crate) fn join(&self, timeout: Duration) -> bool {
+        let deadline = std::time::Instant::now() + timeout;
         let mut state = self.state.lock();
         while state.threads > 0 {
             if self.changed.wait_until(&mut state, deadline).timed_out() {
@@ -177,12 +177,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_panic_in_a_thread_is_a_failure_and_the_first_failure_counts() {
+    fn thread_panic_is_kept_as_first_failure() {
         let lifecycle = Lifecycle::new();
         lifecycle.spawn("kv-test", || panic!("on purpose")).expect("spawned");
         lifecycle.wait_for_end();
         lifecycle.fail(ServerFailure::Thread { name: "second" });
         assert_eq!(lifecycle.failure(), Some(ServerFailure::Thread { name: "kv-test" }));
-        assert!(lifecycle.join(Duration::from_secs(60)), "it is counted out");
+        assert!(lifecycle.join(Duration::from_secs(60)), "the thread has exited");
     }
 }

@@ -107,7 +107,7 @@ mod tests {
     const MIB: usize = 1 << 20;
 
     #[test]
-    fn no_single_use_exhausts_the_budget_but_all_count_against_it() {
+    fn shares_count_against_total() {
         let budget = MemoryBudget::new(1, 64 * MIB, None);
         let bodies = budget.try_reserve(MemoryUse::Bodies, 32 * MIB).unwrap();
         assert!(budget.try_reserve(MemoryUse::Bodies, 1).is_err());
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn the_budget_respects_the_memory_limit_of_the_process() {
+    fn budget_respects_process_limit() {
         assert_eq!(MemoryBudget::new(1, 256 * MIB, Some(512 << 20)).total().capacity(), 128 * MIB);
         assert_eq!(MemoryBudget::new(1, 256 * MIB, Some(8 << 30)).total().capacity(), 256 * MIB);
     }

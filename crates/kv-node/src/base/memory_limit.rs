@@ -51,7 +51,7 @@ mod tests {
     }
 
     #[test]
-    fn the_lowest_limit_applies() {
+    fn lowest_limit_applies() {
         let unit = "0::/system.slice/kv.service\n";
         let own = "/sys/fs/cgroup/system.slice/kv.service/memory.max";
         assert_eq!(limit(unit, &[(own, "max\n")]), Some(8192));

@@ -29,12 +29,12 @@ impl Process {
     }
 }
 
-fn parse(stat: &str, machine: &str, ticks_a_second: u64, page: u64) -> Option<Process> {
+fn parse(stat: &str, machine: &str, ticks_per_second: u64, page: u64) -> Option<Process> {
     // The parenthesized name may contain any character. It is followed by field 3, as numbered in proc_pid_stat(5).
     let (_, fields) = stat.rsplit_once(')')?;
     let fields: Vec<&str> = fields.split_ascii_whitespace().collect();
     let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
-    let seconds = |ticks: u64| ticks as f64 / ticks_a_second as f64;
+    let seconds = |ticks: u64| ticks as f64 / ticks_per_second as f64;
     let boot = machine.lines().find_map(|line| line.strip_prefix("btime "))?;
     Some(Process {
         started_at: boot.parse::<f64>().ok()? + seconds(field(22)?),
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn fields_are_found_behind_any_name() {
+    fn parses_stat_with_any_process_name() {
         let stat = "7 (a) b) (c) S 1 7 7 0 -1 4194560 1 2 3 4 150 50 0 0 20 0 9 0 1000 99 12 1";
         let found = parse(stat, "cpu 1 2\nbtime 1700000000\n", 100, 4096);
         let expected = Process {

@@ -23,7 +23,8 @@ pub(crate) async fn check_peer(
     if let Err(refusal) = cluster.check_removed(node) {
         return Ok(Err(refusal.into()));
     }
-    if let Err(refused) = check_level(node, theirs, *handle.consensus.level.borrow()) {
+    let level = *handle.consensus.level.borrow();
+    if let Err(refused) = check_level(node, theirs, level) {
         return Ok(Err(refused));
     }
     match cluster.storage_id(node) {
@@ -72,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_peer_that_does_not_know_the_level_is_refused_in_words_that_its_release_can_show() {
+    fn old_peer_is_refused_with_compatible_error() {
         let node = NodeId::new(3).unwrap();
         let new = Hello::of_node(node, ClusterId(1), 0, StorageId(3), Purpose::Raft);
         let new = Hello { levels: Some(level::told(Level::TWO, Level::ONE)), ..new };

@@ -62,7 +62,7 @@ impl Forwarded {
 #[derive(Debug)]
 pub(crate) struct ForwardJob {
     /// The request.
-    pub what: Forwarded,
+    pub request: Forwarded,
     /// The caller's deadline.
     pub deadline: Instant,
     /// The destination of the response.
@@ -82,8 +82,9 @@ impl Forwarder {
     /// # Errors
     /// Returns the jobs if the queue is full or the node is stopping.
     pub(crate) fn send(&self, jobs: Vec<ForwardJob>) -> Result<(), Vec<ForwardJob>> {
-        let is_renewal =
-            |job: &ForwardJob| matches!(job.what, Forwarded::Admin(AdminRequest::KeepAlive { .. }));
+        let is_renewal = |job: &ForwardJob| {
+            matches!(job.request, Forwarded::Admin(AdminRequest::KeepAlive { .. }))
+        };
         let queue = if jobs.iter().all(is_renewal) { &self.renewals } else { &self.writes };
         queue.try_send(jobs).map_err(mpsc::error::TrySendError::into_inner)
     }
@@ -163,7 +164,7 @@ impl Lane {
             match dialled.await {
                 Ok(connection) => return Some(connection),
                 Err(error) => {
-                    tracing::debug!(target: LOG_TARGET, peer = self.peer.get(), %error, "writes cannot be handed over");
+                    tracing::debug!(target: LOG_TARGET, peer = self.peer.get(), %error, "cannot connect to forward writes");
                 }
             }
         }
@@ -191,27 +192,27 @@ impl Lane {
         };
         let begun = link.borrow_and_update().clone();
         let breaks_at = begun.changes + if begun.connected { 1 } else { 2 };
-        let mut under_way = FuturesUnordered::new();
+        let mut in_flight = FuturesUnordered::new();
         let mut calls = Vec::new();
         let mut leadership = self.cluster.consensus.leadership.subscribe();
         let peer = self.peer;
         loop {
             // A batch is answered as a whole, so cheap writes must not share one with those that the leader measures first.
-            let mut measured = jobs.extract_if(.., |job| job.what.is_measured()).collect();
+            let mut measured = jobs.extract_if(.., |job| job.request.is_measured()).collect();
             for jobs in [&mut *jobs, &mut measured] {
                 while let Some(batch) = next_batch(jobs, self.batch_bytes_max) {
                     let cluster = Arc::clone(&self.cluster);
-                    under_way.push(hand_over(cluster, self.peer, client.clone(), batch));
+                    in_flight.push(forward_batch(cluster, self.peer, client.clone(), batch));
                 }
             }
             tokio::select! {
                 biased;
-                Some(()) = under_way.next(), if !under_way.is_empty() => {}
+                Some(()) = in_flight.next(), if !in_flight.is_empty() => {}
                 _ended = &mut dispatch => break,
                 _broken = link.wait_for(|link| link.changes >= breaks_at) => break,
                 _replaced = leadership.wait_for(|known| known.leader.is_some_and(|leader| leader != peer)),
-                    if !under_way.is_empty() => break,
-                count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if under_way.len() < IN_FLIGHT_MAX => {
+                    if !in_flight.is_empty() => break,
+                count = self.queue.recv_many(&mut calls, QUEUE_CALLS), if in_flight.len() < IN_FLIGHT_MAX => {
                     if count == 0 {
                         break;
                     }
@@ -222,7 +223,7 @@ impl Lane {
         // Without the dispatch task, every call in flight fails immediately.
         drop(client);
         drop(dispatch);
-        while under_way.next().await.is_some() {}
+        while in_flight.next().await.is_some() {}
     }
 }
 
@@ -233,7 +234,7 @@ fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<Forwar
     let mut bytes = 0_usize;
     let fitting = jobs.iter().take_while(|job| {
         let first = bytes == 0;
-        let length = match &job.what {
+        let length = match &job.request {
             Forwarded::Write { command, .. } => command.len() + FIXED_BYTES,
             // Always sent alone.
             Forwarded::Admin(_) => bytes_max + 1,
@@ -245,7 +246,7 @@ fn next_batch(jobs: &mut Vec<ForwardJob>, bytes_max: usize) -> Option<Vec<Forwar
     (count > 0).then(|| jobs.drain(..count).collect())
 }
 
-async fn hand_over(
+async fn forward_batch(
     cluster: Arc<ClusterHandle>,
     peer: NodeId,
     client: ForwardClient,
@@ -263,7 +264,7 @@ async fn hand_over(
         }
         longest = longest.max(left);
         let timeout_ms = u32::try_from(left.as_millis()).unwrap_or(u32::MAX).max(1);
-        match job.what {
+        match job.request {
             Forwarded::Write { command, return_previous } => {
                 batch.push(ForwardedCommand { timeout_ms, command, return_previous });
                 slots.push(job.slot);

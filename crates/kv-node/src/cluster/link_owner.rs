@@ -26,12 +26,12 @@ impl LinkOwner for Owner {
         Hello { address, ..self.cluster.hello(Purpose::Raft) }
     }
 
-    fn outdated<'a>(&'a self, said: &'a Hello) -> BoxFuture<'a, ()> {
+    fn outdated<'a>(&'a self, sent: &'a Hello) -> BoxFuture<'a, ()> {
         Box::pin(async move {
             let mut cluster = self.cluster.subscribe();
             let moved = |cluster: &Arc<Cluster>| {
                 let address = cluster.address(self.cluster.local.id);
-                address.is_some() && address != said.address
+                address.is_some() && address != sent.address
             };
             // `self` holds the sender, so this cannot fail.
             drop(cluster.wait_for(moved).await);
@@ -88,8 +88,8 @@ impl LinkOwner for Owner {
             && node == self.cluster.local.node()
         {
             let msg = Message::Removed { at: LogIndex(at) };
-            let told = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };
-            self.cluster.consensus.queue.push(Work::Messages(vec![told]));
+            let envelope = Envelope { from: peer, to: self.cluster.local.id, term: Term(0), msg };
+            self.cluster.consensus.queue.push(Work::Messages(vec![envelope]));
         }
     }
 }

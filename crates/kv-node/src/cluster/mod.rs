@@ -1,4 +1,4 @@
-//! [`ClusterHandle`]: the other members, and the connections to them.
+//! The other members of the cluster, and the connections to them.
 
 pub(crate) mod admission;
 mod dialer;

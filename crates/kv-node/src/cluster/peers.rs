@@ -28,7 +28,7 @@ use crate::{
 };
 
 /// The maximum number of non-members that are dialled because they have connected to this node.
-const STRANGERS_MAX: usize = 8;
+const NON_MEMBERS_MAX: usize = 8;
 
 /// A snapshot of this node's view of the cluster.
 #[derive(Clone, Debug)]
@@ -57,9 +57,9 @@ pub(crate) struct Peer {
 impl Cluster {
     /// Creates a view without members.
     pub(crate) fn unknown() -> Self {
-        let nobody = Arc::new(Membership::unknown());
-        let committed = Arc::clone(&nobody);
-        Self { in_force: nobody, committed, committed_at: LogIndex(0), peers: Vec::new() }
+        let empty = Arc::new(Membership::unknown());
+        let committed = Arc::clone(&empty);
+        Self { in_force: empty, committed, committed_at: LogIndex(0), peers: Vec::new() }
     }
 
     pub(crate) fn peers(&self) -> &[Peer] {
@@ -121,7 +121,7 @@ pub(crate) struct PeerKeeper {
     frame_bytes: usize,
     cluster: Arc<Cluster>,
     /// The number of incoming connections from each node, and its advertised address.
-    callers: BTreeMap<NodeId, (usize, Option<String>)>,
+    inbound: BTreeMap<NodeId, (usize, Option<String>)>,
 }
 
 impl PeerKeeper {
@@ -134,8 +134,8 @@ impl PeerKeeper {
         frame_bytes: usize,
     ) -> Self {
         let cluster = Arc::new(Cluster::unknown());
-        let callers = BTreeMap::new();
-        Self { handle, connector, owner, runtime, frame_bytes, cluster, callers }
+        let inbound = BTreeMap::new();
+        Self { handle, connector, owner, runtime, frame_bytes, cluster, inbound }
     }
 
     /// Returns the last published view.
@@ -144,11 +144,11 @@ impl PeerKeeper {
     }
 
     /// Handles a membership that has taken effect or has been committed.
-    pub(crate) fn follow(&mut self, news: &InForce) {
+    pub(crate) fn follow(&mut self, update: &InForce) {
         let mut next = Cluster::clone(&self.cluster);
-        next.in_force = Arc::clone(&news.membership);
-        if news.is_committed {
-            (next.committed, next.committed_at) = (Arc::clone(&news.membership), news.at);
+        next.in_force = Arc::clone(&update.membership);
+        if update.is_committed {
+            (next.committed, next.committed_at) = (Arc::clone(&update.membership), update.at);
         }
         self.publish(next);
     }
@@ -156,22 +156,22 @@ impl PeerKeeper {
     /// Records an incoming connection from `id`, which advertises `address`.
     pub(crate) fn connected(&mut self, id: NodeId, address: Option<String>) {
         self.handle.telemetry.addresses.mark_reached();
-        let (count, place) = self.callers.entry(id).or_default();
+        let (count, advertised) = self.inbound.entry(id).or_default();
         *count += 1;
         if address.is_some() {
-            *place = address;
+            *advertised = address;
         }
         self.publish(Cluster::clone(&self.cluster));
     }
 
     /// Records the end of an incoming connection from `id`. Returns whether it was the last one.
     pub(crate) fn disconnected(&mut self, id: NodeId) -> bool {
-        let Some((count, _address)) = self.callers.get_mut(&id) else { return false };
+        let Some((count, _address)) = self.inbound.get_mut(&id) else { return false };
         *count -= 1;
         if *count > 0 {
             return false;
         }
-        self.callers.remove(&id);
+        self.inbound.remove(&id);
         self.publish(Cluster::clone(&self.cluster));
         true
     }
@@ -181,13 +181,13 @@ impl PeerKeeper {
         let mut wanted: BTreeMap<NodeId, Vec<String>> = BTreeMap::new();
         let members = [&next.in_force, &next.committed].into_iter().flat_map(|it| it.nodes());
         let members = members.map(|(id, info)| (*id, &info.peer_addr));
-        let callers = self.callers.iter().filter_map(|(id, (_, at))| Some((*id, at.as_ref()?)));
-        let mut strangers = 0;
-        for (id, address) in members.chain(callers) {
+        let inbound = self.inbound.iter().filter_map(|(id, (_, at))| Some((*id, at.as_ref()?)));
+        let mut non_members = 0;
+        for (id, address) in members.chain(inbound) {
             if !next.in_force.nodes().contains_key(&id) && !next.committed.nodes().contains_key(&id)
             {
-                strangers += 1;
-                if strangers > STRANGERS_MAX {
+                non_members += 1;
+                if non_members > NON_MEMBERS_MAX {
                     continue;
                 }
             }

@@ -32,9 +32,9 @@ use crate::{
 const LOG_TARGET: &str = "kv_server::server::tls";
 
 /// The interval at which the files are checked for changes.
-const REREAD: Duration = Duration::from_secs(10);
+const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
 /// The timeout of a TLS handshake.
-const HANDSHAKE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The certificate, key and CA of a node, reloaded when their files change.
 #[derive(Debug)]
@@ -115,24 +115,24 @@ impl NodeTls {
     pub async fn accept(&self, io: Io, port: Port) -> io::Result<(Io, Option<Holder>)> {
         let server = self.now.load().server.clone();
         let late = |_late| io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake in time");
-        timeout(HANDSHAKE, server.accept(io, port)).await.map_err(late)?
+        timeout(HANDSHAKE_TIMEOUT, server.accept(io, port)).await.map_err(late)?
     }
 
     /// Reloads the files when they change, until the node shuts down.
-    pub(crate) async fn follow_files(self: Arc<Self>, lifecycle: Arc<Lifecycle>) {
+    pub(crate) async fn watch_files(self: Arc<Self>, lifecycle: Arc<Lifecycle>) {
         loop {
             tokio::select! {
                 biased;
                 () = lifecycle.winding_down() => return,
-                () = tokio::time::sleep(REREAD) => {}
+                () = tokio::time::sleep(RELOAD_INTERVAL) => {}
             }
             let this = Arc::clone(&self);
             // This only fails if the task panics or the runtime shuts down.
-            drop(tokio::task::spawn_blocking(move || this.reread()).await);
+            drop(tokio::task::spawn_blocking(move || this.reload()).await);
         }
     }
 
-    fn reread(&self) {
+    fn reload(&self) {
         let before = self.now.load_full();
         if changed(&self.files) == before.changed {
             return;

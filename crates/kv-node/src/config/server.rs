@@ -78,8 +78,8 @@ impl ServerConfig {
         cluster_id: u128,
     ) -> Self {
         let members = BTreeMap::new();
-        let founding = Self::new(node_id, data_dir, listen_client, listen_peer, members);
-        Self { join: Some(cluster_id), ..founding }
+        let defaults = Self::new(node_id, data_dir, listen_client, listen_peer, members);
+        Self { join: Some(cluster_id), ..defaults }
     }
 }
 

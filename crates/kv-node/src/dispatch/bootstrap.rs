@@ -13,29 +13,29 @@ const INTERVAL: Duration = Duration::from_millis(20);
 /// The age up to which a cluster counts as new.
 const NEW_FOR_MS: u64 = 10 * 60 * 1_000;
 /// The uptime by which all running members are expected to have connected.
-const SOON: Micros = Micros(10_000_000);
+const STARTUP_WINDOW: Micros = Micros(10_000_000);
 
 /// The schedule for raising the feature level of a new cluster.
 #[derive(Debug)]
-pub(crate) struct Founding {
+pub(crate) struct Bootstrap {
     /// Initially `LocalNode::may_bootstrap`; `false` once there is nothing left to do.
     is_new: bool,
     /// The feature level to reach.
     target: Level,
-    next_look: Micros,
+    next_check: Micros,
 }
 
-impl Founding {
+impl Bootstrap {
     pub(crate) const fn new(is_new: bool, target: Level) -> Self {
-        Self { is_new, target, next_look: Micros(0) }
+        Self { is_new, target, next_check: Micros(0) }
     }
 
     /// Returns the level to propose, if the cluster is new and an attempt is due.
     pub(crate) fn due(&mut self, now: Micros, applied: &Applied) -> Option<u16> {
-        if !self.is_new || now < self.next_look {
+        if !self.is_new || now < self.next_check {
             return None;
         }
-        self.next_look = now.after(INTERVAL);
+        self.next_check = now.after(INTERVAL);
         self.is_new = applied.level < self.target && is_young(applied);
         self.is_new.then_some(self.target.get())
     }
@@ -47,11 +47,11 @@ fn is_young(applied: &Applied) -> bool {
 }
 
 /// Returns whether a new cluster is about to reach the level `needed`.
-pub(crate) fn is_under_way(
+pub(crate) fn is_in_progress(
     needed: Level,
     target: Level,
     uptime: Micros,
     applied: &Applied,
 ) -> bool {
-    applied.level < needed && needed <= target && uptime < SOON && is_young(applied)
+    applied.level < needed && needed <= target && uptime < STARTUP_WINDOW && is_young(applied)
 }

@@ -106,7 +106,7 @@ impl Dispatcher {
             if let Err(Work::Read(job)) =
                 self.consensus.queue.offer(Class::Client, load, Work::Read(read_job(linearizable)))
             {
-                job.refuse(&overloaded(self.local.node()));
+                job.fail(&overloaded(self.local.node()));
             }
         }
         if !writes.is_empty() {
@@ -150,7 +150,7 @@ impl Dispatcher {
         }
         let jobs =
             writes.into_iter().map(|Proposal { command, return_previous, waiter }| ForwardJob {
-                what: Forwarded::Write { command, return_previous },
+                request: Forwarded::Write { command, return_previous },
                 deadline,
                 slot: waiter,
             });
@@ -167,7 +167,7 @@ impl Dispatcher {
         let leader = leader.or_else(|| self.consensus.role().leader);
         if leader != Some(self.local.id) {
             return self.forward(
-                vec![ForwardJob { what: Forwarded::Admin(request), deadline, slot }],
+                vec![ForwardJob { request: Forwarded::Admin(request), deadline, slot }],
                 leader,
             );
         }
@@ -218,7 +218,7 @@ impl Dispatcher {
     /// Returns whether a new cluster is about to reach a feature level.
     pub(crate) fn is_about_to_reach(&self, level: Level) -> bool {
         *self.consensus.level.borrow() < level
-            && bootstrap::is_under_way(
+            && bootstrap::is_in_progress(
                 level,
                 self.local.first_level(),
                 self.local.clock.now(),

@@ -20,7 +20,7 @@
 use std::{ops::ControlFlow, sync::Arc, time::Instant};
 
 use kv_replica::{
-    self, Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
+    Answer, ApplyJob, Consensus, ConsensusInput, FetchJob, LogJob, Outputs, SetAside,
     pipeline::HeldWrites,
 };
 use raft_core::{
@@ -31,16 +31,16 @@ use tokio::sync::oneshot;
 
 use crate::{
     base::{
-        consensus_queue::{After, Driver},
+        consensus_queue::{Driver, Step},
         inbox::{Inbox, Load},
         lifecycle::ServerFailure,
         local::LocalNode,
     },
     cluster::peers::PeerKeeper,
-    dispatch::bootstrap::Founding,
+    dispatch::bootstrap::Bootstrap,
     driver::{
         capacity::Capacity, roles, snapshots::SnapshotWork, storage_events,
-        storage_ids::StorageNotes, storage_threads::StorageThreads,
+        storage_ids::StorageIds, storage_threads::StorageThreads,
     },
     handle::{
         ConsensusHandle,
@@ -99,8 +99,8 @@ pub(crate) struct ConsensusDriver {
     consensus: Consensus<Waiter>,
     downstream: Downstream,
     peers: PeerKeeper,
-    storage_notes: StorageNotes,
-    founding: Founding,
+    storage_ids: StorageIds,
+    bootstrap: Bootstrap,
     held: HeldWrites<Waiter>,
     out: Outputs<Waiter>,
     /// Outgoing messages by peer, reused.
@@ -118,9 +118,9 @@ impl Driver for ConsensusDriver {
     type Work = Work;
 
     /// Runs one step. The first step also publishes the initial membership.
-    fn take_turn(&mut self, work: &mut Vec<Work>) -> After {
+    fn step(&mut self, work: &mut Vec<Work>) -> Step {
         if self.ended {
-            return After::End;
+            return Step::Stop;
         }
         self.consensus.set_usage(self.capacity.limited_usage());
         let is_reclaiming = || self.capacity.is_reclaiming(self.gate.applied().oldest_revision);
@@ -139,11 +139,11 @@ impl Driver for ConsensusDriver {
         }
         let role = self.handle.role();
         if role.role == RoleKind::Leader {
-            self.improve_cluster(now);
+            self.maintain_cluster(now);
         }
         self.ended |= self.flush();
         if self.ended {
-            return After::End;
+            return Step::Stop;
         }
         let deadline = self.consensus.deadline();
         let due = match self.due {
@@ -152,7 +152,7 @@ impl Driver for ConsensusDriver {
         };
         self.due = Some((deadline, due));
         let held = self.held.deadline(now).and_then(|due| self.local.clock.instant(due));
-        After::Next(due.into_iter().chain(held).min())
+        Step::Continue(due.into_iter().chain(held).min())
     }
 }
 
@@ -163,8 +163,8 @@ impl ConsensusDriver {
         consensus: Consensus<Waiter>,
         downstream: Downstream,
         peers: PeerKeeper,
-        storage_notes: StorageNotes,
-        founding: Founding,
+        storage_ids: StorageIds,
+        bootstrap: Bootstrap,
     ) -> Self {
         Self {
             local: Arc::clone(&handles.local),
@@ -175,8 +175,8 @@ impl ConsensusDriver {
             consensus,
             downstream,
             peers,
-            storage_notes,
-            founding,
+            storage_ids,
+            bootstrap,
             held: HeldWrites::default(),
             out: Outputs::new(),
             outgoing: Vec::new(),
@@ -188,11 +188,11 @@ impl ConsensusDriver {
     }
 
     /// Proposes the changes that a leader makes on its own: storage ids, and the feature level of a new cluster.
-    fn improve_cluster(&mut self, now: Micros) {
-        let waiter = Waiter::Nobody;
-        if let Some(change) = self.storage_notes.due(now, self.peers.cluster().membership()) {
+    fn maintain_cluster(&mut self, now: Micros) {
+        let waiter = Waiter::Internal;
+        if let Some(change) = self.storage_ids.due(now, self.peers.cluster().membership()) {
             self.consensus.handle(now, ConsensusInput::ChangeMembership { change, waiter });
-        } else if let Some(to) = self.founding.due(now, &self.gate.applied()) {
+        } else if let Some(to) = self.bootstrap.due(now, &self.gate.applied()) {
             let programs = self.peers.cluster().programs();
             self.consensus.handle(now, ConsensusInput::RaiseLevel { to, programs, waiter });
         }
@@ -214,7 +214,7 @@ impl ConsensusDriver {
             Work::Input(input) => self.consensus.handle(now, input),
             Work::Messages(messages) => {
                 for message in messages {
-                    self.note_contact(&message);
+                    self.record_contact(&message);
                     self.consensus.handle(now, ConsensusInput::Message(message));
                 }
             }
@@ -226,7 +226,7 @@ impl ConsensusDriver {
             Work::Propose { proposals, deadline } => {
                 // All proposals belong to the same call.
                 if let Some(first) = proposals.first() {
-                    first.waiter.reached(Stage::Taken, Instant::now());
+                    first.waiter.reached(Stage::Dequeued, Instant::now());
                 }
                 let timeout = deadline.saturating_duration_since(Instant::now());
                 let is_reclaiming =
@@ -239,7 +239,7 @@ impl ConsensusDriver {
             Work::Administer { request, slot, deadline: _ } => self.administer(request, slot),
             // One read index serves all reads that wait now.
             Work::Read(job) => {
-                job.reached(Stage::Taken, Instant::now());
+                job.reached(Stage::Dequeued, Instant::now());
                 self.reads.push(Waiter::Read(job));
             }
             Work::SnapshotMeta { index, reply } => self.metas.push((index, reply)),
@@ -250,10 +250,10 @@ impl ConsensusDriver {
                 }
             }
             // The caller may have given up.
-            Work::Status(asked) => {
+            Work::Status(reply) => {
                 let status = self.consensus.status();
                 let (peers, leases) = (self.consensus.peers(), self.consensus.leases());
-                drop(asked.send(Replica { status, peers, leases }));
+                drop(reply.send(Replica { status, peers, leases }));
             }
             Work::Stop => return true,
         }
@@ -288,8 +288,8 @@ impl ConsensusDriver {
             AdminRequest::TransferLeader { from: Some(from), to: None }
                 if leads && from != node =>
             {
-                let told = AdminResponse::HandedOver { leader: Some(node), term: role.term.0 };
-                return waiter.answer(Ok(Response::Admin(told)));
+                let response = AdminResponse::HandedOver { leader: Some(node), term: role.term.0 };
+                return waiter.answer(Ok(Response::Admin(response)));
             }
             AdminRequest::TransferLeader { from: _, to } => {
                 ConsensusInput::TransferLeader { to: to.and_then(NodeId::new), waiter }
@@ -297,8 +297,8 @@ impl ConsensusDriver {
             AdminRequest::RaiseLevel { to } => {
                 let level = self.gate.applied().level.get();
                 if to <= level {
-                    let told = AdminResponse::LevelRaised { level };
-                    return waiter.answer(Ok(Response::Admin(told)));
+                    let response = AdminResponse::LevelRaised { level };
+                    return waiter.answer(Ok(Response::Admin(response)));
                 }
                 let programs = self.peers.cluster().programs();
                 ConsensusInput::RaiseLevel { to, programs, waiter }
@@ -372,7 +372,7 @@ impl ConsensusDriver {
                         self.gate.when_applied(ready.index, job);
                     }
                     Waiter::Write(slot) => drop(slot),
-                    Waiter::Nobody => {}
+                    Waiter::Internal => {}
                 }
             }
         }
@@ -397,8 +397,8 @@ impl ConsensusDriver {
         self.outgoing.resize_with(peers.len(), Vec::new);
         for envelope in self.out.send.drain(..) {
             let to = envelope.to;
-            let place = peers.binary_search_by_key(&to, |peer| peer.id).ok();
-            match place.and_then(|place| self.outgoing.get_mut(place)) {
+            let position = peers.binary_search_by_key(&to, |peer| peer.id).ok();
+            match position.and_then(|position| self.outgoing.get_mut(position)) {
                 Some(batch) => batch.push(envelope),
                 // The peer was just added, or has been removed.
                 None => self.consensus.handle(now, ConsensusInput::PeerUnreachable(to)),
@@ -411,10 +411,10 @@ impl ConsensusDriver {
         }
     }
 
-    fn note_contact(&self, message: &Envelope) {
+    fn record_contact(&self, message: &Envelope) {
         if let Message::AppendOk { echo, .. } = &message.msg {
             let took = self.local.clock.now().since(*echo);
-            self.telemetry.metrics.answered_by(message.from, took);
+            self.telemetry.metrics.record_round_trip(message.from, took);
         }
         if matches!(message.msg, Message::Append { .. }) && message.term >= self.handle.role().term
         {

@@ -17,8 +17,8 @@ pub(crate) fn replica_config(config: &ServerConfig) -> Result<ReplicaConfig, Mem
     let (cluster_id, initial_membership) = match config.join {
         Some(cluster_id) => (cluster_id, Membership::unknown()),
         None => {
-            let founding = Membership::of_voters(config.initial_cluster.clone())?;
-            (identity::cluster_id(&founding), founding)
+            let initial = Membership::of_voters(config.initial_cluster.clone())?;
+            (identity::cluster_id(&initial), initial)
         }
     };
     let raft = &config.raft;
@@ -64,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reads_by_lease_are_a_setting_of_consensus() {
+    fn lease_reads_setting_reaches_consensus() {
         let (any, node) = (SocketAddr::from(([127, 0, 0, 1], 0)), NodeId::new(1).unwrap());
         let mut config = ServerConfig::joining(node, "data".into(), any, any, 1);
         assert_eq!(replica_config(&config).unwrap().raft.leases, None, "off unless asked for");

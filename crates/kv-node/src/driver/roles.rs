@@ -20,10 +20,10 @@ pub(crate) fn publish(node: u64, consensus: &ConsensusHandle, change: RoleChange
             tracing::info!(target: LOG_TARGET, node, term, "follows no leader yet")
         }
         (RoleKind::PreCandidate, _) => {
-            tracing::info!(target: LOG_TARGET, node, term, "hears no leader: asks whether an election would succeed");
+            tracing::info!(target: LOG_TARGET, node, term, "election timeout; starting a pre-vote");
         }
         (RoleKind::Candidate, _) => {
-            tracing::info!(target: LOG_TARGET, node, term, "begins an election")
+            tracing::info!(target: LOG_TARGET, node, term, "starting an election")
         }
         (RoleKind::Halted, _) => tracing::error!(target: LOG_TARGET, node, term, "has halted"),
     }

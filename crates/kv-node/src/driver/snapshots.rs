@@ -44,18 +44,18 @@ use crate::{
 const LOG_TARGET: &str = "kv_server::server::snapshots";
 
 /// The time that a peer may take to create a snapshot, which includes a flush.
-const DESCRIBE_PATIENCE: Duration = Duration::from_secs(60);
+const DESCRIBE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The time that a peer may take to read a chunk.
-const READ_PATIENCE: Duration = Duration::from_secs(10);
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 /// An idle connection is closed after this time.
 const CONNECTION_IDLE: Duration = Duration::from_secs(1);
 /// The limit on requests in flight per connection. A receiver has one, and a second one after it restarts a transfer.
-pub(crate) const QUESTIONS_MAX: usize = 4;
+pub(crate) const SNAPSHOT_REQUESTS_MAX: usize = 4;
 /// The minimum number of chunks per second, so that other traffic can interleave.
-const PIECES_A_SECOND: u64 = 32;
+const CHUNKS_PER_SECOND: u64 = 32;
 
 /// The response to a peer's snapshot request.
-type Answered = Result<SnapshotPart, SnapshotRefusal>;
+type FetchResult = Result<SnapshotPart, SnapshotRefusal>;
 
 /// The input of the snapshot thread.
 #[derive(Debug)]
@@ -63,12 +63,9 @@ pub(crate) enum SnapshotWork {
     /// A job from consensus.
     Job(SnapshotJob),
     /// A peer's response to a request of the receiver.
-    Answer(SnapshotAnswer),
+    Response(SnapshotAnswer),
     /// A peer's request.
-    Ask {
-        ask: SnapshotAsk,
-        reply: oneshot::Sender<Answered>,
-    },
+    Request { request: SnapshotAsk, reply: oneshot::Sender<FetchResult> },
 }
 
 /// The thread that drives the snapshot source and receiver.
@@ -78,7 +75,7 @@ pub(crate) struct SnapshotThread {
     pub(crate) telemetry: Arc<Telemetry>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
     pub(crate) apply: Arc<Inbox<ApplyJob<Waiter>>>,
-    pub(crate) questions: mpsc::Sender<SnapshotQuestion>,
+    pub(crate) requests: mpsc::Sender<SnapshotQuestion>,
     pub(crate) source: SnapshotSource,
     pub(crate) receiver: SnapshotReceiver,
     /// The current fetch and its start time.
@@ -102,16 +99,16 @@ impl SnapshotThread {
                             self.fetching = Some((id, Instant::now()));
                         }
                         let received = self.receiver.handle(job);
-                        self.hand_on(received);
+                        self.dispatch(received);
                     }
-                    SnapshotWork::Answer(answer) => {
+                    SnapshotWork::Response(answer) => {
                         let received = self.receiver.answer(answer);
-                        self.hand_on(received);
+                        self.dispatch(received);
                     }
-                    SnapshotWork::Ask { ask, reply } => {
-                        let answered = self.answer(ask);
+                    SnapshotWork::Request { request, reply } => {
+                        let response = self.serve(request);
                         // The caller may have given up.
-                        drop(reply.send(answered));
+                        drop(reply.send(response));
                     }
                 }
             }
@@ -119,19 +116,19 @@ impl SnapshotThread {
         }
     }
 
-    fn answer(&mut self, ask: SnapshotAsk) -> Answered {
+    fn serve(&mut self, request: SnapshotAsk) -> FetchResult {
         let clock = self.local.clock;
-        if self.source.has_to_make(clock.now(), &ask) {
+        if self.source.has_to_make(clock.now(), &request) {
             self.make().inspect_err(|refusal| {
                 tracing::warn!(target: LOG_TARGET, %refusal, "cannot make a snapshot");
             })?;
         }
-        self.source.answer(clock.now(), ask).inspect_err(|refusal| match refusal {
+        self.source.answer(clock.now(), request).inspect_err(|refusal| match refusal {
             SnapshotRefusal::Damaged { .. } => {
                 tracing::error!(target: LOG_TARGET, %refusal, "cannot send a snapshot");
             }
             SnapshotRefusal::NotNow { .. } | SnapshotRefusal::Unknown { .. } => {
-                tracing::debug!(target: LOG_TARGET, %refusal, "cannot send a piece of a snapshot");
+                tracing::debug!(target: LOG_TARGET, %refusal, "cannot send a snapshot chunk");
             }
         })
     }
@@ -157,14 +154,14 @@ impl SnapshotThread {
         Ok(())
     }
 
-    fn hand_on(&mut self, received: Received) {
-        let Received { question, news } = received;
-        if let Some(question) = question
-            && self.questions.try_send(question).is_err()
+    fn dispatch(&mut self, received: Received) {
+        let Received { question: request, news } = received;
+        if let Some(request) = request
+            && self.requests.try_send(request).is_err()
         {
             // The node is stopping, or the task is busy with outdated requests. Consensus retries.
-            let result = Err("the question could not be sent".to_owned());
-            self.inbox.push(SnapshotWork::Answer(SnapshotAnswer { id: question.id, result }));
+            let result = Err("the request could not be sent".to_owned());
+            self.inbox.push(SnapshotWork::Response(SnapshotAnswer { id: request.id, result }));
         }
         let Some(news) = news else { return };
         let since = |id| match self.fetching {
@@ -197,31 +194,31 @@ fn millis(since: Instant) -> u64 {
 
 /// A rate limiter that all outgoing snapshots share.
 #[derive(Debug)]
-pub(crate) struct Pace {
-    bytes_a_second: AtomicU64,
+pub(crate) struct RateLimiter {
+    bytes_per_second: AtomicU64,
     /// Everything reserved so far will have been sent by then.
     free_at: Mutex<Instant>,
 }
 
-impl Pace {
-    /// Limits the rate to `bytes_a_second`, which is at least 1.
-    pub(crate) fn new(bytes_a_second: u64) -> Self {
-        let bytes_a_second = AtomicU64::new(bytes_a_second.max(1));
-        Self { bytes_a_second, free_at: Mutex::new(Instant::now()) }
+impl RateLimiter {
+    /// Limits the rate to `bytes_per_second`, which is at least 1.
+    pub(crate) fn new(bytes_per_second: u64) -> Self {
+        let bytes_per_second = AtomicU64::new(bytes_per_second.max(1));
+        Self { bytes_per_second, free_at: Mutex::new(Instant::now()) }
     }
 
     /// Changes the rate.
-    pub(crate) fn change(&self, bytes_a_second: u64) {
-        self.bytes_a_second.store(bytes_a_second.max(1), Ordering::Relaxed);
+    pub(crate) fn set_rate(&self, bytes_per_second: u64) {
+        self.bytes_per_second.store(bytes_per_second.max(1), Ordering::Relaxed);
     }
 
     fn rate(&self) -> u64 {
-        self.bytes_a_second.load(Ordering::Relaxed)
+        self.bytes_per_second.load(Ordering::Relaxed)
     }
 
     /// Returns the chunk size in bytes.
-    fn piece(&self) -> u32 {
-        u32::try_from((self.rate() / PIECES_A_SECOND).max(4 << 10)).unwrap_or(u32::MAX)
+    fn chunk_bytes(&self) -> u32 {
+        u32::try_from((self.rate() / CHUNKS_PER_SECOND).max(4 << 10)).unwrap_or(u32::MAX)
     }
 
     /// Reserves time for `bytes`. Returns when they will have been sent.
@@ -236,7 +233,7 @@ impl Pace {
 
 /// The totals of one connection, logged when it closes.
 #[derive(Debug)]
-struct Sent {
+struct TransferStats {
     metrics: Arc<Metrics>,
     to: NodeId,
     since: Instant,
@@ -244,7 +241,7 @@ struct Sent {
     bytes: AtomicU64,
 }
 
-impl Drop for Sent {
+impl Drop for TransferStats {
     fn drop(&mut self) {
         let (index, bytes) = (*self.index.get_mut(), *self.bytes.get_mut());
         if bytes > 0 {
@@ -260,20 +257,20 @@ impl Drop for Sent {
 pub(crate) struct SnapshotService {
     node: u64,
     inbox: Arc<Inbox<SnapshotWork>>,
-    pace: Arc<Pace>,
-    sent: Arc<Sent>,
+    rate_limiter: Arc<RateLimiter>,
+    sent: Arc<TransferStats>,
 }
 
 /// The state that all snapshot connections share.
 #[derive(Clone, Debug)]
-pub(crate) struct SnapshotDoor {
+pub(crate) struct SnapshotServer {
     pub(crate) node: u64,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
-    pub(crate) pace: Arc<Pace>,
+    pub(crate) rate_limiter: Arc<RateLimiter>,
 }
 
-impl SnapshotDoor {
+impl SnapshotServer {
     /// Creates the service for a connection from the peer `to`.
     pub(crate) fn service(&self, to: NodeId) -> SnapshotService {
         let (index, bytes) = (AtomicU64::new(0), AtomicU64::new(0));
@@ -281,19 +278,19 @@ impl SnapshotDoor {
         SnapshotService {
             node: self.node,
             inbox: Arc::clone(&self.inbox),
-            pace: Arc::clone(&self.pace),
-            sent: Arc::new(Sent { metrics, to, since: Instant::now(), index, bytes }),
+            rate_limiter: Arc::clone(&self.rate_limiter),
+            sent: Arc::new(TransferStats { metrics, to, since: Instant::now(), index, bytes }),
         }
     }
 }
 
 impl Snapshots for SnapshotService {
-    async fn fetch(self, _: Context, mut ask: SnapshotAsk) -> Answered {
-        if let SnapshotAsk::Read { max_bytes, .. } = &mut ask {
-            *max_bytes = (*max_bytes).min(self.pace.piece());
+    async fn fetch(self, _: Context, mut request: SnapshotAsk) -> FetchResult {
+        if let SnapshotAsk::Read { max_bytes, .. } = &mut request {
+            *max_bytes = (*max_bytes).min(self.rate_limiter.chunk_bytes());
         }
         let (reply, answer) = oneshot::channel();
-        self.inbox.push(SnapshotWork::Ask { ask, reply });
+        self.inbox.push(SnapshotWork::Request { request, reply });
         let answer = answer.await.unwrap_or_else(|_stopped| {
             let reason = "it is shutting down".to_owned();
             Err(SnapshotRefusal::NotNow { node: self.node, reason })
@@ -304,7 +301,7 @@ impl Snapshots for SnapshotService {
             }
             Ok(SnapshotPart::Chunk(chunk)) => {
                 let len = chunk.bytes.len();
-                let due = self.pace.reserve(Instant::now(), len);
+                let due = self.rate_limiter.reserve(Instant::now(), len);
                 tokio::time::sleep_until(due.into()).await;
                 self.sent.bytes.fetch_add(len as u64, Ordering::Relaxed);
                 self.sent.metrics.snapshot_bytes_sent.add(len as u64);
@@ -320,7 +317,7 @@ pub(crate) struct SnapshotFetcher {
     pub(crate) cluster: Arc<ClusterHandle>,
     pub(crate) connector: Arc<dyn Connector>,
     pub(crate) max_frame_bytes: usize,
-    pub(crate) questions: mpsc::Receiver<SnapshotQuestion>,
+    pub(crate) requests: mpsc::Receiver<SnapshotQuestion>,
     pub(crate) inbox: Arc<Inbox<SnapshotWork>>,
 }
 
@@ -331,55 +328,59 @@ impl SnapshotFetcher {
         let mut open: Option<(NodeId, SnapshotsClient)> = None;
         loop {
             if next.is_none() {
-                next = match tokio::time::timeout(CONNECTION_IDLE, self.questions.recv()).await {
-                    Ok(question) => question,
+                next = match tokio::time::timeout(CONNECTION_IDLE, self.requests.recv()).await {
+                    Ok(request) => request,
                     Err(_idle) => {
                         open = None;
-                        self.questions.recv().await
+                        self.requests.recv().await
                     }
                 };
             }
-            let Some(question) = next.take() else { return };
-            let client = open.take_if(|(peer, _client)| *peer == question.to);
-            let asked =
-                ask(&self.cluster, &*self.connector, self.max_frame_bytes, question, client);
+            let Some(request) = next.take() else { return };
+            let client = open.take_if(|(peer, _client)| *peer == request.to);
+            let response = send_request(
+                &self.cluster,
+                &*self.connector,
+                self.max_frame_bytes,
+                request,
+                client,
+            );
             let result = tokio::select! {
-                result = asked => result,
+                result = response => result,
                 // The receiver makes one request at a time, so a new one supersedes the previous one.
-                newer = self.questions.recv() => {
+                newer = self.requests.recv() => {
                     next = newer;
                     if next.is_none() { return }
                     continue;
                 }
             };
             let result = result.map(|(part, client)| {
-                open = Some((question.to, client));
+                open = Some((request.to, client));
                 part
             });
-            self.inbox.push(SnapshotWork::Answer(SnapshotAnswer { id: question.id, result }));
+            self.inbox.push(SnapshotWork::Response(SnapshotAnswer { id: request.id, result }));
         }
     }
 }
 
 /// Sends one request, reusing the connection `open` if there is one.
-async fn ask(
+async fn send_request(
     cluster: &ClusterHandle,
     connector: &dyn Connector,
     max_frame_bytes: usize,
-    question: SnapshotQuestion,
+    request: SnapshotQuestion,
     open: Option<(NodeId, SnapshotsClient)>,
 ) -> Result<(SnapshotPart, SnapshotsClient), String> {
     let client = match open {
         Some((_peer, client)) => client,
-        None => connect(cluster, connector, max_frame_bytes, question.to).await?,
+        None => connect(cluster, connector, max_frame_bytes, request.to).await?,
     };
-    let patience = match question.ask {
-        SnapshotAsk::Describe { .. } => DESCRIBE_PATIENCE,
-        SnapshotAsk::Read { .. } => READ_PATIENCE,
+    let timeout = match request.ask {
+        SnapshotAsk::Describe { .. } => DESCRIBE_TIMEOUT,
+        SnapshotAsk::Read { .. } => READ_TIMEOUT,
     };
-    let answer = client.fetch(context_for(patience), question.ask).await;
-    let answer =
-        answer.map_err(|error| format!("node {} does not answer: {error}", question.to))?;
+    let answer = client.fetch(context_for(timeout), request.ask).await;
+    let answer = answer.map_err(|error| format!("node {} does not answer: {error}", request.to))?;
     answer.map(|part| (part, client)).map_err(|refusal| refusal.to_string())
 }
 
@@ -411,14 +412,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_spread_over_time_and_an_idle_second_is_not_made_up_for() {
-        let pace = Pace::new(1_000_000);
+    fn rate_limiter_accrues_no_idle_credit() {
+        let rate_limiter = RateLimiter::new(1_000_000);
         let start = Instant::now() + Duration::from_secs(60);
         let millis = |due: Instant| due.duration_since(start).as_millis();
-        assert_eq!(millis(pace.reserve(start, 250_000)), 250);
-        assert_eq!(millis(pace.reserve(start, 250_000)), 500, "after the first");
+        assert_eq!(millis(rate_limiter.reserve(start, 250_000)), 250);
+        assert_eq!(millis(rate_limiter.reserve(start, 250_000)), 500, "after the first");
         let later = start + Duration::from_secs(5);
-        assert_eq!(millis(pace.reserve(later, 250_000)), 5_250, "from now on");
-        assert_eq!(pace.piece(), 31_250);
+        assert_eq!(millis(rate_limiter.reserve(later, 250_000)), 5_250, "from now on");
+        assert_eq!(rate_limiter.chunk_bytes(), 31_250);
     }
 }

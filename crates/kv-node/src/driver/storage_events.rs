@@ -132,6 +132,6 @@ pub(crate) fn report_recovery(local: &LocalNode, is_whole: bool, set_aside: &Set
         }
     });
     if let Err(error) = removed {
-        tracing::warn!(target: LOG_TARGET, %error, "no thread to remove the damaged files; the next start tries again");
+        tracing::warn!(target: LOG_TARGET, %error, "cannot spawn a thread to remove the damaged files; the next start tries again");
     }
 }

@@ -90,7 +90,7 @@ impl StorageThreads {
             self.telemetry.metrics.log_entries.add(entries as u64);
             idle_at = Some(Instant::now() + LOG_IDLE);
             let failed = matches!(done, LogDone::Failed { .. });
-            self.consensus.queue.push_in_place(Work::Input(ConsensusInput::LogDone(done)));
+            self.consensus.queue.push_inline(Work::Input(ConsensusInput::LogDone(done)));
             if failed {
                 return;
             }

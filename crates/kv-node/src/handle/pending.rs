@@ -30,7 +30,7 @@ use crate::{
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
     /// Consensus has dequeued the call.
-    Taken,
+    Dequeued,
     /// A quorum has the write, or has confirmed the leader for a read.
     Agreed,
 }
@@ -186,7 +186,7 @@ impl ReadJob {
     }
 
     /// Returns whether the deadline has passed.
-    pub(crate) fn is_late(&self, now: Instant) -> bool {
+    pub(crate) fn is_expired(&self, now: Instant) -> bool {
         now >= self.deadline
     }
 
@@ -226,7 +226,7 @@ impl ReadJob {
     }
 
     /// Fails all reads with the same error.
-    pub(crate) fn refuse(self, error: &WireError) {
+    pub(crate) fn fail(self, error: &WireError) {
         self.respond(&Err(error.clone()));
     }
 }
@@ -249,7 +249,7 @@ pub(crate) enum Waiter {
     /// Reads that wait for a read index.
     Read(ReadJob),
     /// An internal request, whose response is discarded.
-    Nobody,
+    Internal,
 }
 
 impl Waiter {
@@ -258,7 +258,7 @@ impl Waiter {
         match self {
             Self::Write(slot) => slot.batch.iter().for_each(|batch| batch.reached(stage, now)),
             Self::Read(job) => job.reached(stage, now),
-            Self::Nobody => {}
+            Self::Internal => {}
         }
     }
 
@@ -267,7 +267,7 @@ impl Waiter {
         match (self, answer) {
             (Self::Write(slot), answer) => slot.fill(answer),
             (Self::Read(job), answer) => job.respond(&answer),
-            (Self::Nobody, _) => {}
+            (Self::Internal, _) => {}
         }
     }
 }
@@ -289,7 +289,7 @@ mod tests {
     }
 
     #[test]
-    fn a_call_ends_with_its_last_answer_and_a_dropped_write_is_unknown() {
+    fn dropped_slot_yields_unknown_outcome() {
         let batch = Batch::new(3, 3);
         let slots: Vec<Slot> = (0..3).map(|index| batch.slot(index)).collect();
         let filler = std::thread::spawn(move || {
@@ -308,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_late_is_none_and_a_later_answer_does_no_harm() {
+    fn late_response_is_ignored() {
         let batch = Batch::new(3, 2);
         batch.slot(0).fill(written(1));
         let late = batch.slot(1);

@@ -54,7 +54,7 @@ async fn is_restoring(monitor: &Monitor) -> bool {
 
 /// A report with details that only operators may see.
 pub(crate) trait Redact {
-    /// Keeps what any client needs in order to find the leader and to tell whether the cluster works.
+    /// Keeps only the fields that any client needs to find the leader and check the health of the cluster.
     fn redact(self) -> Self;
 }
 

@@ -15,13 +15,13 @@ use crate::{
     monitor::Monitor,
     telemetry::metrics::{
         Counts,
-        families::{Each, Format, Sheet, label},
+        families::{Each, Families, Format, label},
         histogram::{BOUNDS, seconds},
     },
 };
 
 /// The help text of etcd-compatible metrics.
-const SAME: &str = "As etcd's metric of this name.";
+const ETCD_HELP: &str = "As etcd's metric of this name.";
 
 /// The collector of a node's metrics.
 #[derive(Debug)]
@@ -32,87 +32,92 @@ pub(crate) struct Exposition {
 impl Exposition {
     /// Collects and encodes all metrics. Returns `None` if the node is shutting down.
     pub(crate) async fn text(self, format: Format) -> Option<String> {
-        let replica = self.monitor.ask().await;
-        let text = tokio::task::spawn_blocking(move || self.sheet(&replica).text(format));
+        let replica = self.monitor.replica_status().await;
+        let text = tokio::task::spawn_blocking(move || self.families(&replica).text(format));
         text.await.ok()
     }
 
-    fn sheet(&self, replica: &Replica) -> Sheet {
-        let mut sheet = Sheet::default();
-        self.requests(&mut sheet);
-        self.connections(&mut sheet);
-        self.consensus(&mut sheet, replica);
-        self.disk(&mut sheet);
-        self.engine(&mut sheet);
-        self.names_of_etcd(&mut sheet, &replica.status);
+    fn families(&self, replica: &Replica) -> Families {
+        let mut families = Families::default();
+        self.requests(&mut families);
+        self.connections(&mut families);
+        self.consensus(&mut families, replica);
+        self.disk(&mut families);
+        self.engine(&mut families);
+        self.etcd_metrics(&mut families, &replica.status);
         if let Some(process) = Process::now() {
-            describe(&mut sheet, process);
+            process_metrics(&mut families, process);
         }
-        sheet
+        families
     }
 
-    fn requests(&self, sheet: &mut Sheet) {
+    fn requests(&self, families: &mut Families) {
         let metrics = &self.monitor.telemetry.metrics;
         let requests = &metrics.requests;
         let outcomes = requests.outcomes().map(|(operation, outcome, count)| {
-            (vec![label("op", operation.word()), label("result", outcome.word())], count)
+            (vec![label("op", operation.as_str()), label("result", outcome.as_str())], count)
         });
-        sheet.counter(
+        families.counter(
             "kv_requests",
-            "Requests of clients, by what was asked and what came of it.",
+            "Client requests, by operation and result.",
             Each(outcomes),
         );
         let durations = requests
             .durations()
-            .map(|(operation, counts)| (vec![label("op", operation.word())], counts));
-        sheet.times(
+            .map(|(operation, counts)| (vec![label("op", operation.as_str())], counts));
+        families.histogram(
             "kv_request_duration_seconds",
-            "Time from a request's arrival until its answer; watches are left out.",
+            "Request latency, excluding watches.",
             Each(durations),
         );
-        sheet.gauge(
+        families.gauge(
             "kv_requests_in_flight",
-            "Requests of clients that have no answer yet.",
+            "Client requests in flight.",
             requests.in_flight.get(),
         );
         let memory = self.monitor.memory.total();
-        sheet.gauge(
+        families.gauge(
             "kv_client_memory_bytes",
             "Memory that is reserved for clients.",
             memory.used(),
         );
-        sheet.gauge(
+        families.gauge(
             "kv_client_memory_limit_bytes",
-            "The budget for that memory.",
+            "Memory budget for clients.",
             memory.capacity(),
         );
-        let slow =
-            requests.slow().map(|(operation, count)| (vec![label("op", operation.word())], count));
-        sheet.counter("kv_slow_requests", "Requests that took longer than `log.slow`.", Each(slow));
-        sheet.gauge("kv_watches", "Watches that wait for a change.", self.monitor.watchers.count());
-        sheet.counter(
-            "kv_watch_events",
-            "Changes that watches were told.",
-            metrics.watch_events.get(),
+        let slow = requests
+            .slow()
+            .map(|(operation, count)| (vec![label("op", operation.as_str())], count));
+        families.counter(
+            "kv_slow_requests",
+            "Requests that took longer than `log.slow`.",
+            Each(slow),
         );
-        sheet.gauge(
+        families.gauge(
+            "kv_watches",
+            "Watches that wait for a change.",
+            self.monitor.watchers.count(),
+        );
+        families.counter("kv_watch_events", "Events sent to watches.", metrics.watch_events.get());
+        families.gauge(
             "kv_reads_queued",
             "Calls whose reads wait for a reader thread.",
             self.monitor.gate.queued(),
         );
-        sheet.counter(
+        families.counter(
             "kv_read_seconds",
             "Time that reader threads spent on reads.",
             seconds(metrics.read_time_us.get()),
         );
-        sheet.counter(
+        families.counter(
             "kv_forwarded",
-            "Writes handed on to the leader.",
+            "Requests forwarded to the leader.",
             self.monitor.telemetry.metrics.forwarded.get(),
         );
     }
 
-    fn connections(&self, sheet: &mut Sheet) {
+    fn connections(&self, families: &mut Families) {
         let connections = &self.monitor.telemetry.metrics.connections;
         let open = [
             ("client", "native", &connections.clients),
@@ -122,15 +127,11 @@ impl Exposition {
         let open = open.map(|(port, kind, gauge)| {
             (vec![label("port", port), label("kind", kind)], gauge.get())
         });
-        sheet.gauge(
-            "kv_connections",
-            "Connections that others have made to this node.",
-            Each(open),
-        );
+        families.gauge("kv_connections", "Open incoming connections.", Each(open));
         let refused = connections.refused();
         let refused =
             refused.into_iter().map(|(reason, count)| (vec![label("reason", reason)], count));
-        sheet.counter(
+        families.counter(
             "kv_connections_refused",
             "Connections refused or cut, by reason.",
             Each(refused),
@@ -138,8 +139,8 @@ impl Exposition {
         let logins = &self.monitor.telemetry.metrics.logins;
         let logins = [("ok", &logins.accepted), ("refused", &logins.refused)];
         let logins = logins.map(|(result, count)| (vec![label("result", result)], count.get()));
-        sheet.counter("kv_logins", "Logins by password, key or token.", Each(logins));
-        sheet.counter(
+        families.counter("kv_logins", "Logins by password, key or token.", Each(logins));
+        families.counter(
             "kv_audit_dropped",
             "Lines of the audit log that were lost.",
             self.monitor.telemetry.audit.dropped.get(),
@@ -147,20 +148,20 @@ impl Exposition {
         let ports = [("client", &connections.client_traffic), ("peer", &connections.peer_traffic)];
         let received =
             ports.map(|(port, traffic)| (vec![label("port", port)], traffic.received.get()));
-        sheet.counter(
+        families.counter(
             "kv_received_bytes",
             "Bytes received, connections made by this node included.",
             Each(received),
         );
         let sent = ports.map(|(port, traffic)| (vec![label("port", port)], traffic.sent.get()));
-        sheet.counter(
+        families.counter(
             "kv_sent_bytes",
             "Bytes sent, connections made by this node included.",
             Each(sent),
         );
     }
 
-    fn consensus(&self, sheet: &mut Sheet, replica: &Replica) {
+    fn consensus(&self, families: &mut Families, replica: &Replica) {
         let (status, metrics) = (&replica.status, &self.monitor.telemetry.metrics);
         let role = |name, is| (vec![label("role", name)], is);
         let is_voter = status.membership.is_voter(self.monitor.local.id);
@@ -172,37 +173,41 @@ impl Exposition {
             role("learner", follows && !is_voter),
             role("candidate", elects),
         ];
-        sheet.gauge("kv_raft_role", "1 for the role that the node has now.", Each(roles));
-        sheet.gauge(
+        families.gauge("kv_raft_role", "1 for the role that the node has now.", Each(roles));
+        families.gauge(
             "kv_raft_has_leader",
             "Whether the node knows of a leader.",
             status.leader.is_some(),
         );
-        sheet.gauge("kv_raft_term", "Term of the last election.", status.term.0);
-        sheet.gauge("kv_raft_last_index", "Last entry of the log.", status.last_index.0);
-        sheet.gauge(
+        families.gauge("kv_raft_term", "Term of the last election.", status.term.0);
+        families.gauge("kv_raft_last_index", "Last entry of the log.", status.last_index.0);
+        families.gauge(
             "kv_raft_durable_index",
             "Last entry on this node's disk.",
             status.durable_index.0,
         );
-        sheet.gauge(
+        families.gauge(
             "kv_raft_commit_index",
             "Last entry known to be committed.",
             status.commit_index.0,
         );
-        sheet.gauge(
+        families.gauge(
             "kv_raft_applied_index",
             "Last entry applied to the data.",
             status.applied.index.0,
         );
-        sheet.counter("kv_raft_elections", "Elections that the node began.", status.elections);
-        sheet.counter("kv_raft_role_changes", "Changes of the node's role.", status.role_changes);
-        sheet.gauge(
+        families.counter("kv_raft_elections", "Elections that the node began.", status.elections);
+        families.counter(
+            "kv_raft_role_changes",
+            "Changes of the node's role.",
+            status.role_changes,
+        );
+        families.gauge(
             "kv_raft_proposals_waiting",
             "Writes that are not committed yet.",
             status.waiting_proposals,
         );
-        sheet.gauge(
+        families.gauge(
             "kv_raft_reads_waiting",
             "Reads that wait until a quorum confirms the leader.",
             status.waiting_reads,
@@ -211,91 +216,95 @@ impl Exposition {
         let peer = |id: NodeId| vec![label("peer", id)];
         let lag = |matched: u64| status.last_index.0.saturating_sub(matched);
         let lags = replica.peers.iter().map(|it| (peer(it.id), lag(it.matched.0)));
-        sheet.gauge(
+        families.gauge(
             "kv_raft_peer_lag_entries",
             "Entries that a peer lacks; on the leader.",
             Each(lags),
         );
         let inflight = replica.peers.iter().map(|it| (peer(it.id), it.inflight_bytes));
-        sheet.gauge(
+        families.gauge(
             "kv_raft_peer_inflight_bytes",
-            "Entries on their way to a peer; on the leader.",
+            "Bytes of entries in flight to a peer; on the leader.",
             Each(inflight),
         );
         let round_trips = metrics.round_trips();
         let times = round_trips.into_iter().map(|(id, counts)| (peer(id), counts));
-        sheet.times(
+        families.histogram(
             "kv_raft_peer_round_trip_seconds",
-            "Time until a peer has answered the leader, its log write included.",
+            "Round-trip time from the leader to a peer, including its log write.",
             Each(times),
         );
         let cluster = self.monitor.cluster.current();
         let links = cluster.peers().iter().map(|it| (peer(it.id), it.link.status().connected));
-        sheet.gauge(
+        families.gauge(
             "kv_raft_peer_connected",
-            "Whether this node's connection to a peer stands.",
+            "Whether this node is connected to a peer.",
             Each(links),
         );
-        sheet.counter(
+        families.counter(
             "kv_raft_dropped_batches",
             "Batches of messages dropped because the queue was full.",
             self.monitor.telemetry.metrics.dropped_batches.get(),
         );
-        sheet.times(
+        families.histogram(
             "kv_raft_commit_duration_seconds",
-            "Time until a majority had the writes of a call.",
+            "Time to commit the writes of a call.",
             metrics.commit.counts(),
         );
-        sheet.times(
+        families.histogram(
             "kv_log_write_duration_seconds",
             "Time of one append to the log and its sync.",
             metrics.log_write.counts(),
         );
-        sheet.counter("kv_log_entries", "Entries written to the log.", metrics.log_entries.get());
-        sheet.times(
+        families.counter(
+            "kv_log_entries",
+            "Entries written to the log.",
+            metrics.log_entries.get(),
+        );
+        families.histogram(
             "kv_apply_duration_seconds",
             "Time to apply a batch of committed entries.",
             metrics.apply.counts(),
         );
 
-        sheet.gauge("kv_revision", "Revision of the data.", status.applied.revision);
-        sheet.gauge(
+        families.gauge("kv_revision", "Revision of the data.", status.applied.revision);
+        families.gauge(
             "kv_oldest_revision",
             "Oldest revision that can be read.",
             status.applied.oldest_revision,
         );
-        sheet.gauge(
+        families.gauge(
             "kv_sessions",
-            "Clients whose writes are told from repeated ones.",
+            "Client sessions, which deduplicate retried writes.",
             status.applied.sessions,
         );
-        sheet.gauge("kv_leases", "Leases that have not ended.", replica.leases);
+        families.gauge("kv_leases", "Active leases.", replica.leases);
         let alarms = self.monitor.telemetry.alarms.lock().names();
-        let alarms = alarms.map(|(name, lasts)| (vec![label("name", name)], lasts));
-        sheet.gauge("kv_alarm", "1 while the alarm lasts.", Each(alarms));
+        let alarms = alarms.map(|(name, is_active)| (vec![label("name", name)], is_active));
+        families.gauge("kv_alarm", "1 while the alarm is active.", Each(alarms));
         if let Some(expires_at) = self.monitor.tls.as_ref().and_then(|tls| tls.expires_at()) {
-            let help = "When the node's certificate expires, since 1970.";
-            sheet.gauge("kv_tls_expiry_timestamp_seconds", help, expires_at);
+            let help = "Expiry of the node's certificate, as a Unix timestamp.";
+            families.gauge("kv_tls_expiry_timestamp_seconds", help, expires_at);
         }
         let level = status.applied.level.get();
         let build = [(vec![label("version", RELEASE), label("level", level)], 1_u64)];
-        sheet.gauge(
+        families.gauge(
             "kv_build_info",
             "Release of the program, and the cluster's level.",
             Each(build),
         );
     }
 
-    fn disk(&self, sheet: &mut Sheet) {
+    fn disk(&self, families: &mut Families) {
         // Both metrics are absent if the data is not on a real file system.
         if let Ok(disk) = rustix::fs::statvfs(&self.monitor.local.data_dir) {
             let (free, size) = (disk.f_bavail * disk.f_frsize, disk.f_blocks * disk.f_frsize);
-            sheet.gauge("kv_disk_free_bytes", "Free space on the disk with the data.", free);
-            sheet.gauge("kv_disk_size_bytes", "Size of the disk with the data.", size);
+            families.gauge("kv_disk_free_bytes", "Free space on the disk with the data.", free);
+            families.gauge("kv_disk_size_bytes", "Size of the disk with the data.", size);
         }
         if let Ok(files) = fs::read_dir(self.monitor.local.data_dir.join(LOG_DIR)) {
             let sizes = files.filter_map(|file| Some(file.ok()?.metadata().ok()?.len()));
-            sheet.gauge("kv_log_bytes", "Size of the log's files.", sizes.sum::<u64>());
+            families.gauge("kv_log_bytes", "Size of the log's files.", sizes.sum::<u64>());
         }
         let metrics = &self.monitor.telemetry.metrics;
         let both = |received: u64, sent: u64| {
@@ -305,17 +314,21 @@ impl Exposition {
             )
         };
         let (received, sent) = (metrics.snapshots_received.get(), metrics.snapshots_sent.get());
-        sheet.counter(
+        families.counter(
             "kv_snapshots",
-            "Copies of all data, exchanged with other nodes.",
+            "Snapshots exchanged with other nodes.",
             both(received, sent),
         );
         let (received, sent) =
             (metrics.snapshot_bytes_received.get(), metrics.snapshot_bytes_sent.get());
-        sheet.counter("kv_snapshot_bytes", "Size of these copies.", both(received, sent));
+        families.counter(
+            "kv_snapshot_bytes",
+            "Bytes of snapshots exchanged with other nodes.",
+            both(received, sent),
+        );
     }
 
-    fn engine(&self, sheet: &mut Sheet) {
+    fn engine(&self, families: &mut Families) {
         let engine = self.monitor.state.engine();
         let metrics = engine.metrics();
         let mut levels: Vec<(usize, u64)> = Vec::new();
@@ -330,57 +343,61 @@ impl Exposition {
         let by_level = |number: usize| vec![label("level", number)];
         let tables =
             levels.iter().enumerate().map(|(number, (tables, _))| (by_level(number), *tables));
-        sheet.gauge("kv_store_tables", "Tables of the storage engine.", Each(tables));
+        families.gauge("kv_store_tables", "Tables of the storage engine.", Each(tables));
         let bytes =
             levels.iter().enumerate().map(|(number, (_, bytes))| (by_level(number), *bytes));
-        sheet.gauge("kv_store_table_bytes", "Size of the tables.", Each(bytes));
+        families.gauge("kv_store_table_bytes", "Size of the tables.", Each(bytes));
         let usage = self.monitor.capacity.usage();
-        sheet.gauge(
+        families.gauge(
             "kv_quota_used_bytes",
             "Size of the data that `quota.size` limits: tables and memtables.",
             usage.used,
         );
-        sheet.gauge("etcd_mvcc_db_total_size_in_bytes", SAME, usage.used);
-        sheet.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", SAME, usage.used);
+        families.gauge("etcd_mvcc_db_total_size_in_bytes", ETCD_HELP, usage.used);
+        families.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", ETCD_HELP, usage.used);
         // Absent without a quota: alerts divide by it.
         if usage.quota > 0 {
-            sheet.gauge("kv_quota_bytes", "The setting `quota.size`.", usage.quota);
-            sheet.gauge("etcd_server_quota_backend_bytes", SAME, usage.quota);
+            families.gauge("kv_quota_bytes", "The setting `quota.size`.", usage.quota);
+            families.gauge("etcd_server_quota_backend_bytes", ETCD_HELP, usage.quota);
         }
         let memtables = metrics.active_memtable_bytes + metrics.frozen_memtable_bytes;
-        sheet.gauge(
+        families.gauge(
             "kv_store_memtable_bytes",
             "Memory for data that is not in tables yet.",
             memtables,
         );
         let cache = &metrics.cache;
-        sheet.gauge("kv_store_cache_bytes", "Memory for blocks of tables.", cache.bytes());
+        families.gauge("kv_store_cache_bytes", "Memory for blocks of tables.", cache.bytes());
         let hits = cache.data.hits + cache.index.hits + cache.filter.hits;
-        sheet.counter("kv_store_cache_hits", "Blocks found in memory.", hits);
-        sheet.counter("kv_store_cache_misses", "Blocks read from files.", cache.misses());
+        families.counter("kv_store_cache_hits", "Blocks found in memory.", hits);
+        families.counter("kv_store_cache_misses", "Blocks read from files.", cache.misses());
 
         let times = |work, sum: u64| Counts::of_micros(sum, engine.durations(work, &BOUNDS));
         let flushes = times(Work::Flush, metrics.flush_micros.sum);
-        sheet.times(
+        families.histogram(
             "kv_store_flush_duration_seconds",
             "Time to write data from memory to tables.",
             flushes,
         );
         let compactions = times(Work::Compaction, metrics.compaction_micros.sum);
-        sheet.times("kv_store_compaction_duration_seconds", "Time to merge tables.", compactions);
+        families.histogram(
+            "kv_store_compaction_duration_seconds",
+            "Duration of table compactions.",
+            compactions,
+        );
         let bytes = [
             ("read", metrics.compaction_bytes_read),
             ("written", metrics.compaction_bytes_written),
         ]
         .map(|(direction, bytes)| (vec![label("direction", direction)], bytes));
-        sheet.counter(
+        families.counter(
             "kv_store_compaction_bytes",
-            "Bytes that merges have read and written.",
+            "Bytes read and written by compactions.",
             Each(bytes),
         );
-        sheet.gauge(
+        families.gauge(
             "kv_store_compaction_debt_bytes",
-            "Bytes that merges have yet to write.",
+            "Bytes that compactions have yet to write.",
             metrics.compaction_debt,
         );
         let waits = &metrics.stall_micros;
@@ -390,58 +407,78 @@ impl Exposition {
             ("debt", StallCause::Debt, waits.debt.sum),
         ]
         .map(|(name, cause, sum)| (vec![label("cause", name)], times(Work::Stall(cause), sum)));
-        sheet.times(
+        families.histogram(
             "kv_store_stall_duration_seconds",
-            "Time that writes waited for flushes and merges.",
+            "Time that writes waited for flushes and compactions.",
             Each(stalls),
         );
-        sheet.gauge(
+        families.gauge(
             "kv_store_damaged_tables",
-            "Tables of which something cannot be read.",
+            "Tables with unreadable data.",
             metrics.damaged_tables,
         );
-        sheet.counter(
+        families.counter(
             "kv_store_job_failures",
-            "Flushes and merges that failed and were tried again.",
+            "Flushes and compactions that failed and were retried.",
             metrics.job_failures,
         );
     }
 
     /// Adds the metrics that etcd dashboards and alerts use.
-    fn names_of_etcd(&self, sheet: &mut Sheet, status: &ReplicaStatus) {
+    fn etcd_metrics(&self, families: &mut Families, status: &ReplicaStatus) {
         let metrics = &self.monitor.telemetry.metrics;
-        sheet.gauge("etcd_server_has_leader", SAME, status.leader.is_some());
-        sheet.gauge("etcd_server_is_leader", SAME, status.role == RoleKind::Leader);
-        sheet.counter("etcd_server_leader_changes_seen", SAME, status.role_changes);
-        sheet.counter("etcd_server_proposals_committed", SAME, status.commit_index.0);
-        sheet.counter("etcd_server_proposals_applied", SAME, status.applied.index.0);
-        sheet.counter("etcd_server_proposals_failed", SAME, metrics.requests.failed_writes());
-        sheet.gauge("etcd_server_proposals_pending", SAME, status.waiting_proposals);
-        sheet.times("etcd_disk_wal_fsync_duration_seconds", SAME, metrics.log_write.counts());
-        sheet.times("etcd_disk_backend_commit_duration_seconds", SAME, metrics.apply.counts());
+        families.gauge("etcd_server_has_leader", ETCD_HELP, status.leader.is_some());
+        families.gauge("etcd_server_is_leader", ETCD_HELP, status.role == RoleKind::Leader);
+        families.counter("etcd_server_leader_changes_seen", ETCD_HELP, status.role_changes);
+        families.counter("etcd_server_proposals_committed", ETCD_HELP, status.commit_index.0);
+        families.counter("etcd_server_proposals_applied", ETCD_HELP, status.applied.index.0);
+        families.counter(
+            "etcd_server_proposals_failed",
+            ETCD_HELP,
+            metrics.requests.failed_writes(),
+        );
+        families.gauge("etcd_server_proposals_pending", ETCD_HELP, status.waiting_proposals);
+        families.histogram(
+            "etcd_disk_wal_fsync_duration_seconds",
+            ETCD_HELP,
+            metrics.log_write.counts(),
+        );
+        families.histogram(
+            "etcd_disk_backend_commit_duration_seconds",
+            ETCD_HELP,
+            metrics.apply.counts(),
+        );
         let (clients, peers) =
             (&metrics.connections.client_traffic, &metrics.connections.peer_traffic);
-        sheet.counter("etcd_network_client_grpc_received_bytes", SAME, clients.received.get());
-        sheet.counter("etcd_network_client_grpc_sent_bytes", SAME, clients.sent.get());
-        sheet.counter("etcd_network_peer_received_bytes", SAME, peers.received.get());
-        sheet.counter("etcd_network_peer_sent_bytes", SAME, peers.sent.get());
+        families.counter(
+            "etcd_network_client_grpc_received_bytes",
+            ETCD_HELP,
+            clients.received.get(),
+        );
+        families.counter("etcd_network_client_grpc_sent_bytes", ETCD_HELP, clients.sent.get());
+        families.counter("etcd_network_peer_received_bytes", ETCD_HELP, peers.received.get());
+        families.counter("etcd_network_peer_sent_bytes", ETCD_HELP, peers.sent.get());
         let round_trips = metrics.round_trips();
         let times = round_trips.into_iter().map(|(id, counts)| (vec![label("To", id)], counts));
-        sheet.times("etcd_network_peer_round_trip_time_seconds", SAME, Each(times));
+        families.histogram("etcd_network_peer_round_trip_time_seconds", ETCD_HELP, Each(times));
     }
 }
 
 /// Adds the standard process metrics.
-fn describe(sheet: &mut Sheet, process: Process) {
-    sheet.gauge(
+fn process_metrics(families: &mut Families, process: Process) {
+    families.gauge(
         "process_start_time_seconds",
-        "When the process started, since 1970.",
+        "Start time of the process, as a Unix timestamp.",
         process.started_at,
     );
-    sheet.counter("process_cpu_seconds", "CPU time of the process.", process.cpu_seconds);
-    sheet.gauge("process_resident_memory_bytes", "Memory of the process.", process.resident_bytes);
-    sheet.gauge("process_open_fds", "Open files and connections.", process.open_files);
+    families.counter("process_cpu_seconds", "CPU time of the process.", process.cpu_seconds);
+    families.gauge(
+        "process_resident_memory_bytes",
+        "Memory of the process.",
+        process.resident_bytes,
+    );
+    families.gauge("process_open_fds", "Open files and connections.", process.open_files);
     if let Some(limit) = process.files_max {
-        sheet.gauge("process_max_fds", "Most files and connections that may be open.", limit);
+        families.gauge("process_max_fds", "Limit on open files and connections.", limit);
     }
 }

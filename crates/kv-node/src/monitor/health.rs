@@ -16,11 +16,11 @@ use tokio::sync::Mutex;
 use crate::{base::read_request::ReadRequest, monitor::Monitor};
 
 /// Consensus is considered hung if it has not run for this long despite being woken.
-pub(crate) const HANGS_AFTER: Duration = Duration::from_secs(10);
+pub(crate) const LIVENESS_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of the readiness read.
-const READ_TIME: Duration = Duration::from_secs(1);
+const READ_TIMEOUT: Duration = Duration::from_secs(1);
 /// The time for which the result of the readiness read is cached.
-const READ_COUNTS_FOR: Duration = Duration::from_secs(1);
+const READ_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// The result of a health check, with a short reason if it failed.
 pub type Verdict = Result<(), String>;
@@ -46,9 +46,9 @@ impl Health {
             return Err(failure.to_string());
         }
         // Wakes consensus if it is asleep.
-        drop(self.monitor.ask().await);
+        drop(self.monitor.replica_status().await);
         let silent = self.monitor.consensus.idle_for();
-        if silent >= HANGS_AFTER {
+        if silent >= LIVENESS_TIMEOUT {
             return Err(format!("consensus has been hanging for {} s", silent.as_secs()));
         }
         Ok(())
@@ -64,25 +64,27 @@ impl Health {
         }
         let mut last = self.last_read.lock().await;
         if let Some((at, verdict)) = &*last
-            && at.elapsed() < READ_COUNTS_FOR
+            && at.elapsed() < READ_CACHE_TTL
         {
             return verdict.clone();
         }
         let verdict = match self
             .monitor
             .dispatcher
-            .read_internal(ReadRequest::Members, Instant::now() + READ_TIME)
+            .read_internal(ReadRequest::Members, Instant::now() + READ_TIMEOUT)
             .await
         {
             Ok(_members) => Ok(()),
             Err(WireError::NoLeader { .. } | WireError::NotLeader { .. }) => {
                 Err("no leader".to_owned())
             }
-            Err(WireError::Timeout { .. }) if self.monitor.ask().await.status.is_stalled => {
+            Err(WireError::Timeout { .. })
+                if self.monitor.replica_status().await.status.is_stalled =>
+            {
                 Err("storage is stalled".to_owned())
             }
             Err(WireError::Timeout { .. }) => {
-                Err(format!("no quorum has answered within {} s", READ_TIME.as_secs()))
+                Err(format!("no quorum has answered within {} s", READ_TIMEOUT.as_secs()))
             }
             Err(other) => Err(other.to_string()),
         };
@@ -92,6 +94,6 @@ impl Health {
 
     /// Returns whether the disk and the quota have capacity for writes.
     pub async fn has_space(&self) -> bool {
-        self.monitor.collect().await.storage != StorageState::Full
+        self.monitor.status().await.storage != StorageState::Full
     }
 }

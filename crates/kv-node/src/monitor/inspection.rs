@@ -57,7 +57,7 @@ pub(crate) const fn is_diagnostic(request: &Request) -> bool {
 }
 
 async fn inspect_self(monitor: &Monitor) -> Inspection {
-    let status = monitor.collect().await;
+    let status = monitor.status().await;
     let description = describe(monitor).await;
     let view = NodeSummary::new(monitor, &status, &description);
     let node_json = serde_json::to_string(&view).unwrap_or_default();

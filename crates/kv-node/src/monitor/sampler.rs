@@ -18,8 +18,8 @@ use crate::{
     base::{memory_limit::memory_limit, process::Process},
     monitor::Monitor,
     telemetry::{
-        advice::{Elections, FileSystem, Situation, advice},
-        alarms::{Change, Facts, Part},
+        advice::{AdviceInput, Elections, FileSystem, advice},
+        alarms::{Change, Sample, Utilization},
         metrics::Counts,
         rates::Rates,
     },
@@ -59,8 +59,8 @@ struct Last {
     log_writes: Counts,
     /// The wall clock minus the node's clock.
     clock_offset: Duration,
-    memory: Option<Part>,
-    files: Option<Part>,
+    memory: Option<Utilization>,
+    files: Option<Utilization>,
     elections: Elections,
 }
 
@@ -71,49 +71,49 @@ impl Sampler {
             Last { clock_offset: offset(self.monitor.local.clock.now()), ..Last::default() };
         let mut ticks = tokio::time::interval(INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        for look in 0_u64.. {
+        for tick in 0_u64.. {
             tokio::select! {
                 biased;
                 () = self.monitor.local.lifecycle.winding_down() => return,
                 _tick = ticks.tick() => {}
             }
-            if look % FILES_EVERY == 0
+            if tick % FILES_EVERY == 0
                 && let Ok((memory, files)) = tokio::task::spawn_blocking(resources).await
             {
                 (last.memory, last.files) = (memory, files);
             }
-            let facts = self.measure(&mut last).await;
+            let sample = self.measure(&mut last).await;
             let now = Duration::from_micros(self.monitor.local.clock.now().0);
-            if let Some(free) = facts.free
-                && look % SPACE_EVERY == 0
+            if let Some(free) = sample.free
+                && tick % SPACE_EVERY == 0
             {
                 last.space.push_back((now, free));
                 if last.space.len() > SPACE_SAMPLES {
                     last.space.pop_front();
                 }
             }
-            let figures = self.figures(&mut last, &facts);
-            if look % FILES_EVERY == 0 {
-                let advice = advice(&self.situation(&mut last, &figures, now));
+            let rates = self.rates(&mut last, &sample);
+            if tick % FILES_EVERY == 0 {
+                let advice = advice(&self.advice_input(&mut last, &rates, now));
                 self.monitor.telemetry.advice.store(Arc::new(advice));
             }
-            self.monitor.telemetry.rates.store(Arc::new(figures));
-            let changes = self.monitor.telemetry.alarms.lock().update(now, &facts);
+            self.monitor.telemetry.rates.store(Arc::new(rates));
+            let changes = self.monitor.telemetry.alarms.lock().update(now, &sample);
             for change in changes {
                 match change {
-                    Change::Begins(alarm) => {
-                        tracing::warn!(target: LOG_TARGET, alarm = alarm.kind.word(), "{alarm}");
+                    Change::Raised(alarm) => {
+                        tracing::warn!(target: LOG_TARGET, alarm = alarm.kind.as_str(), "{alarm}");
                     }
-                    Change::Ends(alarm) => {
+                    Change::Cleared(alarm) => {
                         let lasted_s = (now - alarm.since).as_secs();
-                        tracing::info!(target: LOG_TARGET, alarm = alarm.kind.word(), lasted_s, "the alarm has ended");
+                        tracing::info!(target: LOG_TARGET, alarm = alarm.kind.as_str(), lasted_s, "the alarm has ended");
                     }
                 }
             }
         }
     }
 
-    fn figures(&self, last: &mut Last, facts: &Facts) -> Rates {
+    fn rates(&self, last: &mut Last, sample: &Sample) -> Rates {
         let metrics = &self.monitor.telemetry.metrics;
         let (reads, writes) = metrics.requests.reads_and_writes();
         let new_reads = reads.since(&last.reads);
@@ -123,47 +123,47 @@ impl Sampler {
         all.add(&new_writes);
         let clients = metrics.clients.counts();
         let before = std::mem::replace(&mut last.clients, clients);
-        let asked = last.clients.iter().map(|(client, count)| {
+        let requests = last.clients.iter().map(|(client, count)| {
             (client, count - before.get(client).copied().unwrap_or_default().min(*count))
         });
-        let total: u64 = asked.clone().map(|(_, count)| count).sum();
-        let busiest = asked.max_by_key(|(_, count)| *count).filter(|(_, count)| *count >= BUSY);
+        let total: u64 = requests.clone().map(|(_, count)| count).sum();
+        let busiest = requests.max_by_key(|(_, count)| *count).filter(|(_, count)| *count >= BUSY);
         let millis = |seconds: f64| seconds * 1e3;
         Rates {
             writes: new_writes.count(),
             reads: new_reads.count(),
             p50_ms: millis(all.quantile(0.5)),
             p99_ms: millis(all.quantile(0.99)),
-            log_write_p99_ms: millis(facts.log_write_p99),
+            log_write_p99_ms: millis(sample.log_write_p99),
             busiest: busiest
                 .map(|(client, count)| (client.to_string(), count as f64 / total as f64)),
             disk_full_in_s: full_in(&last.space, self.reserve).map(|left| left.as_secs()),
         }
     }
 
-    fn situation(&self, last: &mut Last, figures: &Rates, now: Duration) -> Situation {
+    fn advice_input(&self, last: &mut Last, rates: &Rates, now: Duration) -> AdviceInput {
         let access = self.monitor.auth.live.now();
         let (tls, operations) = (self.monitor.tls.as_ref(), self.monitor.local.settings.load());
         let needs_tls = tls.is_some_and(|tls| tls.is_required() || access.requires_tls());
-        let knows_clients = access.is_enabled()
+        let authenticates_clients = access.is_enabled()
             || needs_tls && operations.tls.as_ref().is_some_and(|tls| tls.client_cert);
-        let ports = self.ports.iter().zip([knows_clients, needs_tls]);
+        let ports = self.ports.iter().zip([authenticates_clients, needs_tls]);
         let open_ports = ports.filter(|(port, is_closed)| !is_closed && !port.ip().is_loopback());
         let election =
             self.monitor.local.comparable.iter().find(|(name, _)| name == "raft.election");
-        Situation {
+        AdviceInput {
             elections: last.elections.count(now, self.monitor.consensus.role().term.0),
             election: election.map(|(_, value)| value.clone()).unwrap_or_default(),
             file_system: file_system(&self.monitor.local.data_dir),
             open_ports: open_ports.map(|(port, _)| port.to_string()).collect(),
-            requests: figures.reads + figures.writes,
-            busiest: figures.busiest.clone(),
+            requests: rates.reads + rates.writes,
+            busiest: rates.busiest.clone(),
             clients: last.clients.len(),
         }
     }
 
-    async fn measure(&self, last: &mut Last) -> Facts {
-        let replica = self.monitor.ask().await.status;
+    async fn measure(&self, last: &mut Last) -> Sample {
+        let replica = self.monitor.replica_status().await.status;
         let log_writes = self.monitor.telemetry.metrics.log_write.counts();
         let log_write_p99 = log_writes.since(&last.log_writes).quantile(0.99);
         last.log_writes = log_writes;
@@ -174,7 +174,7 @@ impl Sampler {
         let peers = cluster.peers().iter().filter(|peer| members.contains_key(&peer.id));
         let down = peers.filter(|peer| !peer.link.status().connected);
         let needs_tls = self.monitor.auth.live.now().requires_tls();
-        Facts {
+        Sample {
             // A single system call, which does not block on the disk.
             free: self.monitor.disk_free(),
             reserve: self.reserve,
@@ -227,10 +227,10 @@ fn offset(now: Micros) -> Duration {
 }
 
 /// Returns the memory usage and the file descriptor usage of the process.
-fn resources() -> (Option<Part>, Option<Part>) {
+fn resources() -> (Option<Utilization>, Option<Utilization>) {
     let Some(process) = Process::now() else { return (None, None) };
-    let memory = memory_limit().map(|whole| Part { used: process.resident_bytes, whole });
-    let files = process.files_max.map(|whole| Part { used: process.open_files, whole });
+    let memory = memory_limit().map(|limit| Utilization { used: process.resident_bytes, limit });
+    let files = process.files_max.map(|limit| Utilization { used: process.open_files, limit });
     (memory, files)
 }
 
@@ -239,7 +239,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_disk_that_fills_is_full_when_only_the_reserve_is_left() {
+    fn extrapolates_time_until_disk_full() {
         let minute = |minute: u64| Duration::from_secs(60 * minute);
         let space = |taken: u64| (0..11).map(|at| (minute(at), 10_000 - at * taken)).collect();
         assert_eq!(full_in(&space(100), 1_000), Some(minute(80)), "8,000 at 100 a minute");

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use kv_replica::{self, ReplicaStatus, WARN_PERCENT};
+use kv_replica::{ReplicaStatus, WARN_PERCENT};
 use raft_core::{NodeId, Quarantine, RoleKind};
 use raft_rpc::{LinkStatus, NodeStatus, PeerStatus, Role, StorageState};
 use tokio::sync::oneshot;
@@ -15,7 +15,7 @@ use crate::{
 };
 
 /// The time to wait for consensus before falling back to the last known status.
-const PATIENCE: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 /// The node counts as stalled if consensus has not run for this long. The health sampler wakes it every second.
 const STALLED_AFTER: Duration = Duration::from_secs(3);
 
@@ -31,12 +31,12 @@ impl Monitor {
     }
 
     /// Returns the current status. This also works without a leader, and after the replica has stopped.
-    pub(crate) async fn collect(&self) -> NodeStatus {
-        self.describe(&self.ask().await.status)
+    pub(crate) async fn status(&self) -> NodeStatus {
+        self.describe(&self.replica_status().await.status)
     }
 
     /// Queries consensus for its status, and falls back to the last known one.
-    pub(crate) async fn ask(&self) -> Replica {
+    pub(crate) async fn replica_status(&self) -> Replica {
         // Read before the query, so that it is neither older than a response that the client has already received, nor
         // newer than the commit index.
         let applied = self.gate.applied();
@@ -44,7 +44,7 @@ impl Monitor {
         let load = Load { items: 1, bytes: 0 };
         // If the queue is full or the replica has stopped, the sender is dropped and the wait ends immediately.
         drop(self.consensus.queue.offer(Class::Client, load, Work::Status(sender)));
-        let response = tokio::time::timeout(PATIENCE, answer).await;
+        let response = tokio::time::timeout(STATUS_TIMEOUT, answer).await;
         let is_current = matches!(response, Ok(Ok(_)));
         let mut replica = match response {
             Ok(Ok(now)) => {
@@ -98,7 +98,7 @@ impl Monitor {
             }
         }
         // The other kinds were added above, without waiting for the sampler.
-        let slowly = [
+        let sampled_kinds = [
             Kind::DiskLow,
             Kind::DiskSlow,
             Kind::Memory,
@@ -108,13 +108,13 @@ impl Monitor {
             Kind::PlainText,
             Kind::Diverged,
         ];
-        let lasting = self.telemetry.alarms.lock();
-        let lasting = lasting.all().filter(|alarm| {
-            let is_told = alarm.kind == Kind::DiskSlow && replica.is_stalled;
+        let active = self.telemetry.alarms.lock();
+        let active = active.all().filter(|alarm| {
+            let is_reported = alarm.kind == Kind::DiskSlow && replica.is_stalled;
             let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
-            is_quota || slowly.contains(&alarm.kind) && !is_told
+            is_quota || sampled_kinds.contains(&alarm.kind) && !is_reported
         });
-        alarms.extend(lasting.map(ToString::to_string));
+        alarms.extend(active.map(ToString::to_string));
         let dropped = self.telemetry.metrics.dropped_batches.get();
         if dropped > 0 {
             alarms.push(format!("{dropped} batches of peers were dropped: the queue was full"));

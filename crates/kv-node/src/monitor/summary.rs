@@ -15,24 +15,43 @@ use crate::{
 #[derive(Clone, PartialEq, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct NodeSummary {
+    /// The id of the node.
     pub id: u64,
+    /// The release that the node runs.
     pub release: String,
+    /// The name of its role, such as `leader` or `recovering`.
     pub role: String,
+    /// The current Raft term.
     pub term: u64,
+    /// The leader that the node knows of.
     pub leader: Option<u64>,
+    /// The seconds since the node became the leader, or 0 if it is not.
     pub leads_for_s: u64,
+    /// The applied revision.
     pub revision: u64,
+    /// The index of the last log entry.
     pub last_index: u64,
+    /// The index of the last applied entry.
     pub applied_index: u64,
+    /// Whether the node is a healthy member that can replicate.
     pub is_sound: bool,
+    /// Whether writes are refused because of the disk or the quota.
     pub is_full: bool,
+    /// Whether writing or applying the log has stalled.
     pub is_stalled: bool,
+    /// Whether the divergence check has found a mismatch.
     pub is_diverged: bool,
+    /// Whether a restore is incomplete.
     pub is_restoring: bool,
+    /// The state hash, in hexadecimal.
     pub state_hash: String,
+    /// The active alarms.
     pub alarms: Vec<AlarmView>,
+    /// The number of client connections.
     pub connections: u64,
+    /// The free disk space in bytes, if known.
     pub disk_free: Option<u64>,
+    /// The load of the last second.
     pub figures: Rates,
 }
 
@@ -54,7 +73,7 @@ impl NodeSummary {
     ) -> Self {
         let now = Duration::from_micros(monitor.local.clock.now().0);
         let view = |alarm: &Alarm| AlarmView {
-            name: alarm.kind.word().to_owned(),
+            name: alarm.kind.as_str().to_owned(),
             text: alarm.text.clone(),
             for_s: now.saturating_sub(alarm.since).as_secs(),
         };
@@ -62,18 +81,18 @@ impl NodeSummary {
         let is_member = matches!(status.role, Role::Follower | Role::Leader | Role::Learner);
         let is_full = status.storage == StorageState::Full;
         // A node over its quota still replicates.
-        let stores = status.storage == StorageState::Ok || is_full && description.has_disk_space;
+        let can_store = status.storage == StorageState::Ok || is_full && description.has_disk_space;
         Self {
             id: status.id,
             release: RELEASE.to_owned(),
-            role: word(status.role).to_owned(),
+            role: role_name(status.role).to_owned(),
             term: status.term,
             leader: status.leader,
             leads_for_s: monitor.consensus.leads_for_ms() / 1000,
             revision: status.revision,
             last_index: status.last_index,
             applied_index: status.applied_index,
-            is_sound: is_member && stores,
+            is_sound: is_member && can_store,
             is_full,
             is_stalled: status.storage == StorageState::Stalled,
             is_diverged: description.is_diverged,
@@ -87,7 +106,7 @@ impl NodeSummary {
     }
 }
 
-const fn word(role: Role) -> &'static str {
+const fn role_name(role: Role) -> &'static str {
     match role {
         Role::Leader => "leader",
         Role::Follower => "follower",

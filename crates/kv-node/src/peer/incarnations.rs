@@ -46,7 +46,7 @@ impl PeerProcesses {
     }
 
     /// Completes if the predecessor sends a message again, and reinstates it as the latest process of `node`.
-    pub(crate) async fn speaks_again(&self, node: NodeId, predecessor: Predecessor) {
+    pub(crate) async fn predecessor_resumed(&self, node: NodeId, predecessor: Predecessor) {
         let Predecessor(Some((start, mut heard))) = predecessor else { return pending().await };
         let since = Instant::now() + IN_FLIGHT;
         if heard.wait_for(|at| *at > since).await.is_err() {
@@ -56,7 +56,7 @@ impl PeerProcesses {
     }
 
     /// Returns whether a process other than `start` runs as `node`. Waits up to [`SILENCE_MAX`] to find out.
-    pub(crate) async fn another_runs(&self, node: NodeId, start: u64) -> bool {
+    pub(crate) async fn is_duplicate(&self, node: NodeId, start: u64) -> bool {
         let last = self.last.lock().get(&node).cloned();
         let Some((_, mut heard)) = last.filter(|(other, _)| *other != start) else { return false };
         let since = Instant::now() + IN_FLIGHT;
@@ -84,37 +84,37 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_copy_is_noticed_while_the_original_runs_and_a_restart_is_no_copy() {
+    async fn detects_duplicate_but_not_restart() {
         let (processes, node) = (PeerProcesses::default(), NodeId::new(3).unwrap());
-        assert!(!processes.another_runs(node, 1).await, "no process does");
+        assert!(!processes.is_duplicate(node, 1).await, "no process does");
         let (first, _) = processes.connected(node, 1);
-        assert!(!processes.another_runs(node, 1).await, "it connects once more");
+        assert!(!processes.is_duplicate(node, 1).await, "it connects once more");
         tokio::select! {
-            another = processes.another_runs(node, 2) => assert!(another, "both run"),
+            another = processes.is_duplicate(node, 2) => assert!(another, "both run"),
             () = speak(&first) => {}
         }
-        assert!(!processes.another_runs(node, 2).await, "the machine went down: it is silent");
+        assert!(!processes.is_duplicate(node, 2).await, "the machine went down: it is silent");
         let ending = async {
             first.on_message();
             drop(first);
         };
-        let (another, ()) = tokio::join!(processes.another_runs(node, 2), ending);
+        let (another, ()) = tokio::join!(processes.is_duplicate(node, 2), ending);
         assert!(!another, "the process ended");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_process_that_only_stood_still_is_no_predecessor_any_more_when_it_speaks() {
+    async fn resumed_process_displaces_successor() {
         let (processes, node) = (PeerProcesses::default(), NodeId::new(3).unwrap());
         let (first, _) = processes.connected(node, 1);
-        assert!(!processes.another_runs(node, 2).await, "it stands still");
+        assert!(!processes.is_duplicate(node, 2).await, "the first process is paused");
         let (_second, predecessor) = processes.connected(node, 2);
-        assert!(!processes.another_runs(node, 2).await, "it connects once more");
+        assert!(!processes.is_duplicate(node, 2).await, "it connects once more");
         tokio::select! {
-            () = processes.speaks_again(node, predecessor) => {}
+            () = processes.predecessor_resumed(node, predecessor) => {}
             () = speak(&first) => {}
         }
         tokio::select! {
-            another = processes.another_runs(node, 2) => assert!(another, "both run"),
+            another = processes.is_duplicate(node, 2) => assert!(another, "both run"),
             () = speak(&first) => {}
         }
     }

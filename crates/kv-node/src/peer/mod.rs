@@ -19,7 +19,7 @@ use self::{
 use crate::{
     cluster::admission::check_peer,
     config::server::FrameLimits,
-    driver::snapshots::{QUESTIONS_MAX, SnapshotDoor},
+    driver::snapshots::{SNAPSHOT_REQUESTS_MAX, SnapshotServer},
     handle::work::Work,
     monitor::Monitor,
 };
@@ -32,7 +32,7 @@ const DELIVERIES_MAX: usize = 1_024;
 pub struct PeerPort {
     monitor: Arc<Monitor>,
     pins: PeerPins,
-    snapshots: SnapshotDoor,
+    snapshots: SnapshotServer,
     frames: FrameLimits,
     processes: PeerProcesses,
 }
@@ -41,7 +41,7 @@ impl PeerPort {
     pub(crate) fn new(
         monitor: Arc<Monitor>,
         pins: PeerPins,
-        snapshots: SnapshotDoor,
+        snapshots: SnapshotServer,
         frames: FrameLimits,
     ) -> Self {
         Self { monitor, pins, snapshots, frames, processes: PeerProcesses::default() }
@@ -66,7 +66,7 @@ impl PeerPort {
         let checked = check_peer(&self.monitor.cluster, &self.pins, node, theirs).await?;
         if checked.is_ok()
             && let Some(start) = theirs.start
-            && self.processes.another_runs(node, start).await
+            && self.processes.is_duplicate(node, start).await
         {
             return Ok(Err(Refusal::COPY.into()));
         }
@@ -115,7 +115,7 @@ impl PeerPort {
                 serve(
                     transport,
                     self.snapshots.service(from).serve(),
-                    QUESTIONS_MAX,
+                    SNAPSHOT_REQUESTS_MAX,
                     |_request| None,
                     stop,
                 )
@@ -149,7 +149,7 @@ impl PeerPort {
             let Some(predecessor) = predecessor else { return stop.await };
             tokio::select! {
                 () = stop => {}
-                () = self.processes.speaks_again(from, predecessor) => {}
+                () = self.processes.predecessor_resumed(from, predecessor) => {}
             }
         };
         let transport = server_transport(io, version, self.frames.peer);

@@ -130,7 +130,7 @@ impl Forward for ForwardService {
 }
 
 /// Returns the response to a forwarded call beyond the connection's limit.
-#[expect(clippy::unnecessary_wraps, reason = "the shape the request loop asks for")]
+#[expect(clippy::unnecessary_wraps, reason = "the request loop requires this signature")]
 pub(crate) fn overloaded_forward(node: u64, request: &ForwardRequest) -> Option<ForwardResponse> {
     let error = overloaded(node);
     Some(match request {

@@ -21,7 +21,7 @@ use std::{
 };
 
 use crossbeam_channel::{Receiver, Sender, TrySendError};
-use kv_replica::{self, Applied, StateReader};
+use kv_replica::{Applied, StateReader};
 use parking_lot::{Mutex, RwLock};
 use raft_core::LogIndex;
 use raft_rpc::WireError;
@@ -85,7 +85,7 @@ impl ReadGate {
             true => waiting.for_index.entry(index).or_default().push(job),
             false => {
                 drop(waiting);
-                job.refuse(&overloaded(self.node));
+                job.fail(&overloaded(self.node));
             }
         }
     }
@@ -101,7 +101,7 @@ impl ReadGate {
             true => waiting.for_revision.entry(revision).or_default().push(job),
             false => {
                 drop(waiting);
-                job.refuse(&overloaded(self.node));
+                job.fail(&overloaded(self.node));
             }
         }
     }
@@ -115,9 +115,9 @@ impl ReadGate {
         };
         match sent {
             Ok(()) => {}
-            Err(TrySendError::Full(job)) => job.refuse(&overloaded(self.node)),
+            Err(TrySendError::Full(job)) => job.fail(&overloaded(self.node)),
             Err(TrySendError::Disconnected(job)) => {
-                job.refuse(&WireError::ShuttingDown { node: self.node });
+                job.fail(&WireError::ShuttingDown { node: self.node });
             }
         }
     }
@@ -188,7 +188,7 @@ impl Waiting {
         if self.count + job.len() > waiting_max {
             let now = Instant::now();
             for list in self.for_index.values_mut().chain(self.for_revision.values_mut()) {
-                list.retain(|job| !job.is_late(now));
+                list.retain(|job| !job.is_expired(now));
             }
             self.for_index.retain(|_index, list| !list.is_empty());
             self.for_revision.retain(|_revision, list| !list.is_empty());
@@ -269,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_read_passes_when_its_index_or_revision_is_applied_and_not_before() {
+    fn read_waits_for_index_or_revision() {
         let (gate, jobs) = gate(10);
         gate.when_applied(LogIndex(5), job(soon()));
         assert_eq!(jobs.len(), 1, "applied already");
@@ -284,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_reads_are_bounded_and_late_ones_make_room() {
+    fn full_wait_list_evicts_expired_reads() {
         let (gate, _jobs) = gate(2);
         let late = Instant::now();
         gate.when_at_revision(u64::MAX, job(late));
@@ -299,7 +299,7 @@ mod tests {
     }
 
     #[test]
-    fn a_stale_read_is_refused_beyond_its_age() {
+    fn stale_read_respects_max_age() {
         let age = Duration::from_millis(500);
         assert_eq!(check_age(1, age, None), Ok(()));
         assert_eq!(check_age(1, age, Some(500)), Ok(()));

@@ -20,7 +20,7 @@ use crate::{
 };
 
 /// The number of calls that may be queued for the long-read thread.
-pub(crate) const PATIENT_QUEUE: usize = 256;
+pub(crate) const LONG_READ_QUEUE: usize = 256;
 /// A read that takes longer restarts on the long-read thread.
 const SLICE: Duration = Duration::from_millis(20);
 
@@ -36,7 +36,7 @@ pub(crate) struct Reader {
     /// them.
     pub(crate) answer_bytes_max: usize,
     /// The queue of the thread for long reads; `None` on that thread itself.
-    pub(crate) patient: Option<Sender<ReadJob>>,
+    pub(crate) long_reads: Option<Sender<ReadJob>>,
 }
 
 impl Reader {
@@ -45,11 +45,11 @@ impl Reader {
         let node = self.node;
         for job in jobs {
             let begun = Instant::now();
-            if job.is_late(begun) {
-                job.refuse(&WireError::Timeout { node });
+            if job.is_expired(begun) {
+                job.fail(&WireError::Timeout { node });
                 continue;
             }
-            let until = match &self.patient {
+            let until = match &self.long_reads {
                 Some(_) => job.deadline().min(begun + SLICE),
                 None => job.deadline(),
             };
@@ -59,7 +59,7 @@ impl Reader {
                     return Some(Err(WireError::Overloaded { node, retry_after_ms: 0 }));
                 }
                 let answer = self.read(request, until);
-                if self.patient.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
+                if self.long_reads.is_some() && matches!(answer, Err(WireError::Timeout { .. })) {
                     return None;
                 }
                 bytes = bytes.saturating_add(answer.as_ref().map_or(0, answer_bytes));
@@ -67,11 +67,11 @@ impl Reader {
             });
             let took = u64::try_from(begun.elapsed().as_micros()).unwrap_or(u64::MAX);
             self.telemetry.metrics.read_time_us.add(took);
-            let (Some(rest), Some(patient)) = (rest, &self.patient) else { continue };
+            let (Some(rest), Some(long_reads)) = (rest, &self.long_reads) else { continue };
             if let Err(TrySendError::Full(job) | TrySendError::Disconnected(job)) =
-                patient.try_send(rest)
+                long_reads.try_send(rest)
             {
-                job.refuse(&overloaded(node));
+                job.fail(&overloaded(node));
             }
         }
     }

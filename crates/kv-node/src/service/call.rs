@@ -142,7 +142,8 @@ impl<'a> Call<'a> {
     ) -> Retry {
         let service = self.service;
         if let Some((_, Pending { action: Action::Write { .. }, .. })) = self.open.first()
-            && let Some((taken, agreed)) = batch.when(Stage::Taken).zip(batch.when(Stage::Agreed))
+            && let Some((taken, agreed)) =
+                batch.when(Stage::Dequeued).zip(batch.when(Stage::Agreed))
         {
             service.telemetry.metrics.commit.record(agreed.saturating_sub(taken));
         }

@@ -28,7 +28,7 @@ const BARRIER_PAUSE: Duration = Duration::from_millis(20);
 impl Service {
     /// Returns the status of this node, redacted unless the principal is an operator.
     pub async fn status(&self, ctx: &RequestContext) -> NodeStatus {
-        self.disclose(ctx, self.monitor.collect().await)
+        self.disclose(ctx, self.monitor.status().await)
     }
 
     /// Returns the description of this node, redacted unless the principal is an operator.
@@ -62,7 +62,7 @@ impl Service {
         self.authorize(ctx, Operation::Admin, Need::Operate)?;
         Ok(NodeSummary::new(
             &self.monitor,
-            &self.monitor.collect().await,
+            &self.monitor.status().await,
             &describe(&self.monitor).await,
         ))
     }

@@ -7,7 +7,7 @@ use raft_rpc::WireError;
 use super::{Operation, RequestContext, Service, admit::Pending};
 use crate::{
     handle::pending::{Batch, Stage},
-    telemetry::{audit::Record, slow_requests::Answered},
+    telemetry::{audit::Record, slow_requests::CompletedRequest},
 };
 
 impl Service {
@@ -30,7 +30,7 @@ impl Service {
         if record.is_some()
             || matches!(error, Some(WireError::Denied { .. } | WireError::LoginRefused { .. }))
         {
-            let record = || record.unwrap_or_else(|| Record::action(operation.word()));
+            let record = || record.unwrap_or_else(|| Record::action(operation.as_str()));
             self.audit(ctx, ctx.principal.name(), record, error);
         }
     }
@@ -50,10 +50,10 @@ impl Service {
         let Pending { ctx, operation, action, arrived, audit, .. } = pending;
         let took = arrived.elapsed();
         self.record(&ctx, operation, audit, error, took);
-        if self.telemetry.slow_requests.includes(took) {
-            self.telemetry.metrics.requests.was_slow(operation);
-            let [queued, agreed] = [Stage::Taken, Stage::Agreed].map(|stage| batch?.when(stage));
-            let request = Answered {
+        if self.telemetry.slow_requests.is_slow(took) {
+            self.telemetry.metrics.requests.record_slow(operation);
+            let [queued, agreed] = [Stage::Dequeued, Stage::Agreed].map(|stage| batch?.when(stage));
+            let request = CompletedRequest {
                 operation,
                 from: &ctx.conn.address,
                 took,

@@ -15,7 +15,7 @@ const BUSY: u64 = 1_000;
 
 /// The input of [`advice`].
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Situation {
+pub(crate) struct AdviceInput {
     /// The number of elections in the last hour.
     pub(crate) elections: usize,
     /// `raft.election`, as text.
@@ -89,23 +89,23 @@ impl Elections {
 }
 
 /// Returns all recommendations that apply.
-pub(crate) fn advice(situation: &Situation) -> Vec<String> {
-    let Situation { elections, election, open_ports, requests, .. } = situation;
+pub(crate) fn advice(input: &AdviceInput) -> Vec<String> {
+    let AdviceInput { elections, election, open_ports, requests, .. } = input;
     let mut all = Vec::new();
     if *elections > ELECTIONS_MAX {
         all.push(format!(
             "there were {elections} elections within an hour: if neither nodes nor network have failed, `raft.election` ({election}) is too short for this network or these disks"
         ));
     }
-    all.extend(situation.file_system.map(|it| it.text().to_owned()));
+    all.extend(input.file_system.map(|it| it.text().to_owned()));
     if !open_ports.is_empty() {
         all.push(format!(
             "whoever reaches {} can read and write everything: set up TLS and users, or keep the port on a network you trust",
             open_ports.join(" and ")
         ));
     }
-    if let Some((client, part)) = &situation.busiest
-        && (*part > LARGE_PART && *requests >= BUSY && situation.clients > 1)
+    if let Some((client, part)) = &input.busiest
+        && (*part > LARGE_PART && *requests >= BUSY && input.clients > 1)
     {
         all.push(format!(
             "client {client} makes {:.0} % of {requests} requests a second: `kvctl top` shows the load of all nodes",
@@ -120,21 +120,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn there_is_nothing_to_say_about_an_ordinary_node() {
+    fn ordinary_node_gets_no_advice() {
         let busiest = Some(("a".to_owned(), 1.0));
-        let alone = Situation {
+        let alone = AdviceInput {
             elections: 2,
             requests: 9_000,
             clients: 1,
             busiest,
-            ..Situation::default()
+            ..AdviceInput::default()
         };
         assert_eq!(advice(&alone), Vec::<String>::new());
     }
 
     #[test]
-    fn each_sentence_says_what_to_do() {
-        let all = advice(&Situation {
+    fn advice_includes_remedy() {
+        let all = advice(&AdviceInput {
             elections: 9,
             election: "300ms".to_owned(),
             file_system: FileSystem::of_kind(0x0102_1994),
@@ -149,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn only_new_terms_within_the_last_hour_count() {
+    fn counts_elections_of_last_hour() {
         let mut elections = Elections::default();
         let seen: Vec<usize> = [(0, 5), (1, 5), (2, 6), (3, 8), (3_600, 8), (3_603, 8), (3_604, 8)]
             .into_iter()

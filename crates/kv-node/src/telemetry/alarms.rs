@@ -22,15 +22,15 @@ use std::{fmt, time::Duration};
 
 use kv_replica::{RESUME_PERCENT, Usage, WARN_PERCENT};
 
-use crate::telemetry::{divergence::Verdict, metrics::words};
+use crate::telemetry::{divergence::Verdict, metrics::label_enum};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
 const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The time that a transient condition may last before it raises an alarm.
-const PATIENCE: Duration = Duration::from_secs(10);
+const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-words! {
+label_enum! {
     /// The kind of an alarm.
     pub(crate) Kind {
         DiskLow = "disk_low",
@@ -52,7 +52,7 @@ words! {
 
 /// The measurements of the last second.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct Sample {
     /// The free space on the data disk, in bytes.
     pub(crate) free: Option<u64>,
     /// `storage.reserve`.
@@ -62,9 +62,9 @@ pub(crate) struct Facts {
     /// Writing or applying the log takes longer than `raft.disk-stall`.
     pub(crate) is_stalled: bool,
     /// The memory usage of the process, and its limit.
-    pub(crate) memory: Option<Part>,
+    pub(crate) memory: Option<Utilization>,
     /// The open files and connections, and their limit.
-    pub(crate) files: Option<Part>,
+    pub(crate) files: Option<Utilization>,
     /// The size of a jump of the wall clock.
     pub(crate) clock_changed: Duration,
     /// The remaining validity of the node's certificate; zero if it has expired.
@@ -86,14 +86,14 @@ pub(crate) struct Facts {
 
 /// The usage of a limited resource.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Part {
+pub(crate) struct Utilization {
     pub(crate) used: u64,
-    pub(crate) whole: u64,
+    pub(crate) limit: u64,
 }
 
-impl Part {
+impl Utilization {
     fn percent(self) -> u64 {
-        u64::try_from(u128::from(self.used) * 100 / u128::from(self.whole.max(1)))
+        u64::try_from(u128::from(self.used) * 100 / u128::from(self.limit.max(1)))
             .unwrap_or(u64::MAX)
     }
 }
@@ -117,8 +117,8 @@ impl fmt::Display for Alarm {
 /// A transition of an alarm.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Change {
-    Begins(Alarm),
-    Ends(Alarm),
+    Raised(Alarm),
+    Cleared(Alarm),
 }
 
 /// The evaluation of an alarm's condition.
@@ -152,13 +152,13 @@ impl Alarms {
 
     /// Returns the name of every alarm, and whether it is active.
     pub(crate) fn names(&self) -> [(&'static str, bool); Kind::ALL.len()] {
-        Kind::ALL.map(|kind| (kind.word(), self.states[kind as usize].alarm.is_some()))
+        Kind::ALL.map(|kind| (kind.as_str(), self.states[kind as usize].alarm.is_some()))
     }
 
     /// Evaluates the measurements taken at `now`, the time since startup, and returns the transitions.
-    pub(crate) fn update(&mut self, now: Duration, facts: &Facts) -> Vec<Change> {
+    pub(crate) fn update(&mut self, now: Duration, sample: &Sample) -> Vec<Change> {
         let each = Kind::ALL.into_iter().zip(&mut self.states);
-        each.filter_map(|(kind, state)| state.update(now, kind, judge(kind, facts))).collect()
+        each.filter_map(|(kind, state)| state.update(now, kind, evaluate(kind, sample))).collect()
     }
 }
 
@@ -177,7 +177,7 @@ impl State {
                 }
                 let alarm = Alarm { kind, since, text };
                 self.alarm = Some(alarm.clone());
-                Some(Change::Begins(alarm))
+                Some(Change::Raised(alarm))
             }
             Finding::Between => {
                 (self.bad_since, self.good_since) = (None, None);
@@ -189,43 +189,43 @@ impl State {
                 if now - since < for_time {
                     return None;
                 }
-                self.alarm.take().map(Change::Ends)
+                self.alarm.take().map(Change::Cleared)
             }
         }
     }
 }
 
-fn judge(kind: Kind, facts: &Facts) -> Finding {
+fn evaluate(kind: Kind, sample: &Sample) -> Finding {
     let at_once = Duration::ZERO;
     match kind {
         Kind::DiskLow => below(
-            facts,
+            sample,
             (4, 1),
             (5, 1),
             "old history is discarded, and writes will be refused: delete files, or enlarge the disk",
         ),
-        Kind::DiskFull if facts.is_over_quota => {
-            Finding::Bad { text: quota_exceeded(facts.usage), for_time: at_once }
+        Kind::DiskFull if sample.is_over_quota => {
+            Finding::Bad { text: quota_exceeded(sample.usage), for_time: at_once }
         }
         Kind::DiskFull => below(
-            facts,
+            sample,
             (1, 1),
             (9, 8),
             "writes are refused, reads and deletes still work: delete keys and discard their history (`kvctl compact`), or enlarge the disk",
         ),
-        Kind::QuotaLow if facts.usage.exceeds(WARN_PERCENT) => Finding::Bad {
-            text: quota_text(facts.usage, "writes will be refused at the limit"),
+        Kind::QuotaLow if sample.usage.exceeds(WARN_PERCENT) => Finding::Bad {
+            text: quota_text(sample.usage, "writes will be refused at the limit"),
             for_time: at_once,
         },
-        Kind::QuotaLow if facts.usage.exceeds(WARN_PERCENT - 5) => Finding::Between,
+        Kind::QuotaLow if sample.usage.exceeds(WARN_PERCENT - 5) => Finding::Between,
         Kind::QuotaLow => Finding::Good { for_time: at_once },
-        Kind::DiskSlow if facts.is_stalled => Finding::Bad {
+        Kind::DiskSlow if sample.is_stalled => Finding::Bad {
             text:
                 "writing or applying the log does not finish: check whether the disk hangs"
                     .to_owned(),
             for_time: at_once,
         },
-        Kind::DiskSlow => match facts.log_write_p99 {
+        Kind::DiskSlow => match sample.log_write_p99 {
             slow if slow > 0.1 => Finding::Bad {
                 text: format!(
                     "the disk is slow: 1 % of the writes to the log take over {} ms; give it to this node alone, or use a faster one",
@@ -236,25 +236,25 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
             quick if quick <= 0.05 => Finding::Good { for_time: MINUTE },
             _ => Finding::Between,
         },
-        Kind::Memory => part(facts.memory, 85, 80, |percent| {
+        Kind::Memory => part(sample.memory, 85, 80, |percent| {
             format!(
-                "the process uses {percent} % of the memory there is: lower `storage.block-cache` and `storage.memtable`"
+                "the process uses {percent} % of the available memory: lower `storage.block-cache` and `storage.memtable`"
             )
         }),
-        Kind::Files => part(facts.files, 80, 75, |percent| {
+        Kind::Files => part(sample.files, 80, 75, |percent| {
             format!(
-                "{percent} % of the files and connections are open that this process may open: raise its limit (`ulimit -n`, LimitNOFILE)"
+                "{percent} % of the limit on open files and connections is in use: raise its limit (`ulimit -n`, LimitNOFILE)"
             )
         }),
-        Kind::Clock if facts.clock_changed > SECOND => Finding::Bad {
+        Kind::Clock if sample.clock_changed > SECOND => Finding::Bad {
             text: format!(
                 "the time of day was changed by {} s: see that the machine's clock is synchronised",
-                facts.clock_changed.as_secs()
+                sample.clock_changed.as_secs()
             ),
             for_time: at_once,
         },
         Kind::Clock => Finding::Good { for_time: 10 * MINUTE },
-        Kind::Certificate => match facts.certificate {
+        Kind::Certificate => match sample.certificate {
             Some(left) if left < 30 * DAY => Finding::Bad {
                 text: format!(
                     "the certificate of this node {}: renew it with `kvctl tls node`",
@@ -267,23 +267,23 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
             },
             Some(_) | None => Finding::Good { for_time: at_once },
         },
-        Kind::NoQuorum => fact(!facts.has_leader, || {
+        Kind::NoQuorum => after_grace_period(!sample.has_leader, || {
             "there is no leader, so nothing can be written: see which nodes are down, and whether they reach each other".to_owned()
         }),
-        Kind::PeerDown => fact(!facts.peers_down.is_empty(), || {
-            let down: Vec<String> = facts.peers_down.iter().map(ToString::to_string).collect();
+        Kind::PeerDown => after_grace_period(!sample.peers_down.is_empty(), || {
+            let down: Vec<String> = sample.peers_down.iter().map(ToString::to_string).collect();
             format!(
                 "no connection to node {}: see whether it runs and can be reached",
                 down.join(", ")
             )
         }),
-        Kind::PlainText if facts.lacks_certificate => Finding::Bad {
+        Kind::PlainText if sample.lacks_certificate => Finding::Bad {
             text: "the cluster requires TLS, but this node has no certificate and takes connections without: see `kvctl tls node`"
                 .to_owned(),
             for_time: at_once,
         },
         Kind::PlainText => Finding::Good { for_time: at_once },
-        Kind::Diverged => match facts.state {
+        Kind::Diverged => match sample.state {
             Verdict::Fine => Finding::Good { for_time: at_once },
             Verdict::Wrong => Finding::Bad {
                 text: "this node has other data than the majority: it gets theirs".to_owned(),
@@ -292,14 +292,14 @@ fn judge(kind: Kind, facts: &Facts) -> Finding {
             Verdict::Unclear => Finding::Bad {
                 text: "the nodes have different data, and no majority has the same: see `kvctl status`, and replace the nodes that you trust least"
                     .to_owned(),
-                for_time: PATIENCE,
+                for_time: GRACE_PERIOD,
             },
         },
-        Kind::Address => match &facts.address_problem {
+        Kind::Address => match &sample.address_problem {
             Some(problem) => Finding::Bad { text: problem.clone(), for_time: at_once },
             None => Finding::Good { for_time: at_once },
         },
-        Kind::Quarantined => fact(facts.is_quarantined, || {
+        Kind::Quarantined => after_grace_period(sample.is_quarantined, || {
             "this node has lost data and is getting it from the others; it does not vote until then"
                 .to_owned()
         }),
@@ -319,9 +319,9 @@ fn quota_text(usage: Usage, consequence: &str) -> String {
 }
 
 /// Compares the free space with two thresholds, each a fraction of the reserve.
-fn below(facts: &Facts, bad: (u64, u64), good: (u64, u64), advice: &str) -> Finding {
-    let part = |(times, of): (u64, u64)| facts.reserve / of * times;
-    match facts.free {
+fn below(sample: &Sample, bad: (u64, u64), good: (u64, u64), advice: &str) -> Finding {
+    let part = |(times, of): (u64, u64)| sample.reserve / of * times;
+    match sample.free {
         Some(free) if free < part(bad) => Finding::Bad {
             text: format!("{} MiB of the disk are free: {advice}", free >> 20),
             for_time: Duration::ZERO,
@@ -331,8 +331,13 @@ fn below(facts: &Facts, bad: (u64, u64), good: (u64, u64), advice: &str) -> Find
     }
 }
 
-fn part(part: Option<Part>, bad: u64, good: u64, text: impl FnOnce(u64) -> String) -> Finding {
-    match part.map(Part::percent) {
+fn part(
+    part: Option<Utilization>,
+    bad: u64,
+    good: u64,
+    text: impl FnOnce(u64) -> String,
+) -> Finding {
+    match part.map(Utilization::percent) {
         Some(percent) if percent >= bad => {
             Finding::Bad { text: text(percent), for_time: Duration::ZERO }
         }
@@ -341,9 +346,9 @@ fn part(part: Option<Part>, bad: u64, good: u64, text: impl FnOnce(u64) -> Strin
     }
 }
 
-fn fact(is_bad: bool, text: impl FnOnce() -> String) -> Finding {
+fn after_grace_period(is_bad: bool, text: impl FnOnce() -> String) -> Finding {
     match is_bad {
-        true => Finding::Bad { text: text(), for_time: PATIENCE },
+        true => Finding::Bad { text: text(), for_time: GRACE_PERIOD },
         false => Finding::Good { for_time: Duration::ZERO },
     }
 }
@@ -354,25 +359,25 @@ mod tests {
 
     const MIB: u64 = 1 << 20;
 
-    fn well() -> Facts {
-        Facts {
+    fn healthy() -> Sample {
+        Sample {
             free: Some(10_000 * MIB),
             reserve: 256 * MIB,
             has_leader: true,
-            memory: Some(Part { used: 10, whole: 100 }),
-            ..Facts::default()
+            memory: Some(Utilization { used: 10, limit: 100 }),
+            ..Sample::default()
         }
     }
 
     /// Feeds timed samples, and returns when alarms were raised (`+`) and cleared (`-`).
-    fn history(facts: impl IntoIterator<Item = (u64, Facts)>) -> Vec<String> {
+    fn history(sample: impl IntoIterator<Item = (u64, Sample)>) -> Vec<String> {
         let mut alarms = Alarms::default();
         let mut seen = Vec::new();
-        for (second, facts) in facts {
-            for change in alarms.update(Duration::from_secs(second), &facts) {
+        for (second, sample) in sample {
+            for change in alarms.update(Duration::from_secs(second), &sample) {
                 seen.push(match change {
-                    Change::Begins(alarm) => format!("{second} +{}", alarm.kind.word()),
-                    Change::Ends(alarm) => format!("{second} -{}", alarm.kind.word()),
+                    Change::Raised(alarm) => format!("{second} +{}", alarm.kind.as_str()),
+                    Change::Cleared(alarm) => format!("{second} -{}", alarm.kind.as_str()),
                 });
             }
         }
@@ -380,79 +385,79 @@ mod tests {
     }
 
     #[test]
-    fn a_healthy_node_has_none() {
-        assert_eq!(history((0..2_000).map(|second| (second, well()))), Vec::<String>::new());
+    fn healthy_node_has_no_alarms() {
+        assert_eq!(history((0..2_000).map(|second| (second, healthy()))), Vec::<String>::new());
     }
 
     #[test]
-    fn space_comes_back_with_some_room_to_spare() {
+    fn disk_alarms_clear_with_hysteresis() {
         let free = [1025, 1023, 255, 280, 288, 1279, 1280];
-        let facts = free.map(|free| Facts { free: Some(free * MIB), ..well() });
+        let sample = free.map(|free| Sample { free: Some(free * MIB), ..healthy() });
         let expected = ["1 +disk_low", "2 +disk_full", "4 -disk_full", "6 -disk_low"];
-        assert_eq!(history((0..).zip(facts)), expected);
+        assert_eq!(history((0..).zip(sample)), expected);
     }
 
     #[test]
-    fn the_quota_warns_at_80_percent() {
-        let facts = [79, 81, 101, 76, 75].map(|used| Facts {
+    fn quota_warns_at_80_percent() {
+        let sample = [79, 81, 101, 76, 75].map(|used| Sample {
             usage: Usage::new(used, 100),
             is_over_quota: used > 100,
-            ..well()
+            ..healthy()
         });
         let expected = ["1 +quota_low", "2 +disk_full", "3 -disk_full", "4 -quota_low"];
-        assert_eq!(history((0..).zip(facts)), expected);
+        assert_eq!(history((0..).zip(sample)), expected);
     }
 
     #[test]
-    fn a_disk_is_slow_after_a_minute_and_one_that_hangs_at_once() {
+    fn slow_disk_alarm_is_delayed_unless_stalled() {
         let takes = |second: u64| match second {
             0..100 => 0.25,
             100..130 => 0.07,
             _ => 0.01,
         };
         let slow =
-            (0..300).map(|second| (second, Facts { log_write_p99: takes(second), ..well() }));
+            (0..300).map(|second| (second, Sample { log_write_p99: takes(second), ..healthy() }));
         assert_eq!(history(slow), ["60 +disk_slow", "190 -disk_slow"]);
-        let hangs = [(0, Facts { is_stalled: true, ..well() })];
+        let hangs = [(0, Sample { is_stalled: true, ..healthy() })];
         assert_eq!(history(hangs), ["0 +disk_slow"]);
     }
 
     #[test]
-    fn a_short_interruption_is_no_alarm() {
+    fn short_outage_raises_no_alarm() {
         let alone = |second: u64| (5..12).contains(&second) || (20..40).contains(&second);
-        let facts = (0..60).map(|second| {
+        let sample = (0..60).map(|second| {
             let is_alone = alone(second);
             let peers_down = if is_alone { vec![2, 3] } else { Vec::new() };
-            (second, Facts { has_leader: !is_alone, peers_down, ..well() })
+            (second, Sample { has_leader: !is_alone, peers_down, ..healthy() })
         });
         let expected = ["30 +no_quorum", "30 +peer_down", "40 -no_quorum", "40 -peer_down"];
-        assert_eq!(history(facts), expected);
+        assert_eq!(history(sample), expected);
     }
 
     #[test]
-    fn the_text_follows_the_facts_and_names_what_to_do() {
+    fn alarm_text_tracks_latest_sample() {
         let mut alarms = Alarms::default();
         for used in [86, 91] {
-            let memory = Some(Part { used, whole: 100 });
-            drop(alarms.update(SECOND, &Facts { memory, ..well() }));
+            let memory = Some(Utilization { used, limit: 100 });
+            drop(alarms.update(SECOND, &Sample { memory, ..healthy() }));
         }
         let texts: Vec<String> = alarms.all().map(ToString::to_string).collect();
-        let expected = "the process uses 91 % of the memory there is: lower `storage.block-cache` and `storage.memtable`";
+        let expected = "the process uses 91 % of the available memory: lower `storage.block-cache` and `storage.memtable`";
         assert_eq!(texts, [expected]);
     }
 
     #[test]
-    fn a_certificate_is_to_be_renewed_in_time() {
+    fn expiring_certificate_raises_alarm() {
         let left = [40, 29, 0, 365].map(|days| Some(days * DAY));
-        let facts = left.map(|certificate| Facts { certificate, ..well() });
-        assert_eq!(history((0..).zip(facts)), ["1 +certificate", "3 -certificate"]);
+        let sample = left.map(|certificate| Sample { certificate, ..healthy() });
+        assert_eq!(history((0..).zip(sample)), ["1 +certificate", "3 -certificate"]);
     }
 
     #[test]
-    fn a_changed_clock_is_told_for_ten_minutes() {
+    fn clock_alarm_lasts_ten_minutes() {
         let changed = |second| if second == 5 { Duration::from_secs(7) } else { Duration::ZERO };
-        let facts =
-            (0..1_000).map(|second| (second, Facts { clock_changed: changed(second), ..well() }));
-        assert_eq!(history(facts), ["5 +clock", "606 -clock"]);
+        let sample = (0..1_000)
+            .map(|second| (second, Sample { clock_changed: changed(second), ..healthy() }));
+        assert_eq!(history(sample), ["5 +clock", "606 -clock"]);
     }
 }

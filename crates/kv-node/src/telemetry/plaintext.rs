@@ -14,9 +14,12 @@ const REMEMBERED: Duration = Duration::from_secs(60 * 60);
 /// Beyond this many, the oldest is forgotten.
 const REMEMBERED_MAX: usize = 1_000;
 
+/// The remote end of a connection.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Who {
+    /// A client, identified by its address.
     Client(Arc<str>),
+    /// Another node.
     Peer(NodeId),
 }
 
@@ -85,7 +88,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn clients_are_remembered_and_nodes_are_not() {
+    fn only_clients_are_remembered_after_disconnect() {
         let all = Arc::new(PlainText::default());
         let (node, client) = (NodeId::new(3).unwrap(), Who::Client("10.0.0.9".into()));
         let open = [all.connected(Who::Peer(node)), all.connected(client.clone())];

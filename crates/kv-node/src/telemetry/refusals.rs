@@ -18,17 +18,17 @@ pub struct RefusedLog {
 const REFUSALS_REMEMBERED: usize = 1_024;
 
 impl RefusedLog {
-    /// Returns whether this refusal is new and should be logged.
-    pub fn is_new(&self, who: &str, reason: &str) -> bool {
+    /// Returns whether this refusal is new and should be logged. It is counted either way.
+    pub fn is_new(&self, source: &str, reason: &str) -> bool {
         self.count.fetch_add(1, Ordering::Relaxed);
         let mut seen = self.seen.lock();
         if seen.len() >= REFUSALS_REMEMBERED {
             seen.clear();
         }
-        seen.insert((who.to_owned(), reason.to_owned()))
+        seen.insert((source.to_owned(), reason.to_owned()))
     }
 
-    /// Refusals since the start.
+    /// Returns the number of refusals since startup.
     pub fn count(&self) -> u64 {
         self.count.load(Ordering::Relaxed)
     }

@@ -33,7 +33,7 @@ struct Lines {
 }
 
 /// A completed request.
-pub(crate) struct Answered<'a> {
+pub(crate) struct CompletedRequest<'a> {
     pub(crate) operation: Operation,
     /// The address of the client.
     pub(crate) from: &'a str,
@@ -54,22 +54,22 @@ impl SlowRequests {
     }
 
     /// Returns whether a request of this duration is slow.
-    pub(crate) fn includes(&self, took: Duration) -> bool {
+    pub(crate) fn is_slow(&self, took: Duration) -> bool {
         let threshold = self.operations.load().slow;
         took >= threshold && !threshold.is_zero()
     }
 
     /// Logs a slow request, subject to the rate limit. `key` returns its first key, if it has one.
-    pub(crate) fn log(&self, request: &Answered<'_>, key: impl FnOnce() -> Option<Bytes>) {
+    pub(crate) fn log(&self, request: &CompletedRequest<'_>, key: impl FnOnce() -> Option<Bytes>) {
         let Some(left_out) = self.lines.lock().begin_line(Instant::now()) else { return };
         if left_out > 0 {
             tracing::warn!(target: LOG_TARGET, left_out, "more requests were slow");
         }
         let key = if self.operations.load().log_keys { key() } else { None };
-        let key = key.map(|key| shown(&key));
-        let Answered { operation, from, took, queued, quorum, data, is_ok } = request;
+        let key = key.map(|key| format_key(&key));
+        let CompletedRequest { operation, from, took, queued, quorum, data, is_ok } = request;
         let millis = |time: Duration| u64::try_from(time.as_millis()).unwrap_or(u64::MAX);
-        tracing::warn!(target: LOG_TARGET, op = operation.word(),
+        tracing::warn!(target: LOG_TARGET, op = operation.as_str(),
             key,
             from,
             ok = is_ok,
@@ -98,7 +98,7 @@ impl Lines {
 }
 
 /// Formats a key for the log, which escapes control characters itself.
-fn shown(key: &[u8]) -> String {
+fn format_key(key: &[u8]) -> String {
     match std::str::from_utf8(key) {
         Ok(text) if text.len() <= KEY_BYTES_SHOWN => text.to_owned(),
         Ok(text) => format!("{}…", &text[..text.floor_char_boundary(KEY_BYTES_SHOWN)]),
@@ -116,30 +116,30 @@ mod tests {
     use crate::config::operations::OperationsConfig;
 
     #[test]
-    fn ten_lines_a_second_and_then_a_count() {
+    fn rate_limit_counts_suppressed_lines() {
         let start = Instant::now();
         let mut lines = Lines { since: start, written: 0, left_out: 0 };
         let written = (0..15).filter(|_| lines.begin_line(start).is_some()).count();
         assert_eq!(written, 10);
-        assert_eq!(lines.begin_line(start + SECOND), Some(5), "told once");
+        assert_eq!(lines.begin_line(start + SECOND), Some(5), "reported once");
         assert_eq!(lines.begin_line(start + SECOND), Some(0));
     }
 
     #[test]
-    fn zero_turns_it_off() {
+    fn zero_threshold_disables_log() {
         let slow = |slow| {
             let operations = OperationsConfig { slow, ..OperationsConfig::default() };
             SlowRequests::new(Arc::new(ArcSwap::from_pointee(operations)))
         };
-        assert!(!slow(Duration::ZERO).includes(Duration::MAX), "off");
-        assert!(slow(SECOND).includes(SECOND), "as long as the limit");
-        assert!(!slow(SECOND).includes(SECOND / 2), "quicker");
+        assert!(!slow(Duration::ZERO).is_slow(Duration::MAX), "off");
+        assert!(slow(SECOND).is_slow(SECOND), "as long as the limit");
+        assert!(!slow(SECOND).is_slow(SECOND / 2), "quicker");
     }
 
     #[test]
-    fn keys_stay_text_in_the_log() {
-        assert_eq!(shown("straße/7".as_bytes()), "straße/7");
-        assert_eq!(shown(b"a\n\xff"), "a\\n\\xff…");
-        assert_eq!(shown("ü".repeat(100).as_bytes()), format!("{}…", "ü".repeat(64)));
+    fn keys_are_escaped_and_truncated() {
+        assert_eq!(format_key("straße/7".as_bytes()), "straße/7");
+        assert_eq!(format_key(b"a\n\xff"), "a\\n\\xff…");
+        assert_eq!(format_key("ü".repeat(100).as_bytes()), format!("{}…", "ü".repeat(64)));
     }
 }

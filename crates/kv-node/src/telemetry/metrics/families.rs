@@ -1,4 +1,4 @@
-//! [`Sheet`]: metric families, and their encoding in both text formats of Prometheus.
+//! [`Families`]: metric families, and their encoding in both text formats of Prometheus.
 
 use std::fmt;
 
@@ -14,7 +14,7 @@ use crate::telemetry::metrics::Counts;
 /// An exposition format for metrics.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Format {
-    /// OpenMetrics, which Prometheus requests.
+    /// The format that Prometheus requests.
     OpenMetrics,
     /// The classic text format, which is the default.
     Text,
@@ -26,6 +26,7 @@ impl Format {
         if accept.contains("application/openmetrics-text") { Self::OpenMetrics } else { Self::Text }
     }
 
+    /// Returns the value of the `Content-Type` header.
     pub const fn content_type(self) -> &'static str {
         match self {
             Self::OpenMetrics => "application/openmetrics-text; version=1.0.0; charset=utf-8",
@@ -40,38 +41,38 @@ pub(crate) type Labels = Vec<(&'static str, String)>;
 /// The value of one sample.
 #[derive(Clone, PartialEq, Debug)]
 pub(crate) enum Value {
-    Whole(u64),
-    Real(f64),
-    Times(Counts),
+    Integer(u64),
+    Float(f64),
+    Histogram(Counts),
 }
 
 impl From<u64> for Value {
     fn from(number: u64) -> Self {
-        Self::Whole(number)
+        Self::Integer(number)
     }
 }
 
 impl From<usize> for Value {
     fn from(number: usize) -> Self {
-        Self::Whole(number as u64)
+        Self::Integer(number as u64)
     }
 }
 
 impl From<bool> for Value {
     fn from(is: bool) -> Self {
-        Self::Whole(is.into())
+        Self::Integer(is.into())
     }
 }
 
 impl From<f64> for Value {
     fn from(number: f64) -> Self {
-        Self::Real(number)
+        Self::Float(number)
     }
 }
 
 impl From<Counts> for Value {
     fn from(counts: Counts) -> Self {
-        Self::Times(counts)
+        Self::Histogram(counts)
     }
 }
 
@@ -84,9 +85,9 @@ struct Family {
 
 /// The metric families of one scrape.
 #[derive(Default)]
-pub(crate) struct Sheet(Vec<Family>);
+pub(crate) struct Families(Vec<Family>);
 
-impl Sheet {
+impl Families {
     /// Adds a counter. The encoder appends `_total` to its name.
     pub(crate) fn counter<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
         self.add(name, help, MetricType::Counter, value);
@@ -98,7 +99,12 @@ impl Sheet {
     }
 
     /// Adds a latency histogram.
-    pub(crate) fn times<S: Samples>(&mut self, name: &'static str, help: &'static str, value: S) {
+    pub(crate) fn histogram<S: Samples>(
+        &mut self,
+        name: &'static str,
+        help: &'static str,
+        value: S,
+    ) {
         self.add(name, help, MetricType::Histogram, value);
     }
 
@@ -123,16 +129,16 @@ impl Sheet {
         let mut registry = Registry::default();
         registry.register_collector(Box::new(self));
         let mut text = String::new();
-        text::encode(&mut text, &registry).expect("a string takes everything");
+        text::encode(&mut text, &registry).expect("writing to a String cannot fail");
         match format {
             Format::OpenMetrics => text,
-            Format::Text => older(&text, &counters),
+            Format::Text => to_classic(&text, &counters),
         }
     }
 }
 
-/// Converts OpenMetrics to the classic format, which has `_total` in the metadata of counters too, and no `# EOF`.
-fn older(text: &str, counters: &[&str]) -> String {
+/// Converts `OpenMetrics` text to the classic format, which has `_total` in the metadata of counters too, and no `# EOF`.
+fn to_classic(text: &str, counters: &[&str]) -> String {
     let mut out = String::with_capacity(text.len());
     for line in text.lines().filter(|line| *line != "# EOF") {
         let mut words = line.splitn(4, ' ');
@@ -175,17 +181,19 @@ const NO_EXEMPLAR: Option<&Exemplar<Labels, u64>> = None;
 
 fn encode(mut encoder: MetricEncoder<'_>, kind: MetricType, value: &Value) -> fmt::Result {
     match (value, kind) {
-        (Value::Whole(number), MetricType::Counter) => encoder.encode_counter(number, NO_EXEMPLAR),
-        (Value::Real(number), MetricType::Counter) => encoder.encode_counter(number, NO_EXEMPLAR),
-        (Value::Whole(number), _) => encoder.encode_gauge(number),
-        (Value::Real(number), _) => encoder.encode_gauge(number),
-        (Value::Times(counts), _) => {
+        (Value::Integer(number), MetricType::Counter) => {
+            encoder.encode_counter(number, NO_EXEMPLAR)
+        }
+        (Value::Float(number), MetricType::Counter) => encoder.encode_counter(number, NO_EXEMPLAR),
+        (Value::Integer(number), _) => encoder.encode_gauge(number),
+        (Value::Float(number), _) => encoder.encode_gauge(number),
+        (Value::Histogram(counts), _) => {
             encoder.encode_histogram::<Labels>(counts.sum, counts.count(), &counts.buckets, None)
         }
     }
 }
 
-impl Collector for Sheet {
+impl Collector for Families {
     fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> fmt::Result {
         for Family { name, help, kind, samples } in &self.0 {
             if samples.is_empty() {
@@ -205,7 +213,7 @@ impl Collector for Sheet {
     }
 }
 
-impl fmt::Debug for Sheet {
+impl fmt::Debug for Families {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_list().entries(self.0.iter().map(|family| family.name)).finish()
     }
@@ -215,20 +223,20 @@ impl fmt::Debug for Sheet {
 mod tests {
     use super::*;
 
-    fn sheet() -> Sheet {
-        let mut sheet = Sheet::default();
-        sheet.counter("kv_things", "Things done.", 5_u64);
+    fn families() -> Families {
+        let mut families = Families::default();
+        families.counter("kv_things", "Things done.", 5_u64);
         let sizes =
             [(vec![label("level", 0), label("what", "a\"b")], 1.5), (vec![label("level", 1)], 2.0)];
-        sheet.gauge("kv_size", "Size.", Each(sizes));
+        families.gauge("kv_size", "Size.", Each(sizes));
         let counts = Counts { sum: 0.5, buckets: vec![(0.1, 1), (f64::INFINITY, 2)] };
-        sheet.times("kv_wait_seconds", "Waits.", counts);
-        sheet.gauge("kv_none", "Nothing to tell.", Each(Vec::<(Labels, u64)>::new()));
-        sheet
+        families.histogram("kv_wait_seconds", "Waits.", counts);
+        families.gauge("kv_none", "Nothing to tell.", Each(Vec::<(Labels, u64)>::new()));
+        families
     }
 
     #[test]
-    fn both_formats_have_the_same_values_and_each_its_own_descriptions() {
+    fn encodes_both_formats() {
         const SAMPLES: &str = "# HELP kv_size Size.
 # TYPE kv_size gauge
 kv_size{level=\"0\",what=\"a\\\"b\"} 1.5
@@ -240,10 +248,14 @@ kv_wait_seconds_count 3
 kv_wait_seconds_bucket{le=\"0.1\"} 1
 kv_wait_seconds_bucket{le=\"+Inf\"} 3
 ";
-        let newer = "# HELP kv_things Things done.\n# TYPE kv_things counter\nkv_things_total 5\n";
-        let expected = format!("{newer}{SAMPLES}# EOF\n");
-        assert_eq!(sheet().text(Format::accepted("application/openmetrics-text;q=0.5")), expected);
-        let older = "# HELP kv_things_total Things done.\n# TYPE kv_things_total counter\nkv_things_total 5\n";
-        assert_eq!(sheet().text(Format::accepted("*/*")), format!("{older}{SAMPLES}"));
+        let open_metrics =
+            "# HELP kv_things Things done.\n# TYPE kv_things counter\nkv_things_total 5\n";
+        let expected = format!("{open_metrics}{SAMPLES}# EOF\n");
+        assert_eq!(
+            families().text(Format::accepted("application/openmetrics-text;q=0.5")),
+            expected
+        );
+        let to_classic = "# HELP kv_things_total Things done.\n# TYPE kv_things_total counter\nkv_things_total 5\n";
+        assert_eq!(families().text(Format::accepted("*/*")), format!("{to_classic}{SAMPLES}"));
     }
 }

@@ -101,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_duration_is_in_the_first_bucket_that_holds_it() {
+    fn buckets_and_quantiles() {
         let histogram = Histogram::default();
         assert_eq!(histogram.counts().quantile(0.99), 0.0, "nothing yet");
         for micros in [0, 50, 51, 10_000_000, 10_000_001] {

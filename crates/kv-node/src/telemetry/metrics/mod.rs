@@ -67,6 +67,7 @@ impl Drop for Held {
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub(crate) requests: Requests,
+    /// The metrics that listeners update.
     pub connections: Connections,
     pub(crate) clients: Clients,
     pub(crate) logins: Logins,
@@ -94,7 +95,7 @@ pub struct Metrics {
 
 impl Metrics {
     /// Records the round-trip time of a message to a peer.
-    pub(crate) fn answered_by(&self, peer: NodeId, after: Duration) {
+    pub(crate) fn record_round_trip(&self, peer: NodeId, after: Duration) {
         self.round_trips.lock().entry(peer).or_default().record(after);
     }
 
@@ -141,10 +142,15 @@ impl Clients {
 /// The metrics of incoming connections, and the traffic of each port.
 #[derive(Debug, Default)]
 pub struct Connections {
+    /// The open client connections, including HTTP connections that hold a client slot.
     pub clients: Arc<Gauge>,
+    /// The open connections of peers.
     pub peers: Arc<Gauge>,
+    /// The open HTTP connections that hold no client slot.
     pub http: Arc<Gauge>,
+    /// The bytes on client connections.
     pub client_traffic: Arc<Traffic>,
+    /// The bytes on peer connections, including outgoing ones.
     pub peer_traffic: Arc<Traffic>,
     refused: Mutex<BTreeMap<&'static str, u64>>,
 }
@@ -161,28 +167,28 @@ impl Connections {
 }
 
 /// Defines an enum with a metric label for each variant.
-macro_rules! words {
+macro_rules! label_enum {
     ($(#[$about:meta])* $vis:vis $name:ident {
-        $($(#[$what:meta])* $variant:ident = $word:literal),* $(,)?
+        $($(#[$what:meta])* $variant:ident = $label:literal),* $(,)?
     }) => {
         $(#[$about])*
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        $vis enum $name { $($(#[$what])* #[doc = concat!("Labelled `", $word, "`.")] $variant),* }
+        $vis enum $name { $($(#[$what])* #[doc = concat!("Labelled `", $label, "`.")] $variant),* }
 
         impl $name {
-            pub(crate) const ALL: [Self; [$($word),*].len()] = [$(Self::$variant),*];
+            pub(crate) const ALL: [Self; [$($label),*].len()] = [$(Self::$variant),*];
 
             /// Returns the name used in metric labels and logs.
-            pub(crate) const fn word(self) -> &'static str {
-                match self { $(Self::$variant => $word),* }
+            pub(crate) const fn as_str(self) -> &'static str {
+                match self { $(Self::$variant => $label),* }
             }
         }
     };
 }
 
-pub(crate) use words;
+pub(crate) use label_enum;
 
-words! {
+label_enum! {
     /// The kind of a client request.
     pub Operation {
         Get = "get",
@@ -200,7 +206,7 @@ words! {
     }
 }
 
-words! {
+label_enum! {
     /// The outcome of a client request.
     pub(crate) Outcome {
         Ok = "ok",
@@ -223,6 +229,7 @@ impl Operation {
         matches!(self, Self::Get | Self::Range | Self::Count | Self::Watch)
     }
 
+    /// Classifies a request.
     pub const fn of(request: &Request) -> Self {
         match request {
             Request::Get(_) => Self::Get,
@@ -296,7 +303,7 @@ impl Requests {
     }
 
     /// Counts a slow request.
-    pub(crate) fn was_slow(&self, operation: Operation) {
+    pub(crate) fn record_slow(&self, operation: Operation) {
         self.slow[operation as usize].add(1);
     }
 
@@ -344,7 +351,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_counted_by_what_was_asked_and_answered() {
+    fn counts_requests_by_operation_and_outcome() {
         let requests = Requests::default();
         let refused = WireError::BadInput { reason: "on purpose".to_owned() };
         requests.record(Operation::Put, None, Duration::from_millis(1));
@@ -363,7 +370,7 @@ mod tests {
     }
 
     #[test]
-    fn a_gauge_falls_when_its_guard_goes() {
+    fn dropping_guard_decrements_gauge() {
         let gauge = Arc::new(Gauge::default());
         let held = gauge.hold(3);
         assert_eq!(gauge.get(), 3);
