@@ -22,7 +22,7 @@ use crate::{
     errors::{self, Outcome, status_of},
 };
 
-/// The longest that a call may take, whatever its deadline.
+/// The upper bound on the timeout of a call, regardless of the client's deadline.
 pub(crate) const TIMEOUT_MAX: Duration = Duration::from_secs(7);
 /// How long a serializable read waits for a revision that this node has already reported.
 const LAG_MAX: Duration = Duration::from_millis(100);
@@ -32,8 +32,8 @@ const LAG_MAX: Duration = Duration::from_millis(100);
 pub(crate) struct GatewayState {
     pub(crate) service: Arc<Service>,
     pub(crate) counts: Counts,
-    /// The newest revision in any response. A follower reports the revision of a write before it has applied it, and must not
-    /// go back afterwards.
+    /// The highest revision sent in a response header. A follower reports the revision of a write before it has applied
+    /// it, and must not report a lower one afterwards.
     reported: AtomicU64,
 }
 
@@ -51,7 +51,7 @@ pub(crate) struct Caller {
     /// The label under which a rejection is counted.
     pub(crate) operation: Operation,
     pub(crate) timeout: Duration,
-    /// Whether the call must fail on a node without a leader.
+    /// True if the call must fail on a node without a leader.
     pub(crate) needs_leader: bool,
 }
 
@@ -92,7 +92,7 @@ impl Caller {
         self.status(error)
     }
 
-    /// Records that a request of `size` exceeds the `limit` in `setting`.
+    /// Records the rejection of a request whose `size` exceeds the `limit` configured by `setting`.
     pub(crate) fn reject_size(&self, size: usize, limit: usize, setting: &str) -> Status {
         let (node, what, setting) =
             (self.view().id().get(), "request".to_owned(), setting.to_owned());
@@ -105,7 +105,7 @@ impl Caller {
         })
     }
 
-    /// Returns a caller with all permissions, for work that the node does on its own authority.
+    /// Returns a caller with all permissions, for work that the node does on its own behalf.
     pub(crate) fn as_node(&self) -> Self {
         Self { ctx: self.service().internal_context(), timeout: TIMEOUT_MAX, ..self.clone() }
     }

@@ -1,7 +1,7 @@
-//! How many keys ranges had, for listings in pages.
+//! A cache of key counts for paginated listings.
 //!
-//! Every page says how many keys its range has, and the range of the next one begins where the last one ended. So what is behind a
-//! page was counted with it, and a listing counts each key once.
+//! Every page reports the number of keys in its range, and the range of the next page starts where the previous page
+//! ended. Caching the number of remaining keys lets a listing count each key only once.
 
 use std::collections::VecDeque;
 
@@ -9,7 +9,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use raft_rpc::{KeyRange, KeyValue};
 
-/// Listings under way at a time whose counts are remembered.
+/// The maximum number of concurrent listings whose counts are cached.
 const COUNTS_MAX: usize = 1_000;
 
 #[derive(Debug)]
@@ -19,14 +19,14 @@ struct Count {
     keys: u64,
 }
 
-/// The last ones, the newest last.
+/// The most recent counts, oldest first.
 #[derive(Debug, Default)]
 pub(crate) struct Counts(Mutex<VecDeque<Count>>);
 
 impl Counts {
     pub(crate) fn note(&self, range: KeyRange, revision: u64, keys: u64) {
         let mut counts = self.0.lock();
-        // A listing needs the last of its counts alone.
+        // A listing needs only its latest count.
         counts.retain(|it| it.revision != revision || it.range.end != range.end);
         if counts.len() == COUNTS_MAX {
             counts.pop_front();
@@ -34,7 +34,7 @@ impl Counts {
         counts.push_back(Count { range, revision, keys });
     }
 
-    /// How many keys there are behind a page that began with `start`, if it is known.
+    /// Returns the number of keys after a page that was read from `start`, if a cached count determines it.
     pub(crate) fn behind(
         &self,
         page: &[KeyValue],
@@ -47,7 +47,7 @@ impl Counts {
         };
         let known = counts.iter().rev().find(is_known)?;
         let counted = page.iter().rev().take_while(|it| it.key >= known.range.start).count();
-        // Otherwise the page ends before what was counted.
+        // If the page ends before the counted range, the keys in between are unknown.
         let reaches = page.last().is_some_and(|last| last.key >= known.range.start);
         known.keys.checked_sub(counted as u64).filter(|_| reaches)
     }

@@ -1,4 +1,4 @@
-//! Errors with the codes and texts of etcd's, which clients compare.
+//! Errors with etcd's codes and messages. Clients compare the messages, so they must match exactly.
 
 use std::fmt::Display;
 
@@ -9,7 +9,7 @@ use tonic::{Code, Status};
 /// The setting for the memory budget.
 pub(crate) const CLIENT_MEMORY: &str = "limits.client-memory";
 
-/// The result of a method.
+/// The result of a gRPC method.
 pub(crate) type Outcome<T> = Result<T, Status>;
 
 /// Returns an error with etcd's prefix.
@@ -21,7 +21,7 @@ pub(crate) fn bad_input(text: &str) -> Status {
     error(Code::InvalidArgument, text)
 }
 
-/// What goes wrong between messages and bytes.
+/// Returns an internal error, such as a failure to encode or decode a message.
 pub(crate) fn internal(error: impl Display) -> Status {
     Status::internal(error.to_string())
 }
@@ -55,7 +55,7 @@ pub(crate) fn future() -> Status {
     error(Code::OutOfRange, "mvcc: required revision is a future revision")
 }
 
-/// Nobody has logged in.
+/// Returns the error for an unauthenticated client.
 pub(crate) fn no_user() -> Status {
     bad_input("user name is empty")
 }
@@ -81,12 +81,12 @@ pub(crate) fn written_twice() -> Status {
     bad_input("duplicate key given in txn request")
 }
 
-/// Why a watch ends, as clients of etcd compare it.
+/// Formats the cancel reason of a watch in the form that etcd's clients compare.
 pub(crate) fn reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
-/// What a client of etcd is told instead.
+/// Translates a native error into its etcd equivalent.
 pub(crate) fn status_of(found: &WireError) -> Status {
     match found {
         WireError::NotLeader { .. } | WireError::NoLeader { .. } => no_leader(),

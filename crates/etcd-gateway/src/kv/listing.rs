@@ -1,7 +1,7 @@
 //! [`ListingMemory`]: the reservation of a range response, which grows page by page.
 //!
-//! Listings that waited for memory while holding some could deadlock. So a listing first takes only memory that is free. If that
-//! fails, it releases everything and starts again as the only listing that may wait.
+//! Listings that waited for memory while holding some could deadlock, so a listing first tries without waiting. If that
+//! fails, it releases its reservation and restarts as the only listing that may wait.
 
 use kv_node::service::{MemoryBudget, MemoryUse, overloaded};
 use kv_state::response_size::RESPONSE;
@@ -29,7 +29,8 @@ impl<'a> ListingMemory<'a> {
         Self { caller, may_wait, held: Reservation::default() }
     }
 
-    /// Grows the reservation to `bytes`, with room for another page if `has_more`. Returns `false` if that is not free in time.
+    /// Grows the reservation to `bytes`, leaving headroom for another page if `has_more`. Returns `false` if the memory
+    /// does not become available in time.
     pub(crate) async fn grow(&mut self, bytes: usize, has_more: bool) -> Outcome<bool> {
         if bytes <= MemoryBudget::SMALL {
             return Ok(true);

@@ -1,4 +1,4 @@
-//! Ranges as etcd gives them: sorted, filtered and counted, from as many native pages as it takes.
+//! The `Range` method: reads native pages, then filters, sorts and counts the keys as etcd does.
 
 use bytes::Bytes;
 use etcd_wire::messages::{self, SortOrder, SortTarget};
@@ -15,17 +15,17 @@ use crate::{
     transport::reply::RangeReply,
 };
 
-/// Which keys a request is about.
+/// The keys that a request selects.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) enum Keys {
     One(Bytes),
     Range(KeyRange),
-    /// The end is not behind the beginning.
+    /// An empty range: the end is not greater than the start.
     None,
 }
 
 impl Keys {
-    /// As etcd reads the two: without an end it is one key, and a zero byte means no end.
+    /// Interprets `key` and `range_end` as etcd does: an empty end selects one key, and a zero byte means unbounded.
     pub(crate) fn new(key: &Bytes, end: &Bytes) -> Outcome<Self> {
         if key.is_empty() {
             return Err(errors::no_key());
@@ -38,7 +38,7 @@ impl Keys {
         })
     }
 
-    /// The same as a range.
+    /// Returns the equivalent native range.
     pub(crate) fn range(&self) -> KeyRange {
         match self {
             Self::One(key) => KeyRange { start: key.clone(), end: Some(successor(key)) },
@@ -48,18 +48,18 @@ impl Keys {
     }
 }
 
-/// Everything that was read of a range.
+/// The result of reading a range.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Found {
-    /// Of the store, when it was read.
+    /// The store revision at which the range was read.
     pub(crate) revision: u64,
     pub(crate) items: Vec<KeyValue>,
-    /// How many keys the range has.
+    /// The total number of keys in the range.
     pub(crate) count: u64,
 }
 
 impl Found {
-    /// What one answer has.
+    /// Converts a single native response.
     pub(crate) fn of(answer: Response) -> Outcome<Self> {
         match answer {
             Response::Page { revision, items, .. } => {
@@ -71,7 +71,7 @@ impl Found {
     }
 }
 
-/// What has to be read of each key.
+/// Returns the parts of each key-value pair that must be read.
 pub(crate) fn projection(request: &messages::RangeRequest, order: Order) -> Projection {
     match () {
         () if request.count_only => Projection::Count,
@@ -81,7 +81,7 @@ pub(crate) fn projection(request: &messages::RangeRequest, order: Order) -> Proj
 }
 
 impl Caller {
-    /// Reads all keys of a range, as they are now.
+    /// Reads all keys of a range at the current revision.
     pub(crate) async fn find_all(&self, range: KeyRange, keys_only: bool) -> Outcome<Found> {
         let request = messages::RangeRequest { keys_only, ..Default::default() };
         Ok(self.find(&Keys::Range(range), &request, Order::of(&request)?).await?.0)
@@ -104,7 +104,7 @@ impl Caller {
         }
     }
 
-    /// Reads the keys that may be in the response, and counts all. Returns `None` if the memory for them is not free.
+    /// Reads the keys that may appear in the response, and counts all keys. Returns `None` if memory is unavailable.
     async fn read_pages(
         &self,
         keys: &Keys,
@@ -128,7 +128,7 @@ impl Caller {
                 other => Err(mismatch(&other)),
             };
         }
-        // If there are no keys, the revision has to be there all the same.
+        // Even an empty range is read, to validate the requested revision.
         let range = keys.range();
         let start = range.start.clone();
         let mut asked =
@@ -145,7 +145,7 @@ impl Caller {
                 Response::Page { revision, items, more } => {
                     found.revision = revision;
                     found.count += items.len() as u64;
-                    // The next page begins behind the last key.
+                    // The next page starts after the last key.
                     let next = items.last().filter(|_| more).map(|last| successor(&last.key));
                     bytes = order.gather(request, (&mut found.items, bytes), items);
                     if !memory.grow(bytes, next.is_some()).await? {
@@ -178,7 +178,7 @@ impl Caller {
             self.wait_for_reported().await;
         }
         let (found, memory) = self.find(&keys, &request, order).await?;
-        // The answer to a question about the past says where the store is now.
+        // The header of a historical read carries the current revision.
         let revision = found.revision.max(if request.revision > 0 { self.revision() } else { 0 });
         Ok(RangeReply { response: order.answer(&request, found, self.header(revision)), memory })
     }
@@ -188,7 +188,7 @@ fn items_max(request: &messages::RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
-/// Whether the revisions of a key are within the bounds of a request.
+/// Returns whether the revisions of a key are within the bounds of a request.
 fn passes(request: &messages::RangeRequest, item: &KeyValue) -> bool {
     let is_within = |revision: u64, min: i64, max: i64| {
         (min == 0 || signed(revision) >= min) && (max == 0 || signed(revision) <= max)
@@ -197,12 +197,12 @@ fn passes(request: &messages::RangeRequest, item: &KeyValue) -> bool {
         && is_within(item.create_revision, request.min_create_revision, request.max_create_revision)
 }
 
-/// In which order keys are wanted.
+/// The sort order of a range request.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
     target: SortTarget,
     descends: bool,
-    /// Whether all keys have to be read before the first is known.
+    /// True if sorting or filtering requires reading the whole range.
     pub(crate) needs_all: bool,
 }
 
@@ -225,11 +225,11 @@ impl Order {
         Ok(Self { target, descends, needs_all })
     }
 
-    /// How many keys have to be read; `None`: all.
+    /// Returns the number of keys to read, or `None` for all.
     pub(crate) fn limit(self, request: &messages::RangeRequest) -> Option<u64> {
         let reads_all = self.needs_all || request.count_only;
         let limit = Some(unsigned(request.limit)).filter(|limit| *limit > 0 && !reads_all);
-        // One more tells whether there are more.
+        // One extra key determines the `more` flag.
         limit.map(|limit| limit + 1)
     }
 
@@ -244,8 +244,8 @@ impl Order {
         items.sort_by(|a, b| if self.descends { compare(b, a) } else { compare(a, b) });
     }
 
-    /// Adds a page to what was read, less what cannot be in the answer: the range may be larger than memory. Takes and returns
-    /// the bytes that are kept.
+    /// Appends a page to `kept` and discards keys that cannot appear in the response, since the range may not fit in
+    /// memory. Takes and returns the size of `kept` in bytes.
     fn gather(
         self,
         request: &messages::RangeRequest,
@@ -270,7 +270,7 @@ impl Order {
         size(kept)
     }
 
-    /// Filters, sorts and cuts what was found.
+    /// Builds the response by filtering, sorting and truncating the keys.
     pub(crate) fn answer(
         self,
         request: &messages::RangeRequest,
@@ -281,7 +281,7 @@ impl Order {
         let limit = items_max(request);
         let mut items = found.items;
         if !self.needs_all {
-            // Without an order, etcd sorts no more than it has read.
+            // Without a sort order, etcd sorts only the keys that it has read.
             items.truncate(limit.saturating_add(1));
         }
         items.retain(|item| passes(request, item));

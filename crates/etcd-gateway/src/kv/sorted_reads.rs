@@ -12,8 +12,8 @@ use crate::{
     kv::range::Order,
 };
 
-/// The most keys that the deferred reads of a branch with writes may return. More could exceed the limit of a range response,
-/// after the writes have taken effect.
+/// The maximum number of keys that the deferred reads of a branch with writes may return. More could exceed the limit
+/// of a range response after the writes have taken effect.
 const KEYS_MAX: i64 = 64;
 
 fn is_write(operation: &RequestOp) -> bool {

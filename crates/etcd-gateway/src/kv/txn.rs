@@ -1,4 +1,4 @@
-//! Transactions: what etcd refuses before it begins, and the native transaction in order that does the rest.
+//! The `Txn` method: validates a transaction as etcd does, and translates it to a native ordered transaction.
 
 use std::{collections::BTreeSet, vec};
 
@@ -62,13 +62,13 @@ impl Caller {
                 let responses = answers(request, result.into_inner())?;
                 Ok(TxnResponse { header: self.header(revision), succeeded, responses })
             }
-            // A put keeps what is not there.
+            // A put with `ignore_value` or `ignore_lease` found no key.
             Response::Refused { .. } => Err(errors::key_not_found()),
             other => Err(mismatch(&other)),
         }
     }
 
-    /// Does one operation as a transaction.
+    /// Executes a single operation as a transaction.
     pub(crate) async fn alone(
         &self,
         operation: Operation,
@@ -81,7 +81,7 @@ impl Caller {
     }
 }
 
-/// Whether it has nothing but reads that may be stale. Comparisons alone have not asked for that.
+/// Returns whether a transaction has only serializable reads. One with only comparisons is linearizable.
 pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
     let mut operations = request.success.iter().chain(&request.failure).peekable();
     operations.peek().is_some()
@@ -117,8 +117,8 @@ fn check(caller: &Caller, request: &TxnRequest, left: usize) -> Outcome<()> {
 /// The keys that a list of operations puts, and the ranges that it deletes.
 type Writes = (BTreeSet<Bytes>, Vec<KeyRange>);
 
-/// Refuses a key that is put twice, or put and deleted, as far as etcd notices: it does not compare what a transaction within
-/// another puts with what a later one deletes, and takes a delete without an end for one of nothing.
+/// Rejects a key that is put twice, or put and deleted. Mirrors the gaps in etcd's check: the puts of a nested
+/// transaction are not compared with the deletes of a later one, and an unbounded delete counts as empty.
 fn check_writes(request: &TxnRequest) -> Outcome<[Writes; 2]> {
     Ok([writes(&request.success)?, writes(&request.failure)?])
 }
@@ -136,7 +136,7 @@ fn writes(operations: &[RequestOp]) -> Outcome<Writes> {
     for operation in operations {
         let Some(Operation::Txn(nested)) = &operation.request else { continue };
         let [(first, first_deleted), (second, second_deleted)] = check_writes(nested)?;
-        // One of its lists is done, or the other: both may put a key.
+        // Only one branch executes, so both may put the same key.
         let all: BTreeSet<Bytes> = first.union(&second).cloned().collect();
         if all.iter().any(|key| put.contains(key) || matches(&deleted, key)) {
             return Err(errors::written_twice());
@@ -196,7 +196,7 @@ const fn read(range: KeyRange, projection: Projection) -> OrderedOperation {
     })
 }
 
-/// A read of what is wanted, and a count of all keys if that is not known by it.
+/// Translates a range request to a read, followed by a count if the read has a limit.
 fn reads(request: &RangeRequest) -> Outcome<Vec<OrderedOperation>> {
     let (order, range) =
         (Order::of(request)?, Keys::new(&request.key, &request.range_end)?.range());
@@ -208,7 +208,7 @@ fn reads(request: &RangeRequest) -> Outcome<Vec<OrderedOperation>> {
     Ok(reads.into_iter().flatten().map(OrderedOperation::Read).collect())
 }
 
-/// Makes etcd's answers of the native ones.
+/// Translates the native results of the executed branch to etcd's responses.
 fn answers(request: &TxnRequest, result: TransactionResult) -> Outcome<Vec<ResponseOp>> {
     let done = if result.succeeded { &request.success } else { &request.failure };
     let mut native = result.results.into_iter();
@@ -276,7 +276,7 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
         CompareResult::Less => Relation::Less,
         CompareResult::NotEqual => Relation::NotEqual,
     };
-    // What was left out is 0, or empty.
+    // A missing operand is 0 or empty.
     let number = match compare.operand {
         Some(
             Operand::Version(number)
@@ -289,7 +289,7 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
     let (asked, lease) = (relation, number);
     let (relation, number) = match (u64::try_from(number), relation) {
         (Ok(number), relation) => (relation, number),
-        // No number of a key is negative.
+        // Versions and revisions are never negative, so the result is constant.
         (Err(_), Relation::Equal | Relation::Less) => (Relation::Less, 0),
         (Err(_), Relation::NotEqual | Relation::Greater) => (Relation::Less, u64::MAX),
     };
@@ -304,7 +304,7 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
             };
             Check::Value(relation, value)
         }
-        // Their ids are any numbers, and stand in no order.
+        // Lease ids use all 64 bits and have no meaningful order.
         CompareTarget::Lease => Check::Lease(asked, lease.cast_unsigned()),
     };
     let keys = match Keys::new(&compare.key, &compare.range_end)? {

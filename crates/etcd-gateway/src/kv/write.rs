@@ -1,4 +1,4 @@
-//! Single writes, and the end of history.
+//! The `Put`, `DeleteRange` and `Compact` methods.
 
 use etcd_wire::messages::{
     self, CompactionRequest, DeleteRangeRequest, DeleteRangeResponse, HeaderResponse, Operation,
@@ -13,7 +13,7 @@ use crate::{
     kv::range::Keys,
 };
 
-/// What etcd refuses before it looks at the data.
+/// Validates a put as etcd does before it accesses the store.
 pub(crate) fn check_put(request: &PutRequest) -> Outcome<()> {
     if request.key.is_empty() {
         return Err(errors::no_key());
@@ -27,7 +27,7 @@ pub(crate) fn check_put(request: &PutRequest) -> Outcome<()> {
     Ok(())
 }
 
-/// The native form of a put.
+/// Converts a put to its native form.
 pub(crate) fn update(request: &PutRequest) -> Update {
     Update {
         key: request.key.clone(),
@@ -45,7 +45,7 @@ impl Caller {
         check_put(&request)?;
         self.check_size(&request)?;
         if request.ignore_lease {
-            // Which asks for the key to exist.
+            // `ignore_lease` requires the key to exist, which a transaction checks.
             let (header, answer) = Box::pin(self.alone(Operation::Put(request))).await?;
             let messages::Outcome::Put(PutResponse { prev_kv, .. }) = answer else {
                 return Err(Status::internal("another answer than that to a put"));
@@ -77,7 +77,7 @@ impl Caller {
                 return_previous: request.prev_kv,
             },
             Keys::Range(range) if !request.prev_kv => WriteOperation::DeleteRange { range },
-            // Reads and removes in one step.
+            // A transaction reads the previous values and deletes them atomically.
             Keys::Range(_) | Keys::None => {
                 let alone = self.alone(Operation::DeleteRange(request));
                 let (header, answer) = Box::pin(alone).await?;
@@ -97,11 +97,11 @@ impl Caller {
     }
 
     pub(crate) async fn compact(&self, request: CompactionRequest) -> Outcome<HeaderResponse> {
-        // Another node may have compacted.
+        // A compaction through another node may not have been applied here yet.
         self.barrier().await?;
         let (revision, oldest) =
             (unsigned(request.revision), self.view().applied().oldest_revision);
-        // Nothing was discarded of a store whose first revision can be read.
+        // If the oldest revision is 1, the store has never been compacted.
         if revision < oldest || revision == oldest && oldest > 1 {
             return Err(errors::compacted());
         }
@@ -114,7 +114,7 @@ impl Caller {
     }
 }
 
-/// The revision of a write, how many keys it changed, and what was there before.
+/// Returns the revision of a write, the number of keys that it changed, and the previous key-value pair.
 pub(crate) fn written(answer: Response) -> Outcome<(u64, u64, Option<KeyValue>)> {
     match answer {
         Response::Written { revision, previous } => Ok((revision, 1, previous)),

@@ -1,4 +1,4 @@
-//! Users and roles: those of the native protocol, by the names of etcd's calls.
+//! etcd's Auth service, mapped onto the native users and roles.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use etcd_wire::{
@@ -63,7 +63,7 @@ impl Caller {
         }
     }
 
-    /// The same for an administrator, and for a user that asks only about what `is_own`.
+    /// Returns the users and roles to an administrator, or to a user for whom `is_own` holds.
     async fn access_about(&self, is_own: impl Fn(&UserReport) -> bool) -> Outcome<AccessReport> {
         if let Some(name) = self.ctx.user() {
             let report = self.as_node().access().await?;
@@ -155,7 +155,7 @@ impl Caller {
         Ok(UsersResponse { header: self.header(self.revision()), users })
     }
 
-    /// Refuses to take anything from the user or role `name` without which nobody could manage the others.
+    /// Rejects a change to the root user or role while authentication is enabled: it could lock out all administrators.
     fn check_root(&self, name: &str) -> Outcome<()> {
         match name == ROOT && self.view().is_auth_enabled() {
             true => Err(errors::bad_input("invalid auth management")),
@@ -209,7 +209,7 @@ impl Caller {
             return Err(errors::bad_input("role name is empty"));
         }
         if request.name == ROOT {
-            // Programs add it before its first use; here it is always there.
+            // etcd's users must create the root role, but here it is built in.
             self.access().await?;
             return Ok(HeaderResponse { header: self.header(self.revision()) });
         }
@@ -243,7 +243,7 @@ impl Caller {
             return self.change_access(AccessChange::RemoveRole { role: request.role }).await;
         }
         self.check_root(ROOT)?;
-        // It stays, and its users lose it.
+        // The built-in role cannot be deleted, so revoke it from all users instead.
         for user in report.users.into_iter().filter(|it| it.roles.iter().any(|it| it == ROOT)) {
             let revoke = AccessChange::Revoke { user: user.name, role: ROOT.to_owned() };
             self.change_access(revoke).await?;
@@ -263,7 +263,7 @@ impl Caller {
             READ_AND_WRITE => (vec![read, write], None),
             _ => return Err(errors::bad_input("permission not given")),
         };
-        // It replaces what the role was permitted for the same keys.
+        // A grant replaces the role's previous permission on the same keys.
         if let Some(permission) = other.filter(|it| before.contains(it)) {
             let role = request.name.clone();
             self.change_access(AccessChange::Deny { role, permission }).await?;

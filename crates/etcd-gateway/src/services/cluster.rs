@@ -1,4 +1,4 @@
-//! Who belongs to the cluster.
+//! etcd's Cluster service: lists and changes the members.
 
 use std::time::{Duration, Instant};
 
@@ -18,22 +18,22 @@ use crate::{
     errors::{self, Outcome, error, mismatch},
 };
 
-/// How often a member that is to vote is looked at, until it keeps up.
+/// The interval between attempts to promote a new member.
 const PROMOTE_EVERY: Duration = Duration::from_millis(250);
 
 fn invalid_urls() -> Status {
     errors::bad_input("given member URLs are invalid")
 }
 
-/// The address in the one URL of a member.
+/// Returns the address in a member's URL list, which must have exactly one entry.
 fn address(urls: &[String]) -> Outcome<&str> {
     let [url] = urls else { return Err(invalid_urls()) };
     let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     address.filter(|it| !it.contains('/')).ok_or_else(invalid_urls)
 }
 
-/// Where clients will reach a node that others reach at `peer`. In etcd it says so itself later; here its ports are as far apart
-/// as those of a member.
+/// Derives the client address of a new member from its `peer` address, using the port offset of an existing `member`.
+/// In etcd, a new member publishes its client URLs later.
 fn client_address(member: &Member, peer: &str) -> Option<String> {
     let port = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     let (peers, clients) = (address(&member.peer_urls).ok()?, address(&member.client_urls).ok()?);
@@ -43,7 +43,8 @@ fn client_address(member: &Member, peer: &str) -> Option<String> {
 }
 
 impl Caller {
-    /// Without a quorum, this node says what it knows, unless that is not wanted: clients look for other nodes just then.
+    /// Lists the members. Unless the request is linearizable, falls back to the local view without a quorum, because
+    /// that is when clients look for other endpoints.
     pub(crate) async fn members(&self, request: MemberListRequest) -> Outcome<MembersResponse> {
         let confirmed = self.ask_members(AdminRequest::Members);
         if request.linearizable {
@@ -59,7 +60,7 @@ impl Caller {
         Ok(self.list(known))
     }
 
-    /// Waits for the end of another change: clients of etcd do not ask again.
+    /// Sends a membership request, and retries while another change is in progress: etcd's clients do not retry.
     async fn ask_members(&self, request: AdminRequest) -> Outcome<MembersResponse> {
         let until = Instant::now() + self.timeout / 2;
         loop {
@@ -79,7 +80,7 @@ impl Caller {
     }
 
     fn list(&self, members: Vec<MemberStatus>) -> MembersResponse {
-        // A client that uses TLS must not be sent to plain text.
+        // A TLS client must not be directed to a plaintext URL.
         let has_tls = self.ctx.conn().is_encrypted() || self.view().requires_tls();
         let scheme = if has_tls { "https" } else { "http" };
         let member = |it: MemberStatus| Member {
@@ -90,7 +91,7 @@ impl Caller {
             is_learner: !it.voter,
         };
         let members = members.into_iter().map(member).collect();
-        // As in etcd, it has no revision.
+        // As in etcd, the header has no revision.
         let header = self.header(0);
         MembersResponse { header, members }
     }
@@ -105,7 +106,7 @@ impl Caller {
         found.ok_or_else(|| error(Code::NotFound, "member not found"))
     }
 
-    /// Each begins as a learner: a voter that has not started would count against the quorum.
+    /// Adds a member, always as a learner at first: a voter that has not started would count against the quorum.
     pub(crate) async fn add_member(&self, request: MemberAddRequest) -> Outcome<MemberAddResponse> {
         let before = self.ask_members(AdminRequest::Members).await?.members;
         let peer = address(&request.peer_urls)?;
@@ -121,15 +122,15 @@ impl Caller {
         if let Some(id) = member.as_ref().and_then(|it| NodeId::new(it.id))
             && !request.is_learner
         {
-            // It was permitted now, and the login may have ended by then.
+            // The request is already authorized, and the client's token may expire before the promotion.
             drop(tokio::spawn(self.as_node().promote_when_ready(id)));
         }
         Ok(MemberAddResponse { header, member, members })
     }
 
-    /// Makes a learner a voter once it keeps up, unless it is removed or this node stops before.
+    /// Promotes a learner once it has caught up. Gives up if the learner is removed or this node stops.
     async fn promote_when_ready(self, id: NodeId) {
-        // A follower may have yet to learn that it was added.
+        // A follower may not have applied the addition yet.
         let mut is_known = false;
         while !self.view().is_stopping() {
             is_known = is_known || self.barrier().await.is_ok();
@@ -137,7 +138,7 @@ impl Caller {
             match membership.nodes().get(&id) {
                 None if is_known => return,
                 Some(_) if membership.is_voter(id) => return,
-                // It has started. The leader refuses while it is behind.
+                // The learner has started. The leader rejects the promotion while it lags.
                 Some(node) if node.storage_id.is_some() => {
                     drop(self.change(MemberChange::Promote { id: id.get() }).await);
                 }

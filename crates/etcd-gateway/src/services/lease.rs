@@ -1,4 +1,4 @@
-//! Leases: granted, kept alive, listed and revoked.
+//! etcd's Lease service: grants, renews, lists and revokes leases.
 
 use std::time::Duration;
 
@@ -17,13 +17,13 @@ use crate::{
     errors::{self, Outcome, mismatch},
 };
 
-/// As etcd's: shorter ones would end with every election.
+/// The minimum TTL in seconds, as in etcd. A shorter lease would expire during every election.
 const TTL_MIN: i64 = 2;
 
-/// Questions of one stream under way at a time.
+/// The maximum number of keep-alive requests in flight on one stream.
 const QUESTIONS_MAX: usize = 256;
 
-/// Keeps alive what one stream names.
+/// Renews the leases that a stream of requests names.
 pub(crate) fn keep_alive(
     caller: Caller,
     requests: impl Stream<Item = Outcome<LeaseRequest>> + Send + 'static,
@@ -36,12 +36,12 @@ pub(crate) fn keep_alive(
     caller.until_interrupted(answers.buffered(QUESTIONS_MAX))
 }
 
-/// Whole seconds, as etcd counts them.
+/// Rounds milliseconds to the nearest second, etcd's unit for TTLs.
 fn seconds(ms: u64) -> i64 {
     signed(Duration::from_millis(ms + 500).as_secs())
 }
 
-/// As etcd's: positive, and not to be guessed.
+/// Returns a random lease id, which is positive like etcd's.
 fn drawn_id() -> u64 {
     (entropy() >> 1).max(1)
 }
@@ -57,7 +57,7 @@ impl Caller {
         self.barrier().await?;
         let level = self.view().applied().level;
         let operation = match request.id.cast_unsigned() {
-            // The store's own ids are small: a client may choose one of them.
+            // Below level 3, the store assigns small sequential ids, which may collide with those that clients choose.
             0 if level < Level::THREE && ttl_ms <= TTL_MS_MAX => {
                 WriteOperation::GrantLease { ttl_ms }
             }
@@ -121,7 +121,7 @@ impl Caller {
         Ok(LeaseTimeToLiveResponse {
             header: self.header(self.revision()),
             id: request.id,
-            // As etcd says that there is none.
+            // etcd reports a missing lease with a TTL of -1.
             ttl: found.map_or(-1, |it| signed(it.left_ms / 1_000)),
             granted_ttl: found.map_or(0, |it| seconds(it.ttl_ms)),
             keys,

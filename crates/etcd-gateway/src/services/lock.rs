@@ -1,8 +1,8 @@
-//! Locks and elections, as calls of their own. `etcdctl` and most libraries do the same with ordinary requests, so both see
-//! each other.
+//! etcd's Lock and Election services. `etcdctl` and most libraries implement the same protocol with KV requests, so
+//! both kinds of client interoperate.
 //!
-//! Whoever wants a lock, or to lead, puts a key under its name, and the one that was created first has it. The others wait
-//! for the end of the one before them.
+//! Each contender puts a key under the name of the lock or election, and the key with the lowest create revision wins.
+//! Every other contender waits for the deletion of its predecessor's key.
 
 use bytes::Bytes;
 use etcd_wire::messages::{
@@ -22,28 +22,28 @@ use crate::{
     kv::{range::Found, write::written},
 };
 
-/// Of who brings no lease.
+/// The TTL of the lease granted to a contender that has none.
 const LEASE_MS: u64 = 60_000;
-/// How long one question for changes waits.
+/// The timeout of one long poll for changes.
 const WAIT_MS: u32 = 60_000;
 
-/// Everything under a name.
+/// Returns the range of the keys with the prefix `name/`.
 fn places(name: &[u8]) -> KeyRange {
-    // What follows a slash is a zero.
+    // `0` is the byte after `/`.
     let (start, end) = ([name, b"/"].concat().into(), [name, b"0"].concat().into());
     KeyRange { start, end: Some(end) }
 }
 
-/// A place among those who want the same.
+/// An entry in the queue of a lock or election.
 struct Place {
     key: Bytes,
     created: u64,
     lease: i64,
-    /// The store's revision when it was taken.
+    /// The store revision at which the contender was enqueued.
     revision: u64,
 }
 
-/// Gives a place up if its owner leaves before its turn.
+/// A guard that deletes a contender's key if the call is canceled or fails while waiting.
 struct Waiting<'a> {
     caller: &'a Caller,
     key: Option<Bytes>,
@@ -54,7 +54,7 @@ impl Drop for Waiting<'_> {
         let Some(key) = self.key.take() else { return };
         let caller = self.caller.clone();
         drop(tokio::spawn(async move {
-            // Otherwise its lease ends it.
+            // Best effort: the key also expires with its lease.
             drop(caller.write(delete(key)).await);
         }));
     }
@@ -105,7 +105,7 @@ impl Caller {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    /// One that does not lead has nothing to resign from.
+    /// Gives up leadership. Succeeds without effect if the caller is not the leader.
     pub(crate) async fn resign(&self, request: ResignRequest) -> Outcome<HeaderResponse> {
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let key = leader.key.clone();
@@ -120,7 +120,7 @@ impl Caller {
         Ok(LeaderResponse { header: self.header(revision), kv: Some(first.into()) })
     }
 
-    /// Does something if the key is still the one that was created for this leader.
+    /// Executes `operation` if the leader's key still has its original create revision.
     async fn as_leader(
         &self,
         leader: &LeaderKey,
@@ -157,14 +157,14 @@ impl Caller {
             then: vec![put],
             otherwise: vec![TransactionOperation::Get { key: key.clone() }],
         };
-        // As etcd, where it is a client that fails.
+        // etcd implements this service with an internal client, whose errors have the code `Unknown`.
         let answer = self.write(WriteOperation::Transaction(transaction)).await;
         let answer = answer.map_err(|status| Status::unknown(status.message()))?;
         let Response::Transaction { revision, result } = answer else {
             return Err(mismatch(&answer));
         };
         let created = match result.into_inner().results.pop() {
-            // Whoever asks again with the same lease has the same place.
+            // A retry with the same lease keeps its position in the queue.
             Some(Response::Value { found: Some(found), .. }) => {
                 let (created, is_same) = (found.create_revision, found.value == *value);
                 if !is_same {
@@ -179,7 +179,7 @@ impl Caller {
         Ok(Place { key, created, lease, revision })
     }
 
-    /// Waits until no place before this one is left. Returns the store's revision then.
+    /// Waits until no earlier contender is left, and returns the store revision at that point.
     async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Outcome<u64> {
         let mut waiting = Waiting { caller: self, key: Some(place.key.clone()) };
         loop {
@@ -197,9 +197,9 @@ impl Caller {
         }
     }
 
-    /// Waits for changes of a range after a revision. There are none if they were discarded: whoever waits looks again.
+    /// Waits for changes to a range after a revision. Returns none if they were compacted; the caller must then reread.
     async fn next_changes(&self, range: KeyRange, mut after: u64) -> Outcome<Vec<Change>> {
-        // A node that stops lets no question wait.
+        // Polls return immediately during shutdown, so this loop would spin.
         while !self.view().is_stopping() {
             let ranges = vec![range.clone()];
             let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
@@ -221,7 +221,8 @@ impl Caller {
         Err(errors::stopped())
     }
 
-    /// Waits for the values that `leader` proclaims next, or else for who leads after it: none if nobody does.
+    /// Waits for the next values that `leader` proclaims, or else for its successor. Returns none if there is no
+    /// successor.
     async fn next_proclaimed(
         &self,
         name: &[u8],
@@ -245,7 +246,7 @@ impl Caller {
         }
     }
 
-    /// The key under a name that was created first.
+    /// Returns the store revision and the oldest key under a name.
     async fn first(&self, name: &[u8]) -> Outcome<(u64, Option<KeyValue>)> {
         let found = self.find_all(places(name), false).await?;
         let first = found.items.into_iter().min_by_key(|it| it.create_revision);
@@ -257,7 +258,7 @@ fn no_leader_key() -> Status {
     Status::unknown("\"leader\" field must be provided")
 }
 
-/// Tells who leads, and each value that it proclaims.
+/// Streams the current leader and every value that it proclaims.
 pub(crate) fn observe(
     caller: Caller,
     request: LeaderRequest,

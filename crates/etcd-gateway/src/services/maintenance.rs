@@ -1,4 +1,4 @@
-//! The state of a node, and what operators ask of it.
+//! etcd's Maintenance service and the gRPC health check.
 
 use etcd_wire::messages::{
     AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse,
@@ -40,7 +40,7 @@ impl Caller {
         })
     }
 
-    /// Whether this node can answer: it knows who leads.
+    /// Reports the node as serving if it knows a leader.
     pub(crate) async fn health(&self, _request: HealthRequest) -> Outcome<HealthResponse> {
         let status = if self.view().role().leader.is_some() {
             ServingStatus::Serving
@@ -50,12 +50,12 @@ impl Caller {
         Ok(HealthResponse { status: status.into() })
     }
 
-    /// Nodes go back to an older release by another way, or not at all.
+    /// Always fails: etcd's downgrade procedure does not apply to this store.
     pub(crate) async fn downgrade(&self, _request: Nothing) -> Outcome<HeaderResponse> {
         Err(errors::bad_input("invalid downgrade target version"))
     }
 
-    /// They end with their cause, so there is nothing to deactivate.
+    /// Lists the active alarms. They clear with their cause, so deactivating one has no effect.
     pub(crate) async fn alarms(&self, _request: AlarmRequest) -> Outcome<AlarmResponse> {
         self.authorize(Need::Something)?;
         let status = self.service().status(&self.ctx).await;
@@ -80,7 +80,7 @@ impl Caller {
         }
     }
 
-    /// A hash over all keys as they were at a revision: equal on all members.
+    /// Hashes all keys at a revision. The result is the same on all members.
     pub(crate) async fn hash(&self, request: HashKvRequest) -> Outcome<HashKvResponse> {
         let mut hash = Xxh3::new();
         let range = KeyRange { start: bytes::Bytes::new(), end: None };

@@ -1,7 +1,7 @@
-//! A copy of the store in a file of etcd's, for the way back: `etcdctl snapshot save`, then `etcdctl snapshot restore`.
+//! Exports the store as an etcd snapshot, for migrating back: `etcdctl snapshot save`, then `etcdctl snapshot restore`.
 //!
-//! It has the current keys, leases, users and roles. Where everything will stand in the file is known beforehand, so it is made while
-//! it is sent. That takes memory for the names of all keys, and none for their values.
+//! The snapshot contains the current keys, leases, users and roles. Its layout is computed up front, so the file is
+//! generated as it is streamed. This holds all keys in memory, but not their values.
 
 use bytes::Bytes;
 use etcd_wire::{
@@ -25,9 +25,9 @@ use crate::{
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
 
-/// Parts of the file that wait for the client.
+/// The maximum number of chunks queued for the client.
 const PARTS_MAX: usize = 16;
-/// The size of a message, at least.
+/// The minimum size of a chunk, except for the last one.
 const PART_BYTES: usize = 64 << 10;
 
 pub(crate) fn snapshot(
@@ -60,7 +60,7 @@ async fn begin(
     let answers = stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|part| (part, receiver))
     });
-    // It ends when nobody listens any more.
+    // The task ends when the receiver is dropped.
     drop(tokio::task::spawn_blocking(move || {
         let sent = state
             .export(|item| KeyValue::from(item).encoded_len())
@@ -86,7 +86,7 @@ fn send(
     let now = place(export.revision, 0);
     let meta = vec![
         (b"consistent_index".to_vec(), export.revision.to_be_bytes().to_vec()),
-        // Nothing older is in the file.
+        // The file contains no older revisions.
         (b"finishedCompactRev".to_vec(), now.clone()),
         (b"scheduledCompactRev".to_vec(), now),
     ];

@@ -1,6 +1,7 @@
 //! gRPC framing.
 //!
-//! tonic's server would buffer messages outside the memory budget, and allocates 16 KiB for every call. Only its `Status` is used.
+//! tonic's server would buffer messages outside the memory budget, and allocates 16 KiB for every call. Only its
+//! `Status` is used.
 
 use std::{
     convert::Infallible,
@@ -36,14 +37,14 @@ use crate::{
     },
 };
 
-/// The responses of a stream that are ready together share a frame of about this size.
+/// The target size of a frame that coalesces the ready responses of a stream.
 const FRAME_BYTES: usize = 32 << 10;
 
 static OK: LazyLock<HeaderMap> = LazyLock::new(|| {
     HeaderMap::from_iter([(HeaderName::from_static("grpc-status"), HeaderValue::from_static("0"))])
 });
 
-/// Reads the only message of a request. The reservation is to be held until the call ends.
+/// Reads the only message of a request. The caller must hold the reservation until the call ends.
 pub(crate) async fn read_one<Q: Message + Default>(
     caller: &Caller,
     body: Incoming,
@@ -167,7 +168,7 @@ fn append(data: &mut Vec<u8>, message: &impl Message) {
 
 fn trailers(status: &Status) -> HeaderMap {
     let mut trailers = HeaderMap::new();
-    // It only fails for invalid metadata, of which there is none.
+    // This only fails for invalid metadata, and these statuses have no metadata.
     drop(status.add_header(&mut trailers));
     trailers
 }
@@ -212,7 +213,7 @@ impl hyper::body::Body for Unary {
     }
 }
 
-/// How long a caller waits, as the header `grpc-timeout` says: a number and a unit.
+/// Parses the `grpc-timeout` header: a number followed by a unit.
 pub(crate) fn timeout(headers: &HeaderMap) -> Option<Duration> {
     let text = headers.get("grpc-timeout")?.to_str().ok()?;
     let (number, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;

@@ -36,7 +36,7 @@ async fn read_body(
     request: Request<Incoming>,
     permit: &Arc<CallPermit>,
 ) -> Outcome<(Bytes, Reservation)> {
-    // Any site can make a browser send such a request, but not without this header.
+    // Guards against CSRF: any site can make a browser send such a request, but the browser always adds this header.
     if request.headers().contains_key(ORIGIN) {
         return Err(Status::permission_denied("not for pages in a browser"));
     }
@@ -52,7 +52,8 @@ async fn read_body(
     }
 }
 
-/// Reads the object in a request. An empty body stands for the default. The reservation is to be held until the call ends.
+/// Reads the object in a request; an empty body yields the default. The caller must hold the reservation until the call
+/// ends.
 pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     caller: &Caller,
     request: Request<Incoming>,

@@ -1,4 +1,4 @@
-//! The memory that calls occupy, beyond their requests and responses.
+//! Memory accounting for open calls and for responses that have not been sent yet.
 
 use std::sync::{
     Arc,

@@ -1,4 +1,4 @@
-//! Between HTTP and messages. Every buffer here is charged to the node's memory budget.
+//! Conversion between HTTP bodies and messages. Every buffer here is charged to the node's memory budget.
 
 pub(crate) mod grpc;
 pub(crate) mod json;

@@ -23,16 +23,16 @@ const CHUNK_BYTES: usize = 128 << 10;
 /// An encoded response.
 pub(crate) enum Encoded {
     Whole(Bytes),
-    /// Each chunk is encoded when the connection can take it.
+    /// Chunks that are encoded lazily, as the connection becomes writable.
     Chunks(Box<dyn Iterator<Item = Outcome<Bytes>> + Send>),
 }
 
 /// The response to a unary call.
 pub(crate) trait Reply {
-    /// Encodes it as a gRPC message.
+    /// Encodes the response as a gRPC message.
     fn into_grpc(self, memory: &MemoryBudget) -> Encoded;
 
-    /// Encodes it as a JSON object.
+    /// Encodes the response as a JSON object.
     fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded>;
 }
 
@@ -46,7 +46,8 @@ impl<A: Message + Serialize> Reply for A {
     }
 }
 
-/// The response is sent even if the budget is exhausted, because its request may have been a write. Reads are admitted earlier.
+/// Charges an encoded response to the budget if possible. It is sent even if the budget is exhausted, because its
+/// request may have been a write. Reads go through admission earlier.
 fn whole(data: Bytes, memory: &MemoryBudget) -> Encoded {
     Encoded::Whole(match memory.try_reserve_response(data.len()) {
         Ok(memory) if memory.bytes() > 0 => charged(data.into(), memory),
@@ -69,7 +70,7 @@ impl RangeReply {
         self.memory.bytes() == 0 || self.response.kvs.is_empty()
     }
 
-    /// Splits it into the fields before the items, the items in chunks, and the fields after them.
+    /// Splits the response into the fields before the items, the items in chunks, and the fields after them.
     fn split(self) -> (RangeResponse, impl Iterator<Item = Vec<KeyValue>>, RangeResponse) {
         let Self { response: RangeResponse { header, kvs, more, count }, memory } = self;
         let mut items = kvs.into_iter();

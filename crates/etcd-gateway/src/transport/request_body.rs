@@ -34,7 +34,7 @@ pub(crate) struct RequestBody {
     memory: Reservation,
 }
 
-/// Returns the size of the largest message that is read at all.
+/// Returns the maximum size of an incoming message.
 pub(crate) fn message_bytes_max(caller: &Caller) -> usize {
     caller.view().settings().etcd_request_bytes + MARGIN_BYTES
 }
@@ -99,7 +99,7 @@ impl RequestBody {
     }
 }
 
-/// Reserves the memory that decoding a message with this many list items takes.
+/// Reserves the memory needed to decode a message with `items` list items.
 pub(crate) fn reserve_items(caller: &Caller, items: usize) -> Outcome<Reservation> {
     let limit = || ITEMS_MAX.max(caller.view().settings().etcd_operations.saturating_mul(16));
     match items {

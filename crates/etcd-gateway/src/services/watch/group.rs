@@ -1,4 +1,4 @@
-//! Watches of the same keys that are equally far: one question to the store serves them all.
+//! Watch groups: watches on the same range and revision share one poll of the store.
 
 use std::{
     collections::BTreeMap,
@@ -18,18 +18,18 @@ use crate::services::watch::{
     Answer, Answers, Caller, Gone, compacted, errors, progress::Target, signed,
 };
 
-/// The pause after the node could not read what has changed.
+/// The delay before retrying a poll that failed with a transient error.
 const PAUSE: Duration = Duration::from_millis(100);
-/// How long a watch that is told to catch up waits for the changes that are about to be visible.
+/// The poll timeout while the target revision has not been applied yet.
 const CATCH_UP: Duration = Duration::from_millis(5);
-/// A larger answer is split, if the client can take that: as etcd's largest request and what comes with it.
+/// The size above which a response is fragmented, if the client allows it: etcd's request limit plus its overhead.
 const FRAGMENT_BYTES: usize = 2 << 20;
 
-/// What the watches of a group have in common.
+/// The parameters that the watches of a group share.
 #[derive(Clone, PartialEq, Eq, Hash)]
 pub(crate) struct Keys {
     pub(crate) range: KeyRange,
-    /// Whether it is told what was there before a change.
+    /// True if events include the previous key-value pair.
     pub(crate) previous: bool,
 }
 
@@ -37,7 +37,7 @@ pub(crate) struct Keys {
 #[derive(Clone, Copy)]
 pub(crate) struct Member {
     id: i64,
-    /// It is told what comes after this revision.
+    /// The watch receives the events after this revision.
     after: u64,
     /// The compaction revision when the watch was created.
     compacted: u64,
@@ -79,28 +79,28 @@ impl Member {
     }
 }
 
-/// See the module.
+/// A set of watches that one task serves.
 pub(crate) struct Group {
     caller: Caller,
     answers: Answers,
     pub(crate) keys: Keys,
     members: Mutex<Members>,
-    /// Up to which revision everything is on its way to the client.
+    /// The revision up to which all events have been queued for the client.
     told: watch::Sender<u64>,
 }
 
 struct Members {
-    /// Up to which revision they have been told everything, or are about to be.
+    /// The revision up to which all events have been queued, or are about to be.
     after: u64,
-    /// By their ids.
+    /// The watches by id.
     list: BTreeMap<i64, Member>,
-    /// Those that are left are only told why.
+    /// True once polling has stopped. The remaining watches only receive their cancellation.
     has_ended: bool,
 }
 
 impl Group {
-    /// Begins with one that wants what comes after a revision. The group is never ahead of `now`, whatever that one waits for:
-    /// those who join begin where it is.
+    /// Creates a group with one watch that starts after revision `after`. Even if that is a future revision, the group
+    /// starts no later than `now`, because watches that join start at the group's revision.
     pub(crate) fn new(
         (caller, answers): (Caller, Answers),
         keys: Keys,
@@ -113,8 +113,8 @@ impl Group {
         Arc::new(Self { caller, answers, keys, members, told: watch::Sender::new(after) })
     }
 
-    /// Takes in one that wants what comes after a revision, or after `now`, unless others have been told of that.
-    /// `created` tells its client, before there is anything else to tell.
+    /// Adds a watch that starts after `after`, or else after `now`. Returns `false` if the group has ended or passed
+    /// that revision. Calls `created` under the lock, so that the confirmation precedes the watch's first event.
     pub(crate) fn admit(
         &self,
         member: Member,
@@ -136,12 +136,12 @@ impl Group {
         self.members.lock().list.remove(&id);
     }
 
-    /// Whether this one has yet to be told that it has ended.
+    /// Returns whether a watch is in the group, which it is until its cancellation has been queued.
     pub(crate) fn has(&self, id: i64) -> bool {
         self.members.lock().list.contains_key(&id)
     }
 
-    /// Whether it still looks for changes, though nobody is left to tell them.
+    /// Returns whether the group is still polling although it has no watches.
     pub(crate) fn is_deserted(&self) -> bool {
         let members = self.members.lock();
         members.list.is_empty() && !members.has_ended
@@ -155,7 +155,7 @@ impl Group {
         self.told.subscribe()
     }
 
-    /// Tells all changes, until there is nobody to tell them or nothing more to tell; says whose watches end with that.
+    /// Sends events until the group ends, then cancels the remaining watches and returns their ids.
     pub(crate) async fn run(
         self: Arc<Self>,
         mut target: watch::Receiver<Target>,
@@ -164,7 +164,7 @@ impl Group {
         let end = self.tell(&mut target).await;
         self.members.lock().has_ended = true;
         let mut ended = Vec::new();
-        // One at a time: the client may cancel some while others have yet to learn of it.
+        // One at a time, because the client may cancel some of the watches meanwhile.
         while let Ok(room) = self.answers.reserve().await {
             let mut members = self.members.lock();
             let Some((id, _member)) = members.list.pop_first() else { break };
@@ -256,8 +256,8 @@ impl Group {
         }
     }
 
-    /// Tells everybody who wants to know; who has heard nothing for long learns that there was nothing. Returns up to which
-    /// revision: what lies beyond the target's limit has to be asked for again.
+    /// Queues events for the matching watches, and progress notifications for idle ones. Returns the revision reached;
+    /// events beyond the target's limit are dropped and must be polled again.
     async fn pass_on(
         &self,
         (mut events, upto): (Vec<Event>, u64),
@@ -265,9 +265,9 @@ impl Group {
         target: &watch::Receiver<Target>,
         silence: Duration,
     ) -> Result<u64, Gone> {
-        // With room for it, nothing comes between a look at who is there and what they are told.
+        // Reserve first, so that selecting the recipients and queuing their events is atomic.
         let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
-        // Borrowed until the header is made, so that no later limit lies below it.
+        // Hold the borrow until the header is built, so that no later limit is below its revision.
         let target = target.borrow();
         let upto = upto.min(target.limit());
         events.retain(|event| revision_of(event) <= signed(upto));
@@ -289,11 +289,11 @@ impl Group {
     }
 }
 
-/// Why a group ends.
+/// The reason why a group ends.
 enum End {
-    /// The client has left, or the node stops.
+    /// The client has disconnected, or the node is shutting down.
     Gone,
-    /// What comes next is before the oldest revision.
+    /// The next revision has been compacted. Holds the oldest available revision.
     Compacted(u64),
     Refused(String),
 }
@@ -312,7 +312,7 @@ fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
-/// The same for several watches.
+/// A batch of events and the watches that receive it.
 pub(crate) struct News {
     header: Option<ResponseHeader>,
     events: Vec<Event>,
@@ -321,7 +321,7 @@ pub(crate) struct News {
 }
 
 impl News {
-    /// What each is told. It is made only when it is taken: for all at once there may be no memory.
+    /// Returns the responses for all recipients. They are built lazily, since together they might not fit in memory.
     pub(crate) fn answers(self) -> impl Iterator<Item = WatchResponse> {
         let Self { header, events, to, memory } = self;
         to.into_iter().flat_map(move |member| {
@@ -344,7 +344,7 @@ impl News {
     }
 }
 
-/// Parts of so many bytes, or of one event; at least one.
+/// Splits events into at least one fragment. A fragment exceeds `bytes_max` only if it holds a single event.
 fn split(events: impl Iterator<Item = Event>, bytes_max: usize) -> Vec<Vec<Event>> {
     let (mut parts, mut bytes) = (vec![Vec::new()], 0);
     for event in events {

@@ -1,7 +1,7 @@
-//! Watches: many over one stream.
+//! etcd's Watch service, which multiplexes many watches over one stream.
 //!
-//! Those of the same keys that are equally far are a [`Group`], which asks as one native watcher does. All send over one
-//! channel, so what a watch has sent is there before anything that depends on it.
+//! Watches on the same range and revision form a [`Group`], which polls the store as a single native watcher. All
+//! groups send through one channel, so the events of a watch precede any response that depends on them.
 
 pub(crate) mod group;
 pub(crate) mod progress;
@@ -33,17 +33,17 @@ use crate::{
     },
 };
 
-/// Answers that wait for a client: each has up to a page of changes, for any number of watches.
+/// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
 const ANSWERS_MAX: usize = 4;
 
 /// The memory of a watch, and of the task that serves a group of them, as measured and rounded up.
 const MEMBER_BYTES: usize = 256;
 const GROUP_BYTES: usize = 4 << 10;
 
-/// The id of answers that are about no watch.
+/// The watch id of responses that do not belong to a watch.
 const NO_WATCH: i64 = -1;
 
-/// What is sent to the client.
+/// An item queued for the client.
 pub(crate) enum Answer {
     One(WatchResponse),
     Error(tonic::Status),
@@ -52,7 +52,7 @@ pub(crate) enum Answer {
 
 type Answers = mpsc::Sender<Answer>;
 
-/// The client has left.
+/// The error returned when the client has closed the stream.
 struct Gone;
 
 async fn send(answers: &Answers, answer: Answer) -> Result<(), Gone> {
@@ -73,7 +73,7 @@ pub(crate) fn watch(
         next_id: 0,
         progress: Progress::new(),
     };
-    // It ends when the receiver is dropped.
+    // The task ends when the receiver is dropped.
     drop(tokio::spawn(watches.run(requests)));
     let answers = stream::unfold(receiver, |mut receiver| async move {
         receiver.recv().await.map(|answer| (answer, receiver))
@@ -81,16 +81,16 @@ pub(crate) fn watch(
     answers.flat_map(|answer| match answer {
         Answer::One(answer) => stream::iter(vec![Ok(answer)]).left_stream(),
         Answer::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
-        // Each is made when the client takes it: all at once could be more than memory has room for.
+        // Responses are built lazily, since all of them together might not fit in memory.
         Answer::News(news) => stream::iter(news.answers().map(Ok)).right_stream(),
     })
 }
 
-/// Those of one stream.
+/// The watches of one stream.
 struct Watches {
     caller: Caller,
     answers: Answers,
-    /// Each says which watches have ended with it.
+    /// The tasks of the groups. Each returns the ids of the watches that it canceled.
     tasks: JoinSet<Vec<i64>>,
     running: BTreeMap<i64, Running>,
     /// Groups that new watches can join.
@@ -101,7 +101,7 @@ struct Watches {
 
 struct Running {
     served: Served,
-    /// It is told what comes after this revision.
+    /// The watch receives the events after this revision.
     after: u64,
     _memory: Reservation,
 }
@@ -149,7 +149,7 @@ impl Watches {
                     Ok(())
                 }
                 Some(Ok(WatchRequest { request: None })) => Ok(()),
-                // The watches go on.
+                // Existing watches continue after the client half-closes the stream.
                 None => {
                     is_open = false;
                     Ok(())
@@ -255,12 +255,12 @@ impl Watches {
         send(&self.answers, Answer::One(refused)).await
     }
 
-    /// The id and the keys of a new watch, or why it is refused.
+    /// Returns the id and range of a new watch, or the reason for rejecting it.
     fn accept(&mut self, request: &WatchCreateRequest) -> Result<(i64, KeyRange), &'static str> {
         if request.start_revision < 0 {
             return Err("etcdserver: mvcc: required revision has been compacted");
         }
-        // Without a key it is everything from the first one on.
+        // As in etcd, an empty key stands for the smallest key.
         let key = if request.key.is_empty() { Bytes::from("\0") } else { request.key.clone() };
         let range = match Keys::new(&key, &request.range_end) {
             Ok(keys @ (Keys::One(_) | Keys::Range(_))) => keys.range(),
@@ -292,7 +292,7 @@ impl Watches {
         send(&self.answers, Answer::One(canceled)).await
     }
 
-    /// Whether there was such a watch.
+    /// Removes a watch, and returns whether it existed.
     fn forget(&mut self, id: i64) -> bool {
         let Some(Running { served: Served { group, task }, .. }) = self.running.remove(&id) else {
             return false;
@@ -310,7 +310,7 @@ impl Watches {
         true
     }
 
-    /// A client may use an id again as soon as it has been told that its watch has ended.
+    /// Removes a watch that its group has canceled. A client may reuse the id as soon as it sees the cancellation.
     fn forget_if_ended(&mut self, id: i64) {
         if self.running.get(&id).is_some_and(|running| !running.served.group.has(id)) {
             self.forget(id);
@@ -318,7 +318,7 @@ impl Watches {
     }
 }
 
-/// The end of a watch that asks for what was discarded.
+/// Returns the response that cancels a watch whose next revision has been compacted.
 fn compacted(id: i64, oldest: u64) -> WatchResponse {
     WatchResponse {
         header: Some(ResponseHeader::default()),

@@ -1,10 +1,10 @@
-//! Progress requests: one answer tells all watches of a stream how far they are.
+//! Progress requests: one response reports the revision of all watches of a stream.
 //!
-//! After a broken connection, a client resumes every watch behind that revision. So each must have told everything up to it,
-//! or events would be lost, and nothing beyond it, or events would come twice.
+//! After a reconnect, a client resumes every watch after that revision. Each watch must therefore have sent all events
+//! up to it, or events would be lost, and none beyond it, or events would be duplicated.
 //!
-//! 1. Those that are behind catch up. That may take long, so the others go on meanwhile.
-//! 2. All stop at one revision, the answer is sent, and they go on.
+//! 1. Lagging watches catch up. This may take long, so the others keep running.
+//! 2. All watches pause at one revision, the response is sent, and they resume.
 
 use std::{sync::Arc, time::Duration};
 
@@ -17,19 +17,19 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::services::watch::{Answer, Gone, NO_WATCH, Watches, send};
 
-/// How long watches are held back for one that has fallen behind again.
+/// The maximum time that watches are paused for one that has fallen behind again.
 const HOLD_MAX: Duration = Duration::from_millis(100);
 
-/// How far the watches of a stream have to be, as somebody waits for that.
+/// The revision that the watches of a stream must reach for a pending progress request.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Target {
     pub(crate) revision: u64,
-    /// Whether they have to stop there.
+    /// True if the watches must pause at `revision`.
     holds: bool,
 }
 
 impl Target {
-    /// The last revision that may be told.
+    /// Returns the highest revision that may be sent.
     pub(crate) const fn limit(self) -> u64 {
         if self.holds { self.revision } else { u64::MAX }
     }
@@ -38,7 +38,7 @@ impl Target {
 /// The progress requests of one stream.
 pub(crate) struct Progress {
     pub(crate) target: watch::Sender<Target>,
-    /// Done when it is time for [`Watches::tell_progress`].
+    /// A future that completes when [`Watches::send_progress`] is due.
     pub(crate) caught_up: Fuse<BoxFuture<'static, u64>>,
     unanswered: u64,
 }
@@ -61,14 +61,14 @@ impl Watches {
         self.progress.caught_up = self.reach_present(false).boxed().fuse();
     }
 
-    /// Answers all progress requests so far.
+    /// Responds to all pending progress requests.
     pub(crate) async fn tell_progress(&mut self) -> Result<(), Gone> {
         let Ok(revision) = timeout(HOLD_MAX, self.reach_present(true)).await else {
             self.catch_up();
             return Ok(());
         };
         let requests = std::mem::take(&mut self.progress.unanswered);
-        // As in etcd, there is no answer without a watch, nor with one that would be resumed before its start.
+        // As in etcd, send nothing if there is no watch, or if a watch would resume before its start revision.
         let latest = self.running.values().map(|running| running.after).max();
         if latest.is_some_and(|after| after <= revision) {
             let header = self.caller.header(revision);
@@ -81,7 +81,7 @@ impl Watches {
         Ok(())
     }
 
-    /// Makes the present revision the target. Ends with it, once all watches have told everything up to there.
+    /// Makes the current revision the target. The future returns it once all watches have sent their events up to it.
     fn reach_present(&self, holds: bool) -> impl Future<Output = u64> + use<> {
         let target = &self.progress.target;
         target.send_modify(|target| *target = Target { revision: self.caller.revision(), holds });
@@ -91,7 +91,7 @@ impl Watches {
         let told: Vec<_> = groups.into_iter().map(|group| group.told()).collect();
         async move {
             for mut told in told {
-                // A watch that has ended has nothing more to tell.
+                // An error means that the group is gone and has nothing more to send.
                 drop(told.wait_for(|told| *told >= revision).await);
             }
             revision
