@@ -46,17 +46,17 @@ pub struct Server {
     peer_addr: SocketAddr,
 }
 
-/// Asks a [`Server`] to stop. Cheap to clone; may outlive it.
+/// A handle that stops a [`Server`]. It is cheap to clone and may outlive the server.
 #[derive(Clone, Debug)]
 pub struct StopHandle(Arc<Lifecycle>);
 
 impl StopHandle {
-    /// Ends the node like a killed process: nothing is handed over or flushed. For tests.
+    /// Stops the node as if its process were killed, without transferring leadership or flushing. Intended for tests.
     pub fn kill(&self) {
         self.0.fail(ServerFailure::Killed);
     }
 
-    /// Asks. Returns at once; [`Server::wait`] returns when it is done.
+    /// Requests a graceful shutdown and returns immediately. [`Server::wait`] returns once it is complete.
     pub fn stop(&self) {
         self.0.stop();
     }
@@ -65,18 +65,18 @@ impl StopHandle {
 impl Server {
     /// Starts a node over TCP and the real file system.
     ///
-    /// Blocks while the data directory opens: the log is read once and what is not in tables applied.
+    /// Blocks while the data directory is opened: the log is read once, and entries not yet in tables are replayed.
     ///
     /// # Errors
-    /// [`StartError`]: every reason not to start, by name.
+    /// Returns a [`StartError`] that describes why the node cannot start.
     pub fn start(config: &ServerConfig) -> Result<Self, StartError> {
         Self::start_with(config, &OperationsConfig::default())
     }
 
-    /// As [`Server::start`], with what a [`ServerConfig`] has no field for.
+    /// Like [`Server::start`], with additional operational settings.
     ///
     /// # Errors
-    /// As [`Server::start`].
+    /// See [`Server::start`].
     pub fn start_with(
         config: &ServerConfig,
         operations: &OperationsConfig,
@@ -84,7 +84,7 @@ impl Server {
         Self::start_observed(config, operations, Arc::default())
     }
 
-    /// As [`Server::start_with`]; `progress` says how far it is.
+    /// Like [`Server::start_with`], and reports the progress of recovery to `progress`.
     pub(crate) fn start_observed(
         config: &ServerConfig,
         operations: &OperationsConfig,
@@ -99,11 +99,11 @@ impl Server {
         start::start(config, listeners, connector, vfs, operations, progress)
     }
 
-    /// Starts a node on sockets that listen already, dialling peers through `connector` and keeping
-    /// everything on `vfs`. For tests and for those who embed a node.
+    /// Starts a node on bound sockets. It dials peers through `connector` and stores its data on `vfs`. Intended for
+    /// tests and for embedding.
     ///
     /// # Errors
-    /// As [`Server::start`].
+    /// See [`Server::start`].
     pub fn start_on(
         config: &ServerConfig,
         listeners: Listeners,
@@ -113,10 +113,10 @@ impl Server {
         Self::start_on_with(config, &OperationsConfig::default(), listeners, connector, vfs)
     }
 
-    /// As [`Server::start_on`], with what a [`ServerConfig`] has no field for.
+    /// Like [`Server::start_on`], with additional operational settings.
     ///
     /// # Errors
-    /// As [`Server::start`].
+    /// See [`Server::start`].
     pub fn start_on_with(
         config: &ServerConfig,
         operations: &OperationsConfig,
@@ -127,55 +127,55 @@ impl Server {
         start::start(config, listeners, connector, vfs, operations, Arc::default())
     }
 
-    /// Connects clients within the process, past the network: dial [`Server::client_addr`] with it.
+    /// Returns a connector for in-process clients, which bypasses the network. Dial [`Server::client_addr`] with it.
     #[must_use]
     pub fn in_process(&self) -> Arc<dyn Connector> {
         Arc::new(self.in_process.clone())
     }
 
-    /// Where clients connect; the port that the system chose, if it was asked to.
+    /// Returns the address of the client listener, with the assigned port if port 0 was configured.
     #[must_use]
     pub const fn client_addr(&self) -> SocketAddr {
         self.client_addr
     }
 
-    /// Where peers connect.
+    /// Returns the address of the peer listener.
     #[must_use]
     pub const fn peer_addr(&self) -> SocketAddr {
         self.peer_addr
     }
 
-    /// What the start found on disk.
+    /// Returns the report of the recovery at startup.
     #[must_use]
     pub const fn report(&self) -> &StartReport {
         &self.node.report
     }
 
-    /// Asks the node to stop, from anywhere.
+    /// Returns a handle that stops the node from any thread.
     #[must_use]
     pub fn stop_handle(&self) -> StopHandle {
         StopHandle(Arc::clone(self.node.lifecycle()))
     }
 
-    /// The level of the cluster.
+    /// Subscribes to the feature level of the cluster.
     pub(crate) fn level(&self) -> watch::Receiver<Level> {
         self.node.level()
     }
 
-    /// For the process around it.
+    /// Returns the handle through which the host process controls the node.
     pub(crate) fn control(&self) -> Control {
         self.node.control()
     }
 
-    /// Blocks until the node was asked to stop, or fails.
+    /// Blocks until shutdown is requested or the node fails.
     pub(crate) fn wait_for_end(&self) {
         self.node.lifecycle().wait_for_end();
     }
 
-    /// Blocks until the node was asked to stop, or fails; then ends it in order.
+    /// Blocks until shutdown is requested or the node fails, then shuts the node down.
     ///
     /// # Errors
-    /// Why the node stopped by itself.
+    /// Returns the failure that stopped the node.
     pub fn wait(mut self) -> Result<(), ServerFailure> {
         self.node.lifecycle().wait_for_end();
         self.end();
@@ -185,10 +185,10 @@ impl Server {
         }
     }
 
-    /// Asks the node to stop, and waits until it has.
+    /// Shuts the node down and waits until it has stopped.
     ///
     /// # Errors
-    /// Why the node had stopped by itself, or failed while stopping.
+    /// Returns the failure that stopped the node earlier or occurred during shutdown.
     pub fn stop(self) -> Result<(), ServerFailure> {
         self.node.lifecycle().stop();
         self.wait()

@@ -15,7 +15,7 @@ use tarpc::context::Context;
 #[derive(Clone)]
 pub(crate) struct NativeConnection {
     service: Arc<Service>,
-    /// A login replaces it.
+    /// The request context, which a login replaces.
     ctx: Arc<ArcSwap<RequestContext>>,
 }
 
@@ -57,7 +57,7 @@ impl NativeConnection {
         Self { service, ctx: Arc::new(ArcSwap::from_pointee(ctx)) }
     }
 
-    /// Returns whether the connection's login has ended.
+    /// Returns whether the connection's login is no longer valid.
     pub(crate) fn is_logged_out(&self) -> bool {
         self.service.is_logged_out(&self.ctx.load())
     }

@@ -45,19 +45,19 @@ use crate::{
     },
 };
 
-/// Why a node does not start. Each is one line that says what to do; the program's exit code is 1.
+/// An error that prevents a node from starting. Each message is one line with advice; the program exits with code 1.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// A listener cannot be opened.
     #[error("cannot listen for {what} on {address}: {source}{hint}")]
     Listen {
-        /// `clients` or `peers`.
+        /// The listener: `clients`, `peers` or `HTTP`.
         what: &'static str,
-        /// Where.
+        /// The configured address.
         address: SocketAddr,
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
-        /// What to do.
+        /// Advice that is appended to the message, or an empty string.
         hint: &'static str,
     },
     /// The node is not in the list of members.
@@ -65,24 +65,24 @@ pub enum StartError {
         "node {node} is not in the list of members: add it to --cluster, the same on every node"
     )]
     NotAMember {
-        /// Which.
+        /// The id of this node.
         node: NodeId,
     },
-    /// The list of members makes no cluster.
+    /// The list of members is invalid.
     #[error(transparent)]
     Membership(#[from] raft_core::MembershipError),
-    /// The data directory does not open.
+    /// The data directory cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
-    /// The system gives no threads.
+    /// A thread cannot be spawned.
     #[error("cannot start threads: {source}")]
     Threads {
-        /// What the system said.
+        /// The underlying error.
         source: io::Error,
     },
 }
 
-/// Starts a node on sockets that listen already.
+/// Starts a node on bound sockets.
 pub(crate) fn start(
     config: &ServerConfig,
     listeners: Listeners,
@@ -158,12 +158,12 @@ pub(crate) fn start(
     Ok(server)
 }
 
-/// Something that the client port needs cannot be had: `source` says what.
+/// Reports that a resource needed to serve clients is unavailable.
 fn cannot_serve(config: &ServerConfig, source: io::Error) -> StartError {
     StartError::Listen { what: "clients", address: config.listen_client, source, hint: "" }
 }
 
-/// Settings that should be the same on all nodes, as text.
+/// Returns the names and formatted values of the settings that should match on all nodes.
 fn comparable(config: &ServerConfig) -> Vec<(String, String)> {
     [
         ("raft.heartbeat", show_duration(config.raft.heartbeat)),
@@ -242,8 +242,8 @@ impl Server {
     }
 }
 
-/// Denies other users of the machine access to a data directory, which is created if it is missing. The rights of its group
-/// stay as they are, so that backups can be made without root.
+/// Creates the data directory if necessary, and denies other users access to it. Group permissions are preserved, so
+/// that backups do not need root.
 pub(crate) fn keep_private(dir: &Path) -> io::Result<()> {
     const OTHERS: u32 = 0o007;
     create_dir_durable(&RealVfs, dir)?;

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use crate::server::http::{Answer, JSON, TEXT, reply};
 
 const COOKIE_NAME: &str = "kv-token";
-/// The longest body of a login.
+/// The maximum size of the body of a login request.
 const LOGIN_BYTES_MAX: usize = 4 << 10;
 
 /// Authenticates a request, or returns the response that refuses it.
@@ -59,7 +59,7 @@ pub(crate) async fn log_in(
     }
 }
 
-/// Makes the browser forget its login.
+/// Clears the login cookie.
 pub(crate) fn log_out(conn: &ConnInfo) -> Answer {
     set_cookie(conn, "", 0)
 }
@@ -81,9 +81,9 @@ fn set_cookie(conn: &ConnInfo, token: &str, seconds: u64) -> Answer {
 pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
     let token = |token: &str| Login { token: token.to_owned(), ..Login::default() };
     if let Some(header) = headers.get(AUTHORIZATION) {
-        // What cannot be understood shows nobody.
+        // A header that is not ASCII counts as no credentials.
         let header = header.to_str().ok()?.trim();
-        // Clients of etcd send a token alone.
+        // etcd's clients send a bare token, without a scheme.
         let Some((kind, shown)) = header.split_once(' ') else { return Some(token(header)) };
         if kind.eq_ignore_ascii_case("bearer") {
             return Some(token(shown.trim()));
@@ -105,7 +105,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
     pairs.find_map(|pair| pair.strip_prefix(COOKIE_NAME)?.strip_prefix('=').map(token))
 }
 
-/// The answer to a request that failed.
+/// Returns the response to a failed request.
 pub(crate) fn error_response(ctx: &RequestContext, error: &WireError) -> Answer {
     let status = match error {
         WireError::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,

@@ -39,7 +39,7 @@ use crate::server::{
 #[cfg(feature = "etcd")]
 use etcd_gateway::{Body, Connection, Gateway};
 
-/// How long the head of a probe's request may take to arrive, and how long its connection may idle.
+/// The time within which a probe must send its request head, which also bounds the idle time of its connection.
 pub(crate) const HEAD_TIME: Duration = Duration::from_secs(5);
 
 const ETCD_CLUSTER: &str = "3.6.0";
@@ -47,13 +47,13 @@ const ETCD_CLUSTER: &str = "3.6.0";
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
 
-/// Whether a connection that begins like this speaks HTTP: all methods are in capitals. A `Hello` of the native protocol
-/// begins with its length, which is at most 4,096.
+/// Returns whether the first bytes of a connection are HTTP, whose methods are uppercase. A native `Hello` starts with
+/// its length, which is at most 4,096.
 pub(crate) fn begins(first: [u8; 4]) -> bool {
     first.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b' ')
 }
 
-/// What an HTTP/2 connection begins with.
+/// The first bytes of the HTTP/2 connection preface.
 pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
 
 /// Routes HTTP requests.
@@ -107,19 +107,19 @@ impl HttpClient {
     }
 }
 
-/// What a connection lacks that the node's settings ask for.
+/// The result of checking a connection against the node's TLS requirements.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Trust {
-    /// Nothing.
+    /// The connection meets all requirements.
     Enough,
-    /// It is not encrypted.
+    /// TLS is required, but the connection is plaintext.
     Plain,
-    /// It shows no certificate.
+    /// A client certificate is required, but none was presented.
     Nameless,
 }
 
 impl Trust {
-    /// What to tell a client.
+    /// Returns the reason for refusing the connection, if any.
     pub(crate) const fn missing(self) -> Option<&'static str> {
         match self {
             Self::Enough => None,
@@ -237,7 +237,7 @@ impl HttpService {
         })
     }
 
-    /// As etcd answers it.
+    /// Handles `/health` as etcd does.
     async fn health(&self, asked: &BTreeMap<&str, &str>) -> Answer {
         let serializable = asked.get("serializable") == Some(&"true");
         let ready = if serializable {
@@ -280,7 +280,7 @@ fn is_probe(request: &Request<Incoming>) -> bool {
     matches!(request.uri().path(), "/livez" | "/readyz")
 }
 
-/// Nothing can be changed here.
+/// Returns a 405 response for any method but GET and HEAD.
 pub(crate) fn refuse_method(method: &Method) -> Option<Answer> {
     if [Method::GET, Method::HEAD].contains(method) {
         return None;
@@ -294,7 +294,7 @@ fn arguments(query: &str) -> BTreeMap<&str, &str> {
     query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect()
 }
 
-/// What supervisors read: the status code. The rest is for people.
+/// Returns the response to a probe. Supervisors read the status code; the body is for humans.
 fn tell(verdict: Verdict, asked: &BTreeMap<&str, &str>) -> Answer {
     match verdict {
         Ok(()) if asked.contains_key("verbose") => {
@@ -305,25 +305,25 @@ fn tell(verdict: Verdict, asked: &BTreeMap<&str, &str>) -> Answer {
     }
 }
 
-/// The answer to `/health`.
+/// Returns the response to `/health`.
 pub(crate) fn etcd_health(verdict: &Verdict) -> Answer {
     let (status, reason) = match verdict {
         Ok(()) => (StatusCode::OK, ""),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason.as_str()),
     };
-    // As etcd, which has text here.
+    // etcd encodes this field as a string.
     let is_healthy = verdict.is_ok().to_string();
     let body = serde_json::json!({ "health": is_healthy, "reason": reason });
     reply(status, JSON, body.to_string())
 }
 
-/// The answer to `/version`. Some of etcd's clients take no other fields.
+/// Returns the response to `/version`. Some of etcd's clients reject additional fields.
 pub(crate) fn version() -> Answer {
     let body = serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER });
     reply(StatusCode::OK, JSON, body.to_string())
 }
 
-/// `more` is what there is besides.
+/// Returns a 404 response that lists the routes, preceded by those in `more`.
 fn unknown(more: &str) -> Answer {
     let paths =
         format!("not found; there are {more}/livez, /readyz, /health, /version and /metrics\n");

@@ -90,7 +90,7 @@ enum Greeting {
     Http([u8; 4]),
 }
 
-/// Accepts connections and hands them to the front ends.
+/// Accepts connections and dispatches them to the front ends.
 pub(crate) struct Acceptor {
     pub service: Arc<Service>,
     pub peers: Arc<PeerPort>,

@@ -1,4 +1,4 @@
-//! Connection limits for HTTP. etcd's clients count as clients; all other connections must make room for probes.
+//! Connection limits for HTTP. etcd's clients count against the client limit; other connections yield to probes.
 
 use std::{future::pending, ops::ControlFlow, pin::Pin, sync::Arc, time::Duration};
 
@@ -16,11 +16,11 @@ use crate::server::{
 
 /// A connection that has not called etcd's API is evicted only after it has been idle for this long.
 pub(crate) const HTTP_IDLE_MIN: Duration = Duration::from_secs(1);
-/// The lifetime of such a connection.
+/// The maximum lifetime of a connection that does not count as a client.
 const HTTP_TIME: Duration = Duration::from_secs(60);
 
 impl Acceptor {
-    /// Serves an HTTP connection. `places` are those for clients.
+    /// Serves an HTTP connection. `client_limit` applies to it if it is an etcd client.
     pub(crate) async fn serve_http(
         &self,
         connection: ([u8; 4], Io),
@@ -41,7 +41,7 @@ impl Acceptor {
         };
         tokio::select! {
             biased;
-            // A graceful shutdown would let watches go on sending values in plain text.
+            // A graceful shutdown would let watches keep sending values in plaintext.
             () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => Ok(()),
             served = served => served,
         }
@@ -82,7 +82,7 @@ impl Acceptor {
     ) -> Result<(), ConnectionError> {
         let Some(http) = &self.http else { return Ok(()) };
         let connections = &self.telemetry.metrics.connections;
-        // If all places are busy, the connection stays in its handshake slot, so that a probe still gets a response.
+        // At the limit, the connection keeps its handshake permit instead, so that a probe still gets a response.
         let place = self.http_places.take().await.ok_or(stranger);
         let open = connections.http.hold(1);
         let (io, tracked) = self.http_places.clients.track(io);
@@ -121,7 +121,7 @@ impl Acceptor {
     }
 }
 
-/// Serves until `HTTP_TIME` is over, or the connection has become a client's with a place of its own.
+/// Serves a connection until it closes, acquires a client permit, or reaches `HTTP_LIFETIME`.
 async fn briefly<T, P>(
     served: Pin<&mut impl Future<Output = T>>,
     client_place: impl Future<Output = Option<P>>,
@@ -129,7 +129,7 @@ async fn briefly<T, P>(
     tokio::select! {
         served = served => ControlFlow::Break(Some(served)),
         Some(place) = client_place => ControlFlow::Continue(place),
-        // Who does not read the answers gives way too: probes have to get through.
+        // This also closes a client that never reads its responses, which could otherwise block probes.
         () = sleep(HTTP_TIME) => ControlFlow::Break(None),
     }
 }

@@ -5,7 +5,7 @@ use std::io;
 use kv_replica::PeerRefused;
 use raft_rpc::{FrameError, HandshakeError, Refusal, Refused};
 
-/// Why a connection ended before its time.
+/// The reason why a connection was refused or closed early.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum ConnectionError {
     #[error(transparent)]
@@ -23,8 +23,8 @@ pub(crate) enum ConnectionError {
 }
 
 impl ConnectionError {
-    /// Equal for all errors that are logged only once; `None` for an everyday one: the other side has closed the
-    /// connection.
+    /// Returns the key by which log lines for this error are deduplicated, or `None` for a routine error such as a
+    /// disconnect.
     pub(crate) fn kind<'a>(&self, reason: &'a str) -> Option<&'a str> {
         match self {
             Self::Socket(_)
@@ -52,7 +52,7 @@ impl ConnectionError {
         }
     }
 
-    /// Of how many kinds there are few, for metrics.
+    /// Returns a low-cardinality label for metrics.
     pub(crate) const fn label(&self) -> &'static str {
         match self {
             Self::Socket(_)

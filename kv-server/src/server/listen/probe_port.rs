@@ -1,4 +1,4 @@
-//! `http.listen`: health checks and metrics in plain text on a separate port, for clients without TLS.
+//! `http.listen`: a separate plaintext port for health checks and metrics, for clients without TLS.
 
 use std::{sync::Arc, time::Duration};
 
@@ -34,7 +34,7 @@ pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
         connections.spawn(async move {
             tokio::select! {
                 () = slot.turned_away() => {}
-                // A broken connection is the client's problem.
+                // Connection errors are not worth logging here.
                 _served = timeout(LIFETIME, serve(stream, Remote::tcp(from), &http)) => {}
             }
         });

@@ -1,4 +1,4 @@
-//! The sockets of a node: bound before anything else is touched, so that a port in use is found at once.
+//! Binds the listening sockets of a node and spawns their accept loops.
 
 use std::{
     fs::{self, Permissions},
@@ -29,17 +29,17 @@ const LOG_TARGET: &str = "kv_server::server::listeners";
 /// The two listening sockets of a node.
 #[derive(Debug)]
 pub struct Listeners {
-    /// For clients.
+    /// The listener for clients.
     pub client: TcpListener,
-    /// For peers.
+    /// The listener for peers.
     pub peer: TcpListener,
 }
 
 impl Listeners {
-    /// Listens where `config` says, before anything else is touched: a port in use is found at once.
+    /// Binds the addresses in `config`. Call this before opening any data, so that a port conflict is reported at once.
     ///
     /// # Errors
-    /// [`StartError::Listen`].
+    /// Returns [`StartError::Listen`] if an address cannot be bound.
     pub fn bind(config: &ServerConfig) -> Result<Self, StartError> {
         Ok(Self {
             client: bind("clients", config.listen_client)?,
@@ -48,7 +48,7 @@ impl Listeners {
     }
 }
 
-/// Listens on one address.
+/// Binds one address. `what` names the listener in errors.
 pub(crate) fn bind(what: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
     TcpListener::bind(address).map_err(|source| {
         let hint = if source.kind() == io::ErrorKind::AddrInUse {
@@ -60,7 +60,7 @@ pub(crate) fn bind(what: &'static str, address: SocketAddr) -> Result<TcpListene
     })
 }
 
-/// Makes a bound socket ready for the runtime. Returns the port that the system chose, if it was asked to.
+/// Prepares a bound socket for the runtime, and returns it with its local address.
 pub(crate) fn prepare(
     listener: TcpListener,
     what: &'static str,
@@ -98,7 +98,7 @@ impl Server {
         self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(listener, Port::Client)));
     }
 
-    /// Whoever can open this socket can read the data anyway, and may do everything.
+    /// Serves the admin socket. It grants all permissions, since a user who can open it can read the data anyway.
     pub(crate) fn accept_admin(&mut self, acceptor: &Arc<Acceptor>, path: &Path) {
         let Some(runtime) = &self.runtime else { return };
         let _entered = runtime.enter();
@@ -114,7 +114,7 @@ impl Server {
         }
     }
 
-    /// Health and metrics on a port of their own.
+    /// Serves health checks and metrics on a separate port.
     pub(crate) fn accept_probes(
         &mut self,
         service: Arc<HttpService>,
@@ -139,7 +139,7 @@ fn listen_in(
     listener.map_err(|source| StartError::Listen { what, address, source, hint: "" })
 }
 
-/// Listens on a socket that only the owner of the node can open, in the place of one that an earlier process left.
+/// Binds a Unix socket that only its owner can open, replacing a stale one from an earlier process.
 fn admin_socket(path: &Path) -> io::Result<tokio::net::UnixListener> {
     match fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),

@@ -1,7 +1,7 @@
-//! The client port while a node opens its data, which takes long if much of the log has to be applied: supervisors learn how
-//! far it is, and clients go to another node at once instead of waiting.
+//! Serves the client port during recovery, which can take long if much of the log must be replayed. Supervisors see the
+//! progress, and clients fail over to another node instead of waiting.
 //!
-//! Other nodes are left to wait in the queue of their port: they have nowhere else to go.
+//! Peers wait in the listen backlog of their port, since they have no alternative.
 
 use std::{io, net::TcpListener, sync::Arc};
 
@@ -21,10 +21,10 @@ use crate::server::{
     net::{http_connection, prefixed_io::replay},
 };
 
-/// Connections at once; the others wait in the queue of the port.
+/// The maximum number of concurrent connections. Further ones wait in the listen backlog.
 const CONNECTIONS_MAX: usize = 64;
 
-/// Accepts until it is dropped; who has connected by then gets an answer all the same.
+/// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
 #[derive(Debug)]
 pub(crate) struct Opening {
     runtime: Handle,
@@ -33,10 +33,10 @@ pub(crate) struct Opening {
 }
 
 impl Opening {
-    /// Answers on `listener`, which another takes over later.
+    /// Starts accepting on `listener`, which the regular accept loop takes over later.
     ///
     /// # Errors
-    /// The socket's.
+    /// Fails if the socket cannot be cloned or registered with the runtime.
     pub(crate) fn begin(
         runtime: &Runtime,
         listener: &TcpListener,
@@ -52,17 +52,17 @@ impl Opening {
 }
 
 impl Drop for Opening {
-    /// Waits until whoever connects from now on meets the open node.
+    /// Waits for the accept loop to exit, so that all later connections reach the started node.
     fn drop(&mut self) {
         self.open.send_replace(true);
-        // It never panics.
+        // The task never panics.
         drop(self.accepting.take().map(|accepting| self.runtime.block_on(accepting)));
     }
 }
 
-/// Waits until the data is open.
+/// Waits until recovery has finished.
 async fn end(mut open: watch::Receiver<bool>) {
-    // Without a sender, the node has ended.
+    // An error means that the sender was dropped, which also ends the wait.
     drop(open.wait_for(|open| *open).await);
 }
 
@@ -82,7 +82,7 @@ async fn run(
                 let (tls, progress) = (tls.clone(), Arc::clone(&progress));
                 let end = end(open.clone());
                 connections.spawn(async move {
-                    // Whoever has left needs no answer.
+                    // A client that has disconnected needs no response.
                     drop(answer(stream, tls, progress, end).await);
                 });
             }
@@ -107,7 +107,7 @@ async fn answer(
         let asked = Notify::new();
         let end = async {
             end.await;
-            // A connection whose request has not been read yet counts as idle, and would be closed without an answer.
+            // Until its request has been read, a connection counts as idle and would be closed without a response.
             drop(timeout(http::HEAD_TIME, asked.notified()).await);
         };
         let answer = |request: hyper::Request<_>| {
@@ -119,16 +119,16 @@ async fn answer(
                 (None, "/livez") => reply(StatusCode::OK, http::TEXT, "ok\n"),
                 (None, "/version") => version(),
                 (None, "/health") => etcd_health(&Err(progress.to_string())),
-                // Clients of etcd take it for a node that is away, and ask another one.
+                // etcd's clients treat this as an unavailable node and try another.
                 _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, format!("{progress}\n")),
             })
         };
         let served = http_connection::serve(first, io, Some(http::HEAD_TIME), end, answer);
-        // As above.
+        // A client that has disconnected needs no response.
         drop(served.await);
         return Ok(());
     }
-    // What it says of itself is known only once the directory is open; a refusal needs none of it.
+    // The node's identity is unknown until the data directory is open, but a refusal does not need it.
     let ours = Hello::of_client(None);
     let (theirs, _version) = handshake::receive_after(first, &mut io, &ours, Port::Client).await?;
     let refused = Refused { refusal: Refusal::Stopping, advice: Some(format!("is {progress}")) };
@@ -152,7 +152,7 @@ mod tests {
         listener.set_nonblocking(true).unwrap();
         let opening = Opening::begin(&runtime, &listener, None, Arc::default()).unwrap();
         let connect = || TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        // Several, as chance decides whether the end or the request is noticed first.
+        // Use several, because the shutdown signal races with each request.
         let (slow, mut quick) = ([(); 16].map(|()| connect()), connect());
         quick.write_all(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n").unwrap();
         let is_answered = |mut stream: TcpStream| {
@@ -161,7 +161,7 @@ mod tests {
             assert!(answer.ends_with("\r\n\r\nok\n"), "{answer}");
         };
         is_answered(quick);
-        // By now all were accepted.
+        // Connections are accepted in order, so all have been accepted by now.
         drop(opening);
         for mut stream in &slow {
             stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();

@@ -1,7 +1,7 @@
-//! [`Places`] for connections: if all are taken, the one that has been idle for longest is closed.
+//! [`ConnectionLimit`]: bounds the open connections by evicting the one that has been idle longest.
 //!
-//! A client loses nothing when a connection is closed that was idle for a while: it dials again with its next request.
-//! Connections of watchers carry an answer once a minute at least.
+//! Closing an idle connection is harmless: the client reconnects for its next request. A watcher's connection carries a
+//! response at least once a minute.
 
 use std::{
     collections::BTreeMap,
@@ -21,10 +21,10 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-/// How long a new connection waits for an idle one to be closed, which has nothing to finish.
+/// The time that a new connection waits for an evicted one to close.
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The places for the connections of a port.
+/// The limit on the connections of a port.
 #[derive(Clone, Debug)]
 pub(crate) struct Places {
     free: Arc<Semaphore>,
@@ -33,13 +33,13 @@ pub(crate) struct Places {
 }
 
 impl Places {
-    /// So many at most. Connections that have carried anything within `idle_min` stay open.
+    /// Creates a limit of `limit` connections. Those that were active within `idle_min` are never evicted.
     pub(crate) fn new(limit: usize, idle_min: Duration) -> Self {
         let clients = Arc::new(IdleClients { idle_min, connections: Mutex::default() });
         Self { free: Arc::new(Semaphore::new(limit)), limit, clients }
     }
 
-    /// One of them, that of an idle connection if need be.
+    /// Acquires a permit, evicting an idle connection if necessary. Returns `None` if no permit becomes available.
     pub(crate) async fn take(&self) -> Option<OwnedSemaphorePermit> {
         if let Ok(place) = Arc::clone(&self.free).try_acquire_owned() {
             return Some(place);
@@ -52,7 +52,7 @@ impl Places {
     }
 }
 
-/// All connections that have a place and may be closed.
+/// The connections that are candidates for eviction.
 #[derive(Debug)]
 pub(crate) struct IdleClients {
     idle_min: Duration,
@@ -72,7 +72,7 @@ struct Connection {
 }
 
 impl IdleClients {
-    /// Notes when `io` carries anything, until the [`ClientConnection`] is dropped.
+    /// Tracks the activity on `io` until the [`ClientConnection`] is dropped.
     pub(crate) fn track(self: &Arc<Self>, io: Io) -> (Io, ClientConnection) {
         let connection =
             Arc::new(Connection { active_at: Mutex::new(Instant::now()), evicted: Notify::new() });
@@ -97,7 +97,7 @@ impl IdleClients {
         else {
             return false;
         };
-        // The next new connection needs the place of another one.
+        // Remove the entry now, so that the next eviction picks another connection.
         if let Some(connection) = connections.all.remove(&id) {
             connection.evicted.notify_one();
         }
@@ -114,12 +114,12 @@ pub(crate) struct ClientConnection {
 }
 
 impl ClientConnection {
-    /// Completes when the connection is to be closed to make room for another.
+    /// Completes when the connection has been evicted and must close.
     pub(crate) fn evicted(&self) -> impl Future<Output = ()> {
         self.connection.evicted.notified()
     }
 
-    /// From here on, it makes room among `clients` instead, until the result is dropped.
+    /// Transfers the connection to `clients`, which tracks it until the returned handle is dropped.
     pub(crate) fn move_to(&self, clients: &Arc<IdleClients>) -> Self {
         self.clients.connections.lock().all.remove(&self.id);
         clients.admit(Arc::clone(&self.connection))
@@ -132,7 +132,7 @@ impl Drop for ClientConnection {
     }
 }
 
-/// Notes when something was read or written.
+/// A stream that records the time of its last read or write.
 struct TrackedIo {
     io: Io,
     connection: Arc<Connection>,

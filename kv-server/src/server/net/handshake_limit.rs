@@ -1,5 +1,6 @@
-//! [`Strangers`]: connections that have not said yet who they are. They hold no client's place, and are bounded: if there
-//! are too many, the one that has been silent for longest is closed.
+//! [`HandshakeLimit`]: bounds the connections that have not completed their handshake.
+//!
+//! They do not count against the limit on clients. When the limit is reached, the oldest one is evicted.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
@@ -9,10 +10,10 @@ use tokio::{
     time::{Instant, sleep_until, timeout},
 };
 
-/// Nobody is closed who has had less time than this to say something.
+/// The minimum time that a connection gets for its handshake before it can be evicted.
 const PATIENCE: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// The limit on the pending handshakes of a port.
 #[derive(Debug)]
 pub(crate) struct Strangers {
     places: Arc<Semaphore>,
@@ -22,11 +23,11 @@ pub(crate) struct Strangers {
 #[derive(Debug, Default)]
 struct Silent {
     last: u64,
-    /// In the order in which they came, with what tells them to go.
+    /// The start time and eviction signal of each handshake, in order of arrival.
     all: BTreeMap<u64, (Instant, Arc<Notify>)>,
 }
 
-/// A connection among them, until it is dropped.
+/// A permit for one handshake, released on drop.
 #[derive(Debug)]
 pub(crate) struct Stranger {
     strangers: Arc<Strangers>,
@@ -36,13 +37,13 @@ pub(crate) struct Stranger {
 }
 
 impl Strangers {
-    /// So many at most.
+    /// Creates a limit of `max` concurrent handshakes.
     pub(crate) fn new(max: usize) -> Arc<Self> {
         let places = Arc::new(Semaphore::new(max));
         Arc::new(Self { places, silent: Mutex::default() })
     }
 
-    /// Waits for a place; whoever was silent for too long gives up theirs.
+    /// Waits for a permit, evicting the oldest handshake once its grace period is over.
     pub(crate) async fn admit(self: &Arc<Self>) -> Stranger {
         loop {
             let oldest = self.silent.lock().all.first_key_value().map(|(id, (at, _))| (*id, *at));
@@ -60,7 +61,7 @@ impl Strangers {
                 Ok(place) = Arc::clone(&self.places).acquire_owned() => return self.enter(place),
                 id = patience => self.turn_away(id),
             }
-            // It takes a moment to leave; nobody else has to go for that.
+            // Give the evicted connection time to close before evicting another.
             let left = timeout(PATIENCE, Arc::clone(&self.places).acquire_owned()).await;
             if let Ok(Ok(place)) = left {
                 return self.enter(place);
@@ -87,7 +88,7 @@ impl Strangers {
 }
 
 impl Stranger {
-    /// Completes when the connection is to be closed.
+    /// Completes when the connection has been evicted and must close.
     pub(crate) async fn turned_away(&self) {
         self.turned_away.notified().await;
     }

@@ -1,7 +1,7 @@
-//! One connection over HTTP/1 or HTTP/2, with all its requests, in one task.
+//! Serves an HTTP/1 or HTTP/2 connection and all its requests in a single task.
 //!
-//! With a task for each request, hundreds of them would stand in the runtime's queue before those that send entries to the
-//! followers. Here they take turns of a limited size: while one turn's writes are replicated, the next are read.
+//! With one task per request, hundreds of tasks would queue ahead of those that replicate entries to the followers.
+//! Instead, requests start in bounded batches: while the writes of one batch are replicated, the next batch is read.
 
 use std::{
     collections::VecDeque,
@@ -29,24 +29,24 @@ use tokio::{task::unconstrained, time::timeout};
 
 use crate::server::{http::HTTP2, net::prefixed_io::replay};
 
-/// Requests that begin in one turn: about a millisecond of work.
+/// The maximum number of requests started in one batch: about a millisecond of work.
 const TURN_MAX: usize = 128;
-/// While more than these wait for their turn, the connection waits too.
+/// The number of queued requests above which the connection is no longer polled.
 const BACKLOG_MAX: usize = 8 * TURN_MAX;
 const HEAD_BYTES_MAX: u16 = 16 << 10;
-/// Requests at once over an HTTP/2 connection: etcd's clients open a stream for each of their watches.
+/// The maximum number of concurrent HTTP/2 streams. etcd's clients may open one for each watch.
 const STREAMS_MAX: u32 = 100_000;
-/// Clients of etcd cancel calls all the time.
+/// The maximum number of streams reset before they are accepted. etcd's clients cancel calls frequently.
 const RESETS_MAX: usize = 1_024;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// Finds HTTP/2 clients that have vanished.
+/// The interval of the pings that detect dead HTTP/2 clients.
 const PING_EVERY: Duration = Duration::from_secs(10);
 const PING_PATIENCE: Duration = Duration::from_secs(20);
-/// How long a connection that shall end may take to answer what it was asked.
+/// The time that a closing connection gets to finish its requests in flight.
 const CLOSE_TIME: Duration = Duration::from_secs(8);
 
-/// Serves a connection with whatever answers. Over HTTP/1, each request has to begin within `patience`.
+/// Serves a connection with `handler`. Over HTTP/1, the head of each request must arrive within `header_timeout`.
 pub(crate) async fn serve<F, B>(
     first: [u8; 4],
     io: Io,
@@ -83,7 +83,7 @@ where
     until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await
 }
 
-/// Serves until the other side ends it, or `stop` is done and everything is answered.
+/// Drives a connection until the client closes it, or until `stop` completes and the requests have drained.
 async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     connection: C,
     mut turns: Turns<Io>,
@@ -111,14 +111,14 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     }
 }
 
-/// The requests of a connection over HTTP/2, each until its answer is complete.
+/// The unfinished requests of an HTTP/2 connection.
 #[derive(Default)]
 struct Streams {
     arrived: Arrived,
     running: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
-/// Those that have not begun.
+/// An executor that queues requests until they are started.
 #[derive(Clone, Default)]
 struct Arrived(Arc<Mutex<VecDeque<BoxFuture<'static, ()>>>>);
 
@@ -129,22 +129,22 @@ impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Arrived {
 }
 
 impl Streams {
-    /// Lets all go on that can.
+    /// Polls all running requests that are ready.
     fn advance(&mut self, context: &mut Context<'_>) {
-        // They would use up the task's budget, and leave none to send their answers. Flow control limits what they can do
-        // before the connection has had its turn.
+        // The requests would exhaust the task's cooperative budget and leave none for sending their responses. Flow
+        // control bounds their work until the connection is polled again.
         while unconstrained(self.running.next()).poll_unpin(context) == Poll::Ready(Some(())) {}
     }
 
-    /// Whether no more are to be read: a client can send and cancel them faster than they begin.
+    /// Returns whether reading must pause. A client can send and cancel requests faster than they are started.
     fn has_backlog(&self) -> bool {
         self.arrived.0.lock().len() > BACKLOG_MAX
     }
 
-    /// Begins the next ones, and asks for another turn if some are left.
+    /// Starts the next batch, and wakes the task again if requests remain.
     fn begin_some(&mut self, context: &mut Context<'_>) {
         let mut arrived = self.arrived.0.lock();
-        // Turns of equal size: a small rest would cost each node a sync like any other.
+        // Split evenly: a small final batch would still cost every node a full fsync.
         let turns = arrived.len().div_ceil(TURN_MAX).max(1);
         let count = arrived.len().div_ceil(turns);
         self.running.extend(arrived.drain(..count));

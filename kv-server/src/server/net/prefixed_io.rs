@@ -1,4 +1,4 @@
-//! [`replay`]: a connection whose first bytes were read to see what it speaks, as if they were not.
+//! [`replay`]: restores the bytes that protocol detection has read from a connection.
 
 use std::{
     io::{self, IoSlice},
@@ -9,14 +9,14 @@ use std::{
 use raft_rpc::Io;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// `io` with `first` before it.
+/// Returns a stream that yields `first` and then continues with `io`.
 pub(crate) fn replay(first: [u8; 4], io: Io) -> Io {
     Box::new(Replayed { first, given: 0, io })
 }
 
 struct Replayed {
     first: [u8; 4],
-    /// How many of them were read again.
+    /// The number of bytes of `first` that have been read.
     given: usize,
     io: Io,
 }

@@ -1,4 +1,4 @@
-//! Keys and their history, for the page: a few at a time, read as any client reads them.
+//! The console's key browser: lists keys page by page, and their history, through ordinary client requests.
 
 use std::{sync::Arc, time::Duration};
 
@@ -12,10 +12,10 @@ use serde_json::{Value, json};
 
 const KEYS_MAX: u64 = 50;
 const TIMEOUT: Duration = Duration::from_secs(5);
-/// The longest part of a value that is shown, in bytes.
+/// The number of bytes to which a displayed value is truncated.
 const VALUE_BYTES_SHOWN: usize = 512;
 
-/// Keys that begin with `prefix`, from `from` on.
+/// Returns a page of the keys with `prefix`, starting at `from`.
 pub(crate) async fn list(
     service: &Arc<Service>,
     ctx: &RequestContext,
@@ -39,7 +39,7 @@ pub(crate) async fn list(
     Ok(json!({ "keys": items.iter().map(describe).collect::<Vec<_>>(), "next": next }))
 }
 
-/// What a key has held, as far as it can still be read.
+/// Returns the changes to a key since the compaction revision, newest first.
 pub(crate) async fn history(
     service: &Arc<Service>,
     ctx: &RequestContext,
@@ -74,11 +74,11 @@ fn describe(item: &KeyValue) -> Value {
     })
 }
 
-/// Bytes that are no text are escaped.
+/// Formats bytes for display, escaping them unless they are valid UTF-8.
 fn text(bytes: &[u8]) -> String {
     match std::str::from_utf8(bytes) {
         Ok(text) => text.to_owned(),
-        // The cut may be within a character.
+        // Truncation may have split a character.
         Err(error) if error.error_len().is_none() && bytes.len() == VALUE_BYTES_SHOWN => {
             String::from_utf8_lossy(&bytes[..error.valid_up_to()]).into_owned()
         }
@@ -90,7 +90,7 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// Reads what [`hex`] writes.
+/// Decodes the output of [`hex`].
 pub(crate) fn unhex(text: &str) -> Option<Vec<u8>> {
     let pair = |pair: &[u8]| u8::from_str_radix(std::str::from_utf8(pair).ok()?, 16).ok();
     let is_hex = text.len().is_multiple_of(2) && text.bytes().all(|it| it.is_ascii_hexdigit());

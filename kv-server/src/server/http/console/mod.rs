@@ -1,8 +1,8 @@
-//! The page that shows the cluster and its keys, at `/` of every node. It only reads.
+//! The read-only web console, which shows the cluster and its keys at `/` on every node.
 //!
-//! Whoever reaches the port may read everything anyway; but nobody else may through the browser of somebody who does. So the
-//! page takes in nothing from elsewhere, and its data is given only under a name of this cluster: another page could have
-//! made its own name lead here (DNS rebinding).
+//! Other sites must not be able to read data through the browser of a user who can reach the port. The console
+//! therefore loads no external resources, and serves data only for host names of this cluster, which prevents DNS
+//! rebinding.
 
 pub(crate) mod keys;
 pub(crate) mod overview;
@@ -144,7 +144,7 @@ mod tests {
         }
     }
 
-    /// A name or value like `<img src=x onerror=alert(1)>` has to stay text.
+    /// A key or value like `<img src=x onerror=alert(1)>` must be rendered as text.
     #[test]
     fn the_page_takes_in_nothing_but_text() {
         let script = include_str!("page.js");

@@ -1,4 +1,4 @@
-//! [`Overview`]: all nodes at a glance, and which of them may be restarted.
+//! [`Overview`]: the state of all nodes, and whether each is safe to restart.
 //!
 //! Each member is queried over its peer port, at most once a second however many browsers are open.
 
@@ -24,21 +24,21 @@ use raft_rpc::{Connector, Inspection};
 use serde::Serialize;
 use tokio::{sync::Mutex, time::timeout};
 
-/// How long the members may take to answer.
+/// The timeout for fetching a member's summary over HTTP.
 const PATIENCE: Duration = Duration::from_millis(800);
-/// How long an overview is given to all who ask.
+/// The time for which an overview is cached.
 const COUNTS_FOR: Duration = Duration::from_secs(1);
 const ANSWER_BYTES_MAX: usize = 64 << 10;
 
-/// As JSON, from `/cluster.json`.
+/// The body of `/cluster.json`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub(crate) struct ClusterView {
     id: String,
-    /// Who tells this.
+    /// The id of the node that built this view.
     told_by: u64,
     leader: Option<u64>,
     revision: u64,
-    /// How many more voters may fail; `None` if there is no quorum.
+    /// The number of additional voter failures that the cluster tolerates, or `None` if it cannot commit writes.
     to_spare: Option<usize>,
     /// The worst problem of the cluster as a whole.
     problem: Option<&'static str>,
@@ -52,14 +52,14 @@ struct Member {
     is_voter: bool,
     /// A node of an older release can be up without providing a view.
     is_up: bool,
-    /// `None` if it does not answer.
+    /// The node's summary, or `None` if it could not be fetched.
     view: Option<NodeSummary>,
-    /// Why not.
+    /// The reason why `view` is missing.
     error: String,
     restart: Restart,
 }
 
-/// Whether the cluster can do without a node for as long as that restarts.
+/// An assessment of whether the cluster stays available while a node restarts.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 pub(crate) struct Restart {
     is_safe: bool,
@@ -79,7 +79,7 @@ impl Overview {
         Self { service, connector, last: Mutex::new(None) }
     }
 
-    /// Now, or at most a second ago.
+    /// Returns the state of the cluster, which is at most a second old.
     pub(crate) async fn now(&self) -> Arc<ClusterView> {
         let mut last = self.last.lock().await;
         if let Some((at, view)) = &*last
@@ -137,7 +137,7 @@ impl Overview {
             let (mut sender, connection) =
                 http1::handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
             let mut request = Request::get("/node.json").header(HOST, "localhost");
-            // Where others could read along, the certificate says who asks.
+            // Never send the token over the network; there, the certificate authenticates this node.
             let is_local = address.parse().is_ok_and(|it: SocketAddr| it.ip().is_loopback());
             if let Some(token) = self.service.node_token().filter(|_| is_local) {
                 request = request.header(AUTHORIZATION, format!("Bearer {token}"));
@@ -148,7 +148,7 @@ impl Overview {
                 let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
                 body.await.map(http_body_util::Collected::to_bytes).map_err(io::Error::other)
             };
-            // The connection has to be driven until the answer is there.
+            // The connection must be driven until the response has arrived.
             let body = tokio::select! {
                 biased;
                 body = answer => body?,
@@ -222,10 +222,10 @@ fn problem(nodes: &[Member]) -> Option<&'static str> {
     }
 }
 
-/// Voters besides `without` that vote and have everything.
+/// Returns the healthy voters that are caught up, except for `without`.
 fn sound(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member> {
     let ends = nodes.iter().filter_map(|node| node.view.as_ref());
-    // A second's worth of entries is no lag.
+    // A second's worth of entries does not count as lag.
     let leader = ends.max_by_key(|view| view.last_index);
     let wanted = leader.map_or(0, |it| it.last_index.saturating_sub(it.figures.writes.max(1_000)));
     nodes.iter().filter(move |node| {
@@ -256,7 +256,7 @@ fn judge(nodes: &[Member], id: u64) -> Restart {
 mod tests {
     use super::*;
 
-    /// Voters, of which the first leads, whose logs end at these indexes; `None`: it does not answer.
+    /// Returns voters with these last log indexes, where `None` is a node that is down. The first is the leader.
     fn cluster(ends: &[Option<u64>]) -> Vec<Member> {
         let member = |(id, end): (u64, &Option<u64>)| Member {
             id,

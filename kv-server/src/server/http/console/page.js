@@ -1,11 +1,11 @@
-// Shows a cluster and its keys. What comes from the cluster enters the page as text only, never as markup.
+// The web console. Data from the cluster is always inserted as text, never as markup.
 "use strict";
 
 const get = (id) => document.getElementById(id);
 const number = (value, digits = 0) =>
   value.toLocaleString("en", { maximumFractionDigits: digits });
 
-/** An element with a class, and texts or elements in it. */
+/** Creates an element with a class name and children. */
 function make(tag, name, ...content) {
   const element = document.createElement(tag);
   if (name) element.className = name;
@@ -26,26 +26,26 @@ function duration(seconds) {
   return `${number(seconds / length)} ${unit}`;
 }
 
-async function ask(path) {
-  const answer = await fetch(path);
-  // Whoever is logged in, but may not do this, is told so in its place.
-  if (answer.status === 401 && get("login").hidden) {
+async function fetchJson(path) {
+  const response = await fetch(path);
+  // Only 401 opens the login form. A user who lacks a permission (403) sees the error inline.
+  if (response.status === 401 && get("login").hidden) {
     get("login").hidden = false;
     get("user").focus();
   }
-  if (!answer.ok) throw new Error((await answer.text()).trim() || `status ${answer.status}`);
-  return answer.json();
+  if (!response.ok) throw new Error((await response.text()).trim() || `status ${response.status}`);
+  return response.json();
 }
 
 // The cluster
 
 const MINUTE = 60;
-const past = new Map();
+const samples = new Map();
 
-/** The last minute of a figure as a line. */
-function line(name, value) {
-  const values = past.get(name) ?? [];
-  past.set(name, values);
+/** Records a sample and returns a sparkline of the last minute. */
+function sparkline(name, value) {
+  const values = samples.get(name) ?? [];
+  samples.set(name, values);
   values.push(value);
   if (values.length > MINUTE) values.shift();
   const highest = Math.max(1, ...values);
@@ -71,7 +71,7 @@ function showNode(node, cluster) {
   if (view) {
     const { figures } = view;
     const lag = Math.max(...cluster.nodes.map((other) => other.view?.last_index ?? 0)) - view.applied_index;
-    // Each was asked at another moment.
+    // The nodes were sampled at different times, so ignore a small lag.
     const behind = lag > 1000 ? `${number(lag)} entries behind` : "up to date";
     const disk = view.disk_free === null ? "" : ` · ${bytes(view.disk_free)} free`;
     card.append(make("p", "", `${behind}${disk}`));
@@ -94,7 +94,7 @@ function showLoad(cluster) {
     ["half within, ms", most("p50_ms"), 1],
     ["99 % within, ms", most("p99_ms"), 1],
   ].map(([name, value, digits]) =>
-    make("div", "", make("dt", "", name), make("dd", "", number(value, digits), line(name, value))));
+    make("div", "", make("dt", "", name), make("dd", "", number(value, digits), sparkline(name, value))));
   const clients = views.map((view) => view.figures.busiest).filter(Boolean);
   if (clients.length) {
     const [client, part] = clients.reduce((one, other) => (other[1] > one[1] ? other : one));
@@ -129,7 +129,7 @@ function show(cluster) {
 async function refresh() {
   if (!document.hidden) {
     try {
-      show(await ask("cluster.json"));
+      show(await fetchJson("cluster.json"));
     } catch (error) {
       get("summary").textContent = `this node does not answer: ${error.message}`;
     }
@@ -147,7 +147,7 @@ const hex = (text) =>
 async function list(from) {
   const prefix = hex(get("prefix").value);
   try {
-    const found = await ask(`keys.json?prefix=${prefix}&from=${from ?? ""}`);
+    const found = await fetchJson(`keys.json?prefix=${prefix}&from=${from ?? ""}`);
     const rows = found.keys.map((item) => {
       const about = `revision ${number(item.revision)} · ${bytes(item.size)}` + (item.lease ? ` · lease ${item.lease}` : "");
       const button = make("button", "", make("code", "", item.key), make("span", "quiet", about), make("code", "", item.value));
@@ -169,7 +169,7 @@ async function history(item) {
   get("changes").replaceChildren(make("li", "quiet", "Loading …"));
   get("history").showModal();
   try {
-    const { since, changes } = await ask(`history.json?key=${item.id}`);
+    const { since, changes } = await fetchJson(`history.json?key=${item.id}`);
     const rows = changes.map(({ revision, now }) =>
       make("li", "", make("p", "quiet", `revision ${number(revision)}`), make("code", now ? "" : "bad", now ? now.value : "deleted")));
     const end = `Older changes than revision ${number(since)} can no longer be read.`;
@@ -183,10 +183,10 @@ get("login").addEventListener("submit", async (event) => {
   event.preventDefault();
   const body = JSON.stringify({ user: get("user").value, secret: get("secret").value });
   const headers = { "content-type": "application/json" };
-  const answer = await fetch("login", { method: "POST", headers, body });
+  const response = await fetch("login", { method: "POST", headers, body });
   get("secret").value = "";
-  get("refused").textContent = answer.ok ? "" : await answer.text();
-  if (answer.ok) {
+  get("refused").textContent = response.ok ? "" : await response.text();
+  if (response.ok) {
     get("login").hidden = true;
     list();
   }
@@ -214,7 +214,7 @@ document.addEventListener("keydown", (event) => {
 try {
   get("prefix").value = decodeURIComponent(location.hash.slice(1));
 } catch {
-  // It is no text.
+  // Ignore a fragment that is not valid percent-encoded UTF-8.
 }
 refresh();
 list();
