@@ -18,8 +18,8 @@ use raft_rpc::{
 use tonic::Status;
 
 use crate::{
-    count_cache::Counts,
-    errors::{self, Outcome, status_of},
+    count_cache::CountCache,
+    errors::{self, GrpcResult, status_of},
 };
 
 /// The upper bound on the timeout of a call, regardless of the client's deadline.
@@ -31,7 +31,7 @@ const LAG_MAX: Duration = Duration::from_millis(100);
 #[derive(Debug)]
 pub(crate) struct GatewayState {
     pub(crate) service: Arc<Service>,
-    pub(crate) counts: Counts,
+    pub(crate) counts: CountCache,
     /// The highest revision sent in a response header. A follower reports the revision of a write before it has applied
     /// it, and must not report a lower one afterwards.
     reported: AtomicU64,
@@ -39,7 +39,7 @@ pub(crate) struct GatewayState {
 
 impl GatewayState {
     pub(crate) fn new(service: Arc<Service>) -> Self {
-        Self { service, counts: Counts::default(), reported: AtomicU64::new(0) }
+        Self { service, counts: CountCache::default(), reported: AtomicU64::new(0) }
     }
 }
 
@@ -65,7 +65,7 @@ impl Caller {
     }
 
     /// Executes a native request.
-    pub(crate) async fn call(&self, request: Request) -> Outcome<Response> {
+    pub(crate) async fn call(&self, request: Request) -> GrpcResult<Response> {
         self.call_native(request).await.map_err(|error| self.status(&error))
     }
 
@@ -74,14 +74,14 @@ impl Caller {
         self.service().call(&self.ctx, Op::new(request, self.timeout))
     }
 
-    pub(crate) async fn write(&self, operation: WriteOperation) -> Outcome<Response> {
+    pub(crate) async fn write(&self, operation: WriteOperation) -> GrpcResult<Response> {
         self.call(Request::Write(WriteRequest { tag: None, operation })).await
     }
 
     /// Translates an error of the node.
     pub(crate) fn status(&self, error: &WireError) -> Status {
         match error {
-            WireError::Denied { .. } if self.ctx.is_anonymous() => errors::no_user(),
+            WireError::Denied { .. } if self.ctx.is_anonymous() => errors::unauthenticated(),
             error => status_of(error),
         }
     }
@@ -110,14 +110,14 @@ impl Caller {
         Self { ctx: self.service().internal_context(), timeout: TIMEOUT_MAX, ..self.clone() }
     }
 
-    pub(crate) fn authorize(&self, need: Need<'_>) -> Outcome<()> {
+    pub(crate) fn authorize(&self, need: Need<'_>) -> GrpcResult<()> {
         self.service()
             .authorize(&self.ctx, self.operation, need)
             .map_err(|error| self.status(&error))
     }
 
     /// Rejects a write that is larger than `etcd.max-request-bytes`.
-    pub(crate) fn check_size(&self, request: &impl prost::Message) -> Outcome<()> {
+    pub(crate) fn check_size(&self, request: &impl prost::Message) -> GrpcResult<()> {
         let (size, limit) = (request.encoded_len(), self.view().settings().etcd_request_bytes);
         if size <= limit {
             Ok(())
@@ -151,11 +151,11 @@ impl Caller {
     /// Ends a stream of responses with an error once it is [`interrupted`](Self::interrupted).
     pub(crate) fn until_interrupted<
         T: Send + 'static,
-        S: Stream<Item = Outcome<T>> + Send + 'static,
+        S: Stream<Item = GrpcResult<T>> + Send + 'static,
     >(
         self,
         responses: S,
-    ) -> impl Stream<Item = Outcome<T>> + Send + 'static {
+    ) -> impl Stream<Item = GrpcResult<T>> + Send + 'static {
         let open = (Box::pin(responses), Box::pin(self.interrupted()));
         stream::unfold(Some(open), |open| async {
             let (mut responses, mut end) = open?;
@@ -181,7 +181,7 @@ impl Caller {
     }
 
     /// Waits until this node has applied every write that was acknowledged before the call.
-    pub(crate) async fn barrier(&self) -> Outcome<()> {
+    pub(crate) async fn barrier(&self) -> GrpcResult<()> {
         self.service().barrier(self.timeout).await.map_err(|error| self.reject(&error))
     }
 

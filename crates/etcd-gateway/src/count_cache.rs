@@ -21,10 +21,10 @@ struct Count {
 
 /// The most recent counts, oldest first.
 #[derive(Debug, Default)]
-pub(crate) struct Counts(Mutex<VecDeque<Count>>);
+pub(crate) struct CountCache(Mutex<VecDeque<Count>>);
 
-impl Counts {
-    pub(crate) fn note(&self, range: KeyRange, revision: u64, keys: u64) {
+impl CountCache {
+    pub(crate) fn insert(&self, range: KeyRange, revision: u64, keys: u64) {
         let mut counts = self.0.lock();
         // A listing needs only its latest count.
         counts.retain(|it| it.revision != revision || it.range.end != range.end);
@@ -35,7 +35,7 @@ impl Counts {
     }
 
     /// Returns the number of keys after a page that was read from `start`, if a cached count determines it.
-    pub(crate) fn behind(
+    pub(crate) fn count_after(
         &self,
         page: &[KeyValue],
         (start, end): (&Bytes, Option<&Bytes>),
@@ -58,8 +58,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_count_is_used_for_the_pages_of_its_listing_and_for_nothing_else() {
-        let counts = Counts::default();
+    fn count_applies_only_to_its_listing() {
+        let counts = CountCache::default();
         let range = |start: &'static str, end: Option<&'static str>| KeyRange {
             start: start.into(),
             end: end.map(Bytes::from),
@@ -74,21 +74,21 @@ mod tests {
                 lease: 0,
             })
         };
-        let behind = |keys, start: &'static str, end: Option<&'static str>, revision| {
+        let count_after = |keys, start: &'static str, end: Option<&'static str>, revision| {
             let end = end.map(Bytes::from);
-            counts.behind(&page(keys), (&start.into(), end.as_ref()), revision)
+            counts.count_after(&page(keys), (&start.into(), end.as_ref()), revision)
         };
-        counts.note(range("c", Some("z")), 5, 10);
-        assert_eq!(behind(["c", "d"], "c", Some("z"), 5), Some(8));
-        assert_eq!(behind(["b", "c"], "a", Some("z"), 5), Some(9), "it overlaps");
-        assert_eq!(behind(["a", "b"], "a", Some("z"), 5), None, "there may be more before c");
-        assert_eq!(behind(["d", "e"], "d", Some("z"), 5), None, "there may be more behind c");
-        assert_eq!(behind(["c", "d"], "c", Some("z"), 6), None, "another time");
-        assert_eq!(behind(["c", "d"], "c", None, 5), None, "another end");
-        counts.note(range("f", Some("z")), 5, 3);
-        assert_eq!(behind(["c", "d"], "c", Some("z"), 5), None, "the listing is further");
+        counts.insert(range("c", Some("z")), 5, 10);
+        assert_eq!(count_after(["c", "d"], "c", Some("z"), 5), Some(8));
+        assert_eq!(count_after(["b", "c"], "a", Some("z"), 5), Some(9), "overlapping page");
+        assert_eq!(count_after(["a", "b"], "a", Some("z"), 5), None, "there may be more before c");
+        assert_eq!(count_after(["d", "e"], "d", Some("z"), 5), None, "there may be more after c");
+        assert_eq!(count_after(["c", "d"], "c", Some("z"), 6), None, "different revision");
+        assert_eq!(count_after(["c", "d"], "c", None, 5), None, "different end");
+        counts.insert(range("f", Some("z")), 5, 3);
+        assert_eq!(count_after(["c", "d"], "c", Some("z"), 5), None, "superseded by a later count");
         for revision in 6..=(6 + COUNTS_MAX as u64) {
-            counts.note(range("a", None), revision, 1);
+            counts.insert(range("a", None), revision, 1);
         }
         assert_eq!(counts.0.lock().len(), COUNTS_MAX);
     }

@@ -10,7 +10,7 @@ use tonic::{Code, Status};
 pub(crate) const CLIENT_MEMORY: &str = "limits.client-memory";
 
 /// The result of a gRPC method.
-pub(crate) type Outcome<T> = Result<T, Status>;
+pub(crate) type GrpcResult<T> = Result<T, Status>;
 
 /// Returns an error with etcd's prefix.
 pub(crate) fn error(code: Code, text: &str) -> Status {
@@ -51,16 +51,16 @@ pub(crate) fn compacted() -> Status {
     error(Code::OutOfRange, "mvcc: required revision has been compacted")
 }
 
-pub(crate) fn future() -> Status {
+pub(crate) fn future_revision() -> Status {
     error(Code::OutOfRange, "mvcc: required revision is a future revision")
 }
 
 /// Returns the error for an unauthenticated client.
-pub(crate) fn no_user() -> Status {
+pub(crate) fn unauthenticated() -> Status {
     bad_input("user name is empty")
 }
 
-pub(crate) fn busy() -> Status {
+pub(crate) fn timed_out() -> Status {
     error(Code::Unavailable, "request timed out")
 }
 
@@ -77,44 +77,44 @@ pub(crate) fn stopped() -> Status {
     error(Code::Unavailable, "server stopped")
 }
 
-pub(crate) fn written_twice() -> Status {
+pub(crate) fn duplicate_key() -> Status {
     bad_input("duplicate key given in txn request")
 }
 
 /// Formats the cancel reason of a watch in the form that etcd's clients compare.
-pub(crate) fn reason(status: &Status) -> String {
+pub(crate) fn cancel_reason(status: &Status) -> String {
     format!("rpc error: code = {:?} desc = {}", status.code(), status.message())
 }
 
 /// Translates a native error into its etcd equivalent.
-pub(crate) fn status_of(found: &WireError) -> Status {
-    match found {
+pub(crate) fn status_of(native: &WireError) -> Status {
+    match native {
         WireError::NotLeader { .. } | WireError::NoLeader { .. } => no_leader(),
         WireError::Overloaded { .. } => error(Code::ResourceExhausted, "too many requests"),
-        WireError::OutcomeUnknown { reason, .. } if is_response_lost(found) => {
+        WireError::OutcomeUnknown { reason, .. } if is_response_lost(native) => {
             response_lost(reason)
         }
         WireError::Timeout { .. }
         | WireError::OutcomeUnknown { .. }
-        | WireError::TooStale { .. } => busy(),
+        | WireError::TooStale { .. } => timed_out(),
         WireError::TooLarge { what, limit, setting, .. } if what == RESPONSE => {
             let advice = match setting.as_str() {
                 CLIENT_MEMORY => {
-                    "ask for fewer keys at a time, with a limit, or raise `limits.client-memory`"
+                    "request fewer keys at a time, with a limit, or raise `limits.client-memory`"
                 }
                 _ => {
-                    "ask for fewer keys at a time, with a limit or a smaller range; nothing was written"
+                    "request fewer keys at a time, with a limit or a smaller range; nothing was written"
                 }
             };
             error(
                 Code::ResourceExhausted,
-                &format!("the answer is larger than {} MiB: {advice}", limit >> 20),
+                &format!("the response is larger than {} MiB: {advice}", limit >> 20),
             )
         }
         WireError::TooLarge { .. } => too_large(),
         WireError::BadInput { reason } => bad_input(reason),
         WireError::Compacted { .. } => compacted(),
-        WireError::FutureRevision { .. } => future(),
+        WireError::FutureRevision { .. } => future_revision(),
         WireError::ShuttingDown { .. } => stopped(),
         WireError::Storage { .. } => error(Code::DataLoss, "corrupt cluster"),
         WireError::NoSpace { .. } => {
@@ -127,6 +127,6 @@ pub(crate) fn status_of(found: &WireError) -> Status {
         WireError::Unsupported { reason, advice, .. } => {
             Status::failed_precondition(format!("{reason}: {advice}"))
         }
-        WireError::SessionExpired { .. } | WireError::BadSequence { .. } => internal(found),
+        WireError::SessionExpired { .. } | WireError::BadSequence { .. } => internal(native),
     }
 }

@@ -9,7 +9,7 @@ use tonic::{Status, body::Body};
 
 use crate::{
     caller::Caller,
-    errors::Outcome,
+    errors::GrpcResult,
     services::{lease, lock, snapshot, watch},
     transport::{
         grpc, json,
@@ -38,7 +38,7 @@ macro_rules! methods {
             caller: Caller,
             connection: Arc<Connection>,
             request: Request<Incoming>,
-        ) -> BoxFuture<'static, Outcome<Response<Body>>> {
+        ) -> BoxFuture<'static, GrpcResult<Response<Body>>> {
             match request.uri().path().strip_prefix('/').unwrap_or_default() {
                 $($name => async move {
                     let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
@@ -51,7 +51,7 @@ macro_rules! methods {
         }
 
         /// Handles a JSON call.
-        pub(crate) async fn json(caller: Caller, connection: Arc<Connection>, request: Request<Incoming>) -> Outcome<Response<Body>> {
+        pub(crate) async fn json(caller: Caller, connection: Arc<Connection>, request: Request<Incoming>) -> GrpcResult<Response<Body>> {
             match json::method(request.uri().path()).unwrap_or_default() {
                 $($($path)|+ => {
                     let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
@@ -68,7 +68,7 @@ async fn grpc_stream(
     caller: Caller,
     connection: Arc<Connection>,
     request: Request<Incoming>,
-) -> Outcome<Response<Body>> {
+) -> GrpcResult<Response<Body>> {
     let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
     let (head, body) = request.into_parts();
     Ok(match head.uri.path().strip_prefix('/').unwrap_or_default() {
@@ -96,7 +96,7 @@ async fn json_stream(
     caller: Caller,
     connection: Arc<Connection>,
     request: Request<Incoming>,
-) -> Outcome<Response<Body>> {
+) -> GrpcResult<Response<Body>> {
     let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
     Ok(match json::method(request.uri().path()).unwrap_or_default() {
         "watch" => {
@@ -137,7 +137,7 @@ methods! {
     "v3electionpb.Election/Resign" "election/resign" => resign;
     "etcdserverpb.Cluster/MemberList" "cluster/member/list" => members;
     "etcdserverpb.Cluster/MemberAdd" "cluster/member/add" => add_member;
-    "etcdserverpb.Cluster/MemberUpdate" "cluster/member/update" => move_member;
+    "etcdserverpb.Cluster/MemberUpdate" "cluster/member/update" => update_member;
     "etcdserverpb.Cluster/MemberRemove" "cluster/member/remove" => remove_member;
     "etcdserverpb.Cluster/MemberPromote" "cluster/member/promote" => promote_member;
     "etcdserverpb.Maintenance/Status" "maintenance/status" => node_status;
@@ -162,7 +162,7 @@ methods! {
     "etcdserverpb.Auth/RoleGet" "auth/role/get" => role;
     "etcdserverpb.Auth/RoleList" "auth/role/list" => roles;
     "etcdserverpb.Auth/RoleDelete" "auth/role/delete" => remove_role;
-    "etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant" => allow;
-    "etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke" => deny;
+    "etcdserverpb.Auth/RoleGrantPermission" "auth/role/grant" => grant_permission;
+    "etcdserverpb.Auth/RoleRevokePermission" "auth/role/revoke" => revoke_permission;
     "grpc.health.v1.Health/Check" "health/check" => health;
 }

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 
 use crate::{
     caller::Caller,
-    errors::{CLIENT_MEMORY, Outcome},
+    errors::{CLIENT_MEMORY, GrpcResult},
 };
 
 /// The memory that is left free for reading the next page, which reserves its own.
@@ -31,7 +31,7 @@ impl<'a> ListingMemory<'a> {
 
     /// Grows the reservation to `bytes`, leaving headroom for another page if `has_more`. Returns `false` if the memory
     /// does not become available in time.
-    pub(crate) async fn grow(&mut self, bytes: usize, has_more: bool) -> Outcome<bool> {
+    pub(crate) async fn grow(&mut self, bytes: usize, has_more: bool) -> GrpcResult<bool> {
         if bytes <= MemoryBudget::SMALL {
             return Ok(true);
         }
@@ -73,12 +73,12 @@ impl<'a> ListingMemory<'a> {
 }
 
 /// Runs `read` as the only listing that may wait for memory.
-pub(crate) async fn in_turn<T>(
+pub(crate) async fn with_exclusive_wait<T>(
     caller: &Caller,
-    read: impl Future<Output = Outcome<Option<T>>>,
-) -> Outcome<T> {
+    read: impl Future<Output = GrpcResult<Option<T>>>,
+) -> GrpcResult<T> {
     let reject = || caller.reject(&overloaded(caller.view().id().get()));
-    let _turn = timeout(caller.timeout, caller.service().memory().large_response())
+    let _guard = timeout(caller.timeout, caller.service().memory().large_response())
         .await
         .map_err(|_elapsed| reject())?;
     read.await?.ok_or_else(reject)

@@ -10,8 +10,8 @@ use raft_rpc::{
 
 use crate::{
     caller::{Caller, signed, unsigned},
-    errors::{self, Outcome, mismatch},
-    kv::listing::{ListingMemory, in_turn},
+    errors::{self, GrpcResult, mismatch},
+    kv::listing::{ListingMemory, with_exclusive_wait},
     transport::reply::RangeReply,
 };
 
@@ -26,7 +26,7 @@ pub(crate) enum Keys {
 
 impl Keys {
     /// Interprets `key` and `range_end` as etcd does: an empty end selects one key, and a zero byte means unbounded.
-    pub(crate) fn new(key: &Bytes, end: &Bytes) -> Outcome<Self> {
+    pub(crate) fn new(key: &Bytes, end: &Bytes) -> GrpcResult<Self> {
         if key.is_empty() {
             return Err(errors::no_key());
         }
@@ -50,7 +50,7 @@ impl Keys {
 
 /// The result of reading a range.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Found {
+pub(crate) struct RangeResult {
     /// The store revision at which the range was read.
     pub(crate) revision: u64,
     pub(crate) items: Vec<KeyValue>,
@@ -58,10 +58,10 @@ pub(crate) struct Found {
     pub(crate) count: u64,
 }
 
-impl Found {
+impl RangeResult {
     /// Converts a single native response.
-    pub(crate) fn of(answer: Response) -> Outcome<Self> {
-        match answer {
+    pub(crate) fn from_response(response: Response) -> GrpcResult<Self> {
+        match response {
             Response::Page { revision, items, .. } => {
                 Ok(Self { revision, count: items.len() as u64, items })
             }
@@ -82,17 +82,21 @@ pub(crate) fn projection(request: &messages::RangeRequest, order: Order) -> Proj
 
 impl Caller {
     /// Reads all keys of a range at the current revision.
-    pub(crate) async fn find_all(&self, range: KeyRange, keys_only: bool) -> Outcome<Found> {
+    pub(crate) async fn range_all(
+        &self,
+        range: KeyRange,
+        keys_only: bool,
+    ) -> GrpcResult<RangeResult> {
         let request = messages::RangeRequest { keys_only, ..Default::default() };
-        Ok(self.find(&Keys::Range(range), &request, Order::of(&request)?).await?.0)
+        Ok(self.read_range(&Keys::Range(range), &request, Order::of(&request)?).await?.0)
     }
 
-    async fn find(
+    async fn read_range(
         &self,
         keys: &Keys,
         request: &messages::RangeRequest,
         order: Order,
-    ) -> Outcome<(Found, Reservation)> {
+    ) -> GrpcResult<(RangeResult, Reservation)> {
         let read = |may_wait| async move {
             let mut memory = ListingMemory::new(self, may_wait);
             let found = self.read_pages(keys, request, order, &mut memory).await?;
@@ -100,7 +104,7 @@ impl Caller {
         };
         match read(false).await? {
             Some(found) => Ok(found),
-            None => Box::pin(in_turn(self, read(true))).await,
+            None => Box::pin(with_exclusive_wait(self, read(true))).await,
         }
     }
 
@@ -111,7 +115,7 @@ impl Caller {
         request: &messages::RangeRequest,
         order: Order,
         memory: &mut ListingMemory<'_>,
-    ) -> Outcome<Option<Found>> {
+    ) -> GrpcResult<Option<RangeResult>> {
         let (limit, projection) = (order.limit(request), projection(request, order));
         let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
         let consistency = match request.serializable {
@@ -121,9 +125,9 @@ impl Caller {
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
             return match self.call(Request::Get(get)).await? {
-                Response::Value { revision, found } => {
-                    let items = Vec::from_iter(found);
-                    Ok(Some(Found { revision, count: items.len() as u64, items }))
+                Response::Value { revision, found: item } => {
+                    let items = Vec::from_iter(item);
+                    Ok(Some(RangeResult { revision, count: items.len() as u64, items }))
                 }
                 other => Err(mismatch(&other)),
             };
@@ -131,13 +135,13 @@ impl Caller {
         // Even an empty range is read, to validate the requested revision.
         let range = keys.range();
         let start = range.start.clone();
-        let mut asked =
+        let mut native =
             RangeRequest { range, limit, reverse: false, projection, revision, consistency };
-        let (mut found, mut bytes) = (Found::default(), 0);
+        let (mut found, mut bytes) = (RangeResult::default(), 0);
         loop {
-            match self.call(Request::Range(asked.clone())).await? {
+            match self.call(Request::Range(native.clone())).await? {
                 Response::Count { revision, count } => {
-                    self.gateway.counts.note(asked.range, revision, count);
+                    self.gateway.counts.insert(native.range, revision, count);
                     found.count += count;
                     found.revision = found.revision.max(revision);
                     return Ok(Some(found));
@@ -147,24 +151,25 @@ impl Caller {
                     found.count += items.len() as u64;
                     // The next page starts after the last key.
                     let next = items.last().filter(|_| more).map(|last| successor(&last.key));
-                    bytes = order.gather(request, (&mut found.items, bytes), items);
+                    bytes = order.accumulate(request, (&mut found.items, bytes), items);
                     if !memory.grow(bytes, next.is_some()).await? {
                         return Ok(None);
                     }
                     let Some(next) = next else { return Ok(Some(found)) };
-                    asked.range.start = next;
-                    (asked.revision, asked.consistency) =
+                    native.range.start = next;
+                    (native.revision, native.consistency) =
                         (Some(revision), Consistency::AtLeast(revision));
-                    asked.limit = limit.map(|limit| limit.saturating_sub(found.count));
-                    if asked.limit == Some(0) {
-                        let range = (&start, asked.range.end.as_ref());
-                        let behind = self.gateway.counts.behind(&found.items, range, revision);
-                        if let Some(count) = behind {
-                            self.gateway.counts.note(asked.range, revision, count);
+                    native.limit = limit.map(|limit| limit.saturating_sub(found.count));
+                    if native.limit == Some(0) {
+                        let range = (&start, native.range.end.as_ref());
+                        let remaining =
+                            self.gateway.counts.count_after(&found.items, range, revision);
+                        if let Some(count) = remaining {
+                            self.gateway.counts.insert(native.range, revision, count);
                             found.count += count;
                             return Ok(Some(found));
                         }
-                        (asked.limit, asked.projection) = (None, Projection::Count);
+                        (native.limit, native.projection) = (None, Projection::Count);
                     }
                 }
                 other => return Err(mismatch(&other)),
@@ -172,15 +177,15 @@ impl Caller {
         }
     }
 
-    pub(crate) async fn range(&self, request: messages::RangeRequest) -> Outcome<RangeReply> {
+    pub(crate) async fn range(&self, request: messages::RangeRequest) -> GrpcResult<RangeReply> {
         let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
         if request.serializable {
             self.wait_for_reported().await;
         }
-        let (found, memory) = self.find(&keys, &request, order).await?;
+        let (found, memory) = self.read_range(&keys, &request, order).await?;
         // The header of a historical read carries the current revision.
         let revision = found.revision.max(if request.revision > 0 { self.revision() } else { 0 });
-        Ok(RangeReply { response: order.answer(&request, found, self.header(revision)), memory })
+        Ok(RangeReply { response: order.response(&request, found, self.header(revision)), memory })
     }
 }
 
@@ -189,7 +194,7 @@ fn items_max(request: &messages::RangeRequest) -> usize {
 }
 
 /// Returns whether the revisions of a key are within the bounds of a request.
-fn passes(request: &messages::RangeRequest, item: &KeyValue) -> bool {
+fn matches_filters(request: &messages::RangeRequest, item: &KeyValue) -> bool {
     let is_within = |revision: u64, min: i64, max: i64| {
         (min == 0 || signed(revision) >= min) && (max == 0 || signed(revision) <= max)
     };
@@ -201,28 +206,28 @@ fn passes(request: &messages::RangeRequest, item: &KeyValue) -> bool {
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Order {
     target: SortTarget,
-    descends: bool,
+    is_descending: bool,
     /// True if sorting or filtering requires reading the whole range.
     pub(crate) needs_all: bool,
 }
 
 impl Order {
-    pub(crate) fn of(request: &messages::RangeRequest) -> Outcome<Self> {
+    pub(crate) fn of(request: &messages::RangeRequest) -> GrpcResult<Self> {
         let (Ok(target), Ok(order)) =
             (SortTarget::try_from(request.sort_target), SortOrder::try_from(request.sort_order))
         else {
             return Err(errors::bad_input("invalid sort option"));
         };
-        let descends = order == SortOrder::Descend;
+        let is_descending = order == SortOrder::Descend;
         let bounds = [
             request.min_mod_revision,
             request.max_mod_revision,
             request.min_create_revision,
             request.max_create_revision,
         ];
-        let is_sorted = order == SortOrder::None || !descends && target == SortTarget::Key;
+        let is_sorted = order == SortOrder::None || !is_descending && target == SortTarget::Key;
         let needs_all = !is_sorted || bounds.iter().any(|it| *it != 0);
-        Ok(Self { target, descends, needs_all })
+        Ok(Self { target, is_descending, needs_all })
     }
 
     /// Returns the number of keys to read, or `None` for all.
@@ -241,12 +246,12 @@ impl Order {
             SortTarget::Mod => a.mod_revision.cmp(&b.mod_revision),
             SortTarget::Value => a.value.cmp(&b.value),
         };
-        items.sort_by(|a, b| if self.descends { compare(b, a) } else { compare(a, b) });
+        items.sort_by(|a, b| if self.is_descending { compare(b, a) } else { compare(a, b) });
     }
 
     /// Appends a page to `kept` and discards keys that cannot appear in the response, since the range may not fit in
     /// memory. Takes and returns the size of `kept` in bytes.
-    fn gather(
+    fn accumulate(
         self,
         request: &messages::RangeRequest,
         (kept, bytes): (&mut Vec<KeyValue>, usize),
@@ -258,7 +263,7 @@ impl Order {
                 .map(|it| size_of::<KeyValue>() + it.key.len() + it.value.len())
                 .sum::<usize>()
         };
-        page.retain(|item| passes(request, item));
+        page.retain(|item| matches_filters(request, item));
         let bytes = bytes + size(&page);
         kept.extend(page);
         let wanted = items_max(request).saturating_add(1);
@@ -271,10 +276,10 @@ impl Order {
     }
 
     /// Builds the response by filtering, sorting and truncating the keys.
-    pub(crate) fn answer(
+    pub(crate) fn response(
         self,
         request: &messages::RangeRequest,
-        found: Found,
+        found: RangeResult,
         header: Option<messages::ResponseHeader>,
     ) -> messages::RangeResponse {
         let count = signed(found.count);
@@ -284,7 +289,7 @@ impl Order {
             // Without a sort order, etcd sorts only the keys that it has read.
             items.truncate(limit.saturating_add(1));
         }
-        items.retain(|item| passes(request, item));
+        items.retain(|item| matches_filters(request, item));
         self.sort(&mut items);
         let more = items.len() > limit;
         items.truncate(limit);
@@ -304,7 +309,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_sorted_range_keeps_little_more_than_its_answer_while_it_is_read() {
+    fn sorted_range_with_limit_uses_bounded_memory() {
         let item = |number: u64| KeyValue {
             key: format!("{number:04}").into(),
             value: Bytes::new(),
@@ -323,18 +328,19 @@ mod tests {
         };
         let (order, mut kept, mut bytes) = (Order::of(&request).unwrap(), Vec::new(), 0);
         for page in all.chunks(4) {
-            bytes = order.gather(&request, (&mut kept, bytes), page.to_vec());
+            bytes = order.accumulate(&request, (&mut kept, bytes), page.to_vec());
             assert!(
                 kept.len() < 12 && bytes == (size_of::<KeyValue>() + 4) * kept.len(),
                 "{bytes}: {kept:?}"
             );
         }
-        let answer = |items| order.answer(&request, Found { items, ..Found::default() }, None);
-        assert_eq!(answer(kept), answer(all));
+        let respond =
+            |items| order.response(&request, RangeResult { items, ..RangeResult::default() }, None);
+        assert_eq!(respond(kept), respond(all));
     }
 
     #[test]
-    fn ends_mean_what_they_mean_in_etcd() {
+    fn range_end_follows_etcd() {
         let keys = |key: &'static str, end: &'static str| Keys::new(&key.into(), &end.into());
         let range = |start: &'static str, end: Option<&'static str>| {
             Keys::Range(KeyRange { start: start.into(), end: end.map(Bytes::from) })
@@ -347,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_filtered_then_sorted_then_cut_and_all_are_counted() {
+    fn filters_sorts_and_truncates_but_counts_all() {
         let item = |key: &'static str, version: u64, revision: u64| KeyValue {
             key: key.into(),
             value: key.into(),
@@ -357,11 +363,11 @@ mod tests {
             lease: 0,
         };
         let items = vec![item("a", 2, 5), item("b", 1, 6), item("c", 2, 7), item("d", 9, 8)];
-        let answer = |request: messages::RangeRequest| {
-            let found = Found { revision: 9, items: items.clone(), count: 4 };
-            let answer = Order::of(&request).unwrap().answer(&request, found, None);
-            let keys = answer.kvs.iter().map(|it| String::from_utf8(it.key.to_vec()).unwrap());
-            (keys.collect::<String>(), answer.more, answer.count)
+        let respond = |request: messages::RangeRequest| {
+            let found = RangeResult { revision: 9, items: items.clone(), count: 4 };
+            let response = Order::of(&request).unwrap().response(&request, found, None);
+            let keys = response.kvs.iter().map(|it| String::from_utf8(it.key.to_vec()).unwrap());
+            (keys.collect::<String>(), response.more, response.count)
         };
         let by_version = messages::RangeRequest {
             sort_target: 1,
@@ -370,8 +376,8 @@ mod tests {
             limit: 2,
             ..Default::default()
         };
-        assert_eq!(answer(by_version), ("ac".to_owned(), true, 4), "ties in the order of keys");
+        assert_eq!(respond(by_version), ("ac".to_owned(), true, 4), "ties keep key order");
         let descending = messages::RangeRequest { sort_order: 2, ..Default::default() };
-        assert_eq!(answer(descending), ("dcba".to_owned(), false, 4));
+        assert_eq!(respond(descending), ("dcba".to_owned(), false, 4));
     }
 }

@@ -8,7 +8,7 @@ use etcd_wire::messages::{self, Operation, RangeRequest, RequestOp, TxnRequest, 
 
 use crate::{
     caller::Caller,
-    errors::{self, Outcome},
+    errors::{self, GrpcResult},
     kv::range::Order,
 };
 
@@ -57,7 +57,7 @@ impl Caller {
         &self,
         request: &TxnRequest,
         mut response: TxnResponse,
-    ) -> Outcome<TxnResponse> {
+    ) -> GrpcResult<TxnResponse> {
         let branch = if response.succeeded { &request.success } else { &request.failure };
         for (index, read) in Vec::from_iter(deferrable(branch)) {
             let slot = response.responses.get_mut(index).and_then(|it| it.response.as_mut());

@@ -18,31 +18,31 @@ use tonic::Status;
 
 use crate::{
     caller::{Caller, signed, unsigned},
-    errors::{self, Outcome, mismatch},
+    errors::{self, GrpcResult, mismatch},
     kv::{
-        range::{Found, Keys, Order, projection},
+        range::{Keys, Order, RangeResult, projection},
         sorted_reads,
-        write::{check_put, update, written},
+        write::{check_put, update, write_result},
     },
 };
 
 impl Caller {
-    pub(crate) async fn transact(&self, request: TxnRequest) -> Outcome<TxnResponse> {
+    pub(crate) async fn transact(&self, request: TxnRequest) -> GrpcResult<TxnResponse> {
         check(self, &request, self.view().settings().etcd_operations)?;
         check_writes(&request)?;
         self.check_size(&request)?;
-        let answer = self.execute_txn(&request).await?;
-        if let Err(WireError::TooLarge { .. }) = answer
+        let result = self.execute_txn(&request).await?;
+        if let Err(WireError::TooLarge { .. }) = result
             && let Some(counting) = sorted_reads::with_counts(&request)
         {
-            let answer = Box::pin(self.execute_txn(&counting)).await?;
-            let response = self.txn_response(&counting, answer)?;
+            let result = Box::pin(self.execute_txn(&counting)).await?;
+            let response = self.txn_response(&counting, result)?;
             return Box::pin(self.read_deferred(&request, response)).await;
         }
-        self.txn_response(&request, answer)
+        self.txn_response(&request, result)
     }
 
-    async fn execute_txn(&self, request: &TxnRequest) -> Outcome<Answer> {
+    async fn execute_txn(&self, request: &TxnRequest) -> GrpcResult<Answer> {
         let operation = WriteOperation::Ordered(translate(request)?);
         let native = Request::Write(WriteRequest { tag: None, operation });
         let is_serializable = is_serializable(request);
@@ -55,11 +55,11 @@ impl Caller {
             .await)
     }
 
-    fn txn_response(&self, request: &TxnRequest, answer: Answer) -> Outcome<TxnResponse> {
-        match answer.map_err(|error| self.status(&error))? {
+    fn txn_response(&self, request: &TxnRequest, result: Answer) -> GrpcResult<TxnResponse> {
+        match result.map_err(|error| self.status(&error))? {
             Response::Transaction { revision, result } => {
                 let succeeded = result.succeeded;
-                let responses = answers(request, result.into_inner())?;
+                let responses = branch_responses(request, result.into_inner())?;
                 Ok(TxnResponse { header: self.header(revision), succeeded, responses })
             }
             // A put with `ignore_value` or `ignore_lease` found no key.
@@ -69,15 +69,15 @@ impl Caller {
     }
 
     /// Executes a single operation as a transaction.
-    pub(crate) async fn alone(
+    pub(crate) async fn execute_single(
         &self,
         operation: Operation,
-    ) -> Outcome<(Option<ResponseHeader>, messages::Outcome)> {
+    ) -> GrpcResult<(Option<ResponseHeader>, messages::Outcome)> {
         let success = vec![RequestOp { request: Some(operation) }];
         let request = TxnRequest { success, ..TxnRequest::default() };
         let TxnResponse { header, responses, .. } = self.transact(request).await?;
-        let answer = responses.into_iter().next().and_then(|answer| answer.response);
-        Ok((header, answer.ok_or_else(missing)?))
+        let result = responses.into_iter().next().and_then(|op| op.response);
+        Ok((header, result.ok_or_else(missing_response)?))
     }
 }
 
@@ -88,15 +88,15 @@ pub(crate) fn is_serializable(request: &TxnRequest) -> bool {
         && operations.all(|it| matches!(&it.request, Some(Operation::Range(it)) if it.serializable))
 }
 
-fn missing() -> Status {
-    Status::internal("an answer is missing")
+fn missing_response() -> Status {
+    Status::internal("the response to an operation is missing")
 }
 
-fn check(caller: &Caller, request: &TxnRequest, left: usize) -> Outcome<()> {
+fn check(caller: &Caller, request: &TxnRequest, left: usize) -> GrpcResult<()> {
     let TxnRequest { compare, success, failure } = request;
-    let most = compare.len().max(success.len()).max(failure.len());
-    let Some(left) = left.checked_sub(most) else {
-        drop(caller.reject_size(most, left, "etcd.max-txn-ops"));
+    let count = compare.len().max(success.len()).max(failure.len());
+    let Some(left) = left.checked_sub(count) else {
+        drop(caller.reject_size(count, left, "etcd.max-txn-ops"));
         return Err(errors::too_many_operations());
     };
     if compare.iter().any(|it| it.key.is_empty()) {
@@ -119,11 +119,11 @@ type Writes = (BTreeSet<Bytes>, Vec<KeyRange>);
 
 /// Rejects a key that is put twice, or put and deleted. Mirrors the gaps in etcd's check: the puts of a nested
 /// transaction are not compared with the deletes of a later one, and an unbounded delete counts as empty.
-fn check_writes(request: &TxnRequest) -> Outcome<[Writes; 2]> {
+fn check_writes(request: &TxnRequest) -> GrpcResult<[Writes; 2]> {
     Ok([writes(&request.success)?, writes(&request.failure)?])
 }
 
-fn writes(operations: &[RequestOp]) -> Outcome<Writes> {
+fn writes(operations: &[RequestOp]) -> GrpcResult<Writes> {
     let mut deleted = Vec::new();
     for operation in operations {
         if let Some(Operation::DeleteRange(delete)) = &operation.request
@@ -139,7 +139,7 @@ fn writes(operations: &[RequestOp]) -> Outcome<Writes> {
         // Only one branch executes, so both may put the same key.
         let all: BTreeSet<Bytes> = first.union(&second).cloned().collect();
         if all.iter().any(|key| put.contains(key) || matches(&deleted, key)) {
-            return Err(errors::written_twice());
+            return Err(errors::duplicate_key());
         }
         put.extend(all);
         deleted.extend(first_deleted.into_iter().chain(second_deleted));
@@ -148,21 +148,21 @@ fn writes(operations: &[RequestOp]) -> Outcome<Writes> {
         if let Some(Operation::Put(request)) = &operation.request
             && (matches(&deleted, &request.key) || !put.insert(request.key.clone()))
         {
-            return Err(errors::written_twice());
+            return Err(errors::duplicate_key());
         }
     }
     Ok((put, deleted))
 }
 
-fn translate(request: &TxnRequest) -> Outcome<OrderedTransaction> {
+fn translate(request: &TxnRequest) -> GrpcResult<OrderedTransaction> {
     Ok(OrderedTransaction {
-        when: request.compare.iter().map(comparison).collect::<Outcome<_>>()?,
+        when: request.compare.iter().map(comparison).collect::<GrpcResult<_>>()?,
         then: operations(&request.success)?,
         otherwise: operations(&request.failure)?,
     })
 }
 
-fn operations(list: &[RequestOp]) -> Outcome<Vec<OrderedOperation>> {
+fn operations(list: &[RequestOp]) -> GrpcResult<Vec<OrderedOperation>> {
     let mut native = Vec::with_capacity(list.len());
     for operation in list {
         match &operation.request {
@@ -197,7 +197,7 @@ const fn read(range: KeyRange, projection: Projection) -> OrderedOperation {
 }
 
 /// Translates a range request to a read, followed by a count if the read has a limit.
-fn reads(request: &RangeRequest) -> Outcome<Vec<OrderedOperation>> {
+fn reads(request: &RangeRequest) -> GrpcResult<Vec<OrderedOperation>> {
     let (order, range) =
         (Order::of(request)?, Keys::new(&request.key, &request.range_end)?.range());
     let (limit, projection) = (order.limit(request), projection(request, order));
@@ -209,41 +209,48 @@ fn reads(request: &RangeRequest) -> Outcome<Vec<OrderedOperation>> {
 }
 
 /// Translates the native results of the executed branch to etcd's responses.
-fn answers(request: &TxnRequest, result: TransactionResult) -> Outcome<Vec<ResponseOp>> {
-    let done = if result.succeeded { &request.success } else { &request.failure };
+fn branch_responses(
+    request: &TxnRequest,
+    result: TransactionResult,
+) -> GrpcResult<Vec<ResponseOp>> {
+    let branch = if result.succeeded { &request.success } else { &request.failure };
     let mut native = result.results.into_iter();
-    let answers = done.iter().map(|operation| {
-        let response = Some(answer(operation, &mut native)?);
+    let responses = branch.iter().map(|operation| {
+        let response = Some(op_response(operation, &mut native)?);
         Ok(ResponseOp { response })
     });
-    answers.collect()
+    responses.collect()
 }
 
-fn answer(
+fn op_response(
     operation: &RequestOp,
     native: &mut vec::IntoIter<Response>,
-) -> Outcome<messages::Outcome> {
-    let mut next = || native.next().ok_or_else(missing);
+) -> GrpcResult<messages::Outcome> {
+    let mut next = || native.next().ok_or_else(missing_response);
     let header =
         |revision| Some(ResponseHeader { revision: signed(revision), ..ResponseHeader::default() });
     Ok(match &operation.request {
         Some(Operation::Range(request)) => {
             let order = Order::of(request)?;
-            let mut found = Found::of(next()?)?;
+            let mut found = RangeResult::from_response(next()?)?;
             if order.limit(request).is_some() {
-                found.count = Found::of(next()?)?.count;
+                found.count = RangeResult::from_response(next()?)?.count;
             }
             let header = header(found.revision);
-            messages::Outcome::Range(order.answer(request, found, header))
+            messages::Outcome::Range(order.response(request, found, header))
         }
         Some(Operation::Put(_)) => {
-            let (revision, _count, previous) = written(next()?)?;
+            let (revision, _count, previous) = write_result(next()?)?;
             let prev_kv = previous.map(Into::into);
             messages::Outcome::Put(PutResponse { header: header(revision), prev_kv })
         }
         Some(Operation::DeleteRange(delete)) => {
-            let before = if delete.prev_kv { Found::of(next()?)?.items } else { Vec::new() };
-            let (revision, count, _previous) = written(next()?)?;
+            let before = if delete.prev_kv {
+                RangeResult::from_response(next()?)?.items
+            } else {
+                Vec::new()
+            };
+            let (revision, count, _previous) = write_result(next()?)?;
             messages::Outcome::DeleteRange(DeleteRangeResponse {
                 header: header(revision),
                 deleted: signed(count),
@@ -251,12 +258,12 @@ fn answer(
             })
         }
         Some(Operation::Txn(nested)) => {
-            let answer = next()?;
-            let Response::Transaction { result, .. } = answer else {
-                return Err(mismatch(&answer));
+            let response = next()?;
+            let Response::Transaction { result, .. } = response else {
+                return Err(mismatch(&response));
             };
             let succeeded = result.succeeded;
-            let responses = answers(nested, result.into_inner())?;
+            let responses = branch_responses(nested, result.into_inner())?;
             let header = Some(ResponseHeader::default());
             messages::Outcome::Txn(TxnResponse { header, succeeded, responses })
         }
@@ -264,7 +271,7 @@ fn answer(
     })
 }
 
-fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
+fn comparison(compare: &messages::Compare) -> GrpcResult<Compare> {
     let (Ok(result), Ok(target)) =
         (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target))
     else {
@@ -286,7 +293,7 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
         ) => number,
         Some(Operand::Value(_)) | None => 0,
     };
-    let (asked, lease) = (relation, number);
+    let (lease_relation, lease) = (relation, number);
     let (relation, number) = match (u64::try_from(number), relation) {
         (Ok(number), relation) => (relation, number),
         // Versions and revisions are never negative, so the result is constant.
@@ -305,7 +312,7 @@ fn comparison(compare: &messages::Compare) -> Outcome<Compare> {
             Check::Value(relation, value)
         }
         // Lease ids use all 64 bits and have no meaningful order.
-        CompareTarget::Lease => Check::Lease(asked, lease.cast_unsigned()),
+        CompareTarget::Lease => Check::Lease(lease_relation, lease.cast_unsigned()),
     };
     let keys = match Keys::new(&compare.key, &compare.range_end)? {
         Keys::One(key) => CompareKeys::One(key),
@@ -338,7 +345,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_is_written_twice_is_refused_where_etcd_notices() {
+    fn duplicate_keys_are_rejected_as_in_etcd() {
         for operations in [
             vec![put("a"), put("a")],
             vec![put("a"), delete("a", "")],
@@ -361,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn no_number_of_a_key_is_negative() {
+    fn compares_with_negative_operand() {
         let check = |result: i32| {
             let operand = Some(Operand::Version(-3));
             let compare =

@@ -9,12 +9,12 @@ use tonic::Status;
 
 use crate::{
     caller::{Caller, signed, unsigned},
-    errors::{self, Outcome, mismatch},
+    errors::{self, GrpcResult, mismatch},
     kv::range::Keys,
 };
 
 /// Validates a put as etcd does before it accesses the store.
-pub(crate) fn check_put(request: &PutRequest) -> Outcome<()> {
+pub(crate) fn check_put(request: &PutRequest) -> GrpcResult<()> {
     if request.key.is_empty() {
         return Err(errors::no_key());
     }
@@ -41,14 +41,14 @@ pub(crate) fn update(request: &PutRequest) -> Update {
 }
 
 impl Caller {
-    pub(crate) async fn put(&self, request: PutRequest) -> Outcome<PutResponse> {
+    pub(crate) async fn put(&self, request: PutRequest) -> GrpcResult<PutResponse> {
         check_put(&request)?;
         self.check_size(&request)?;
         if request.ignore_lease {
             // `ignore_lease` requires the key to exist, which a transaction checks.
-            let (header, answer) = Box::pin(self.alone(Operation::Put(request))).await?;
-            let messages::Outcome::Put(PutResponse { prev_kv, .. }) = answer else {
-                return Err(Status::internal("another answer than that to a put"));
+            let (header, response) = Box::pin(self.execute_single(Operation::Put(request))).await?;
+            let messages::Outcome::Put(PutResponse { prev_kv, .. }) = response else {
+                return Err(Status::internal("unexpected response to a put"));
             };
             return Ok(PutResponse { header, prev_kv });
         }
@@ -61,15 +61,18 @@ impl Caller {
                 return_previous: request.prev_kv,
             },
         };
-        let answer = self.write(operation).await?;
-        if let Response::Refused { .. } = answer {
+        let response = self.write(operation).await?;
+        if let Response::Refused { .. } = response {
             return Err(errors::key_not_found());
         }
-        let (revision, _count, previous) = written(answer)?;
+        let (revision, _count, previous) = write_result(response)?;
         Ok(PutResponse { header: self.header(revision), prev_kv: previous.map(Into::into) })
     }
 
-    pub(crate) async fn delete(&self, request: DeleteRangeRequest) -> Outcome<DeleteRangeResponse> {
+    pub(crate) async fn delete(
+        &self,
+        request: DeleteRangeRequest,
+    ) -> GrpcResult<DeleteRangeResponse> {
         let operation = match Keys::new(&request.key, &request.range_end)? {
             Keys::One(key) => WriteOperation::Delete {
                 key,
@@ -79,16 +82,16 @@ impl Caller {
             Keys::Range(range) if !request.prev_kv => WriteOperation::DeleteRange { range },
             // A transaction reads the previous values and deletes them atomically.
             Keys::Range(_) | Keys::None => {
-                let alone = self.alone(Operation::DeleteRange(request));
-                let (header, answer) = Box::pin(alone).await?;
-                let messages::Outcome::DeleteRange(answer) = answer else {
-                    return Err(Status::internal("another answer than that to a delete"));
+                let execute_single = self.execute_single(Operation::DeleteRange(request));
+                let (header, response) = Box::pin(execute_single).await?;
+                let messages::Outcome::DeleteRange(response) = response else {
+                    return Err(Status::internal("unexpected response to a delete"));
                 };
-                return Ok(DeleteRangeResponse { header, ..answer });
+                return Ok(DeleteRangeResponse { header, ..response });
             }
         };
-        let answer = self.write(operation).await?;
-        let (revision, count, previous) = written(answer)?;
+        let response = self.write(operation).await?;
+        let (revision, count, previous) = write_result(response)?;
         Ok(DeleteRangeResponse {
             header: self.header(revision),
             deleted: signed(count),
@@ -96,7 +99,7 @@ impl Caller {
         })
     }
 
-    pub(crate) async fn compact(&self, request: CompactionRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn compact(&self, request: CompactionRequest) -> GrpcResult<HeaderResponse> {
         // A compaction through another node may not have been applied here yet.
         self.barrier().await?;
         let (revision, oldest) =
@@ -115,8 +118,8 @@ impl Caller {
 }
 
 /// Returns the revision of a write, the number of keys that it changed, and the previous key-value pair.
-pub(crate) fn written(answer: Response) -> Outcome<(u64, u64, Option<KeyValue>)> {
-    match answer {
+pub(crate) fn write_result(response: Response) -> GrpcResult<(u64, u64, Option<KeyValue>)> {
+    match response {
         Response::Written { revision, previous } => Ok((revision, 1, previous)),
         Response::Deleted { revision, count, previous } => Ok((revision, count, previous)),
         other => Err(mismatch(&other)),

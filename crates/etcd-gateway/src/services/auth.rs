@@ -18,8 +18,8 @@ use tonic::{Code, Status};
 
 use crate::{
     caller::Caller,
-    errors::{self, Outcome, error, mismatch, status_of},
-    kv::write::written,
+    errors::{self, GrpcResult, error, mismatch, status_of},
+    kv::write::write_result,
 };
 
 /// A hash that no password matches. Unlike a user created with `no_password`, its user can be given a password again.
@@ -29,18 +29,18 @@ fn refused(text: &str) -> Status {
     error(Code::FailedPrecondition, text)
 }
 
-fn user<'a>(report: &'a AccessReport, name: &str) -> Outcome<&'a UserReport> {
+fn user<'a>(report: &'a AccessReport, name: &str) -> GrpcResult<&'a UserReport> {
     let found = report.users.iter().find(|it| it.name == name);
     found.ok_or_else(|| refused("user name not found"))
 }
 
-fn role<'a>(report: &'a AccessReport, name: &str) -> Outcome<&'a RoleReport> {
+fn role<'a>(report: &'a AccessReport, name: &str) -> GrpcResult<&'a RoleReport> {
     let found = report.roles.iter().find(|it| it.name == name);
     found.ok_or_else(|| refused("role name not found"))
 }
 
 /// Returns the secret that a request sets. As in etcd, `password` takes precedence, and `hashed` is a bcrypt hash in base64.
-fn secret(password: String, hashed: &str) -> Outcome<Secret> {
+fn secret(password: String, hashed: &str) -> GrpcResult<Secret> {
     if !password.is_empty() {
         return Ok(Secret::Password(password));
     }
@@ -56,7 +56,7 @@ fn secret(password: String, hashed: &str) -> Outcome<Secret> {
 }
 
 impl Caller {
-    async fn access(&self) -> Outcome<AccessReport> {
+    async fn access(&self) -> GrpcResult<AccessReport> {
         match self.call(Request::Admin(AdminRequest::Access)).await? {
             Response::Admin(AdminResponse::Access(report)) => Ok(report.into_inner()),
             other => Err(mismatch(&other)),
@@ -64,7 +64,7 @@ impl Caller {
     }
 
     /// Returns the users and roles to an administrator, or to a user for whom `is_own` holds.
-    async fn access_about(&self, is_own: impl Fn(&UserReport) -> bool) -> Outcome<AccessReport> {
+    async fn access_for(&self, is_own: impl Fn(&UserReport) -> bool) -> GrpcResult<AccessReport> {
         if let Some(name) = self.ctx.user() {
             let report = self.as_node().access().await?;
             if user(&report, name).is_ok_and(is_own) {
@@ -74,12 +74,12 @@ impl Caller {
         self.access().await
     }
 
-    async fn change_access(&self, change: AccessChange) -> Outcome<HeaderResponse> {
-        let (revision, ..) = written(self.write(WriteOperation::Access(change)).await?)?;
+    async fn change_access(&self, change: AccessChange) -> GrpcResult<HeaderResponse> {
+        let (revision, ..) = write_result(self.write(WriteOperation::Access(change)).await?)?;
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    pub(crate) async fn auth_status(&self, _request: Nothing) -> Outcome<AuthStatusResponse> {
+    pub(crate) async fn auth_status(&self, _request: Nothing) -> GrpcResult<AuthStatusResponse> {
         Ok(AuthStatusResponse {
             header: self.header(self.revision()),
             enabled: self.view().is_auth_enabled(),
@@ -90,7 +90,7 @@ impl Caller {
     pub(crate) async fn authenticate(
         &self,
         request: AuthenticateRequest,
-    ) -> Outcome<AuthenticateResponse> {
+    ) -> GrpcResult<AuthenticateResponse> {
         if !self.view().is_auth_enabled() {
             return Err(refused("authentication is not enabled"));
         }
@@ -116,7 +116,7 @@ impl Caller {
         }
     }
 
-    pub(crate) async fn enable_auth(&self, _request: Nothing) -> Outcome<HeaderResponse> {
+    pub(crate) async fn enable_auth(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         let report = self.access().await?;
         let root = report.users.iter().find(|it| it.name == ROOT);
         let root = root.ok_or_else(|| refused("root user does not exist"))?;
@@ -126,11 +126,11 @@ impl Caller {
         self.change_access(AccessChange::Enable { token_key: Vec::new() }).await
     }
 
-    pub(crate) async fn disable_auth(&self, _request: Nothing) -> Outcome<HeaderResponse> {
+    pub(crate) async fn disable_auth(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         self.change_access(AccessChange::Disable).await
     }
 
-    pub(crate) async fn add_user(&self, request: UserAddRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn add_user(&self, request: UserAddRequest) -> GrpcResult<HeaderResponse> {
         if request.name.is_empty() {
             return Err(errors::bad_input("user name is empty"));
         }
@@ -144,26 +144,26 @@ impl Caller {
         self.change_access(AccessChange::AddUser { user: request.name, secret }).await
     }
 
-    pub(crate) async fn user(&self, request: UserRequest) -> Outcome<UserResponse> {
-        let report = self.access_about(|asker| asker.name == request.name).await?;
+    pub(crate) async fn user(&self, request: UserRequest) -> GrpcResult<UserResponse> {
+        let report = self.access_for(|user| user.name == request.name).await?;
         let roles = user(&report, &request.name)?.roles.clone();
         Ok(UserResponse { header: self.header(self.revision()), roles })
     }
 
-    pub(crate) async fn users(&self, _request: Nothing) -> Outcome<UsersResponse> {
+    pub(crate) async fn users(&self, _request: Nothing) -> GrpcResult<UsersResponse> {
         let users = self.access().await?.users.into_iter().map(|it| it.name).collect();
         Ok(UsersResponse { header: self.header(self.revision()), users })
     }
 
     /// Rejects a change to the root user or role while authentication is enabled: it could lock out all administrators.
-    fn check_root(&self, name: &str) -> Outcome<()> {
+    fn check_root(&self, name: &str) -> GrpcResult<()> {
         match name == ROOT && self.view().is_auth_enabled() {
             true => Err(errors::bad_input("invalid auth management")),
             false => Ok(()),
         }
     }
 
-    pub(crate) async fn remove_user(&self, request: UserRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn remove_user(&self, request: UserRequest) -> GrpcResult<HeaderResponse> {
         user(&self.access().await?, &request.name)?;
         self.check_root(&request.name)?;
         self.change_access(AccessChange::RemoveUser { user: request.name }).await
@@ -172,8 +172,8 @@ impl Caller {
     pub(crate) async fn change_password(
         &self,
         request: UserPasswordRequest,
-    ) -> Outcome<HeaderResponse> {
-        let report = self.access_about(|asker| asker.name == request.name).await?;
+    ) -> GrpcResult<HeaderResponse> {
+        let report = self.access_for(|user| user.name == request.name).await?;
         let secret = match user(&report, &request.name)?.has_secret {
             true => secret(request.password, &request.hashed_password)?,
             // As in etcd, a user created with `no_password` stays without one.
@@ -182,7 +182,7 @@ impl Caller {
         self.change_access(AccessChange::SetSecret { user: request.name, secret }).await
     }
 
-    pub(crate) async fn grant_role(&self, request: UserGrantRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn grant_role(&self, request: UserGrantRequest) -> GrpcResult<HeaderResponse> {
         let report = self.access().await?;
         user(&report, &request.user)?;
         if !is_built_in(&request.role) {
@@ -192,7 +192,10 @@ impl Caller {
         self.change_access(AccessChange::Grant { user, role }).await
     }
 
-    pub(crate) async fn revoke_role(&self, request: UserRevokeRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn revoke_role(
+        &self,
+        request: UserRevokeRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let report = self.access().await?;
         if !user(&report, &request.name)?.roles.contains(&request.role) {
             return Err(refused("role is not granted to the user"));
@@ -204,7 +207,7 @@ impl Caller {
         self.change_access(AccessChange::Revoke { user, role }).await
     }
 
-    pub(crate) async fn add_role(&self, request: RoleAddRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn add_role(&self, request: RoleAddRequest) -> GrpcResult<HeaderResponse> {
         if request.name.is_empty() {
             return Err(errors::bad_input("role name is empty"));
         }
@@ -219,8 +222,8 @@ impl Caller {
         self.change_access(AccessChange::AddRole { role: request.name }).await
     }
 
-    pub(crate) async fn role(&self, request: RoleRequest) -> Outcome<RoleResponse> {
-        let report = self.access_about(|asker| asker.roles.contains(&request.role)).await?;
+    pub(crate) async fn role(&self, request: RoleRequest) -> GrpcResult<RoleResponse> {
+        let report = self.access_for(|user| user.roles.contains(&request.role)).await?;
         let perm = match is_built_in(&request.role) {
             true => Vec::new(),
             false => permissions(role(&report, &request.role)?),
@@ -228,7 +231,7 @@ impl Caller {
         Ok(RoleResponse { header: self.header(self.revision()), perm })
     }
 
-    pub(crate) async fn roles(&self, _request: Nothing) -> Outcome<RolesResponse> {
+    pub(crate) async fn roles(&self, _request: Nothing) -> GrpcResult<RolesResponse> {
         let mut roles: Vec<String> =
             self.access().await?.roles.into_iter().map(|it| it.name).collect();
         roles.push(ROOT.to_owned());
@@ -236,7 +239,7 @@ impl Caller {
         Ok(RolesResponse { header: self.header(self.revision()), roles })
     }
 
-    pub(crate) async fn remove_role(&self, request: RoleRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn remove_role(&self, request: RoleRequest) -> GrpcResult<HeaderResponse> {
         let report = self.access().await?;
         if request.role != ROOT {
             role(&report, &request.role)?;
@@ -251,7 +254,10 @@ impl Caller {
         Ok(HeaderResponse { header: self.header(self.revision()) })
     }
 
-    pub(crate) async fn allow(&self, request: RoleGrantRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn grant_permission(
+        &self,
+        request: RoleGrantRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let report = self.access().await?;
         let before = &role(&report, &request.name)?.permissions;
         let perm = request.perm.ok_or_else(|| errors::bad_input("permission not given"))?;
@@ -268,15 +274,18 @@ impl Caller {
             let role = request.name.clone();
             self.change_access(AccessChange::Deny { role, permission }).await?;
         }
-        let mut done = HeaderResponse::default();
+        let mut response = HeaderResponse::default();
         for permission in granted {
             let role = request.name.clone();
-            done = self.change_access(AccessChange::Allow { role, permission }).await?;
+            response = self.change_access(AccessChange::Allow { role, permission }).await?;
         }
-        Ok(done)
+        Ok(response)
     }
 
-    pub(crate) async fn deny(&self, request: RoleRevokeRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn revoke_permission(
+        &self,
+        request: RoleRevokeRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let report = self.access().await?;
         let role = role(&report, &request.role)?;
         let keys = keys(&request.key, &request.range_end);
@@ -286,12 +295,12 @@ impl Caller {
         if permitted.is_empty() {
             return Err(refused("permission is not granted to the role"));
         }
-        let mut done = HeaderResponse::default();
+        let mut response = HeaderResponse::default();
         for permission in permitted {
             let role = request.role.clone();
-            done = self.change_access(AccessChange::Deny { role, permission }).await?;
+            response = self.change_access(AccessChange::Deny { role, permission }).await?;
         }
-        Ok(done)
+        Ok(response)
     }
 }
 
@@ -304,7 +313,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permissions_are_told_as_they_were_given() {
+    fn permissions_round_trip() {
         let given = [(READ_AND_WRITE, "\0", "\0"), (READ, "a", ""), (WRITE, "a/", "a0")];
         let mut role = RoleReport { name: "r".to_owned(), permissions: Vec::new() };
         for (kind, key, end) in given {
@@ -316,8 +325,9 @@ mod tests {
                 role.permissions.push(Permission::Write(keys));
             }
         }
-        let told = permissions(&role);
-        let told: Vec<_> = told.iter().map(|it| (it.perm_type, &*it.key, &*it.range_end)).collect();
-        assert_eq!(told, given.map(|(kind, key, end)| (kind, key.as_bytes(), end.as_bytes())));
+        let reported = permissions(&role);
+        let reported: Vec<_> =
+            reported.iter().map(|it| (it.perm_type, &*it.key, &*it.range_end)).collect();
+        assert_eq!(reported, given.map(|(kind, key, end)| (kind, key.as_bytes(), end.as_bytes())));
     }
 }

@@ -15,18 +15,18 @@ use tonic::{Code, Status};
 
 use crate::{
     caller::Caller,
-    errors::{self, Outcome, error, mismatch},
+    errors::{self, GrpcResult, error, mismatch},
 };
 
 /// The interval between attempts to promote a new member.
-const PROMOTE_EVERY: Duration = Duration::from_millis(250);
+const PROMOTE_INTERVAL: Duration = Duration::from_millis(250);
 
 fn invalid_urls() -> Status {
     errors::bad_input("given member URLs are invalid")
 }
 
 /// Returns the address in a member's URL list, which must have exactly one entry.
-fn address(urls: &[String]) -> Outcome<&str> {
+fn address(urls: &[String]) -> GrpcResult<&str> {
     let [url] = urls else { return Err(invalid_urls()) };
     let address = url.strip_prefix("http://").or_else(|| url.strip_prefix("https://"));
     address.filter(|it| !it.contains('/')).ok_or_else(invalid_urls)
@@ -45,8 +45,8 @@ fn client_address(member: &Member, peer: &str) -> Option<String> {
 impl Caller {
     /// Lists the members. Unless the request is linearizable, falls back to the local view without a quorum, because
     /// that is when clients look for other endpoints.
-    pub(crate) async fn members(&self, request: MemberListRequest) -> Outcome<MembersResponse> {
-        let confirmed = self.ask_members(AdminRequest::Members);
+    pub(crate) async fn members(&self, request: MemberListRequest) -> GrpcResult<MembersResponse> {
+        let confirmed = self.member_request(AdminRequest::Members);
         if request.linearizable {
             return confirmed.await;
         }
@@ -61,8 +61,8 @@ impl Caller {
     }
 
     /// Sends a membership request, and retries while another change is in progress: etcd's clients do not retry.
-    async fn ask_members(&self, request: AdminRequest) -> Outcome<MembersResponse> {
-        let until = Instant::now() + self.timeout / 2;
+    async fn member_request(&self, request: AdminRequest) -> GrpcResult<MembersResponse> {
+        let deadline = Instant::now() + self.timeout / 2;
         loop {
             match self.call_native(Request::Admin(request.clone())).await {
                 Ok(Response::Admin(AdminResponse::Members { members, .. })) => {
@@ -70,7 +70,7 @@ impl Caller {
                 }
                 Ok(other) => return Err(mismatch(&other)),
                 Err(WireError::ChangeRefused { retry_after_ms: pause_ms @ 1.., .. })
-                    if Instant::now() < until =>
+                    if Instant::now() < deadline =>
                 {
                     sleep(Duration::from_millis(pause_ms.into())).await;
                 }
@@ -96,29 +96,32 @@ impl Caller {
         MembersResponse { header, members }
     }
 
-    async fn change(&self, change: MemberChange) -> Outcome<MembersResponse> {
-        self.ask_members(AdminRequest::ChangeMembers { changes: vec![change] }).await
+    async fn change(&self, change: MemberChange) -> GrpcResult<MembersResponse> {
+        self.member_request(AdminRequest::ChangeMembers { changes: vec![change] }).await
     }
 
-    async fn find_member(&self, id: u64) -> Outcome<Member> {
-        let members = self.ask_members(AdminRequest::Members).await?.members;
+    async fn find_member(&self, id: u64) -> GrpcResult<Member> {
+        let members = self.member_request(AdminRequest::Members).await?.members;
         let found = members.into_iter().find(|it| it.id == id);
         found.ok_or_else(|| error(Code::NotFound, "member not found"))
     }
 
     /// Adds a member, always as a learner at first: a voter that has not started would count against the quorum.
-    pub(crate) async fn add_member(&self, request: MemberAddRequest) -> Outcome<MemberAddResponse> {
-        let before = self.ask_members(AdminRequest::Members).await?.members;
+    pub(crate) async fn add_member(
+        &self,
+        request: MemberAddRequest,
+    ) -> GrpcResult<MemberAddResponse> {
+        let before = self.member_request(AdminRequest::Members).await?.members;
         let peer = address(&request.peer_urls)?;
-        let is_there = |it: &&Member| address(&it.peer_urls).is_ok_and(|it| it == peer);
-        if before.iter().any(|it| is_there(&it)) {
+        let has_peer_addr = |it: &&Member| address(&it.peer_urls).is_ok_and(|it| it == peer);
+        if before.iter().any(|it| has_peer_addr(&it)) {
             return Err(error(Code::FailedPrecondition, "Peer URLs already exists"));
         }
         let own = before.iter().find(|it| it.id == self.view().id().get());
         let client_addr = own.and_then(|own| client_address(own, peer)).ok_or_else(invalid_urls)?;
         let add = MemberChange::Add { peer_addr: peer.to_owned(), client_addr };
         let MembersResponse { header, members } = self.change(add).await?;
-        let member = members.iter().find(is_there).cloned();
+        let member = members.iter().find(has_peer_addr).cloned();
         if let Some(id) = member.as_ref().and_then(|it| NodeId::new(it.id))
             && !request.is_learner
         {
@@ -144,11 +147,14 @@ impl Caller {
                 }
                 Some(_) | None => {}
             }
-            sleep(PROMOTE_EVERY).await;
+            sleep(PROMOTE_INTERVAL).await;
         }
     }
 
-    pub(crate) async fn move_member(&self, request: MemberRequest) -> Outcome<MembersResponse> {
+    pub(crate) async fn update_member(
+        &self,
+        request: MemberRequest,
+    ) -> GrpcResult<MembersResponse> {
         let member = self.find_member(request.id).await?;
         self.change(MemberChange::Move {
             id: request.id,
@@ -158,12 +164,18 @@ impl Caller {
         .await
     }
 
-    pub(crate) async fn remove_member(&self, request: MemberRequest) -> Outcome<MembersResponse> {
+    pub(crate) async fn remove_member(
+        &self,
+        request: MemberRequest,
+    ) -> GrpcResult<MembersResponse> {
         self.find_member(request.id).await?;
         self.change(MemberChange::Remove { id: request.id }).await
     }
 
-    pub(crate) async fn promote_member(&self, request: MemberRequest) -> Outcome<MembersResponse> {
+    pub(crate) async fn promote_member(
+        &self,
+        request: MemberRequest,
+    ) -> GrpcResult<MembersResponse> {
         if !self.find_member(request.id).await?.is_learner {
             let reason = "can only promote a learner member";
             return Err(error(Code::FailedPrecondition, reason));
@@ -184,7 +196,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_new_member_has_ports_like_the_others() {
+    fn client_address_keeps_port_offset() {
         let urls = |address: &str| vec![format!("http://{address}")];
         let member = Member {
             peer_urls: urls("127.0.0.1:4331"),

@@ -14,26 +14,26 @@ use tonic::Code;
 
 use crate::{
     caller::{Caller, signed},
-    errors::{self, Outcome, mismatch},
+    errors::{self, GrpcResult, mismatch},
 };
 
 /// The minimum TTL in seconds, as in etcd. A shorter lease would expire during every election.
 const TTL_MIN: i64 = 2;
 
 /// The maximum number of keep-alive requests in flight on one stream.
-const QUESTIONS_MAX: usize = 256;
+const IN_FLIGHT_MAX: usize = 256;
 
 /// Renews the leases that a stream of requests names.
 pub(crate) fn keep_alive(
     caller: Caller,
-    requests: impl Stream<Item = Outcome<LeaseRequest>> + Send + 'static,
-) -> impl Stream<Item = Outcome<LeaseKeepAliveResponse>> + Send + 'static {
-    let keeper = caller.clone();
-    let answers = requests.map(move |request| {
-        let caller = keeper.clone();
-        async move { caller.keep(request?.id).await }
+    requests: impl Stream<Item = GrpcResult<LeaseRequest>> + Send + 'static,
+) -> impl Stream<Item = GrpcResult<LeaseKeepAliveResponse>> + Send + 'static {
+    let renewer = caller.clone();
+    let responses = requests.map(move |request| {
+        let caller = renewer.clone();
+        async move { caller.renew(request?.id).await }
     });
-    caller.until_interrupted(answers.buffered(QUESTIONS_MAX))
+    caller.until_interrupted(responses.buffered(IN_FLIGHT_MAX))
 }
 
 /// Rounds milliseconds to the nearest second, etcd's unit for TTLs.
@@ -42,12 +42,12 @@ fn seconds(ms: u64) -> i64 {
 }
 
 /// Returns a random lease id, which is positive like etcd's.
-fn drawn_id() -> u64 {
+fn random_id() -> u64 {
     (entropy() >> 1).max(1)
 }
 
 impl Caller {
-    pub(crate) async fn grant(&self, request: LeaseGrantRequest) -> Outcome<LeaseGrantResponse> {
+    pub(crate) async fn grant(&self, request: LeaseGrantRequest) -> GrpcResult<LeaseGrantResponse> {
         let ttl_ms = request.ttl.max(TTL_MIN).cast_unsigned().saturating_mul(1_000);
         if ttl_ms > LONG_TTL_MS_MAX {
             return Err(errors::error(Code::OutOfRange, "too large lease TTL"));
@@ -61,7 +61,7 @@ impl Caller {
             0 if level < Level::THREE && ttl_ms <= TTL_MS_MAX => {
                 WriteOperation::GrantLease { ttl_ms }
             }
-            0 => WriteOperation::GrantLeaseAs { lease: drawn_id(), ttl_ms },
+            0 => WriteOperation::GrantLeaseAs { lease: random_id(), ttl_ms },
             lease => WriteOperation::GrantLeaseAs { lease, ttl_ms },
         };
         match self.write(operation).await? {
@@ -78,7 +78,7 @@ impl Caller {
         }
     }
 
-    pub(crate) async fn revoke(&self, request: LeaseRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn revoke(&self, request: LeaseRequest) -> GrpcResult<HeaderResponse> {
         let operation = WriteOperation::RevokeLease { lease: request.id.cast_unsigned() };
         match self.write(operation).await? {
             Response::Deleted { revision, .. } => {
@@ -88,13 +88,13 @@ impl Caller {
         }
     }
 
-    async fn keep(&self, id: i64) -> Outcome<LeaseKeepAliveResponse> {
+    async fn renew(&self, id: i64) -> GrpcResult<LeaseKeepAliveResponse> {
         let renewed = self.service().keep_alive(&self.ctx, id.cast_unsigned()).await;
         let ttl = seconds(renewed.map_err(|error| self.status(&error))?);
         Ok(LeaseKeepAliveResponse { header: self.header(self.revision()), id, ttl })
     }
 
-    pub(crate) async fn all_leases(&self) -> Outcome<Vec<LeaseStatus>> {
+    pub(crate) async fn all_leases(&self) -> GrpcResult<Vec<LeaseStatus>> {
         match self.call(Request::Admin(AdminRequest::Leases)).await? {
             Response::Admin(AdminResponse::Leases(leases)) => Ok(leases),
             other => Err(mismatch(&other)),
@@ -104,7 +104,7 @@ impl Caller {
     pub(crate) async fn time_to_live(
         &self,
         request: LeaseTimeToLiveRequest,
-    ) -> Outcome<LeaseTimeToLiveResponse> {
+    ) -> GrpcResult<LeaseTimeToLiveResponse> {
         let lease = request.id.cast_unsigned();
         // A lease that is hidden from the user's listing must not look expired.
         self.authorize(Need::Something)?;
@@ -128,7 +128,7 @@ impl Caller {
         })
     }
 
-    pub(crate) async fn leases(&self, _request: Nothing) -> Outcome<LeaseLeasesResponse> {
+    pub(crate) async fn leases(&self, _request: Nothing) -> GrpcResult<LeaseLeasesResponse> {
         let mut leases = self.all_leases().await?;
         leases.sort_by_key(|it| it.left_ms);
         let leases = leases.into_iter().map(|it| LeaseRequest { id: signed(it.lease) }).collect();

@@ -18,24 +18,24 @@ use tonic::Status;
 
 use crate::{
     caller::{Caller, signed, unsigned},
-    errors::{self, Outcome, mismatch},
-    kv::{range::Found, write::written},
+    errors::{self, GrpcResult, mismatch},
+    kv::{range::RangeResult, write::write_result},
 };
 
 /// The TTL of the lease granted to a contender that has none.
-const LEASE_MS: u64 = 60_000;
+const DEFAULT_TTL_MS: u64 = 60_000;
 /// The timeout of one long poll for changes.
-const WAIT_MS: u32 = 60_000;
+const POLL_TIMEOUT_MS: u32 = 60_000;
 
 /// Returns the range of the keys with the prefix `name/`.
-fn places(name: &[u8]) -> KeyRange {
+fn queue_range(name: &[u8]) -> KeyRange {
     // `0` is the byte after `/`.
     let (start, end) = ([name, b"/"].concat().into(), [name, b"0"].concat().into());
     KeyRange { start, end: Some(end) }
 }
 
 /// An entry in the queue of a lock or election.
-struct Place {
+struct Contender {
     key: Bytes,
     created: u64,
     lease: i64,
@@ -44,12 +44,12 @@ struct Place {
 }
 
 /// A guard that deletes a contender's key if the call is canceled or fails while waiting.
-struct Waiting<'a> {
+struct WaitGuard<'a> {
     caller: &'a Caller,
     key: Option<Bytes>,
 }
 
-impl Drop for Waiting<'_> {
+impl Drop for WaitGuard<'_> {
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
         let caller = self.caller.clone();
@@ -65,31 +65,31 @@ const fn delete(key: Bytes) -> WriteOperation {
 }
 
 impl Caller {
-    pub(crate) async fn lock(&self, request: LockRequest) -> Outcome<LockResponse> {
-        let place = self.take_place(&request.name, request.lease, &Bytes::new()).await?;
-        let revision = self.wait_for_turn(&request.name, &place).await?;
-        Ok(LockResponse { header: self.header(revision), key: place.key })
+    pub(crate) async fn lock(&self, request: LockRequest) -> GrpcResult<LockResponse> {
+        let contender = self.enqueue(&request.name, request.lease, &Bytes::new()).await?;
+        let revision = self.wait_for_turn(&request.name, &contender).await?;
+        Ok(LockResponse { header: self.header(revision), key: contender.key })
     }
 
-    pub(crate) async fn unlock(&self, request: UnlockRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn unlock(&self, request: UnlockRequest) -> GrpcResult<HeaderResponse> {
         if request.key.is_empty() {
             return Err(errors::no_key());
         }
-        let (revision, _count, _previous) = written(self.write(delete(request.key)).await?)?;
+        let (revision, _count, _previous) = write_result(self.write(delete(request.key)).await?)?;
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    pub(crate) async fn campaign(&self, request: CampaignRequest) -> Outcome<CampaignResponse> {
+    pub(crate) async fn campaign(&self, request: CampaignRequest) -> GrpcResult<CampaignResponse> {
         self.check_size(&request)?;
         let CampaignRequest { name, lease, value } = request;
-        let place = self.take_place(&name, lease, &value).await?;
-        self.wait_for_turn(&name, &place).await?;
-        let Place { key, created, lease, revision } = place;
+        let contender = self.enqueue(&name, lease, &value).await?;
+        self.wait_for_turn(&name, &contender).await?;
+        let Contender { key, created, lease, revision } = contender;
         let leader = Some(LeaderKey { name, key, rev: signed(created), lease });
         Ok(CampaignResponse { header: self.header(revision), leader })
     }
 
-    pub(crate) async fn proclaim(&self, request: ProclaimRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn proclaim(&self, request: ProclaimRequest) -> GrpcResult<HeaderResponse> {
         self.check_size(&request)?;
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let put = TransactionOperation::Put {
@@ -106,7 +106,7 @@ impl Caller {
     }
 
     /// Gives up leadership. Succeeds without effect if the caller is not the leader.
-    pub(crate) async fn resign(&self, request: ResignRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn resign(&self, request: ResignRequest) -> GrpcResult<HeaderResponse> {
         let leader = request.leader.ok_or_else(no_leader_key)?;
         let key = leader.key.clone();
         let delete = TransactionOperation::Delete { key, return_previous: false };
@@ -114,7 +114,7 @@ impl Caller {
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
-    pub(crate) async fn leader(&self, request: LeaderRequest) -> Outcome<LeaderResponse> {
+    pub(crate) async fn leader(&self, request: LeaderRequest) -> GrpcResult<LeaderResponse> {
         let (revision, first) = self.first(&request.name).await?;
         let first = first.ok_or_else(|| Status::unknown("election: no leader"))?;
         Ok(LeaderResponse { header: self.header(revision), kv: Some(first.into()) })
@@ -125,7 +125,7 @@ impl Caller {
         &self,
         leader: &LeaderKey,
         operation: TransactionOperation,
-    ) -> Outcome<(bool, u64)> {
+    ) -> GrpcResult<(bool, u64)> {
         let check = Check::CreateRevision(Relation::Equal, unsigned(leader.rev));
         let when = vec![Compare { keys: CompareKeys::One(leader.key.clone()), check }];
         let transaction = Transaction { when, then: vec![operation], otherwise: Vec::new() };
@@ -135,9 +135,9 @@ impl Caller {
         }
     }
 
-    async fn take_place(&self, name: &Bytes, lease: i64, value: &Bytes) -> Outcome<Place> {
+    async fn enqueue(&self, name: &Bytes, lease: i64, value: &Bytes) -> GrpcResult<Contender> {
         let lease = match lease {
-            0 => match self.write(WriteOperation::GrantLease { ttl_ms: LEASE_MS }).await? {
+            0 => match self.write(WriteOperation::GrantLease { ttl_ms: DEFAULT_TTL_MS }).await? {
                 Response::Lease { lease, .. } => signed(lease),
                 other => return Err(mismatch(&other)),
             },
@@ -158,10 +158,10 @@ impl Caller {
             otherwise: vec![TransactionOperation::Get { key: key.clone() }],
         };
         // etcd implements this service with an internal client, whose errors have the code `Unknown`.
-        let answer = self.write(WriteOperation::Transaction(transaction)).await;
-        let answer = answer.map_err(|status| Status::unknown(status.message()))?;
-        let Response::Transaction { revision, result } = answer else {
-            return Err(mismatch(&answer));
+        let response = self.write(WriteOperation::Transaction(transaction)).await;
+        let response = response.map_err(|status| Status::unknown(status.message()))?;
+        let Response::Transaction { revision, result } = response else {
+            return Err(mismatch(&response));
         };
         let created = match result.into_inner().results.pop() {
             // A retry with the same lease keeps its position in the queue.
@@ -176,33 +176,37 @@ impl Caller {
             }
             _ => revision,
         };
-        Ok(Place { key, created, lease, revision })
+        Ok(Contender { key, created, lease, revision })
     }
 
     /// Waits until no earlier contender is left, and returns the store revision at that point.
-    async fn wait_for_turn(&self, name: &[u8], place: &Place) -> Outcome<u64> {
-        let mut waiting = Waiting { caller: self, key: Some(place.key.clone()) };
+    async fn wait_for_turn(&self, name: &[u8], contender: &Contender) -> GrpcResult<u64> {
+        let mut guard = WaitGuard { caller: self, key: Some(contender.key.clone()) };
         loop {
-            let Found { revision, items, .. } = self.find_all(places(name), true).await?;
-            if !items.iter().any(|it| it.key == place.key && it.create_revision == place.created) {
-                waiting.key = None;
+            let RangeResult { revision, items, .. } =
+                self.range_all(queue_range(name), true).await?;
+            if !items
+                .iter()
+                .any(|it| it.key == contender.key && it.create_revision == contender.created)
+            {
+                guard.key = None;
                 return Err(Status::unknown("mutex: session is expired"));
             }
-            let earlier = items.into_iter().filter(|it| it.create_revision < place.created);
-            let Some(before) = earlier.max_by_key(|it| it.create_revision) else {
-                waiting.key = None;
+            let earlier = items.into_iter().filter(|it| it.create_revision < contender.created);
+            let Some(predecessor) = earlier.max_by_key(|it| it.create_revision) else {
+                guard.key = None;
                 return Ok(revision);
             };
-            self.next_changes(only(&before.key), revision).await?;
+            self.next_changes(only(&predecessor.key), revision).await?;
         }
     }
 
     /// Waits for changes to a range after a revision. Returns none if they were compacted; the caller must then reread.
-    async fn next_changes(&self, range: KeyRange, mut after: u64) -> Outcome<Vec<Change>> {
+    async fn next_changes(&self, range: KeyRange, mut after: u64) -> GrpcResult<Vec<Change>> {
         // Polls return immediately during shutdown, so this loop would spin.
         while !self.view().is_stopping() {
             let ranges = vec![range.clone()];
-            let request = WatchRequest { ranges, after, previous: false, wait_ms: WAIT_MS };
+            let request = WatchRequest { ranges, after, previous: false, wait_ms: POLL_TIMEOUT_MS };
             match self
                 .service()
                 .watch(&self.ctx, request, std::future::pending())
@@ -227,11 +231,11 @@ impl Caller {
         &self,
         name: &[u8],
         leader: Option<&KeyValue>,
-    ) -> Outcome<Vec<KeyValue>> {
+    ) -> GrpcResult<Vec<KeyValue>> {
         loop {
             let (revision, first) = self.first(name).await?;
-            let told = leader.map(|it| it.mod_revision);
-            if first.as_ref().map(|it| it.mod_revision) != told {
+            let last_sent = leader.map(|it| it.mod_revision);
+            if first.as_ref().map(|it| it.mod_revision) != last_sent {
                 let mut values = Vec::new();
                 if let Some(leader) = leader {
                     let changes = self.next_changes(only(&leader.key), leader.mod_revision).await?;
@@ -242,13 +246,13 @@ impl Caller {
                 }
                 return Ok(values);
             }
-            self.next_changes(places(name), revision).await?;
+            self.next_changes(queue_range(name), revision).await?;
         }
     }
 
     /// Returns the store revision and the oldest key under a name.
-    async fn first(&self, name: &[u8]) -> Outcome<(u64, Option<KeyValue>)> {
-        let found = self.find_all(places(name), false).await?;
+    async fn first(&self, name: &[u8]) -> GrpcResult<(u64, Option<KeyValue>)> {
+        let found = self.range_all(queue_range(name), false).await?;
         let first = found.items.into_iter().min_by_key(|it| it.create_revision);
         Ok((found.revision, first))
     }
@@ -262,16 +266,16 @@ fn no_leader_key() -> Status {
 pub(crate) fn observe(
     caller: Caller,
     request: LeaderRequest,
-) -> impl Stream<Item = Outcome<LeaderResponse>> + Send + 'static {
+) -> impl Stream<Item = GrpcResult<LeaderResponse>> + Send + 'static {
     let observed = (caller.clone(), request.name, None);
     let values = stream::try_unfold(observed, |(caller, name, leader)| async move {
         let values = caller.next_proclaimed(&name, leader.as_ref()).await?;
         let leader = values.last().cloned();
-        let answer = |value: KeyValue| {
+        let response = |value: KeyValue| {
             Ok(LeaderResponse { header: caller.header(value.mod_revision), kv: Some(value.into()) })
         };
-        let answers: Vec<_> = values.into_iter().map(answer).collect();
-        Outcome::Ok(Some((stream::iter(answers), (caller, name, leader))))
+        let responses: Vec<_> = values.into_iter().map(response).collect();
+        GrpcResult::Ok(Some((stream::iter(responses), (caller, name, leader))))
     });
     caller.until_interrupted(values.try_flatten())
 }

@@ -15,11 +15,11 @@ use xxhash_rust::xxh3::Xxh3;
 
 use crate::{
     caller::{Caller, signed, unsigned},
-    errors::{self, Outcome, error, mismatch},
+    errors::{self, GrpcResult, error, mismatch},
 };
 
 impl Caller {
-    pub(crate) async fn node_status(&self, _request: Nothing) -> Outcome<StatusResponse> {
+    pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<StatusResponse> {
         self.authorize(Need::Something)?;
         let status = self.service().status(&self.ctx).await;
         let usage = self.view().usage();
@@ -41,7 +41,7 @@ impl Caller {
     }
 
     /// Reports the node as serving if it knows a leader.
-    pub(crate) async fn health(&self, _request: HealthRequest) -> Outcome<HealthResponse> {
+    pub(crate) async fn health(&self, _request: HealthRequest) -> GrpcResult<HealthResponse> {
         let status = if self.view().role().leader.is_some() {
             ServingStatus::Serving
         } else {
@@ -51,12 +51,12 @@ impl Caller {
     }
 
     /// Always fails: etcd's downgrade procedure does not apply to this store.
-    pub(crate) async fn downgrade(&self, _request: Nothing) -> Outcome<HeaderResponse> {
+    pub(crate) async fn downgrade(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         Err(errors::bad_input("invalid downgrade target version"))
     }
 
     /// Lists the active alarms. They clear with their cause, so deactivating one has no effect.
-    pub(crate) async fn alarms(&self, _request: AlarmRequest) -> Outcome<AlarmResponse> {
+    pub(crate) async fn alarms(&self, _request: AlarmRequest) -> GrpcResult<AlarmResponse> {
         self.authorize(Need::Something)?;
         let status = self.service().status(&self.ctx).await;
         let alarm = match status.storage {
@@ -70,7 +70,7 @@ impl Caller {
     }
 
     /// Frees the space of all compacted history on this node. Reads and writes continue meanwhile.
-    pub(crate) async fn defragment(&self, _request: Nothing) -> Outcome<HeaderResponse> {
+    pub(crate) async fn defragment(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
         match self.service().defragment(&self.ctx).await {
             Ok(()) => Ok(HeaderResponse::default()),
             Err(WireError::Storage { reason, .. }) => {
@@ -81,14 +81,14 @@ impl Caller {
     }
 
     /// Hashes all keys at a revision. The result is the same on all members.
-    pub(crate) async fn hash(&self, request: HashKvRequest) -> Outcome<HashKvResponse> {
+    pub(crate) async fn hash(&self, request: HashKvRequest) -> GrpcResult<HashKvResponse> {
         let mut hash = Xxh3::new();
         let range = KeyRange { start: bytes::Bytes::new(), end: None };
         let revision = match unsigned(request.revision) {
             0 => self.revision(),
             revision => revision,
         };
-        let mut asked = raft_rpc::RangeRequest {
+        let mut range_request = raft_rpc::RangeRequest {
             range,
             limit: None,
             reverse: false,
@@ -97,8 +97,10 @@ impl Caller {
             consistency: raft_rpc::Consistency::AtLeast(revision),
         };
         loop {
-            let answer = self.call(Request::Range(asked.clone())).await?;
-            let Response::Page { items, more, .. } = answer else { return Err(mismatch(&answer)) };
+            let response = self.call(Request::Range(range_request.clone())).await?;
+            let Response::Page { items, more, .. } = response else {
+                return Err(mismatch(&response));
+            };
             for item in &items {
                 for bytes in [&item.key, &item.value] {
                     hash.update(&(bytes.len() as u64).to_le_bytes());
@@ -109,7 +111,7 @@ impl Caller {
                 }
             }
             let Some(last) = items.last().filter(|_| more) else { break };
-            asked.range.start = successor(&last.key);
+            range_request.range.start = successor(&last.key);
         }
         Ok(HashKvResponse {
             header: self.header(self.revision()),
@@ -120,7 +122,10 @@ impl Caller {
         })
     }
 
-    pub(crate) async fn move_leader(&self, request: MoveLeaderRequest) -> Outcome<HeaderResponse> {
+    pub(crate) async fn move_leader(
+        &self,
+        request: MoveLeaderRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let transfer = AdminRequest::TransferLeader { from: None, to: Some(request.target_id) };
         match self.call(Request::Admin(transfer)).await {
             Ok(Response::Admin(AdminResponse::HandedOver { .. })) => Ok(HeaderResponse::default()),

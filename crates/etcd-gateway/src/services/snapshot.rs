@@ -20,26 +20,26 @@ use tonic::Status;
 
 use crate::{
     caller::{Caller, signed},
-    errors::{Outcome, status_of},
+    errors::{GrpcResult, status_of},
 };
 
 const LOG_TARGET: &str = "kv_server::server::etcd::snapshot";
 
 /// The maximum number of chunks queued for the client.
-const PARTS_MAX: usize = 16;
+const CHUNKS_MAX: usize = 16;
 /// The minimum size of a chunk, except for the last one.
-const PART_BYTES: usize = 64 << 10;
+const CHUNK_BYTES: usize = 64 << 10;
 
 pub(crate) fn snapshot(
     caller: Caller,
     _request: Nothing,
-) -> impl Stream<Item = Outcome<SnapshotResponse>> + Send + 'static {
+) -> impl Stream<Item = GrpcResult<SnapshotResponse>> + Send + 'static {
     stream::once(begin(caller)).try_flatten()
 }
 
 async fn begin(
     caller: Caller,
-) -> Outcome<impl Stream<Item = Outcome<SnapshotResponse>> + Send + 'static> {
+) -> GrpcResult<impl Stream<Item = GrpcResult<SnapshotResponse>> + Send + 'static> {
     let (state, access) = caller
         .service()
         .export(&caller.ctx, caller.timeout)
@@ -56,9 +56,9 @@ async fn begin(
              hash: set the passwords there, then run `etcdctl auth enable`"
         );
     }
-    let (parts, receiver) = mpsc::channel(PARTS_MAX);
-    let answers = stream::unfold(receiver, |mut receiver| async move {
-        receiver.recv().await.map(|part| (part, receiver))
+    let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
+    let responses = stream::unfold(receiver, |mut receiver| async move {
+        receiver.recv().await.map(|chunk| (chunk, receiver))
     });
     // The task ends when the receiver is dropped.
     drop(tokio::task::spawn_blocking(move || {
@@ -66,21 +66,21 @@ async fn begin(
             .export(|item| KeyValue::from(item).encoded_len())
             .map_err(|error| status_of(&error))
             .and_then(|export| {
-                send(&export, &leases, &access, |part| parts.blocking_send(Ok(part)).is_ok())
+                send(&export, &leases, &access, |chunk| sender.blocking_send(Ok(chunk)).is_ok())
             });
         if let Err(error) = sent {
-            drop(parts.blocking_send(Err(error)));
+            drop(sender.blocking_send(Err(error)));
         }
     }));
-    Ok(answers.boxed())
+    Ok(responses.boxed())
 }
 
 fn send(
     export: &Export,
     leases: &[(Vec<u8>, Vec<u8>)],
     access: &AccessBackup,
-    mut is_taken: impl FnMut(SnapshotResponse) -> bool,
-) -> Outcome<()> {
+    mut emit: impl FnMut(SnapshotResponse) -> bool,
+) -> GrpcResult<()> {
     let keys: Elements =
         export.items.iter().map(|it| (place(it.revision, it.ordinal), it.bytes)).collect();
     let now = place(export.revision, 0);
@@ -97,9 +97,9 @@ fn send(
     small.extend(auth.into_iter().map(|(name, rows)| (name, Vec::from_iter(rows))));
     let lengths = leases.iter().map(|(id, lease)| (id.clone(), lease.len())).collect();
     let layout = Layout::new(small, vec![("key", keys), ("lease", lengths)]);
-    let mut left = layout.bytes();
-    let mut waiting = Vec::with_capacity(2 * PART_BYTES);
-    let made = layout.write(
+    let mut remaining = layout.bytes();
+    let mut buffer = Vec::with_capacity(2 * CHUNK_BYTES);
+    let result = layout.write(
         |bucket, element| match bucket {
             0 => {
                 let item = export.read(element).map_err(std::io::Error::other)?;
@@ -107,20 +107,20 @@ fn send(
             }
             _ => Ok(leases.get(element).map(|(_id, lease)| lease.clone()).unwrap_or_default()),
         },
-        |part| {
-            left -= part.len() as u64;
-            waiting.extend(part);
-            if waiting.len() < PART_BYTES && left > 0 {
+        |chunk| {
+            remaining -= chunk.len() as u64;
+            buffer.extend(chunk);
+            if buffer.len() < CHUNK_BYTES && remaining > 0 {
                 return Ok(());
             }
-            let answer = SnapshotResponse {
-                remaining_bytes: left,
-                blob: Bytes::from(std::mem::take(&mut waiting)),
+            let response = SnapshotResponse {
+                remaining_bytes: remaining,
+                blob: Bytes::from(std::mem::take(&mut buffer)),
                 version: ETCD_VERSION.to_owned(),
                 ..SnapshotResponse::default()
             };
-            if is_taken(answer) { Ok(()) } else { Err(std::io::ErrorKind::BrokenPipe.into()) }
+            if emit(response) { Ok(()) } else { Err(std::io::ErrorKind::BrokenPipe.into()) }
         },
     );
-    made.map_err(|error| Status::data_loss(error.to_string()))
+    result.map_err(|error| Status::data_loss(error.to_string()))
 }

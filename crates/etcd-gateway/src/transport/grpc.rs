@@ -28,7 +28,7 @@ use tonic::{Code, Status, body::Body};
 
 use crate::{
     caller::Caller,
-    errors::{Outcome, internal},
+    errors::{GrpcResult, internal},
     transport::{
         memory::{CallPermit, charged, meter},
         reply::{Encoded, Reply},
@@ -49,7 +49,7 @@ pub(crate) async fn read_one<Q: Message + Default>(
     caller: &Caller,
     body: Incoming,
     permit: &Arc<CallPermit>,
-) -> Outcome<(Q, Reservation)> {
+) -> GrpcResult<(Q, Reservation)> {
     let (mut body, deadline) = (RequestBody::new(body, Arc::clone(permit)), deadline());
     let message = read(caller, &mut body, deadline).await?;
     // Dropping an unfinished body would reset the stream.
@@ -64,7 +64,7 @@ pub(crate) fn read_all<Q: Message + Default + 'static>(
     caller: Caller,
     body: Incoming,
     permit: &Arc<CallPermit>,
-) -> impl Stream<Item = Outcome<Q>> + Send + Unpin + use<Q> {
+) -> impl Stream<Item = GrpcResult<Q>> + Send + Unpin + use<Q> {
     let messages = stream::try_unfold(
         (caller, RequestBody::new(body, Arc::clone(permit))),
         |(caller, mut body)| async {
@@ -81,7 +81,7 @@ async fn read<Q: Message + Default>(
     caller: &Caller,
     body: &mut RequestBody,
     deadline: Instant,
-) -> Outcome<Option<(Q, Reservation)>> {
+) -> GrpcResult<Option<(Q, Reservation)>> {
     let truncated = || Status::internal("the request ends within a message");
     let length = match *body.fill(caller, PREFIX_BYTES, Some(deadline)).await? {
         [] => return Ok(None),
@@ -129,7 +129,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Response<Body> {
 pub(crate) fn respond_all<A: Message + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
-    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
+    responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
     let responses = Box::pin(meter(caller, permit, responses).peekable());
     let frames = stream::unfold(Some(responses), |responses| async {
@@ -234,7 +234,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_timeout_is_a_number_and_a_unit() {
+    fn parses_timeout_header() {
         let read = |text: &'static str| {
             let headers = HeaderMap::from_iter([(
                 HeaderName::from_static("grpc-timeout"),
@@ -244,8 +244,8 @@ mod tests {
         };
         assert_eq!(read("250m"), Some(Duration::from_millis(250)));
         assert_eq!(read("2S"), Some(Duration::from_secs(2)));
-        for odd in ["", "S", "2", "2x", "-1S", "99999999999S"] {
-            assert_eq!(read(odd), None, "{odd:?}");
+        for invalid in ["", "S", "2", "2x", "-1S", "99999999999S"] {
+            assert_eq!(read(invalid), None, "{invalid:?}");
         }
     }
 }

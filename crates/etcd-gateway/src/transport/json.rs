@@ -18,7 +18,7 @@ use tonic::{Code, Status, body::Body};
 
 use crate::{
     caller::Caller,
-    errors::Outcome,
+    errors::GrpcResult,
     transport::{
         memory::{CallPermit, charged, meter},
         reply::{Encoded, Reply},
@@ -35,7 +35,7 @@ async fn read_body(
     caller: &Caller,
     request: Request<Incoming>,
     permit: &Arc<CallPermit>,
-) -> Outcome<(Bytes, Reservation)> {
+) -> GrpcResult<(Bytes, Reservation)> {
     // Guards against CSRF: any site can make a browser send such a request, but the browser always adds this header.
     if request.headers().contains_key(ORIGIN) {
         return Err(Status::permission_denied("not for pages in a browser"));
@@ -58,7 +58,7 @@ pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     caller: &Caller,
     request: Request<Incoming>,
     permit: &Arc<CallPermit>,
-) -> Outcome<(Q, Reservation)> {
+) -> GrpcResult<(Q, Reservation)> {
     let (body, mut memory) = read_body(caller, request, permit).await?;
     // Each list item but the first follows a comma.
     memory.merge(reserve_items(caller, body.iter().filter(|byte| **byte == b',').count())?);
@@ -71,7 +71,7 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
     caller: &Caller,
     request: Request<Incoming>,
     permit: &Arc<CallPermit>,
-) -> Outcome<impl Stream<Item = Outcome<Q>> + Unpin + Send + use<Q>> {
+) -> GrpcResult<impl Stream<Item = GrpcResult<Q>> + Unpin + Send + use<Q>> {
     let (mut body, mut memory) = read_body(caller, request, permit).await?;
     Deserializer::from_slice(&body)
         .into_iter::<Q>()
@@ -89,7 +89,7 @@ pub(crate) async fn read_all<Q: DeserializeOwned + Send>(
 }
 
 /// Returns the response to a unary call.
-pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Outcome<Response<Body>> {
+pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response<Body>> {
     let body = match reply.into_json(caller.service().memory())? {
         Encoded::Whole(data) => Body::new(Full::new(data)),
         Encoded::Chunks(chunks) => {
@@ -103,7 +103,7 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Outcome<Response<Bo
 pub(crate) fn respond_all<A: Message + Serialize + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
-    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
+    responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
     let lines = stream::unfold(Some(meter(caller, permit, responses)), |responses| async {
         let mut responses = responses?;
@@ -145,8 +145,8 @@ pub(crate) fn error_response(status: &Status) -> Response<Body> {
 }
 
 fn response(status: StatusCode, body: Body) -> Response<Body> {
-    let mut answer = Response::new(body);
-    *answer.status_mut() = status;
-    answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-    answer
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
 }

@@ -13,7 +13,7 @@ use raft_rpc::Reservation;
 
 use crate::{
     caller::{Caller, TIMEOUT_MAX},
-    errors::{self, Outcome},
+    errors::{self, GrpcResult},
 };
 
 /// The calls of each kind that a connection may have open without a reservation, so that ordinary clients keep working while
@@ -52,7 +52,11 @@ impl Connection {
         Arc::new(Self { info, open: Default::default() })
     }
 
-    pub(crate) fn admit(self: Arc<Self>, caller: &Caller, kind: CallKind) -> Outcome<CallPermit> {
+    pub(crate) fn admit(
+        self: Arc<Self>,
+        caller: &Caller,
+        kind: CallKind,
+    ) -> GrpcResult<CallPermit> {
         let open = self.open[kind as usize].fetch_add(1, Ordering::Relaxed);
         let mut permit = CallPermit { connection: self, kind, memory: Reservation::default() };
         if open >= FREE_CALLS {
@@ -78,7 +82,11 @@ impl Drop for CallPermit {
     }
 }
 
-pub(crate) fn try_reserve(caller: &Caller, usage: MemoryUse, bytes: usize) -> Outcome<Reservation> {
+pub(crate) fn try_reserve(
+    caller: &Caller,
+    usage: MemoryUse,
+    bytes: usize,
+) -> GrpcResult<Reservation> {
     caller.service().memory().try_reserve(usage, bytes).map_err(|error| caller.reject(&error))
 }
 
@@ -106,8 +114,8 @@ pub(crate) fn charged(data: Vec<u8>, memory: Reservation) -> Bytes {
 pub(crate) fn meter<A: Message + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
-    responses: impl Stream<Item = Outcome<A>> + Send + 'static,
-) -> impl Stream<Item = Outcome<(A, Reservation)>> + Send + Unpin + 'static {
+    responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
+) -> impl Stream<Item = GrpcResult<(A, Reservation)>> + Send + Unpin + 'static {
     let metered = responses.and_then(move |response| {
         let (_permit, bytes) = (&permit, response.encoded_len());
         let share = (bytes > MemoryBudget::SMALL)
@@ -115,7 +123,7 @@ pub(crate) fn meter<A: Message + 'static>(
         async move {
             let Some(share) = share else { return Ok((response, Reservation::default())) };
             let memory = Box::pin(tokio::time::timeout(TIMEOUT_MAX, share.reserve(bytes))).await;
-            Ok((response, memory.map_err(|_elapsed| errors::busy())?))
+            Ok((response, memory.map_err(|_elapsed| errors::timed_out())?))
         }
     });
     metered.boxed()

@@ -13,7 +13,7 @@ use raft_rpc::Reservation;
 use serde::Serialize;
 
 use crate::{
-    errors::{Outcome, internal},
+    errors::{GrpcResult, internal},
     transport::memory::charged,
 };
 
@@ -24,7 +24,7 @@ const CHUNK_BYTES: usize = 128 << 10;
 pub(crate) enum Encoded {
     Whole(Bytes),
     /// Chunks that are encoded lazily, as the connection becomes writable.
-    Chunks(Box<dyn Iterator<Item = Outcome<Bytes>> + Send>),
+    Chunks(Box<dyn Iterator<Item = GrpcResult<Bytes>> + Send>),
 }
 
 /// The response to a unary call.
@@ -33,7 +33,7 @@ pub(crate) trait Reply {
     fn into_grpc(self, memory: &MemoryBudget) -> Encoded;
 
     /// Encodes the response as a JSON object.
-    fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded>;
+    fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded>;
 }
 
 impl<A: Message + Serialize> Reply for A {
@@ -41,7 +41,7 @@ impl<A: Message + Serialize> Reply for A {
         whole(framed(&self), memory)
     }
 
-    fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded> {
+    fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded> {
         Ok(whole(json(&self)?.into(), memory))
     }
 }
@@ -55,7 +55,7 @@ fn whole(data: Bytes, memory: &MemoryBudget) -> Encoded {
     })
 }
 
-fn json(value: &impl Serialize) -> Outcome<Vec<u8>> {
+fn json(value: &impl Serialize) -> GrpcResult<Vec<u8>> {
     serde_json::to_vec(value).map_err(internal)
 }
 
@@ -110,7 +110,7 @@ impl Reply for RangeReply {
         Encoded::Chunks(Box::new(parts.map(|part| Ok(part.into()))))
     }
 
-    fn into_json(self, memory: &MemoryBudget) -> Outcome<Encoded> {
+    fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded> {
         if self.is_small() {
             return self.response.into_json(memory);
         }
@@ -138,7 +138,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn chunks_add_up_to_the_plain_encoding_and_hold_their_memory() {
+    fn chunks_match_plain_encoding_and_hold_memory() {
         let item = |number: u8| KeyValue {
             key: vec![number].into(),
             value: vec![number; 50_000].into(),

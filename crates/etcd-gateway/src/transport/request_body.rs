@@ -12,7 +12,7 @@ use tonic::Status;
 
 use crate::{
     caller::Caller,
-    errors::{self, Outcome},
+    errors::{self, GrpcResult},
     transport::memory::{CallPermit, try_reserve},
 };
 
@@ -55,7 +55,7 @@ impl RequestBody {
         caller: &Caller,
         wanted: usize,
         deadline: Option<Instant>,
-    ) -> Outcome<&[u8]> {
+    ) -> GrpcResult<&[u8]> {
         while self.buffer.len() < wanted {
             let frame = match deadline {
                 Some(deadline) => timeout_at(deadline, self.body.frame()).await,
@@ -100,7 +100,7 @@ impl RequestBody {
 }
 
 /// Reserves the memory needed to decode a message with `items` list items.
-pub(crate) fn reserve_items(caller: &Caller, items: usize) -> Outcome<Reservation> {
+pub(crate) fn reserve_items(caller: &Caller, items: usize) -> GrpcResult<Reservation> {
     let limit = || ITEMS_MAX.max(caller.view().settings().etcd_operations.saturating_mul(16));
     match items {
         ..=FREE_ITEMS => Ok(Reservation::default()),

@@ -15,19 +15,19 @@ use raft_rpc::{Change, KeyRange, Reservation, Response, WireError};
 use tokio::sync::watch;
 
 use crate::services::watch::{
-    Answer, Answers, Caller, Gone, compacted, errors, progress::Target, signed,
+    Caller, Disconnected, Outbox, Outgoing, compacted, errors, progress::Target, signed,
 };
 
 /// The delay before retrying a poll that failed with a transient error.
-const PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The poll timeout while the target revision has not been applied yet.
-const CATCH_UP: Duration = Duration::from_millis(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_millis(5);
 /// The size above which a response is fragmented, if the client allows it: etcd's request limit plus its overhead.
 const FRAGMENT_BYTES: usize = 2 << 20;
 
 /// The parameters that the watches of a group share.
 #[derive(Clone, PartialEq, Eq, Hash)]
-pub(crate) struct Keys {
+pub(crate) struct GroupKey {
     pub(crate) range: KeyRange,
     /// True if events include the previous key-value pair.
     pub(crate) previous: bool,
@@ -41,11 +41,11 @@ pub(crate) struct Member {
     after: u64,
     /// The compaction revision when the watch was created.
     compacted: u64,
-    tells_puts: bool,
-    tells_deletes: bool,
-    tells_progress: bool,
-    takes_fragments: bool,
-    last: Instant,
+    wants_puts: bool,
+    wants_deletes: bool,
+    wants_progress: bool,
+    allows_fragments: bool,
+    last_sent: Instant,
 }
 
 impl Member {
@@ -54,21 +54,21 @@ impl Member {
             id,
             after: 0,
             compacted,
-            tells_puts: !request.filters.contains(&FilterType::NoPut.into()),
-            tells_deletes: !request.filters.contains(&FilterType::NoDelete.into()),
-            tells_progress: request.progress_notify,
-            takes_fragments: request.fragment,
-            last: Instant::now(),
+            wants_puts: !request.filters.contains(&FilterType::NoPut.into()),
+            wants_deletes: !request.filters.contains(&FilterType::NoDelete.into()),
+            wants_progress: request.progress_notify,
+            allows_fragments: request.fragment,
+            last_sent: Instant::now(),
         }
     }
 
     fn wants(&self, event: &Event) -> bool {
-        let is_told = if event.kind == i32::from(EventType::Put) {
-            self.tells_puts
+        let is_wanted = if event.kind == i32::from(EventType::Put) {
+            self.wants_puts
         } else {
-            self.tells_deletes
+            self.wants_deletes
         };
-        is_told && revision_of(event) > signed(self.after)
+        is_wanted && revision_of(event) > signed(self.after)
     }
 
     /// Copies an event, without a previous value that only the cache still has. Kubernetes relies on its absence.
@@ -82,11 +82,11 @@ impl Member {
 /// A set of watches that one task serves.
 pub(crate) struct Group {
     caller: Caller,
-    answers: Answers,
-    pub(crate) keys: Keys,
+    outbox: Outbox,
+    pub(crate) key: GroupKey,
     members: Mutex<Members>,
     /// The revision up to which all events have been queued for the client.
-    told: watch::Sender<u64>,
+    sent: watch::Sender<u64>,
 }
 
 struct Members {
@@ -102,15 +102,15 @@ impl Group {
     /// Creates a group with one watch that starts after revision `after`. Even if that is a future revision, the group
     /// starts no later than `now`, because watches that join start at the group's revision.
     pub(crate) fn new(
-        (caller, answers): (Caller, Answers),
-        keys: Keys,
+        (caller, outbox): (Caller, Outbox),
+        key: GroupKey,
         member: Member,
         (after, now): (u64, u64),
     ) -> Arc<Self> {
         let list = BTreeMap::from([(member.id, Member { after, ..member })]);
         let after = after.min(now);
         let members = Mutex::new(Members { after, list, has_ended: false });
-        Arc::new(Self { caller, answers, keys, members, told: watch::Sender::new(after) })
+        Arc::new(Self { caller, outbox, key, members, sent: watch::Sender::new(after) })
     }
 
     /// Adds a watch that starts after `after`, or else after `now`. Returns `false` if the group has ended or passed
@@ -142,7 +142,7 @@ impl Group {
     }
 
     /// Returns whether the group is still polling although it has no watches.
-    pub(crate) fn is_deserted(&self) -> bool {
+    pub(crate) fn is_abandoned(&self) -> bool {
         let members = self.members.lock();
         members.list.is_empty() && !members.has_ended
     }
@@ -151,8 +151,8 @@ impl Group {
         self.members.lock().has_ended
     }
 
-    pub(crate) fn told(&self) -> watch::Receiver<u64> {
-        self.told.subscribe()
+    pub(crate) fn sent(&self) -> watch::Receiver<u64> {
+        self.sent.subscribe()
     }
 
     /// Sends events until the group ends, then cancels the remaining watches and returns their ids.
@@ -161,15 +161,15 @@ impl Group {
         mut target: watch::Receiver<Target>,
         _memory: Reservation,
     ) -> Vec<i64> {
-        let end = self.tell(&mut target).await;
+        let end = self.poll_changes(&mut target).await;
         self.members.lock().has_ended = true;
         let mut ended = Vec::new();
         // One at a time, because the client may cancel some of the watches meanwhile.
-        while let Ok(room) = self.answers.reserve().await {
+        while let Ok(permit) = self.outbox.reserve().await {
             let mut members = self.members.lock();
             let Some((id, _member)) = members.list.pop_first() else { break };
             ended.push(id);
-            room.send(Answer::One(match &end {
+            permit.send(Outgoing::One(match &end {
                 End::Compacted(oldest) => compacted(id, *oldest),
                 End::Refused(reason) => WatchResponse {
                     header: self.caller.header(self.caller.revision()),
@@ -178,70 +178,75 @@ impl Group {
                     cancel_reason: reason.clone(),
                     ..WatchResponse::default()
                 },
-                End::Gone => continue,
+                End::Disconnected => continue,
             }));
         }
         ended
     }
 
-    async fn tell(&self, target: &mut watch::Receiver<Target>) -> End {
+    async fn poll_changes(&self, target: &mut watch::Receiver<Target>) -> End {
         let (service, view) = (self.caller.service(), self.caller.view());
         let mut after = self.members.lock().after;
         loop {
             let released = target.wait_for(|target| after < target.limit()).await;
-            let Ok(wanted) = released.map(|target| target.revision) else { return End::Gone };
-            let silence = view.settings().etcd_progress;
-            let patience = match wanted {
-                wanted if wanted <= after => silence,
-                wanted if wanted <= view.applied().revision => Duration::ZERO,
-                _ => CATCH_UP,
+            let Ok(wanted) = released.map(|target| target.revision) else {
+                return End::Disconnected;
             };
-            let asks = raft_rpc::WatchRequest {
-                ranges: vec![self.keys.range.clone()],
+            let progress_interval = view.settings().etcd_progress;
+            let wait = match wanted {
+                wanted if wanted <= after => progress_interval,
+                wanted if wanted <= view.applied().revision => Duration::ZERO,
+                _ => CATCH_UP_TIMEOUT,
+            };
+            let request = raft_rpc::WatchRequest {
+                ranges: vec![self.key.range.clone()],
                 after,
-                previous: self.keys.previous,
-                wait_ms: u32::try_from(patience.as_millis()).unwrap_or(u32::MAX),
+                previous: self.key.previous,
+                wait_ms: u32::try_from(wait.as_millis()).unwrap_or(u32::MAX),
             };
             let retargeted = async {
                 if target.changed().await.is_err() {
                     std::future::pending::<()>().await;
                 }
             };
-            let answer = service.watch(&self.caller.ctx, asks, retargeted).await;
-            let (revision, changes, memory) = match answer {
+            let result = service.watch(&self.caller.ctx, request, retargeted).await;
+            let (revision, changes, memory) = match result {
                 Ok((Response::Changes { revision, changes }, memory)) => {
                     (revision, changes, memory)
                 }
-                Ok(_) | Err(WireError::ShuttingDown { .. }) => return End::Gone,
+                Ok(_) | Err(WireError::ShuttingDown { .. }) => return End::Disconnected,
                 Err(WireError::Compacted { oldest, .. }) => match self.skip_to(oldest).await {
                     Ok(true) => (oldest - 1, Vec::new(), Reservation::default()),
                     Ok(false) => return End::Compacted(oldest),
-                    Err(Gone) => return End::Gone,
+                    Err(Disconnected) => return End::Disconnected,
                 },
                 Err(error @ (WireError::Denied { .. } | WireError::LoginRefused { .. })) => {
-                    return End::Refused(errors::reason(&self.caller.status(&error)));
+                    return End::Refused(errors::cancel_reason(&self.caller.status(&error)));
                 }
                 Err(error @ WireError::TooLarge { .. }) => return End::Refused(error.to_string()),
-                Err(_passing) => {
-                    tokio::time::sleep(PAUSE).await;
+                Err(_transient) => {
+                    tokio::time::sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
             let events = changes.into_iter().map(event).collect();
-            match self.pass_on((events, revision.max(after)), memory, target, silence).await {
-                Ok(told) => after = told,
-                Err(Gone) => return End::Gone,
+            match self
+                .dispatch((events, revision.max(after)), memory, target, progress_interval)
+                .await
+            {
+                Ok(sent) => after = sent,
+                Err(Disconnected) => return End::Disconnected,
             }
-            self.told.send_replace(after);
+            self.sent.send_replace(after);
         }
     }
 
     /// Handles a compaction that has overtaken the group. On a lagging node, some members may start late enough to be
     /// unaffected: if so, cancels only the others and returns `true`.
-    async fn skip_to(&self, oldest: u64) -> Result<bool, Gone> {
+    async fn skip_to(&self, oldest: u64) -> Result<bool, Disconnected> {
         let is_lost = |member: &&Member| member.after + 1 < oldest;
         loop {
-            let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
+            let permit = self.outbox.reserve().await.map_err(|_closed| Disconnected)?;
             let mut members = self.members.lock();
             if members.list.values().all(|member| is_lost(&member)) {
                 members.has_ended = true;
@@ -252,21 +257,21 @@ impl Group {
                 return Ok(true);
             };
             members.list.remove(&id);
-            room.send(Answer::One(compacted(id, oldest)));
+            permit.send(Outgoing::One(compacted(id, oldest)));
         }
     }
 
     /// Queues events for the matching watches, and progress notifications for idle ones. Returns the revision reached;
     /// events beyond the target's limit are dropped and must be polled again.
-    async fn pass_on(
+    async fn dispatch(
         &self,
         (mut events, upto): (Vec<Event>, u64),
         memory: Reservation,
         target: &watch::Receiver<Target>,
-        silence: Duration,
-    ) -> Result<u64, Gone> {
+        progress_interval: Duration,
+    ) -> Result<u64, Disconnected> {
         // Reserve first, so that selecting the recipients and queuing their events is atomic.
-        let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
+        let permit = self.outbox.reserve().await.map_err(|_closed| Disconnected)?;
         // Hold the borrow until the header is built, so that no later limit is below its revision.
         let target = target.borrow();
         let upto = upto.min(target.limit());
@@ -274,16 +279,17 @@ impl Group {
         let header = self.caller.header(upto);
         let mut members = self.members.lock();
         members.after = upto;
-        let mut to = Vec::new();
+        let mut recipients = Vec::new();
         for member in members.list.values_mut().filter(|member| member.after <= upto) {
-            let is_silent = member.tells_progress && member.last.elapsed() >= silence;
-            if is_silent || events.iter().any(|event| member.wants(event)) {
-                member.last = Instant::now();
-                to.push(*member);
+            let is_progress_due =
+                member.wants_progress && member.last_sent.elapsed() >= progress_interval;
+            if is_progress_due || events.iter().any(|event| member.wants(event)) {
+                member.last_sent = Instant::now();
+                recipients.push(*member);
             }
         }
-        if !to.is_empty() {
-            room.send(Answer::News(News { header, events, to, memory }));
+        if !recipients.is_empty() {
+            permit.send(Outgoing::Batch(EventBatch { header, events, recipients, memory }));
         }
         Ok(upto)
     }
@@ -292,7 +298,7 @@ impl Group {
 /// The reason why a group ends.
 enum End {
     /// The client has disconnected, or the node is shutting down.
-    Gone,
+    Disconnected,
     /// The next revision has been compacted. Holds the oldest available revision.
     Compacted(u64),
     Refused(String),
@@ -313,30 +319,30 @@ fn revision_of(event: &Event) -> i64 {
 }
 
 /// A batch of events and the watches that receive it.
-pub(crate) struct News {
+pub(crate) struct EventBatch {
     header: Option<ResponseHeader>,
     events: Vec<Event>,
-    to: Vec<Member>,
+    recipients: Vec<Member>,
     memory: Reservation,
 }
 
-impl News {
+impl EventBatch {
     /// Returns the responses for all recipients. They are built lazily, since together they might not fit in memory.
-    pub(crate) fn answers(self) -> impl Iterator<Item = WatchResponse> {
-        let Self { header, events, to, memory } = self;
-        to.into_iter().flat_map(move |member| {
+    pub(crate) fn into_responses(self) -> impl Iterator<Item = WatchResponse> {
+        let Self { header, events, recipients, memory } = self;
+        recipients.into_iter().flat_map(move |member| {
             let _memory = &memory;
             let wanted =
                 events.iter().filter(|event| member.wants(event)).map(|it| member.view(it));
-            let parts = match member.takes_fragments {
+            let parts = match member.allows_fragments {
                 true => split(wanted, FRAGMENT_BYTES),
                 false => vec![wanted.collect()],
             };
             let (last, header) = (parts.len() - 1, header.clone());
-            parts.into_iter().enumerate().map(move |(place, events)| WatchResponse {
+            parts.into_iter().enumerate().map(move |(index, events)| WatchResponse {
                 header: header.clone(),
                 watch_id: member.id,
-                fragment: place < last,
+                fragment: index < last,
                 events,
                 ..WatchResponse::default()
             })
@@ -377,24 +383,24 @@ mod tests {
     }
 
     #[test]
-    fn each_is_told_what_it_asked_for_in_parts_if_it_can_take_those() {
+    fn batch_is_filtered_and_fragmented_per_watch() {
         let member = |id, after, request| Member { after, ..Member::new(id, &request, 1) };
         let all = WatchCreateRequest::default();
         let parts = WatchCreateRequest { fragment: true, ..WatchCreateRequest::default() };
         let deletes = WatchCreateRequest { filters: vec![0], ..WatchCreateRequest::default() };
-        let news = News {
+        let batch = EventBatch {
             header: None,
             memory: Reservation::default(),
             events: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
-            to: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
+            recipients: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
         };
-        let told = news.answers().map(|answer| {
+        let sent = batch.into_responses().map(|response| {
             let revisions =
-                answer.events.iter().filter_map(|it| it.kv.as_ref()).map(|it| it.mod_revision);
-            (answer.watch_id, revisions.collect::<Vec<_>>(), answer.fragment)
+                response.events.iter().filter_map(|it| it.kv.as_ref()).map(|it| it.mod_revision);
+            (response.watch_id, revisions.collect::<Vec<_>>(), response.fragment)
         });
         assert_eq!(
-            told.collect::<Vec<_>>(),
+            sent.collect::<Vec<_>>(),
             [
                 (1, vec![7, 8], false),
                 (2, vec![5, 6], true),

@@ -25,16 +25,16 @@ use tokio::{
 
 use crate::{
     caller::{Caller, signed},
-    errors::{self, Outcome},
+    errors::{self, GrpcResult},
     kv::range::Keys,
     services::watch::{
-        group::{Group, Member, News},
+        group::{EventBatch, Group, Member},
         progress::Progress,
     },
 };
 
 /// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
-const ANSWERS_MAX: usize = 4;
+const OUTBOX_CAPACITY: usize = 4;
 
 /// The memory of a watch, and of the task that serves a group of them, as measured and rounded up.
 const MEMBER_BYTES: usize = 256;
@@ -44,29 +44,29 @@ const GROUP_BYTES: usize = 4 << 10;
 const NO_WATCH: i64 = -1;
 
 /// An item queued for the client.
-pub(crate) enum Answer {
+pub(crate) enum Outgoing {
     One(WatchResponse),
     Error(tonic::Status),
-    News(News),
+    Batch(EventBatch),
 }
 
-type Answers = mpsc::Sender<Answer>;
+type Outbox = mpsc::Sender<Outgoing>;
 
 /// The error returned when the client has closed the stream.
-struct Gone;
+struct Disconnected;
 
-async fn send(answers: &Answers, answer: Answer) -> Result<(), Gone> {
-    answers.send(answer).await.map_err(|_closed| Gone)
+async fn send(outbox: &Outbox, item: Outgoing) -> Result<(), Disconnected> {
+    outbox.send(item).await.map_err(|_closed| Disconnected)
 }
 
 pub(crate) fn watch(
     caller: Caller,
-    requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin + Send + 'static,
-) -> impl Stream<Item = Outcome<WatchResponse>> + Send + 'static {
-    let (answers, receiver) = mpsc::channel(ANSWERS_MAX);
+    requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin + Send + 'static,
+) -> impl Stream<Item = GrpcResult<WatchResponse>> + Send + 'static {
+    let (outbox, receiver) = mpsc::channel(OUTBOX_CAPACITY);
     let watches = Watches {
         caller,
-        answers,
+        outbox,
         tasks: JoinSet::new(),
         running: BTreeMap::new(),
         live: HashMap::new(),
@@ -75,32 +75,32 @@ pub(crate) fn watch(
     };
     // The task ends when the receiver is dropped.
     drop(tokio::spawn(watches.run(requests)));
-    let answers = stream::unfold(receiver, |mut receiver| async move {
-        receiver.recv().await.map(|answer| (answer, receiver))
+    let items = stream::unfold(receiver, |mut receiver| async move {
+        receiver.recv().await.map(|item| (item, receiver))
     });
-    answers.flat_map(|answer| match answer {
-        Answer::One(answer) => stream::iter(vec![Ok(answer)]).left_stream(),
-        Answer::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
+    items.flat_map(|item| match item {
+        Outgoing::One(response) => stream::iter(vec![Ok(response)]).left_stream(),
+        Outgoing::Error(status) => stream::iter(vec![Err(status)]).left_stream(),
         // Responses are built lazily, since all of them together might not fit in memory.
-        Answer::News(news) => stream::iter(news.answers().map(Ok)).right_stream(),
+        Outgoing::Batch(batch) => stream::iter(batch.into_responses().map(Ok)).right_stream(),
     })
 }
 
 /// The watches of one stream.
 struct Watches {
     caller: Caller,
-    answers: Answers,
+    outbox: Outbox,
     /// The tasks of the groups. Each returns the ids of the watches that it canceled.
     tasks: JoinSet<Vec<i64>>,
     running: BTreeMap<i64, Running>,
     /// Groups that new watches can join.
-    live: HashMap<group::Keys, Served>,
+    live: HashMap<group::GroupKey, GroupHandle>,
     next_id: i64,
     progress: Progress,
 }
 
 struct Running {
-    served: Served,
+    handle: GroupHandle,
     /// The watch receives the events after this revision.
     after: u64,
     _memory: Reservation,
@@ -108,36 +108,36 @@ struct Running {
 
 /// A group and its task.
 #[derive(Clone)]
-struct Served {
+struct GroupHandle {
     group: Arc<Group>,
     task: AbortHandle,
 }
 
 impl Watches {
-    async fn run(mut self, mut requests: impl Stream<Item = Outcome<WatchRequest>> + Unpin) {
+    async fn run(mut self, mut requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin) {
         let mut interrupted = std::pin::pin!(self.caller.clone().interrupted());
         let mut is_open = true;
         loop {
             let request = tokio::select! {
                 biased;
-                () = self.answers.closed() => return,
+                () = self.outbox.closed() => return,
                 status = &mut interrupted => {
-                    drop(send(&self.answers, Answer::Error(status)).await);
+                    drop(send(&self.outbox, Outgoing::Error(status)).await);
                     return;
                 }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => {
                     for id in ended.unwrap_or_default() {
-                        self.forget_if_ended(id);
+                        self.remove_if_canceled(id);
                     }
                     continue;
                 }
-                _revision = &mut self.progress.caught_up => match self.tell_progress().await {
+                _revision = &mut self.progress.caught_up => match self.send_progress().await {
                     Ok(()) => continue,
-                    Err(Gone) => return,
+                    Err(Disconnected) => return,
                 },
                 request = requests.next(), if is_open => request,
             };
-            let answer = match request {
+            let result = match request {
                 Some(Ok(WatchRequest { request: Some(Watching::Create(create)) })) => {
                     self.create(create).await
                 }
@@ -145,7 +145,7 @@ impl Watches {
                     self.cancel(cancel.watch_id).await
                 }
                 Some(Ok(WatchRequest { request: Some(Watching::Progress(_)) })) => {
-                    self.note_progress_request();
+                    self.request_progress();
                     Ok(())
                 }
                 Some(Ok(WatchRequest { request: None })) => Ok(()),
@@ -155,20 +155,20 @@ impl Watches {
                     Ok(())
                 }
                 Some(Err(status)) => {
-                    drop(send(&self.answers, Answer::Error(status)).await);
+                    drop(send(&self.outbox, Outgoing::Error(status)).await);
                     return;
                 }
             };
-            if answer.is_err() {
+            if result.is_err() {
                 return;
             }
         }
     }
 
-    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Gone> {
+    async fn create(&mut self, request: WatchCreateRequest) -> Result<(), Disconnected> {
         let (id, range) = match self.accept(&request) {
             Ok(accepted) => accepted,
-            Err(reason) => return self.refuse(reason).await,
+            Err(reason) => return self.reject(reason).await,
         };
         let native = raft_rpc::WatchRequest {
             ranges: vec![range.clone()],
@@ -179,7 +179,7 @@ impl Watches {
         let memory =
             match self.caller.service().admit_watch(&self.caller.ctx, &native, MEMBER_BYTES) {
                 Ok(memory) => memory,
-                Err(error) => return self.refuse_with(&error).await,
+                Err(error) => return self.reject_with(&error).await,
             };
         let oldest = self.caller.view().applied().oldest_revision;
         let (member, now) = (Member::new(id, &request, oldest), self.caller.revision());
@@ -191,16 +191,16 @@ impl Watches {
             let header = self.caller.header(revision);
             let created =
                 WatchResponse { header, watch_id: id, created: true, ..Default::default() };
-            Answer::One(created)
+            Outgoing::One(created)
         };
-        let keys = group::Keys { range, previous: request.prev_kv };
-        let room = self.answers.reserve().await.map_err(|_closed| Gone)?;
-        let joins = |served: &&Served| {
-            served.group.admit(member, (after, now), |revision| room.send(created(revision)))
+        let group_key = group::GroupKey { range, previous: request.prev_kv };
+        let permit = self.outbox.reserve().await.map_err(|_closed| Disconnected)?;
+        let joins = |handle: &&GroupHandle| {
+            handle.group.admit(member, (after, now), |revision| permit.send(created(revision)))
         };
         let is_compacted = after.is_some_and(|after| after + 1 < oldest);
-        let served = match self.live.get(&keys).filter(|_| !is_compacted).filter(joins) {
-            Some(served) => served.clone(),
+        let handle = match self.live.get(&group_key).filter(|_| !is_compacted).filter(joins) {
+            Some(handle) => handle.clone(),
             None => {
                 let group_memory = match self
                     .caller
@@ -211,39 +211,39 @@ impl Watches {
                     Ok(memory) => memory,
                     Err(error) => {
                         self.caller.service().reject(&self.caller.ctx, Operation::Watch, &error);
-                        return self.refuse_with(&error).await;
+                        return self.reject_with(&error).await;
                     }
                 };
-                send(&self.answers, created(now)).await?;
+                send(&self.outbox, created(now)).await?;
                 if is_compacted {
-                    return send(&self.answers, Answer::One(compacted(id, oldest))).await;
+                    return send(&self.outbox, Outgoing::One(compacted(id, oldest))).await;
                 }
                 let after = after.unwrap_or(now);
-                let parts = (self.caller.clone(), self.answers.clone());
-                let group = Group::new(parts, keys.clone(), member, (after, now));
+                let parts = (self.caller.clone(), self.outbox.clone());
+                let group = Group::new(parts, group_key.clone(), member, (after, now));
                 let target = self.progress.target.subscribe();
                 let task = self.tasks.spawn(Arc::clone(&group).run(target, group_memory));
-                let served = Served { group, task };
+                let handle = GroupHandle { group, task };
                 if after >= now {
-                    self.live.insert(keys, served.clone());
+                    self.live.insert(group_key, handle.clone());
                 }
-                served
+                handle
             }
         };
-        self.running.insert(id, Running { served, after: after.unwrap_or(now), _memory: memory });
+        self.running.insert(id, Running { handle, after: after.unwrap_or(now), _memory: memory });
         Ok(())
     }
 
-    async fn refuse_with(&mut self, error: &WireError) -> Result<(), Gone> {
+    async fn reject_with(&mut self, error: &WireError) -> Result<(), Disconnected> {
         match error {
             WireError::Overloaded { .. } => {
-                self.refuse("etcdserver: too many watches for `limits.client-memory`").await
+                self.reject("etcdserver: too many watches for `limits.client-memory`").await
             }
-            error => self.refuse(&errors::reason(&self.caller.status(error))).await,
+            error => self.reject(&errors::cancel_reason(&self.caller.status(error))).await,
         }
     }
 
-    async fn refuse(&mut self, reason: &str) -> Result<(), Gone> {
+    async fn reject(&mut self, reason: &str) -> Result<(), Disconnected> {
         let refused = WatchResponse {
             header: self.caller.header(self.caller.revision()),
             watch_id: NO_WATCH,
@@ -252,7 +252,7 @@ impl Watches {
             cancel_reason: reason.to_owned(),
             ..WatchResponse::default()
         };
-        send(&self.answers, Answer::One(refused)).await
+        send(&self.outbox, Outgoing::One(refused)).await
     }
 
     /// Returns the id and range of a new watch, or the reason for rejecting it.
@@ -266,7 +266,7 @@ impl Watches {
             Ok(keys @ (Keys::One(_) | Keys::Range(_))) => keys.range(),
             Ok(Keys::None) | Err(_) => return Err("mvcc: watcher range is empty"),
         };
-        self.forget_if_ended(request.watch_id);
+        self.remove_if_canceled(request.watch_id);
         let id = match request.watch_id {
             0 => {
                 while self.running.contains_key(&self.next_id) {
@@ -283,37 +283,38 @@ impl Watches {
         Ok((id, range))
     }
 
-    async fn cancel(&mut self, id: i64) -> Result<(), Gone> {
-        if !self.forget(id) {
+    async fn cancel(&mut self, id: i64) -> Result<(), Disconnected> {
+        if !self.remove(id) {
             return Ok(());
         }
         let header = self.caller.header(self.caller.revision());
         let canceled = WatchResponse { header, watch_id: id, canceled: true, ..Default::default() };
-        send(&self.answers, Answer::One(canceled)).await
+        send(&self.outbox, Outgoing::One(canceled)).await
     }
 
     /// Removes a watch, and returns whether it existed.
-    fn forget(&mut self, id: i64) -> bool {
-        let Some(Running { served: Served { group, task }, .. }) = self.running.remove(&id) else {
+    fn remove(&mut self, id: i64) -> bool {
+        let Some(Running { handle: GroupHandle { group, task }, .. }) = self.running.remove(&id)
+        else {
             return false;
         };
         group.leave(id);
-        let is_deserted = group.is_deserted();
-        if is_deserted {
+        let is_abandoned = group.is_abandoned();
+        if is_abandoned {
             task.abort();
         }
-        if (is_deserted || group.has_ended())
-            && self.live.get(&group.keys).is_some_and(|live| Arc::ptr_eq(&live.group, &group))
+        if (is_abandoned || group.has_ended())
+            && self.live.get(&group.key).is_some_and(|live| Arc::ptr_eq(&live.group, &group))
         {
-            self.live.remove(&group.keys);
+            self.live.remove(&group.key);
         }
         true
     }
 
     /// Removes a watch that its group has canceled. A client may reuse the id as soon as it sees the cancellation.
-    fn forget_if_ended(&mut self, id: i64) {
-        if self.running.get(&id).is_some_and(|running| !running.served.group.has(id)) {
-            self.forget(id);
+    fn remove_if_canceled(&mut self, id: i64) {
+        if self.running.get(&id).is_some_and(|running| !running.handle.group.has(id)) {
+            self.remove(id);
         }
     }
 }
