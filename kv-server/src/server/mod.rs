@@ -93,7 +93,7 @@ impl Server {
         let listeners = Listeners::bind(config)?;
         if let Err(error) = keep_private(&config.data_dir) {
             let dir = config.data_dir.display();
-            tracing::warn!(%dir, %error, "others on this machine may read the data directory");
+            tracing::warn!(%dir, %error, "cannot restrict the permissions of the data directory; other users may be able to read it");
         }
         let (connector, vfs) = (Arc::new(TcpConnector), Arc::new(RealVfs));
         start::start(config, listeners, connector, vfs, operations, progress)
@@ -178,7 +178,7 @@ impl Server {
     /// Returns the failure that stopped the node.
     pub fn wait(mut self) -> Result<(), ServerFailure> {
         self.node.lifecycle().wait_for_end();
-        self.end();
+        self.shut_down();
         match self.node.lifecycle().failure() {
             Some(failure) => Err(failure),
             None => Ok(()),
@@ -194,7 +194,7 @@ impl Server {
         self.wait()
     }
 
-    fn end(&mut self) {
+    fn shut_down(&mut self) {
         let Some(runtime) = self.runtime.take() else { return };
         let drained = runtime.block_on(async {
             self.node.wind_down().await;
@@ -202,7 +202,9 @@ impl Server {
             tokio::time::timeout(DRAIN_TIMEOUT, acceptors).await.is_ok()
         });
         if !drained {
-            tracing::warn!("closed connections whose requests took too long");
+            tracing::warn!(
+                "closed connections with requests still in flight after the drain timeout"
+            );
         }
         self.node.join();
         runtime.shutdown_timeout(Duration::from_secs(1));
@@ -212,7 +214,7 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        self.end();
+        self.shut_down();
     }
 }
 

@@ -39,9 +39,9 @@ use crate::{
             accept::Acceptor,
             accept_http::HTTP_IDLE_MIN,
             sockets::{Listeners, bind, prepare},
-            starting::Opening,
+            starting::StartupResponder,
         },
-        net::connection_limit::Places,
+        net::connection_limit::ConnectionLimit,
     },
 };
 
@@ -110,11 +110,13 @@ pub(crate) fn start(
     let runtime = network_runtime(config)?;
     let for_clients = operations.http.then_some((&client_listener, tls.clone()));
     let for_probes = probes.as_ref().map(|(listener, _address)| (listener, None));
-    let opening = for_clients.into_iter().chain(for_probes);
-    let opening = opening
-        .map(|(listener, tls)| Opening::begin(&runtime, listener, tls, Arc::clone(&progress)))
-        .collect::<io::Result<Vec<Opening>>>();
-    let opening = opening.map_err(|source| cannot_serve(config, source))?;
+    let responders = for_clients.into_iter().chain(for_probes);
+    let responders = responders
+        .map(|(listener, tls)| {
+            StartupResponder::spawn(&runtime, listener, tls, Arc::clone(&progress))
+        })
+        .collect::<io::Result<Vec<StartupResponder>>>();
+    let responders = responders.map_err(|source| cannot_serve(config, source))?;
     let env = Environment {
         runtime: runtime.handle().clone(),
         vfs,
@@ -135,7 +137,7 @@ pub(crate) fn start(
     let http = Arc::new(HttpService::new(&node));
     let acceptor =
         Arc::new(acceptor(config, &node, operations.http.then(|| Arc::clone(&http)), tls));
-    drop(opening);
+    drop(responders);
 
     let mut server = Server {
         node,
@@ -195,7 +197,7 @@ fn acceptor(
         tracing::warn!(
             connections = shares.clients,
             wanted = config.limits.connections,
-            "the process may open too few files for `limits.connections`: raise its limit (`ulimit -n`, LimitNOFILE)"
+            "the open file limit is too low for `limits.connections`: raise it (`ulimit -n`, LimitNOFILE)"
         );
     }
     Acceptor {
@@ -203,12 +205,12 @@ fn acceptor(
         peers: Arc::clone(&node.peers),
         telemetry: Arc::clone(node.telemetry()),
         http,
-        http_places: Places::new(HTTP_MAX, HTTP_IDLE_MIN),
+        http_limit: ConnectionLimit::new(HTTP_MAX, HTTP_IDLE_MIN),
         tls,
         client_frame_bytes: FrameLimits::of(config).client,
         client_connections_max: config.limits.connections.min(shares.clients),
         peer_connections_max: shares.peers,
-        strangers_max: shares.strangers,
+        handshakes_max: shares.strangers,
         requests_per_connection: config.limits.requests_per_connection,
     }
 }

@@ -13,7 +13,7 @@ use kv_node::service::{ConnInfo, Protocol, RequestContext, Service};
 use raft_rpc::{Login, WireError};
 use serde::Deserialize;
 
-use crate::server::http::{Answer, JSON, TEXT, reply};
+use crate::server::http::{HttpResponse, JSON, TEXT, reply};
 
 const COOKIE_NAME: &str = "kv-token";
 /// The maximum size of the body of a login request.
@@ -24,7 +24,7 @@ pub(crate) async fn authenticate(
     service: &Service,
     conn: &Arc<ConnInfo>,
     headers: &HeaderMap,
-) -> Result<RequestContext, Answer> {
+) -> Result<RequestContext, HttpResponse> {
     let ctx = service.context(conn, Protocol::Http);
     service
         .authenticate(ctx.clone(), from_headers(headers))
@@ -37,7 +37,7 @@ pub(crate) async fn log_in(
     service: &Service,
     conn: &Arc<ConnInfo>,
     request: Request<Incoming>,
-) -> Answer {
+) -> HttpResponse {
     #[derive(Deserialize)]
     struct Form {
         user: String,
@@ -60,11 +60,11 @@ pub(crate) async fn log_in(
 }
 
 /// Clears the login cookie.
-pub(crate) fn log_out(conn: &ConnInfo) -> Answer {
+pub(crate) fn log_out(conn: &ConnInfo) -> HttpResponse {
     set_cookie(conn, "", 0)
 }
 
-fn set_cookie(conn: &ConnInfo, token: &str, seconds: u64) -> Answer {
+fn set_cookie(conn: &ConnInfo, token: &str, seconds: u64) -> HttpResponse {
     let secure = if conn.is_encrypted() { "; Secure" } else { "" };
     let cookie = format!(
         "{COOKIE_NAME}={token}; Path=/; Max-Age={seconds}; HttpOnly; SameSite=Strict{secure}"
@@ -84,11 +84,11 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
         // A header that is not ASCII counts as no credentials.
         let header = header.to_str().ok()?.trim();
         // etcd's clients send a bare token, without a scheme.
-        let Some((kind, shown)) = header.split_once(' ') else { return Some(token(header)) };
+        let Some((kind, value)) = header.split_once(' ') else { return Some(token(header)) };
         if kind.eq_ignore_ascii_case("bearer") {
-            return Some(token(shown.trim()));
+            return Some(token(value.trim()));
         }
-        let pair = BASE64.decode(shown.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
+        let pair = BASE64.decode(value.trim()).ok().and_then(|pair| String::from_utf8(pair).ok());
         let (user, secret) =
             pair.as_deref().and_then(|pair| pair.split_once(':')).unwrap_or_default();
         return Some(Login {
@@ -97,8 +97,8 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
             ..Login::default()
         });
     }
-    if let Some(shown) = headers.get("token") {
-        return shown.to_str().ok().map(token);
+    if let Some(value) = headers.get("token") {
+        return value.to_str().ok().map(token);
     }
     let cookies = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
     let mut pairs = cookies.flat_map(|cookies| cookies.split(';')).map(str::trim);
@@ -106,7 +106,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
 }
 
 /// Returns the response to a failed request.
-pub(crate) fn error_response(ctx: &RequestContext, error: &WireError) -> Answer {
+pub(crate) fn error_response(ctx: &RequestContext, error: &WireError) -> HttpResponse {
     let status = match error {
         WireError::LoginRefused { retry_after_ms: 0, .. } => StatusCode::UNAUTHORIZED,
         WireError::LoginRefused { .. } => StatusCode::TOO_MANY_REQUESTS,
@@ -143,21 +143,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn headers_show_who_asks() {
-        let shown = |name, value: &'static str| {
+    fn parses_credentials_from_headers() {
+        let parse = |name, value: &'static str| {
             let headers = HeaderMap::from_iter([(name, HeaderValue::from_static(value))]);
             from_headers(&headers).map(|login| (login.user, login.secret, login.token))
         };
         let token = |token: &str| Some((String::new(), String::new(), token.to_owned()));
-        let nobody = Some(Default::default());
-        assert_eq!(shown(AUTHORIZATION, "Bearer kvt_x"), token("kvt_x"));
+        let empty = Some(Default::default());
+        assert_eq!(parse(AUTHORIZATION, "Bearer kvt_x"), token("kvt_x"));
         let pair = Some(("ci".to_owned(), "a:b".to_owned(), String::new()));
-        assert_eq!(shown(AUTHORIZATION, "Basic Y2k6YTpi"), pair, "a password may have a colon");
-        assert_eq!(shown(AUTHORIZATION, "kvt_x"), token("kvt_x"), "as clients of etcd");
-        for odd in ["Basic !", "Basic Y2k=", "Digest x"] {
-            assert_eq!(shown(AUTHORIZATION, odd), nobody, "{odd}");
+        assert_eq!(parse(AUTHORIZATION, "Basic Y2k6YTpi"), pair, "a password may have a colon");
+        assert_eq!(parse(AUTHORIZATION, "kvt_x"), token("kvt_x"), "bare token");
+        for invalid in ["Basic !", "Basic Y2k=", "Digest x"] {
+            assert_eq!(parse(AUTHORIZATION, invalid), empty, "{invalid}");
         }
-        assert_eq!(shown(COOKIE, "a=b; kv-token=kvt_x; c"), token("kvt_x"));
-        assert_eq!(shown(COOKIE, "kv-token2=x"), None);
+        assert_eq!(parse(COOKIE, "a=b; kv-token=kvt_x; c"), token("kvt_x"));
+        assert_eq!(parse(COOKIE, "kv-token2=x"), None);
     }
 }

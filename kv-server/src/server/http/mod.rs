@@ -40,7 +40,7 @@ use crate::server::{
 use etcd_gateway::{Body, Connection, Gateway};
 
 /// The time within which a probe must send its request head, which also bounds the idle time of its connection.
-pub(crate) const HEAD_TIME: Duration = Duration::from_secs(5);
+pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 const ETCD_CLUSTER: &str = "3.6.0";
 
@@ -49,7 +49,7 @@ pub(crate) const JSON: &str = "application/json";
 
 /// Returns whether the first bytes of a connection are HTTP, whose methods are uppercase. A native `Hello` starts with
 /// its length, which is at most 4,096.
-pub(crate) fn begins(first: [u8; 4]) -> bool {
+pub(crate) fn is_http(first: [u8; 4]) -> bool {
     first.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b' ')
 }
 
@@ -88,7 +88,8 @@ impl HttpClient {
         trust: Trust,
     ) -> Self {
         let lacks_tls = matches!(transport, Transport::Loopback | Transport::Plaintext);
-        let plaintext_from = (lacks_tls && trust == Trust::Enough).then(|| Arc::clone(&address));
+        let plaintext_from =
+            (lacks_tls && trust == Trust::Sufficient).then(|| Arc::clone(&address));
         let conn = service.connect(address, transport);
         Self {
             #[cfg(feature = "etcd")]
@@ -111,27 +112,27 @@ impl HttpClient {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Trust {
     /// The connection meets all requirements.
-    Enough,
+    Sufficient,
     /// TLS is required, but the connection is plaintext.
-    Plain,
+    NoTls,
     /// A client certificate is required, but none was presented.
-    Nameless,
+    NoCertificate,
 }
 
 impl Trust {
     /// Returns the reason for refusing the connection, if any.
-    pub(crate) const fn missing(self) -> Option<&'static str> {
+    pub(crate) const fn refusal_reason(self) -> Option<&'static str> {
         match self {
-            Self::Enough => None,
-            Self::Plain => Some("takes only connections with TLS: kvctl needs --tls-ca"),
-            Self::Nameless => {
+            Self::Sufficient => None,
+            Self::NoTls => Some("takes only connections with TLS: kvctl needs --tls-ca"),
+            Self::NoCertificate => {
                 Some("asks clients for a certificate: kvctl needs --tls-cert and --tls-key")
             }
         }
     }
 }
 
-pub(crate) type Answer = Response<Full<Bytes>>;
+pub(crate) type HttpResponse = Response<Full<Bytes>>;
 
 impl HttpService {
     pub(crate) fn new(node: &Node) -> Self {
@@ -161,7 +162,7 @@ impl HttpService {
             #[cfg(feature = "etcd")]
             if let Some(gateway) = self.etcd.as_ref().filter(|_| Gateway::handles(&request)) {
                 client.called_etcd.notify_one();
-                if let Some(reason) = client.trust.missing() {
+                if let Some(reason) = client.trust.refusal_reason() {
                     return std::future::ready(Gateway::unauthenticated(&request, reason)).boxed();
                 }
                 let credentials = credentials::from_headers(request.headers());
@@ -179,9 +180,9 @@ impl HttpService {
         http_connection::serve(first, io, None, stop, handle).await
     }
 
-    async fn handle(&self, request: Request<Incoming>, client: &HttpClient) -> Answer {
+    async fn handle(&self, request: Request<Incoming>, client: &HttpClient) -> HttpResponse {
         let conn = &client.conn;
-        if client.trust == Trust::Enough && request.method() == Method::POST {
+        if client.trust == Trust::Sufficient && request.method() == Method::POST {
             match request.uri().path() {
                 "/login" => return credentials::log_in(&self.service, conn, request).await,
                 "/logout" => return credentials::log_out(conn),
@@ -193,15 +194,15 @@ impl HttpService {
             return refused;
         }
         if !is_probe(request)
-            && let Some(reason) = client.trust.missing()
+            && let Some(reason) = client.trust.refusal_reason()
         {
             return reply(StatusCode::FORBIDDEN, TEXT, format!("{reason}\n"));
         }
-        let query = arguments(request.uri().query().unwrap_or_default());
+        let query = parse_query(request.uri().query().unwrap_or_default());
         match self.monitoring(request, conn, &query).await {
             Some(response) => response,
             None => {
-                self.console.handle(request, conn, &query).await.unwrap_or_else(|| unknown("/, "))
+                self.console.handle(request, conn, &query).await.unwrap_or_else(|| not_found("/, "))
             }
         }
     }
@@ -211,12 +212,12 @@ impl HttpService {
         &self,
         request: &Request<Incoming>,
         conn: &Arc<ConnInfo>,
-    ) -> Answer {
+    ) -> HttpResponse {
         if let Some(refused) = refuse_method(request.method()) {
             return refused;
         }
-        let query = arguments(request.uri().query().unwrap_or_default());
-        self.monitoring(request, conn, &query).await.unwrap_or_else(|| unknown(""))
+        let query = parse_query(request.uri().query().unwrap_or_default());
+        self.monitoring(request, conn, &query).await.unwrap_or_else(|| not_found(""))
     }
 
     /// Handles the routes for supervisors and monitoring. Returns `None` for any other.
@@ -225,11 +226,11 @@ impl HttpService {
         request: &Request<Incoming>,
         conn: &Arc<ConnInfo>,
         query: &BTreeMap<&str, &str>,
-    ) -> Option<Answer> {
+    ) -> Option<HttpResponse> {
         let health = self.service.health();
         Some(match request.uri().path() {
-            "/livez" => tell(health.is_live().await, query),
-            "/readyz" => tell(health.is_ready().await, query),
+            "/livez" => probe_response(health.is_live().await, query),
+            "/readyz" => probe_response(health.is_ready().await, query),
             "/health" => self.health(query).await,
             "/version" => version(),
             "/metrics" => self.metrics(request, conn).await.unwrap_or_else(|response| response),
@@ -238,14 +239,14 @@ impl HttpService {
     }
 
     /// Handles `/health` as etcd does.
-    async fn health(&self, asked: &BTreeMap<&str, &str>) -> Answer {
-        let serializable = asked.get("serializable") == Some(&"true");
+    async fn health(&self, query: &BTreeMap<&str, &str>) -> HttpResponse {
+        let serializable = query.get("serializable") == Some(&"true");
         let ready = if serializable {
             self.service.health().is_live().await
         } else {
             self.service.health().is_ready().await
         };
-        let excludes_space = asked.get("exclude") == Some(&"NOSPACE");
+        let excludes_space = query.get("exclude") == Some(&"NOSPACE");
         let verdict = match ready {
             Ok(()) if !excludes_space && !self.service.health().has_space().await => {
                 Err("ALARM NOSPACE".to_owned())
@@ -259,7 +260,7 @@ impl HttpService {
         &self,
         request: &Request<Incoming>,
         conn: &Arc<ConnInfo>,
-    ) -> Result<Answer, Answer> {
+    ) -> Result<HttpResponse, HttpResponse> {
         let is_open = self.service.view().settings().open_metrics;
         let ctx = match is_open {
             true => self.service.internal_context(),
@@ -281,7 +282,7 @@ fn is_probe(request: &Request<Incoming>) -> bool {
 }
 
 /// Returns a 405 response for any method but GET and HEAD.
-pub(crate) fn refuse_method(method: &Method) -> Option<Answer> {
+pub(crate) fn refuse_method(method: &Method) -> Option<HttpResponse> {
     if [Method::GET, Method::HEAD].contains(method) {
         return None;
     }
@@ -290,14 +291,14 @@ pub(crate) fn refuse_method(method: &Method) -> Option<Answer> {
     Some(refused)
 }
 
-fn arguments(query: &str) -> BTreeMap<&str, &str> {
+fn parse_query(query: &str) -> BTreeMap<&str, &str> {
     query.split('&').map(|pair| pair.split_once('=').unwrap_or((pair, ""))).collect()
 }
 
 /// Returns the response to a probe. Supervisors read the status code; the body is for humans.
-fn tell(verdict: Verdict, asked: &BTreeMap<&str, &str>) -> Answer {
+fn probe_response(verdict: Verdict, query: &BTreeMap<&str, &str>) -> HttpResponse {
     match verdict {
-        Ok(()) if asked.contains_key("verbose") => {
+        Ok(()) if query.contains_key("verbose") => {
             reply(StatusCode::OK, TEXT, format!("ok: release {RELEASE}\n"))
         }
         Ok(()) => reply(StatusCode::OK, TEXT, "ok\n"),
@@ -306,7 +307,7 @@ fn tell(verdict: Verdict, asked: &BTreeMap<&str, &str>) -> Answer {
 }
 
 /// Returns the response to `/health`.
-pub(crate) fn etcd_health(verdict: &Verdict) -> Answer {
+pub(crate) fn etcd_health(verdict: &Verdict) -> HttpResponse {
     let (status, reason) = match verdict {
         Ok(()) => (StatusCode::OK, ""),
         Err(reason) => (StatusCode::SERVICE_UNAVAILABLE, reason.as_str()),
@@ -318,13 +319,13 @@ pub(crate) fn etcd_health(verdict: &Verdict) -> Answer {
 }
 
 /// Returns the response to `/version`. Some of etcd's clients reject additional fields.
-pub(crate) fn version() -> Answer {
+pub(crate) fn version() -> HttpResponse {
     let body = serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER });
     reply(StatusCode::OK, JSON, body.to_string())
 }
 
 /// Returns a 404 response that lists the routes, preceded by those in `more`.
-fn unknown(more: &str) -> Answer {
+fn not_found(more: &str) -> HttpResponse {
     let paths =
         format!("not found; there are {more}/livez, /readyz, /health, /version and /metrics\n");
     reply(StatusCode::NOT_FOUND, TEXT, paths)
@@ -334,14 +335,14 @@ pub(crate) fn reply(
     status: StatusCode,
     content_type: &'static str,
     body: impl Into<Bytes>,
-) -> Answer {
-    let mut answer = Response::new(Full::new(body.into()));
-    *answer.status_mut() = status;
-    let headers = answer.headers_mut();
+) -> HttpResponse {
+    let mut response = Response::new(Full::new(body.into()));
+    *response.status_mut() = status;
+    let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
-    answer
+    response
 }
 
 #[cfg(test)]
@@ -349,13 +350,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_length_of_a_hello_is_taken_for_http() {
+    fn hello_is_never_detected_as_http() {
         for method in [*b"GET ", *b"HEAD", *b"POST", *b"PRI "] {
-            assert!(begins(method), "{}", method.escape_ascii());
+            assert!(is_http(method), "{}", method.escape_ascii());
         }
         for length in 0..=4_096_u32 {
-            assert!(!begins(length.to_le_bytes()), "{length}");
+            assert!(!is_http(length.to_le_bytes()), "{length}");
         }
-        assert!(!begins([0x16, 3, 1, 2]), "TLS");
+        assert!(!is_http([0x16, 3, 1, 2]), "TLS");
     }
 }

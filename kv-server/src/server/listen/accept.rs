@@ -23,8 +23,8 @@ use crate::server::{
     listen::error::ConnectionError,
     native::NativeConnection,
     net::{
-        connection_limit::Places,
-        handshake_limit::{Stranger, Strangers},
+        connection_limit::ConnectionLimit,
+        handshake_limit::{HandshakeLimit, HandshakePermit},
         prefixed_io::replay,
     },
 };
@@ -34,7 +34,7 @@ const LOG_TARGET: &str = "kv_server::server::accept";
 /// A client connection is evicted only after it has been idle for this long.
 const IDLE_MIN: Duration = Duration::from_secs(60);
 /// The pause after `accept` has failed, most likely for lack of file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A source of connections.
 pub(crate) enum Listener {
@@ -97,26 +97,26 @@ pub(crate) struct Acceptor {
     pub telemetry: Arc<Telemetry>,
     /// `None` if the client port speaks only the native protocol.
     pub http: Option<Arc<HttpService>>,
-    pub http_places: Places,
+    pub http_limit: ConnectionLimit,
     /// `None` if the node has no certificate.
     pub tls: Option<Arc<NodeTls>>,
     pub client_frame_bytes: usize,
     pub client_connections_max: usize,
     pub peer_connections_max: usize,
     /// The limit on unfinished handshakes, for each port.
-    pub strangers_max: usize,
+    pub handshakes_max: usize,
     pub requests_per_connection: usize,
 }
 
 impl Acceptor {
     /// Accepts connections until the node shuts down, then waits for them to finish.
     pub(crate) async fn run(self: Arc<Self>, mut listener: Listener, port: Port) {
-        let limit = match port {
+        let max = match port {
             Port::Client => self.client_connections_max,
             Port::Peer => self.peer_connections_max,
         };
-        let places = Places::new(limit, IDLE_MIN);
-        let strangers = Strangers::new(self.strangers_max);
+        let limit = ConnectionLimit::new(max, IDLE_MIN);
+        let handshakes = HandshakeLimit::new(self.handshakes_max);
         let mut connections = JoinSet::new();
         let mut is_failing = false;
         loop {
@@ -129,16 +129,16 @@ impl Acceptor {
             match accepted {
                 Ok((io, remote)) => {
                     is_failing = false;
-                    let stranger = tokio::select! {
+                    let handshake_permit = tokio::select! {
                         biased;
                         () = self.service.view().stopping() => break,
-                        stranger = strangers.admit() => stranger,
+                        handshake_permit = handshakes.admit() => handshake_permit,
                     };
-                    let (this, places) = (Arc::clone(&self), places.clone());
+                    let (this, limit) = (Arc::clone(&self), limit.clone());
                     connections.spawn(async move {
                         let from = Arc::clone(&remote.address);
                         if let Err(error) =
-                            this.connection(io, remote, port, &places, stranger).await
+                            this.connection(io, remote, port, &limit, handshake_permit).await
                         {
                             this.log_refused(&from, port, &error);
                         }
@@ -148,7 +148,7 @@ impl Acceptor {
                     if !std::mem::replace(&mut is_failing, true) {
                         tracing::error!(target: LOG_TARGET, %port, %error, "cannot accept connections; trying again");
                     }
-                    sleep(ACCEPT_PAUSE).await;
+                    sleep(ACCEPT_BACKOFF).await;
                 }
             }
         }
@@ -161,8 +161,8 @@ impl Acceptor {
         io: Io,
         mut remote: Remote,
         port: Port,
-        places: &Places,
-        stranger: Stranger,
+        limit: &ConnectionLimit,
+        handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
         let connections = &self.telemetry.metrics.connections;
         let (purpose, traffic, open) = match port {
@@ -172,22 +172,22 @@ impl Acceptor {
         let ours = self.peers.hello(purpose);
         let (mut io, greeting) = tokio::select! {
             biased;
-            () = stranger.turned_away() => return Err(ConnectionError::Silent),
+            () = handshake_permit.evicted() => return Err(ConnectionError::Evicted),
             greeted = self.greet(traffic.measure(io), &mut remote, &ours, port) => greeted?,
         };
         let trust = self.trust(&remote, port);
         let (theirs, version) = match greeting {
             Greeting::Native(theirs, version) => (theirs, version),
             Greeting::Http(first) => {
-                return self.serve_http((first, io), remote, trust, places, stranger).await;
+                return self.serve_http((first, io), remote, trust, limit, handshake_permit).await;
             }
         };
-        let place = places.take().await;
-        drop(stranger);
-        let mut admitted = match place {
+        let permit = limit.acquire().await;
+        drop(handshake_permit);
+        let mut admitted = match permit {
             Some(_) => check_trust(trust, port, &theirs, &remote.transport)
                 .and_then(|()| Ok(theirs.check_received(&ours, port)?)),
-            None => Err(Refusal::Busy { limit: places.limit as u64 }.into()),
+            None => Err(Refusal::Busy { limit: limit.max as u64 }.into()),
         };
         if port == Port::Peer && admitted.is_ok() {
             admitted = self.peers.admit(&theirs).await.map_err(ConnectionError::Pins)?;
@@ -203,7 +203,7 @@ impl Acceptor {
             || theirs.node.map_or_else(|| Who::Client(Arc::clone(&remote.address)), Who::Peer);
         let _plaintext = remote.lacks_tls().then(|| self.telemetry.plaintext.connected(who()));
         Ok(match port {
-            Port::Client => self.serve_native(io, remote, places, version).await,
+            Port::Client => self.serve_native(io, remote, limit, version).await,
             Port::Peer => self.peers.serve(io, &theirs, version).await,
         }?)
     }
@@ -225,7 +225,7 @@ impl Acceptor {
             remote.transport = Transport::Tls(holder);
             first = handshake::first_bytes(&mut io).await?;
         }
-        if port == Port::Client && self.http.is_some() && http::begins(first) {
+        if port == Port::Client && self.http.is_some() && http::is_http(first) {
             return Ok((io, Greeting::Http(first)));
         }
         let (theirs, version) = handshake::receive_after(first, &mut io, ours, port).await?;
@@ -236,16 +236,16 @@ impl Acceptor {
         let wants_certificate =
             port == Port::Client && self.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
         match remote.transport {
-            Transport::Local | Transport::Tls(Some(_)) => Trust::Enough,
+            Transport::Local | Transport::Tls(Some(_)) => Trust::Sufficient,
             Transport::Loopback | Transport::Plaintext if self.service.view().requires_tls() => {
-                Trust::Plain
+                Trust::NoTls
             }
             Transport::Loopback | Transport::Plaintext | Transport::Tls(None)
                 if wants_certificate =>
             {
-                Trust::Nameless
+                Trust::NoCertificate
             }
-            Transport::Loopback | Transport::Plaintext | Transport::Tls(None) => Trust::Enough,
+            Transport::Loopback | Transport::Plaintext | Transport::Tls(None) => Trust::Sufficient,
         }
     }
 
@@ -253,14 +253,14 @@ impl Acceptor {
         &self,
         io: Io,
         remote: Remote,
-        places: &Places,
+        limit: &ConnectionLimit,
         version: u16,
     ) -> Result<(), FrameError> {
         let (service, lacks_tls) = (&self.service, remote.lacks_tls());
         let ctx =
             service.context(&service.connect(remote.address, remote.transport), Protocol::Native);
         let connection = NativeConnection::new(Arc::clone(service), ctx);
-        let (io, tracked) = places.clients.track(io);
+        let (io, tracked) = limit.clients.track(io);
         let is_revoked =
             || connection.is_logged_out() || lacks_tls && service.view().requires_tls();
         let stop = async {
@@ -305,7 +305,7 @@ fn check_trust(
     theirs: &Hello,
     transport: &Transport,
 ) -> Result<(), Refused> {
-    if let Some(reason) = trust.missing() {
+    if let Some(reason) = trust.refusal_reason() {
         return Err(Refused { refusal: Refusal::TLS_REQUIRED, advice: Some(reason.to_owned()) });
     }
     let (Port::Peer, Transport::Tls(holder), Some(node)) = (port, transport, theirs.node) else {
@@ -314,8 +314,8 @@ fn check_trust(
     if *holder == Some(Holder::Node(node)) {
         return Ok(());
     }
-    let whose = holder.as_ref().map_or("nobody".to_owned(), ToString::to_string);
-    let reason = format!("its certificate is that of {whose}, but it says that it is node {node}");
+    let owner = holder.as_ref().map_or("nobody".to_owned(), ToString::to_string);
+    let reason = format!("its certificate is that of {owner}, but it says that it is node {node}");
     Err(Refused { refusal: Refusal::TLS_REQUIRED, advice: Some(reason) })
 }
 
@@ -327,24 +327,24 @@ mod tests {
     use super::*;
 
     #[test]
-    fn with_tls_a_node_has_to_be_the_one_that_its_certificate_names() {
+    fn peer_id_must_match_certificate() {
         let node = NodeId::new(3).unwrap();
         let hello = Hello::of_node(node, ClusterId(1), 0, StorageId(3), Purpose::Raft);
-        let check = |shown: Option<Option<Holder>>| {
+        let check = |presented: Option<Option<Holder>>| {
             check_trust(
-                Trust::Enough,
+                Trust::Sufficient,
                 Port::Peer,
                 &hello,
-                &shown.map_or(Transport::Plaintext, Transport::Tls),
+                &presented.map_or(Transport::Plaintext, Transport::Tls),
             )
             .is_ok()
         };
-        assert!(check(Some(Some(Holder::Node(node)))), "its own");
+        assert!(check(Some(Some(Holder::Node(node)))), "its own certificate");
         assert!(!check(Some(Some(Holder::Node(NodeId::new(4).unwrap())))), "another node's");
         assert!(!check(Some(Some(Holder::User("alice".to_owned())))), "a client's");
-        assert!(!check(Some(None)), "one of the same authority for something else");
-        assert!(check(None), "plain text, where that is still accepted");
-        let refused = check_trust(Trust::Plain, Port::Peer, &hello, &Transport::Plaintext);
+        assert!(!check(Some(None)), "an unrelated certificate from the same CA");
+        assert!(check(None), "plaintext, while TLS is optional");
+        let refused = check_trust(Trust::NoTls, Port::Peer, &hello, &Transport::Plaintext);
         assert_eq!(refused.unwrap_err().refusal, Refusal::TLS_REQUIRED);
     }
 }

@@ -11,13 +11,13 @@ use crate::server::{
         accept::{Acceptor, Remote},
         error::ConnectionError,
     },
-    net::{connection_limit::Places, handshake_limit::Stranger},
+    net::{connection_limit::ConnectionLimit, handshake_limit::HandshakePermit},
 };
 
 /// A connection that has not called etcd's API is evicted only after it has been idle for this long.
 pub(crate) const HTTP_IDLE_MIN: Duration = Duration::from_secs(1);
 /// The maximum lifetime of a connection that does not count as a client.
-const HTTP_TIME: Duration = Duration::from_secs(60);
+const HTTP_LIFETIME: Duration = Duration::from_secs(60);
 
 impl Acceptor {
     /// Serves an HTTP connection. `client_limit` applies to it if it is an etcd client.
@@ -26,17 +26,17 @@ impl Acceptor {
         connection: ([u8; 4], Io),
         remote: Remote,
         trust: Trust,
-        places: &Places,
-        stranger: Stranger,
+        client_limit: &ConnectionLimit,
+        handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
-        let may_lose_trust = remote.lacks_tls() && trust == Trust::Enough;
+        let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
         let client =
             Arc::new(HttpClient::new(&self.service, remote.address, remote.transport, trust));
         let served = async {
             // Only gRPC uses HTTP/2.
             match connection.0 == http::HTTP2 {
-                true => self.serve_http2(connection, client, places, stranger).await,
-                false => self.serve_http1(connection, client, places, stranger).await,
+                true => self.serve_http2(connection, client, client_limit, handshake_permit).await,
+                false => self.serve_http1(connection, client, client_limit, handshake_permit).await,
             }
         };
         tokio::select! {
@@ -51,19 +51,19 @@ impl Acceptor {
         &self,
         (first, io): ([u8; 4], Io),
         client: Arc<HttpClient>,
-        places: &Places,
-        stranger: Stranger,
+        client_limit: &ConnectionLimit,
+        handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
-        let place = places.take().await;
-        drop(stranger);
-        let (Some(_place), Some(http)) = (place, &self.http) else {
+        let permit = client_limit.acquire().await;
+        drop(handshake_permit);
+        let (Some(_permit), Some(http)) = (permit, &self.http) else {
             return Err(HandshakeError::Refused(
-                Refusal::Busy { limit: places.limit as u64 }.into(),
+                Refusal::Busy { limit: client_limit.max as u64 }.into(),
             )
             .into());
         };
         let _open = self.telemetry.metrics.connections.clients.hold(1);
-        let (io, tracked) = places.clients.track(io);
+        let (io, tracked) = client_limit.clients.track(io);
         let stop = async {
             tokio::select! {
                 () = self.service.view().stopping() => {}
@@ -77,42 +77,42 @@ impl Acceptor {
         &self,
         (first, io): ([u8; 4], Io),
         client: Arc<HttpClient>,
-        places: &Places,
-        stranger: Stranger,
+        client_limit: &ConnectionLimit,
+        handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
         let Some(http) = &self.http else { return Ok(()) };
         let connections = &self.telemetry.metrics.connections;
         // At the limit, the connection keeps its handshake permit instead, so that a probe still gets a response.
-        let place = self.http_places.take().await.ok_or(stranger);
+        let permit = self.http_limit.acquire().await.ok_or(handshake_permit);
         let open = connections.http.hold(1);
-        let (io, tracked) = self.http_places.clients.track(io);
+        let (io, tracked) = self.http_limit.clients.track(io);
         let served = Arc::clone(http).serve(
             (first, io),
             Arc::clone(&client),
             self.service.view().stopping(),
         );
         tokio::pin!(served);
-        let client_place = async {
+        let client_permit = async {
             client.called_etcd().await;
-            places.take().await
+            client_limit.acquire().await
         };
         let displaced = async {
-            match &place {
-                Ok(_place) => pending().await,
-                Err(stranger) => stranger.turned_away().await,
+            match &permit {
+                Ok(_permit) => pending().await,
+                Err(handshake_permit) => handshake_permit.evicted().await,
             }
         };
         // An evicted connection is dropped at once: it may have stalled within a request.
-        let _client_place = tokio::select! {
+        let _client_permit = tokio::select! {
             () = tracked.evicted() => return Ok(()),
-            () = displaced => return Err(ConnectionError::Silent),
-            flow = briefly(served.as_mut(), client_place) => match flow {
-                ControlFlow::Continue(place) => place,
+            () = displaced => return Err(ConnectionError::Evicted),
+            flow = serve_until_promoted(served.as_mut(), client_permit) => match flow {
+                ControlFlow::Continue(permit) => permit,
                 ControlFlow::Break(served) => return Ok(served.unwrap_or(Ok(()))?),
             },
         };
-        let tracked = tracked.move_to(&places.clients);
-        drop((place, open));
+        let tracked = tracked.move_to(&client_limit.clients);
+        drop((permit, open));
         let _open = connections.clients.hold(1);
         tokio::select! {
             () = tracked.evicted() => Ok(()),
@@ -122,15 +122,15 @@ impl Acceptor {
 }
 
 /// Serves a connection until it closes, acquires a client permit, or reaches `HTTP_LIFETIME`.
-async fn briefly<T, P>(
+async fn serve_until_promoted<T, P>(
     served: Pin<&mut impl Future<Output = T>>,
-    client_place: impl Future<Output = Option<P>>,
+    client_permit: impl Future<Output = Option<P>>,
 ) -> ControlFlow<Option<T>, P> {
     tokio::select! {
         served = served => ControlFlow::Break(Some(served)),
-        Some(place) = client_place => ControlFlow::Continue(place),
+        Some(permit) = client_permit => ControlFlow::Continue(permit),
         // This also closes a client that never reads its responses, which could otherwise block probes.
-        () = sleep(HTTP_TIME) => ControlFlow::Break(None),
+        () = sleep(HTTP_LIFETIME) => ControlFlow::Break(None),
     }
 }
 
@@ -141,14 +141,13 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_over_http_ends_after_a_minute_unless_a_client_of_etcd_has_a_place_for_it()
-    {
+    async fn connection_expires_without_client_permit() {
         let served = || Box::pin(pending::<()>());
-        let probe = briefly(served().as_mut(), pending::<Option<()>>()).await;
+        let probe = serve_until_promoted(served().as_mut(), pending::<Option<()>>()).await;
         assert_eq!(probe, ControlFlow::Break(None));
-        let one_too_many = briefly(served().as_mut(), ready(None::<()>)).await;
+        let one_too_many = serve_until_promoted(served().as_mut(), ready(None::<()>)).await;
         assert_eq!(one_too_many, ControlFlow::Break(None));
-        let client = briefly(served().as_mut(), ready(Some(7))).await;
+        let client = serve_until_promoted(served().as_mut(), ready(Some(7))).await;
         assert_eq!(client, ControlFlow::Continue(7));
     }
 }

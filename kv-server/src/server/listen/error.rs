@@ -16,9 +16,9 @@ pub(crate) enum ConnectionError {
     Frame(#[from] FrameError),
     #[error(transparent)]
     Http(#[from] hyper::Error),
-    #[error("closed to make room for others: it had not said yet who it is")]
-    Silent,
-    #[error("the storage id of a peer cannot be kept: {0}")]
+    #[error("evicted before completing its handshake: too many pending connections")]
+    Evicted,
+    #[error("the storage id of a peer cannot be persisted: {0}")]
     Pins(PeerRefused),
 }
 
@@ -48,7 +48,7 @@ impl ConnectionError {
                 | HandshakeError::Refused(_),
             )
             | Self::Pins(_) => Some(reason),
-            Self::Silent => Some("silent"),
+            Self::Evicted => Some("silent"),
         }
     }
 
@@ -59,7 +59,7 @@ impl ConnectionError {
             | Self::Http(_)
             | Self::Frame(FrameError::Io(_))
             | Self::Handshake(HandshakeError::Io(_) | HandshakeError::Closed) => "broken",
-            Self::Silent | Self::Handshake(HandshakeError::Timeout) => "silent",
+            Self::Evicted | Self::Handshake(HandshakeError::Timeout) => "silent",
             Self::Handshake(HandshakeError::Refused(Refused {
                 refusal: Refusal::Busy { .. },
                 ..

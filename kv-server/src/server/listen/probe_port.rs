@@ -12,7 +12,7 @@ use tokio::{
 use crate::server::{
     http::{self, HttpService},
     listen::accept::Remote,
-    net::{handshake_limit::Strangers, http_connection},
+    net::{handshake_limit::HandshakeLimit, http_connection},
 };
 
 /// Beyond this many connections, a new one displaces the oldest.
@@ -21,7 +21,7 @@ const LIFETIME: Duration = Duration::from_secs(10);
 
 /// Serves probes until the node shuts down.
 pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
-    let (slots, mut connections) = (Strangers::new(CONNECTIONS_MAX), JoinSet::new());
+    let (slots, mut connections) = (HandshakeLimit::new(CONNECTIONS_MAX), JoinSet::new());
     loop {
         let accepted = tokio::select! {
             biased;
@@ -33,7 +33,7 @@ pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
         let (slot, http) = (slots.admit().await, Arc::clone(&http));
         connections.spawn(async move {
             tokio::select! {
-                () = slot.turned_away() => {}
+                () = slot.evicted() => {}
                 // Connection errors are not worth logging here.
                 _served = timeout(LIFETIME, serve(stream, Remote::tcp(from), &http)) => {}
             }
@@ -45,13 +45,19 @@ pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
 
 async fn serve(stream: TcpStream, remote: Remote, http: &Arc<HttpService>) -> Option<()> {
     let mut io = tcp_io(stream).ok()?;
-    let first = handshake::first_bytes(&mut io).await.ok().filter(|first| http::begins(*first))?;
+    let first = handshake::first_bytes(&mut io).await.ok().filter(|first| http::is_http(*first))?;
     let conn = http.service.connect(remote.address, remote.transport);
     let handle = |request| {
         let (http, conn) = (Arc::clone(http), Arc::clone(&conn));
         async move { http.handle_probe(&request, &conn).await }
     };
-    http_connection::serve(first, io, Some(http::HEAD_TIME), http.service.view().stopping(), handle)
-        .await
-        .ok()
+    http_connection::serve(
+        first,
+        io,
+        Some(http::HEADER_TIMEOUT),
+        http.service.view().stopping(),
+        handle,
+    )
+    .await
+    .ok()
 }

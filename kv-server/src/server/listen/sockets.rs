@@ -109,7 +109,7 @@ impl Server {
             }
             Err(error) => {
                 let path = path.display();
-                tracing::warn!(target: LOG_TARGET, %path, %error, "there is no admin socket");
+                tracing::warn!(target: LOG_TARGET, %path, %error, "cannot create the admin socket");
             }
         }
     }

@@ -26,18 +26,18 @@ const CONNECTIONS_MAX: usize = 64;
 
 /// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
 #[derive(Debug)]
-pub(crate) struct Opening {
+pub(crate) struct StartupResponder {
     runtime: Handle,
     accepting: Option<JoinHandle<()>>,
     open: watch::Sender<bool>,
 }
 
-impl Opening {
+impl StartupResponder {
     /// Starts accepting on `listener`, which the regular accept loop takes over later.
     ///
     /// # Errors
     /// Fails if the socket cannot be cloned or registered with the runtime.
-    pub(crate) fn begin(
+    pub(crate) fn spawn(
         runtime: &Runtime,
         listener: &TcpListener,
         tls: Option<Arc<NodeTls>>,
@@ -51,7 +51,7 @@ impl Opening {
     }
 }
 
-impl Drop for Opening {
+impl Drop for StartupResponder {
     /// Waits for the accept loop to exit, so that all later connections reach the started node.
     fn drop(&mut self) {
         self.open.send_replace(true);
@@ -61,7 +61,7 @@ impl Drop for Opening {
 }
 
 /// Waits until recovery has finished.
-async fn end(mut open: watch::Receiver<bool>) {
+async fn wait_until_open(mut open: watch::Receiver<bool>) {
     // An error means that the sender was dropped, which also ends the wait.
     drop(open.wait_for(|open| *open).await);
 }
@@ -75,15 +75,15 @@ async fn run(
     let mut connections = JoinSet::new();
     loop {
         tokio::select! {
-            () = end(open.clone()) => break,
+            () = wait_until_open(open.clone()) => break,
             Some(_ended) = connections.join_next(), if !connections.is_empty() => {}
             accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
                 let Ok((stream, _from)) = accepted else { continue };
                 let (tls, progress) = (tls.clone(), Arc::clone(&progress));
-                let end = end(open.clone());
+                let opened = wait_until_open(open.clone());
                 connections.spawn(async move {
                     // A client that has disconnected needs no response.
-                    drop(answer(stream, tls, progress, end).await);
+                    drop(serve(stream, tls, progress, opened).await);
                 });
             }
         }
@@ -91,11 +91,11 @@ async fn run(
     connections.detach_all();
 }
 
-async fn answer(
+async fn serve(
     stream: tokio::net::TcpStream,
     tls: Option<Arc<NodeTls>>,
     progress: Arc<Progress>,
-    end: impl Future<Output = ()>,
+    opened: impl Future<Output = ()>,
 ) -> Result<(), handshake::HandshakeError> {
     let mut io = tcp_io(stream)?;
     let mut first = handshake::first_bytes(&mut io).await?;
@@ -103,15 +103,15 @@ async fn answer(
         (io, _) = tls.accept(replay(first, io), Port::Client).await?;
         first = handshake::first_bytes(&mut io).await?;
     }
-    if http::begins(first) {
-        let asked = Notify::new();
-        let end = async {
-            end.await;
+    if http::is_http(first) {
+        let request_seen = Notify::new();
+        let opened = async {
+            opened.await;
             // Until its request has been read, a connection counts as idle and would be closed without a response.
-            drop(timeout(http::HEAD_TIME, asked.notified()).await);
+            drop(timeout(http::HEADER_TIMEOUT, request_seen.notified()).await);
         };
-        let answer = |request: hyper::Request<_>| {
-            asked.notify_one();
+        let handler = |request: hyper::Request<_>| {
+            request_seen.notify_one();
             let is_post = request.method() == Method::POST;
             let refused = refuse_method(request.method()).filter(|_| !is_post);
             std::future::ready(match (refused, request.uri().path()) {
@@ -123,7 +123,7 @@ async fn answer(
                 _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, format!("{progress}\n")),
             })
         };
-        let served = http_connection::serve(first, io, Some(http::HEAD_TIME), end, answer);
+        let served = http_connection::serve(first, io, Some(http::HEADER_TIMEOUT), opened, handler);
         // A client that has disconnected needs no response.
         drop(served.await);
         return Ok(());
@@ -132,8 +132,8 @@ async fn answer(
     let ours = Hello::of_client(None);
     let (theirs, _version) = handshake::receive_after(first, &mut io, &ours, Port::Client).await?;
     let refused = Refused { refusal: Refusal::Stopping, advice: Some(format!("is {progress}")) };
-    let answer = Hello { purpose: theirs.purpose, ..ours }.refusing(refused);
-    handshake::answer(&mut io, &answer).await
+    let response = Hello { purpose: theirs.purpose, ..ours }.refusing(refused);
+    handshake::answer(&mut io, &response).await
 }
 
 #[cfg(test)]
@@ -146,26 +146,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_asks_while_the_data_is_being_opened_gets_an_answer_also_if_it_is_open_by_then() {
+    fn accepted_connections_are_served_after_startup() {
         let runtime = Runtime::new().unwrap();
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
         listener.set_nonblocking(true).unwrap();
-        let opening = Opening::begin(&runtime, &listener, None, Arc::default()).unwrap();
+        let responder = StartupResponder::spawn(&runtime, &listener, None, Arc::default()).unwrap();
         let connect = || TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         // Use several, because the shutdown signal races with each request.
         let (slow, mut quick) = ([(); 16].map(|()| connect()), connect());
         quick.write_all(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n").unwrap();
-        let is_answered = |mut stream: TcpStream| {
-            let mut answer = String::new();
-            stream.read_to_string(&mut answer).unwrap();
-            assert!(answer.ends_with("\r\n\r\nok\n"), "{answer}");
+        let assert_ok = |mut stream: TcpStream| {
+            let mut response = String::new();
+            stream.read_to_string(&mut response).unwrap();
+            assert!(response.ends_with("\r\n\r\nok\n"), "{response}");
         };
-        is_answered(quick);
+        assert_ok(quick);
         // Connections are accepted in order, so all have been accepted by now.
-        drop(opening);
+        drop(responder);
         for mut stream in &slow {
             stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").unwrap();
         }
-        slow.into_iter().for_each(is_answered);
+        slow.into_iter().for_each(assert_ok);
     }
 }

@@ -22,33 +22,33 @@ use tokio::{
 };
 
 /// The time that a new connection waits for an evicted one to close.
-const PATIENCE: Duration = Duration::from_secs(1);
+const EVICTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The limit on the connections of a port.
 #[derive(Clone, Debug)]
-pub(crate) struct Places {
+pub(crate) struct ConnectionLimit {
     free: Arc<Semaphore>,
-    pub(crate) limit: usize,
+    pub(crate) max: usize,
     pub(crate) clients: Arc<IdleClients>,
 }
 
-impl Places {
-    /// Creates a limit of `limit` connections. Those that were active within `idle_min` are never evicted.
-    pub(crate) fn new(limit: usize, idle_min: Duration) -> Self {
+impl ConnectionLimit {
+    /// Creates a limit of `max` connections. Those that were active within `idle_min` are never evicted.
+    pub(crate) fn new(max: usize, idle_min: Duration) -> Self {
         let clients = Arc::new(IdleClients { idle_min, connections: Mutex::default() });
-        Self { free: Arc::new(Semaphore::new(limit)), limit, clients }
+        Self { free: Arc::new(Semaphore::new(max)), max, clients }
     }
 
     /// Acquires a permit, evicting an idle connection if necessary. Returns `None` if no permit becomes available.
-    pub(crate) async fn take(&self) -> Option<OwnedSemaphorePermit> {
-        if let Ok(place) = Arc::clone(&self.free).try_acquire_owned() {
-            return Some(place);
+    pub(crate) async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        if let Ok(permit) = Arc::clone(&self.free).try_acquire_owned() {
+            return Some(permit);
         }
         if !self.clients.evict() {
             return None;
         }
-        let left = timeout(PATIENCE, Arc::clone(&self.free).acquire_owned()).await;
-        left.ok()?.ok()
+        let freed = timeout(EVICTION_TIMEOUT, Arc::clone(&self.free).acquire_owned()).await;
+        freed.ok()?.ok()
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct IdleClients {
 
 #[derive(Debug, Default)]
 struct Connections {
-    last: u64,
+    last_id: u64,
     all: BTreeMap<u64, Arc<Connection>>,
 }
 
@@ -82,8 +82,8 @@ impl IdleClients {
 
     fn admit(self: &Arc<Self>, connection: Arc<Connection>) -> ClientConnection {
         let mut connections = self.connections.lock();
-        connections.last += 1;
-        let id = connections.last;
+        connections.last_id += 1;
+        let id = connections.last_id;
         connections.all.insert(id, Arc::clone(&connection));
         ClientConnection { clients: Arc::clone(self), id, connection }
     }
@@ -143,11 +143,11 @@ impl TrackedIo {
         Pin::new(&mut self.io)
     }
 
-    fn note<T>(&self, done: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
-        if let Poll::Ready(Ok(_)) = &done {
+    fn record_activity<T>(&self, result: Poll<io::Result<T>>) -> Poll<io::Result<T>> {
+        if let Poll::Ready(Ok(_)) = &result {
             *self.connection.active_at.lock() = Instant::now();
         }
-        done
+        result
     }
 }
 
@@ -157,8 +157,8 @@ impl AsyncRead for TrackedIo {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let done = self.io().poll_read(cx, buf);
-        self.note(done)
+        let result = self.io().poll_read(cx, buf);
+        self.record_activity(result)
     }
 }
 
@@ -168,8 +168,8 @@ impl AsyncWrite for TrackedIo {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let done = self.io().poll_write(cx, buf);
-        self.note(done)
+        let result = self.io().poll_write(cx, buf);
+        self.record_activity(result)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
@@ -197,52 +197,52 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_connection_that_was_idle_for_longest_is_closed_if_that_was_a_minute() {
-        let clients = Places::new(3, IDLE_MIN).clients;
+    async fn evicts_longest_idle_after_minimum() {
+        let clients = ConnectionLimit::new(3, IDLE_MIN).clients;
         let (mut client, mut io, first) = connect(&clients);
-        let (_client, mut told, second) = connect(&clients);
+        let (_client, mut second_io, second) = connect(&clients);
         tokio::time::advance(IDLE_MIN / 2).await;
         let (_client, _io, third) = connect(&clients);
         tokio::time::advance(IDLE_MIN / 2 - Duration::from_millis(1)).await;
-        assert!(!clients.evict(), "none was idle for a minute");
+        assert!(!clients.evict(), "none has been idle for a minute");
         client.write_all(b"?").await.unwrap();
-        assert_eq!(io.read_u8().await.unwrap(), b'?', "it is active");
+        assert_eq!(io.read_u8().await.unwrap(), b'?', "the first connection is active");
         tokio::time::advance(Duration::from_millis(1)).await;
-        assert!(clients.evict(), "the second one was");
-        assert!(second.evicted().now_or_never().is_some(), "it is told");
-        assert!(!clients.evict(), "it counts no more, and the others have time");
-        told.write_all(b"!").await.unwrap();
+        assert!(clients.evict(), "the second has been idle for a minute");
+        assert!(second.evicted().now_or_never().is_some(), "the second is notified");
+        assert!(!clients.evict(), "the others are not idle long enough");
+        second_io.write_all(b"!").await.unwrap();
         tokio::time::advance(IDLE_MIN / 2).await;
-        assert!(clients.evict(), "the third one");
+        assert!(clients.evict(), "the third has been idle for a minute");
         assert!(first.evicted().now_or_never().is_none(), "the first was active later");
         drop(first);
-        assert!(third.evicted().now_or_never().is_some(), "told");
+        assert!(third.evicted().now_or_never().is_some(), "the third is notified");
         tokio::time::advance(IDLE_MIN).await;
-        assert!(!clients.evict(), "nobody is left");
+        assert!(!clients.evict(), "no connection is left");
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_connection_that_moves_makes_room_only_where_it_is_now() {
-        let [visitors, clients] = [(); 2].map(|()| Places::new(1, IDLE_MIN).clients);
-        let (_client, _io, visitor) = connect(&visitors);
-        let moved = visitor.move_to(&clients);
+    async fn moved_connection_is_evicted_from_new_set() {
+        let [probes, clients] = [(); 2].map(|()| ConnectionLimit::new(1, IDLE_MIN).clients);
+        let (_client, _io, probe) = connect(&probes);
+        let moved = probe.move_to(&clients);
         tokio::time::advance(IDLE_MIN).await;
-        assert!(!visitors.evict());
+        assert!(!probes.evict());
         assert!(clients.evict());
         assert!(moved.evicted().now_or_never().is_some());
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_new_connection_takes_the_place_of_an_idle_one() {
-        let places = Places::new(1, IDLE_MIN);
-        let first = places.take().await.unwrap();
-        let (_client, _io, tracked) = connect(&places.clients);
-        assert!(places.take().await.is_none(), "it is not idle yet");
+    async fn acquire_evicts_idle_connection() {
+        let connections = ConnectionLimit::new(1, IDLE_MIN);
+        let first = connections.acquire().await.unwrap();
+        let (_client, _io, tracked) = connect(&connections.clients);
+        assert!(connections.acquire().await.is_none(), "the first is not idle yet");
         tokio::time::advance(IDLE_MIN).await;
         drop(tokio::spawn(async move {
             tracked.evicted().await;
             drop(first);
         }));
-        assert!(places.take().await.is_some());
+        assert!(connections.acquire().await.is_some());
     }
 }

@@ -11,46 +11,46 @@ use tokio::{
 };
 
 /// The minimum time that a connection gets for its handshake before it can be evicted.
-const PATIENCE: Duration = Duration::from_millis(100);
+const GRACE_PERIOD: Duration = Duration::from_millis(100);
 
 /// The limit on the pending handshakes of a port.
 #[derive(Debug)]
-pub(crate) struct Strangers {
-    places: Arc<Semaphore>,
-    silent: Mutex<Silent>,
+pub(crate) struct HandshakeLimit {
+    permits: Arc<Semaphore>,
+    pending: Mutex<Pending>,
 }
 
 #[derive(Debug, Default)]
-struct Silent {
-    last: u64,
+struct Pending {
+    last_id: u64,
     /// The start time and eviction signal of each handshake, in order of arrival.
     all: BTreeMap<u64, (Instant, Arc<Notify>)>,
 }
 
 /// A permit for one handshake, released on drop.
 #[derive(Debug)]
-pub(crate) struct Stranger {
-    strangers: Arc<Strangers>,
+pub(crate) struct HandshakePermit {
+    limit: Arc<HandshakeLimit>,
     id: u64,
-    turned_away: Arc<Notify>,
-    _place: OwnedSemaphorePermit,
+    evicted: Arc<Notify>,
+    _permit: OwnedSemaphorePermit,
 }
 
-impl Strangers {
+impl HandshakeLimit {
     /// Creates a limit of `max` concurrent handshakes.
     pub(crate) fn new(max: usize) -> Arc<Self> {
-        let places = Arc::new(Semaphore::new(max));
-        Arc::new(Self { places, silent: Mutex::default() })
+        let permits = Arc::new(Semaphore::new(max));
+        Arc::new(Self { permits, pending: Mutex::default() })
     }
 
     /// Waits for a permit, evicting the oldest handshake once its grace period is over.
-    pub(crate) async fn admit(self: &Arc<Self>) -> Stranger {
+    pub(crate) async fn admit(self: &Arc<Self>) -> HandshakePermit {
         loop {
-            let oldest = self.silent.lock().all.first_key_value().map(|(id, (at, _))| (*id, *at));
-            let patience = async {
+            let oldest = self.pending.lock().all.first_key_value().map(|(id, (at, _))| (*id, *at));
+            let expired = async {
                 match oldest {
                     Some((id, since)) => {
-                        sleep_until(since + PATIENCE).await;
+                        sleep_until(since + GRACE_PERIOD).await;
                         id
                     }
                     None => std::future::pending().await,
@@ -58,45 +58,45 @@ impl Strangers {
             };
             tokio::select! {
                 biased;
-                Ok(place) = Arc::clone(&self.places).acquire_owned() => return self.enter(place),
-                id = patience => self.turn_away(id),
+                Ok(permit) = Arc::clone(&self.permits).acquire_owned() => return self.enter(permit),
+                id = expired => self.evict(id),
             }
             // Give the evicted connection time to close before evicting another.
-            let left = timeout(PATIENCE, Arc::clone(&self.places).acquire_owned()).await;
-            if let Ok(Ok(place)) = left {
-                return self.enter(place);
+            let freed = timeout(GRACE_PERIOD, Arc::clone(&self.permits).acquire_owned()).await;
+            if let Ok(Ok(permit)) = freed {
+                return self.enter(permit);
             }
         }
     }
 
-    fn enter(self: &Arc<Self>, place: OwnedSemaphorePermit) -> Stranger {
-        let turned_away = Arc::new(Notify::new());
-        let mut silent = self.silent.lock();
-        silent.last += 1;
-        let id = silent.last;
-        silent.all.insert(id, (Instant::now(), Arc::clone(&turned_away)));
-        drop(silent);
-        Stranger { strangers: Arc::clone(self), id, turned_away, _place: place }
+    fn enter(self: &Arc<Self>, permit: OwnedSemaphorePermit) -> HandshakePermit {
+        let evicted = Arc::new(Notify::new());
+        let mut pending = self.pending.lock();
+        pending.last_id += 1;
+        let id = pending.last_id;
+        pending.all.insert(id, (Instant::now(), Arc::clone(&evicted)));
+        drop(pending);
+        HandshakePermit { limit: Arc::clone(self), id, evicted, _permit: permit }
     }
 
-    fn turn_away(&self, id: u64) {
-        let stranger = self.silent.lock().all.remove(&id);
-        if let Some((_since, stranger)) = stranger {
-            stranger.notify_one();
+    fn evict(&self, id: u64) {
+        let entry = self.pending.lock().all.remove(&id);
+        if let Some((_since, signal)) = entry {
+            signal.notify_one();
         }
     }
 }
 
-impl Stranger {
+impl HandshakePermit {
     /// Completes when the connection has been evicted and must close.
-    pub(crate) async fn turned_away(&self) {
-        self.turned_away.notified().await;
+    pub(crate) async fn evicted(&self) {
+        self.evicted.notified().await;
     }
 }
 
-impl Drop for Stranger {
+impl Drop for HandshakePermit {
     fn drop(&mut self) {
-        drop(self.strangers.silent.lock().all.remove(&self.id));
+        drop(self.limit.pending.lock().all.remove(&self.id));
     }
 }
 
@@ -107,24 +107,24 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn who_is_silent_for_longest_gives_way_but_not_at_once() {
-        let strangers = Strangers::new(3);
+    async fn evicts_oldest_after_grace_period() {
+        let limit = HandshakeLimit::new(3);
         let mut all = Vec::new();
         for _ in 0..3 {
-            all.push(strangers.admit().await);
+            all.push(limit.admit().await);
         }
         let late = tokio::spawn({
-            let strangers = Arc::clone(&strangers);
-            async move { strangers.admit().await }
+            let limit = Arc::clone(&limit);
+            async move { limit.admit().await }
         });
-        tokio::time::sleep(PATIENCE / 2).await;
-        assert!(all[0].turned_away().now_or_never().is_none(), "it has had no time");
-        tokio::time::sleep(PATIENCE).await;
-        assert!(all[0].turned_away().now_or_never().is_some(), "the first of them");
-        assert!(all[2].turned_away().now_or_never().is_none(), "the others stay");
+        tokio::time::sleep(GRACE_PERIOD / 2).await;
+        assert!(all[0].evicted().now_or_never().is_none(), "still within the grace period");
+        tokio::time::sleep(GRACE_PERIOD).await;
+        assert!(all[0].evicted().now_or_never().is_some(), "the oldest is evicted");
+        assert!(all[2].evicted().now_or_never().is_none(), "the others stay");
         drop(all.remove(0));
         late.await.unwrap();
         drop(all.pop());
-        assert!(strangers.admit().now_or_never().is_some(), "a place is free");
+        assert!(limit.admit().now_or_never().is_some(), "a permit is free");
     }
 }

@@ -30,9 +30,9 @@ use tokio::{task::unconstrained, time::timeout};
 use crate::server::{http::HTTP2, net::prefixed_io::replay};
 
 /// The maximum number of requests started in one batch: about a millisecond of work.
-const TURN_MAX: usize = 128;
+const BATCH_MAX: usize = 128;
 /// The number of queued requests above which the connection is no longer polled.
-const BACKLOG_MAX: usize = 8 * TURN_MAX;
+const BACKLOG_MAX: usize = 8 * BATCH_MAX;
 const HEAD_BYTES_MAX: u16 = 16 << 10;
 /// The maximum number of concurrent HTTP/2 streams. etcd's clients may open one for each watch.
 const STREAMS_MAX: u32 = 100_000;
@@ -41,18 +41,18 @@ const RESETS_MAX: usize = 1_024;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
 /// The interval of the pings that detect dead HTTP/2 clients.
-const PING_EVERY: Duration = Duration::from_secs(10);
-const PING_PATIENCE: Duration = Duration::from_secs(20);
+const PING_INTERVAL: Duration = Duration::from_secs(10);
+const PING_TIMEOUT: Duration = Duration::from_secs(20);
 /// The time that a closing connection gets to finish its requests in flight.
-const CLOSE_TIME: Duration = Duration::from_secs(8);
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// Serves a connection with `handler`. Over HTTP/1, the head of each request must arrive within `header_timeout`.
 pub(crate) async fn serve<F, B>(
     first: [u8; 4],
     io: Io,
-    patience: Option<Duration>,
+    header_timeout: Option<Duration>,
     stop: impl Future<Output = ()>,
-    answer: impl Fn(Request<Incoming>) -> F,
+    handler: impl Fn(Request<Incoming>) -> F,
 ) -> hyper::Result<()>
 where
     F: Future<Output = Response<B>> + Send + 'static,
@@ -60,9 +60,9 @@ where
 {
     let (io, turns) = gather(replay(first, io));
     let (io, streams) = (TokioIo::new(io), Streams::default());
-    let service = service_fn(|request| answer(request).map(Ok::<_, Infallible>));
+    let service = service_fn(|request| handler(request).map(Ok::<_, Infallible>));
     if first == HTTP2 {
-        let connection = http2::Builder::new(streams.arrived.clone())
+        let connection = http2::Builder::new(streams.queued.clone())
             .timer(TokioTimer::new())
             .auto_date_header(false)
             .max_concurrent_streams(STREAMS_MAX)
@@ -70,14 +70,14 @@ where
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_header_list_size(HEAD_BYTES_MAX.into())
-            .keep_alive_interval(PING_EVERY)
-            .keep_alive_timeout(PING_PATIENCE)
+            .keep_alive_interval(PING_INTERVAL)
+            .keep_alive_timeout(PING_TIMEOUT)
             .serve_connection(io, service);
         return until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await;
     }
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(patience)
+        .header_read_timeout(header_timeout)
         .max_buf_size(HEAD_BYTES_MAX.into())
         .serve_connection(io, service);
     until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await
@@ -89,24 +89,24 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
     mut turns: Turns<Io>,
     mut streams: Streams,
     stop: impl Future<Output = ()>,
-    wind_down: impl FnOnce(Pin<&mut C>),
+    shut_down: impl FnOnce(Pin<&mut C>),
 ) -> hyper::Result<()> {
     let mut connection = pin!(connection);
-    let mut take_turn = |connection: Pin<&mut C>, context: &mut Context<'_>| {
+    let mut poll_once = |connection: Pin<&mut C>, context: &mut Context<'_>| {
         streams.advance(context);
         let served = match streams.has_backlog() {
             true => Poll::Pending,
             false => turns.poll(connection, false, context),
         };
-        streams.begin_some(context);
+        streams.start_batch(context);
         served
     };
     tokio::select! {
-        served = poll_fn(|context| take_turn(connection.as_mut(), context)) => served,
+        served = poll_fn(|context| poll_once(connection.as_mut(), context)) => served,
         () = stop => {
-            wind_down(connection.as_mut());
-            let rest = poll_fn(|context| take_turn(connection.as_mut(), context));
-            timeout(CLOSE_TIME, rest).await.unwrap_or(Ok(()))
+            shut_down(connection.as_mut());
+            let rest = poll_fn(|context| poll_once(connection.as_mut(), context));
+            timeout(CLOSE_TIMEOUT, rest).await.unwrap_or(Ok(()))
         }
     }
 }
@@ -114,15 +114,15 @@ async fn until_stopped<C: Future<Output = hyper::Result<()>>>(
 /// The unfinished requests of an HTTP/2 connection.
 #[derive(Default)]
 struct Streams {
-    arrived: Arrived,
+    queued: StreamQueue,
     running: FuturesUnordered<BoxFuture<'static, ()>>,
 }
 
 /// An executor that queues requests until they are started.
 #[derive(Clone, Default)]
-struct Arrived(Arc<Mutex<VecDeque<BoxFuture<'static, ()>>>>);
+struct StreamQueue(Arc<Mutex<VecDeque<BoxFuture<'static, ()>>>>);
 
-impl<F: Future<Output = ()> + Send + 'static> Executor<F> for Arrived {
+impl<F: Future<Output = ()> + Send + 'static> Executor<F> for StreamQueue {
     fn execute(&self, stream: F) {
         self.0.lock().push_back(stream.boxed());
     }
@@ -138,20 +138,20 @@ impl Streams {
 
     /// Returns whether reading must pause. A client can send and cancel requests faster than they are started.
     fn has_backlog(&self) -> bool {
-        self.arrived.0.lock().len() > BACKLOG_MAX
+        self.queued.0.lock().len() > BACKLOG_MAX
     }
 
     /// Starts the next batch, and wakes the task again if requests remain.
-    fn begin_some(&mut self, context: &mut Context<'_>) {
-        let mut arrived = self.arrived.0.lock();
+    fn start_batch(&mut self, context: &mut Context<'_>) {
+        let mut queued = self.queued.0.lock();
         // Split evenly: a small final batch would still cost every node a full fsync.
-        let turns = arrived.len().div_ceil(TURN_MAX).max(1);
-        let count = arrived.len().div_ceil(turns);
-        self.running.extend(arrived.drain(..count));
-        if !arrived.is_empty() {
+        let batches = queued.len().div_ceil(BATCH_MAX).max(1);
+        let count = queued.len().div_ceil(batches);
+        self.running.extend(queued.drain(..count));
+        if !queued.is_empty() {
             context.waker().wake_by_ref();
         }
-        drop(arrived);
+        drop(queued);
         if count > 0 {
             self.advance(context);
         }
@@ -163,21 +163,21 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn requests_begin_in_equal_turns_in_their_order_and_none_is_forgotten() {
-        const COUNT: usize = 2 * TURN_MAX + 1;
-        let (mut streams, begun) = (Streams::default(), Arc::new(Mutex::new(Vec::new())));
+    async fn requests_start_in_order_in_even_batches() {
+        const COUNT: usize = 2 * BATCH_MAX + 1;
+        let (mut streams, started) = (Streams::default(), Arc::new(Mutex::new(Vec::new())));
         for number in 0..COUNT {
-            let begun = Arc::clone(&begun);
-            streams.arrived.execute(async move { begun.lock().push(number) });
+            let started = Arc::clone(&started);
+            streams.queued.execute(async move { started.lock().push(number) });
         }
         let mut counts = Vec::new();
         let all = poll_fn(|context| {
-            streams.begin_some(context);
-            counts.push(begun.lock().len());
+            streams.start_batch(context);
+            counts.push(started.lock().len());
             if counts.last() == Some(&COUNT) { Poll::Ready(()) } else { Poll::Pending }
         });
-        timeout(CLOSE_TIME, all).await.expect("each turn asks for the next");
+        timeout(CLOSE_TIMEOUT, all).await.expect("each batch schedules the next");
         assert_eq!(counts, [86, 172, COUNT]);
-        assert!(begun.lock().is_sorted());
+        assert!(started.lock().is_sorted());
     }
 }

@@ -11,34 +11,34 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Returns a stream that yields `first` and then continues with `io`.
 pub(crate) fn replay(first: [u8; 4], io: Io) -> Io {
-    Box::new(Replayed { first, given: 0, io })
+    Box::new(PrefixedIo { first, position: 0, io })
 }
 
-struct Replayed {
+struct PrefixedIo {
     first: [u8; 4],
     /// The number of bytes of `first` that have been read.
-    given: usize,
+    position: usize,
     io: Io,
 }
 
-impl AsyncRead for Replayed {
+impl AsyncRead for PrefixedIo {
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        let rest = &self.first[self.given..];
+        let rest = &self.first[self.position..];
         if rest.is_empty() {
             return Pin::new(&mut self.io).poll_read(cx, buf);
         }
-        let fits = rest.len().min(buf.remaining());
-        buf.put_slice(&rest[..fits]);
-        self.given += fits;
+        let length = rest.len().min(buf.remaining());
+        buf.put_slice(&rest[..length]);
+        self.position += length;
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Replayed {
+impl AsyncWrite for PrefixedIo {
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -75,7 +75,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_first_bytes_are_read_again_in_pieces_of_any_size() {
+    async fn prefix_survives_partial_reads() {
         let (mut far, near) = tokio::io::duplex(64);
         far.write_all(b"56789").await.unwrap();
         drop(far);

@@ -33,7 +33,7 @@ pub(crate) async fn list(
     });
     let Response::Page { items, more, .. } = service.call(ctx, Op::new(request, TIMEOUT)).await?
     else {
-        return Err(WireError::BadInput { reason: "not an answer to a range".to_owned() });
+        return Err(WireError::BadInput { reason: "unexpected response to a range".to_owned() });
     };
     let next = items.last().filter(|_| more).map(|last| hex(&[&last.key, &b"\0"[..]].concat()));
     Ok(json!({ "keys": items.iter().map(describe).collect::<Vec<_>>(), "next": next }))
@@ -54,7 +54,7 @@ pub(crate) async fn history(
     });
     let Response::Changes { changes, .. } = service.call(ctx, Op::new(request, TIMEOUT)).await?
     else {
-        return Err(WireError::BadInput { reason: "not an answer to a watch".to_owned() });
+        return Err(WireError::BadInput { reason: "unexpected response to a watch".to_owned() });
     };
     let changes = changes.iter().rev().map(
         |change| json!({ "revision": change.revision, "now": change.now.as_ref().map(describe) }),
@@ -102,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_no_text_is_escaped_and_a_cut_character_left_out() {
+    fn text_escapes_binary_and_drops_split_character() {
         assert_eq!(text("grün".as_bytes()), "grün");
         assert_eq!(text(b"\xff\0a"), "\\xff\\x00a");
         let long = "é".repeat(300);
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_travel_as_hexadecimal_digits() {
+    fn hex_round_trip() {
         assert_eq!(unhex(&hex(b"a\0\xff")).as_deref(), Some(&b"a\0\xff"[..]));
         for bad in ["a", "zz", "+1", "é1"] {
             assert_eq!(unhex(bad), None, "{bad}");

@@ -20,7 +20,7 @@ use raft_rpc::{Connector, WireError};
 use serde::Serialize;
 
 use crate::server::http::{
-    Answer, JSON, TEXT,
+    HttpResponse, JSON, TEXT,
     console::overview::Overview,
     credentials::{authenticate, error_response},
     reply,
@@ -47,7 +47,7 @@ impl Console {
         request: &Request<Incoming>,
         conn: &Arc<ConnInfo>,
         query: &BTreeMap<&str, &str>,
-    ) -> Option<Answer> {
+    ) -> Option<HttpResponse> {
         let path = request.uri().path();
         let host = request.headers().get(HOST).and_then(|host| host.to_str().ok());
         // HTTP/2 has no `Host` header.
@@ -82,14 +82,14 @@ impl Console {
         ctx: &RequestContext,
         path: &str,
         query: &BTreeMap<&str, &str>,
-    ) -> Result<Answer, WireError> {
+    ) -> Result<HttpResponse, WireError> {
         let service = &self.service;
         let bytes = |name| keys::unhex(query.get(name).copied().unwrap_or_default());
         Ok(match (path, bytes("prefix").zip(bytes("from")), bytes("key")) {
             ("/node.json", ..) => json(&service.summary(ctx).await?),
             ("/cluster.json", ..) => {
                 service.authorize(ctx, Operation::Admin, Need::Operate)?;
-                json(&*self.overview.now().await)
+                json(&*self.overview.get().await)
             }
             ("/keys.json", Some((prefix, from)), _) => {
                 json(&keys::list(service, ctx, &prefix, &from).await?)
@@ -99,7 +99,7 @@ impl Console {
         })
     }
 
-    fn refuse_host(&self, host: &str) -> Option<Answer> {
+    fn refuse_host(&self, host: &str) -> Option<HttpResponse> {
         let name = without_port(host);
         let membership = self.service.view().membership();
         let members = membership.nodes().values();
@@ -124,7 +124,7 @@ fn without_port(address: &str) -> &str {
     }
 }
 
-fn json(value: &impl Serialize) -> Answer {
+fn json(value: &impl Serialize) -> HttpResponse {
     match serde_json::to_string(value) {
         Ok(text) => reply(StatusCode::OK, JSON, text),
         Err(error) => reply(StatusCode::INTERNAL_SERVER_ERROR, TEXT, format!("{error}\n")),
@@ -136,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_host_and_perhaps_a_port() {
+    fn strips_optional_port() {
         for (address, host) in
             [("a.b:80", "a.b"), ("a.b", "a.b"), ("[::1]:80", "[::1]"), ("[::1]", "[::1]")]
         {
@@ -146,12 +146,12 @@ mod tests {
 
     /// A key or value like `<img src=x onerror=alert(1)>` must be rendered as text.
     #[test]
-    fn the_page_takes_in_nothing_but_text() {
+    fn page_never_inserts_markup() {
         let script = include_str!("page.js");
-        for way in
+        for sink in
             ["innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "srcdoc"]
         {
-            assert!(!script.contains(way), "{way} makes markup of text");
+            assert!(!script.contains(sink), "{sink} interprets text as markup");
         }
         let page = include_str!("page.html");
         assert!(!page.contains("style=") && !page.contains("onclick"), "the policy forbids both");

@@ -25,10 +25,10 @@ use serde::Serialize;
 use tokio::{sync::Mutex, time::timeout};
 
 /// The timeout for fetching a member's summary over HTTP.
-const PATIENCE: Duration = Duration::from_millis(800);
+const FETCH_TIMEOUT: Duration = Duration::from_millis(800);
 /// The time for which an overview is cached.
-const COUNTS_FOR: Duration = Duration::from_secs(1);
-const ANSWER_BYTES_MAX: usize = 64 << 10;
+const CACHE_TTL: Duration = Duration::from_secs(1);
+const RESPONSE_BYTES_MAX: usize = 64 << 10;
 
 /// The body of `/cluster.json`.
 #[derive(Clone, PartialEq, Debug, Serialize)]
@@ -80,19 +80,19 @@ impl Overview {
     }
 
     /// Returns the state of the cluster, which is at most a second old.
-    pub(crate) async fn now(&self) -> Arc<ClusterView> {
+    pub(crate) async fn get(&self) -> Arc<ClusterView> {
         let mut last = self.last.lock().await;
         if let Some((at, view)) = &*last
-            && at.elapsed() < COUNTS_FOR
+            && at.elapsed() < CACHE_TTL
         {
             return Arc::clone(view);
         }
-        let view = Arc::new(self.ask_all().await);
+        let view = Arc::new(self.collect().await);
         *last = Some((Instant::now(), Arc::clone(&view)));
         view
     }
 
-    async fn ask_all(&self) -> ClusterView {
+    async fn collect(&self) -> ClusterView {
         let (members, ctx) = (&self.service.view().membership(), &self.service.internal_context());
         let nodes = members.nodes().iter().map(|(id, info)| async move {
             let inspection = self.service.inspect(ctx, id.get()).await;
@@ -101,7 +101,7 @@ impl Overview {
                 Inspection::Report(report) => {
                     serde_json::from_str(&report.node_json).map_err(io::Error::other)
                 }
-                Inspection::Connected { .. } => self.ask(*id, &info.client_addr).await,
+                Inspection::Connected { .. } => self.fetch_summary(*id, &info.client_addr).await,
                 Inspection::Misaddressed(reason) | Inspection::Unreachable(reason) => {
                     Err(io::Error::other(reason))
                 }
@@ -115,7 +115,8 @@ impl Overview {
             Member { id: id.get(), address, is_voter, is_up, view, error, restart }
         });
         let mut nodes = join_all(nodes).await;
-        let restarts: Vec<Restart> = nodes.iter().map(|node| judge(&nodes, node.id)).collect();
+        let restarts: Vec<Restart> =
+            nodes.iter().map(|node| assess_restart(&nodes, node.id)).collect();
         nodes.iter_mut().zip(restarts).for_each(|(node, restart)| node.restart = restart);
         let views = || nodes.iter().filter_map(|node| node.view.as_ref());
         let cluster_id = self.service.view().cluster_id().map(|id| id.to_string());
@@ -131,8 +132,8 @@ impl Overview {
     }
 
     /// Fetches the view of a node before release 0.4.0 from its client port.
-    async fn ask(&self, id: NodeId, address: &str) -> io::Result<NodeSummary> {
-        let asked = async {
+    async fn fetch_summary(&self, id: NodeId, address: &str) -> io::Result<NodeSummary> {
+        let fetch = async {
             let io = self.connector.connect_to(address, Some(id)).await?;
             let (mut sender, connection) =
                 http1::handshake(TokioIo::new(io)).await.map_err(io::Error::other)?;
@@ -143,23 +144,24 @@ impl Overview {
                 request = request.header(AUTHORIZATION, format!("Bearer {token}"));
             }
             let request = request.body(Empty::<Bytes>::new()).map_err(io::Error::other)?;
-            let answer = async {
-                let answer = sender.send_request(request).await.map_err(io::Error::other)?;
-                let body = Limited::new(answer.into_body(), ANSWER_BYTES_MAX).collect();
+            let response = async {
+                let response = sender.send_request(request).await.map_err(io::Error::other)?;
+                let body = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect();
                 body.await.map(http_body_util::Collected::to_bytes).map_err(io::Error::other)
             };
             // The connection must be driven until the response has arrived.
             let body = tokio::select! {
                 biased;
-                body = answer => body?,
+                body = response => body?,
                 ended = connection => {
                     return Err(ended.err().map_or(io::ErrorKind::UnexpectedEof.into(), io::Error::other));
                 }
             };
             serde_json::from_slice::<NodeSummary>(&body).map_err(io::Error::other)
         };
-        let late = |_late| io::Error::new(io::ErrorKind::TimedOut, "it does not answer in time");
-        let view = timeout(PATIENCE, asked).await.map_err(late)??;
+        let timed_out =
+            |_elapsed| io::Error::new(io::ErrorKind::TimedOut, "it does not answer in time");
+        let view = timeout(FETCH_TIMEOUT, fetch).await.map_err(timed_out)??;
         if view.id != id.get() {
             return Err(io::Error::other(format!("node {} answers there", view.id)));
         }
@@ -187,9 +189,9 @@ fn has_quorum_without(nodes: &[Member], excluded: impl Fn(&NodeSummary) -> bool)
 
 fn to_spare(nodes: &[Member]) -> Option<usize> {
     let without_view = nodes.iter().filter(|it| it.is_voter && it.is_up && it.view.is_none());
-    let sound = sound(nodes, None).count() + without_view.count();
+    let healthy = healthy(nodes, None).count() + without_view.count();
     let works = leader(nodes).is_some() && has_quorum_without(nodes, |view| view.is_stalled);
-    works.then(|| sound.saturating_sub(quorum_size(nodes)))
+    works.then(|| healthy.saturating_sub(quorum_size(nodes)))
 }
 
 fn is_diverged(nodes: &[Member]) -> bool {
@@ -223,10 +225,10 @@ fn problem(nodes: &[Member]) -> Option<&'static str> {
 }
 
 /// Returns the healthy voters that are caught up, except for `without`.
-fn sound(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member> {
-    let ends = nodes.iter().filter_map(|node| node.view.as_ref());
+fn healthy(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member> {
+    let logs = nodes.iter().filter_map(|node| node.view.as_ref());
     // A second's worth of entries does not count as lag.
-    let leader = ends.max_by_key(|view| view.last_index);
+    let leader = logs.max_by_key(|view| view.last_index);
     let wanted = leader.map_or(0, |it| it.last_index.saturating_sub(it.figures.writes.max(1_000)));
     nodes.iter().filter(move |node| {
         let is_sound = |view: &NodeSummary| view.is_sound && view.last_index >= wanted;
@@ -234,9 +236,9 @@ fn sound(nodes: &[Member], without: Option<u64>) -> impl Iterator<Item = &Member
     })
 }
 
-fn judge(nodes: &[Member], id: u64) -> Restart {
+fn assess_restart(nodes: &[Member], id: u64) -> Restart {
     let needed = quorum_size(nodes);
-    let others: Vec<String> = sound(nodes, Some(id)).map(|node| node.id.to_string()).collect();
+    let others: Vec<String> = healthy(nodes, Some(id)).map(|node| node.id.to_string()).collect();
     let leader = leader(nodes);
     let (is_safe, reason) = match leader {
         None => (false, "the cluster has no leader".to_owned()),
@@ -257,7 +259,7 @@ mod tests {
     use super::*;
 
     /// Returns voters with these last log indexes, where `None` is a node that is down. The first is the leader.
-    fn cluster(ends: &[Option<u64>]) -> Vec<Member> {
+    fn cluster(logs: &[Option<u64>]) -> Vec<Member> {
         let member = |(id, end): (u64, &Option<u64>)| Member {
             id,
             address: String::new(),
@@ -274,16 +276,16 @@ mod tests {
             error: String::new(),
             restart: Restart { is_safe: false, reason: String::new() },
         };
-        (1..).zip(ends).map(member).collect()
+        (1..).zip(logs).map(member).collect()
     }
 
     fn verdict(nodes: &[Member], id: u64) -> (bool, String) {
-        let Restart { is_safe, reason } = judge(nodes, id);
+        let Restart { is_safe, reason } = assess_restart(nodes, id);
         (is_safe, reason)
     }
 
     #[test]
-    fn a_stalled_leader_is_a_problem_and_an_old_one_without_a_view_is_not() {
+    fn stalled_leader_is_a_problem_but_missing_view_is_not() {
         let mut nodes = cluster(&[Some(9); 3]);
         nodes[0].view.as_mut().unwrap().is_stalled = true;
         assert_eq!(problem(&nodes), Some("stalled: writes do not complete"));
@@ -292,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_may_restart_if_the_others_are_a_quorum_that_keeps_up() {
+    fn restart_is_safe_with_caught_up_quorum() {
         let all = cluster(&[Some(9_000), Some(9_000), Some(8_500)]);
         assert_eq!(verdict(&all, 2), (true, "1, 3 keep the quorum".to_owned()));
         let hands_over = "2, 3 keep the quorum; it hands over first".to_owned();
