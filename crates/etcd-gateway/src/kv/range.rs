@@ -102,7 +102,8 @@ impl Caller {
             let found = self.read_pages(keys, request, order, &mut memory).await?;
             Ok(found.map(|found| (found, memory.into_reservation())))
         };
-        match read(false).await? {
+        let first_attempt = read(false).await?;
+        match first_attempt {
             Some(found) => Ok(found),
             None => Box::pin(with_exclusive_wait(self, read(true))).await,
         }

@@ -53,7 +53,8 @@ pub(crate) async fn read_one<Q: Message + Default>(
     let (mut body, deadline) = (RequestBody::new(body, Arc::clone(permit)), deadline());
     let message = read(caller, &mut body, deadline).await?;
     // Dropping an unfinished body would reset the stream.
-    match (message, body.fill(caller, 1, Some(deadline)).await?) {
+    let rest = body.fill(caller, 1, Some(deadline)).await?;
+    match (message, rest) {
         (Some(message), []) => Ok(message),
         _ => Err(Status::internal("expected exactly one message")),
     }
@@ -83,7 +84,8 @@ async fn read<Q: Message + Default>(
     deadline: Instant,
 ) -> GrpcResult<Option<(Q, Reservation)>> {
     let truncated = || Status::internal("the request ends within a message");
-    let length = match *body.fill(caller, PREFIX_BYTES, Some(deadline)).await? {
+    let prefix = body.fill(caller, PREFIX_BYTES, Some(deadline)).await?;
+    let length = match *prefix {
         [] => return Ok(None),
         [0, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
         [0, ..] => return Err(truncated()),

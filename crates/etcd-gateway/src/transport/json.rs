@@ -46,10 +46,11 @@ async fn read_body(
     // Base64 adds a third, and field names add some more.
     let limit = message_bytes_max(caller) * 3 / 2;
     let mut body = RequestBody::new(request.into_body(), Arc::clone(permit));
-    match body.fill(caller, limit + 1, Some(deadline())).await?.len() {
-        size if size > limit => Err(caller.reject_size(size, limit, "etcd.max-request-bytes")),
-        size => Ok(body.take(size)),
+    let size = body.fill(caller, limit + 1, Some(deadline())).await?.len();
+    if size > limit {
+        return Err(caller.reject_size(size, limit, "etcd.max-request-bytes"));
     }
+    Ok(body.take(size))
 }
 
 /// Reads the object in a request; an empty body yields the default. The caller must hold the reservation until the call
@@ -107,7 +108,8 @@ pub(crate) fn respond_all<A: Message + Serialize + 'static>(
 ) -> Response<Body> {
     let lines = stream::unfold(Some(meter(caller, permit, responses)), |responses| async {
         let mut responses = responses?;
-        let (object, memory, rest) = match responses.next().await? {
+        let next = responses.next().await?;
+        let (object, memory, rest) = match next {
             Ok((result, memory)) => (json!({ "result": result }), memory, Some(responses)),
             Err(status) => (json!({ "error": describe(&status) }), Reservation::default(), None),
         };
