@@ -3,7 +3,16 @@
 //! It counts as started once it takes connections. That it knows a leader is not waited for: of a new cluster, the first node would
 //! keep `systemctl start` from returning until another one is up.
 
+use std::{
+    env,
+    ffi::OsStr,
+    io,
+    os::unix::net::{SocketAddr, UnixDatagram},
+};
+
 use sd_notify::NotifyState;
+
+const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// How much longer the start may take each time that the node says how far it is.
 const MORE_TIME_US: u32 = 30_000_000;
@@ -19,7 +28,7 @@ pub(super) struct Supervisor {
 impl Supervisor {
     /// Whether systemd has started this process and listens.
     pub(super) fn is_there() -> bool {
-        std::env::var_os("NOTIFY_SOCKET").is_some()
+        env::var_os(SOCKET_VARIABLE).is_some()
     }
 
     /// The node opens its data. To be told every few seconds.
@@ -54,7 +63,56 @@ impl Supervisor {
 }
 
 fn tell(state: &[NotifyState<'_>]) {
-    if let Err(error) = sd_notify::notify(state) {
-        tracing::debug!(%error, "systemd cannot be told");
+    let Some(socket) = env::var_os(SOCKET_VARIABLE) else { return };
+    if let Err(error) = send(&socket, state) {
+        tracing::debug!(%error, "cannot notify systemd");
+    }
+}
+
+/// Sends one notification. Unlike `sd_notify::notify`, this supports abstract sockets.
+fn send(socket: &OsStr, state: &[NotifyState<'_>]) -> io::Result<()> {
+    let message: String = state.iter().map(|field| format!("{field}\n")).collect();
+    UnixDatagram::unbound()?.send_to_addr(message.as_bytes(), &socket_address(socket)?)?;
+    Ok(())
+}
+
+/// Parses the value of `NOTIFY_SOCKET`: a path, or `@` followed by a name in the abstract namespace.
+fn socket_address(socket: &OsStr) -> io::Result<SocketAddr> {
+    #[cfg(target_os = "linux")]
+    if let Some(name) = socket.as_encoded_bytes().strip_prefix(b"@") {
+        use std::os::linux::net::SocketAddrExt as _;
+        return SocketAddr::from_abstract_name(name);
+    }
+    SocketAddr::from_pathname(socket)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn assert_delivered(socket: &OsStr, receiver: &UnixDatagram) {
+        send(socket, &[NotifyState::Ready, NotifyState::Status("leader")]).unwrap();
+        receiver.set_nonblocking(true).unwrap();
+        let mut buffer = [0; 64];
+        let len = receiver.recv(&mut buffer).unwrap();
+        assert_eq!(&buffer[..len], b"READY=1\nSTATUS=leader\n", "the notification");
+    }
+
+    #[test]
+    fn notifies_path_socket() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("notify");
+        assert_delivered(path.as_os_str(), &UnixDatagram::bind(&path).unwrap());
+    }
+
+    #[test]
+    #[cfg(target_os = "linux")]
+    fn notifies_abstract_socket() {
+        use std::os::linux::net::SocketAddrExt as _;
+
+        let name = format!("kv-server-test-notify-{}", std::process::id());
+        let address = SocketAddr::from_abstract_name(&name).unwrap();
+        let receiver = UnixDatagram::bind_addr(&address).unwrap();
+        assert_delivered(format!("@{name}").as_ref(), &receiver);
     }
 }
