@@ -399,7 +399,7 @@ pub static SETTINGS: &[Setting] = &[
     count!("limits.requests", "limits-requests", "KV_LIMITS_REQUESTS", limits.requests_per_connection, 1..=1_000_000,
         "Maximum concurrent requests per connection"),
     size!("limits.client-memory", "limits-client-memory", "KV_LIMITS_CLIENT_MEMORY", operations.client_memory_bytes, 32 * MIB..=64 * GIB,
-        "Maximum memory for requests above 64 KiB; further ones wait"),
+        "One memory budget for request bodies, responses, streams, watches and password hashing over all protocols; capped at a quarter of the process's memory limit"),
 
     count!("history.revisions", "history-revisions", "KV_HISTORY_REVISIONS", history.revisions, 1_000..=1_000_000_000_000,
         "Minimum number of old revisions kept for reads and watches"),
