@@ -1,4 +1,4 @@
-//! A program with a replicated store in it: three nodes, here all in one process.
+//! Embeds a replicated store in a program, with three nodes in one process.
 
 #![expect(clippy::print_stdout, reason = "an example shows what it does")]
 

@@ -1,4 +1,4 @@
-//! A node within another program.
+//! A node embedded in another program.
 //!
 //! ```no_run
 //! # async fn run() -> Result<(), Box<dyn std::error::Error>> {
@@ -17,8 +17,8 @@
 //! # }
 //! ```
 //!
-//! Nothing here is global to the process: no logger, no signal handler, no panic hook; several nodes may run in one program.
-//! A node that cannot continue ends alone, and [`Node::stopped`] says why.
+//! A node installs no logger, signal handler or panic hook, so several nodes can run in one process. A node that fails
+//! stops without affecting the process, and [`Node::stopped`] returns the reason.
 
 use std::{collections::BTreeMap, fmt, net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
@@ -34,28 +34,28 @@ use crate::{
     server::{Listeners, Server, ServerFailure, StartError, StopHandle},
 };
 
-/// Why a node cannot be described.
+/// An invalid argument to a [`NodeBuilder`].
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BuildError {
-    /// Ids begin at 1.
+    /// The node id is 0.
     #[error("a node's id is 1 or more")]
     Id,
     /// An address is invalid.
     #[error("invalid address {address:?}: expected IP:PORT, such as 127.0.0.1:3331")]
     Address {
-        /// What was given.
+        /// The invalid address.
         address: String,
     },
 }
 
-/// Describes a [`Node`].
+/// A builder for a [`Node`].
 #[derive(Clone, Debug)]
 pub struct NodeBuilder {
     config: ServerConfig,
     operations: OperationsConfig,
 }
 
-/// A node that runs in this program. Dropping it ends it in the background, in order.
+/// A node running in this process. Dropping it starts a graceful shutdown in the background.
 pub struct Node {
     id: u64,
     client: Client,
@@ -66,10 +66,10 @@ pub struct Node {
 }
 
 impl Node {
-    /// Describes a node by its id and its directory. It needs [members](NodeBuilder::member), itself among them.
+    /// Returns a builder for the node `id`. Add all [members](NodeBuilder::member), including this node.
     ///
     /// # Errors
-    /// [`BuildError::Id`] for 0.
+    /// Returns [`BuildError::Id`] if `id` is 0.
     pub fn builder(id: u64, data_dir: impl Into<PathBuf>) -> Result<NodeBuilder, BuildError> {
         let id = NodeId::new(id).ok_or(BuildError::Id)?;
         let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -78,57 +78,57 @@ impl Node {
         Ok(NodeBuilder { config, operations: OperationsConfig::default() })
     }
 
-    /// Its id.
+    /// Returns the id of the node.
     #[must_use]
     pub const fn id(&self) -> u64 {
         self.id
     }
 
-    /// A client of the cluster that sends its requests to this node, without the network.
+    /// Returns a client that sends its requests to this node in process.
     #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
-    /// Where clients connect.
+    /// Returns the address that clients connect to.
     #[must_use]
     pub const fn client_addr(&self) -> SocketAddr {
         self.client_addr
     }
 
-    /// Waits until the cluster is at `level`, or the node has ended.
+    /// Waits until the cluster reaches feature level `level`, or the node stops.
     pub(crate) async fn wait_for_level(&self, level: Level) {
         drop(self.level.clone().wait_for(|current| *current >= level).await);
     }
 
-    /// Waits until the node has ended, for whatever reason.
+    /// Waits until the node has stopped, for any reason.
     ///
     /// # Errors
-    /// Why it could not continue.
+    /// Returns the failure that stopped the node.
     pub async fn stopped(&self) -> Result<(), ServerFailure> {
         let mut ended = self.ended.clone();
-        // An error would mean that the thread which waits for the node ended without a result: it never does.
+        // The node's thread always publishes a result before it drops the sender.
         let ended = ended.wait_for(Option::is_some).await.map(|ended| ended.clone());
         ended.ok().flatten().unwrap_or(Ok(()))
     }
 
-    /// Hands leadership over, flushes everything to disk, and ends.
+    /// Transfers leadership, flushes all data to disk, and stops the node.
     ///
     /// # Errors
-    /// Why it had ended by itself, or failed while stopping.
+    /// Returns the failure if the node had already failed, or fails during shutdown.
     pub async fn shutdown(self) -> Result<(), ServerFailure> {
         self.stop.stop();
         self.stopped().await
     }
 
-    /// Ends at once, like a killed process: nothing is handed over or flushed. For tests.
+    /// Stops the node like a killed process, without transferring leadership or flushing. Intended for tests.
     pub async fn kill(self) {
         self.kill_at_once();
-        // That it was killed is known.
+        // The error only says that the node was killed.
         let _killed = self.stopped().await.is_err();
     }
 
-    /// The same without waiting for it.
+    /// Kills the node without waiting for it to stop.
     pub(crate) fn kill_at_once(&self) {
         self.stop.kill();
     }
@@ -147,11 +147,11 @@ impl fmt::Debug for Node {
 }
 
 impl NodeBuilder {
-    /// A member of the cluster when it is founded: where its peers reach it, and where clients do. The same list on every
-    /// node; this node listens at its own addresses.
+    /// Adds an initial member with its peer and client addresses. Every node needs the same members, and listens on
+    /// the addresses of its own entry.
     ///
     /// # Errors
-    /// [`BuildError`].
+    /// Fails if `id` is 0, or an address of this node is not `IP:PORT`.
     pub fn member(
         mut self,
         id: u64,
@@ -172,32 +172,32 @@ impl NodeBuilder {
         Ok(self)
     }
 
-    /// Changes any other setting.
+    /// Modifies the [`ServerConfig`].
     #[must_use]
     pub fn configure(mut self, change: impl FnOnce(&mut ServerConfig)) -> Self {
         change(&mut self.config);
         self
     }
 
-    /// Changes a setting of its operation, such as TLS or logs.
+    /// Modifies the [`OperationsConfig`], which covers TLS and logging among others.
     #[must_use]
     pub fn operate(mut self, change: impl FnOnce(&mut OperationsConfig)) -> Self {
         change(&mut self.operations);
         self
     }
 
-    /// Starts it.
+    /// Starts the node.
     ///
     /// # Errors
-    /// [`StartError`]: every reason not to start, by name.
+    /// Returns a [`StartError`] if the node cannot start.
     pub async fn start(self) -> Result<Node, StartError> {
         self.start_with(None, Arc::new(TcpConnector)).await
     }
 
-    /// Starts it on sockets that listen already, dialling its peers through `connector`.
+    /// Starts the node on `listeners`, if given, and dials its peers through `connector`.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub async fn start_with(
         self,
         listeners: Option<Listeners>,
@@ -207,7 +207,7 @@ impl NodeBuilder {
         let id = config.node_id.get();
         let (told, ended) = watch::channel(None);
         let (started, starting) = tokio::sync::oneshot::channel();
-        // A thread of its own: starting and ending block, and the node may outlive the runtime it was started in.
+        // Use a dedicated thread: startup and shutdown block, and the node may outlive the caller's runtime.
         let thread = std::thread::Builder::new().name("kv-node".to_owned());
         let spawned = thread.spawn(move || {
             let vfs: Arc<dyn Vfs> = Arc::new(RealVfs);
@@ -222,7 +222,7 @@ impl NodeBuilder {
                         (server.stop_handle(), server.level()),
                         (server.in_process(), server.client_addr()),
                     );
-                    // The caller may have given up.
+                    // The caller may have dropped the future.
                     if started.send(Ok(about)).is_err() {
                         server.stop_handle().stop();
                     }

@@ -1,10 +1,10 @@
-//! The server's binary. Everything is in [`kv_server::cli`].
+//! The server binary, a thin wrapper around [`kv_server::cli`].
 
 use std::process::ExitCode;
 
 use mimalloc::MiMalloc;
 
-// Reads and ranges allocate a lot: with the system's allocator they take a tenth more CPU time.
+// Reads allocate heavily, and take 10% more CPU time with the system allocator.
 #[global_allocator]
 static ALLOCATOR: MiMalloc = MiMalloc;
 

@@ -1,4 +1,4 @@
-//! A whole cluster within a test.
+//! An in-process cluster for tests.
 //!
 //! ```
 //! use kv_server::testing;
@@ -21,8 +21,8 @@
 //! });
 //! ```
 //!
-//! Real nodes, over loopback and temporary directories, on ports that the system chose. Tests that have a runtime of their
-//! own use [`TestCluster::start`].
+//! The nodes are real, and use temporary directories and ephemeral loopback ports. Tests that have their own runtime
+//! use [`TestCluster::start`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -49,38 +49,38 @@ use crate::{
     server::{Listeners, ServerFailure, StartError},
 };
 
-/// How long a client of the cluster tries: over an election on a busy machine.
+/// The client timeout, long enough for an election on a busy machine.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// What a test returns: `?` works for every error.
+/// The result of a test, which lets `?` propagate any error.
 pub type TestResult = Result<(), Box<dyn Error>>;
 
-/// Runs a test with a client of a new cluster of one node, which ends with it.
+/// Runs `test` with a client of a new single-node cluster, then stops the cluster.
 ///
 /// # Panics
-/// With the error that the test returns, or that keeps the node from starting.
+/// Panics if the node does not start or the test returns an error.
 pub fn run(test: impl AsyncFnOnce(Client) -> TestResult) {
     run_on(1, async |cluster| test(cluster.client()).await);
 }
 
-/// Runs a test with a new cluster of this many nodes, which ends with the test.
+/// Runs `test` with a new cluster of `nodes` nodes, then stops the cluster.
 ///
 /// # Panics
-/// With the error that the test returns, or that keeps a node from starting.
+/// Panics if a node does not start or the test returns an error.
 pub fn run_on(nodes: u64, test: impl AsyncFnOnce(&mut TestCluster) -> TestResult) {
     run_at_level(nodes, Level::NEWEST.get(), test);
 }
 
-/// The same with a cluster as older releases founded it, or with an upgrade to be finished.
+/// Like [`run_on`], but bootstraps the cluster at feature level `first_level`, as an older release would.
 ///
 /// # Panics
-/// As [`run_on`].
+/// See [`run_on`].
 pub fn run_at_level(
     nodes: u64,
     first_level: u16,
     test: impl AsyncFnOnce(&mut TestCluster) -> TestResult,
 ) {
-    // A test may block in place: that needs another thread for what goes on meanwhile.
+    // A worker thread keeps background tasks running while the test blocks.
     let runtime = Builder::new_multi_thread().worker_threads(1).enable_all().build();
     let result = runtime.expect("a runtime starts").block_on(async {
         let mut cluster = TestCluster::start_at_level(nodes, first_level).await?;
@@ -89,7 +89,7 @@ pub fn run_at_level(
     result.expect("the test succeeds");
 }
 
-/// Nodes that found a cluster, with ids from 1 on.
+/// A cluster of in-process nodes, with ids starting at 1.
 #[derive(Debug)]
 pub struct TestCluster {
     nodes: BTreeMap<u64, Node>,
@@ -100,18 +100,18 @@ pub struct TestCluster {
 }
 
 impl TestCluster {
-    /// Starts this many nodes, and waits until one leads, the others follow, and the cluster has its level.
+    /// Starts `size` nodes, and waits until all follow a leader and the cluster has reached its feature level.
     ///
     /// # Errors
-    /// Those of a node that does not start; `Threads` if there is no directory or port, or no leader.
+    /// Fails if a node does not start. Returns [`StartError::Threads`] if there is no directory, port or leader.
     pub async fn start(size: u64) -> Result<Self, StartError> {
         Self::start_at_level(size, Level::NEWEST.get()).await
     }
 
-    /// The same of a cluster as older releases founded it, or with an upgrade to be finished.
+    /// Like [`start`](Self::start), but bootstraps at feature level `first_level`, as an older release would.
     ///
     /// # Errors
-    /// As [`start`](Self::start).
+    /// See [`start`](Self::start).
     pub async fn start_at_level(size: u64, first_level: u16) -> Result<Self, StartError> {
         let failed = |source| StartError::Threads { source };
         let bind = || TcpListener::bind("127.0.0.1:0");
@@ -128,7 +128,7 @@ impl TestCluster {
         for (id, sockets) in sockets {
             cluster.start_node(id, Some(sockets)).await?;
         }
-        // Whoever answers a read has been heard by the leader.
+        // A node that serves a linearizable read is in contact with the leader.
         let read = |node: &Node| node.client().get("-").timeout(PATIENCE).into_future();
         let answers = try_join_all(cluster.nodes.values().map(read)).await;
         answers.map_err(|error| failed(io::Error::other(error)))?;
@@ -158,10 +158,10 @@ impl TestCluster {
         Ok(())
     }
 
-    /// A client of all nodes.
+    /// Returns a client for all nodes.
     ///
     /// # Panics
-    /// If the cluster has no nodes.
+    /// Panics if the cluster has no nodes.
     #[must_use]
     pub fn client(&self) -> Client {
         Client::builder()
@@ -171,29 +171,29 @@ impl TestCluster {
             .expect("a cluster has at least one node")
     }
 
-    /// Where clients reach the nodes, by id.
+    /// Returns the client addresses, in id order.
     #[must_use]
     pub fn endpoints(&self) -> Vec<String> {
         self.addresses.values().map(|(client, _peer)| client.to_string()).collect()
     }
 
-    /// A node that runs.
+    /// Returns the node `id`, if it is running.
     #[must_use]
     pub fn node(&self, id: u64) -> Option<&Node> {
         self.nodes.get(&id)
     }
 
-    /// Ends a node as a process that is killed.
+    /// Stops a node abruptly, like a killed process.
     pub async fn kill(&mut self, id: u64) {
         if let Some(node) = self.nodes.remove(&id) {
             node.kill().await;
         }
     }
 
-    /// Ends a node in order.
+    /// Shuts a node down gracefully.
     ///
     /// # Errors
-    /// Why it had ended by itself.
+    /// Returns the failure if the node had already failed, or fails during shutdown.
     pub async fn stop(&mut self, id: u64) -> Result<(), ServerFailure> {
         match self.nodes.remove(&id) {
             Some(node) => node.shutdown().await,
@@ -201,30 +201,30 @@ impl TestCluster {
         }
     }
 
-    /// Starts a node that has ended.
+    /// Restarts a stopped node.
     ///
     /// # Errors
-    /// [`StartError`].
+    /// Returns a [`StartError`] if the node cannot start.
     pub async fn restart(&mut self, id: u64) -> Result<(), StartError> {
         self.start_node(id, None).await
     }
 
-    /// These nodes and the others do not hear each other from now on. Clients reach all of them.
+    /// Partitions `nodes` from the other nodes. Clients can still reach every node.
     pub fn partition(&self, nodes: &[u64]) {
         self.links.cut.send_replace(nodes.iter().copied().collect());
     }
 
-    /// All nodes hear each other again.
+    /// Removes the partition.
     pub fn heal(&self) {
         self.partition(&[]);
     }
 }
 
 impl Drop for TestCluster {
-    /// Ends the nodes like killed processes, and waits: only then can their directory be removed.
+    /// Kills the nodes and waits for them, so that their directory can be removed.
     fn drop(&mut self) {
         self.nodes.values().for_each(Node::kill_at_once);
-        // That they were killed is known.
+        // The errors only say that the nodes were killed.
         drop(block_on(join_all(self.nodes.values().map(Node::stopped))));
     }
 }
@@ -245,7 +245,7 @@ impl Links {
     }
 }
 
-/// Dials peers of one node, and breaks connections that go over a cut.
+/// A connector for one node that breaks connections across a partition.
 #[derive(Debug)]
 struct LinkConnector {
     from: u64,
@@ -267,7 +267,7 @@ impl Connector for LinkConnector {
             let (near, mut relay) = tokio::io::duplex(64 << 10);
             drop(tokio::spawn(async move {
                 tokio::select! {
-                    // Both ends see that the connection is over.
+                    // Dropping the streams closes both ends.
                     _over = copy_bidirectional(&mut relay, &mut far) => {}
                     _cut = cut.wait_for(is_cut) => {}
                 }

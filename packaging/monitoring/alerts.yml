@@ -1,4 +1,4 @@
-# Alerts for Prometheus; `job` is that of the nodes in its configuration. See docs/monitoring.md.
+# Prometheus alerting rules. `job` is the scrape job of the nodes. See docs/monitoring.md.
 groups:
   - name: kv-server
     rules:
@@ -7,20 +7,20 @@ groups:
         for: 1m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.job }} has no leader: nothing can be written"
-          action: "kvctl status says which nodes are missing"
+          summary: "{{ $labels.job }} has no leader: writes are unavailable"
+          action: "kvctl status shows which nodes are missing"
       - alert: KvNodeDown
         expr: up == 0 and on (job) last_over_time(kv_build_info[1d])
         for: 2m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is unreachable"
           action: "start the node; one more failure may stop all writes"
       - alert: KvLeaderChangesOften
         expr: sum by (job) (increase(kv_raft_elections_total[1h])) > 3
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.job }} began {{ $value | printf \"%.0f\" }} elections within an hour"
+          summary: "{{ $labels.job }} started {{ $value | printf \"%.0f\" }} elections within an hour"
           action: "the network or a disk is too slow for raft.election"
       - alert: KvLogWritesSlow
         expr: histogram_quantile(0.99, rate(kv_log_write_duration_seconds_bucket[5m])) > 0.1
@@ -28,21 +28,21 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "1 % of the log writes of {{ $labels.instance }} take over 100 ms"
-          action: "give the disk to this node alone, or use a faster one"
+          action: "dedicate the disk to this node, or use a faster one"
       - alert: KvPeerBehind
         expr: kv_raft_peer_lag_entries > 10000
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "node {{ $labels.peer }} lacks {{ $value | printf \"%.0f\" }} entries"
+          summary: "node {{ $labels.peer }} is {{ $value | printf \"%.0f\" }} entries behind"
           action: "compare its disk and network with those of the others"
       - alert: KvDiskFillsUp
         expr: predict_linear(kv_disk_free_bytes[6h], 86400) < 0
         for: 30m
         labels: { severity: warning }
         annotations:
-          summary: "the disk of {{ $labels.instance }} is full within a day"
-          action: "kvctl du says which keys take the space"
+          summary: "the disk of {{ $labels.instance }} will be full within a day"
+          action: "kvctl du shows which keys use the space"
       - alert: KvQuotaNearlyReached
         expr: kv_quota_used_bytes / kv_quota_bytes > 0.9
         for: 1m
@@ -55,13 +55,13 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $labels.instance }}: {{ $labels.name }}"
-          action: "kvctl status -v has the whole sentence"
+          action: "kvctl status -v shows the full message"
       - alert: KvCertificateExpires
         expr: kv_tls_expiry_timestamp_seconds - time() < 14 * 86400
         labels: { severity: warning }
         annotations:
           summary: "the certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
-          action: "kvctl tls node makes a new one"
+          action: "kvctl tls node issues a new one"
       - alert: KvRequestsFail
         expr: >
           sum by (job, instance) (rate(kv_requests_total{result!~"ok|refused"}[5m]))
@@ -70,11 +70,11 @@ groups:
         labels: { severity: warning }
         annotations:
           summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail"
-          action: "the label result of kv_requests_total says why"
+          action: "the result label of kv_requests_total shows the cause"
       - alert: KvFilesNearlyUsedUp
         expr: process_open_fds / process_max_fds > 0.8 and on (job, instance) kv_build_info
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its files and connections open"
-          action: "raise LimitNOFILE, or see which client opens so many"
+          summary: "{{ $labels.instance }} has {{ $value | humanizePercentage }} of its file descriptors in use"
+          action: "raise LimitNOFILE, or find the client that opens too many connections"

@@ -1,4 +1,4 @@
-//! The command line. The flags of `run` are the table of settings; nothing here repeats it.
+//! The command line. The flags of `run` are generated from the settings table.
 
 use std::path::PathBuf;
 
@@ -9,7 +9,7 @@ use crate::config::{
     setting::{SETTINGS, Setting},
 };
 
-/// The program's arguments.
+/// Returns the definition of the command line.
 pub(super) fn command() -> Command {
     Command::new("kv-server")
         .version(env!("CARGO_PKG_VERSION"))
@@ -45,8 +45,8 @@ fn run_command() -> Command {
     let command = Command::new("run")
         .about("Run one node until SIGTERM or SIGINT")
         .long_about(
-            "Run one node until SIGTERM or SIGINT. As a service of systemd with a configuration file, SIGHUP makes it read \
-             the file again.\n\nEvery setting can be given as a flag, as an \
+            "Run one node until SIGTERM or SIGINT. In a systemd service with a configuration file, SIGHUP reloads \
+             the file.\n\nEvery setting can be given as a flag, as an \
              environment variable or in the configuration file, in this order of precedence. Durations \
              need a unit (50ms, 2s); sizes can have one (64MiB).",
         )
@@ -87,7 +87,7 @@ fn setting_argument(setting: &'static Setting) -> Arg {
         .help(format!("{}{default} [env: {}]", setting.help, setting.variable))
         .help_heading(heading);
     if setting.is_switch() {
-        // A switch: `--join` stands for `--join=true`.
+        // `--join` is short for `--join=true`.
         argument
             .value_name("BOOL")
             .num_args(0..=1)
@@ -103,7 +103,7 @@ fn dev_command() -> Command {
         .about("Start a local cluster for development")
         .long_about(
             "Start a local cluster for development, with one process per node. Ctrl-C stops it; the next start \
-             uses the same data.\n\nIf it is not a terminal, standard output has a line `node: id=… restart: COMMAND` for \
+             uses the same data.\n\nUnless it is a terminal, standard output has a line `node: id=… restart: COMMAND` for \
              each node, `ready: leader=2 endpoints=…` once all nodes are up, `leader: node=3 term=5` for each \
              new leader, and `down: node=2 restart: COMMAND` for each node that exits. Nodes are not \
              restarted automatically.",
@@ -190,7 +190,7 @@ fn recover_command() -> Command {
         .arg(directory("into", "New data directory; must be empty or not exist"))
 }
 
-/// The settings given as flags.
+/// Returns the settings given as flags.
 pub(super) fn settings_from_flags(matches: &ArgMatches) -> Vec<Given> {
     SETTINGS
         .iter()

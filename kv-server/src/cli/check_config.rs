@@ -1,4 +1,4 @@
-//! `kv-server check-config FILE`: reads a file as `run` would and names every mistake.
+//! `kv-server check-config FILE`: reads a file as `run` would and reports every error.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use super::{
 };
 use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
 
-/// Checks the file by itself: what has no default may come from elsewhere and is only mentioned.
+/// Checks the file on its own. A missing required setting is only a note, since a flag or variable may supply it.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let Some(path) = matches.get_one::<String>("file").map(PathBuf::from) else {
         return exit::USAGE;
@@ -56,7 +56,7 @@ fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
     Ok(configured.resolved)
 }
 
-/// Mistakes in the order of the file; those without a line come last.
+/// Sorts errors by line. Errors without a line come last.
 fn by_line(mut errors: Vec<ConfigError>) -> Vec<ConfigError> {
     errors.sort_by_key(|error| match &error.origin {
         Some(Origin::File { line, .. }) => *line,

@@ -1,4 +1,4 @@
-//! The configuration of a node, from file, environment and flags: here they meet.
+//! Builds the configuration of a node from its file, the environment and the flags.
 
 use std::{fs, io, path::Path};
 
@@ -8,20 +8,20 @@ use crate::config::{
     variables::{UnknownVariable, Variables},
 };
 
-/// Everything that was given, merged and checked.
+/// A merged and validated configuration.
 pub(super) struct Configured {
     pub(super) resolved: Resolved,
     pub(super) operations: OperationsConfig,
-    /// What they were made of.
+    /// The raw settings that it was built from.
     pub(super) given: Vec<Given>,
-    /// Variables that look like settings but are none.
+    /// Variables that have the prefix of settings but match none.
     pub(super) unknown: Vec<UnknownVariable>,
 }
 
-/// Reads the file, and merges and checks everything.
+/// Reads the file, then merges and validates all sources.
 ///
 /// # Errors
-/// Every mistake there is.
+/// Returns every error found.
 pub(super) fn configure(
     file: Option<&Path>,
     variables: Variables,
@@ -29,7 +29,7 @@ pub(super) fn configure(
     missing: Missing,
 ) -> Result<Configured, Vec<ConfigError>> {
     let (mut given, mut errors) = file.map(read_file).unwrap_or_default();
-    // Of a file that cannot be read nothing else is known: what is missing may stand in it.
+    // Stop at an unreadable file: it may hold the settings that would be reported as missing.
     if errors.iter().any(|error| error.origin.is_none()) {
         return Err(errors);
     }
@@ -49,14 +49,14 @@ pub(super) fn configure(
     Err(errors)
 }
 
-/// Prints every mistake, one a line.
+/// Prints one error per line.
 pub(super) fn report(errors: &[ConfigError]) {
     for error in errors {
         output::narrate(&format!("error: {error}"));
     }
 }
 
-/// What a file gives and what is wrong with it; a file that cannot be read is one mistake.
+/// Returns the settings and errors in a file. An unreadable file yields a single error.
 fn read_file(path: &Path) -> (Vec<Given>, Vec<ConfigError>) {
     match fs::read_to_string(path) {
         Ok(text) => {
@@ -75,7 +75,7 @@ fn read_file(path: &Path) -> (Vec<Given>, Vec<ConfigError>) {
     }
 }
 
-/// A mistake in the filter of the logs, which only the logger can judge.
+/// Validates the log filter, which only the logger can parse.
 fn check_filter(log: &LogConfig) -> Option<ConfigError> {
     let message = logging::filter(&log.filter).err()?;
     Some(ConfigError { origin: log.filter_origin.clone(), message })

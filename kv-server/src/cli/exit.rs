@@ -1,18 +1,18 @@
-//! Exit codes of `kv-server`; scripts and supervisors hold us to them.
+//! Exit codes of `kv-server`. Scripts and supervisors rely on them.
 
 use std::process::ExitCode;
 
-/// How a program of this crate ends.
+/// A process exit code.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Code(pub u8);
 
-/// Stopped as asked, or done.
+/// The command completed, or the node stopped on request.
 pub const DONE: Code = Code(0);
-/// Refused to start; for the demo: a step failed.
+/// The node could not start, or a step of the demo failed.
 pub const REFUSED: Code = Code(1);
-/// Wrong usage, or a wrong configuration.
+/// The usage or the configuration is invalid.
 pub const USAGE: Code = Code(2);
-/// Stopped itself: a sync, the disk or the storage failed.
+/// The node stopped after a storage failure, or because it was removed from the cluster.
 pub const FAILED: Code = Code(3);
 
 impl From<Code> for ExitCode {

@@ -12,23 +12,23 @@ use tracing_subscriber::EnvFilter;
 use super::output;
 use crate::config::{LogConfig, LogFormat};
 
-/// Reads a filter.
+/// Parses a log filter.
 ///
 /// # Errors
-/// Says what is wrong with it.
+/// Returns a message if the filter is invalid.
 pub(super) fn filter(text: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(text).map_err(|error| {
         format!("invalid log filter `{text}`: expected one such as `info` or `kv_server=debug,tarpc=warn` ({error})")
     })
 }
 
-/// Changes the filter of the logs.
+/// A callback that replaces the log filter.
 pub(super) type ChangeFilter = Box<dyn Fn(&str) -> Result<(), String> + Send>;
 
-/// Logs to standard error from now on: text (with colours on a terminal) or JSON.
+/// Installs a logger that writes text (coloured on a terminal) or JSON to standard error.
 ///
 /// # Errors
-/// If the filter cannot be read, or a logger is there already.
+/// Fails if the filter is invalid or a logger is already installed.
 pub(super) fn install(log: &LogConfig) -> Result<ChangeFilter, String> {
     let first = filter(&log.filter)?;
     let builder = tracing_subscriber::fmt()
@@ -59,10 +59,10 @@ fn changed(result: Result<(), tracing_subscriber::reload::Error>) -> Result<(), 
     result.map_err(|error| format!("cannot change the log filter: {error}"))
 }
 
-/// Makes a panic of any thread log its message and end the process at once.
+/// Installs a hook that logs a panic in any thread and aborts the process.
 ///
-/// A node that continued without one of its threads could promise work that is never done. What it
-/// acknowledged is on disk, so ending at once is safe; the supervisor sees an abort.
+/// A node that ran on without one of its threads could accept work that never completes. Aborting is safe because
+/// every acknowledged write is on disk.
 pub(super) fn abort_on_panic() {
     panic::set_hook(Box::new(|info| {
         let thread = std::thread::current();

@@ -1,20 +1,19 @@
-//! The programs: `kv-server run`, `dev`, `dev --demo`, `recover`, `check-config`.
+//! The commands of `kv-server`: `run`, `dev`, `recover` and `check-config`.
 //!
-//! Everything that belongs to a process and not to a library is here and nowhere else: arguments, the
-//! environment, signals, the logger, the panic hook, exit codes. [`main`] is the whole binary; the
-//! integration tests call the same function from a binary of their own, so that they never start a
-//! stale one.
+//! All process-wide concerns live here: arguments, the environment, signals, the logger, the panic hook and exit
+//! codes. [`main`] is the entire binary. The integration tests call it from a binary of their own, so they never run
+//! a stale build.
 //!
-//! * `args`: the command line, derived from the table of settings
-//! * `run`: one node, until it is told to stop
-//! * `recover`: a new cluster of one node's data, when most of the others are lost
-//! * `check_config`: reads a file, names every mistake
-//! * `dev`: a whole cluster on this machine, as child processes
-//! * [`scenario`]: the founding scenario in named steps, played by `dev --demo` and by the tests
-//! * `reload`, `supervisor`: what a service does besides
-//! * `logging`, `signals`, [`exit`]: what their names say
+//! * `args`: the command line, generated from the settings table
+//! * `run`: runs one node until it is stopped
+//! * `recover`: creates a new cluster from one node's data after the majority is lost
+//! * `check_config`: validates a configuration file
+//! * `dev`: runs a local cluster as child processes
+//! * [`scenario`]: the failover scenario that `dev --demo` and the tests run
+//! * `reload`, `supervisor`: configuration reload and systemd notifications
+//! * `logging`, `signals`, [`exit`]: the logger, signal handling and exit codes
 //!
-//! Standard output is for what scripts read, standard error for people.
+//! Standard output is for scripts, and standard error is for people.
 
 mod args;
 mod check_config;
@@ -34,15 +33,15 @@ mod supervisor;
 
 use std::process::ExitCode;
 
-/// Runs the program with the process's own arguments and environment.
+/// Runs the program with the arguments and environment of the process.
 ///
-/// Installs a logger and a panic hook and waits for signals, so it is called once per process.
+/// Call it at most once per process: it installs a logger, a panic hook and signal handlers.
 #[must_use]
 pub fn main() -> ExitCode {
     let matches = match args::command().try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
-            // Help and version are no errors; clap knows which of the two outputs each belongs to.
+            // clap returns `--help` and `--version` as errors that print to standard output.
             let code = if error.use_stderr() { exit::USAGE } else { exit::DONE };
             return match error.print() {
                 Ok(()) => code.into(),

@@ -1,4 +1,4 @@
-//! Lines on standard output and standard error.
+//! Line-oriented output to standard output and standard error.
 //!
 //! A server must survive the reader of its output. Failed writes are ignored, and after [`detach`] a reader that stops
 //! reading costs lines instead of blocking the process.

@@ -1,7 +1,7 @@
-//! Asking one node what it knows of itself, again and again, over one connection.
+//! Polls the status of a node over one connection.
 //!
-//! `dev` follows its nodes by it, the scenario and the tests wait by it. Every wait in those places is a
-//! question to the nodes with a deadline, never a guess of how long something takes.
+//! `dev` uses it to monitor its nodes. The scenario and the tests use it to wait for a condition with a deadline,
+//! instead of sleeping for a fixed time.
 
 use std::{fmt, sync::Arc, time::Duration};
 
@@ -10,13 +10,12 @@ use raft_rpc::{
 };
 use tokio::task::JoinHandle;
 
-/// How often a condition is looked at by [`wait_until`]: the wait ends at most this late, and a
-/// question costs a node about 50 µs.
+/// The interval at which [`wait_until`] checks its condition. A status request costs a node about 50 µs.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
-/// How long one question waits for its answer. A frozen node must not hold up the others.
+/// The timeout of one request, so that a frozen node does not delay polling the others.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// Asks one node; connects when needed and reconnects after a failure.
+/// A status client for one node. It connects lazily and reconnects after a failure.
 pub struct Probe {
     address: String,
     connector: Arc<dyn Connector>,
@@ -45,28 +44,28 @@ impl fmt::Debug for Probe {
 }
 
 impl Probe {
-    /// Asks the node whose clients connect to `address`.
+    /// Creates a probe for the node with the client address `address`.
     #[must_use]
     pub fn new(address: impl Into<String>) -> Self {
         Self { address: address.into(), connector: Arc::new(TcpConnector), connection: None }
     }
 
-    /// Over connections of another kind than TCP.
+    /// Uses `connector` instead of plain TCP.
     #[must_use]
     pub fn over(self, connector: Arc<dyn Connector>) -> Self {
         Self { connector, ..self }
     }
 
-    /// The address asked.
+    /// Returns the address of the node.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// What the node says of itself.
+    /// Requests the status of the node.
     ///
     /// # Errors
-    /// Why there is no answer, for people: not connected, refused, or nothing within half a second.
+    /// Returns a human-readable message if the connection fails or no response arrives within half a second.
     pub async fn status(&mut self) -> Result<NodeStatus, String> {
         if self.connection.as_ref().is_some_and(|connected| connected.dispatch.is_finished()) {
             self.connection = None;
@@ -82,7 +81,7 @@ impl Probe {
                 Ok(status)
             }
             Ok(Err(error)) => Err(format!("{}: {error}", self.address)),
-            // The connection is kept: a node that was frozen answers on it when it goes on.
+            // Keep the connection: a frozen node responds on it once it resumes.
             Err(_elapsed) => {
                 self.connection = Some(connected);
                 Err(format!("{}: no answer within {} ms", self.address, ANSWER_TIMEOUT.as_millis()))
@@ -98,17 +97,17 @@ impl Probe {
             .map_err(|error| error.to_string())?;
         let dispatch = connection.dispatch;
         let dispatch = tokio::spawn(async move {
-            // How it ended is seen by whoever asks next.
+            // The next request notices that the connection has closed.
             drop(dispatch.await);
         });
         Ok(Connected { client: connection.client, dispatch })
     }
 }
 
-/// Asks until `condition` gives an answer, and gives it back. `condition` says what it is missing.
+/// Polls `condition` until it returns `Ok`, and returns that value. An `Err` describes what is still missing.
 ///
 /// # Errors
-/// What was missing last, if `limit` has passed.
+/// Returns the last such description once `limit` has elapsed.
 pub async fn wait_until<T>(
     limit: Duration,
     mut condition: impl AsyncFnMut() -> Result<T, String>,

@@ -1,4 +1,4 @@
-//! `kv-server recover`: makes a new cluster of what one node has, when most of the others are lost for good.
+//! `kv-server recover`: creates a new cluster from one node's data after the majority is permanently lost.
 
 use std::{
     hash::{BuildHasher as _, RandomState},
@@ -14,7 +14,7 @@ use lsm_store::vfs::{RealVfs, Vfs};
 use super::{exit, output};
 use crate::server::keep_private;
 
-/// Recovers, says what was found, and prints the command that starts the new cluster's only node.
+/// Runs the recovery, reports its result, and prints the command that starts the new cluster's only node.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let path = |name| matches.get_one::<PathBuf>(name).cloned();
     let (Some(from), Some(to)) = (path("data-dir"), path("into")) else { return exit::USAGE };
@@ -35,7 +35,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     output::narrate(&describe(&recovery));
     match start_command(&recovery, &to) {
         Ok(command) => output::out(&command),
-        // Only a NUL byte cannot be quoted, and no path holds one.
+        // Quoting fails only for a NUL byte, which no path contains.
         Err(error) => output::narrate(&format!("error: {error}")),
     }
     output::narrate(

@@ -1,5 +1,5 @@
-//! SIGHUP for a service: its settings file is read again. A mistake anywhere changes nothing, and so does a setting that only counts
-//! after a restart.
+//! Reloads the configuration file of a service on SIGHUP. The reload is rejected as a whole if it has any error, or
+//! changes a setting that requires a restart.
 
 use std::{env, path::PathBuf};
 
@@ -9,20 +9,20 @@ use super::{
 };
 use crate::config::{Given, Missing, OperationsConfig, ServerConfig, needing_restart, variables};
 
-/// Reads the settings again.
+/// The state needed to reload the configuration.
 pub(super) struct Reload {
     pub(super) file: PathBuf,
     pub(super) flags: Vec<Given>,
-    /// What is in force.
+    /// The settings currently in effect.
     pub(super) given: Vec<Given>,
     pub(super) change_filter: ChangeFilter,
 }
 
 impl Reload {
-    /// The new settings, if they can be used as they are. `take_over` does what may fail; the rest is done after it.
+    /// Reads and validates the settings, and passes them to `apply`. The log filter changes only if `apply` succeeds.
     ///
     /// # Errors
-    /// Every mistake there is, and every setting that needs a restart.
+    /// Returns every configuration error, or every changed setting that requires a restart.
     pub(super) fn read(
         &mut self,
         take_over: impl FnOnce(&ServerConfig, &OperationsConfig) -> Result<(), String>,

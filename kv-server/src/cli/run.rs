@@ -1,9 +1,8 @@
-//! `kv-server run`: one node, until it is told to stop or cannot continue.
+//! `kv-server run`: runs one node until it is stopped or fails.
 //!
-//! Order: read the whole configuration (every mistake is named, exit 2); install the logger and the
-//! panic hook; start the node (a refusal is one line, exit 1); wait for a signal, for the end of
-//! standard input if asked to, or for a failure of the node itself (exit 3). A node that found damage starts again
-//! within the process and gets what was damaged from the others.
+//! The command reads the configuration (exit code 2 on errors), installs the logger and the panic hook, and starts the
+//! node (exit code 1 on failure). It then waits for a signal, for standard input to close if requested, or for the
+//! node to fail (exit code 3). A node that detects corruption restarts in process and recovers from its peers.
 
 use std::{
     collections::VecDeque,
@@ -68,13 +67,13 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         );
     }
     warn_of_exposure(&server, operations.tls.as_ref());
-    // Without a service around it, SIGHUP says that the terminal was closed.
+    // Outside a service, SIGHUP means that the terminal was closed.
     let reload = file.filter(|_| Supervisor::is_there());
     let reload = reload.map(|file| Reload { file, flags, given, change_filter });
     serve((server, operations), reload, matches.get_flag("exit-on-stdin-close"))
 }
 
-/// Says once what anybody on the network can do.
+/// Logs a warning if the node listens beyond loopback without authenticating connections.
 fn warn_of_exposure(server: &ServerConfig, tls: Option<&TlsConfig>) {
     let danger = match tls {
         None => {
@@ -99,7 +98,7 @@ fn warn_of_exposure(server: &ServerConfig, tls: Option<&TlsConfig>) {
 }
 
 fn refuse(message: &str) -> exit::Code {
-    // The logger writes to the same place; a person without a terminal still gets the line.
+    // Bypass the logger, so that the message appears whatever the log filter is.
     output::narrate(&format!("error: {message}"));
     exit::REFUSED
 }
@@ -109,7 +108,7 @@ fn serve(
     reload: Option<Reload>,
     exit_on_stdin_close: bool,
 ) -> exit::Code {
-    // A runtime of its own: the node's ends with the node, and signals have to be heard until then.
+    // Use a separate runtime: the node's runtime shuts down with the node, and signals must be handled until then.
     let listening =
         runtime::Builder::new_current_thread().enable_all().build().and_then(|runtime| {
             let signals = runtime.block_on(async { StopSignals::listen() })?;
@@ -149,11 +148,11 @@ fn serve(
     }
 }
 
-/// The node, as the thread that listens to signals sees it.
+/// The state of the node, shared with the signal thread.
 struct Current(Mutex<State>);
 
 struct State {
-    /// Those in force.
+    /// The settings currently in effect.
     settings: (ServerConfig, OperationsConfig),
     activity: Activity,
     is_stopping: bool,
@@ -166,7 +165,7 @@ enum Activity {
 }
 
 impl Current {
-    /// A node is about to start, with these settings.
+    /// Records that the node is starting, and returns its settings and a progress tracker.
     fn opens(&self) -> ((ServerConfig, OperationsConfig), Arc<Progress>) {
         let mut state = self.0.lock();
         let progress = Arc::default();
@@ -174,7 +173,7 @@ impl Current {
         (state.settings.clone(), progress)
     }
 
-    /// It runs. It stops at once if that was asked for before.
+    /// Records that the node is running. Stops it immediately if a stop was already requested.
     fn runs(&self, control: Control) {
         let mut state = self.0.lock();
         if state.is_stopping {
@@ -183,12 +182,12 @@ impl Current {
         state.activity = Activity::Runs(control);
     }
 
-    /// It ends, and gives its data directory free.
+    /// Records that the node has stopped, dropping the handle so that the data directory is released.
     fn ends(&self) {
         self.0.lock().activity = Activity::Ends;
     }
 
-    /// Reacts to signals until the process is told to stop, and tells its supervisor every second what the node does.
+    /// Handles signals, and reports the state of the node to the supervisor every second.
     async fn attend(
         &self,
         mut signals: StopSignals,
@@ -259,14 +258,14 @@ impl Current {
     }
 }
 
-/// How often a supervisor is told that the node works.
+/// The interval between notifications to the supervisor.
 const TICK: Duration = Duration::from_secs(1);
 
-/// Restarts do not help against a disk or memory that damages files again and again.
+/// The limit on restarts within [`RESTART_WINDOW`]. Restarts cannot fix hardware that keeps corrupting files.
 const RESTARTS_MAX: usize = 3;
 const RESTARTS_WITHIN: Duration = Duration::from_secs(600);
 
-/// Notes a restart; `false` if there were too many lately.
+/// Records a restart. Returns `false` if there have been too many recently.
 fn may_restart(restarts: &mut VecDeque<Instant>) -> bool {
     let now = Instant::now();
     restarts.retain(|at| now.duration_since(*at) < RESTARTS_WITHIN);
@@ -274,10 +273,10 @@ fn may_restart(restarts: &mut VecDeque<Instant>) -> bool {
     restarts.len() <= RESTARTS_MAX
 }
 
-/// Completes when standard input has ended; never if nobody watches it.
+/// Completes when standard input is closed, or never if `stdin` is `None`.
 async fn ended(stdin: Option<oneshot::Receiver<()>>) {
     match stdin {
-        // An error means that the watching thread is gone, and so is standard input.
+        // An error means that the reader thread has exited, which counts as closed.
         Some(closed) => drop(closed.await),
         None => std::future::pending().await,
     }

@@ -1,4 +1,4 @@
-//! Being told to stop: SIGTERM, SIGINT, and for children of `dev` the end of standard input.
+//! Stop requests: SIGTERM, SIGINT, SIGHUP and, for children of `dev`, the closing of standard input.
 
 use std::{
     fs,
@@ -16,17 +16,17 @@ use tokio::{
 pub(super) struct StopSignals {
     terminate: Signal,
     interrupt: Signal,
-    /// `None` if whoever started the process had it ignored, as `nohup` does.
+    /// `None` if the process was started with SIGHUP ignored, as by `nohup`.
     hangup: Option<Signal>,
 }
 
 impl StopSignals {
-    /// Listens from now on; a signal that comes before it is asked for is not lost.
+    /// Registers the handlers. A signal that arrives before [`next`](Self::next) is called is not lost.
     ///
     /// # Errors
-    /// If the operating system refuses.
+    /// Fails if a handler cannot be registered.
     pub(super) fn listen() -> io::Result<Self> {
-        // Listening would end that.
+        // Registering a handler would stop SIGHUP from being ignored.
         let is_ignored =
             fs::read_to_string("/proc/self/status").is_ok_and(|it| ignores_hangup(&it));
         Ok(Self {
@@ -36,7 +36,7 @@ impl StopSignals {
         })
     }
 
-    /// Waits for one of them and gives its name.
+    /// Waits for the next signal and returns its name.
     pub(super) async fn next(&mut self) -> &'static str {
         tokio::select! {
             _ = self.terminate.recv() => "SIGTERM",
@@ -46,7 +46,7 @@ impl StopSignals {
     }
 }
 
-/// Whether a process ignores SIGHUP, by its `status` (`proc_pid_status(5)`): the lowest bit stands for signal 1.
+/// Returns whether `status` (`proc_pid_status(5)`) shows SIGHUP as ignored. The lowest bit is signal 1.
 fn ignores_hangup(status: &str) -> bool {
     let ignored = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     ignored
@@ -54,21 +54,21 @@ fn ignores_hangup(status: &str) -> bool {
         .is_some_and(|mask| mask & 1 > 0)
 }
 
-/// Completes when standard input has ended.
+/// Returns a receiver that completes when standard input is closed.
 ///
-/// The reading thread cannot be interrupted; it ends with the process. It is a thread and not
-/// tokio's standard input, whose blocked read would hold up the runtime's shutdown.
+/// The reader thread cannot be interrupted, and exits with the process. Tokio's standard input is not used because
+/// its blocking read would delay the shutdown of the runtime.
 ///
 /// # Errors
-/// If no thread can be started.
+/// Fails if the thread cannot be spawned.
 pub(super) fn stdin_closed() -> io::Result<oneshot::Receiver<()>> {
     let (closed, receiver) = oneshot::channel();
     thread::Builder::new().name("stdin".to_owned()).spawn(move || {
         let mut buffer = [0; 256];
         let mut stdin = io::stdin().lock();
-        // What is written there means nothing; an error is an end as well.
+        // Discard the input, and treat an error as end of file.
         while matches!(stdin.read(&mut buffer), Ok(1..)) {}
-        // Nobody waits any more if the node is stopping already.
+        // The receiver is gone if the node is already stopping.
         if closed.send(()).is_err() {
             tracing::debug!("standard input ended while the node was stopping");
         }

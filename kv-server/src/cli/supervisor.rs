@@ -1,7 +1,7 @@
-//! [`Supervisor`]: tells systemd what the node does, if it was started as a service of `Type=notify` (`sd_notify(3)`).
+//! [`Supervisor`]: reports the state of the node to systemd, in a service with `Type=notify` (`sd_notify(3)`).
 //!
-//! It counts as started once it takes connections. That it knows a leader is not waited for: of a new cluster, the first node would
-//! keep `systemctl start` from returning until another one is up.
+//! The node is ready once it accepts connections. It does not wait for a leader, because `systemctl start` would then
+//! block on the first node of a new cluster until a second one is up.
 
 use std::{
     env,
@@ -14,30 +14,31 @@ use sd_notify::NotifyState;
 
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
-/// How much longer the start may take each time that the node says how far it is.
+/// The extension of the startup timeout that each progress report requests.
 const MORE_TIME_US: u32 = 30_000_000;
 
-/// See the module. Without systemd, nothing happens.
+/// A sender of systemd notifications. It does nothing without systemd.
 #[derive(Debug, Default)]
 pub(super) struct Supervisor {
     is_ready: bool,
-    /// What the node does, as told last.
+    /// The last status sent.
     activity: String,
 }
 
 impl Supervisor {
-    /// Whether systemd has started this process and listens.
+    /// Returns whether systemd expects notifications from this process.
     pub(super) fn is_there() -> bool {
         env::var_os(SOCKET_VARIABLE).is_some()
     }
 
-    /// The node opens its data. To be told every few seconds.
+    /// Reports startup progress. Call it every few seconds.
     pub(super) fn opens(&mut self, progress: String) {
         tell(&[NotifyState::ExtendTimeoutUsec(MORE_TIME_US)]);
         self.does(progress);
     }
 
-    /// The node runs. To be told every few seconds: if it is not live for too long, systemd restarts it (`WatchdogSec`).
+    /// Reports that the node is running. Call it every few seconds: systemd restarts a node that is not live for
+    /// `WatchdogSec`.
     pub(super) fn runs(&mut self, activity: String, is_live: bool) {
         if !self.is_ready {
             tell(&[NotifyState::Ready]);
@@ -49,7 +50,7 @@ impl Supervisor {
         self.does(activity);
     }
 
-    /// The node was asked to stop.
+    /// Reports that the node is stopping.
     pub(super) fn stops(&mut self) {
         tell(&[NotifyState::Stopping]);
     }

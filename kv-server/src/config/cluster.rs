@@ -1,18 +1,17 @@
-//! The list of a cluster's founding members as text: `1=PEER_ADDR/CLIENT_ADDR,2=…`.
+//! The text form of a cluster's initial members: `1=PEER_ADDR/CLIENT_ADDR,2=…`.
 //!
-//! Addresses are `HOST:PORT`, where the host may be a name, since members find each other by it
-//! wherever they run. They are compared as text: the cluster id is a hash of this list, so every
-//! founding member must be given the same list, letter by letter.
+//! Addresses are `HOST:PORT`, where the host may be a name. They are compared as text: the cluster id is a hash of
+//! this list, so every initial member must be given exactly the same addresses.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use kv_replica::{MEMBERS_MAX, check_address};
 use raft_core::{NodeId, NodeInfo};
 
-/// Reads a list of members.
+/// Parses a member list.
 ///
 /// # Errors
-/// Names the member that is wrong, and how it should look.
+/// Returns a message that names the invalid member and the expected format.
 pub fn parse(text: &str) -> Result<BTreeMap<NodeId, NodeInfo>, String> {
     let mut nodes = BTreeMap::new();
     let mut seen = BTreeSet::new();
@@ -33,7 +32,7 @@ pub fn parse(text: &str) -> Result<BTreeMap<NodeId, NodeInfo>, String> {
     Ok(nodes)
 }
 
-/// The text that [`parse`] reads as `nodes`, in the order of their ids.
+/// Formats `nodes` in id order, as [`parse`] accepts them.
 #[must_use]
 pub fn show(nodes: &BTreeMap<NodeId, NodeInfo>) -> String {
     let members = nodes.iter().map(|(id, info)| {
@@ -56,10 +55,10 @@ fn parse_member(text: &str) -> Result<(NodeId, NodeInfo), String> {
     Ok((id, info))
 }
 
-/// Reads a node id.
+/// Parses a node id.
 ///
 /// # Errors
-/// If it is not a whole number from 1 on.
+/// Fails unless `text` is a positive integer.
 pub fn parse_node_id(text: &str) -> Result<NodeId, String> {
     text.parse::<u64>()
         .ok()

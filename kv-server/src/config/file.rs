@@ -1,8 +1,7 @@
-//! The configuration file: TOML to (setting, text, line).
+//! Parses the TOML configuration file into settings, each with its text and line.
 //!
-//! Reads as much as it can and reports every mistake with its line. What a value means is not
-//! decided here: it leaves as text and is read like a flag's, so that a file and a flag can never
-//! disagree on what `5s` is.
+//! Parsing continues after an error, and every error is reported with its line. Values are passed on as text and
+//! parsed like flags, so a file and a flag never disagree on what `5s` means.
 
 use std::path::Path;
 
@@ -13,16 +12,16 @@ use super::{
     setting::{self, SETTINGS},
 };
 
-/// What a file gives, and what is wrong with it.
+/// The settings and errors in a file.
 #[derive(Debug, Default)]
 pub struct FileSettings {
     /// The known settings, in the order of the file's sections.
     pub given: Vec<Given>,
-    /// Everything that is wrong, by line.
+    /// All errors, sorted by line.
     pub errors: Vec<ConfigError>,
 }
 
-/// Reads `text`, the content of the file at `path` (the path is only for messages).
+/// Parses `text`. `path` is used only in messages.
 #[must_use]
 pub fn parse(path: &Path, text: &str) -> FileSettings {
     let (document, syntax_errors) = DeTable::parse_recoverable(text);
@@ -107,7 +106,7 @@ fn keys_of(section: &str) -> Vec<&'static str> {
     SETTINGS.iter().filter(|s| s.section() == section).map(|s| s.key()).collect()
 }
 
-/// `unknown key "electoin" (did you mean "election"?), expected one of: …`
+/// Formats a message such as `unknown key "electoin" (did you mean "election"?), expected one of: …`.
 fn unknown(what: &str, name: &str, known: Vec<&'static str>) -> String {
     let guess = setting::nearest(name, known.iter().copied())
         .map(|near| format!(" (did you mean \"{near}\"?)"))
@@ -115,7 +114,7 @@ fn unknown(what: &str, name: &str, known: Vec<&'static str>) -> String {
     format!("unknown {what} \"{name}\"{guess}, expected one of: {}", known.join(", "))
 }
 
-/// The text a flag would have: strings as they are, numbers in decimal, lists of strings with commas.
+/// Converts a value to its flag form: strings unchanged, numbers in decimal, and lists comma-separated.
 fn as_text(value: &DeValue<'_>, is_switch: bool) -> Result<String, String> {
     match value {
         DeValue::String(text) => Ok(text.clone().into_owned()),

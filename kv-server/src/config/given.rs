@@ -1,21 +1,21 @@
-//! What the sources of a configuration give: texts and mistakes, each with its place.
+//! Raw settings and configuration errors, each with its origin.
 
 use std::{fmt, path::PathBuf};
 
 use super::setting::Setting;
 
-/// Where a setting was given.
+/// The source of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// On the command line, by this flag (without dashes).
+    /// A command-line flag, without dashes.
     Flag(&'static str),
-    /// In the environment, by this variable.
+    /// An environment variable.
     Variable(String),
-    /// In a file.
+    /// A line of a configuration file.
     File {
-        /// The file.
+        /// The path of the file.
         path: PathBuf,
-        /// The line, from 1.
+        /// The 1-based line number.
         line: usize,
     },
 }
@@ -30,12 +30,12 @@ impl fmt::Display for Origin {
     }
 }
 
-/// One mistake in a configuration.
+/// An error in a configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConfigError {
-    /// Where; `None` if it is about something that was given nowhere.
+    /// The source of the error, or `None` if it has none, as for a missing setting.
     pub origin: Option<Origin>,
-    /// What is wrong, and what is expected.
+    /// A description of the error and of the expected value.
     pub message: String,
 }
 
@@ -50,13 +50,13 @@ impl fmt::Display for ConfigError {
 
 impl std::error::Error for ConfigError {}
 
-/// The text that was given for a setting, and where.
+/// The raw value of a setting, and its origin.
 #[derive(Clone, Debug)]
 pub struct Given {
-    /// Which setting.
+    /// The setting.
     pub setting: &'static Setting,
-    /// Its text, not read yet.
+    /// The unparsed value.
     pub text: String,
-    /// Where it was given.
+    /// The source of the value.
     pub origin: Origin,
 }

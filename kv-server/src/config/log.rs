@@ -1,19 +1,18 @@
-//! What a node logs, and how. The library logs through `tracing` and knows none of this.
+//! The logging configuration of the binary. The library only emits `tracing` events.
 
 use std::fmt;
 
 use super::Origin;
 
-/// The default log filter: everything of interest to an operator. `tarpc` opens a span for
-/// every call at info level, which costs more than the call.
+/// The default log filter. It restricts `tarpc`, whose info-level span for each call costs more than the call.
 pub const DEFAULT_LOG_FILTER: &str = "info,tarpc=warn";
 
-/// How logs are written.
+/// The format of log output.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum LogFormat {
-    /// A line for people.
+    /// Human-readable lines.
     Text,
-    /// A JSON object a line.
+    /// One JSON object per line.
     Json,
 }
 
@@ -36,14 +35,14 @@ impl fmt::Display for LogFormat {
     }
 }
 
-/// What the program logs.
+/// The logging configuration.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct LogConfig {
     /// Targets and levels, as in `RUST_LOG`.
     pub filter: String,
-    /// Where the filter was given.
+    /// The source of the filter.
     pub filter_origin: Option<Origin>,
-    /// How.
+    /// The output format.
     pub format: LogFormat,
 }
 

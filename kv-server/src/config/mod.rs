@@ -1,4 +1,4 @@
-//! Configuration: what a node is told from outside, and how it is read, merged and checked.
+//! Reads, merges and validates the configuration of a node.
 //!
 //! ```text
 //!   flags ─┐
@@ -6,16 +6,17 @@
 //!   TOML ──┘                                                OperationsConfig; or every error
 //! ```
 //!
-//! * `server`, `operations`, `log`: the plain structs that a node starts from, with the defaults.
-//! * [`units`]: durations and sizes as text; a duration always has a unit.
-//! * [`cluster`]: the list of members, `1=PEER/CLIENT,2=…`.
-//! * [`setting`]: the one table of settings, with their ranges; flags, environment and file are all derived from it.
-//! * [`file`]: TOML to (setting, text, line); unknown keys are errors that name the nearest known one.
-//! * [`variables`]: the environment; only an exact name is a setting.
-//! * `given`: what the sources give, with its place · `resolve`: precedence, and rules between settings.
+//! * `server`, `operations`, `log`: the plain structs that a node starts from, and their defaults.
+//! * [`units`]: durations and sizes as text. A duration always has a unit.
+//! * [`cluster`]: the member list, `1=PEER/CLIENT,2=…`.
+//! * [`setting`]: the settings table, from which flags, variables and file keys are derived.
+//! * [`file`]: the TOML file. An unknown key is an error that suggests the nearest known one.
+//! * [`variables`]: the environment. Only an exact name is a setting.
+//! * `given`: raw values and their origins.
+//! * `resolve`: precedence, and constraints between settings.
 //!
 //! Invariants
-//! 1. A setting exists once, in [`setting::SETTINGS`]; nothing else knows a flag, a variable or a key.
+//! 1. Each setting's flag, variable and key are defined only in [`setting::SETTINGS`].
 //! 2. Reading a configuration never stops at the first error.
 //! 3. Nothing here reads the process's environment or the clock; the binary passes them in.
 

@@ -1,11 +1,11 @@
-//! The settings of release 0.1.0: configurations written for it go on working.
+//! Checks that configurations written for release 0.1.0 keep working.
 
 use super::{
     Given, Missing, Origin, resolve,
     setting::{self, SETTINGS, Setting},
 };
 
-/// Each setting, and the least and the most that release 0.1.0 took, or texts of each form.
+/// Each setting of release 0.1.0, with its minimum and maximum or an example of each form.
 #[rustfmt::skip]
 const SETTINGS_0_1: [(&str, &[&str]); 39] = [
     ("node.id", &["1", "18446744073709551615"]),
@@ -49,7 +49,7 @@ const SETTINGS_0_1: [(&str, &[&str]); 39] = [
     ("storage.reader-threads", &["1", "1024"]),
 ];
 
-/// Those of the logs, which need no node.
+/// The log settings of release 0.1.0.
 const LOG_SETTINGS_0_1: [(&str, &[&str]); 2] =
     [("log.filter", &["info", "kv_server=debug,tarpc=warn"]), ("log.format", &["text", "json"])];
 
@@ -65,7 +65,7 @@ fn every_setting_is_there_and_takes_what_it_took() {
             let origin = Origin::Flag(setting.flag);
             let given = vec![Given { setting, text: (*text).to_owned(), origin }];
             let errors = match resolve(given, Missing::Allowed) {
-                // What goes with another setting only.
+                // This setting is valid only together with `node.join`.
                 Err(errors) if name == "node.cluster-id" => {
                     errors.iter().filter(|error| !error.message.contains("goes with")).count()
                 }
@@ -77,8 +77,7 @@ fn every_setting_is_there_and_takes_what_it_took() {
     }
 }
 
-/// Release 0.1.0 refuses to start beside a variable that is nearly one of its settings, so a variable of a newer one
-/// would keep a node from going back to it.
+/// Release 0.1.0 refuses to start if a variable resembles one of its settings, so such a name would block a downgrade.
 #[test]
 fn no_newer_variable_is_nearly_one_of_these() {
     let variables = || all().map(|(name, _)| setting::by_name(name).unwrap().variable);

@@ -1,7 +1,6 @@
-//! Precedence and validation: from what was given, in layers, to a [`ServerConfig`] or every error.
+//! Merges the layers of raw settings and validates them, yielding a [`ServerConfig`] or every error.
 //!
-//! Rules that concern two settings name both with their values, and the place where one of them
-//! was given, since that is where the operator has to look.
+//! An error about two settings names both with their values, and the origin of one, so the operator knows where to look.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,40 +11,41 @@ use super::{
     variables,
 };
 
-/// A configuration that passed every check.
+/// A validated configuration.
 #[derive(Clone, Debug)]
 pub struct Resolved {
-    /// The node; `None` if settings without a default are missing and that was allowed.
+    /// The node's configuration, or `None` if required settings are missing under [`Missing::Allowed`].
     pub server: Option<ServerConfig>,
-    /// The logs.
+    /// The logging configuration.
     pub log: LogConfig,
-    /// Settings without a default that were not given.
+    /// The required settings that were not given.
     pub missing: Vec<&'static Setting>,
 }
 
-/// Whether settings without a default may be missing.
+/// The policy for missing required settings.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Missing {
-    /// A file is checked by itself; flags may give the rest.
+    /// They may be missing, as when a file is checked on its own.
     Allowed,
-    /// A node is about to start.
+    /// They are errors, as when a node starts.
     Refused,
 }
 
-/// Merges `given`, ordered from the weakest layer to the strongest (file, environment, flags), checks
-/// everything, also what a stronger layer overrides. Only a variable that a flag overrides may hold what it
-/// likes: somebody's `KV_CLUSTER=production` need not be meant for the node.
+/// Merges and validates `given`, which is ordered by increasing precedence: file, environment, flags.
+///
+/// Overridden values must parse too. The exception is a variable that a flag overrides, since
+/// `KV_CLUSTER=production` may be meant for another program.
 ///
 /// # Errors
-/// Everything that is wrong.
+/// Returns every error found.
 pub fn resolve(given: Vec<Given>, missing: Missing) -> Result<Resolved, Vec<ConfigError>> {
     resolve_all(given, missing).map(|(resolved, _operations)| resolved)
 }
 
-/// As [`resolve`], with what came after release 0.1.0.
+/// Like [`resolve`], but also returns the settings added after release 0.1.0.
 ///
 /// # Errors
-/// As [`resolve`].
+/// Returns every error found.
 pub fn resolve_all(
     given: Vec<Given>,
     missing: Missing,
@@ -65,12 +65,12 @@ pub fn resolve_all(
             }
             Err(_) if matches!(origin, Origin::Variable(_)) && by_flag.contains(setting.name) => {}
             Err(message) => {
-                // A flag and a variable carry the setting's name, a line of a file does not.
+                // The origin of a flag or variable already names the setting; a line number does not.
                 let message = match &origin {
                     Origin::File { .. } => format!("{}: {message}", setting.key()),
                     Origin::Flag(_) | Origin::Variable(_) => message,
                 };
-                // A wrong value counts as given: "is missing" on top of it would mislead.
+                // Count an invalid value as given, so that it is not also reported as missing.
                 origins.entry(setting.name).or_insert_with(|| origin.clone());
                 errors.push(ConfigError { origin: Some(origin), message });
             }
@@ -108,12 +108,12 @@ pub fn resolve_all(
     Ok((Resolved { server: finish(draft), log, missing: absent }, operations))
 }
 
-/// The settings that differ between two configurations and take effect only when the node starts again.
+/// Returns the settings that differ between two configurations and require a restart.
 pub(crate) fn needing_restart(before: &[Given], after: &[Given]) -> Vec<&'static Setting> {
     let draft = |given: &[Given]| {
         let mut draft = Draft::default();
         for Given { setting, text, .. } in given {
-            // What is wrong with them was told before.
+            // Parse errors have already been reported.
             drop((setting.set)(&mut draft, text));
         }
         draft
@@ -123,10 +123,9 @@ pub(crate) fn needing_restart(before: &[Given], after: &[Given]) -> Vec<&'static
     SETTINGS.iter().filter(|setting| !setting.is_live()).filter(differs).collect()
 }
 
-/// The settings given by environment variables, those whose values are wrong in themselves, and the names
-/// of variables that begin with `KV_` and are no settings, to be warned of.
+/// Returns the settings in the environment, their errors, and the names of unknown variables that start with `KV_`.
 ///
-/// [`variables::read`] also says which setting an unknown variable may be a slip of.
+/// [`variables::read`] also suggests the setting that an unknown variable may be a typo of.
 #[must_use]
 pub fn from_variables(
     variables: impl IntoIterator<Item = (String, String)>,
@@ -137,7 +136,7 @@ pub fn from_variables(
     (found.given, found.errors, unknown)
 }
 
-/// Everything that is wrong with values that could be read: the setting to look at, and the message.
+/// Validates the parsed values. Returns the setting name and message of each error.
 fn problems(draft: &Draft) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     check_members(draft, &mut found);
@@ -183,7 +182,7 @@ fn check_members(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     }
 }
 
-/// TLS needs all three files.
+/// Checks that TLS has all three files if it is used.
 fn check_tls(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     let tls = &draft.tls;
     let files = [("tls.cert", &tls.cert), ("tls.key", &tls.key), ("tls.ca", &tls.ca)];
@@ -198,13 +197,13 @@ fn check_tls(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     }
 }
 
-/// Settings that have to be at least as large as others.
+/// Checks the settings whose minimum depends on another setting.
 fn check_pairs(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
     let Draft { raft, limits, .. } = draft;
     let durations = [
         // A single late heartbeat must not look like a dead leader.
         ("raft.election", raft.election, 3, "three times raft.heartbeat"),
-        // Without it two nodes would run against each other again and again.
+        // Without enough jitter, two candidates would split the vote repeatedly.
         ("raft.election-jitter", raft.election_jitter, 1, "raft.heartbeat"),
         ("raft.disk-stall", raft.disk_stall, 1, "raft.heartbeat"),
     ];

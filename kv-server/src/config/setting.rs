@@ -1,8 +1,8 @@
-//! The one table of settings. Flags, environment variables, keys of the file, help and defaults are
-//! all derived from it, so they cannot drift apart.
+//! The settings table. Flags, environment variables, file keys, help and defaults are all derived from it, so they
+//! cannot drift apart.
 //!
-//! A setting is named `section.key`. Its variable is `KV_SECTION_KEY`, its flag `--section-key`; the
-//! settings of `[node]` and a setting called like its section (`log.log`) drop the section.
+//! A setting is named `section.key`. Its variable is `KV_SECTION_KEY` and its flag is `--section-key`. The settings
+//! of `[node]` omit the section, and `log.filter` is `--log`.
 
 use std::{
     collections::BTreeMap, net::SocketAddr, ops::RangeInclusive, path::PathBuf, time::Duration,
@@ -29,7 +29,7 @@ const TIB: u64 = 1 << 40;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(60 * 60);
 
-/// A configuration under construction: every setting with the text that was given for it, read.
+/// A configuration under construction, holding the parsed value of every setting.
 #[derive(Clone, Debug)]
 pub(super) struct Draft {
     pub(super) node_id: Option<NodeId>,
@@ -46,14 +46,14 @@ pub(super) struct Draft {
     pub(super) storage: StorageSettings,
     pub(super) log: LogConfig,
     pub(super) operations: OperationsConfig,
-    /// Files without a name were not given.
+    /// An empty path means that the file was not given.
     pub(super) tls: TlsConfig,
 }
 
 impl Default for Draft {
     fn default() -> Self {
         let mut operations = OperationsConfig::default();
-        // An embedded node has none, since its owner is in the same process.
+        // Only the binary enables the socket by default; an embedded node shares a process with its owner.
         operations.admin_socket = Some(PathBuf::from("admin.sock"));
         Self {
             node_id: None,
@@ -75,7 +75,7 @@ impl Default for Draft {
     }
 }
 
-/// One setting.
+/// The definition of a setting.
 #[derive(Debug)]
 pub struct Setting {
     /// `section.key`: the section and the key in the file.
@@ -84,53 +84,53 @@ pub struct Setting {
     pub flag: &'static str,
     /// The environment variable.
     pub variable: &'static str,
-    /// What the value looks like, for help; empty for a switch.
+    /// The placeholder for the value in the help, or empty for a switch.
     pub value_name: &'static str,
-    /// What it is for, one line.
+    /// A one-line description.
     pub help: &'static str,
     pub(super) set: fn(&mut Draft, &str) -> Result<(), String>,
     show: fn(&Draft) -> Option<String>,
-    /// What is wrong with its value, if that is outside its range; the name goes before it.
+    /// Returns a message if the value is out of range. The caller prepends the name.
     pub(super) check: fn(&Draft) -> Option<String>,
 }
 
 impl Setting {
-    /// The section of the file it stands in.
+    /// Returns the section in the configuration file.
     #[must_use]
     pub fn section(&self) -> &'static str {
         self.name.split_once('.').map_or("", |(section, _)| section)
     }
 
-    /// Its key in that section.
+    /// Returns the key within the section.
     #[must_use]
     pub fn key(&self) -> &'static str {
         self.name.split_once('.').map_or(self.name, |(_, key)| key)
     }
 
-    /// Its default, if it has one.
+    /// Returns the default value, if any.
     #[must_use]
     pub fn default(&self) -> Option<String> {
         (self.show)(&Draft::default())
     }
 
-    /// Its value in a configuration.
+    /// Formats the value in `draft`.
     pub(super) fn shown(&self, draft: &Draft) -> Option<String> {
         (self.show)(draft)
     }
 
-    /// Whether a running node takes another value when it reads its file again.
+    /// Returns whether a reload applies a new value without a restart.
     #[must_use]
     pub fn is_live(&self) -> bool {
         LIVE.contains(&self.name)
     }
 
-    /// Whether it is on or off and nothing else.
+    /// Returns whether the setting is a boolean.
     #[must_use]
     pub const fn is_switch(&self) -> bool {
         self.value_name.is_empty()
     }
 
-    /// Whether a node needs it: a founding member the list of members, another the cluster's id.
+    /// Returns whether the setting is required. An initial member needs the member list, a joining node the cluster id.
     pub(super) fn is_needed(&self, draft: &Draft) -> bool {
         match self.name {
             "node.cluster" => !draft.join,
@@ -140,7 +140,7 @@ impl Setting {
     }
 }
 
-/// The settings that a running node reads again.
+/// The settings that can be reloaded without a restart.
 const LIVE: &[&str] = &[
     "storage.snapshot-rate",
     "quota.size",
@@ -158,13 +158,13 @@ const LIVE: &[&str] = &[
     "log.keys",
 ];
 
-/// The setting called `name` (`section.key`).
+/// Looks up a setting by its name (`section.key`).
 #[must_use]
 pub fn by_name(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|setting| setting.name == name)
 }
 
-/// The sections of the file, in the order of the table.
+/// Returns the sections of the file, in table order.
 pub fn sections() -> impl Iterator<Item = &'static str> {
     SETTINGS.iter().enumerate().filter_map(|(at, setting)| {
         let first = at == 0 || SETTINGS[at - 1].section() != setting.section();
@@ -172,7 +172,7 @@ pub fn sections() -> impl Iterator<Item = &'static str> {
     })
 }
 
-/// The name in `known` that `unknown` is most likely a slip of; `None` if none is near.
+/// Returns the name in `known` that `unknown` is most likely a typo of, if any is close.
 pub fn nearest<'k>(unknown: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     known
         .into_iter()
@@ -182,7 +182,7 @@ pub fn nearest<'k>(unknown: &str, known: impl IntoIterator<Item = &'k str>) -> O
         .map(|(_, name)| name)
 }
 
-/// What is wrong with `value`, if it is not in `range`.
+/// Returns an error message if `value` is outside `range`.
 fn outside<T: PartialOrd + Copy>(
     value: T,
     range: &RangeInclusive<T>,
@@ -238,7 +238,7 @@ fn cluster_id(text: &str) -> Result<u128, String> {
     })
 }
 
-/// A row whose value is a duration in a range.
+/// Defines a duration setting with a range.
 macro_rules! duration {
     ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $range:expr, $help:literal) => {
         Setting { name: $name, flag: $flag, variable: $variable, value_name: "DURATION", help: $help,
@@ -248,7 +248,7 @@ macro_rules! duration {
     };
 }
 
-/// A row whose value is a size in memory, in a range.
+/// Defines a memory size setting with a range.
 macro_rules! size {
     ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $range:expr, $help:literal) => {
         Setting { name: $name, flag: $flag, variable: $variable, value_name: "SIZE", help: $help,
@@ -258,7 +258,7 @@ macro_rules! size {
     };
 }
 
-/// A row whose value is a size on disk, in a range.
+/// Defines a disk size setting with a range.
 macro_rules! file_size {
     ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $range:expr, $help:literal) => {
         Setting { name: $name, flag: $flag, variable: $variable, value_name: "SIZE", help: $help,
@@ -268,7 +268,7 @@ macro_rules! file_size {
     };
 }
 
-/// A row whose value is a number in a range.
+/// Defines an integer setting with a range.
 macro_rules! count {
     ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $range:expr, $help:literal) => {
         Setting { name: $name, flag: $flag, variable: $variable, value_name: "N", help: $help,
@@ -278,7 +278,7 @@ macro_rules! count {
     };
 }
 
-/// A row whose value is a file for TLS.
+/// Defines a TLS file setting.
 macro_rules! tls_file {
     ($name:literal, $flag:literal, $variable:literal, $field:ident, $help:literal) => {
         Setting {
@@ -297,7 +297,7 @@ macro_rules! tls_file {
     };
 }
 
-/// Every setting there is, by section.
+/// All settings, grouped by section.
 #[rustfmt::skip]
 pub static SETTINGS: &[Setting] = &[
     Setting { name: "node.id", flag: "id", variable: "KV_ID", value_name: "N",
@@ -342,12 +342,12 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| draft.cluster_id.map(|id| format!("{id:032x}")),
         check: |_draft| None },
     Setting { name: "node.admin-socket", flag: "admin-socket", variable: "KV_ADMIN_SOCKET", value_name: "FILE",
-        help: "Socket in the data directory on which its owner may do everything, without a login; empty for none",
+        help: "Unix socket in the data directory that gives its owner full access without authentication; empty to disable",
         set: |draft, text| { draft.operations.admin_socket = optional_file(text); Ok(()) },
         show: |draft| Some(show_file(draft.operations.admin_socket.as_ref())),
         check: |_draft| None },
     Setting { name: "node.first-level", flag: "first-level", variable: "KV_FIRST_LEVEL", value_name: "N",
-        help: "Level that a new cluster begins at; a lower one lets nodes of older releases take part",
+        help: "Initial feature level of a new cluster; a lower level admits nodes of older releases",
         set: |draft, text| {
             let level = text.trim().parse().map_err(|error| format!("invalid number `{text}`: {error}"))?;
             draft.operations.first_level = level;
@@ -365,9 +365,9 @@ pub static SETTINGS: &[Setting] = &[
     duration!("raft.election-jitter", "raft-election-jitter", "KV_RAFT_ELECTION_JITTER", raft.election_jitter, Duration::ZERO..=HOUR,
         "Maximum random time added to `election`"),
     duration!("raft.disk-stall", "raft-disk-stall", "KV_RAFT_DISK_STALL", raft.disk_stall, Duration::ZERO..=HOUR,
-        "A leader yields to a faster node if writing or applying its log takes longer"),
+        "Time that writing or applying the log may take before a leader transfers leadership to a faster node"),
     Setting { name: "raft.lease-reads", flag: "raft-lease-reads", variable: "KV_RAFT_LEASE_READS", value_name: "",
-        help: "Let the leader answer reads without contacting other nodes, assuming that clocks drift by less than 0.05 %",
+        help: "Let the leader serve reads without contacting other nodes, assuming that clocks drift by less than 0.05 %",
         set: |draft, text| { draft.raft.lease_reads = switch(text)?; Ok(()) },
         show: |draft| Some(draft.raft.lease_reads.to_string()),
         check: |_draft| None },
@@ -395,7 +395,7 @@ pub static SETTINGS: &[Setting] = &[
     count!("limits.queue", "limits-queue", "KV_LIMITS_QUEUE", limits.queue, 1..=10_000_000,
         "Maximum requests queued in the node; further requests are refused as \"overloaded\""),
     count!("limits.connections", "limits-connections", "KV_LIMITS_CONNECTIONS", limits.connections, 1..=1_000_000,
-        "Maximum client connections; beyond that, connections idle for a minute are closed to make room"),
+        "Maximum client connections; beyond that, connections idle for a minute are closed to admit new ones"),
     count!("limits.requests", "limits-requests", "KV_LIMITS_REQUESTS", limits.requests_per_connection, 1..=1_000_000,
         "Maximum concurrent requests per connection"),
     size!("limits.client-memory", "limits-client-memory", "KV_LIMITS_CLIENT_MEMORY", operations.client_memory_bytes, 32 * MIB..=64 * GIB,
@@ -417,7 +417,7 @@ pub static SETTINGS: &[Setting] = &[
     file_size!("storage.log-trailing", "storage-log-trailing", "KV_STORAGE_LOG_TRAILING", storage.log_trailing_bytes, 0..=TIB,
         "Upper limit in bytes for `log-trailing-entries`"),
     file_size!("storage.log-lag", "storage-log-lag", "KV_STORAGE_LOG_LAG", storage.log_lag_bytes, 0..=TIB,
-        "Maximum bytes of log kept for a node that is behind; beyond that, it gets a snapshot"),
+        "Maximum bytes of log kept for a lagging node; beyond that, it gets a snapshot"),
     file_size!("storage.snapshot-rate", "storage-snapshot-rate", "KV_STORAGE_SNAPSHOT_RATE", storage.snapshot_bytes_a_second, 64 * KIB..=TIB,
         "Maximum bytes of snapshots sent per second, to all nodes together"),
     file_size!("storage.flush-log", "storage-flush-log", "KV_STORAGE_FLUSH_LOG", storage.flush_log_bytes, MIB..=TIB,
@@ -433,12 +433,12 @@ pub static SETTINGS: &[Setting] = &[
         "Maximum size of the data and its history; beyond it, puts are refused; 0 for no limit"),
 
     Setting { name: "http.enabled", flag: "http-enabled", variable: "KV_HTTP_ENABLED", value_name: "",
-        help: "Answer HTTP on the client port: a page, health and metrics",
+        help: "Serve HTTP on the client port: the web console, health checks and metrics",
         set: |draft, text| { draft.operations.http = switch(text)?; Ok(()) },
         show: |draft| Some(draft.operations.http.to_string()),
         check: |_draft| None },
     Setting { name: "http.listen", flag: "http-listen", variable: "KV_HTTP_LISTEN", value_name: "ADDR",
-        help: "Another address for health and metrics alone, always without TLS, IP:PORT",
+        help: "Additional address that serves only health checks and metrics, without TLS, IP:PORT",
         set: |draft, text| {
             draft.operations.http_listen = if text.is_empty() { None } else { Some(listen(text)?) };
             Ok(())
@@ -446,7 +446,7 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.operations.http_listen.map(|it| it.to_string()).unwrap_or_default()),
         check: |_draft| None },
     Setting { name: "http.hosts", flag: "http-hosts", variable: "KV_HTTP_HOSTS", value_name: "LIST",
-        help: "Host names under which the page is given, besides those of the members",
+        help: "Host names allowed for the web console, in addition to those of the members",
         set: |draft, text| {
             let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
             draft.operations.http_hosts = names.map(str::to_owned).collect();
@@ -456,42 +456,42 @@ pub static SETTINGS: &[Setting] = &[
         check: |_draft| None },
 
     Setting { name: "http.open-metrics", flag: "http-open-metrics", variable: "KV_HTTP_OPEN_METRICS", value_name: "",
-        help: "Give metrics without a login, also if the cluster has users",
+        help: "Serve metrics without authentication, even if the cluster has users",
         set: |draft, text| { draft.operations.open_metrics = switch(text)?; Ok(()) },
         show: |draft| Some(draft.operations.open_metrics.to_string()),
         check: |_draft| None },
 
     Setting { name: "etcd.enabled", flag: "etcd-enabled", variable: "KV_ETCD_ENABLED", value_name: "",
-        help: "Answer clients of etcd on the client port; needs `http.enabled`",
+        help: "Serve the etcd API on the client port; requires `http.enabled`",
         set: |draft, text| { draft.operations.etcd = switch(text)?; Ok(()) },
         show: |draft| Some(draft.operations.etcd.to_string()),
         check: |_draft| None },
     count!("etcd.max-txn-ops", "etcd-max-txn-ops", "KV_ETCD_MAX_TXN_OPS", operations.etcd_operations, 1..=10_000,
-        "Maximum operations in a transaction of an etcd client"),
+        "Maximum number of operations in an etcd transaction"),
     size!("etcd.max-request-bytes", "etcd-max-request-bytes", "KV_ETCD_MAX_REQUEST_BYTES", operations.etcd_request_bytes, 1..=VALUE_BYTES_MAX as u64,
-        "Maximum size of a write of an etcd client, in place of limits.value; up to 16MiB"),
+        "Maximum size of an etcd write request, used instead of limits.value; up to 16MiB"),
     duration!("etcd.progress", "etcd-progress", "KV_ETCD_PROGRESS", operations.etcd_progress, SECOND..=HOUR,
-        "How often watches of etcd clients are told that nothing has changed, if they ask for that"),
+        "Interval between progress notifications for etcd watches that request them"),
 
     Setting { name: "audit.file", flag: "audit-file", variable: "KV_AUDIT_FILE", value_name: "FILE",
-        help: "File for logins, refused requests and changes of users, one JSON object a line",
+        help: "Audit log of logins, denied requests and user changes, one JSON object per line",
         set: |draft, text| { draft.operations.audit_file = optional_file(text); Ok(()) },
         show: |draft| Some(show_file(draft.operations.audit_file.as_ref())),
         check: |_draft| None },
     Setting { name: "audit.writes", flag: "audit-writes", variable: "KV_AUDIT_WRITES", value_name: "",
-        help: "Note every write in it, without the value",
+        help: "Record every write in the audit log, without its value",
         set: |draft, text| { draft.operations.audit_writes = switch(text)?; Ok(()) },
         show: |draft| Some(draft.operations.audit_writes.to_string()),
         check: |_draft| None },
 
     tls_file!("tls.cert", "tls-cert", "KV_TLS_CERT", cert,
-        "Certificate of the node, in PEM format; `kvctl tls` makes one"),
+        "Certificate of the node, in PEM format; `kvctl tls` creates one"),
     tls_file!("tls.key", "tls-key", "KV_TLS_KEY", key,
         "Private key of the certificate"),
     tls_file!("tls.ca", "tls-ca", "KV_TLS_CA", ca,
-        "Certificate of the authority that signs for all nodes and clients"),
+        "Certificate of the CA that signs all node and client certificates"),
     Setting { name: "tls.required", flag: "tls-required", variable: "KV_TLS_REQUIRED", value_name: "",
-        help: "Refuse connections without TLS, once all nodes and clients have it",
+        help: "Refuse connections without TLS; enable it once all nodes and clients use TLS",
         set: |draft, text| { draft.tls.required = switch(text)?; Ok(()) },
         show: |draft| Some(draft.tls.required.to_string()),
         check: |_draft| None },
@@ -501,7 +501,7 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.tls.client_cert.to_string()),
         check: |_draft| None },
     duration!("tls.grace", "tls-grace", "KV_TLS_GRACE", tls.grace, Duration::ZERO..=Duration::MAX,
-        "How long other nodes may use a certificate that has expired"),
+        "Grace period during which expired peer certificates are accepted"),
 
     Setting { name: "log.filter", flag: "log", variable: "KV_LOG", value_name: "FILTER",
         help: "Log filter, as in `RUST_LOG`: `info`, `kv_server=debug,tarpc=warn`",
@@ -514,9 +514,9 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.log.format.to_string()),
         check: |_draft| None },
     duration!("log.slow", "log-slow", "KV_LOG_SLOW", operations.slow, Duration::ZERO..=HOUR,
-        "Log requests that take longer; `0s` for none"),
+        "Log requests that take longer than this; `0s` to disable"),
     Setting { name: "log.keys", flag: "log-keys", variable: "KV_LOG_KEYS", value_name: "",
-        help: "Name keys in the log",
+        help: "Include keys in log messages",
         set: |draft, text| { draft.operations.log_keys = switch(text)?; Ok(()) },
         show: |draft| Some(draft.operations.log_keys.to_string()),
         check: |_draft| None },

@@ -1,7 +1,7 @@
-//! Durations and sizes as people write them: `50ms`, `1m30s`, `64MiB`.
+//! Human-readable durations and sizes: `50ms`, `1m30s`, `64MiB`.
 //!
-//! A duration without a unit is an error: what `300` means differs between programs, and a wrong
-//! guess of an election timeout is an outage. A size without a unit is bytes.
+//! A duration without a unit is an error: programs differ on what `300` means, and a misread election timeout causes
+//! an outage. A size without a unit is in bytes.
 
 use std::{fmt::Write as _, time::Duration};
 
@@ -28,10 +28,10 @@ const SIZE_UNITS: [(&str, u64); 8] = [
     ("GB", 1_000_000_000),
 ];
 
-/// Reads a duration: whole numbers, each with a unit (`h`, `m`, `s`, `ms`, `us`, `ns`), as `1m30s`.
+/// Parses a duration such as `1m30s`: integers, each with a unit (`h`, `m`, `s`, `ms`, `us`, `ns`).
 ///
 /// # Errors
-/// Says what is wrong with the text.
+/// Returns a message if the text is malformed or the duration overflows.
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     let mut rest = text.trim();
     if rest.is_empty() {
@@ -64,10 +64,10 @@ pub fn parse_duration(text: &str) -> Result<Duration, String> {
     Ok(Duration::from_nanos(total_ns))
 }
 
-/// Reads a size: a whole number with `B`, `KiB`, `MiB`, `GiB`, `kB`, `MB` or `GB`; bytes if there is none.
+/// Parses a size: an integer with an optional unit (`B`, `KiB`, `MiB`, `GiB`, `kB`, `MB`, `GB`).
 ///
 /// # Errors
-/// Says what is wrong with the text.
+/// Returns a message if the text is malformed or the size overflows.
 pub fn parse_size(text: &str) -> Result<u64, String> {
     let (digits, unit, after) = split_number(text.trim());
     if !after.trim().is_empty() || digits.is_empty() {
@@ -86,7 +86,7 @@ pub fn parse_size(text: &str) -> Result<u64, String> {
     number.checked_mul(factor).ok_or_else(|| format!("size `{text}` is too large"))
 }
 
-/// The shortest text that [`parse_duration`] reads as `duration`.
+/// Formats `duration` for [`parse_duration`], using the largest units possible.
 #[must_use]
 pub fn show_duration(duration: Duration) -> String {
     let mut rest = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
@@ -105,7 +105,7 @@ pub fn show_duration(duration: Duration) -> String {
     text
 }
 
-/// A size as [`parse_size`] reads it, in the largest binary unit that divides it.
+/// Formats a size for [`parse_size`], in the largest binary unit that divides it.
 #[must_use]
 pub fn show_size(bytes: u64) -> String {
     for (unit, factor) in [("GiB", 1_u64 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)] {

@@ -1,8 +1,7 @@
-//! Environment variables: which of them are settings, and which only begin like one.
+//! Reads settings from environment variables.
 //!
-//! The environment belongs to everybody: orchestrators, hosting platforms and people's scripts name
-//! variables as they like. So only an exact name is a setting, and nothing else can stop a node. What
-//! looks like a slip is reported back, to be warned of.
+//! Orchestrators, hosting platforms and scripts define variables with arbitrary names. Only an exact name is therefore
+//! a setting, and no other variable can prevent a node from starting. Likely typos are returned for a warning.
 
 use std::{collections::BTreeSet, ffi::OsString};
 
@@ -11,30 +10,30 @@ use super::{
     setting::{self, SETTINGS},
 };
 
-/// What the environment says.
+/// The settings found in the environment.
 #[derive(Debug, Default)]
 #[non_exhaustive]
 pub struct Variables {
     /// The settings.
     pub given: Vec<Given>,
-    /// Settings whose value is no text.
+    /// Errors for settings whose value is not UTF-8.
     pub errors: Vec<ConfigError>,
-    /// Variables that begin like a setting but are not one. The node ignores them.
+    /// Variables that start with `KV_` but are not settings. The node ignores them.
     pub unknown: Vec<UnknownVariable>,
 }
 
-/// A variable that begins like a setting but is not one.
+/// A variable that starts with `KV_` but is not a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[non_exhaustive]
 pub struct UnknownVariable {
-    /// Its name.
+    /// The name of the variable.
     pub name: String,
-    /// The variable of a setting that it may be a slip of.
+    /// The known variable that this may be a typo of.
     pub nearest: Option<&'static str>,
 }
 
 impl UnknownVariable {
-    /// The slip as a mistake, for a configuration that is refused anyway: it may be the reason.
+    /// Returns a likely typo as an error. It is reported only for a configuration that is invalid anyway.
     #[must_use]
     pub fn as_error(&self) -> Option<ConfigError> {
         let message = format!("unknown setting, did you mean {}?", self.nearest?);
@@ -42,17 +41,17 @@ impl UnknownVariable {
     }
 }
 
-/// Variables of ours that are no settings of a node: the path of the file, and what `kvctl lock` and
-/// `kvctl watch` give to the commands they run.
+/// Known variables that are not settings: the path of the configuration file, and those that `kvctl lock` and
+/// `kvctl watch` pass to their commands.
 const OTHER_PURPOSES: [&str; 6] =
     ["KV_CONFIG", "KV_LOCK", "KV_FENCE", "KV_EVENT", "KV_KEY", "KV_REVISION"];
 
-/// Sorts the variables of an environment.
+/// Classifies the variables of an environment.
 #[must_use]
 pub fn read(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Variables {
     let ours: Vec<(String, OsString)> = environment
         .into_iter()
-        // A name that is not UTF-8 is no setting's.
+        // A name that is not UTF-8 cannot be a setting.
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
         .filter(|(name, _)| name.starts_with("KV_") && !OTHER_PURPOSES.contains(&name.as_str()))
         .collect();
@@ -80,8 +79,8 @@ pub fn read(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Vari
     found
 }
 
-/// Whether Kubernetes sets this variable in every container beside a service: `KV_SERVICE_HOST`,
-/// `KV_SERVICE_PORT_CLIENT`, `KV_PORT`, `KV_PORT_3331_TCP_ADDR` and so on for one named `kv`.
+/// Returns whether Kubernetes injects this variable for `service`. For a service named `kv`, these include
+/// `KV_SERVICE_HOST`, `KV_SERVICE_PORT_CLIENT`, `KV_PORT` and `KV_PORT_3331_TCP_ADDR`.
 fn is_of_service(name: &str, service: &str) -> bool {
     name.strip_prefix(service).is_some_and(|rest| {
         rest == "_PORT" || rest.starts_with("_PORT_") || rest.starts_with("_SERVICE_")
@@ -98,7 +97,7 @@ mod tests {
         read(variables.iter().map(|(name, value)| (name.into(), value.into())))
     }
 
-    /// What Kubernetes sets for a service with one port.
+    /// Returns the variables that Kubernetes injects for a service with one port.
     fn of_service(name: &str) -> Vec<(String, String)> {
         [
             ("SERVICE_HOST", "10.0.0.1"),
@@ -187,7 +186,7 @@ mod tests {
         assert_eq!(found.unknown.len(), 1, "no service is called so");
     }
 
-    /// A value like `tcp://10.0.0.1:3331` would be a mistake in a setting, and stop the node.
+    /// A value such as `tcp://10.0.0.1:3331` would be invalid for a setting, and prevent the node from starting.
     #[test]
     fn no_setting_has_a_name_that_kubernetes_gives_to_a_variable() {
         for setting in SETTINGS {

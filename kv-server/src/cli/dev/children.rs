@@ -1,16 +1,15 @@
-//! The nodes as child processes: started, signalled, waited for, and never left behind.
+//! Runs the nodes as child processes, and ensures that none is left behind.
 //!
 //! ```text
-//!   Children ──Order──► task of node 1 ─owns─► Child ──exit──► Death ──► whoever follows the cluster
-//!            ──Order──► task of node 2 …
+//!   Children ──Action──► task of node 1 ─owns─► Child ──exit──► ChildExit ──► receiver
+//!            ──Action──► task of node 2 …
 //! ```
 //!
 //! Invariants
-//! 1. A signal goes to a process that has not been reaped: the task that waits for a child is the only
-//!    one that signals it, so a number used again by a stranger is never hit.
-//! 2. A child ends with us in every case: told to when we stop; killed when its task is dropped; and by
-//!    the end of its standard input if we are killed ourselves.
-//! 3. Children are in process groups of their own: Ctrl-C reaches only us, and we stop them in order.
+//! 1. Only the task that waits for a child signals it, so a reaped and reused PID is never signalled.
+//! 2. A child never outlives this process. It is stopped on shutdown, killed when its task is dropped, and exits when
+//!    its standard input closes if this process is killed.
+//! 3. Each child has its own process group, so Ctrl-C reaches only this process, which stops the children gracefully.
 
 use std::{
     collections::BTreeMap,
@@ -33,30 +32,30 @@ use tokio::{
 use super::layout::{Layout, NodePlan};
 use crate::cli::output;
 
-/// How long a child may take to stop in order before it is killed.
+/// The time that a child gets to stop gracefully before it is killed.
 const STOP_GRACE: Duration = Duration::from_secs(10);
-/// How long a process may take to stand still after SIGSTOP.
+/// The time allowed for SIGSTOP to take effect.
 const FREEZE_LIMIT: Duration = Duration::from_secs(2);
-/// How often that is looked at: the system has no event for it but a signal to all of us.
+/// The interval for polling whether it has. The only notification would be a process-wide SIGCHLD.
 const FREEZE_POLL: Duration = Duration::from_millis(1);
 
-/// A child has ended.
+/// The exit of a child process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Death {
     pub(crate) node: NodeId,
     pub(crate) status: ExitStatus,
 }
 
-/// What a child's task is asked to do.
+/// A request to the task that owns a child.
 #[derive(Debug)]
 enum Order {
-    /// Send a signal; the answer is whether it could be sent.
+    /// Sends a signal, and replies with the result.
     Signal(Signal, oneshot::Sender<Result<(), String>>),
-    /// Send SIGSTOP and answer when the process stands still.
+    /// Sends SIGSTOP, and replies once the process has stopped.
     Freeze(oneshot::Sender<Result<(), String>>),
-    /// Let it go on if it stands still, end its standard input and ask it to stop.
+    /// Closes standard input, then sends SIGCONT and SIGTERM.
     Stop,
-    /// SIGKILL.
+    /// Sends SIGKILL.
     Kill,
 }
 
@@ -76,17 +75,17 @@ pub(crate) struct Children {
 }
 
 impl Children {
-    /// No children yet. The receiver learns of every death, also of those asked for.
+    /// Creates an empty set. The receiver gets every exit, including requested ones.
     pub(crate) fn new(layout: Arc<Layout>, verbose: bool) -> (Self, mpsc::Receiver<Death>) {
-        // Room for more deaths than there are nodes, so that no task waits for a reader that is busy stopping others.
+        // Leave spare capacity, so that no task blocks while the receiver is busy stopping other children.
         let (deaths, receiver) = mpsc::channel(layout.nodes.len() * 4);
         (Self { layout, verbose, running: BTreeMap::new(), deaths }, receiver)
     }
 
-    /// Starts a node and gives back the id of its process.
+    /// Starts a node and returns its PID.
     ///
     /// # Errors
-    /// If it runs already, or its directory, its log or the process cannot be made.
+    /// Fails if the node is already running, or its directory, log file or process cannot be created.
     pub(crate) fn start(&mut self, node: NodeId) -> Result<u32, String> {
         let plan = self.plan(node)?.clone();
         if self.running.get(&node).is_some_and(|running| !running.task.is_finished()) {
@@ -130,30 +129,30 @@ impl Children {
             .map_err(failed)
     }
 
-    /// Kills a node with SIGKILL and returns when its process is gone.
+    /// Kills a node with SIGKILL and waits for it to exit.
     ///
     /// # Errors
-    /// If it does not run.
+    /// Fails if the node is not running.
     pub(crate) async fn kill(&mut self, node: NodeId) -> Result<(), String> {
         let running =
             self.running.remove(&node).ok_or_else(|| format!("node {node} is not running"))?;
-        // A closed channel means that it has ended by itself, which the wait below sees.
+        // A closed channel means that the child has already exited.
         drop(running.orders.send(Order::Kill).await);
         running.task.await.map_err(|error| format!("waiting for node {node}: {error}"))
     }
 
-    /// Stops a node with SIGSTOP and returns when it stands still.
+    /// Sends SIGSTOP to a node and waits until it has stopped.
     ///
     /// # Errors
-    /// If it does not run or does not stop.
+    /// Fails if the node is not running or does not stop.
     pub(crate) async fn freeze(&self, node: NodeId) -> Result<(), String> {
         self.order(node, Order::Freeze).await
     }
 
-    /// Lets a node go on with SIGCONT.
+    /// Resumes a node with SIGCONT.
     ///
     /// # Errors
-    /// If it does not run.
+    /// Fails if the node is not running.
     pub(crate) async fn thaw(&self, node: NodeId) -> Result<(), String> {
         self.order(node, |answer| Order::Signal(Signal::CONT, answer)).await
     }
@@ -170,8 +169,7 @@ impl Children {
         receiver.await.map_err(|_closed| gone())?
     }
 
-    /// Stops every child that still runs, in order first and by force after a grace period; returns
-    /// when all are gone.
+    /// Stops all children and waits for them to exit. Kills any that outlast the grace period.
     pub(crate) async fn stop_all(&mut self) {
         let running = std::mem::take(&mut self.running);
         for child in running.values() {
@@ -193,7 +191,7 @@ impl Children {
     }
 }
 
-/// Owns one child until it has ended.
+/// Owns a child until it exits.
 async fn attend(
     node: NodeId,
     mut child: Child,
@@ -203,7 +201,7 @@ async fn attend(
 ) {
     let copying =
         log.zip(child.stderr.take()).map(|(log, stderr)| tokio::spawn(copy_log(node, stderr, log)));
-    // Its standard input stays open as long as this is held.
+    // Holding the handle keeps the child's standard input open.
     let mut stdin = child.stdin.take();
     let status = loop {
         tokio::select! {
@@ -219,7 +217,7 @@ async fn attend(
                 }
                 Order::Stop => {
                     drop(stdin.take());
-                    // It may have ended in this very moment; then there is nothing to stop.
+                    // Ignore errors: the child may have just exited.
                     drop(send(&child, Signal::CONT));
                     drop(send(&child, Signal::TERM));
                 }
@@ -233,7 +231,7 @@ async fn attend(
     if let Ok(status) = status
         && deaths.send(Death { node, status }).await.is_err()
     {
-        // Everything is being stopped, so nobody listens any more.
+        // The receiver is dropped during shutdown.
         tracing::debug!(%node, %status, "a node has ended");
     }
 }
@@ -250,7 +248,7 @@ fn send(child: &Child, signal: Signal) -> Result<(), String> {
     kill_process(pid(child)?, signal).map_err(|error| format!("cannot signal the process: {error}"))
 }
 
-/// Waits until all threads of a process that got SIGSTOP stand still.
+/// Waits until SIGSTOP has stopped all threads of the process.
 async fn until_stopped(child: &Child) -> Result<(), String> {
     let pid = pid(child)?;
     let options = WaitIdOptions::STOPPED | WaitIdOptions::NOHANG | WaitIdOptions::NOWAIT;
@@ -265,7 +263,7 @@ async fn until_stopped(child: &Child) -> Result<(), String> {
     Err("the process still runs after SIGSTOP".to_owned())
 }
 
-/// Copies the log of a node to its file and, marked with the node, to our standard error.
+/// Copies the log of a node to its file and, prefixed with the node id, to standard error.
 async fn copy_log(node: NodeId, stderr: impl AsyncRead + Unpin, mut log: File) {
     let mut lines = BufReader::new(stderr).lines();
     while let Ok(Some(line)) = lines.next_line().await {

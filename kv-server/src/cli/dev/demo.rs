@@ -1,8 +1,8 @@
-//! `kv-server dev --demo`: the founding scenario on real processes, a line a step.
+//! `kv-server dev --demo`: runs the failover scenario on real processes, printing one line per step.
 //!
-//! Standard output holds nothing but those lines, which are sentences if it is a terminal. However the demo ends (by its
-//! last step, a failure, a signal or the deadline), no child is left: they are stopped here, killed when their tasks are
-//! dropped (a panic unwinds through this), and end with our end of their standard input otherwise.
+//! Standard output contains only those lines, as sentences if it is a terminal. No child outlives the demo, whether it
+//! completes, fails, is interrupted or times out: children are stopped here, are killed when a panic drops their
+//! tasks, and otherwise exit when their standard input closes.
 
 use std::{
     cell::Cell,
@@ -21,10 +21,10 @@ use crate::cli::{
     signals::StopSignals,
 };
 
-/// The whole scenario; stopping the nodes comes on top, and all of it stays below 30 s.
+/// The timeout of the scenario. Together with stopping the nodes, the demo stays below 30 s.
 const TIME_LIMIT: Duration = Duration::from_secs(19);
 
-/// The children of this process as the scenario's nodes.
+/// An implementation of [`Nodes`] on child processes.
 pub(super) struct DemoNodes {
     pub(super) layout: Arc<Layout>,
     pub(super) children: Children,
@@ -52,7 +52,7 @@ impl Nodes for DemoNodes {
     }
 }
 
-/// Plays the demo and stops everything it started.
+/// Runs the demo, then stops all nodes.
 pub(super) async fn run(
     layout: Arc<Layout>,
     verbose: bool,
@@ -73,7 +73,7 @@ pub(super) async fn run(
         () = tokio::time::sleep(TIME_LIMIT) => {
             Err(format!("the demo took longer than {} s", TIME_LIMIT.as_secs()))
         }
-        // Deaths are part of the play; what matters of them shows in its steps.
+        // Exits are expected; the steps detect those that matter.
         () = async { while deaths.recv().await.is_some() {} } => Err("all nodes have exited".to_owned()),
     };
     if let Err(reason) = &ended {
@@ -94,7 +94,7 @@ pub(super) async fn run(
     exit::REFUSED
 }
 
-/// Prints the line of a step. A person is told what has happened, and not which steps were not reached.
+/// Prints the outcome of a step. On a terminal, prints a sentence and omits steps that were not reached.
 fn show(step: Step, outcome: &Outcome, is_terminal: bool) {
     match outcome {
         Outcome::Held(event) if is_terminal => output::out(&event.sentence),
@@ -105,7 +105,7 @@ fn show(step: Step, outcome: &Outcome, is_terminal: bool) {
     }
 }
 
-/// Reports each step that was not: the first was cut short, the others were not reached.
+/// Reports the remaining steps: the first as failed, and the others as not reached.
 fn report_rest(reported: usize, reason: &str, is_terminal: bool) {
     let mut cut_short = None;
     for step in Step::ALL.into_iter().skip(reported) {

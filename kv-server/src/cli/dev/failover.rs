@@ -1,8 +1,8 @@
-//! `kv-server dev --failover N`: how long no write is accepted when the leader goes, over N times.
+//! `kv-server dev --failover N`: measures how long writes are unavailable after a leader failure, N times.
 //!
-//! A client that has just written through the leader writes again the moment the leader's process is gone, or
-//! stands still. Measured is the time from the signal to the answer: what the client needs to notice, the
-//! others to elect, and the write itself. Between two times all nodes run and follow one leader again.
+//! A client that has just written through the leader writes again as soon as the leader is killed or frozen. The time
+//! from the signal to the response covers failure detection, the election and the write itself. Before each round,
+//! all nodes are running and agree on a leader.
 
 use std::{sync::Arc, time::Duration};
 
@@ -13,15 +13,15 @@ use tokio::time::Instant;
 use super::{children::Children, demo::DemoNodes, layout::Layout};
 use crate::cli::{exit, output, probe::wait_until, scenario::Nodes as _, signals::StopSignals};
 
-/// How long the nodes may take to follow one leader, and a write to be accepted.
+/// The timeout for agreeing on a leader, and for a write.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// What happens to the leader.
+/// The fault injected into the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
-    /// SIGKILL: its connections end.
+    /// SIGKILL, which closes its connections.
     Kill,
-    /// SIGSTOP: it falls silent.
+    /// SIGSTOP, which leaves its connections open but silent.
     Freeze,
 }
 
@@ -34,7 +34,7 @@ impl Fault {
     }
 }
 
-/// Measures and stops everything it started.
+/// Runs the measurement, then stops all nodes.
 pub(super) async fn run(
     layout: Arc<Layout>,
     verbose: bool,
@@ -47,7 +47,7 @@ pub(super) async fn run(
     let ended = tokio::select! {
         ended = measure(&mut nodes, fault, times) => ended,
         name = signals.next() => Err(format!("interrupted by {name}")),
-        // Some are meant.
+        // Exits are expected.
         () = async { while deaths.recv().await.is_some() {} } => Err("all nodes have exited".to_owned()),
     };
     nodes.children.stop_all().await;
@@ -94,7 +94,7 @@ async fn measure(nodes: &mut DemoNodes, fault: Fault, times: u32) -> Result<(), 
     Ok(())
 }
 
-/// Waits until all nodes are connected and follow one leader, and gives it back.
+/// Waits until all nodes are connected and agree on a leader, and returns the leader.
 async fn settled(client: &Client) -> Result<NodeId, String> {
     wait_until(PATIENCE, async || {
         let status = client.cluster().report().await;
@@ -115,10 +115,10 @@ fn agreed(status: &ClusterStatus) -> Option<NodeId> {
     status.leader.filter(|_leader| settled).and_then(NodeId::new)
 }
 
-/// `failover: fault=kill times=20 min=38 median=71 p90=140 max=212 ms`.
+/// Formats a line such as `failover: fault=kill times=20 min=38 median=71 p90=140 max=212 ms`.
 fn summary(fault: Fault, taken: &mut [Duration]) -> String {
     taken.sort_unstable();
-    // The smallest that this share of all does not exceed.
+    // Nearest-rank percentile.
     let at = |percent: usize| {
         let place = (taken.len() * percent).div_ceil(100).max(1) - 1;
         taken.get(place).map_or(0, Duration::as_millis)

@@ -1,4 +1,4 @@
-//! Where the nodes of a development cluster live: ids, ports, directories, and the command of each.
+//! The layout of a development cluster: the id, ports, directory and command of each node.
 
 use std::{
     io,
@@ -12,10 +12,10 @@ use raft_rpc::tls::{Authority, Holder, TlsConnector, TlsError};
 
 use crate::{cli::probe::Probe, config::cluster};
 
-/// What a peer port is above its client port.
+/// The offset of a node's peer port from its client port.
 const PEER_PORT_OFFSET: u16 = 1000;
 
-/// One node.
+/// The id, addresses and directory of one node.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(crate) struct NodePlan {
     pub(crate) id: NodeId,
@@ -25,27 +25,27 @@ pub(crate) struct NodePlan {
 }
 
 impl NodePlan {
-    /// The file its output goes to.
+    /// Returns the path of the node's log file.
     pub(crate) fn log_file(&self) -> PathBuf {
         self.directory.join("log")
     }
 }
 
-/// All nodes, and the program that runs each.
+/// All nodes, and the program that runs them.
 #[derive(Clone, Debug)]
 pub(crate) struct Layout {
     pub(crate) nodes: Vec<NodePlan>,
     program: PathBuf,
     cluster: String,
-    /// The directory of the certificates, if the nodes have any, and how they are reached then.
+    /// The certificate directory and a matching connector, if the nodes use TLS.
     tls: Option<(PathBuf, TlsConnector)>,
 }
 
 impl Layout {
-    /// Nodes 1 to `count` in directories below `directory` (absolute), the first one's clients on `base_port`.
+    /// Lays out nodes 1 to `count` under the absolute path `directory`, with client ports from `base_port`.
     ///
     /// # Errors
-    /// If the ports do not fit, or a path cannot stand in a command.
+    /// Fails if a port would exceed 65535, or a path is not UTF-8.
     pub(crate) fn new(
         program: &Path,
         directory: &Path,
@@ -88,15 +88,15 @@ impl Layout {
         Ok(Self { nodes, program: program.to_owned(), cluster: cluster::show(&members), tls: None })
     }
 
-    /// The program that runs a node.
+    /// Returns the program that runs a node.
     pub(crate) fn program(&self) -> &Path {
         &self.program
     }
 
-    /// Lets all nodes use TLS, with certificates in `directory`; those that are missing are made.
+    /// Enables TLS on all nodes, creating any certificates that are missing from `directory`.
     ///
     /// # Errors
-    /// Which file cannot be used or written, and why.
+    /// Fails if a certificate or key cannot be read or written.
     pub(crate) fn secure(&mut self, directory: PathBuf) -> Result<(), TlsError> {
         let authority = match directory.join(Authority::CERTIFICATE).exists() {
             true => Authority::open(&directory)?,
@@ -111,12 +111,12 @@ impl Layout {
         Ok(())
     }
 
-    /// The file that clients need, if the nodes use TLS.
+    /// Returns the path of the CA certificate, if the nodes use TLS.
     pub(crate) fn authority(&self) -> Option<PathBuf> {
         self.tls.as_ref().map(|(directory, _)| directory.join(Authority::CERTIFICATE))
     }
 
-    /// Asks `node` for its status.
+    /// Returns a status probe for `node`.
     pub(crate) fn probe(&self, node: &NodePlan) -> Probe {
         let probe = Probe::new(node.client.to_string());
         match &self.tls {
@@ -125,7 +125,7 @@ impl Layout {
         }
     }
 
-    /// The arguments that run `node` by hand.
+    /// Returns the command-line arguments that run `node`.
     pub(crate) fn arguments(&self, node: &NodePlan) -> Vec<String> {
         let mut arguments = vec![
             "run".to_owned(),
@@ -153,29 +153,29 @@ impl Layout {
         arguments
     }
 
-    /// The command that starts `node` by hand: absolute, quoted for a shell.
+    /// Returns the shell-quoted command that starts `node` manually, with absolute paths.
     pub(crate) fn restart_command(&self, node: &NodePlan) -> String {
         let program = self.program.display().to_string();
         let arguments = self.arguments(node);
         let words = std::iter::once(program.as_str()).chain(arguments.iter().map(String::as_str));
-        // Only a NUL byte cannot be quoted, and no path holds one.
+        // Quoting fails only for a NUL byte, which no path contains.
         shlex::try_join(words).unwrap_or(program)
     }
 
-    /// Where clients reach the nodes, with commas.
+    /// Returns the comma-separated client addresses.
     pub(crate) fn endpoints(&self) -> String {
         let addresses: Vec<String> =
             self.nodes.iter().map(|node| node.client.to_string()).collect();
         addresses.join(",")
     }
 
-    /// Checks every port before anything starts.
+    /// Checks that every port is free.
     ///
     /// # Errors
-    /// Names every port that cannot be had, whose it is, and what to do.
+    /// Returns a message that lists each unavailable port with its node.
     pub(crate) fn check_ports(&self) -> Result<(), String> {
         let mut taken = Vec::new();
-        // All at once, so that none can be taken by another of the same check.
+        // Hold all ports until the end, so that a port assigned twice is detected.
         let mut held = Vec::new();
         for node in &self.nodes {
             for (address, of) in [(node.client, "clients"), (node.peer, "peers")] {

@@ -1,20 +1,19 @@
-//! `kv-server dev`: a whole cluster on this machine, each node a process of its own.
+//! `kv-server dev`: runs a local cluster with one process per node.
 //!
-//! Standard output is a contract with scripts, unless it is a terminal, which gets sentences:
+//! A terminal gets sentences. Otherwise, standard output has a stable format for scripts:
 //!
 //! ```text
-//! node: id=1 pid=4711 endpoint=127.0.0.1:3331 restart: COMMAND   each node, at the start
-//! leader: node=2 term=1                                   each time a node leads a new term
-//! ready: leader=2 endpoints=127.0.0.1:3331,…              once: all nodes follow the first leader
-//! down: node=2 restart: COMMAND                           each time a child has died that can be started again
+//! node: id=1 pid=4711 endpoint=127.0.0.1:3331 restart: COMMAND   for each node, at startup
+//! leader: node=2 term=1                                   for each new leader term
+//! ready: leader=2 endpoints=127.0.0.1:3331,…              once, when all nodes agree on a leader
+//! down: node=2 restart: COMMAND                           when a child exits and can be restarted
 //! ```
 //!
-//! Deaths are events. Leaders are learned by asking every node for its status: every 10 ms while it is
-//! not known who leads, every 100 ms otherwise, so a change without a death is seen after at most
-//! 100 ms plus one question.
+//! Exits are reported immediately. Leaders are discovered by polling every node: every 10 ms while the leader is
+//! unknown, and every 100 ms otherwise. A leader change without an exit is thus seen within 100 ms plus one request.
 //!
-//! Nothing is restarted here, and only our own children are ever signalled. A node that somebody
-//! starts by hand with the printed command is followed like the others and outlives us.
+//! Nodes are never restarted, and only child processes are signalled. A node that is started manually with the
+//! printed command is monitored like the others, and outlives this process.
 
 mod children;
 mod demo;
@@ -49,24 +48,24 @@ use self::{
 };
 use super::{exit, output, signals::StopSignals};
 
-/// Between two questions to a node while it is not known who leads.
+/// The polling interval while the leader is unknown.
 const POLL_UNSETTLED: Duration = Duration::from_millis(10);
-/// Between two questions to a node while all is well.
+/// The polling interval while the cluster is stable.
 const POLL_SETTLED: Duration = Duration::from_millis(100);
-/// The default of the first client port.
+/// The default client port of the first node.
 pub(super) const BASE_PORT: u16 = 3331;
-/// The default directory of the data.
+/// The default data directory.
 const DEFAULT_DIRECTORY: &str = "kv-data";
-/// Fewest nodes of which one may die.
+/// The smallest cluster that tolerates one failure.
 const DEMO_NODES_MIN: u16 = 3;
-/// Lines of a node's log that are shown when it dies before the cluster was ready.
+/// The number of log lines shown for a node that exits before the cluster is ready.
 const LOG_TAIL_LINES: usize = 5;
-/// What a node says when its directory is of a cluster with another list of members.
+/// The text that a node logs if its directory belongs to a cluster with different members.
 const OTHER_CLUSTER: &str = "belongs to cluster";
 
-/// What a node says when it was removed from its cluster.
+/// The text that a node logs if it was removed from its cluster.
 const REMOVED: &str = "this node was removed from the cluster";
-/// How often a demonstration looks for free ports, and how far it goes each time.
+/// The number of other port ranges that a demo tries, and the distance between them.
 const MOVES_MAX: u16 = 20;
 const MOVE: u16 = 1_010;
 
@@ -87,7 +86,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         return exit::USAGE;
     }
     let given = matches.get_one::<String>("data-dir").map(PathBuf::from);
-    // The temporary directory lives until everything has stopped.
+    // Keep the temporary directory until all nodes have stopped.
     let (directory, _temporary) = match (given, kills) {
         (Some(directory), _) => (directory, None),
         (None, false) => (PathBuf::from(DEFAULT_DIRECTORY), None),
@@ -96,7 +95,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
             Err(error) => return refuse(&format!("cannot create a temporary directory: {error}")),
         },
     };
-    // A demonstration beside a running cluster moves to other ports, unless a port was given.
+    // If the default ports are taken, a demo tries others. An explicit port is never changed.
     let is_free_to_move =
         kills && matches.value_source("base-port") == Some(ValueSource::DefaultValue);
     let moves = if is_free_to_move { MOVES_MAX } else { 0 };
@@ -105,7 +104,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let planned = here.or_else(|taken| elsewhere.flatten().next().ok_or(taken));
     let planned = planned.and_then(|mut layout| {
         if matches.get_flag("tls") {
-            // Absolute, as the directories of the nodes.
+            // Derive the path from a node directory, which is absolute.
             let data = layout.nodes.first().and_then(|node| node.directory.parent());
             let certificates = data.unwrap_or(&directory).join("certs");
             layout.secure(certificates).map_err(|error| (exit::REFUSED, error.to_string()))?;
@@ -119,7 +118,7 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
             return code;
         }
     };
-    // One thread: there is little to do, and children are started from a thread that stays.
+    // One thread is enough, and it ensures that children are spawned from a long-lived thread.
     let runtime = match runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return refuse(&format!("cannot start the runtime: {error}")),
@@ -141,7 +140,7 @@ fn refuse(message: &str) -> exit::Code {
     exit::REFUSED
 }
 
-/// The nodes, with everything checked that can be before the first starts.
+/// Builds the layout, and runs every check that is possible before a node starts.
 fn plan(directory: &Path, count: u16, base_port: u16) -> Result<Layout, (exit::Code, String)> {
     let refused = |message| (exit::REFUSED, message);
     let program = env::current_exe()
@@ -158,7 +157,7 @@ fn plan(directory: &Path, count: u16, base_port: u16) -> Result<Layout, (exit::C
     Ok(layout)
 }
 
-/// Starts the nodes and reports what happens to them until told to stop.
+/// Starts the nodes and reports their events until a stop signal arrives.
 async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) -> exit::Code {
     let (mut children, mut deaths) = Children::new(Arc::clone(&layout), verbose);
     let is_terminal = io::stdout().is_terminal();
@@ -218,7 +217,7 @@ async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) ->
     exit::DONE
 }
 
-/// News for the person at the terminal.
+/// Formats an event for a terminal.
 fn sentence(news: &News, layout: &Layout) -> String {
     match news {
         News::Leader { node, .. } => format!("node {node} leads"),
@@ -226,7 +225,7 @@ fn sentence(news: &News, layout: &Layout) -> String {
             let count = layout.nodes.len();
             let directory = layout.nodes.first().and_then(|node| node.directory.parent());
             let directory = directory.unwrap_or(Path::new(".")).display();
-            // kvctl finds the default ports by itself.
+            // kvctl uses the default ports without a flag.
             let usual = layout.nodes.first().is_some_and(|node| node.client.port() == BASE_PORT);
             let mut option =
                 if usual { String::new() } else { format!(" --endpoints {endpoints}") };
@@ -259,8 +258,8 @@ fn report(news: &News) {
     }
 }
 
-/// Says that a node died; before the cluster was ready also what its `log` says, since nobody should have
-/// to look for the reason why a node does not even come up.
+/// Reports the exit of a node. `log` is given before the cluster is ready, so that the reason for a failed start is
+/// printed too.
 fn report_death(layout: &Layout, death: Death, log: Option<&LogOfStart>, is_terminal: bool) {
     let Some(node) = layout.nodes.iter().find(|node| node.id == death.node) else { return };
     let lines = log.map(LogOfStart::tail).unwrap_or_default();
@@ -288,7 +287,7 @@ fn report_death(layout: &Layout, death: Death, log: Option<&LogOfStart>, is_term
     });
 }
 
-/// What a node has logged since we started it; the file may hold earlier starts too.
+/// The part of a node's log file that was written since this start.
 #[derive(Debug)]
 struct LogOfStart {
     file: PathBuf,
@@ -296,14 +295,14 @@ struct LogOfStart {
 }
 
 impl LogOfStart {
-    /// To be made before the node starts.
+    /// Records the current end of the file. Call it before the node starts.
     fn of(node: &NodePlan) -> Self {
         let file = node.log_file();
         let from = fs::metadata(&file).map_or(0, |metadata| metadata.len());
         Self { file, from }
     }
 
-    /// Its last lines; none if it cannot be read, which is no reason to fail.
+    /// Returns the last lines, or none if the file cannot be read.
     fn tail(&self) -> Vec<String> {
         let text = fs::read(&self.file).unwrap_or_default();
         let from = usize::try_from(self.from).unwrap_or(usize::MAX);
@@ -314,12 +313,12 @@ impl LogOfStart {
     }
 }
 
-/// Asks every node for its status, again and again, at the interval in `interval`.
+/// Polls the status of every node at the current `interval`.
 fn ask_all(
     layout: &Layout,
     interval: &signal::Receiver<Duration>,
 ) -> mpsc::Receiver<(NodeId, Option<NodeStatus>)> {
-    // One answer of each node may wait; then the asker waits too.
+    // Buffer one response per node; beyond that, the pollers wait.
     let (answers, receiver) = mpsc::channel(layout.nodes.len());
     for node in &layout.nodes {
         let mut probe = layout.probe(node);
@@ -331,7 +330,7 @@ fn ask_all(
                     return;
                 }
                 let pause = *interval.borrow_and_update();
-                // Cut short when the interval changes: somebody has died.
+                // Wake early if the interval changes, as it does when the leader exits.
                 drop(tokio::time::timeout(pause, interval.changed()).await);
             }
         });

@@ -1,11 +1,11 @@
-//! What the nodes say of themselves, turned into the lines of the contract. Pure: no process, no time.
+//! Derives the events of `dev` from node statuses. It does no I/O and reads no clock.
 
 use std::collections::BTreeMap;
 
 use raft_core::NodeId;
 use raft_rpc::{NodeStatus, Role};
 
-/// Follows the nodes by their answers.
+/// The state of the cluster, tracked from status responses.
 #[derive(Debug)]
 pub(super) struct Watch {
     nodes: BTreeMap<NodeId, Seen>,
@@ -14,12 +14,12 @@ pub(super) struct Watch {
     ready: bool,
 }
 
-/// What is known of a node.
+/// The last known state of a node.
 #[derive(Clone, Debug, Default)]
 struct Seen {
-    /// Its last answer; `None` if the last question got none.
+    /// The last status, or `None` if the last request failed.
     status: Option<Brief>,
-    /// Our child that runs it has died.
+    /// True once the child process for this node has exited.
     down: bool,
 }
 
@@ -30,21 +30,21 @@ struct Brief {
     leader: Option<u64>,
 }
 
-/// Something to say.
+/// An event to report.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum News {
-    /// A node leads a term that no earlier line named.
+    /// A node leads a term that has not been reported yet.
     Leader { node: NodeId, term: u64 },
-    /// For the first time all nodes that live follow one leader.
+    /// All live nodes agree on a leader for the first time.
     Ready { leader: NodeId, endpoints: String },
-    /// A node whose process died answers again: somebody started it by hand.
+    /// A node whose process exited responds again, because it was started manually.
     Back { node: NodeId },
-    /// A node that was started by hand answers no more.
+    /// A manually started node no longer responds.
     Gone { node: NodeId },
 }
 
 impl News {
-    /// The line for scripts, if it is one of the contract.
+    /// Returns the line for scripts, if this event has one.
     pub(super) fn line(&self) -> Option<String> {
         match self {
             Self::Leader { node, term } => Some(format!("leader: node={node} term={term}")),
@@ -62,7 +62,7 @@ impl Watch {
         Self { nodes, endpoints, announced: None, ready: false }
     }
 
-    /// Whether the nodes are to be asked often: there is no leader, or not everything is up yet.
+    /// Returns whether to poll frequently, because there is no leader or the cluster is not ready yet.
     pub(super) fn is_unsettled(&self) -> bool {
         let leader_answers = self.announced.is_some_and(|(id, term)| {
             self.nodes
@@ -73,25 +73,25 @@ impl Watch {
         !self.ready || !leader_answers
     }
 
-    /// Whether the line `ready` was said.
+    /// Returns whether the `ready` line has been reported.
     pub(super) fn is_ready(&self) -> bool {
         self.ready
     }
 
-    /// The nodes that answer although our children that ran them have died: others run them now.
+    /// Returns the nodes that respond although their child process has exited.
     pub(super) fn foreign(&self) -> impl Iterator<Item = NodeId> {
         let nodes = self.nodes.iter();
         nodes.filter(|(_, seen)| seen.down && seen.status.is_some()).map(|(id, _)| *id)
     }
 
-    /// Our child that ran `node` has died.
+    /// Records that the child process for `node` has exited.
     pub(super) fn died(&mut self, node: NodeId) {
         if let Some(seen) = self.nodes.get_mut(&node) {
             *seen = Seen { status: None, down: true };
         }
     }
 
-    /// `node` answered, or did not.
+    /// Records the result of polling `node`, and returns the resulting events.
     pub(super) fn observe(&mut self, node: NodeId, answer: Option<&NodeStatus>) -> Vec<News> {
         let mut news = Vec::new();
         let Some(seen) = self.nodes.get_mut(&node) else { return news };
@@ -112,7 +112,7 @@ impl Watch {
         news
     }
 
-    /// Of several that claim to lead, the one of the highest term does; the others have not heard yet.
+    /// Reports a new leader. If several nodes claim leadership, the highest term wins; the others are stale.
     fn announce_leader(&mut self, news: &mut Vec<News>) {
         let leader = self
             .nodes

@@ -1,27 +1,26 @@
-//! The founding scenario in named steps: what `dev --demo` plays and the integration tests assert.
+//! The failover scenario that `dev --demo` and the integration tests run, in named steps.
 //!
 //! ```text
-//! elect       all nodes start; one leads
+//! elect       all nodes start and elect a leader
 //! put-1       key-01 = content 01 through node 1
-//! put-2       key-02 = content 02 through node 2, which follows (or the next that does) and forwards it
+//! put-2       key-02 = content 02 through node 2 (node 3 if node 2 leads), which forwards it
 //! get-3       key-02 from node 3
 //! kill        SIGKILL to the leader
-//! re-elect    another node leads                                              time: from the kill
-//! first-write key-03 = content 03 is accepted                                 time: from the kill
-//! read-all    every node that lives has all three
-//! freeze      the killed node is started again; SIGSTOP to the leader while a put waits on it;
-//!             another node leads                                              time: from the SIGSTOP
-//! step-down   SIGCONT: the old leader answers with the new leader's value, follows at the higher term,
-//!             and the waiting put ends with the truth about its effect        time: from the SIGCONT
-//! rejoin      the killed node holds everything, equal to the others           time: from its start
+//! re-elect    another node is elected                                         timed from the kill
+//! first-write key-03 = content 03 is accepted                                 timed from the kill
+//! read-all    every live node has all three keys
+//! freeze      the killed node restarts; SIGSTOP to the leader, with a put in flight;
+//!             another node is elected                                         timed from the SIGSTOP
+//! step-down   SIGCONT: the old leader returns the new leader's value and follows at the higher term;
+//!             the put in flight reports its effect correctly                  timed from the SIGCONT
+//! rejoin      the killed node has the same state as the others                timed from its restart
 //! ```
 //!
-//! The killed node has to be back before a second one is stopped: four nodes tolerate one failure, so
-//! with one dead and one frozen nobody could be elected. Its catching up is timed then, and `rejoin`
-//! checks at the end that it holds also what was written since.
+//! The killed node must be back before the leader is frozen, because four nodes tolerate only one failure. Its
+//! catch-up is timed at that point, and `rejoin` checks at the end that it also has the later writes.
 //!
-//! Who starts, kills and freezes processes is given as [`Nodes`]: the children of `dev`, or those of a
-//! test. Every wait is for a condition, asked of the nodes themselves, with a deadline.
+//! [`Nodes`] abstracts over the processes, which belong to `dev` or to a test. Every wait polls the nodes for a
+//! condition, with a deadline.
 
 mod steps;
 
@@ -29,10 +28,10 @@ use std::{collections::BTreeMap, fmt, future::Future, time::Duration};
 
 use raft_core::NodeId;
 
-/// A step of the scenario. The names are a contract with scripts.
+/// A step of the scenario. Scripts rely on the step names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Step {
-    /// All nodes start, one leads.
+    /// All nodes start and elect a leader.
     Elect,
     /// A put through node 1.
     Put1,
@@ -42,17 +41,17 @@ pub enum Step {
     Get3,
     /// The leader is killed.
     Kill,
-    /// Another leads.
+    /// Another node is elected.
     ReElect,
     /// A put is accepted again.
     FirstWrite,
-    /// Every node that lives has everything.
+    /// Every live node has all keys.
     ReadAll,
-    /// The leader is stopped while a put waits on it; another leads.
+    /// The leader is frozen with a put in flight, and another node is elected.
     Freeze,
-    /// The stopped one goes on and follows.
+    /// The frozen leader resumes and becomes a follower.
     StepDown,
-    /// The killed node has everything.
+    /// The killed node has caught up.
     Rejoin,
 }
 
@@ -72,7 +71,7 @@ impl Step {
         Self::Rejoin,
     ];
 
-    /// Its name in the demo's output.
+    /// Returns the name used in the demo's output.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -97,83 +96,82 @@ impl fmt::Display for Step {
     }
 }
 
-/// The processes of a cluster whose nodes are not started yet.
+/// The processes of a cluster, initially not started.
 ///
-/// All errors are for people. A node that was started may be killed, and started again; a frozen one
-/// goes on by `thaw` alone.
+/// Errors are human-readable messages. A killed node can be started again; a frozen node resumes only on `thaw`.
 pub trait Nodes {
-    /// Where clients reach each node, at least three of them.
+    /// Returns the client address of each node. There must be at least three.
     fn endpoints(&self) -> BTreeMap<NodeId, String>;
-    /// Starts a node, without waiting for it.
+    /// Starts a node without waiting for it to be ready.
     ///
     /// # Errors
-    /// If it cannot be started.
+    /// Fails if the node cannot be started.
     fn start(&mut self, node: NodeId) -> Result<(), String>;
-    /// Ends a node by SIGKILL and returns when its process is gone.
+    /// Kills a node with SIGKILL and waits for it to exit.
     fn kill(&mut self, node: NodeId) -> impl Future<Output = Result<(), String>>;
-    /// Stops a node by SIGSTOP and returns when it stands still.
+    /// Sends SIGSTOP to a node and waits until it has stopped.
     fn freeze(&mut self, node: NodeId) -> impl Future<Output = Result<(), String>>;
-    /// Lets a stopped node go on by SIGCONT.
+    /// Resumes a frozen node with SIGCONT.
     fn thaw(&mut self, node: NodeId) -> impl Future<Output = Result<(), String>>;
 }
 
-/// How long things may take before their step fails.
+/// The timeouts after which a step fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Limits {
-    /// From the last node's start to the first leader.
+    /// The timeout from the start of the last node to the first leader.
     pub elect: Duration,
-    /// Any other wait.
+    /// The timeout of every other wait.
     pub step: Duration,
 }
 
 impl Limits {
-    /// Enough for a busy machine; how long a step took is shown anyway.
+    /// Timeouts that are generous enough for a busy machine.
     pub const DEMO: Self = Self { elect: Duration::from_secs(5), step: Duration::from_secs(5) };
 }
 
-/// What has happened in a step that held.
+/// The result of a successful step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Event {
-    /// How long it took; the list of steps says from when on.
+    /// The duration of the step. The [module documentation](self) lists the starting points.
     pub took: Duration,
-    /// A sentence for people, without its full stop.
+    /// A human-readable sentence, without a full stop.
     pub sentence: String,
 }
 
-/// How a step went.
+/// The outcome of a step.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It held.
+    /// The step succeeded.
     Held(Event),
-    /// It did not; why.
+    /// The step failed for this reason.
     Failed(String),
-    /// It was not played, because this step before it failed.
+    /// The step was skipped because this earlier step failed.
     NotReached(Step),
 }
 
 impl Outcome {
-    /// Whether the step held.
+    /// Returns whether the step succeeded.
     #[must_use]
     pub const fn held(&self) -> bool {
         matches!(self, Self::Held(_))
     }
 
-    /// The demo's line: `ok STEP MS ms` or `FAILED STEP reason`.
+    /// Formats the demo's line: `ok STEP MS ms` or `FAILED STEP reason`.
     #[must_use]
     pub fn line(&self, step: Step) -> String {
         match self {
             Self::Held(event) => format!("ok {step} {} ms", event.took.as_millis()),
-            // One line, whatever an error may hold.
+            // Keep a multi-line error on one line.
             Self::Failed(reason) => format!("FAILED {step} {}", reason.replace('\n', "; ")),
             Self::NotReached(earlier) => format!("FAILED {step} not reached: {earlier} failed"),
         }
     }
 }
 
-/// Plays every step on `nodes`, tells `report` of each as it ends, and gives back whether all held.
+/// Runs every step on `nodes`, passes each outcome to `report`, and returns whether all steps succeeded.
 ///
-/// After a step that failed the others are only reported. Leaves the nodes as they are then, perhaps
-/// frozen: whoever started them ends them.
+/// After a failure, the remaining steps are reported as not reached. The nodes are left running or frozen, and the
+/// caller must stop them.
 pub async fn play<N: Nodes>(
     nodes: &mut N,
     limits: Limits,

@@ -1,4 +1,4 @@
-//! What each step does and checks. One method a step; what one step leaves to a later one is a field.
+//! The steps of the scenario, one method each. State that later steps need is kept in fields.
 
 use std::{collections::BTreeMap, future::Future, time::Duration};
 
@@ -13,14 +13,14 @@ use crate::cli::probe::{Probe, wait_until};
 const FIRST: (&str, &str) = ("key-01", "content 01");
 const SECOND: (&str, &str) = ("key-02", "content 02");
 const THIRD: (&str, &str) = ("key-03", "content 03");
-/// Written by the leader that will be frozen, then by the one that follows it.
+/// A key written by the leader that will be frozen, and then by its successor.
 const LED_BY: &str = "led-by";
 const OLD_VALUE: &str = "the old leader";
 const NEW_VALUE: &str = "the new leader";
-/// Sent to the frozen leader.
+/// The key and value sent to the frozen leader.
 const WAITING: (&str, &str) = ("waiting", "sent to a frozen leader");
 
-/// A task that ends when it is dropped.
+/// A task that is aborted on drop.
 struct Background<T>(JoinHandle<T>);
 
 impl<T: Send + 'static> Background<T> {
@@ -39,27 +39,27 @@ impl<T> Drop for Background<T> {
     }
 }
 
-/// A node that leads, and its term.
+/// A leader and its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 struct Lead {
     node: NodeId,
     term: u64,
 }
 
-/// The killed leader and the first put after it.
+/// The killed leader, and the first put after the kill.
 struct Killed {
     node: NodeId,
     at: Instant,
     first_write: Option<Background<Result<Instant, Error>>>,
-    /// How long it took to catch up, once it was started again.
+    /// The time that the node took to catch up after its restart.
     caught_up_in: Option<Duration>,
 }
 
-/// The frozen leader, and what waits on it.
+/// The frozen leader, and the clients connected to it.
 struct Frozen {
     node: NodeId,
     role_changes: u64,
-    /// Connected before the freeze, so that its question is there the moment the node goes on.
+    /// A client connected before the freeze, so that its request arrives as soon as the node resumes.
     reader: Client,
     put: Background<Result<Written, Error>>,
 }
@@ -83,7 +83,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         Self { nodes, limits, endpoints, probes, leader: None, killed: None, frozen: None }
     }
 
-    /// Plays one step; the steps before it have held.
+    /// Runs one step. All earlier steps must have succeeded.
     pub(super) async fn play(&mut self, step: Step) -> Result<Event, String> {
         match step {
             Step::Elect => self.elect().await,
@@ -107,7 +107,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let started = Instant::now();
         self.wait_for_leader(self.limits.elect, 0, &self.ids()).await?;
         let took = started.elapsed();
-        // A node that was slow to start may not have heard yet; the next steps speak to every one.
+        // A slow node may not know the leader yet, and the next steps contact every node.
         let lead = self.wait_for_agreement(&self.ids()).await?;
         self.leader = Some(lead);
         let (leader, count) = (lead.node, self.endpoints.len());
@@ -162,7 +162,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let at = Instant::now();
         self.nodes.kill(lead.node).await?;
         let took = at.elapsed();
-        // The first put is tried from now on, as a program would that was in the middle of something.
+        // Start retrying the put now, as a busy application would.
         let limit = self.limits.step;
         let first_write = Background::spawn(async move {
             loop {
@@ -229,7 +229,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
 
         let at = Instant::now();
         self.nodes.freeze(old.node).await?;
-        // The connection stands, so the put lies in the frozen process's socket: it waits on that node.
+        // The connection is already open, so the put waits in the socket of the frozen process.
         let put = Background::spawn(async move { writer.put(WAITING.0, WAITING.1).await });
         self.frozen = Some(Frozen { node: old.node, role_changes, reader, put });
         let others = self.others(old.node);
@@ -296,7 +296,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         Ok(event(caught_up_in, what))
     }
 
-    /// Starts the killed node and waits until it has applied all that was committed when it started.
+    /// Restarts the killed node and waits until it has applied everything committed before the restart.
     async fn restart_killed(&mut self) -> Result<(), String> {
         let lead = self.lead()?;
         let node = self.killed()?.node;
@@ -320,7 +320,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         Ok(())
     }
 
-    /// Waits until one of `nodes` leads a term above `above`, and gives it back.
+    /// Waits until one of `nodes` leads a term greater than `above`, and returns it.
     async fn wait_for_leader(
         &mut self,
         limit: Duration,
@@ -341,7 +341,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         .await
     }
 
-    /// Waits until exactly one of `nodes` leads and all follow it in its term.
+    /// Waits until exactly one of `nodes` leads, and all agree on the leader and the term.
     async fn wait_for_agreement(&mut self, nodes: &[NodeId]) -> Result<Lead, String> {
         let limit = self.limits.step;
         wait_until(limit, async || {
@@ -371,7 +371,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         .await
     }
 
-    /// Waits until all nodes have applied the same entries and hash to the same state.
+    /// Waits until all nodes have the same applied index and state hash.
     async fn wait_for_equal_states(&mut self) -> Result<(), String> {
         let ids = self.ids();
         let limit = self.limits.step;
@@ -390,7 +390,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         .await
     }
 
-    /// Asks `nodes` at once, so that one that does not answer holds nobody up.
+    /// Polls `nodes` concurrently, so that an unresponsive node does not delay the others.
     async fn statuses(&mut self, nodes: &[NodeId]) -> Vec<(NodeId, Result<NodeStatus, String>)> {
         let asked = self.probes.iter_mut().filter(|(id, _)| nodes.contains(id));
         futures::future::join_all(asked.map(async |(id, probe)| (*id, probe.status().await))).await
@@ -401,7 +401,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         probe.status().await
     }
 
-    /// A client that knows one node only, so that every request goes to it.
+    /// Returns a client that sends every request to `node`.
     async fn client_of(&self, node: NodeId) -> Result<Client, String> {
         let endpoint =
             self.endpoints.get(&node).ok_or_else(|| format!("there is no node {node}"))?;
@@ -421,7 +421,7 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         self.endpoints.keys().copied().filter(|id| *id != than).collect()
     }
 
-    /// The node numbered `place` among all, from 1.
+    /// Returns the node at the 1-based `position`.
     fn nth(&self, place: usize) -> Result<NodeId, String> {
         let found = self.endpoints.keys().nth(place - 1);
         found.copied().ok_or_else(|| format!("there are fewer than {place} nodes"))
@@ -462,7 +462,7 @@ async fn expect(
     }
 }
 
-/// Checks that what the put on the frozen node ended with is true.
+/// Checks that the result of the put on the frozen node matches the stored data.
 async fn check_effect(client: &Client, ended: Result<Written, Error>) -> Result<(), String> {
     let found: Option<KeyValue> = client.get(WAITING.0).await.map_err(explain)?;
     match (ended, found) {
@@ -479,7 +479,7 @@ async fn check_effect(client: &Client, ended: Result<Written, Error>) -> Result<
     }
 }
 
-/// An error of the client with what it says about the effect.
+/// Formats a client error together with its effect.
 fn explain(error: Error) -> String {
     format!("{error} (effect: {})", error.effect().as_str())
 }
