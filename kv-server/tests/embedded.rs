@@ -1,6 +1,6 @@
-//! Nodes within a program: a cluster for tests, and nothing that stays behind when nodes end.
+//! Embedded nodes: the test cluster works, and stopped nodes leak nothing.
 //!
-//! One test, since it counts threads and files of its process.
+//! This binary has a single test, because it counts the threads and open files of its process.
 
 #![expect(
     clippy::unwrap_used,
@@ -12,17 +12,17 @@ use std::{fs, path::Path, time::Duration};
 
 use kv_server::{Node, testing::TestCluster};
 
-/// Nodes that are started one after the other.
+/// The number of nodes to start.
 const NODES: u64 = 40;
 
-/// So many at a time.
+/// The number of nodes that run concurrently.
 const AT_ONCE: u64 = 10;
 
 fn counted(what: &str) -> usize {
     fs::read_dir(format!("/proc/self/{what}")).unwrap().count()
 }
 
-/// Waits until the process has at most so many threads and files: what has ended goes a moment later.
+/// Waits until the process is within these counts. Threads and files are released shortly after a node stops.
 async fn wait_for_at_most(threads: usize, files: usize) {
     let gone = async {
         while counted("task") > threads || counted("fd") > files {
@@ -61,7 +61,7 @@ async fn a_cluster_survives_what_a_test_does_to_it() {
     }
 }
 
-/// A cluster of one, with something written before it was killed.
+/// Starts a single-node cluster, writes a key, kills the node and restarts it.
 async fn killed_and_restarted(dir: &Path, id: u64) -> Node {
     let start = || {
         let builder = Node::builder(id, dir.join(id.to_string())).unwrap();
@@ -89,6 +89,6 @@ async fn a_hundred_nodes_in_one_process_leave_neither_threads_nor_files() {
             ended.unwrap();
         }
     }
-    // A few are the runtime's own.
+    // Allow a few for the runtime itself.
     wait_for_at_most(threads + 4, files + 4).await;
 }

@@ -1,4 +1,4 @@
-//! Replicas end to end, without threads, sockets and clocks: one voter with crashes, and four.
+//! End-to-end tests of replicas without threads, sockets or clocks, in clusters of one to four voters.
 
 #![expect(
     clippy::unwrap_used,
@@ -268,7 +268,7 @@ fn a_write_whose_answer_was_lost_with_the_leader_applies_once_and_a_retry_gets_t
         };
         written(cluster.write(first, &tagged(put("counter", "0"), session, 1)));
         let token = cluster.propose(first, &tagged(put("counter", "1"), session, 2));
-        // It is replicated, but its leader is cut off before it hears so.
+        // The write is replicated, but the leader is partitioned before the acknowledgements arrive.
         for other in (1..=4).filter(|id| *id != first) {
             cluster.cut.insert((other, first));
         }
@@ -301,7 +301,7 @@ fn a_write_whose_answer_was_lost_with_the_leader_applies_once_and_a_retry_gets_t
     }
 }
 
-/// It was appended by a leader without a quorum, and another entry took its place.
+/// A leader without a quorum appends the write, and the next leader overwrites the entry.
 #[test]
 fn a_write_that_was_replaced_is_never_applied() {
     let mut cluster = Cluster::new(4, 5);
@@ -343,7 +343,7 @@ fn with_leases_a_leader_answers_reads_alone_but_not_for_long() {
     }
 }
 
-/// Scenario 65, the part without snapshots.
+/// Scenario 65, without snapshots.
 #[test]
 fn a_session_ends_after_an_hour_of_cluster_time_on_every_node_alike() {
     let mut cluster = Cluster::new(3, 9);
@@ -410,7 +410,7 @@ fn an_idle_store_with_open_sessions_is_flushed_with_their_rows() {
     assert!(later.durable < later.index, "ticks alone do not flush again and again: {later:?}");
 }
 
-/// An answer to a message of before the restart must not confirm a read that came after it.
+/// The response to a request sent before a restart must not confirm a read issued after it.
 #[test]
 fn a_read_index_for_a_read_before_the_restart_does_not_confirm_one_after_it() {
     let mut cluster = Cluster::new(3, 12);
@@ -463,7 +463,7 @@ fn sessions_survive_a_flush_that_cuts_their_past_off() {
     assert_eq!(found.version, 1, "applied once");
 }
 
-/// Scenario 66, the part of the replica.
+/// Scenario 66, at the replica layer.
 #[test]
 fn more_proposals_and_reads_than_may_wait_are_refused_at_once_without_effect() {
     let tune = |config: &mut ReplicaConfig| {
@@ -516,7 +516,7 @@ fn a_leader_cut_off_answers_every_read_and_write_with_the_truth() {
     assert!(matches!(told, Err(WireError::NoLeader { .. })), "nobody to hint at: {told:?}");
 }
 
-/// A second sync could succeed without what the first one lost, so there is none.
+/// A failed sync is never retried, because the retry could succeed although the data is lost.
 #[test]
 fn a_failed_sync_stops_the_node_and_every_caller_is_told() {
     let mut cluster = Cluster::new(1, 3);

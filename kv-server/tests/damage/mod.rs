@@ -1,4 +1,4 @@
-//! Damaged files: a node sets them aside and gets what they held from the others, and is never wrong meanwhile.
+//! Corrupted files: a node sets them aside and recovers from its peers, without ever returning wrong data.
 
 use std::{
     collections::BTreeMap,
@@ -28,11 +28,11 @@ const STORE: &str = "store";
 fn tune(config: &mut ReplicaConfig) {
     config.raft.quarantine = true;
     config.storage.log_segment_bytes = 8 << 10;
-    // Every read is one of the disk.
+    // Make every read go to the disk.
     config.storage.block_cache_bytes = 0;
 }
 
-/// Logs that keep hardly anything: only a snapshot brings back what was cut.
+/// Compacts logs aggressively, so that recovery needs a snapshot.
 fn tune_short(config: &mut ReplicaConfig) {
     tune(config);
     config.storage.log_segment_bytes = 4 << 10;
@@ -48,7 +48,7 @@ fn fill(cluster: &mut Cluster, round: u64, writes: u64) {
     }
 }
 
-/// The files of one part that hold something, by name.
+/// Returns the non-empty files in one part of the data directory.
 fn files_of(vfs: &MemVfs, part: &str) -> Vec<PathBuf> {
     let within = Path::new(DIR).join(part);
     let mut files = vfs.files();
@@ -66,7 +66,7 @@ fn tables(vfs: &MemVfs) -> Vec<PathBuf> {
     files
 }
 
-/// Flips a bit in the part of a file that was written.
+/// Flips a random bit in the written part of a file.
 fn flip(vfs: &MemVfs, file: &Path, rng: &mut SplitMix64) {
     let content = vfs.content(file).unwrap();
     let used = content.iter().rposition(|byte| *byte != 0).unwrap_or(0) as u64 + 1;
@@ -84,7 +84,7 @@ fn flip_tables(vfs: &MemVfs) {
     }
 }
 
-/// Waits until a node has everything, and compares it with the leader.
+/// Waits until a node has recovered, and compares its data with the leader's.
 fn await_whole(cluster: &mut Cluster, id: u64, context: &str) {
     let leader = cluster.await_leader();
     let done = cluster.run_until(20_000, |cluster| {
@@ -104,7 +104,7 @@ fn a_bit_flipped_in_any_file_of_a_node_at_rest_is_noticed_or_harmless_and_mended
     let mut mended = BTreeMap::<&str, u32>::new();
     for seed in 0..12 {
         let mut rng = SplitMix64::new(seed);
-        // Half of them need a snapshot for what was cut from the logs.
+        // Odd seeds compact their logs, and so need a snapshot.
         let mut cluster = Cluster::with(3, seed, if seed % 2 == 0 { tune } else { tune_short });
         fill(&mut cluster, 0, 120);
         for round in 1..8 {
@@ -130,7 +130,7 @@ fn a_bit_flipped_in_any_file_of_a_node_at_rest_is_noticed_or_harmless_and_mended
                 Err(WireError::Storage { .. }) => None,
                 Err(other) => panic!("{context}: {other}"),
             };
-            // What is read for these writes is noticed if it is damaged.
+            // These writes read the previous values, which detects corrupted blocks.
             fill(&mut cluster, round, 40);
             cluster.run(100);
             match cluster.node(id).failure.clone() {
@@ -144,7 +144,7 @@ fn a_bit_flipped_in_any_file_of_a_node_at_rest_is_noticed_or_harmless_and_mended
                 Some(other) => panic!("{context}, {part}: {other}"),
             }
             if cluster.try_content(id).is_err() {
-                // A server has a thread that records it at once; here the next flush does.
+                // A server records the corruption immediately in a background thread; here the next flush does.
                 fill(&mut cluster, round, 80);
                 cluster.crash(id, CrashPolicy::KEEP_ALL);
                 cluster.start(id).unwrap_or_else(|error| panic!("{context}, read: {error}"));
@@ -177,7 +177,7 @@ fn a_damaged_table_makes_reads_fail_and_never_miss_and_the_node_starts_again_wit
         }
     }
     assert!(refused > 0, "some are in the tables");
-    // The next writes of those keys need what was there before.
+    // Overwriting those keys reads their previous values.
     fill(&mut cluster, 1, 40);
     cluster.run(100);
     let failure = cluster.node(id).failure.clone();
@@ -203,8 +203,8 @@ fn a_node_that_is_told_of_damage_stops_to_be_mended_unless_nobody_else_has_the_d
     }
 }
 
-/// RAFT scenarios 30 and 31.
-/// A node writes this file when the others have shown that its data are wrong, though no checksum is.
+/// Raft scenarios 30 and 31.
+/// A node writes `CONDEMNED` when its state differs from that of its peers although all checksums are valid.
 #[test]
 fn data_that_were_found_to_be_wrong_are_set_aside_and_got_anew() {
     for (seed, tune) in [(1, tune as fn(&mut ReplicaConfig)), (2, tune_short)] {
@@ -390,7 +390,7 @@ fn a_crash_while_damage_is_set_aside_leaves_what_the_next_start_goes_on_with() {
     }
 }
 
-/// The file as the next release would have written it, which this program does not know.
+/// Rewrites a file with the next format version, which this build does not support.
 fn make_newer(vfs: &MemVfs, file: &Path) {
     let content = vfs.content(file).unwrap();
     let newer = if file.ends_with("BALLOT") {
@@ -427,7 +427,7 @@ fn nothing_is_set_aside_if_a_newer_program_wrote_any_of_it() {
     for damaged in [&log[0], &table, &manifest] {
         let disk = whole.fork();
         let damage = |disk: &MemVfs| {
-            // Both copies of a header, where there are two.
+            // Corrupt both copies of the header, in files that have two.
             for at in [20, 148] {
                 disk.flip(damaged, at, 1).unwrap();
             }

@@ -1,4 +1,4 @@
-//! Disks that are full, and disks that do not answer.
+//! Full and stalled disks.
 
 use kv_server::replica::{ConsensusInput, DiskReport, Proposal, ReplicaConfig};
 use lsm_store::vfs::{CrashPolicy, MemVfs};
@@ -21,7 +21,7 @@ fn used(vfs: &MemVfs) -> u64 {
     vfs.files().iter().map(|file| vfs.content(file).unwrap().len() as u64).sum()
 }
 
-/// Leaves a node so many free bytes.
+/// Limits the disk of a node to `free` more bytes.
 fn leave(cluster: &mut Cluster, id: u64, free: u64) {
     let vfs = cluster.node(id).vfs.clone();
     vfs.set_capacity(Some(used(&vfs) + free));
@@ -65,7 +65,7 @@ fn a_disk_that_others_fill_to_the_last_byte_makes_the_node_wait_and_not_stop() {
         for write in 0..200 {
             tokens.push(cluster.propose(1, &put(&format!("k{write:03}"), &"v".repeat(300))));
         }
-        // They are taken, and then there is no room for them.
+        // The disk fills up after the writes were accepted.
         leave(&mut cluster, 1, seed * 500);
         cluster.run(1_000);
         assert!(cluster.node(1).failure.is_none(), "seed {seed}: {:?}", cluster.node(1).failure);
@@ -105,7 +105,7 @@ fn a_follower_with_a_full_disk_takes_nothing_and_votes_and_catches_up_later() {
     assert_eq!(status.leader.map(|id| id.get()), Some(leader), "it follows");
     assert!(status.space.is_some(), "shown in status");
 
-    // The others need its vote.
+    // The election needs the vote of the full node.
     cluster.crash(leader, CrashPolicy::LOSE_UNSYNCED);
     let next = cluster.await_leader();
     assert_ne!(next, full, "it lacks what is committed");
@@ -124,7 +124,7 @@ fn nodes_whose_disks_are_all_full_elect_and_serve_reads() {
     for id in 1..=3 {
         leave(&mut cluster, id, RESERVE / 3);
     }
-    // Each one tries to hand the lead over, once.
+    // Each node tries once to transfer leadership.
     cluster.run(2_000);
     let first = cluster.await_leader();
     cluster.crash(first, CrashPolicy::LOSE_UNSYNCED);

@@ -1,5 +1,5 @@
-//! A node that release 0.1.0 ran and that was killed: this program does with its log what that one did. How the
-//! data was made stands in `data/0.1.0/README.md`.
+//! Checks that this build applies a log of release 0.1.0 exactly as that release did. The data comes from a killed
+//! node; `data/0.1.0/README.md` describes how it was created.
 
 use std::{path::Path, sync::Arc};
 
@@ -23,7 +23,7 @@ const fn state(applied: &Applied) -> State {
     (applied.index.0, applied.state_hash, applied.revision)
 }
 
-/// What release 0.1.0 had after each entry, from the first on.
+/// Returns the state of release 0.1.0 after each entry.
 fn states() -> Vec<State> {
     let read = |line: &str| {
         let mut words = line.split(' ');
@@ -33,8 +33,8 @@ fn states() -> Vec<State> {
     STATES.lines().map(read).collect()
 }
 
-/// The directory, as that node left it. A header of tar has 512 bytes: the name is at 0, the size in octal digits at
-/// 124, the kind at 156; what a file holds follows, up to a multiple of 512.
+/// Unpacks the data directory. A tar header is 512 bytes, with the name at offset 0, the octal size at 124 and the
+/// type at 156. The content follows, padded to a multiple of 512.
 fn directory() -> MemVfs {
     let archive = zstd::decode_all(NODE).unwrap();
     let vfs = MemVfs::new(1);
@@ -66,7 +66,7 @@ fn open(vfs: &MemVfs) -> Parts<u64> {
     replica::open(vfs, Path::new(DIR), &config(1, 1), Executor::Inline, 1, Micros(0)).unwrap()
 }
 
-/// The whole log.
+/// Reads the whole log.
 fn entries(parts: &Parts<u64>) -> Vec<Entry> {
     let (mut entries, hi): (Vec<Entry>, _) = (Vec::new(), parts.report.last.index);
     while entries.last().is_none_or(|last| last.pos.index < hi) {
@@ -84,7 +84,7 @@ fn the_log_of_0_1_0_has_every_kind_of_command_and_does_the_same_in_runs_of_any_l
     let states = states();
     assert_eq!(log.len(), states.len(), "the whole log is there");
     let kind = |entry: &Entry| match &entry.body {
-        // Behind the stamp and the version.
+        // The kind follows the timestamp and the version.
         Body::Command(bytes) => Some(bytes[9]),
         Body::Noop | Body::Config(_) => None,
     };
@@ -108,7 +108,7 @@ fn the_log_of_0_1_0_has_every_kind_of_command_and_does_the_same_in_runs_of_any_l
 #[test]
 fn a_directory_of_0_1_0_opens_from_tables_and_log_and_a_new_node_takes_it_over_by_snapshot() {
     let mut cluster = Cluster::with(1, 1, |config| {
-        // The log goes as soon as tables hold what is in it, so that a new node needs a snapshot.
+        // Discard the log as soon as it is flushed to tables, so that a new node needs a snapshot.
         let nothing = Compaction { trailing_entries: 0, trailing_bytes: 0, lag_bytes_max: 0 };
         config.raft.compaction = Some(nothing);
     });
@@ -131,7 +131,7 @@ fn a_directory_of_0_1_0_opens_from_tables_and_log_and_a_new_node_takes_it_over_b
     assert_eq!(export, EXPORT);
 
     cluster.write(1, &put("written", "by this release")).unwrap();
-    // The id 2 was given to a member that has gone.
+    // Id 2 belonged to a removed member.
     cluster.join(3);
     cluster.change(1, NodeChange::AddLearner { id: node_id(3), info: info(3) }).unwrap();
     let agreed = cluster.run_until(5_000, |cluster| {

@@ -1,7 +1,7 @@
-//! Replicas on simulated disks, in one thread, their messages carried by hand.
+//! A single-threaded cluster of replicas on simulated disks and a simulated network.
 //!
-//! Time moves a millisecond at a time; a message sent in one is delivered in the next. Waiters are
-//! numbers; their answers are kept by number.
+//! Time advances in steps of a millisecond, and a message is delivered one step after it was sent. Each request is
+//! identified by a token, under which its response is stored.
 
 use std::{
     collections::{BTreeMap, BTreeSet, VecDeque},
@@ -78,17 +78,17 @@ pub(crate) struct Node {
     pub(crate) parts: Option<Parts<u64>>,
     pub(crate) boots: u64,
     pub(crate) failure: Option<ReplicaFailure>,
-    /// Every membership it told, in order.
+    /// Every membership that the node reported, in order.
     pub(crate) memberships: Vec<InForce>,
-    /// Whether it has everything that it once had, as it told, in order.
+    /// Every change of the node's recovery state, in order. `true` means that it has all data it once had.
     pub(crate) whole: Vec<bool>,
-    /// While set, its disk finishes no write of the log.
+    /// While set, log writes do not complete.
     pub(crate) stalls: bool,
-    /// While set, it applies nothing.
+    /// While set, no entries are applied.
     pub(crate) applies_nothing: bool,
     log: Vec<LogJob>,
     apply: VecDeque<ApplyJob<u64>>,
-    /// Reads whose index is known but perhaps not applied here.
+    /// Reads that have a read index and wait for it to be applied.
     ready: Vec<(LogIndex, u64)>,
 }
 
@@ -96,17 +96,17 @@ pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) now_ms: u64,
     pub(crate) answers: BTreeMap<u64, Answer>,
-    /// Reads that may be served, by the node that serves them.
+    /// The tokens of reads that can be served, and the serving node.
     pub(crate) served: BTreeMap<u64, u64>,
-    /// Links that carry nothing, as (from, to).
+    /// Links that drop all messages, as (from, to).
     pub(crate) cut: BTreeSet<(u64, u64)>,
-    /// While set, answers to questions for a read index are kept here instead of delivered.
+    /// While set, read index responses are collected here instead of being delivered.
     pub(crate) held_read_replies: Option<Vec<Envelope>>,
-    /// Questions about snapshots, by who asks.
+    /// Pending snapshot requests, with the requesting node.
     pub(crate) questions: Vec<(u64, SnapshotQuestion)>,
-    /// They are answered in every so many milliseconds.
+    /// The interval at which snapshot requests are served.
     pub(crate) snapshot_pause_ms: u64,
-    /// What came of receptions, by node.
+    /// The results of snapshot transfers, with the receiving node.
     pub(crate) snapshot_news: Vec<(u64, SnapshotNews)>,
     wire: VecDeque<Envelope>,
     next_token: u64,
@@ -161,7 +161,7 @@ impl Cluster {
         self.start(id).unwrap();
     }
 
-    /// Starts a node that knows of the cluster nothing but its id.
+    /// Starts a joining node, which knows only the cluster id.
     pub(crate) fn join(&mut self, id: u64) {
         let any = self.nodes.values().next().expect("a cluster has a node").config.clone();
         let config = ReplicaConfig {
@@ -230,7 +230,7 @@ impl Cluster {
         self.run_until(ms, |_cluster| false);
     }
 
-    /// Lets time pass until `done`, at most so long.
+    /// Advances time until `done` returns true, for at most `ms`. Returns whether it did.
     pub(crate) fn run_until(&mut self, ms: u64, mut done: impl FnMut(&Self) -> bool) -> bool {
         for _ in 0..ms {
             if done(self) {
@@ -259,7 +259,7 @@ impl Cluster {
         done(self)
     }
 
-    /// Lets a long time pass for nodes that are idle: jumps from deadline to deadline.
+    /// Fast-forwards an idle cluster by jumping from deadline to deadline.
     pub(crate) fn idle(&mut self, seconds: u64) {
         let end = self.now_ms + seconds * 1000;
         while self.now_ms < end {
@@ -279,7 +279,7 @@ impl Cluster {
         self.parts(id).consensus.handle(now, input);
     }
 
-    /// Does everything a node wants done.
+    /// Processes the outputs of a node until it is idle.
     fn pump(&mut self, id: u64) {
         let now = self.now();
         if self.node(id).parts.is_none() {
@@ -345,7 +345,7 @@ impl Cluster {
                 node.failure = out.fatal;
             }
         }
-        // Not after each flush: it reads the whole log that is in memory.
+        // Check only after a write, because the check scans the whole in-memory log.
         if has_written {
             self.parts(id).consensus.check_invariants();
         }
@@ -362,7 +362,7 @@ impl Cluster {
         self.next_token
     }
 
-    /// Proposes at a node, without waiting.
+    /// Proposes a write without waiting, and returns its token.
     pub(crate) fn propose(&mut self, id: u64, request: &WriteRequest) -> u64 {
         let waiter = self.token();
         let proposal = Proposal {
@@ -374,7 +374,7 @@ impl Cluster {
         waiter
     }
 
-    /// Asks for a read index at a node, without waiting.
+    /// Requests a read index without waiting, and returns its token.
     pub(crate) fn ask(&mut self, id: u64) -> u64 {
         let token = self.token();
         self.input(id, ConsensusInput::Read(vec![token]));
@@ -386,14 +386,14 @@ impl Cluster {
         self.answer(token)
     }
 
-    /// Waits for an answer.
+    /// Waits for the response to a request.
     pub(crate) fn answer(&mut self, token: u64) -> Answer {
         let answered = self.run_until(3_000, |cluster| cluster.answers.contains_key(&token));
         assert!(answered, "no answer in 3 s");
         self.answers.remove(&token).unwrap()
     }
 
-    /// Asks a node to change the membership, without waiting.
+    /// Proposes a membership change without waiting, and returns its token.
     pub(crate) fn ask_change(&mut self, id: u64, change: impl Into<MembershipChange>) -> u64 {
         let waiter = self.token();
         self.input(id, ConsensusInput::ChangeMembership { change: change.into(), waiter });
@@ -412,7 +412,7 @@ impl Cluster {
         self.answer(waiter)
     }
 
-    /// A linearizable read of one key, at any node.
+    /// Performs a linearizable read of one key on node `id`.
     pub(crate) fn read(&mut self, id: u64, key: &str) -> Result<Option<KeyValue>, WireError> {
         let token = self.ask(id);
         let done = self.run_until(3_000, |cluster| {
@@ -428,7 +428,7 @@ impl Cluster {
         }
     }
 
-    /// Everything a node has applied, by key.
+    /// Returns all keys and values that a node has applied.
     pub(crate) fn content(&mut self, id: u64) -> BTreeMap<Bytes, Bytes> {
         self.try_content(id).unwrap()
     }
@@ -451,7 +451,7 @@ impl Cluster {
     }
 }
 
-/// Keeps answers; nobody is told twice.
+/// Stores responses, asserting that no request gets two.
 fn tell(told: &mut BTreeMap<u64, Answer>, answers: impl IntoIterator<Item = (u64, Answer)>) {
     for (token, answer) in answers {
         let before = told.insert(token, answer);

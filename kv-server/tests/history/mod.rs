@@ -1,4 +1,4 @@
-//! How far history reaches: the leader lets go of it, and all nodes refuse the same reads.
+//! History retention: the leader compacts automatically, and all nodes agree on the oldest revision.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ fn write(cluster: &mut Cluster, times: u64) {
     }
 }
 
-/// The oldest revision of all nodes, which are to agree.
+/// Returns the oldest revision, asserting that all nodes agree on it.
 fn oldest(cluster: &mut Cluster) -> u64 {
     cluster.run(200);
     let found: Vec<u64> =
@@ -39,7 +39,7 @@ fn what_is_old_goes_by_itself_on_all_nodes_though_nobody_writes_any_more() {
     assert_eq!(oldest(&mut cluster), 1, "none of it is old");
     cluster.idle(50);
     assert_eq!(oldest(&mut cluster), 1, "nor is it now");
-    // Nobody has a session, and time passes nevertheless.
+    // Cluster time advances even without sessions.
     cluster.idle(30);
     assert_eq!(oldest(&mut cluster), 201, "the last 100 revisions stay");
     let quiet = cluster.status(1).last_index;

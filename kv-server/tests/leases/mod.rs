@@ -1,4 +1,4 @@
-//! How long leases live while leaders come and go.
+//! Lease lifetimes across leader changes, restarts and stalls.
 
 use kv_server::replica::ConsensusInput;
 use lsm_store::vfs::CrashPolicy;
@@ -17,7 +17,7 @@ fn grant(cluster: &mut Cluster) -> u64 {
     }
 }
 
-/// Whether somebody who asks for it is told that the lease lives.
+/// Renews a lease, and returns whether it is still alive.
 fn keep_alive(cluster: &mut Cluster, lease: u64) -> bool {
     let (leader, waiter) = (cluster.await_leader(), cluster.token());
     cluster.input(leader, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
@@ -27,7 +27,7 @@ fn keep_alive(cluster: &mut Cluster, lease: u64) -> bool {
     }
 }
 
-/// The leader ends, and starts again once there is another one.
+/// Crashes the leader, and restarts it once another node is elected.
 fn change_leader(cluster: &mut Cluster) {
     let leader = cluster.await_leader();
     cluster.crash(leader, CrashPolicy::LOSE_UNSYNCED);
@@ -35,7 +35,7 @@ fn change_leader(cluster: &mut Cluster) {
     cluster.start(leader).unwrap();
 }
 
-/// Leaders that live for less than a lease does.
+/// Each leader's term is shorter than the TTL.
 #[test]
 fn leaders_that_change_often_do_not_keep_a_lease_alive_from_level_2_on() {
     for (level, ends) in [(1, false), (2, true)] {
@@ -44,7 +44,7 @@ fn leaders_that_change_often_do_not_keep_a_lease_alive_from_level_2_on() {
             cluster.raise(level).unwrap();
         }
         let lease = grant(&mut cluster);
-        // Four times its own time, and what passes without a leader or unheard.
+        // Run well past the TTL, allowing for the time without a leader.
         for _ in 0..10 {
             cluster.run(TTL_MS * 3 / 5);
             change_leader(&mut cluster);

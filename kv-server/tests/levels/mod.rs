@@ -1,5 +1,5 @@
-//! Levels: raised while the cluster serves, kept over crashes and snapshots, and refused by programs that do not know
-//! them. An older or newer program is one that knows fewer or more levels.
+//! Feature levels: raised while the cluster serves, preserved across crashes and snapshots, and rejected by builds
+//! that do not support them. Older and newer builds are simulated by changing the newest supported level.
 
 use std::{collections::BTreeMap, path::Path};
 
@@ -22,7 +22,7 @@ use crate::{
 
 const NEXT: Level = Level::NEWEST.next();
 
-/// A put in the form that level 2 brought.
+/// Returns a put in the form introduced by level 2.
 fn update(key: &str, value: &str) -> WriteRequest {
     let (key, value) = (Bytes::from(key.to_owned()), Bytes::from(value.to_owned()));
     let operation = WriteOperation::Update(Growing(Update { key, value, ..Update::default() }));
@@ -30,7 +30,7 @@ fn update(key: &str, value: &str) -> WriteRequest {
 }
 
 impl Cluster {
-    /// Asks the leader for a level, which knows the programs of all that run.
+    /// Asks the leader to raise the level, passing it the releases of all running nodes.
     pub(crate) fn raise(&mut self, to: u16) -> Answer {
         let leader = self.await_leader();
         let running = self.nodes.values().filter(|node| node.parts.is_some());
@@ -51,7 +51,7 @@ impl Cluster {
         String::from_utf8(content).unwrap()
     }
 
-    /// The newest version of any file of the log and of the engine.
+    /// Returns the newest file format in use by the log and by the engine.
     fn formats(&self, id: u64) -> [Formats; 2] {
         let newest = |part| newest_in(&self.nodes[&id].vfs, &Path::new(DIR).join(part)).unwrap();
         ["raft-log", "store"].map(newest)
@@ -145,7 +145,7 @@ fn an_older_program_stops_by_name_loses_nothing_and_is_replaced() {
     let mut cluster = Cluster::new(3, 5);
     let leader = cluster.await_leader();
     let old = if leader == 1 { 2 } else { 1 };
-    // It is exchanged in the last moment: after the leader has heard what it runs.
+    // Downgrade the node at the last moment, after the leader has learned its release.
     let programs = (1..=3).map(|id| {
         let levels = level::told(Level::TWO, Level::ONE);
         (node_id(id), PeerProgram { release: "0.2.0".to_owned(), levels })
@@ -173,7 +173,7 @@ fn an_older_program_stops_by_name_loses_nothing_and_is_replaced() {
     cluster.start(old).unwrap();
     cluster.run(1_000);
     assert_eq!(cluster.content(old), cluster.content(leader));
-    // From then on IDENTITY guards the whole directory.
+    // From now on, IDENTITY protects the whole directory from older builds.
     cluster.exchange(old, Level::ONE);
     let refused = cluster.start(old).unwrap_err().to_string();
     assert!(refused.contains("this cluster is at level 2, release "), "{refused}");

@@ -1,4 +1,4 @@
-//! Replicas that come, go and hand over: what consensus is asked for by callers, and what it tells them.
+//! Membership changes, leadership transfers, and recovery from a lost majority.
 
 use std::{path::Path, sync::Arc};
 
@@ -16,7 +16,7 @@ fn add(id: u64) -> NodeChange {
     NodeChange::AddLearner { id: node_id(id), info: info(id) }
 }
 
-/// Who votes and who does not, as the answer to a change says.
+/// Returns the voters and learners in the response to a change.
 fn members(answer: Answer) -> (Vec<u64>, Vec<u64>) {
     let Ok(Response::Admin(AdminResponse::Members { members, .. })) = answer else {
         panic!("not changed: {answer:?}")
@@ -26,7 +26,7 @@ fn members(answer: Answer) -> (Vec<u64>, Vec<u64>) {
     (ids(voters), ids(learners))
 }
 
-/// Changes the membership; asks again while a refusal says to, as a client does.
+/// Changes the membership, retrying temporary refusals as a client does.
 fn change(cluster: &mut Cluster, leader: u64, change: impl Into<MembershipChange>) -> Answer {
     let change = change.into();
     loop {
@@ -39,7 +39,7 @@ fn change(cluster: &mut Cluster, leader: u64, change: impl Into<MembershipChange
     }
 }
 
-/// The reason, and whether it passes by itself.
+/// Returns the reason for a refusal, and whether it is temporary.
 fn refusal(answer: Answer) -> (String, bool) {
     match answer {
         Err(WireError::ChangeRefused { reason, retry_after_ms, .. }) => {
@@ -49,7 +49,7 @@ fn refusal(answer: Answer) -> (String, bool) {
     }
 }
 
-/// Adds a node that has just started and waits until it votes.
+/// Starts a node, adds it as a learner and promotes it.
 fn grow(cluster: &mut Cluster, leader: u64, id: u64) {
     cluster.join(id);
     let (_, learners) = members(change(cluster, leader, add(id)));
@@ -206,7 +206,7 @@ fn a_leader_whose_connections_end_is_replaced_within_a_few_heartbeats() {
         let leader = cluster.await_leader();
         cluster.run(200);
         cluster.crash(leader, CrashPolicy::LOSE_UNSYNCED);
-        // What was under way comes first.
+        // Deliver the messages in flight first.
         cluster.run(1);
         for other in (1..=4).filter(|id| *id != leader) {
             cluster.input(other, ConsensusInput::PeerDisconnected(node_id(leader)));
@@ -216,7 +216,7 @@ fn a_leader_whose_connections_end_is_replaced_within_a_few_heartbeats() {
         taken.push(cluster.now_ms - ended_at);
     }
     taken.sort_unstable();
-    // Votes are split at times; without the word of the end it takes 300 ms at least.
+    // Split votes cause outliers, so check the median. Without the disconnect event, it is at least 300 ms.
     assert!(taken[10] <= 50, "{taken:?} ms");
 }
 
@@ -244,8 +244,7 @@ fn recover_on(disk: &MemVfs, to: &str) -> Result<Recovery, RecoverError> {
     recover(&vfs, Path::new(DIR), Path::new(to), 7)
 }
 
-/// Two voters, of which one is lost for good while the other still knows a write that nobody committed. Returns
-/// the survivor.
+/// Permanently crashes one of two voters, leaving the other with an uncommitted write. Returns the survivor.
 fn with_a_lost_majority(cluster: &mut Cluster) -> u64 {
     let leader = cluster.await_leader();
     for write in 0..30 {
@@ -265,13 +264,13 @@ fn with_a_lost_majority(cluster: &mut Cluster) -> u64 {
     leader
 }
 
-/// Scenario 50, after it got stuck.
+/// Scenario 50, after the cluster got stuck.
 #[test]
 fn a_node_whose_majority_is_lost_founds_a_new_cluster_with_everything_it_has() {
     for seed in 0..3 {
         let mut cluster = Cluster::with(2, seed, |config| {
             config.storage.flush_log_bytes = 4 << 10;
-            // As in the server: the new log begins after the tables, so who joins gets those.
+            // As in the server. The new log starts after the tables, so a joining node needs a snapshot.
             config.raft.compaction = Some(Compaction::default());
         });
         let survivor = with_a_lost_majority(&mut cluster);
@@ -280,7 +279,7 @@ fn a_node_whose_majority_is_lost_founds_a_new_cluster_with_everything_it_has() {
         assert!(recovery.uncertain > 0 && recovery.was_whole, "seed {seed}: {recovery:?}");
         let exists = recover_on(&disk, "/new").unwrap_err();
         assert!(matches!(exists, RecoverError::Exists { .. }), "{exists}");
-        // A new file system, mounted there.
+        // Simulate a freshly mounted file system.
         disk.create_dir_all(Path::new("/mounted/lost+found")).unwrap();
         recover_on(&disk, "/mounted").unwrap();
         let names = |dir: &str| {

@@ -1,4 +1,4 @@
-//! What clients meet: writes and reads on any node, limits, overload, no majority, stop and start.
+//! Client requests: reads and writes on any node, limits, overload, quorum loss and restarts.
 
 use std::time::Duration;
 
@@ -89,7 +89,7 @@ fn the_others_go_on_without_the_leader_and_it_catches_up() {
     let client = cluster.client(others[0]);
     assert_eq!(cluster.leader(others[0], None), old);
     cluster.stop(old);
-    // Sent at once: the follower waits for the election, then hands the write on or proposes it.
+    // Send immediately: the follower waits for the election, then forwards or proposes the write.
     revision(cluster.one(&client, put("key-02", "content 02")));
     let new = cluster.leader(others[0], Some(old));
     assert!(others.contains(&new), "node {new} leads");
@@ -159,12 +159,12 @@ fn beyond_the_queue_writes_are_answered_overloaded_and_the_others_are_applied() 
     let cluster = Cluster::start_with(1, |config| config.limits.queue = 4);
     let client = cluster.client(1);
     cluster.one(&client, put("first", "x")).expect("it leads");
-    // What founds a cluster is in the queue before.
+    // Wait for the bootstrap commands to leave the queue.
     assert_eq!(cluster.level(&client), Level::NEWEST.get());
     let requests = (0..10).map(|n| put(format!("{n}"), "x")).collect();
     let answers = cluster.batch(&client, requests, PATIENCE);
     let (taken, refused): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
-    // The node may have asked its consensus something itself.
+    // An internal proposal may occupy one slot.
     assert!([(4, 6), (3, 7)].contains(&(taken.len(), refused.len())), "{refused:?}");
     for answer in refused {
         assert!(matches!(answer, Err(WireError::Overloaded { node: 1, .. })), "{answer:?}");
@@ -207,7 +207,7 @@ fn a_revision_that_never_comes_ends_with_the_callers_time() {
     assert_eq!(answers, [Err(WireError::Timeout { node: 1 })]);
 }
 
-/// Its keys are listed before it is deleted; what is written meanwhile counts.
+/// The keys are listed before the range is deleted, and a concurrent write must not be missed.
 #[test]
 fn a_range_of_a_hundred_megabytes_is_deleted_whole() {
     let cluster = Cluster::start_with(1, |config| config.storage.memtable_bytes = 8 << 20);

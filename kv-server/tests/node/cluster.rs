@@ -1,7 +1,7 @@
-//! Whole nodes in one process, over loopback and real directories.
+//! A cluster of in-process nodes on loopback and real directories.
 //!
-//! Ports are chosen by the system before the nodes start, so that tests run beside each other. Nothing
-//! sleeps: waiting means asking again until a deadline.
+//! Ephemeral ports are bound before the nodes start, so tests can run in parallel. Waits poll until a deadline instead
+//! of sleeping.
 
 use std::{
     collections::BTreeMap,
@@ -26,18 +26,18 @@ use tokio::runtime::Runtime;
 
 pub(crate) type Outcome = Result<Response, WireError>;
 
-/// Longer than anything here takes, so that a machine under load fails nothing.
+/// A timeout generous enough for a loaded machine.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Whatever the node has.
+/// A stale read of any age.
 pub(crate) const STALE: Consistency = Consistency::Stale { max_age_ms: None };
 
-/// Nodes of one cluster, and a runtime for their clients.
+/// The nodes of a cluster, and a runtime for their clients.
 pub(crate) struct Cluster {
     nodes: BTreeMap<u64, Server>,
-    /// Where everybody was at first.
+    /// The initial members.
     founding: BTreeMap<NodeId, NodeInfo>,
-    /// The cluster that the others joined.
+    /// The cluster id given to each node that joined later.
     joined: BTreeMap<u64, u128>,
     pub(crate) addresses: BTreeMap<u64, (SocketAddr, SocketAddr)>,
     adjust: fn(&mut ServerConfig),
@@ -111,14 +111,14 @@ impl Cluster {
         self.start_node(id, sockets);
     }
 
-    /// Another process of `id`, elsewhere, with a copy of its data as it was when it stopped.
+    /// Starts a second instance of node `id` on other ports, from a copy of its data directory.
     pub(crate) fn start_copy(&mut self, id: u64) -> Server {
         self.stop(id);
         let original = self.config(id);
         let copy = self.dir.path().join("copy");
         copy_directory(&original.data_dir, &copy);
         self.restart(id);
-        // Whoever is connected to the leader first is the original.
+        // The instance that connects to the leader first counts as the original.
         let read = get("key", Consistency::Linearizable);
         until("the original is back", || self.one(&self.client(id), read.clone()).is_ok());
         let any = || "127.0.0.1:0".parse().expect("an address");
@@ -127,7 +127,7 @@ impl Cluster {
         Server::start(&config).expect("it cannot know yet")
     }
 
-    /// Sockets for another node, and their addresses for peers and for clients.
+    /// Binds sockets for a new node, and returns them with the peer and client addresses.
     pub(crate) fn sockets() -> (Listeners, String, String) {
         let bind = || TcpListener::bind("127.0.0.1:0").expect("a free port");
         let sockets = Listeners { client: bind(), peer: bind() };
@@ -142,14 +142,14 @@ impl Cluster {
         self.restart_on(id, sockets);
     }
 
-    /// Starts a node where it was not before.
+    /// Starts a node on new addresses.
     pub(crate) fn restart_on(&mut self, id: u64, sockets: Listeners) {
         let address = |socket: &TcpListener| socket.local_addr().expect("bound");
         self.addresses.insert(id, (address(&sockets.client), address(&sockets.peer)));
         self.start_node(id, sockets);
     }
 
-    /// The node itself, which the cluster then forgets.
+    /// Takes ownership of a running node.
     pub(crate) fn take(&mut self, id: u64) -> Server {
         self.nodes.remove(&id).expect("it runs")
     }
@@ -173,7 +173,7 @@ impl Cluster {
         })
     }
 
-    /// Sends one call; every request in it has `timeout`.
+    /// Sends the requests as one batch, each with `timeout`.
     pub(crate) fn batch(
         &self,
         client: &KvClient,
@@ -198,13 +198,13 @@ impl Cluster {
         self.runtime.block_on(client.status(context_for(PATIENCE))).expect("the connection stands")
     }
 
-    /// The level that a node reports, once it has a leader.
+    /// Returns the feature level that a node reports. The node must have a leader.
     pub(crate) fn level(&self, client: &KvClient) -> u16 {
         let answer = self.runtime.block_on(client.describe(context_for(PATIENCE)));
         answer.expect("the connection stands").0.levels.in_force
     }
 
-    /// The leader that `id` knows of, once it knows one that is not `not`.
+    /// Waits until node `id` knows a leader other than `not`, and returns it.
     pub(crate) fn leader(&self, id: u64, not: Option<u64>) -> u64 {
         let client = self.client(id);
         let mut found = None;
@@ -264,7 +264,7 @@ pub(crate) fn get(key: &'static str, consistency: Consistency) -> Request {
     Request::Get(GetRequest { key: key.into(), revision: None, consistency })
 }
 
-/// The revision of a write that was done.
+/// Returns the revision of a successful write.
 pub(crate) fn revision(outcome: Outcome) -> u64 {
     let Ok(Response::Written { revision, .. }) = outcome else {
         unreachable!("expected a revision: {outcome:?}")
@@ -272,7 +272,7 @@ pub(crate) fn revision(outcome: Outcome) -> u64 {
     revision
 }
 
-/// What a read found.
+/// Returns the value from a successful read.
 pub(crate) fn value(outcome: Outcome) -> Option<Bytes> {
     let Ok(Response::Value { found, .. }) = outcome else {
         unreachable!("expected a value: {outcome:?}")

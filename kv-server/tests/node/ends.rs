@@ -1,4 +1,4 @@
-//! How a node ends: by a failed sync, in the middle of work; and clients within the process.
+//! Node shutdown after a failed sync and under load, and in-process clients.
 
 use std::sync::Arc;
 
@@ -61,7 +61,7 @@ fn what_was_acknowledged_before_a_stop_in_the_middle_of_work_is_there_after_it()
     let client = cluster.client(1);
     let mut acknowledged = 0;
     for call in calls {
-        // A call that broke off has an unknown outcome.
+        // An interrupted call has an unknown outcome.
         let (n, Ok(answers)) = cluster.runtime.block_on(call).expect("no panic") else { continue };
         for (m, answer) in answers.into_iter().enumerate() {
             if answer.is_ok() {

@@ -1,4 +1,4 @@
-//! What clients of etcd can ask of a node at worst, and what they are told when it is cut off or stops.
+//! The etcd API under malformed or extreme requests, partitions and shutdown.
 
 use std::time::Duration;
 
@@ -19,16 +19,16 @@ use raft_rpc::etcd::{
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::mpsc, time::timeout};
 
 const PATIENCE: Duration = Duration::from_secs(20);
-/// gRPC's codes.
+/// gRPC status codes.
 const INTERNAL: Option<i32> = Some(13);
 const UNAVAILABLE: Option<i32> = Some(14);
 
-/// To node 1.
+/// Connects to node 1.
 pub(crate) async fn connect(cluster: &TestCluster) -> Channel {
     Channel::connect(&cluster.endpoints()[0]).await.expect("it speaks HTTP/2")
 }
 
-/// A stream of watches, and where its requests go in.
+/// Opens a watch stream, and returns its request sender and its responses.
 pub(crate) async fn watch(channel: &Channel) -> (mpsc::Sender<Watching>, Answers<WatchResponse>) {
     let (asks, requests) = mpsc::channel(16);
     let requests = stream::unfold(requests, |mut requests| async move {
@@ -69,7 +69,7 @@ async fn who_needs_a_leader_is_told_when_there_is_none() {
     assert_eq!((refused.code, &*refused.message), (UNAVAILABLE, "etcdserver: no leader"));
 }
 
-/// Asks for something that has to be done.
+/// Sends a request that must succeed.
 async fn ask<A: Message + Default>(channel: &Channel, method: &str, request: &impl Message) -> A {
     channel.ask(method, request).await.expect(method)
 }
@@ -142,7 +142,7 @@ async fn malformed_requests_are_refused_and_others_are_served() {
     }
     let refused = channel.ask::<TxnResponse>("etcdserverpb.KV/Txn", &deep).await;
     assert_eq!(refused.map(drop).unwrap_err().code, INTERNAL, "too deep");
-    // As its first field, a transaction has a comparison.
+    // The first field of a transaction is a comparison, which a string does not decode as.
     let refused = channel.ask::<TxnResponse>("etcdserverpb.KV/Txn", &"text".to_owned()).await;
     assert_eq!(refused.map(drop).unwrap_err().code, INTERNAL, "no transaction");
     is_served(&channel).await;
@@ -155,7 +155,7 @@ async fn pings_without_end_hold_up_nobody() {
     let mut flood = TcpStream::connect(&cluster.endpoints()[0]).await.unwrap();
     flood.write_all(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0").await.unwrap();
     let pings = PING.repeat(10_000);
-    // Nobody reads the answers, so at some time the node takes no more.
+    // The acknowledgements are never read, so the node eventually stops reading.
     while let Ok(Ok(())) = timeout(Duration::from_millis(500), flood.write_all(&pings)).await {}
     is_served(&connect(&cluster).await).await;
 }
@@ -185,7 +185,7 @@ async fn a_node_that_is_cut_off_lists_the_members_and_answers_serializable_trans
     assert_eq!([fresh.unwrap_err().code, confirmed.unwrap_err().code], [UNAVAILABLE; 2]);
 }
 
-/// Kubernetes stores up to 1 MiB of a user's data, with its own around it.
+/// Kubernetes stores up to 1 MiB of user data, plus its own metadata.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_write_may_be_as_large_as_in_etcd() {
     const RESOURCE_EXHAUSTED: Option<i32> = Some(8);

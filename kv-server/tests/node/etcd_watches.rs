@@ -1,4 +1,4 @@
-//! Watches of etcd's clients miss nothing, and none falls silent.
+//! etcd watches miss no events and never stall.
 
 use std::collections::BTreeMap;
 
@@ -24,11 +24,11 @@ async fn watches_of_one_key_that_begin_and_end_during_writes_miss_nothing_and_he
         }
     });
     let (asks, mut answers) = watch(&connect(&cluster).await).await;
-    // Each with what it heard last.
+    // The last revision that each watch received.
     let (mut heard, mut ended) = (BTreeMap::<i64, i64>::new(), 0);
     let last = (first + WRITES).cast_signed();
     for id in 1..=WATCHES {
-        // Some begin now, some where the first did, and some hear of no puts.
+        // Some watches start now, some at the first revision, and some filter out puts.
         let start_revision = if id % 3 == 0 { first.cast_signed() } else { 0 };
         let filters = if id % 7 == 0 { vec![0] } else { Vec::new() };
         let request = WatchCreateRequest { watch_id: id, start_revision, filters, ..create("k") };
@@ -101,7 +101,7 @@ async fn a_watch_from_a_future_revision_takes_no_other_one_with_it() {
     }
 }
 
-/// A client resumes all its watches behind that revision.
+/// A client resumes all its watches after the revision of a progress notification.
 #[tokio::test(flavor = "multi_thread")]
 async fn progress_is_exactly_what_each_watch_has_told() {
     let cluster = TestCluster::start(1).await.unwrap();
@@ -112,7 +112,7 @@ async fn progress_is_exactly_what_each_watch_has_told() {
     let (asks, mut answers) = watch(&connect(&cluster).await).await;
     asks.send(Watching::Create(create("idle"))).await.unwrap();
     assert!(next(&mut answers).await.created);
-    // Every revision is a change of their key.
+    // Every revision changes the key of these watches.
     let mut heard = BTreeMap::new();
     for _ in 0..20 {
         asks.send(Watching::Progress(Default::default())).await.unwrap();
@@ -131,7 +131,7 @@ async fn progress_is_exactly_what_each_watch_has_told() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn previous_values_come_in_pages_and_a_revision_that_fits_no_answer_ends_the_watch() {
-    /// Of 1 MiB each: more than an answer holds.
+    /// Enough values of 1 MiB to exceed one response.
     const KEYS: usize = 33;
     let mut cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
@@ -143,7 +143,7 @@ async fn previous_values_come_in_pages_and_a_revision_that_fits_no_answer_ends_t
         kv.delete(format!("k{number}")).await.unwrap();
     }
     kv.delete(kv_client::all()).await.unwrap();
-    // So that it is read from history.
+    // Restart, so that the events are read from history.
     cluster.stop(1).await.unwrap();
     cluster.restart(1).await.unwrap();
     let (asks, mut answers) = watch(&connect(&cluster).await).await;

@@ -1,4 +1,4 @@
-//! What the client port answers to HTTP, and that whoever says nothing there costs no client its place.
+//! HTTP on the client port, and silent connections that must not displace clients.
 
 use std::{
     io::{Read as _, Write as _},
@@ -9,7 +9,7 @@ use std::{
 use crate::cluster::{Cluster, PATIENCE, put, revision, until};
 use kv_server::require;
 
-/// The status code, the head and the body.
+/// Sends a request, and returns the status code, the head and the body of the response.
 fn ask(address: SocketAddr, request: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(address).expect("it accepts");
     stream.set_read_timeout(Some(PATIENCE)).expect("set");
@@ -63,7 +63,7 @@ fn only_questions_are_answered() {
     let mut stream = TcpStream::connect(peer_addr).expect("it accepts");
     stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").expect("written");
     let mut answer = Vec::new();
-    // Closed in order or by a reset.
+    // The node may close the connection or reset it.
     drop(stream.read_to_end(&mut answer));
     assert_eq!(answer, b"", "the port for peers speaks no HTTP");
 }
@@ -111,7 +111,7 @@ fn metrics_count_what_was_done_in_a_form_that_prometheus_accepts() {
     assert!(checked.status.success() && complaints.is_empty(), "{complaints}\n{text}");
 }
 
-/// More than may be silent at once, and than there are places for clients.
+/// The silent connections exceed both the handshake limit and `limits.connections`.
 #[test]
 fn silent_connections_cost_no_client_its_place() {
     let cluster = Cluster::start_with(1, |config| config.limits.connections = 2);

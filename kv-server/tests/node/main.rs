@@ -1,4 +1,4 @@
-//! Whole nodes, from outside: one program, so that it is linked once.
+//! Black-box tests of complete nodes, in one binary so that they are linked only once.
 
 mod clients;
 mod cluster;

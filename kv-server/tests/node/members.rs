@@ -1,4 +1,4 @@
-//! Nodes that come, go and move while the cluster serves.
+//! Adding, removing and moving nodes while the cluster serves requests.
 
 use crate::cluster::{Cluster, Outcome, PATIENCE, get, node, put, revision, until, value};
 use kv_server::{
@@ -16,7 +16,7 @@ use raft_rpc::{
     },
 };
 
-/// Asks for a change, again and again while it is refused: for a moment, or until a learner has caught up.
+/// Requests a membership change, retrying while it is refused, for example until a learner has caught up.
 fn change(cluster: &Cluster, client: &KvClient, change: MemberChange) -> Vec<MemberStatus> {
     let mut members = Vec::new();
     until("the change", || {
@@ -34,7 +34,7 @@ fn change(cluster: &Cluster, client: &KvClient, change: MemberChange) -> Vec<Mem
     members
 }
 
-/// Adds a node through `client`, starts it and gives it a vote.
+/// Adds a node through `client`, starts it and promotes it.
 fn grow(cluster: &mut Cluster, client: &KvClient) -> u64 {
     let id = add(cluster, client);
     let members = change(cluster, client, MemberChange::Promote { id });
@@ -52,7 +52,7 @@ fn add(cluster: &mut Cluster, client: &KvClient) -> u64 {
     id
 }
 
-/// How a node ended by itself.
+/// Waits for a node to fail, and returns the failure.
 fn failure(cluster: &mut Cluster, id: u64) -> ServerFailure {
     let node = cluster.take(id);
     let (sender, ended) = std::sync::mpsc::sync_channel(1);
@@ -93,7 +93,7 @@ fn a_cluster_grows_while_it_serves_and_its_first_node_leaves() {
     assert!(is_removal(&failure), "{failure:?}");
     assert!(failure.to_string().contains("start a new node with a new id"), "{failure}");
 
-    // It was down when it was removed, or its owner does not know.
+    // An operator may restart a node without knowing that it was removed.
     cluster.restart(1);
     let again = self::failure(&mut cluster, 1);
     assert!(is_removal(&again), "{again:?}");
@@ -165,7 +165,7 @@ fn a_wiped_disk_under_an_old_id_is_refused_also_by_who_has_never_met_it() {
         let dialled = connect_raft(&TcpConnector, &address, &hello, node(third), &options);
         cluster.runtime.block_on(dialled).map(drop).map_err(|error| error.to_string())
     };
-    // The leader notes the storage of every member in the log.
+    // The leader records the storage id of every member in the log.
     until("the storage ids are known", || dial(second, 7).is_err());
     let error = dial(second, 7).expect_err("refused");
     assert!(error.contains("a node whose data was lost needs a new id"), "{error}");
@@ -195,7 +195,7 @@ fn a_leader_that_stops_hands_over_first() {
     let next = cluster.leader(others[0], Some(leader));
     let after = role_changes(&cluster);
     let at = others.iter().position(|id| *id == next).expect("one of them");
-    // Candidate and leader: no trial comes first if the leader itself wants it.
+    // Candidate, then leader: a leadership transfer skips the pre-vote.
     assert_eq!(after[at].0 - before[at].0, 2, "{before:?}, {after:?}");
 }
 
@@ -210,7 +210,7 @@ fn leadership_is_handed_over_through_any_node() {
         let answer: Outcome = cluster.one(&client, Request::Admin(request));
         match answer {
             Ok(Response::Admin(AdminResponse::HandedOver { .. }))
-            // The follower that asked may see the new leader before the old one's answer.
+            // The forwarding follower may see the new leader before the old leader's response.
             | Err(WireError::OutcomeUnknown { .. } | WireError::ChangeRefused { .. }) => {}
             other => panic!("{other:?}"),
         }

@@ -17,7 +17,7 @@ use tokio::time::timeout;
 
 use crate::cluster::{Cluster, PATIENCE, put, until};
 
-/// Real files whose syncs hang while the gate is locked for writing.
+/// A real file system whose syncs block while the gate is write-locked.
 #[derive(Debug, Default)]
 struct GatedDisk {
     gate: Arc<RwLock<()>>,

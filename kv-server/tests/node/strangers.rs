@@ -1,4 +1,4 @@
-//! What does not belong: garbage, other protocols, other clusters, mistaken ports, ports in use.
+//! Invalid connections and setups: garbage, other protocols, other clusters, wrong ports and ports in use.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +40,7 @@ fn garbage_and_huge_lengths_on_both_ports_disturb_nothing() {
             stream.set_read_timeout(Some(PATIENCE)).expect("set");
             stream.write_all(input).expect("written");
             let mut answer = Vec::new();
-            // Closed by the node, in order or by a reset because it did not read everything.
+            // The node closes the connection, or resets it if input is left unread.
             drop(stream.read_to_end(&mut answer));
             let is_hello = answer.get(4..).is_some_and(|hello| Hello::decode(hello).is_ok());
             assert!(answer.is_empty() || is_hello, "at most a hello: {answer:02x?}");

@@ -1,4 +1,4 @@
-//! Who watches is told, however the question and the change meet.
+//! Watchers are notified of every change, however their polls and the writes interleave.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use crate::cluster::{Cluster, PATIENCE, STALE, get, put, revision};
 
 const WATCHERS: usize = 20;
 
-/// Longer than any answer takes, and shorter than a node waits before it says that nothing has happened.
+/// A timeout longer than any response takes, but shorter than the node's long-poll timeout.
 const AT_ONCE: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -22,7 +22,7 @@ async fn nobody_sleeps_through_a_change() {
     let first = kv.put("seen", "").await.unwrap().revision;
     let (tell, mut told) = mpsc::channel(WATCHERS);
     for _ in 0..WATCHERS {
-        // Each asks for itself: watchers of one client would share their questions.
+        // Use a client per watcher, since the watchers of one client share their polls.
         let mut events = cluster.client().watch(prefix("seen")).from_revision(first).open();
         let tell = tell.clone();
         drop(tokio::spawn(async move {
@@ -35,7 +35,7 @@ async fn nobody_sleeps_through_a_change() {
     }
     let mut revision = first;
     for round in 0..2_000 {
-        // They ask again as soon as they were told, while the next change is on its way.
+        // The watchers poll again as soon as they are notified, racing with the next write.
         for number in 0..WATCHERS {
             let Ok(seen) = tokio::time::timeout(AT_ONCE, told.recv()).await else {
                 panic!("round {round}: {} watchers sleep", WATCHERS - number);
@@ -60,7 +60,7 @@ fn a_node_that_stops_answers_who_still_waits() {
     let asked = TimedRequest { timeout_ms: u32::MAX, request: Request::Watch(watch) };
     let mut watching = Box::pin(client.execute(context_for(PATIENCE), vec![asked]));
     assert!(cluster.runtime.block_on(async { poll!(&mut watching) }).is_pending(), "it is asked");
-    // The node has read the question by then: it takes them in their order.
+    // Requests are read in order, so the node has the watch once this read returns.
     drop(cluster.one(&client, get("seen", STALE)));
     cluster.stop(1);
     let answers = cluster.runtime.block_on(watching).expect("it is answered before the end");

@@ -1,5 +1,5 @@
-//! Logs that are cut, and followers that need what is gone. Scenario numbers are those of the catalogue of Raft
-//! bugs; what concerns the core alone is in its own tests.
+//! Log compaction, and snapshots for followers that need compacted entries. Scenario numbers refer to the catalogue of
+//! Raft bugs. The consensus core has its own tests.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use crate::{
     written,
 };
 
-/// A cluster whose logs keep hardly anything.
+/// Creates a cluster that compacts its logs aggressively.
 fn cluster(nodes: u64, seed: u64) -> Cluster {
     Cluster::with(nodes, seed, cut_early)
 }
@@ -42,7 +42,7 @@ fn write_many(cluster: &mut Cluster, leader: u64, from: u64, count: u64) {
 }
 
 impl Cluster {
-    /// Carries questions about snapshots and their answers, one round.
+    /// Delivers one round of snapshot requests and their responses.
     pub(crate) fn carry_snapshots(&mut self) {
         if !self.now_ms.is_multiple_of(self.snapshot_pause_ms) {
             return;
@@ -67,7 +67,7 @@ impl Cluster {
 
     fn answer_snapshot(&mut self, id: u64, mut ask: SnapshotAsk) -> Result<SnapshotPart, String> {
         if let SnapshotAsk::Read { max_bytes, .. } = &mut ask {
-            // Small pieces, so that there is a middle.
+            // Use small chunks, so that a transfer can be interrupted.
             *max_bytes = 2 << 10;
         }
         let now = self.now();
@@ -86,7 +86,7 @@ impl Cluster {
         self.snapshot_news.iter().filter(|(node, news)| *node == id && staged(news)).count()
     }
 
-    /// Waits until all nodes hold the same.
+    /// Waits until all nodes have the same state.
     fn await_agreement(&mut self, ms: u64, context: &str) {
         let agreed = self.run_until(ms, |cluster| {
             let mut applied = cluster.nodes.keys().map(|id| cluster.status(*id).applied);
@@ -109,7 +109,7 @@ fn logs_stay_short_under_writes_and_a_restart_finds_the_state_without_what_was_c
         write_many(&mut cluster, leader, 0, 300);
         cluster.run(500);
         for id in 1..=3 {
-            // What the memtable has that tables have not, and the window that stays: 20 KiB of 70.
+            // Only the unflushed entries and the trailing window remain: 20 of 70 KiB.
             let segments = files_in(&cluster.nodes[&id].vfs, "raft-log");
             assert!(segments < 9, "seed {seed}: node {id} has {segments} segments");
         }
@@ -125,7 +125,7 @@ fn logs_stay_short_under_writes_and_a_restart_finds_the_state_without_what_was_c
     }
 }
 
-/// Scenario 37, and 39: what is applied never goes back.
+/// Scenarios 37 and 39. The applied index never decreases.
 #[test]
 fn a_leader_that_was_cut_off_with_a_log_of_its_own_gets_one_snapshot_and_its_callers_an_answer() {
     for seed in 0..6 {
@@ -166,7 +166,7 @@ fn a_leader_that_was_cut_off_with_a_log_of_its_own_gets_one_snapshot_and_its_cal
 fn a_caller_whose_committed_entry_comes_by_snapshot_is_told_that_its_fate_is_unknown() {
     let mut cluster = Cluster::with(3, 3, |config| {
         cut_early(config);
-        // An entry a batch, so that most of them still wait in consensus.
+        // Apply one entry per batch, so that most entries are still queued in consensus.
         config.raft.max_apply_bytes = 1;
     });
     let first = cluster.await_leader();
@@ -220,7 +220,7 @@ fn sessions_expire_alike_over_a_change_of_leader_and_on_a_node_that_got_a_snapsh
     assert!(cluster.run_until(5_000, |cluster| cluster.staged(late) == 1), "no snapshot");
     cluster.await_agreement(3_000, "after the snapshot");
     assert_eq!(cluster.status(late).applied.sessions, 2, "the snapshot has both");
-    // Its clock of the cluster goes on where the other's was.
+    // The new leader continues from the cluster time of the old one.
     cluster.transfer(leader, Some(late)).unwrap();
     cluster.idle(30 * 60);
     for id in 1..=3 {
@@ -301,7 +301,7 @@ fn a_reception_survives_the_end_of_the_leader_it_came_from() {
     }
 }
 
-/// Three disks: node 3 lacks more than the logs of the others have.
+/// Returns three disks, where node 3 needs entries that the others have compacted.
 fn disks() -> Vec<MemVfs> {
     let mut cluster = cluster(3, 7);
     let leader = cluster.await_leader();
@@ -328,7 +328,7 @@ fn on_disks(disks: &[MemVfs]) -> Cluster {
     cluster
 }
 
-/// The crash is at every call by which a node changes its disk, until none is left.
+/// Crashes a node at each of its mutating file system calls in turn.
 fn crash_everywhere(who: impl Fn(&mut Cluster) -> u64, mut after: impl FnMut(&Cluster, u64)) {
     let disks = disks();
     for call in 0.. {
@@ -366,7 +366,7 @@ fn a_crash_of_the_receiver_at_any_call_leaves_the_old_state_or_the_new_one() {
     crash_everywhere(
         |_cluster| 3,
         |cluster, call| {
-            // Without what was staged the start is refused by name exactly when the log begins after it.
+            // With the staged files deleted, startup must fail if and only if the log starts after the applied index.
             let vfs = cluster.nodes[&3].vfs.fork();
             let staged = vfs.files();
             for path in staged.iter().filter(|path| path.starts_with("/data/store/incoming")) {

@@ -1,4 +1,4 @@
-//! The same requests in JSON to a real etcd and to this store: the answers have to be equal.
+//! Sends the same JSON requests to a real etcd and to this store, and compares the responses.
 
 use bytes::Bytes;
 use http_body_util::{BodyExt as _, Full};
@@ -13,7 +13,7 @@ use tokio::{
 
 use super::{Etcd, PATIENCE};
 
-/// The answer to a request in JSON, without what differs between any two clusters.
+/// Posts a JSON request and returns the response, without the fields that differ between any two clusters.
 async fn post(
     io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     path: &str,
@@ -115,7 +115,7 @@ async fn answers_in_json_are_those_of_etcd() {
         let theirs = UnixStream::connect(etcd.directory.path().join("localhost:1")).await.unwrap();
         let ours = TcpStream::connect(&address).await.unwrap();
         let (found, mut expected) = (post(ours, path, body).await, post(theirs, path, body).await);
-        // Releases of etcd differ in these two: this store has the newer status, and keeps the older field.
+        // etcd releases differ in these two: this store returns the newer status, and keeps the older field.
         if expected.0 == StatusCode::PRECONDITION_FAILED {
             expected.0 = StatusCode::BAD_REQUEST;
         }

@@ -1,4 +1,4 @@
-//! The same random requests to a real etcd and to this store: the answers have to be equal, field by field.
+//! Sends the same random requests to a real etcd and to this store, and compares the responses field by field.
 //!
 //! ```text
 //! ETCD_SEEDS=100 cargo test -p kv-server --test node differential
@@ -28,24 +28,24 @@ use tempfile::TempDir;
 use tokio::time::timeout;
 
 pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
-/// How long fewer requests with a difference are looked for.
+/// The time limit for shrinking a failing list of requests.
 const SHRINK_TIME: Duration = Duration::from_secs(60);
-/// Long enough that none ends while a test runs.
+/// A TTL long enough that no lease expires during a test.
 const TTL: i64 = 10_000;
-/// Leases are named by their place here, as each side has its own ids.
+/// The number of lease slots. Requests refer to slots, because each side assigns its own lease ids.
 const LEASES: u8 = 4;
 /// The gRPC status code of a timeout or a lost leader.
 const UNAVAILABLE: i32 = 14;
 /// How often a seed is run before `Unavailable` fails the test.
 const ATTEMPTS: usize = 3;
-/// How deep transactions stand within others.
+/// The maximum nesting depth of transactions.
 const NESTING: u8 = 2;
 const NO_LEASE: i64 = 99_999_999;
 
-/// Numbers that look random, and are the same for the same seed.
+/// A seeded generator of random requests.
 pub(crate) struct Dice {
     state: u64,
-    /// What may be wrong with the present request: if there was more, each side could name something else.
+    /// The one kind of error that the current request may have. With several, each side could report a different one.
     fault: Fault,
 }
 
@@ -72,7 +72,7 @@ impl Dice {
         (self.next() % u64::from(limit)).to_le_bytes()[0]
     }
 
-    /// Once in `times`.
+    /// Returns true with probability 1/`times`.
     pub(crate) fn once_in(&mut self, times: u8) -> bool {
         self.below(times) == 0
     }
@@ -88,7 +88,7 @@ impl Dice {
         if self.once_in(60) { Bytes::new() } else { Bytes::copy_from_slice(self.pick(&keys)) }
     }
 
-    /// Of a range: none, everything, any key, or the next prefix.
+    /// Returns a range end: empty, unbounded, a random key, or the end of a prefix.
     fn end(&mut self) -> Bytes {
         match self.below(10) {
             0..4 => Bytes::new(),
@@ -171,7 +171,7 @@ impl Dice {
             _ => Operand::Lease(self.lease()),
         };
         let result = i32::from(self.below(4));
-        // Ids of leases stand in no order: other than 0, they are equal or not.
+        // Lease ids differ between the sides, so a nonzero id can only be compared for equality.
         let is_ordered = !matches!(operand, Operand::Lease(lease) if lease != 0);
         Compare {
             result: if is_ordered || result == 0 { result } else { 3 },
@@ -188,7 +188,7 @@ impl Dice {
             let operation = |dice: &mut Self| match dice.below(12) {
                 0..3 => {
                     let range = dice.range(now);
-                    // What a negative one means depends on the last compaction.
+                    // The meaning of a negative revision depends on the last compaction.
                     let revision = range.revision.max(0);
                     Operation::Range(RangeRequest { revision, ..range })
                 }
@@ -197,7 +197,7 @@ impl Dice {
                 _ => {
                     let mut delete = dice.delete();
                     if dice.fault == Fault::NoKey && delete.range_end == "\0" {
-                        // etcd ends with a panic where a put keeps the value of a key that was just deleted so.
+                        // etcd panics if a put keeps the value of a key that an unbounded range has just deleted.
                         delete.range_end = "b".into();
                     }
                     Operation::DeleteRange(delete)
@@ -246,7 +246,7 @@ pub(crate) enum Asked {
     Revoke(i64),
     TimeToLive(i64),
     Compact(i64),
-    /// Everything since, up to a change that is made for it.
+    /// A watch that collects all events up to a sentinel write.
     Watch(WatchCreateRequest),
 }
 
@@ -255,11 +255,11 @@ pub(crate) struct Side {
     pub(crate) channels: Vec<Channel>,
     turn: usize,
     leases: BTreeMap<i64, i64>,
-    /// All there ever were.
+    /// Every lease id granted so far.
     lease_ids: Vec<i64>,
     /// Whether a request has failed with [`UNAVAILABLE`].
     was_unavailable: bool,
-    /// Revisions of transactions that have put and deleted the same key: etcd tells both, this store what came last.
+    /// The revisions of transactions that put and deleted the same key. etcd reports both events, this store the last.
     pub(crate) rewritten: BTreeSet<i64>,
 }
 
@@ -305,7 +305,7 @@ impl Side {
         }
     }
 
-    /// Another node each time.
+    /// Sends a request to the next node, round-robin.
     async fn call<A: Message + Default>(
         &mut self,
         path: &str,
@@ -320,7 +320,7 @@ impl Side {
         })
     }
 
-    /// The answer as text, without what differs between any two clusters.
+    /// Executes a request and formats the response, masking the fields that differ between any two clusters.
     pub(crate) async fn ask(&mut self, asked: &Asked) -> String {
         let text = match asked.clone() {
             Asked::Range(it) => format!("{:?}", self.call::<RangeResponse>("KV/Range", &it).await),
@@ -341,7 +341,7 @@ impl Side {
             }
             Asked::Grant(place @ ..=2) if self.leases.contains_key(&place) => String::new(),
             Asked::Grant(place) => {
-                // Two are chosen by the client, the others by the server.
+                // The server chooses the ids of slots 1 and 2, and the client the others.
                 let id = if place > 2 { 1_000 + place } else { 0 };
                 let request = LeaseGrantRequest { ttl: TTL, id };
                 let granted = self.call::<LeaseGrantResponse>("Lease/LeaseGrant", &request).await;
@@ -351,7 +351,7 @@ impl Side {
                 };
                 self.leases.insert(place, granted.id);
                 self.lease_ids.push(granted.id);
-                // Its header has the revision of the node that answers, which may be behind.
+                // Ignore the header: it has the revision of the responding node, which may lag.
                 granted.ttl.to_string()
             }
             Asked::Revoke(place) => {
@@ -365,7 +365,7 @@ impl Side {
                 let answer = self.call::<LeaseTimeToLiveResponse>(path, &request).await;
                 let Ok(mut answer) = answer else { return format!("{answer:?}") };
                 answer.keys.sort();
-                // Some of it has passed.
+                // Part of the TTL has elapsed.
                 let is_whole = answer.ttl > TTL - 1_000;
                 format!("{is_whole} {} {:?}", answer.granted_ttl, answer.keys)
             }
@@ -379,9 +379,9 @@ impl Side {
         })
     }
 
-    /// All events up to a last one, which is written after the watch has begun.
+    /// Opens a watch, writes a sentinel, and returns all events up to it.
     async fn watch(&mut self, mut create: WatchCreateRequest) -> String {
-        // In a list that was cut, it may lie in the future.
+        // After shrinking, the start revision may be in the future.
         let any = RangeRequest { key: "a".into(), ..RangeRequest::default() };
         match self.call::<RangeResponse>("KV/Range", &any).await {
             Ok(now) => {
@@ -399,13 +399,13 @@ impl Side {
             answer.unwrap().expect("the stream has ended")
         };
         let mut created = next().await;
-        // That of the node that answers, which may be behind.
+        // The header has the revision of the responding node, which may lag.
         created.header.as_mut().unwrap().revision = 0;
         let mut told = format!("{created:?}");
         if created.canceled {
             return told;
         }
-        // One that every watch of these keys sees.
+        // Write a sentinel that every watch on these keys sees.
         let key = if create.key.is_empty() { Bytes::from("\0") } else { create.key };
         let put = PutRequest { key: key.clone(), value: "end".into(), ..PutRequest::default() };
         let end = self.call::<PutResponse>("KV/Put", &put).await.unwrap().header.unwrap().revision;
@@ -427,7 +427,7 @@ impl Side {
                 break;
             }
         }
-        // Those of one revision are in no order, and the delete may have come already.
+        // Events within a revision are unordered, and the delete may have arrived already.
         events.retain(|(revision, ..)| *revision <= end && !self.rewritten.contains(revision));
         assert!(events.is_sorted_by_key(|(revision, ..)| *revision), "{events:?}");
         events.sort();
@@ -435,7 +435,7 @@ impl Side {
     }
 }
 
-/// Whether a transaction may put and delete the same key.
+/// Returns whether a transaction may put and delete the same key.
 fn rewrites(request: &TxnRequest) -> bool {
     fn add(request: &TxnRequest, put: &mut Vec<Bytes>, deleted: &mut Vec<KeyRange>) {
         for operation in request.success.iter().chain(&request.failure) {
@@ -462,7 +462,7 @@ fn rewrites(request: &TxnRequest) -> bool {
     put.iter().any(|key| matches(&deleted, key))
 }
 
-/// Replaces a number that is not 0.
+/// Replaces every nonzero value of `field` with `#`.
 fn mask(text: &str, field: &str) -> String {
     let name = format!("{field}: ");
     let mut parts = text.split(&name);
@@ -474,7 +474,7 @@ fn mask(text: &str, field: &str) -> String {
     })
 }
 
-/// A real one, on sockets in its own directory.
+/// A real etcd process, listening on Unix sockets in its own directory.
 pub(crate) struct Etcd {
     process: Child,
     pub(crate) directory: TempDir,
@@ -492,7 +492,7 @@ impl Etcd {
         require::program("etcd", "etcd-server")
     }
 
-    /// `None` if it is not installed.
+    /// Starts etcd, or returns `None` if it is not installed.
     pub(crate) fn start() -> Option<Self> {
         const CLIENTS: &str = "unix://localhost:1";
         const PEERS: &str = "unix://localhost:2";
@@ -524,7 +524,7 @@ impl Etcd {
     }
 }
 
-/// Clusters at a time: with more of them than processors, elections find no end.
+/// The number of concurrent clusters. With more clusters than CPUs, elections fail to settle.
 const AT_ONCE: usize = 3;
 
 pub(crate) fn setting(name: &str, default: u64) -> u64 {
@@ -545,7 +545,7 @@ async fn answers_are_those_of_etcd() {
     assert_eq!(results.iter().flatten().sum::<u64>(), seeds * requests, "responses compared");
 }
 
-/// The requests of a seed, which follow from the answers of etcd.
+/// The request sequence of a seed, which depends on etcd's responses.
 pub(crate) struct Play {
     dice: Dice,
     revision: i64,
@@ -562,13 +562,13 @@ impl Play {
         if let Asked::Watch(create) = &mut asked
             && create.start_revision == self.compacted
         {
-            // etcd forgets which keys were deleted at the very revision of a compaction.
+            // etcd drops the delete events at the compaction revision itself.
             create.start_revision += 1;
         }
         asked
     }
 
-    /// Goes on from what etcd has answered; returns a revision of which watches are told something else.
+    /// Records a response of etcd. Returns its revision if the watch events of the two stores may differ there.
     pub(crate) fn note(&mut self, asked: &Asked, answer: &str) -> Option<i64> {
         if let Asked::Compact(revision) = asked
             && answer.starts_with("Ok")
@@ -656,7 +656,7 @@ async fn run(seed: u64, mut next: impl FnMut(&mut Play) -> Option<Asked>) -> Out
     Outcome::Equal { compared }
 }
 
-/// The store's revision, if an answer says it.
+/// Extracts the store revision from a formatted response.
 pub(crate) fn revision_in(text: &str) -> Option<i64> {
     let (_, rest) = text.split_once(" revision: ")?;
     rest.split(',').next()?.parse().ok().filter(|revision| *revision > 0)

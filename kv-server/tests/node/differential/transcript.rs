@@ -1,6 +1,6 @@
-//! What a real etcd has answered, so that the commonest rules are tested where there is none.
+//! Replays responses recorded from a real etcd, to test the most common rules where etcd is not installed.
 //!
-//! `BLESS=overwrite cargo test -p kv-server --test node transcript` asks one again.
+//! `BLESS=overwrite cargo test -p kv-server --test node transcript` records them again.
 
 use std::fmt::Write as _;
 
@@ -10,7 +10,7 @@ use super::{Etcd, Play, Side};
 
 const SEED: u64 = 1;
 const REQUESTS: usize = 300;
-/// An answer on each line. The requests follow from the seed and the answers before.
+/// One response per line. The requests are derived from the seed and the earlier responses.
 const TRANSCRIPT: &str = include_str!("transcript.txt");
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/differential/transcript.txt");
 

@@ -1,4 +1,4 @@
-//! Watches that share streams, and begin and end between writes: a real etcd and this store tell each the same events.
+//! Compares watch events with a real etcd, for watches that share streams and are created and cancelled between writes.
 
 use std::collections::BTreeMap;
 
@@ -12,13 +12,13 @@ use super::{Asked, Dice, Etcd, PATIENCE, Side, revision_in, setting};
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const STREAMS: u8 = 3;
 const STEPS: usize = 300;
-/// How far in the future a watch may begin.
+/// The maximum number of revisions by which a watch may start in the future.
 const AHEAD: i64 = 50;
 
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
     answers: Answers<WatchResponse>,
-    /// What each watch has been told.
+    /// The events received by each watch.
     events: BTreeMap<i64, Vec<Event>>,
 }
 
@@ -33,7 +33,7 @@ impl Stream {
         while !self.read().await {}
     }
 
-    /// Takes an answer; says whether it confirms something.
+    /// Reads one response, and returns whether it confirms a creation or cancellation.
     async fn read(&mut self) -> bool {
         let answer = timeout(PATIENCE, self.answers.next()).await.expect("a watch is silent");
         let WatchResponse { watch_id, created, canceled, events, .. } = answer.unwrap().unwrap();
@@ -60,7 +60,7 @@ fn delete(key: &'static str, end: &'static str) -> Asked {
     Asked::Delete(DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false })
 }
 
-/// What the watches of a seed are told, by their streams and ids.
+/// Runs a seed, and returns the events of each watch with its stream and id.
 async fn play(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
@@ -82,7 +82,7 @@ async fn play(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
                     .ask(Watching::Cancel(WatchCancelRequest { watch_id: dice.pick(&ids) }))
                     .await;
             }
-            // Several of the same keys, as those are served together.
+            // Create several watches on the same range, since the server groups them.
             _ => {
                 for _ in 0..=dice.below(3) {
                     let create = WatchCreateRequest {
@@ -98,7 +98,7 @@ async fn play(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
             }
         }
     }
-    // Every watch is told some of these, and so has been told all before.
+    // Every watch receives some of these writes, which shows that it has received all earlier events.
     for (_, key) in (0..2 * AHEAD).zip(KEYS.iter().cycle()) {
         write(put(key)).await;
     }
