@@ -72,9 +72,9 @@ impl Node {
     /// Returns [`BuildError::Id`] if `id` is 0.
     pub fn builder(id: u64, data_dir: impl Into<PathBuf>) -> Result<NodeBuilder, BuildError> {
         let id = NodeId::new(id).ok_or(BuildError::Id)?;
-        let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let members = BTreeMap::new();
-        let config = ServerConfig::new(id, data_dir.into(), nowhere, nowhere, members);
+        let config = ServerConfig::new(id, data_dir.into(), any_port, any_port, members);
         Ok(NodeBuilder { config, operations: OperationsConfig::default() })
     }
 
@@ -205,7 +205,7 @@ impl NodeBuilder {
     ) -> Result<Node, StartError> {
         let Self { config, operations } = self;
         let id = config.node_id.get();
-        let (told, ended) = watch::channel(None);
+        let (result_tx, ended) = watch::channel(None);
         let (started, starting) = tokio::sync::oneshot::channel();
         // Use a dedicated thread: startup and shutdown block, and the node may outlive the caller's runtime.
         let thread = std::thread::Builder::new().name("kv-node".to_owned());
@@ -218,15 +218,15 @@ impl NodeBuilder {
             match server {
                 Err(error) => drop(started.send(Err(error))),
                 Ok(server) => {
-                    let about = (
+                    let handles = (
                         (server.stop_handle(), server.level()),
                         (server.in_process(), server.client_addr()),
                     );
                     // The caller may have dropped the future.
-                    if started.send(Ok(about)).is_err() {
+                    if started.send(Ok(handles)).is_err() {
                         server.stop_handle().stop();
                     }
-                    told.send_replace(Some(server.wait()));
+                    result_tx.send_replace(Some(server.wait()));
                 }
             }
         });

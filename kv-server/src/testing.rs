@@ -50,7 +50,7 @@ use crate::{
 };
 
 /// The client timeout, long enough for an election on a busy machine.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The result of a test, which lets `?` propagate any error.
 pub type TestResult = Result<(), Box<dyn Error>>;
@@ -129,17 +129,18 @@ impl TestCluster {
             cluster.start_node(id, Some(sockets)).await?;
         }
         // A node that serves a linearizable read is in contact with the leader.
-        let read = |node: &Node| node.client().get("-").timeout(PATIENCE).into_future();
-        let answers = try_join_all(cluster.nodes.values().map(read)).await;
-        answers.map_err(|error| failed(io::Error::other(error)))?;
+        let read = |node: &Node| node.client().get("-").timeout(TIMEOUT).into_future();
+        let responses = try_join_all(cluster.nodes.values().map(read)).await;
+        responses.map_err(|error| failed(io::Error::other(error)))?;
         let level = Level::new(first_level).unwrap_or_default();
-        let founded = join_all(cluster.nodes.values().map(|node| node.wait_for_level(level)));
-        let late = |_elapsed| failed(io::Error::other(format!("it does not reach level {level}")));
-        timeout(PATIENCE, founded).await.map_err(late)?;
+        let bootstrapped = join_all(cluster.nodes.values().map(|node| node.wait_for_level(level)));
+        let late =
+            |_elapsed| failed(io::Error::other(format!("the cluster did not reach level {level}")));
+        timeout(TIMEOUT, bootstrapped).await.map_err(late)?;
         Ok(cluster)
     }
 
-    fn describe(&self, id: u64) -> Option<NodeBuilder> {
+    fn node_builder(&self, id: u64) -> Option<NodeBuilder> {
         let dir = self.dir.path().join(format!("node-{id:02}"));
         let builder = Node::builder(id, dir).ok()?;
         let mut builder = builder.operate(|operations| operations.first_level = self.first_level);
@@ -151,7 +152,8 @@ impl TestCluster {
 
     async fn start_node(&mut self, id: u64, sockets: Option<Listeners>) -> Result<(), StartError> {
         let unknown = || io::Error::new(io::ErrorKind::NotFound, "there is no such node");
-        let builder = self.describe(id).ok_or_else(|| StartError::Threads { source: unknown() })?;
+        let builder =
+            self.node_builder(id).ok_or_else(|| StartError::Threads { source: unknown() })?;
         let connector = Arc::new(LinkConnector { from: id, links: self.links.clone() });
         let node = builder.start_with(sockets, connector).await?;
         self.nodes.insert(id, node);
@@ -166,7 +168,7 @@ impl TestCluster {
     pub fn client(&self) -> Client {
         Client::builder()
             .endpoints(self.endpoints())
-            .timeout(PATIENCE)
+            .timeout(TIMEOUT)
             .connect_lazily()
             .expect("a cluster has at least one node")
     }

@@ -16,16 +16,16 @@ use kv_server::{Node, testing::TestCluster};
 const NODES: u64 = 40;
 
 /// The number of nodes that run concurrently.
-const AT_ONCE: u64 = 10;
+const CONCURRENCY: u64 = 10;
 
-fn counted(what: &str) -> usize {
+fn count_entries(what: &str) -> usize {
     fs::read_dir(format!("/proc/self/{what}")).unwrap().count()
 }
 
 /// Waits until the process is within these counts. Threads and files are released shortly after a node stops.
 async fn wait_for_at_most(threads: usize, files: usize) {
     let gone = async {
-        while counted("task") > threads || counted("fd") > files {
+        while count_entries("task") > threads || count_entries("fd") > files {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
@@ -33,12 +33,12 @@ async fn wait_for_at_most(threads: usize, files: usize) {
     assert!(
         waited.is_ok(),
         "{} threads of {threads}, {} files of {files}",
-        counted("task"),
-        counted("fd")
+        count_entries("task"),
+        count_entries("fd")
     );
 }
 
-async fn a_cluster_survives_what_a_test_does_to_it() {
+async fn exercise_test_cluster() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.client();
     let first = kv.put("key", "first").await.unwrap();
@@ -52,7 +52,7 @@ async fn a_cluster_survives_what_a_test_does_to_it() {
     kv.put("key", "third").await.unwrap();
     let alone = cluster.node(2).unwrap().client();
     let cut_off = alone.get("key").timeout(Duration::from_millis(800)).await;
-    assert!(cut_off.is_err(), "nobody confirms this read: {cut_off:?}");
+    assert!(cut_off.is_err(), "a partitioned node served a read: {cut_off:?}");
     cluster.heal();
     let found = alone.get("key").timeout(Duration::from_secs(20)).await.unwrap().unwrap();
     assert_eq!(found.value, "third");
@@ -78,12 +78,12 @@ async fn killed_and_restarted(dir: &Path, id: u64) -> Node {
 }
 
 #[tokio::test]
-async fn a_hundred_nodes_in_one_process_leave_neither_threads_nor_files() {
-    a_cluster_survives_what_a_test_does_to_it().await;
+async fn stopped_nodes_leak_no_threads_or_files() {
+    exercise_test_cluster().await;
     let dir = tempfile::tempdir().unwrap();
-    let (threads, files) = (counted("task"), counted("fd"));
-    for first in (1..=NODES).step_by(usize::try_from(AT_ONCE).unwrap()) {
-        let batch = (first..first + AT_ONCE).map(|id| killed_and_restarted(dir.path(), id));
+    let (threads, files) = (count_entries("task"), count_entries("fd"));
+    for first in (1..=NODES).step_by(usize::try_from(CONCURRENCY).unwrap()) {
+        let batch = (first..first + CONCURRENCY).map(|id| killed_and_restarted(dir.path(), id));
         let nodes = futures::future::join_all(batch).await;
         for ended in futures::future::join_all(nodes.into_iter().map(Node::shutdown)).await {
             ended.unwrap();

@@ -32,8 +32,8 @@ use lsm_store::{
 use raft_core::{Leases, LogIndex, Micros, RoleKind};
 use raft_rpc::{Condition, Response, WireError, WriteOperation, WriteRequest};
 
-fn written(answer: Result<Response, WireError>) -> u64 {
-    match answer {
+fn written(response: Result<Response, WireError>) -> u64 {
+    match response {
         Ok(Response::Written { revision, .. }) => revision,
         other => panic!("not written: {other:?}"),
     }
@@ -77,7 +77,7 @@ fn one_voter_serves_puts_conditions_deletes_and_reads() {
 
 /// Scenarios 27 and 57.
 #[test]
-fn one_voter_loses_nothing_acknowledged_wherever_it_crashes_and_reads_see_it_after_the_restart() {
+fn one_voter_keeps_acknowledged_writes_across_crashes() {
     for seed in 0..60 {
         let mut rng = SplitMix64::new(seed);
         let mut cluster = Cluster::new(1, seed);
@@ -124,7 +124,7 @@ fn one_voter_loses_nothing_acknowledged_wherever_it_crashes_and_reads_see_it_aft
 }
 
 #[test]
-fn what_is_known_to_be_committed_is_applied_before_a_start_is_complete() {
+fn startup_applies_committed_entries() {
     let mut cluster = Cluster::with(1, 1, |config| config.storage.memtable_bytes = 1 << 20);
     cluster.await_leader();
     for write in 0..30 {
@@ -139,7 +139,7 @@ fn what_is_known_to_be_committed_is_applied_before_a_start_is_complete() {
 }
 
 #[test]
-fn a_crash_during_a_start_does_not_hinder_the_next() {
+fn recovers_from_crash_during_startup() {
     for seed in 0..40 {
         let mut rng = SplitMix64::new(seed);
         let mut cluster = Cluster::new(1, seed);
@@ -167,7 +167,7 @@ fn a_crash_during_a_start_does_not_hinder_the_next() {
 }
 
 #[test]
-fn a_crash_during_the_first_start_does_not_hinder_the_next() {
+fn recovers_from_crash_during_first_startup() {
     for call in 0..60 {
         for policy in CrashPolicy::ALL {
             let vfs = MemVfs::new(1);
@@ -188,7 +188,7 @@ fn a_crash_during_the_first_start_does_not_hinder_the_next() {
 }
 
 #[test]
-fn four_replicas_agree_and_a_killed_leader_comes_back_and_catches_up() {
+fn killed_leader_catches_up() {
     for seed in 0..6 {
         let mut cluster = Cluster::new(4, seed);
         let first = cluster.await_leader();
@@ -217,7 +217,7 @@ fn four_replicas_agree_and_a_killed_leader_comes_back_and_catches_up() {
 }
 
 #[test]
-fn all_four_crash_at_once_and_everything_acknowledged_is_there_again() {
+fn acknowledged_writes_survive_cluster_crash() {
     for seed in 0..6 {
         let mut cluster = Cluster::new(4, seed);
         let leader = cluster.await_leader();
@@ -240,7 +240,7 @@ fn all_four_crash_at_once_and_everything_acknowledged_is_there_again() {
 }
 
 #[test]
-fn a_follower_serves_a_linearizable_read_and_refuses_a_write_with_a_hint() {
+fn follower_serves_reads_and_redirects_writes() {
     let mut cluster = Cluster::new(4, 3);
     let leader = cluster.await_leader();
     cluster.run(200);
@@ -259,7 +259,7 @@ fn a_follower_serves_a_linearizable_read_and_refuses_a_write_with_a_hint() {
 
 /// Scenario 64.
 #[test]
-fn a_write_whose_answer_was_lost_with_the_leader_applies_once_and_a_retry_gets_the_same_reply() {
+fn retry_after_lost_response_applies_once() {
     for seed in 0..8 {
         let mut cluster = Cluster::new(4, seed);
         let first = cluster.await_leader();
@@ -276,10 +276,13 @@ fn a_write_whose_answer_was_lost_with_the_leader_applies_once_and_a_retry_gets_t
         for other in (1..=4).filter(|id| *id != first) {
             cluster.cut.insert((first, other));
         }
-        let answered = cluster.run_until(3_000, |cluster| cluster.answers.contains_key(&token));
+        let answered = cluster.run_until(3_000, |cluster| cluster.responses.contains_key(&token));
         assert!(answered, "seed {seed}: its caller waits forever");
-        let answer = cluster.answers.remove(&token).unwrap();
-        assert!(matches!(answer, Err(WireError::OutcomeUnknown { .. })), "seed {seed}: {answer:?}");
+        let response = cluster.responses.remove(&token).unwrap();
+        assert!(
+            matches!(response, Err(WireError::OutcomeUnknown { .. })),
+            "seed {seed}: {response:?}"
+        );
 
         let second = cluster.await_leader();
         assert_ne!(second, first, "seed {seed}: another one leads");
@@ -303,7 +306,7 @@ fn a_write_whose_answer_was_lost_with_the_leader_applies_once_and_a_retry_gets_t
 
 /// A leader without a quorum appends the write, and the next leader overwrites the entry.
 #[test]
-fn a_write_that_was_replaced_is_never_applied() {
+fn overwritten_entry_is_never_applied() {
     let mut cluster = Cluster::new(4, 5);
     let first = cluster.await_leader();
     written(cluster.write(first, &put("a", "1")));
@@ -312,8 +315,8 @@ fn a_write_that_was_replaced_is_never_applied() {
     }
     let token = cluster.propose(first, &put("a", "lost"));
     cluster.run(2_000);
-    let answer = cluster.answers.remove(&token).unwrap();
-    assert!(matches!(answer, Err(WireError::OutcomeUnknown { .. })), "{answer:?}");
+    let response = cluster.responses.remove(&token).unwrap();
+    assert!(matches!(response, Err(WireError::OutcomeUnknown { .. })), "{response:?}");
     let second = cluster.await_leader();
     written(cluster.write(second, &put("b", "2")));
     cluster.cut.clear();
@@ -324,7 +327,7 @@ fn a_write_that_was_replaced_is_never_applied() {
 }
 
 #[test]
-fn with_leases_a_leader_answers_reads_alone_but_not_for_long() {
+fn lease_reads_end_when_lease_expires() {
     for leases in [None, Some(Leases::default())] {
         let mut cluster = Cluster::with(3, 4, |config| config.raft.leases = leases);
         let leader = cluster.await_leader();
@@ -333,11 +336,11 @@ fn with_leases_a_leader_answers_reads_alone_but_not_for_long() {
         for other in (1..=3).filter(|id| *id != leader) {
             cluster.cut.extend([(leader, other), (other, leader)]);
         }
-        let (early, late) = (cluster.ask(leader), 1_000);
+        let (early, late) = (cluster.request_read(leader), 1_000);
         cluster.run(5);
         assert_eq!(cluster.served.contains_key(&early), leases.is_some(), "{leases:?}");
         cluster.run(late);
-        let late = cluster.ask(leader);
+        let late = cluster.request_read(leader);
         cluster.run(5);
         assert!(!cluster.served.contains_key(&late), "{leases:?}: another may lead by now");
     }
@@ -345,7 +348,7 @@ fn with_leases_a_leader_answers_reads_alone_but_not_for_long() {
 
 /// Scenario 65, without snapshots.
 #[test]
-fn a_session_ends_after_an_hour_of_cluster_time_on_every_node_alike() {
+fn session_expires_after_an_hour_of_cluster_time() {
     let mut cluster = Cluster::new(3, 9);
     let leader = cluster.await_leader();
     let Ok(Response::Session { id: session }) = cluster.write(leader, &register()) else {
@@ -373,7 +376,7 @@ fn a_session_ends_after_an_hour_of_cluster_time_on_every_node_alike() {
 }
 
 #[test]
-fn an_idle_store_is_flushed_so_that_the_next_start_replays_nothing() {
+fn idle_flush_avoids_replay() {
     let mut cluster = Cluster::new(1, 2);
     cluster.await_leader();
     for write in 0..5 {
@@ -391,7 +394,7 @@ fn an_idle_store_is_flushed_so_that_the_next_start_replays_nothing() {
 }
 
 #[test]
-fn an_idle_store_with_open_sessions_is_flushed_with_their_rows() {
+fn idle_flush_includes_sessions() {
     let mut cluster = Cluster::new(1, 2);
     cluster.await_leader();
     let Ok(Response::Session { id: session }) = cluster.write(1, &register()) else {
@@ -412,14 +415,14 @@ fn an_idle_store_with_open_sessions_is_flushed_with_their_rows() {
 
 /// The response to a request sent before a restart must not confirm a read issued after it.
 #[test]
-fn a_read_index_for_a_read_before_the_restart_does_not_confirm_one_after_it() {
+fn stale_read_index_is_ignored_after_restart() {
     let mut cluster = Cluster::new(3, 12);
     let leader = cluster.await_leader();
     written(cluster.write(leader, &put("a", "old")));
     cluster.run(200);
     let follower = leader % 3 + 1;
     cluster.held_read_replies = Some(Vec::new());
-    cluster.ask(follower);
+    cluster.request_read(follower);
     cluster.run(50);
     let replies = cluster.held_read_replies.take().unwrap();
     assert_eq!(replies.len(), 1, "the leader has answered");
@@ -433,7 +436,7 @@ fn a_read_index_for_a_read_before_the_restart_does_not_confirm_one_after_it() {
     cluster.cut.remove(&(leader, follower));
     cluster.run(200);
     cluster.cut.insert((leader, follower));
-    let token = cluster.ask(follower);
+    let token = cluster.request_read(follower);
     cluster.run(2);
     for reply in replies {
         cluster.input(follower, ConsensusInput::Message(reply));
@@ -443,7 +446,7 @@ fn a_read_index_for_a_read_before_the_restart_does_not_confirm_one_after_it() {
 }
 
 #[test]
-fn sessions_survive_a_flush_that_cuts_their_past_off() {
+fn sessions_survive_flush() {
     let mut cluster = Cluster::new(1, 4);
     cluster.await_leader();
     let Ok(Response::Session { id: session }) = cluster.write(1, &register()) else {
@@ -465,7 +468,7 @@ fn sessions_survive_a_flush_that_cuts_their_past_off() {
 
 /// Scenario 66, at the replica layer.
 #[test]
-fn more_proposals_and_reads_than_may_wait_are_refused_at_once_without_effect() {
+fn excess_proposals_and_reads_are_rejected() {
     let tune = |config: &mut ReplicaConfig| {
         config.limits.queue = 10;
         config.raft.max_waiting_reads = 10;
@@ -478,11 +481,11 @@ fn more_proposals_and_reads_than_may_wait_are_refused_at_once_without_effect() {
     }
     let puts: Vec<u64> =
         (0..25).map(|write| cluster.propose(leader, &put(&format!("k{write}"), "v"))).collect();
-    let reads: Vec<u64> = (0..25).map(|_| cluster.ask(leader)).collect();
+    let reads: Vec<u64> = (0..25).map(|_| cluster.request_read(leader)).collect();
     cluster.run(2);
     for (tokens, what) in [(&puts, "proposals"), (&reads, "reads")] {
         let refused = tokens.iter().filter(|token| {
-            matches!(cluster.answers.get(token), Some(Err(WireError::Overloaded { .. })))
+            matches!(cluster.responses.get(token), Some(Err(WireError::Overloaded { .. })))
         });
         assert_eq!(refused.count(), 15, "{what}");
     }
@@ -490,35 +493,38 @@ fn more_proposals_and_reads_than_may_wait_are_refused_at_once_without_effect() {
     cluster.run(3_000);
     for token in puts.iter().chain(&reads) {
         assert!(
-            cluster.answers.contains_key(token) || cluster.served.contains_key(token),
+            cluster.responses.contains_key(token) || cluster.served.contains_key(token),
             "caller {token} waits forever"
         );
     }
     let leader = cluster.await_leader();
-    assert_eq!(cluster.content(leader).len(), 10, "just those that were taken");
+    assert_eq!(cluster.content(leader).len(), 10, "only the accepted writes are applied");
 }
 
 #[test]
-fn a_leader_cut_off_answers_every_read_and_write_with_the_truth() {
+fn partitioned_leader_fails_pending_requests() {
     let mut cluster = Cluster::new(3, 8);
     let leader = cluster.await_leader();
     cluster.run(100);
     for other in (1..=3).filter(|id| *id != leader) {
         cluster.cut.extend([(other, leader), (leader, other)]);
     }
-    let (write, read) = (cluster.propose(leader, &put("a", "1")), cluster.ask(leader));
+    let (write, read) = (cluster.propose(leader, &put("a", "1")), cluster.request_read(leader));
     cluster.run(1_500);
-    let told = cluster.answers.get(&write);
-    assert!(matches!(told, Some(Err(WireError::OutcomeUnknown { .. }))), "{told:?}");
-    let told = cluster.answers.get(&read);
-    assert!(matches!(told, Some(Err(WireError::NoLeader { .. }))), "{told:?}");
-    let told = cluster.write(leader, &put("a", "2"));
-    assert!(matches!(told, Err(WireError::NoLeader { .. })), "nobody to hint at: {told:?}");
+    let response = cluster.responses.get(&write);
+    assert!(matches!(response, Some(Err(WireError::OutcomeUnknown { .. }))), "{response:?}");
+    let response = cluster.responses.get(&read);
+    assert!(matches!(response, Some(Err(WireError::NoLeader { .. }))), "{response:?}");
+    let response = cluster.write(leader, &put("a", "2"));
+    assert!(
+        matches!(response, Err(WireError::NoLeader { .. })),
+        "no leader is known: {response:?}"
+    );
 }
 
 /// A failed sync is never retried, because the retry could succeed although the data is lost.
 #[test]
-fn a_failed_sync_stops_the_node_and_every_caller_is_told() {
+fn failed_sync_halts_replica_and_fails_requests() {
     let mut cluster = Cluster::new(1, 3);
     cluster.await_leader();
     written(cluster.write(1, &put("a", "1")));
@@ -528,10 +534,11 @@ fn a_failed_sync_stops_the_node_and_every_caller_is_told() {
         kind: FaultKind::Io,
         path_contains: "raft-log".to_owned(),
     });
-    let told = cluster.write(1, &put("a", "2"));
-    let Err(WireError::Storage { reason, .. } | WireError::OutcomeUnknown { reason, .. }) = told
+    let response = cluster.write(1, &put("a", "2"));
+    let Err(WireError::Storage { reason, .. } | WireError::OutcomeUnknown { reason, .. }) =
+        response
     else {
-        panic!("{told:?}")
+        panic!("{response:?}")
     };
     let Some(ReplicaFailure::Log { reason: failure }) = cluster.node(1).failure.clone() else {
         panic!("the node goes on: {reason}")
@@ -539,8 +546,8 @@ fn a_failed_sync_stops_the_node_and_every_caller_is_told() {
     assert!(failure.contains("cannot sync"), "names the operation: {failure}");
     assert_eq!(cluster.status(1).role, RoleKind::Halted, "shown in status");
     cluster.node(1).vfs.clear_faults();
-    let told = cluster.write(1, &put("a", "3"));
-    assert!(matches!(told, Err(WireError::Storage { .. })), "and stays stopped: {told:?}");
+    let response = cluster.write(1, &put("a", "3"));
+    assert!(matches!(response, Err(WireError::Storage { .. })), "and stays stopped: {response:?}");
     cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
     cluster.start(1).unwrap();
     cluster.await_leader();
@@ -549,7 +556,7 @@ fn a_failed_sync_stops_the_node_and_every_caller_is_told() {
 }
 
 #[test]
-fn a_command_of_the_next_version_is_refused_before_it_reaches_the_log() {
+fn rejects_command_of_newer_version() {
     let mut cluster = Cluster::new(1, 3);
     cluster.await_leader();
     let mut command = kv_server::state_machine::command::tick().to_vec();
@@ -560,8 +567,8 @@ fn a_command_of_the_next_version_is_refused_before_it_reaches_the_log() {
     let now = cluster.now();
     cluster.parts(1).consensus.handle(now, ConsensusInput::Propose(vec![proposal]));
     cluster.run(2);
-    let told = cluster.answers.remove(&waiter);
-    let Some(Err(WireError::BadInput { reason })) = told else { panic!("{told:?}") };
+    let response = cluster.responses.remove(&waiter);
+    let Some(Err(WireError::BadInput { reason })) = response else { panic!("{response:?}") };
     assert!(
         reason.contains(&format!(
             "version {}",
@@ -583,7 +590,7 @@ fn refusal(vfs: &MemVfs, config: &ReplicaConfig) -> OpenError {
 }
 
 #[test]
-fn a_directory_in_use_of_another_node_or_cluster_or_with_parts_missing_is_refused_by_name() {
+fn rejects_locked_foreign_or_incomplete_directory() {
     let mut cluster = Cluster::new(3, 1);
     let leader = cluster.await_leader();
     written(cluster.write(leader, &put("a", "1")));
@@ -626,7 +633,7 @@ fn a_directory_in_use_of_another_node_or_cluster_or_with_parts_missing_is_refuse
 }
 
 #[test]
-fn a_log_that_ends_before_the_engine_does_is_refused() {
+fn rejects_log_behind_engine() {
     let mut cluster = Cluster::new(1, 1);
     cluster.await_leader();
     written(cluster.write(1, &put("a", "1")));
@@ -650,7 +657,7 @@ fn a_log_that_ends_before_the_engine_does_is_refused() {
 }
 
 #[test]
-fn the_same_seed_gives_the_same_bytes_on_disk() {
+fn same_seed_writes_same_bytes() {
     let run = || {
         let mut cluster = Cluster::new(3, 77);
         let leader = cluster.await_leader();

@@ -206,12 +206,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_consistent() {
+    fn command_line_is_consistent() {
         command().debug_assert();
     }
 
     #[test]
-    fn flags_become_settings_with_their_origin() {
+    fn flags_record_their_origin() {
         let matches = command()
             .try_get_matches_from([
                 "kv-server",
@@ -237,7 +237,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_flag_is_refused_and_the_nearest_named() {
+    fn unknown_flag_suggests_nearest() {
         let error = command()
             .try_get_matches_from(["kv-server", "run", "--raft-electoin", "1s"])
             .unwrap_err();

@@ -82,13 +82,13 @@ mod tests {
     }
 
     #[test]
-    fn a_file_may_leave_to_flags_what_differs_between_nodes() {
+    fn file_may_omit_required_settings() {
         let resolved = check_text("[raft]\nheartbeat = \"20ms\"\n").unwrap();
         assert_eq!(resolved.missing.len(), 5);
     }
 
     #[test]
-    fn mistakes_of_every_kind_come_together_by_line() {
+    fn errors_are_sorted_by_line() {
         let errors = check_text(
             "[node]\nid = 0\n[raft]\nheartbeat = \"200ms\"\nelection = \"300ms\"\n[log]\nfiltre = \"info\"\nformat = \"xml\"\n",
         )
@@ -98,13 +98,13 @@ mod tests {
     }
 
     #[test]
-    fn a_filter_that_cannot_be_read_is_found() {
+    fn reports_invalid_log_filter() {
         let errors = check_text("[log]\nfilter = \"kv_server=loud\"\n").unwrap_err();
         assert!(errors[0].starts_with("kv.toml:2: "), "{errors:?}");
     }
 
     #[test]
-    fn a_file_in_another_encoding_is_named_with_what_to_do() {
+    fn reports_non_utf8_file() {
         let file = tempfile::NamedTempFile::new().unwrap();
         // As some editors save it: UTF-16, with a byte-order mark.
         fs::write(file.path(), b"\xff\xfe[\0n\0o\0d\0e\0]\0").unwrap();
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_is_not_there_is_named() {
+    fn reports_missing_file() {
         let errors = check(Path::new("no-such-file.toml")).unwrap_err();
         assert!(errors[0].to_string().contains("no-such-file.toml"), "{}", errors[0]);
     }

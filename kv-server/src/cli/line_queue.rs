@@ -99,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_full_pipe_blocks_no_caller_and_every_line_is_written_or_counted() {
+    fn full_pipe_drops_lines_without_blocking() {
         const LINES: u64 = 5_000;
         static DROPPED: AtomicU64 = AtomicU64::new(0);
         let (reader, writer) = io::pipe().unwrap();

@@ -13,7 +13,7 @@ use tokio::task::JoinHandle;
 /// The interval at which [`wait_until`] checks its condition. A status request costs a node about 50 µs.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// The timeout of one request, so that a frozen node does not delay polling the others.
-const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A status client for one node. It connects lazily and reconnects after a failure.
 pub struct Probe {
@@ -74,8 +74,8 @@ impl Probe {
             Some(connected) => connected,
             None => self.connect().await?,
         };
-        let answer = connected.client.status(context_for(ANSWER_TIMEOUT));
-        match tokio::time::timeout(ANSWER_TIMEOUT, answer).await {
+        let response = connected.client.status(context_for(REQUEST_TIMEOUT));
+        match tokio::time::timeout(REQUEST_TIMEOUT, response).await {
             Ok(Ok(status)) => {
                 self.connection = Some(connected);
                 Ok(status)
@@ -84,14 +84,18 @@ impl Probe {
             // Keep the connection: a frozen node responds on it once it resumes.
             Err(_elapsed) => {
                 self.connection = Some(connected);
-                Err(format!("{}: no answer within {} ms", self.address, ANSWER_TIMEOUT.as_millis()))
+                Err(format!(
+                    "{}: no answer within {} ms",
+                    self.address,
+                    REQUEST_TIMEOUT.as_millis()
+                ))
             }
         }
     }
 
     async fn connect(&self) -> Result<Connected, String> {
         let options =
-            ConnectOptions { connect_timeout: ANSWER_TIMEOUT, ..ConnectOptions::default() };
+            ConnectOptions { connect_timeout: REQUEST_TIMEOUT, ..ConnectOptions::default() };
         let connection = connect_client(&*self.connector, &self.address, None, &options)
             .await
             .map_err(|error| error.to_string())?;
@@ -113,7 +117,7 @@ pub async fn wait_until<T>(
     mut condition: impl AsyncFnMut() -> Result<T, String>,
 ) -> Result<T, String> {
     let deadline = tokio::time::Instant::now() + limit;
-    let mut missing = String::from("nothing was asked yet");
+    let mut missing = String::from("the first check did not complete");
     let waiting = async {
         loop {
             match condition().await {

@@ -25,7 +25,7 @@ impl Reload {
     /// Returns every configuration error, or every changed setting that requires a restart.
     pub(super) fn read(
         &mut self,
-        take_over: impl FnOnce(&ServerConfig, &OperationsConfig) -> Result<(), String>,
+        apply: impl FnOnce(&ServerConfig, &OperationsConfig) -> Result<(), String>,
     ) -> Result<(), Vec<String>> {
         let variables = variables::read(env::vars_os());
         let configured =
@@ -40,7 +40,7 @@ impl Reload {
                 .collect());
         }
         let Some(server) = resolved.server else { return Ok(()) };
-        take_over(&server, &operations).map_err(|error| vec![error])?;
+        apply(&server, &operations).map_err(|error| vec![error])?;
         (self.change_filter)(&resolved.log.filter).map_err(|error| vec![error])?;
         self.given = given;
         Ok(())

@@ -66,16 +66,16 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
             "unknown environment variable with the prefix of settings"
         );
     }
-    warn_of_exposure(&server, operations.tls.as_ref());
+    warn_if_exposed(&server, operations.tls.as_ref());
     // Outside a service, SIGHUP means that the terminal was closed.
-    let reload = file.filter(|_| Supervisor::is_there());
+    let reload = file.filter(|_| Supervisor::is_present());
     let reload = reload.map(|file| Reload { file, flags, given, change_filter });
     serve((server, operations), reload, matches.get_flag("exit-on-stdin-close"))
 }
 
 /// Logs a warning if the node listens beyond loopback without authenticating connections.
-fn warn_of_exposure(server: &ServerConfig, tls: Option<&TlsConfig>) {
-    let danger = match tls {
+fn warn_if_exposed(server: &ServerConfig, tls: Option<&TlsConfig>) {
+    let warning = match tls {
         None => {
             "connections are neither encrypted nor authenticated: anyone who can reach these ports can read and write all data"
         }
@@ -93,7 +93,7 @@ fn warn_of_exposure(server: &ServerConfig, tls: Option<&TlsConfig>) {
         .map(|(address, of)| format!("{address} ({of})"))
         .collect();
     if !exposed.is_empty() {
-        tracing::warn!(listening = exposed.join(", "), "{danger}");
+        tracing::warn!(listening = exposed.join(", "), "{warning}");
     }
 }
 
@@ -119,26 +119,26 @@ fn serve(
         Ok(listening) => listening,
         Err(error) => return refuse(&format!("cannot listen for signals: {error}")),
     };
-    let current = Arc::new(Current(Mutex::new(State {
+    let shared = Arc::new(SharedState(Mutex::new(State {
         settings,
-        activity: Activity::Opens(Arc::default()),
+        activity: Activity::Starting(Arc::default()),
         is_stopping: false,
     })));
-    let listener = Arc::clone(&current);
-    let listener = move || runtime.block_on(listener.attend(signals, stdin, reload));
+    let listener = Arc::clone(&shared);
+    let listener = move || runtime.block_on(listener.handle_signals(signals, stdin, reload));
     if let Err(error) = thread::Builder::new().name("kv-signals".to_owned()).spawn(listener) {
         return refuse(&format!("cannot start a thread: {error}"));
     }
     let mut restarts = VecDeque::new();
     loop {
-        let ((config, operations), progress) = current.opens();
+        let ((config, operations), progress) = shared.starting();
         let server = match Server::start_observed(&config, &operations, progress) {
             Ok(server) => server,
             Err(error) => return refuse(&error.to_string()),
         };
-        current.runs(server.control());
+        shared.running(server.control());
         server.wait_for_end();
-        current.ends();
+        shared.stopped();
         let Err(failure) = server.wait() else { return exit::DONE };
         if !failure.is_mended_by_restart() || !may_restart(&mut restarts) {
             output::narrate(&format!("error: {failure}"));
@@ -149,7 +149,7 @@ fn serve(
 }
 
 /// The state of the node, shared with the signal thread.
-struct Current(Mutex<State>);
+struct SharedState(Mutex<State>);
 
 struct State {
     /// The settings currently in effect.
@@ -159,44 +159,44 @@ struct State {
 }
 
 enum Activity {
-    Opens(Arc<Progress>),
-    Runs(Control),
-    Ends,
+    Starting(Arc<Progress>),
+    Running(Control),
+    Stopped,
 }
 
-impl Current {
+impl SharedState {
     /// Records that the node is starting, and returns its settings and a progress tracker.
-    fn opens(&self) -> ((ServerConfig, OperationsConfig), Arc<Progress>) {
+    fn starting(&self) -> ((ServerConfig, OperationsConfig), Arc<Progress>) {
         let mut state = self.0.lock();
         let progress = Arc::default();
-        state.activity = Activity::Opens(Arc::clone(&progress));
+        state.activity = Activity::Starting(Arc::clone(&progress));
         (state.settings.clone(), progress)
     }
 
     /// Records that the node is running. Stops it immediately if a stop was already requested.
-    fn runs(&self, control: Control) {
+    fn running(&self, control: Control) {
         let mut state = self.0.lock();
         if state.is_stopping {
             control.stop();
         }
-        state.activity = Activity::Runs(control);
+        state.activity = Activity::Running(control);
     }
 
     /// Records that the node has stopped, dropping the handle so that the data directory is released.
-    fn ends(&self) {
-        self.0.lock().activity = Activity::Ends;
+    fn stopped(&self) {
+        self.0.lock().activity = Activity::Stopped;
     }
 
     /// Handles signals, and reports the state of the node to the supervisor every second.
-    async fn attend(
+    async fn handle_signals(
         &self,
         mut signals: StopSignals,
         stdin: Option<oneshot::Receiver<()>>,
         mut reload: Option<Reload>,
     ) {
         let mut supervisor = Supervisor::default();
-        let mut stdin = std::pin::pin!(ended(stdin));
-        let mut ticks = tokio::time::interval(TICK);
+        let mut stdin = std::pin::pin!(wait_for_stdin_close(stdin));
+        let mut ticks = tokio::time::interval(NOTIFY_INTERVAL);
         let mut is_stopping = false;
         loop {
             let reason = tokio::select! {
@@ -208,15 +208,15 @@ impl Current {
                     Some(_) | None => name,
                 },
                 () = &mut stdin, if !is_stopping => "standard input was closed",
-                _tick = ticks.tick(), if Supervisor::is_there() => {
-                    self.tell(&mut supervisor);
+                _tick = ticks.tick(), if Supervisor::is_present() => {
+                    self.notify(&mut supervisor);
                     continue;
                 }
                 else => return,
             };
             tracing::info!(reason, "stopping");
             is_stopping = true;
-            supervisor.stops();
+            supervisor.stopping();
             self.stop();
         }
     }
@@ -224,57 +224,57 @@ impl Current {
     fn stop(&self) {
         let mut state = self.0.lock();
         state.is_stopping = true;
-        if let Activity::Runs(control) = &state.activity {
+        if let Activity::Running(control) = &state.activity {
             control.stop();
         }
     }
 
-    fn tell(&self, supervisor: &mut Supervisor) {
+    fn notify(&self, supervisor: &mut Supervisor) {
         match &self.0.lock().activity {
-            Activity::Opens(progress) => supervisor.opens(progress.to_string()),
-            Activity::Runs(control) => supervisor.runs(control.activity(), control.is_live()),
-            Activity::Ends => {}
+            Activity::Starting(progress) => supervisor.starting(progress.to_string()),
+            Activity::Running(control) => supervisor.running(control.activity(), control.is_live()),
+            Activity::Stopped => {}
         }
     }
 
     fn reload(&self, reload: &mut Reload) {
         let done = reload.read(|config, operations| {
             let mut state = self.0.lock();
-            if let Activity::Runs(control) = &state.activity {
+            if let Activity::Running(control) = &state.activity {
                 control.reload(config, operations).map_err(|error| error.to_string())?;
             }
             state.settings = (config.clone(), operations.clone());
             Ok(())
         });
         match done {
-            Ok(()) => tracing::info!("the settings were read again"),
-            Err(mistakes) => {
-                for mistake in mistakes {
-                    tracing::error!("{mistake}");
+            Ok(()) => tracing::info!("reloaded the configuration"),
+            Err(errors) => {
+                for error in errors {
+                    tracing::error!("{error}");
                 }
-                tracing::error!("the settings stay as they were");
+                tracing::error!("reload failed; keeping the previous configuration");
             }
         }
     }
 }
 
 /// The interval between notifications to the supervisor.
-const TICK: Duration = Duration::from_secs(1);
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The limit on restarts within [`RESTART_WINDOW`]. Restarts cannot fix hardware that keeps corrupting files.
 const RESTARTS_MAX: usize = 3;
-const RESTARTS_WITHIN: Duration = Duration::from_secs(600);
+const RESTART_WINDOW: Duration = Duration::from_secs(600);
 
 /// Records a restart. Returns `false` if there have been too many recently.
 fn may_restart(restarts: &mut VecDeque<Instant>) -> bool {
     let now = Instant::now();
-    restarts.retain(|at| now.duration_since(*at) < RESTARTS_WITHIN);
+    restarts.retain(|at| now.duration_since(*at) < RESTART_WINDOW);
     restarts.push_back(now);
     restarts.len() <= RESTARTS_MAX
 }
 
 /// Completes when standard input is closed, or never if `stdin` is `None`.
-async fn ended(stdin: Option<oneshot::Receiver<()>>) {
+async fn wait_for_stdin_close(stdin: Option<oneshot::Receiver<()>>) {
     match stdin {
         // An error means that the reader thread has exited, which counts as closed.
         Some(closed) => drop(closed.await),

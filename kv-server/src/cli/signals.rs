@@ -81,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_process_that_was_started_to_outlive_its_terminal_is_known_by_its_signals() {
+    fn detects_ignored_sighup() {
         let status = |mask| format!("Name:\tkv-server\nSigBlk:\t{:016x}\nSigIgn:\t{mask}\n", 1);
         assert!(ignores_hangup(&status("0000000000001001")), "with SIGPIPE");
         assert!(!ignores_hangup(&status("0000000000001000")));

@@ -15,7 +15,7 @@ use sd_notify::NotifyState;
 const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
 /// The extension of the startup timeout that each progress report requests.
-const MORE_TIME_US: u32 = 30_000_000;
+const TIMEOUT_EXTENSION_US: u32 = 30_000_000;
 
 /// A sender of systemd notifications. It does nothing without systemd.
 #[derive(Debug, Default)]
@@ -27,43 +27,43 @@ pub(super) struct Supervisor {
 
 impl Supervisor {
     /// Returns whether systemd expects notifications from this process.
-    pub(super) fn is_there() -> bool {
+    pub(super) fn is_present() -> bool {
         env::var_os(SOCKET_VARIABLE).is_some()
     }
 
     /// Reports startup progress. Call it every few seconds.
-    pub(super) fn opens(&mut self, progress: String) {
-        tell(&[NotifyState::ExtendTimeoutUsec(MORE_TIME_US)]);
-        self.does(progress);
+    pub(super) fn starting(&mut self, progress: String) {
+        notify(&[NotifyState::ExtendTimeoutUsec(TIMEOUT_EXTENSION_US)]);
+        self.set_status(progress);
     }
 
     /// Reports that the node is running. Call it every few seconds: systemd restarts a node that is not live for
     /// `WatchdogSec`.
-    pub(super) fn runs(&mut self, activity: String, is_live: bool) {
+    pub(super) fn running(&mut self, activity: String, is_live: bool) {
         if !self.is_ready {
-            tell(&[NotifyState::Ready]);
+            notify(&[NotifyState::Ready]);
             self.is_ready = true;
         }
         if is_live {
-            tell(&[NotifyState::Watchdog]);
+            notify(&[NotifyState::Watchdog]);
         }
-        self.does(activity);
+        self.set_status(activity);
     }
 
     /// Reports that the node is stopping.
-    pub(super) fn stops(&mut self) {
-        tell(&[NotifyState::Stopping]);
+    pub(super) fn stopping(&mut self) {
+        notify(&[NotifyState::Stopping]);
     }
 
-    fn does(&mut self, activity: String) {
+    fn set_status(&mut self, activity: String) {
         if activity != self.activity {
-            tell(&[NotifyState::Status(&activity)]);
+            notify(&[NotifyState::Status(&activity)]);
             self.activity = activity;
         }
     }
 }
 
-fn tell(state: &[NotifyState<'_>]) {
+fn notify(state: &[NotifyState<'_>]) {
     let Some(socket) = env::var_os(SOCKET_VARIABLE) else { return };
     if let Err(error) = send(&socket, state) {
         tracing::debug!(%error, "cannot notify systemd");

@@ -71,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_of_members_is_read_and_shown() {
+    fn member_list_round_trips() {
         let text = "1=10.0.0.1:4331/10.0.0.1:3331,2=kv-2.internal:4331/kv-2.internal:3331,3=[::1]:4331/[::1]:3331";
         let nodes = parse(text).unwrap();
         assert_eq!(nodes.len(), 3);
@@ -80,7 +80,7 @@ mod tests {
     }
 
     #[test]
-    fn each_mistake_is_named() {
+    fn rejects_invalid_member_lists() {
         for (text, part) in [
             ("", "invalid member"),
             ("1=a:1", "invalid member"),

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_come_with_their_lines() {
+    fn settings_record_their_line() {
         let found = parse(
             Path::new("kv.toml"),
             "# a node\n[node]\nid = 2\ncluster = [\n  \"1=a:1/a:2\",\n  \"2=b:1/b:2\",\n]\n\n[raft]\nelection = \"1s\"\n",
@@ -164,7 +164,7 @@ mod tests {
     }
 
     #[test]
-    fn an_unknown_key_names_its_line_and_the_nearest_known_one() {
+    fn unknown_key_suggests_nearest() {
         let found = messages("[raft]\nheartbeat = \"50ms\"\n\nelectoin = \"1s\"\n");
         assert_eq!(
             found,
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn every_mistake_is_reported_not_just_the_first() {
+    fn reports_all_errors() {
         let found = messages(
             "data-dir = \"x\"\n[nod]\nid = 1\n[raft]\nvalue = 3\nheartbeat = true\n[limits]\nvalue = \n",
         );

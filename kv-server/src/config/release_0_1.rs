@@ -58,7 +58,7 @@ fn all() -> impl Iterator<Item = (&'static str, &'static [&'static str])> {
 }
 
 #[test]
-fn every_setting_is_there_and_takes_what_it_took() {
+fn old_settings_accept_old_values() {
     for (name, texts) in all() {
         let setting = setting::by_name(name).unwrap_or_else(|| panic!("{name} is gone"));
         for text in texts {
@@ -79,7 +79,7 @@ fn every_setting_is_there_and_takes_what_it_took() {
 
 /// Release 0.1.0 refuses to start if a variable resembles one of its settings, so such a name would block a downgrade.
 #[test]
-fn no_newer_variable_is_nearly_one_of_these() {
+fn new_variables_do_not_resemble_old_ones() {
     let variables = || all().map(|(name, _)| setting::by_name(name).unwrap().variable);
     let newer = SETTINGS.iter().filter(|setting| all().all(|(name, _)| name != setting.name));
     for Setting { variable, .. } in newer {

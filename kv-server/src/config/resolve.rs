@@ -280,12 +280,12 @@ mod tests {
     }
 
     #[test]
-    fn the_defaults_pass_every_check() {
+    fn defaults_are_valid() {
         assert_eq!(errors(Vec::new()), Vec::<String>::new());
     }
 
     #[test]
-    fn flags_win_over_variables_and_variables_over_the_file() {
+    fn precedence_is_flag_variable_file() {
         let file = super::super::file::parse(
             Path::new("kv.toml"),
             "[raft]\nheartbeat = \"10ms\"\nelection = \"1s\"\nelection-jitter = \"2s\"\n",
@@ -307,7 +307,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_that_a_flag_overrides_may_hold_anything() {
+    fn overridden_variable_may_be_invalid() {
         let variable =
             |name: &str, text: &str| from_variables([(name.to_owned(), text.to_owned())]).0;
         let with = |variables: Vec<Given>| {
@@ -324,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn rules_between_settings_name_both_and_where_to_look() {
+    fn cross_setting_error_names_both() {
         let found = errors(vec![flag("raft.heartbeat", "200ms")]);
         assert_eq!(
             found,
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn all_errors_are_found_at_once() {
+    fn reports_all_errors() {
         let found = errors(vec![
             flag("node.id", "3"),
             flag("limits.value", "17MiB"),
@@ -356,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_founds_a_cluster_or_joins_one() {
+    fn bootstrap_and_join_are_exclusive() {
         const ID: &str = "41af00000000000000000000000000ff";
         let joining = |id: &str| {
             let mut given = node();
@@ -379,7 +379,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named_with_all_ways_to_give_it_unless_allowed() {
+    fn reports_missing_settings_unless_allowed() {
         let found = resolve(Vec::new(), Missing::Refused).unwrap_err();
         assert_eq!(found.len(), 5, "{found:#?}");
         assert_eq!(

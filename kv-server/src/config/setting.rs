@@ -529,7 +529,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_flags_and_variables_are_unique_and_follow_the_rule() {
+    fn names_are_unique_and_consistent() {
         let mut seen = BTreeSet::new();
         for setting in SETTINGS {
             let (section, key) = setting.name.split_once('.').unwrap();
@@ -549,12 +549,12 @@ mod tests {
     }
 
     #[test]
-    fn what_a_running_node_reads_again_are_settings() {
+    fn live_settings_exist() {
         assert_eq!(SETTINGS.iter().filter(|setting| setting.is_live()).count(), LIVE.len());
     }
 
     #[test]
-    fn every_default_reads_back_as_itself() {
+    fn defaults_round_trip() {
         for setting in SETTINGS {
             let Some(text) = setting.default() else { continue };
             let mut draft = Draft::default();
@@ -564,7 +564,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_of_the_pen_finds_the_nearest_name_and_a_stranger_none() {
+    fn nearest_matches_only_typos() {
         let known = || SETTINGS.iter().map(|setting| setting.key());
         assert_eq!(nearest("electoin", known()), Some("election"));
         assert_eq!(nearest("listen_client", known()), Some("listen-client"));
@@ -574,7 +574,7 @@ mod tests {
     const README: &str = include_str!("../../README.md");
 
     #[test]
-    fn the_readme_lists_every_setting_with_its_flag_and_default() {
+    fn readme_lists_every_setting() {
         let rows: Vec<String> = SETTINGS
             .iter()
             .map(|setting| {
@@ -595,11 +595,11 @@ mod tests {
             rows.iter().filter(|row| !README.lines().any(|line| line == row.as_str())).collect();
         assert!(missing.is_empty(), "the README should hold these rows:\n{}", rows.join("\n"));
         let listed = README.lines().filter(|line| line.contains("` | `--")).count();
-        assert_eq!(listed, SETTINGS.len(), "the README lists a setting that is none");
+        assert_eq!(listed, SETTINGS.len(), "the README lists an unknown setting");
     }
 
     #[test]
-    fn the_readmes_file_is_a_configuration_without_mistakes() {
+    fn readme_example_is_valid() {
         let (_, after) = README.split_once("```toml\n").unwrap();
         let (text, _) = after.split_once("```").unwrap();
         let file = super::super::file::parse(std::path::Path::new("README.md"), text);

@@ -132,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn durations_are_read_with_their_units() {
+    fn parses_durations() {
         for (text, nanos) in [
             ("50ms", 50_000_000),
             ("1m30s", 90_000_000_000),
@@ -148,21 +148,21 @@ mod tests {
     }
 
     #[test]
-    fn a_duration_without_a_unit_is_refused_and_says_how_to_write_it() {
+    fn rejects_duration_without_unit() {
         let error = parse_duration("300").unwrap_err();
         assert!(error.contains("300ms") && error.contains("missing unit"), "{error}");
         assert!(parse_duration("1m30").unwrap_err().contains("missing unit"));
     }
 
     #[test]
-    fn nonsense_durations_are_refused() {
+    fn rejects_malformed_durations() {
         for text in ["", " ", "ms", "-1s", "1.5s", "1 fortnight", "99999999999999h", "1s!"] {
             assert!(parse_duration(text).is_err(), "{text:?} was taken");
         }
     }
 
     #[test]
-    fn sizes_are_read_in_binary_and_decimal_units() {
+    fn parses_sizes() {
         for (text, bytes) in [
             ("0", 0),
             ("4096", 4096),
@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_shown_reads_back() {
+    fn formatted_values_round_trip() {
         for nanos in [0, 1, 1_000, 50_000_000, 90_000_000_000, 3_600_000_000_001] {
             let duration = Duration::from_nanos(nanos);
             assert_eq!(parse_duration(&show_duration(duration)), Ok(duration));

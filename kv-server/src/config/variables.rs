@@ -43,7 +43,7 @@ impl UnknownVariable {
 
 /// Known variables that are not settings: the path of the configuration file, and those that `kvctl lock` and
 /// `kvctl watch` pass to their commands.
-const OTHER_PURPOSES: [&str; 6] =
+const NON_SETTINGS: [&str; 6] =
     ["KV_CONFIG", "KV_LOCK", "KV_FENCE", "KV_EVENT", "KV_KEY", "KV_REVISION"];
 
 /// Classifies the variables of an environment.
@@ -53,7 +53,7 @@ pub fn read(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Vari
         .into_iter()
         // A name that is not UTF-8 cannot be a setting.
         .filter_map(|(name, value)| Some((name.into_string().ok()?, value)))
-        .filter(|(name, _)| name.starts_with("KV_") && !OTHER_PURPOSES.contains(&name.as_str()))
+        .filter(|(name, _)| name.starts_with("KV_") && !NON_SETTINGS.contains(&name.as_str()))
         .collect();
     let services: BTreeSet<String> = ours
         .iter()
@@ -71,7 +71,7 @@ pub fn read(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Vari
                     message: format!("`{}` is not UTF-8", value.display()),
                 }),
             }
-        } else if !services.iter().any(|service| is_of_service(&name, service)) {
+        } else if !services.iter().any(|service| is_service_variable(&name, service)) {
             let nearest = setting::nearest(&name, SETTINGS.iter().map(|s| s.variable));
             found.unknown.push(UnknownVariable { name, nearest });
         }
@@ -81,7 +81,7 @@ pub fn read(environment: impl IntoIterator<Item = (OsString, OsString)>) -> Vari
 
 /// Returns whether Kubernetes injects this variable for `service`. For a service named `kv`, these include
 /// `KV_SERVICE_HOST`, `KV_SERVICE_PORT_CLIENT`, `KV_PORT` and `KV_PORT_3331_TCP_ADDR`.
-fn is_of_service(name: &str, service: &str) -> bool {
+fn is_service_variable(name: &str, service: &str) -> bool {
     name.strip_prefix(service).is_some_and(|rest| {
         rest == "_PORT" || rest.starts_with("_PORT_") || rest.starts_with("_SERVICE_")
     })
@@ -98,7 +98,7 @@ mod tests {
     }
 
     /// Returns the variables that Kubernetes injects for a service with one port.
-    fn of_service(name: &str) -> Vec<(String, String)> {
+    fn service_variables(name: &str) -> Vec<(String, String)> {
         [
             ("SERVICE_HOST", "10.0.0.1"),
             ("SERVICE_PORT", "3331"),
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_found_by_their_exact_names() {
+    fn matches_exact_names() {
         let found =
             read_texts(&[("KV_RAFT_ELECTION", "3s"), ("PATH", "/bin"), ("KVCTL_ENDPOINTS", "a:1")]);
         let given: Vec<_> =
@@ -124,22 +124,22 @@ mod tests {
     }
 
     #[test]
-    fn a_slip_stops_nothing_and_is_told_with_the_setting_that_may_be_meant() {
+    fn typo_suggests_nearest_variable() {
         let found = read_texts(&[("KV_RAFT_ELECTOIN", "3s"), ("KV_COLOUR_OF_THE_SKY", "blue")]);
         assert!(found.given.is_empty() && found.errors.is_empty(), "{found:?}");
-        let [slip, stranger] = &found.unknown[..] else { panic!("{found:?}") };
-        assert_eq!(slip.nearest, Some("KV_RAFT_ELECTION"));
+        let [typo, unrelated] = &found.unknown[..] else { panic!("{found:?}") };
+        assert_eq!(typo.nearest, Some("KV_RAFT_ELECTION"));
         assert_eq!(
-            slip.as_error().unwrap().to_string(),
+            typo.as_error().unwrap().to_string(),
             "KV_RAFT_ELECTOIN: unknown setting, did you mean KV_RAFT_ELECTION?"
         );
-        assert_eq!((stranger.name.as_str(), stranger.nearest), ("KV_COLOUR_OF_THE_SKY", None));
-        assert_eq!(stranger.as_error(), None);
+        assert_eq!((unrelated.name.as_str(), unrelated.nearest), ("KV_COLOUR_OF_THE_SKY", None));
+        assert_eq!(unrelated.as_error(), None);
     }
 
     /// Names that platforms and scripts use. Several are one or two letters from a setting.
     #[test]
-    fn a_variable_that_is_not_meant_for_the_node_stops_nothing() {
+    fn ignores_unrelated_variables() {
         let names = [
             "KV_BIN",
             "KV_URL",
@@ -173,22 +173,22 @@ mod tests {
     }
 
     #[test]
-    fn what_kubernetes_sets_beside_a_service_is_passed_over() {
+    fn ignores_kubernetes_service_variables() {
         for service in
             ["KV", "KV_CLUSTER", "KV_LOG", "KV_ID", "KV_LISTEN", "KV_RAFT", "KV_DATA_DIR"]
         {
-            let variables = of_service(service);
+            let variables = service_variables(service);
             let found = read(variables.iter().map(|(name, value)| (name.into(), value.into())));
             assert!(found.given.is_empty() && found.errors.is_empty(), "{found:?}");
-            assert_eq!(found.unknown, [], "nothing to warn of");
+            assert_eq!(found.unknown, [], "no warning is expected");
         }
         let found = read_texts(&[("KV_CLUSTER_PORT", "3331")]);
-        assert_eq!(found.unknown.len(), 1, "no service is called so");
+        assert_eq!(found.unknown.len(), 1, "no service has this name");
     }
 
     /// A value such as `tcp://10.0.0.1:3331` would be invalid for a setting, and prevent the node from starting.
     #[test]
-    fn no_setting_has_a_name_that_kubernetes_gives_to_a_variable() {
+    fn settings_avoid_kubernetes_variable_names() {
         for setting in SETTINGS {
             let name = setting.variable;
             let taken = name.ends_with("_PORT")
@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn the_value_of_a_setting_has_to_be_text() {
+    fn rejects_non_utf8_value() {
         let found = read([("KV_DATA_DIR".into(), OsString::from_vec(vec![b'd', 0xff]))]);
         assert!(found.given.is_empty());
         assert_eq!(found.errors[0].to_string(), "KV_DATA_DIR: `d\u{fffd}` is not UTF-8");

@@ -85,22 +85,22 @@ fn flip_tables(vfs: &MemVfs) {
 }
 
 /// Waits until a node has recovered, and compares its data with the leader's.
-fn await_whole(cluster: &mut Cluster, id: u64, context: &str) {
+fn await_recovery(cluster: &mut Cluster, id: u64, context: &str) {
     let leader = cluster.await_leader();
     let done = cluster.run_until(20_000, |cluster| {
         let (node, leader) = (cluster.status(id), cluster.status(leader));
         node.is_whole && node.applied.index == leader.applied.index
     });
-    assert!(done, "{context}: node {id} is not whole: {:?}", cluster.status(id));
+    assert!(done, "{context}: node {id} has not recovered: {:?}", cluster.status(id));
     let (node, other) = (cluster.status(id).applied, cluster.status(leader).applied);
-    assert_eq!(node.state_hash, other.state_hash, "{context}: another state");
-    assert_eq!(cluster.content(id), cluster.content(leader), "{context}: another content");
+    assert_eq!(node.state_hash, other.state_hash, "{context}: the state differs");
+    assert_eq!(cluster.content(id), cluster.content(leader), "{context}: the content differs");
     let aside = files_of(&cluster.nodes[&id].vfs, "damaged");
-    assert_eq!(aside, Vec::<PathBuf>::new(), "{context}: what was set aside is still there");
+    assert_eq!(aside, Vec::<PathBuf>::new(), "{context}: the corrupted files were not removed");
 }
 
 #[test]
-fn a_bit_flipped_in_any_file_of_a_node_at_rest_is_noticed_or_harmless_and_mended() {
+fn bit_flip_at_rest_is_harmless_or_repaired() {
     let mut mended = BTreeMap::<&str, u32>::new();
     for seed in 0..12 {
         let mut rng = SplitMix64::new(seed);
@@ -154,14 +154,14 @@ fn a_bit_flipped_in_any_file_of_a_node_at_rest_is_noticed_or_harmless_and_mended
             let expected = format!("{round} ");
             let is_right = |found: KeyValue| found.value.starts_with(expected.as_bytes());
             assert!(found.is_none_or(is_right), "{context}: an old value");
-            await_whole(&mut cluster, id, &context);
+            await_recovery(&mut cluster, id, &context);
         }
     }
-    assert!(mended[LOG] > 10 && mended[STORE] > 3, "the test shows something: {mended:?}");
+    assert!(mended[LOG] > 10 && mended[STORE] > 3, "too few repairs: {mended:?}");
 }
 
 #[test]
-fn a_damaged_table_makes_reads_fail_and_never_miss_and_the_node_starts_again_without_it() {
+fn corrupt_table_fails_reads_until_repaired() {
     let mut cluster = Cluster::with(3, 5, tune);
     fill(&mut cluster, 0, 200);
     cluster.run(500);
@@ -182,31 +182,34 @@ fn a_damaged_table_makes_reads_fail_and_never_miss_and_the_node_starts_again_wit
     cluster.run(100);
     let failure = cluster.node(id).failure.clone();
     let Some(ReplicaFailure::Damaged { reason }) = failure else { panic!("{failure:?}") };
-    assert!(reason.contains(".sst is damaged at byte"), "it names file and place: {reason}");
+    assert!(
+        reason.contains(".sst is damaged at byte"),
+        "the reason names the file and offset: {reason}"
+    );
     cluster.crash(id, CrashPolicy::KEEP_ALL);
     cluster.start(id).unwrap();
     let report = cluster.parts(id).report.mended.clone();
     assert!(report.iter().any(|mended| mended.contains(".sst")), "{report:?}");
-    await_whole(&mut cluster, id, "after the restart");
+    await_recovery(&mut cluster, id, "after the restart");
 }
 
 #[test]
-fn a_node_that_is_told_of_damage_stops_to_be_mended_unless_nobody_else_has_the_data() {
-    for (nodes, goes_on) in [(1, true), (3, false)] {
+fn corruption_stops_node_unless_only_voter() {
+    for (nodes, keeps_running) in [(1, true), (3, false)] {
         let mut cluster = Cluster::with(nodes, 5, tune_short);
         fill(&mut cluster, 0, 300);
         cluster.input(1, ConsensusInput::Damaged("table 7".to_owned()));
         cluster.run(2);
         let status = cluster.status(1);
-        assert_eq!(status.failure.is_none(), goes_on, "{nodes} nodes: {status:?}");
-        assert_eq!(status.damage.is_some(), goes_on, "{nodes} nodes: {status:?}");
+        assert_eq!(status.failure.is_none(), keeps_running, "{nodes} nodes: {status:?}");
+        assert_eq!(status.damage.is_some(), keeps_running, "{nodes} nodes: {status:?}");
     }
 }
 
 /// Raft scenarios 30 and 31.
 /// A node writes `CONDEMNED` when its state differs from that of its peers although all checksums are valid.
 #[test]
-fn data_that_were_found_to_be_wrong_are_set_aside_and_got_anew() {
+fn diverged_data_is_replaced() {
     for (seed, tune) in [(1, tune as fn(&mut ReplicaConfig)), (2, tune_short)] {
         let mut cluster = Cluster::with(3, seed, tune);
         fill(&mut cluster, 0, 120);
@@ -219,12 +222,12 @@ fn data_that_were_found_to_be_wrong_are_set_aside_and_got_anew() {
         let report = cluster.parts(id).report.mended.clone();
         assert!(report[0].contains("the data differ from those of the other nodes"), "{report:?}");
         assert!(!vfs.exists(&note).unwrap(), "the next start keeps the new data");
-        await_whole(&mut cluster, id, "after the restart");
+        await_recovery(&mut cluster, id, "after the restart");
     }
 }
 
 #[test]
-fn a_node_that_lost_its_log_does_not_elect_one_that_lacks_what_both_had_acknowledged() {
+fn node_with_lost_log_does_not_elect_stale_peer() {
     for lost_end in [false, true] {
         let mut cluster = Cluster::with(3, 3, tune);
         let leader = cluster.await_leader();
@@ -252,7 +255,7 @@ fn a_node_that_lost_its_log_does_not_elect_one_that_lacks_what_both_had_acknowle
         assert_eq!(
             cluster.leader(),
             None,
-            "lost end {lost_end}: who leads lacks what is committed"
+            "lost end {lost_end}: a node without the committed entries was elected"
         );
         let quarantine = cluster.status(damaged).quarantine;
         assert_eq!(
@@ -261,13 +264,13 @@ fn a_node_that_lost_its_log_does_not_elect_one_that_lacks_what_both_had_acknowle
             "the end is known if it is there: {quarantine:?}"
         );
         cluster.start(leader).unwrap();
-        await_whole(&mut cluster, damaged, "with the old leader back");
+        await_recovery(&mut cluster, damaged, "with the old leader back");
         assert_eq!(cluster.content(behind).len(), 40, "lost end {lost_end}: everything is there");
     }
 }
 
 #[test]
-fn a_damaged_log_costs_only_what_the_tables_do_not_hold() {
+fn corrupt_log_keeps_tables() {
     let mut cluster = Cluster::with(3, 8, tune);
     fill(&mut cluster, 0, 300);
     cluster.run(500);
@@ -279,11 +282,11 @@ fn a_damaged_log_costs_only_what_the_tables_do_not_hold() {
     let report = cluster.parts(2).report.clone();
     assert!(durable > LogIndex(0) && report.durable == durable, "the tables are kept: {report:?}");
     assert_eq!(report.last.index, durable, "the new log begins after them");
-    await_whole(&mut cluster, 2, "with its tables");
+    await_recovery(&mut cluster, 2, "with its tables");
 }
 
 #[test]
-fn without_the_ballot_a_damaged_log_refuses_the_start_and_says_how_to_come_back() {
+fn corrupt_log_without_ballot_fails_startup() {
     let mut cluster = Cluster::with(3, 9, tune);
     fill(&mut cluster, 0, 60);
     cluster.crash(2, CrashPolicy::KEEP_ALL);
@@ -291,7 +294,7 @@ fn without_the_ballot_a_damaged_log_refuses_the_start_and_says_how_to_come_back(
     let ballot = Path::new(DIR).join("BALLOT");
     vfs.unlink(&ballot).unwrap();
     cluster.start(2).unwrap();
-    assert!(vfs.exists(&ballot).unwrap(), "the log has it, and the file is made again");
+    assert!(vfs.exists(&ballot).unwrap(), "the log has it, and the file is recreated");
     cluster.crash(2, CrashPolicy::KEEP_ALL);
     vfs.unlink(&ballot).unwrap();
     vfs.flip(&files_of(&vfs, LOG)[0], 2000, 1).unwrap();
@@ -308,7 +311,7 @@ fn without_the_ballot_a_damaged_log_refuses_the_start_and_says_how_to_come_back(
 }
 
 #[test]
-fn the_only_voter_sets_nothing_aside_that_its_own_log_does_not_hold() {
+fn only_voter_keeps_its_only_copy() {
     let mut cluster = Cluster::with(1, 9, tune);
     fill(&mut cluster, 0, 200);
     let before = cluster.content(1);
@@ -320,7 +323,7 @@ fn the_only_voter_sets_nothing_aside_that_its_own_log_does_not_hold() {
     cluster.start(1).unwrap();
     cluster.await_leader();
     cluster.run(50);
-    assert_eq!(cluster.content(1), before, "made again from the log");
+    assert_eq!(cluster.content(1), before, "rebuilt from the log");
     assert_eq!(files_of(&vfs, "damaged"), Vec::<PathBuf>::new(), "and then it is removed");
 
     let mut cluster = Cluster::with(1, 9, tune_short);
@@ -351,7 +354,7 @@ fn the_only_voter_sets_nothing_aside_that_its_own_log_does_not_hold() {
 }
 
 #[test]
-fn a_crash_while_damage_is_set_aside_leaves_what_the_next_start_goes_on_with() {
+fn repair_resumes_after_crash() {
     type Change = fn(&mut ReplicaConfig);
     let cases: [(&str, Change); 5] =
         [(LOG, tune), (STORE, tune), ("both", tune), (STORE, tune_short), ("both", tune_short)];
@@ -379,7 +382,7 @@ fn a_crash_while_damage_is_set_aside_leaves_what_the_next_start_goes_on_with() {
             let policy = CrashPolicy::ALL[usize::try_from(call % 8).unwrap()];
             cluster.crash(2, policy);
             cluster.start(2).unwrap_or_else(|error| panic!("{context}, {policy:?}: {error}"));
-            await_whole(&mut cluster, 2, &context);
+            await_recovery(&mut cluster, 2, &context);
             cluster.crash(2, CrashPolicy::KEEP_ALL);
             if !interrupted {
                 break;
@@ -409,7 +412,7 @@ fn make_newer(vfs: &MemVfs, file: &Path) {
 }
 
 #[test]
-fn nothing_is_set_aside_if_a_newer_program_wrote_any_of_it() {
+fn newer_format_prevents_repair() {
     let mut cluster = Cluster::with(3, 8, tune);
     fill(&mut cluster, 0, 300);
     cluster.run(500);

@@ -22,18 +22,18 @@ fn used(vfs: &MemVfs) -> u64 {
 }
 
 /// Limits the disk of a node to `free` more bytes.
-fn leave(cluster: &mut Cluster, id: u64, free: u64) {
+fn set_free_space(cluster: &mut Cluster, id: u64, free: u64) {
     let vfs = cluster.node(id).vfs.clone();
     vfs.set_capacity(Some(used(&vfs) + free));
 }
 
 #[test]
-fn a_full_disk_refuses_writes_and_serves_reads_until_there_is_room_again() {
+fn full_disk_rejects_writes_and_serves_reads() {
     let mut cluster = Cluster::with(1, 1, tune);
     cluster.await_leader();
     written(cluster.write(1, &put("a", "1")));
     let free = 3 * RESERVE;
-    leave(&mut cluster, 1, free);
+    set_free_space(&mut cluster, 1, free);
     let mut writes = 0;
     let refused = loop {
         match cluster.write(1, &put(&format!("k{writes}"), &"v".repeat(400))) {
@@ -50,14 +50,14 @@ fn a_full_disk_refuses_writes_and_serves_reads_until_there_is_room_again() {
     cluster.idle(40);
     assert!(cluster.node(1).failure.is_none(), "it lives");
     assert_eq!(cluster.await_leader(), 1, "and leads");
-    leave(&mut cluster, 1, 2 * RESERVE);
+    set_free_space(&mut cluster, 1, 2 * RESERVE);
     cluster.run(2);
     written(cluster.write(1, &put("a", "2")));
-    assert!(cluster.status(1).space.is_none(), "it is over");
+    assert!(cluster.status(1).space.is_none(), "the alarm is cleared");
 }
 
 #[test]
-fn a_disk_that_others_fill_to_the_last_byte_makes_the_node_wait_and_not_stop() {
+fn node_survives_completely_full_disk() {
     for seed in 0..8 {
         let mut cluster = Cluster::with(1, seed, tune);
         cluster.await_leader();
@@ -66,12 +66,12 @@ fn a_disk_that_others_fill_to_the_last_byte_makes_the_node_wait_and_not_stop() {
             tokens.push(cluster.propose(1, &put(&format!("k{write:03}"), &"v".repeat(300))));
         }
         // The disk fills up after the writes were accepted.
-        leave(&mut cluster, 1, seed * 500);
+        set_free_space(&mut cluster, 1, seed * 500);
         cluster.run(1_000);
         assert!(cluster.node(1).failure.is_none(), "seed {seed}: {:?}", cluster.node(1).failure);
-        leave(&mut cluster, 1, 10 * RESERVE);
+        set_free_space(&mut cluster, 1, 10 * RESERVE);
         for token in tokens {
-            match cluster.answer(token) {
+            match cluster.await_response(token) {
                 Ok(_) | Err(WireError::NoSpace { .. }) => {}
                 Err(other) => panic!("seed {seed}: {other}"),
             }
@@ -88,13 +88,13 @@ fn a_disk_that_others_fill_to_the_last_byte_makes_the_node_wait_and_not_stop() {
 }
 
 #[test]
-fn a_follower_with_a_full_disk_takes_nothing_and_votes_and_catches_up_later() {
+fn follower_with_full_disk_votes_and_catches_up() {
     let mut cluster = Cluster::with(3, 4, tune);
     let leader = cluster.await_leader();
     written(cluster.write(leader, &put("a", "1")));
     cluster.run(200);
     let full = leader % 3 + 1;
-    leave(&mut cluster, full, RESERVE / 8);
+    set_free_space(&mut cluster, full, RESERVE / 8);
     cluster.run(2);
     let before = cluster.status(full).last_index;
     for write in 0..200 {
@@ -108,21 +108,21 @@ fn a_follower_with_a_full_disk_takes_nothing_and_votes_and_catches_up_later() {
     // The election needs the vote of the full node.
     cluster.crash(leader, CrashPolicy::LOSE_UNSYNCED);
     let next = cluster.await_leader();
-    assert_ne!(next, full, "it lacks what is committed");
-    leave(&mut cluster, full, 10 * RESERVE);
+    assert_ne!(next, full, "the full node lacks committed entries");
+    set_free_space(&mut cluster, full, 10 * RESERVE);
     cluster.run(2_000);
     let state = |id| (cluster.status(id).applied.index, cluster.status(id).applied.state_hash);
     assert_eq!(state(full), state(next), "it has caught up");
 }
 
 #[test]
-fn nodes_whose_disks_are_all_full_elect_and_serve_reads() {
+fn cluster_with_full_disks_elects_and_serves_reads() {
     let mut cluster = Cluster::with(3, 4, tune);
     let first = cluster.await_leader();
     written(cluster.write(first, &put("a", "1")));
     cluster.run(200);
     for id in 1..=3 {
-        leave(&mut cluster, id, RESERVE / 3);
+        set_free_space(&mut cluster, id, RESERVE / 3);
     }
     // Each node tries once to transfer leadership.
     cluster.run(2_000);
@@ -136,13 +136,13 @@ fn nodes_whose_disks_are_all_full_elect_and_serve_reads() {
 }
 
 #[test]
-fn a_full_disk_takes_what_makes_room() {
+fn full_disk_accepts_deletes() {
     for free in [RESERVE * 3 / 4, RESERVE / 6] {
         let mut cluster = Cluster::with(3, 4, tune);
         let first = cluster.await_leader();
         written(cluster.write(first, &put("a", "1")));
         for id in 1..=3 {
-            leave(&mut cluster, id, free);
+            set_free_space(&mut cluster, id, free);
         }
         cluster.run(2_000);
         let leader = cluster.await_leader();
@@ -158,11 +158,11 @@ fn a_full_disk_takes_what_makes_room() {
 }
 
 #[test]
-fn a_leader_with_space_refuses_data_while_its_quorum_has_none() {
+fn leader_rejects_writes_while_quorum_is_full() {
     let mut cluster = Cluster::with(3, 4, tune);
     let leader = cluster.await_leader();
     let (full, other) = (leader % 3 + 1, (leader + 1) % 3 + 1);
-    leave(&mut cluster, full, RESERVE * 3 / 4);
+    set_free_space(&mut cluster, full, RESERVE * 3 / 4);
     cluster.run(200);
     let command = DiskReport::new(node_id(full), cluster.status(full).space.unwrap()).encode();
     let report = Proposal { command, return_previous: false, waiter: cluster.token() };
@@ -180,12 +180,12 @@ fn a_leader_with_space_refuses_data_while_its_quorum_has_none() {
 }
 
 #[test]
-fn a_leader_whose_disk_is_full_hands_over_to_one_with_room() {
+fn leader_with_full_disk_transfers_leadership() {
     let mut cluster = Cluster::with(3, 4, tune);
     let first = cluster.await_leader();
     written(cluster.write(first, &put("a", "1")));
     cluster.run(200);
-    leave(&mut cluster, first, RESERVE / 2);
+    set_free_space(&mut cluster, first, RESERVE / 2);
     cluster.run(100);
     let second = cluster.await_leader();
     assert_ne!(second, first, "another one leads");
@@ -193,7 +193,7 @@ fn a_leader_whose_disk_is_full_hands_over_to_one_with_room() {
 }
 
 #[test]
-fn a_leader_whose_disk_stalls_says_so_and_another_takes_over() {
+fn leader_with_stalled_disk_is_replaced() {
     let mut cluster = Cluster::with(3, 6, tune);
     let first = cluster.await_leader();
     written(cluster.write(first, &put("a", "1")));
@@ -201,7 +201,7 @@ fn a_leader_whose_disk_stalls_says_so_and_another_takes_over() {
     let token = cluster.propose(first, &put("a", "2"));
     let replaced =
         cluster.run_until(10_000, |cluster| cluster.leader().is_some_and(|leader| leader != first));
-    assert!(replaced, "nobody takes over");
+    assert!(replaced, "no other node was elected");
     assert!(cluster.status(first).is_stalled, "shown in status");
     let second = cluster.await_leader();
     written(cluster.write(second, &put("b", "1")));
@@ -211,11 +211,11 @@ fn a_leader_whose_disk_stalls_says_so_and_another_takes_over() {
     assert!(!status.is_stalled && status.role == RoleKind::Follower, "{status:?}");
     let state = |id| (cluster.status(id).applied.index, cluster.status(id).applied.state_hash);
     assert_eq!(state(first), state(second), "it has caught up");
-    assert!(cluster.answers.contains_key(&token), "its caller was told");
+    assert!(cluster.responses.contains_key(&token), "the pending write got a response");
 }
 
 #[test]
-fn a_leader_that_cannot_apply_transfers_to_a_node_that_can() {
+fn stalled_apply_transfers_to_healthy_node() {
     for offset in 0..2 {
         let mut cluster = Cluster::new(3, 6);
         let first = cluster.await_leader();
@@ -232,13 +232,13 @@ fn a_leader_that_cannot_apply_transfers_to_a_node_that_can() {
             assert_eq!(cluster.status(id).is_stalled, id != healthy, "node {id}");
         }
         cluster.node(first).applies_nothing = false;
-        written(cluster.answer(token));
+        written(cluster.await_response(token));
         assert!(!cluster.status(first).is_stalled);
     }
 }
 
 #[test]
-fn a_leader_stays_while_every_node_is_slow_to_apply() {
+fn leader_stays_while_all_nodes_apply_slowly() {
     let mut cluster = Cluster::new(3, 6);
     let leader = cluster.await_leader();
     cluster.run(100);
@@ -251,13 +251,13 @@ fn a_leader_stays_while_every_node_is_slow_to_apply() {
         cluster.nodes.values_mut().for_each(|node| node.applies_nothing = node.id == leader);
         cluster.run(apply_ms / 2);
         cluster.node(leader).applies_nothing = false;
-        written(cluster.answer(token));
+        written(cluster.await_response(token));
         assert_eq!(cluster.status(leader).term, term, "apply takes {apply_ms} ms");
     }
 }
 
 #[test]
-fn a_leader_that_cannot_apply_eventually_transfers_to_an_older_release() {
+fn stalled_apply_eventually_transfers_to_older_release() {
     let mut cluster = Cluster::new(3, 6);
     let first = cluster.await_leader();
     // Older releases do not report their applied index.

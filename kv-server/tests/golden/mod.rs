@@ -79,7 +79,7 @@ fn entries(parts: &Parts<u64>) -> Vec<Entry> {
 }
 
 #[test]
-fn the_log_of_0_1_0_has_every_kind_of_command_and_does_the_same_in_runs_of_any_length() {
+fn log_of_0_1_0_applies_identically() {
     let log = entries(&open(&directory()));
     let states = states();
     assert_eq!(log.len(), states.len(), "the whole log is there");
@@ -106,7 +106,7 @@ fn the_log_of_0_1_0_has_every_kind_of_command_and_does_the_same_in_runs_of_any_l
 }
 
 #[test]
-fn a_directory_of_0_1_0_opens_from_tables_and_log_and_a_new_node_takes_it_over_by_snapshot() {
+fn directory_of_0_1_0_opens_and_replicates() {
     let mut cluster = Cluster::with(1, 1, |config| {
         // Discard the log as soon as it is flushed to tables, so that a new node needs a snapshot.
         let nothing = Compaction { trailing_entries: 0, trailing_bytes: 0, lag_bytes_max: 0 };
@@ -136,8 +136,8 @@ fn a_directory_of_0_1_0_opens_from_tables_and_log_and_a_new_node_takes_it_over_b
     cluster.change(1, NodeChange::AddLearner { id: node_id(3), info: info(3) }).unwrap();
     let agreed = cluster.run_until(5_000, |cluster| {
         let [old, new] = [1, 3].map(|id| state(&cluster.status(id).applied));
-        old == new && cluster.snapshot_news.iter().any(|(node, _news)| *node == 3)
+        old == new && cluster.snapshot_events.iter().any(|(node, _news)| *node == 3)
     });
-    assert!(agreed, "{:?}", cluster.snapshot_news);
+    assert!(agreed, "{:?}", cluster.snapshot_events);
     assert_eq!(cluster.content(3), cluster.content(1));
 }

@@ -95,7 +95,7 @@ pub(crate) struct Node {
 pub(crate) struct Cluster {
     pub(crate) nodes: BTreeMap<u64, Node>,
     pub(crate) now_ms: u64,
-    pub(crate) answers: BTreeMap<u64, Answer>,
+    pub(crate) responses: BTreeMap<u64, Answer>,
     /// The tokens of reads that can be served, and the serving node.
     pub(crate) served: BTreeMap<u64, u64>,
     /// Links that drop all messages, as (from, to).
@@ -103,11 +103,11 @@ pub(crate) struct Cluster {
     /// While set, read index responses are collected here instead of being delivered.
     pub(crate) held_read_replies: Option<Vec<Envelope>>,
     /// Pending snapshot requests, with the requesting node.
-    pub(crate) questions: Vec<(u64, SnapshotQuestion)>,
+    pub(crate) snapshot_requests: Vec<(u64, SnapshotQuestion)>,
     /// The interval at which snapshot requests are served.
-    pub(crate) snapshot_pause_ms: u64,
+    pub(crate) snapshot_interval_ms: u64,
     /// The results of snapshot transfers, with the receiving node.
-    pub(crate) snapshot_news: Vec<(u64, SnapshotNews)>,
+    pub(crate) snapshot_events: Vec<(u64, SnapshotNews)>,
     wire: VecDeque<Envelope>,
     next_token: u64,
     seed: u64,
@@ -122,13 +122,13 @@ impl Cluster {
         let mut cluster = Self {
             nodes: BTreeMap::new(),
             now_ms: 1,
-            answers: BTreeMap::new(),
+            responses: BTreeMap::new(),
             served: BTreeMap::new(),
             cut: BTreeSet::new(),
             held_read_replies: None,
-            questions: Vec::new(),
-            snapshot_pause_ms: 1,
-            snapshot_news: Vec::new(),
+            snapshot_requests: Vec::new(),
+            snapshot_interval_ms: 1,
+            snapshot_events: Vec::new(),
             wire: VecDeque::new(),
             next_token: 0,
             seed,
@@ -206,7 +206,7 @@ impl Cluster {
         node.parts = None;
         node.vfs.crash(policy, seed);
         self.wire.retain(|envelope| envelope.to.get() != id);
-        self.questions.retain(|(asker, _question)| *asker != id);
+        self.snapshot_requests.retain(|(requester, _question)| *requester != id);
     }
 
     pub(crate) fn status(&self, id: u64) -> ReplicaStatus {
@@ -250,7 +250,7 @@ impl Cluster {
                     self.input(link.1, ConsensusInput::Message(envelope));
                 }
             }
-            self.carry_snapshots();
+            self.deliver_snapshots();
             let ids: Vec<u64> = self.nodes.keys().copied().collect();
             for id in ids {
                 self.pump(id);
@@ -312,8 +312,8 @@ impl Cluster {
                 && let Some(job) = node.apply.pop_front()
             {
                 is_idle = false;
-                let (done, answers) = parts.applier.handle(job);
-                tell(&mut self.answers, answers);
+                let (done, responses) = parts.applier.handle(job);
+                record_responses(&mut self.responses, responses);
                 let news = parts.applier.take_lease_news();
                 parts.consensus.handle(now, ConsensusInput::Leases(news));
                 parts.consensus.handle(now, ConsensusInput::ApplyDone(done));
@@ -327,10 +327,10 @@ impl Cluster {
             }
             for job in out.snapshot.drain(..) {
                 let question = parts.snapshot_receiver.handle(job).question;
-                self.questions.extend(question.map(|question| (id, question)));
+                self.snapshot_requests.extend(question.map(|question| (id, question)));
             }
             self.wire.extend(out.send);
-            tell(&mut self.answers, out.answers);
+            record_responses(&mut self.responses, out.answers);
             node.memberships.extend(out.membership);
             if let Some(is_whole) = out.is_whole {
                 node.whole.push(is_whole);
@@ -375,7 +375,7 @@ impl Cluster {
     }
 
     /// Requests a read index without waiting, and returns its token.
-    pub(crate) fn ask(&mut self, id: u64) -> u64 {
+    pub(crate) fn request_read(&mut self, id: u64) -> u64 {
         let token = self.token();
         self.input(id, ConsensusInput::Read(vec![token]));
         token
@@ -383,44 +383,44 @@ impl Cluster {
 
     pub(crate) fn write(&mut self, id: u64, request: &WriteRequest) -> Answer {
         let token = self.propose(id, request);
-        self.answer(token)
+        self.await_response(token)
     }
 
     /// Waits for the response to a request.
-    pub(crate) fn answer(&mut self, token: u64) -> Answer {
-        let answered = self.run_until(3_000, |cluster| cluster.answers.contains_key(&token));
-        assert!(answered, "no answer in 3 s");
-        self.answers.remove(&token).unwrap()
+    pub(crate) fn await_response(&mut self, token: u64) -> Answer {
+        let answered = self.run_until(3_000, |cluster| cluster.responses.contains_key(&token));
+        assert!(answered, "no response in 3 s");
+        self.responses.remove(&token).unwrap()
     }
 
     /// Proposes a membership change without waiting, and returns its token.
-    pub(crate) fn ask_change(&mut self, id: u64, change: impl Into<MembershipChange>) -> u64 {
+    pub(crate) fn propose_change(&mut self, id: u64, change: impl Into<MembershipChange>) -> u64 {
         let waiter = self.token();
         self.input(id, ConsensusInput::ChangeMembership { change: change.into(), waiter });
         waiter
     }
 
     pub(crate) fn change(&mut self, id: u64, change: impl Into<MembershipChange>) -> Answer {
-        let token = self.ask_change(id, change);
-        self.answer(token)
+        let token = self.propose_change(id, change);
+        self.await_response(token)
     }
 
     pub(crate) fn transfer(&mut self, id: u64, to: Option<u64>) -> Answer {
         let waiter = self.token();
         let to = to.map(node_id);
         self.input(id, ConsensusInput::TransferLeader { to, waiter });
-        self.answer(waiter)
+        self.await_response(waiter)
     }
 
     /// Performs a linearizable read of one key on node `id`.
     pub(crate) fn read(&mut self, id: u64, key: &str) -> Result<Option<KeyValue>, WireError> {
-        let token = self.ask(id);
+        let token = self.request_read(id);
         let done = self.run_until(3_000, |cluster| {
-            cluster.served.contains_key(&token) || cluster.answers.contains_key(&token)
+            cluster.served.contains_key(&token) || cluster.responses.contains_key(&token)
         });
-        assert!(done, "no answer in 3 s");
-        if let Some(answer) = self.answers.remove(&token) {
-            return Err(answer.unwrap_err());
+        assert!(done, "no response in 3 s");
+        if let Some(response) = self.responses.remove(&token) {
+            return Err(response.unwrap_err());
         }
         match self.parts(id).state_reader.get(&get(key))? {
             Response::Value { found, .. } => Ok(found),
@@ -452,9 +452,12 @@ impl Cluster {
 }
 
 /// Stores responses, asserting that no request gets two.
-fn tell(told: &mut BTreeMap<u64, Answer>, answers: impl IntoIterator<Item = (u64, Answer)>) {
-    for (token, answer) in answers {
-        let before = told.insert(token, answer);
+fn record_responses(
+    recorded: &mut BTreeMap<u64, Answer>,
+    responses: impl IntoIterator<Item = (u64, Answer)>,
+) {
+    for (token, response) in responses {
+        let before = recorded.insert(token, response);
         assert!(before.is_none(), "caller {token} was answered before: {before:?}");
     }
 }

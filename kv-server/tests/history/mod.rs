@@ -33,22 +33,22 @@ fn oldest(cluster: &mut Cluster) -> u64 {
 }
 
 #[test]
-fn what_is_old_goes_by_itself_on_all_nodes_though_nobody_writes_any_more() {
+fn old_history_is_compacted_without_writes() {
     let mut cluster = Cluster::with(3, 1, tune);
     write(&mut cluster, 300);
     assert_eq!(oldest(&mut cluster), 1, "none of it is old");
     cluster.idle(50);
-    assert_eq!(oldest(&mut cluster), 1, "nor is it now");
+    assert_eq!(oldest(&mut cluster), 1, "still within the retention time");
     // Cluster time advances even without sessions.
     cluster.idle(30);
     assert_eq!(oldest(&mut cluster), 201, "the last 100 revisions stay");
     let quiet = cluster.status(1).last_index;
     cluster.idle(60);
-    assert_eq!(cluster.status(1).last_index, quiet, "nothing waits for time to pass any more");
+    assert_eq!(cluster.status(1).last_index, quiet, "no more ticks are logged");
 }
 
 #[test]
-fn who_leads_anew_knows_how_old_a_revision_is() {
+fn revision_age_survives_leader_change() {
     let mut cluster = Cluster::with(3, 2, tune);
     write(&mut cluster, 200);
     cluster.idle(50);
@@ -63,7 +63,7 @@ fn who_leads_anew_knows_how_old_a_revision_is() {
 }
 
 #[test]
-fn a_disk_with_little_room_keeps_no_history_for_its_age() {
+fn low_disk_space_overrides_history_time() {
     let mut cluster = Cluster::with(1, 3, |config| {
         tune(config);
         config.storage.space_reserve_bytes = 1 << 20;

@@ -21,7 +21,7 @@ fn grant(cluster: &mut Cluster) -> u64 {
 fn keep_alive(cluster: &mut Cluster, lease: u64) -> bool {
     let (leader, waiter) = (cluster.await_leader(), cluster.token());
     cluster.input(leader, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
-    match cluster.answer(waiter) {
+    match cluster.await_response(waiter) {
         Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms })) => ttls_ms == [TTL_MS],
         other => panic!("not answered: {other:?}"),
     }
@@ -37,7 +37,7 @@ fn change_leader(cluster: &mut Cluster) {
 
 /// Each leader's term is shorter than the TTL.
 #[test]
-fn leaders_that_change_often_do_not_keep_a_lease_alive_from_level_2_on() {
+fn lease_expires_despite_leader_changes_from_level_2() {
     for (level, ends) in [(1, false), (2, true)] {
         let mut cluster = Cluster::new(3, 5);
         if level > 1 {
@@ -54,7 +54,7 @@ fn leaders_that_change_often_do_not_keep_a_lease_alive_from_level_2_on() {
 }
 
 #[test]
-fn a_lease_that_is_kept_alive_outlives_all_its_leaders() {
+fn renewed_lease_survives_leader_changes() {
     let mut cluster = Cluster::new(3, 6);
     cluster.raise(2).unwrap();
     let lease = grant(&mut cluster);
@@ -66,7 +66,7 @@ fn a_lease_that_is_kept_alive_outlives_all_its_leaders() {
         }
     }
     cluster.run(2 * TTL_MS);
-    assert!(!keep_alive(&mut cluster, lease), "nobody wants it any more");
+    assert!(!keep_alive(&mut cluster, lease), "the lease expires without renewals");
 }
 
 /// Restarts the only node twice per TTL, for five TTLs.
@@ -79,7 +79,7 @@ fn restart_repeatedly(cluster: &mut Cluster) {
 }
 
 #[test]
-fn an_abandoned_lease_expires_although_the_only_node_keeps_restarting() {
+fn abandoned_lease_expires_across_restarts() {
     let mut cluster = Cluster::new(1, 7);
     cluster.raise(2).unwrap();
     let lease = grant(&mut cluster);
@@ -88,7 +88,7 @@ fn an_abandoned_lease_expires_although_the_only_node_keeps_restarting() {
 }
 
 #[test]
-fn a_lease_from_level_1_expires_across_restarts_after_the_upgrade() {
+fn level_1_lease_expires_after_upgrade() {
     let mut cluster = Cluster::new(1, 7);
     let lease = grant(&mut cluster);
     cluster.raise(2).unwrap();
@@ -149,7 +149,7 @@ fn renewals_succeed_while_no_node_applies() {
 }
 
 #[test]
-fn renewals_succeed_while_the_log_is_stalled_and_hold_after_a_crash() {
+fn renewals_during_log_stall_survive_crash() {
     let mut cluster = at_level(1, 4);
     let lease = grant(&mut cluster);
     stall_logs(&mut cluster, true);
@@ -162,7 +162,7 @@ fn renewals_succeed_while_the_log_is_stalled_and_hold_after_a_crash() {
 }
 
 #[test]
-fn a_lease_does_not_expire_while_its_renewal_waits_for_the_log() {
+fn pending_renewal_prevents_expiry() {
     let mut cluster = at_level(1, 3);
     let lease = grant(&mut cluster);
     stall_logs(&mut cluster, true);
@@ -171,17 +171,17 @@ fn a_lease_does_not_expire_while_its_renewal_waits_for_the_log() {
         let waiter = cluster.token();
         cluster.input(1, ConsensusInput::KeepAlive { leases: Some(vec![lease]), waiter });
         cluster.run(TTL_MS / 2);
-        (!cluster.answers.contains_key(&waiter)).then_some(waiter)
+        (!cluster.responses.contains_key(&waiter)).then_some(waiter)
     });
     cluster.run(5 * TTL_MS);
     stall_logs(&mut cluster, false);
     let renewed = AdminResponse::KeptAlive { ttls_ms: vec![TTL_MS] };
-    assert_eq!(cluster.answer(delayed.unwrap()), Ok(Response::Admin(renewed)));
+    assert_eq!(cluster.await_response(delayed.unwrap()), Ok(Response::Admin(renewed)));
     renew_for_six_ttls(&mut cluster, lease);
 }
 
 #[test]
-fn a_lagging_successor_respects_acknowledged_grants_and_revocations() {
+fn lagging_successor_respects_grants_and_revocations() {
     let mut cluster = at_level(3, 4);
     let (revoked, first) = (grant(&mut cluster), cluster.await_leader());
     cluster.run(100);
@@ -199,11 +199,11 @@ fn a_lagging_successor_respects_acknowledged_grants_and_revocations() {
     cluster.run(300);
     stall_apply(&mut cluster, false);
     let response = |ttl_ms| Ok(Response::Admin(AdminResponse::KeptAlive { ttls_ms: vec![ttl_ms] }));
-    assert_eq!(waiters.map(|waiter| cluster.answer(waiter)), [TTL_MS, 0].map(response));
+    assert_eq!(waiters.map(|waiter| cluster.await_response(waiter)), [TTL_MS, 0].map(response));
 }
 
 #[test]
-fn a_late_expiry_spares_a_new_lease_with_the_same_id() {
+fn late_expiry_spares_reused_lease_id() {
     for level in [3, 4] {
         for (revokes, elects) in [(false, false), (true, false), (false, true), (true, true)] {
             let mut cluster = at_level(3, level);

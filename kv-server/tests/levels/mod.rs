@@ -43,7 +43,7 @@ impl Cluster {
             .collect();
         let waiter = self.token();
         self.input(leader, ConsensusInput::RaiseLevel { to, programs, waiter });
-        self.answer(waiter)
+        self.await_response(waiter)
     }
 
     fn identity(&self, id: u64) -> String {
@@ -57,7 +57,7 @@ impl Cluster {
         ["raft-log", "store"].map(newest)
     }
 
-    fn exchange(&mut self, id: u64, newest: Level) {
+    fn replace_build(&mut self, id: u64, newest: Level) {
         self.crash(id, CrashPolicy::LOSE_UNSYNCED);
         self.node(id).config.newest_level = newest;
     }
@@ -71,7 +71,7 @@ fn raised(answer: Answer) -> u16 {
 }
 
 #[test]
-fn what_a_level_permits_is_refused_before_and_done_after_it_is_raised() {
+fn level_gates_new_commands() {
     let mut cluster = Cluster::new(3, 1);
     let leader = cluster.await_leader();
     let refused = cluster.write(leader, &update("a", "1"));
@@ -95,13 +95,13 @@ fn what_a_level_permits_is_refused_before_and_done_after_it_is_raised() {
 }
 
 #[test]
-fn a_crash_at_any_moment_of_a_raise_leaves_an_identity_that_names_what_is_there() {
+fn crash_during_raise_keeps_identity_consistent() {
     crash_while_raising(Level::TWO);
 }
 
 /// The formats of the engine and of the log change too.
 #[test]
-fn a_crash_at_any_moment_of_a_raise_to_new_formats_loses_nothing() {
+fn crash_during_format_upgrade_loses_nothing() {
     crash_while_raising(NEXT);
 }
 
@@ -141,7 +141,7 @@ fn crash_while_raising(to: Level) {
 }
 
 #[test]
-fn an_older_program_stops_by_name_loses_nothing_and_is_replaced() {
+fn older_build_stops_without_data_loss() {
     let mut cluster = Cluster::new(3, 5);
     let leader = cluster.await_leader();
     let old = if leader == 1 { 2 } else { 1 };
@@ -151,14 +151,14 @@ fn an_older_program_stops_by_name_loses_nothing_and_is_replaced() {
         (node_id(id), PeerProgram { release: "0.2.0".to_owned(), levels })
     });
     let programs = programs.collect();
-    cluster.exchange(old, Level::ONE);
+    cluster.replace_build(old, Level::ONE);
     cluster.start(old).unwrap();
     let waiter = cluster.token();
     cluster.input(leader, ConsensusInput::RaiseLevel { to: 2, programs, waiter });
-    assert_eq!(raised(cluster.answer(waiter)), 2);
+    assert_eq!(raised(cluster.await_response(waiter)), 2);
     written(cluster.write(leader, &update("a", "1")));
     let stopped = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
-    assert!(stopped, "it goes on without knowing what it applies");
+    assert!(stopped, "the older build kept running");
     let failure = cluster.node(old).failure.clone().unwrap();
     assert!(matches!(failure, ReplicaFailure::Apply { .. }), "{failure:?}");
     let text = failure.to_string();
@@ -174,17 +174,17 @@ fn an_older_program_stops_by_name_loses_nothing_and_is_replaced() {
     cluster.run(1_000);
     assert_eq!(cluster.content(old), cluster.content(leader));
     // From now on, IDENTITY protects the whole directory from older builds.
-    cluster.exchange(old, Level::ONE);
+    cluster.replace_build(old, Level::ONE);
     let refused = cluster.start(old).unwrap_err().to_string();
     assert!(refused.contains("this cluster is at level 2, release "), "{refused}");
 }
 
 #[test]
-fn a_level_of_a_later_release_is_refused_in_words_that_say_what_to_install() {
+fn raise_is_refused_until_all_nodes_upgrade() {
     let mut cluster = Cluster::with(3, 7, |config| config.newest_level = NEXT);
     let leader = cluster.await_leader();
     let old = if leader == 1 { 2 } else { 1 };
-    cluster.exchange(old, Level::NEWEST);
+    cluster.replace_build(old, Level::NEWEST);
     cluster.start(old).unwrap();
     cluster.run(200);
     let refused = cluster.raise(NEXT.get());
@@ -209,7 +209,7 @@ fn a_level_of_a_later_release_is_refused_in_words_that_say_what_to_install() {
 }
 
 #[test]
-fn a_snapshot_of_a_level_is_received_after_identity_names_it() {
+fn identity_is_raised_before_snapshot_arrives() {
     for level in [Level::TWO, Level::THREE, Level::FOUR, NEXT] {
         receive_snapshot(level);
     }
@@ -232,7 +232,10 @@ fn receive_snapshot(level: Level) {
         written(cluster.write(1, &put(&format!("key-{}", write % 40), &value)));
     }
     cluster.join(2);
-    assert!(cluster.identity(2).starts_with("kv-server identity version 1\n"), "it knows nothing");
+    assert!(
+        cluster.identity(2).starts_with("kv-server identity version 1\n"),
+        "a new node is at level 1"
+    );
     let add = NodeChange::AddLearner { id: node_id(2), info: info(2) };
     cluster.change(1, add).unwrap();
     let is_there = |cluster: &Cluster| {
@@ -241,7 +244,7 @@ fn receive_snapshot(level: Level) {
     assert!(cluster.run_until(5_000, is_there), "no snapshot is received");
     assert!(
         cluster.identity(2).contains(&format!("\nlevel = {level}\n")),
-        "before anything of it is there"
+        "IDENTITY is raised before the snapshot is staged"
     );
     cluster.run(2_000);
     assert_eq!(cluster.status(2).applied.level, level, "in the state");

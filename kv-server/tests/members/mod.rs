@@ -17,9 +17,9 @@ fn add(id: u64) -> NodeChange {
 }
 
 /// Returns the voters and learners in the response to a change.
-fn members(answer: Answer) -> (Vec<u64>, Vec<u64>) {
-    let Ok(Response::Admin(AdminResponse::Members { members, .. })) = answer else {
-        panic!("not changed: {answer:?}")
+fn members(response: Answer) -> (Vec<u64>, Vec<u64>) {
+    let Ok(Response::Admin(AdminResponse::Members { members, .. })) = response else {
+        panic!("not changed: {response:?}")
     };
     let (voters, learners): (Vec<_>, Vec<_>) = members.iter().partition(|member| member.voter);
     let ids = |list: Vec<&raft_rpc::MemberStatus>| list.iter().map(|member| member.id).collect();
@@ -34,14 +34,14 @@ fn change(cluster: &mut Cluster, leader: u64, change: impl Into<MembershipChange
             Err(WireError::ChangeRefused { retry_after_ms: after @ 1.., .. }) => {
                 cluster.run(after.into());
             }
-            answer => return answer,
+            response => return response,
         }
     }
 }
 
 /// Returns the reason for a refusal, and whether it is temporary.
-fn refusal(answer: Answer) -> (String, bool) {
-    match answer {
+fn refusal(response: Answer) -> (String, bool) {
+    match response {
         Err(WireError::ChangeRefused { reason, retry_after_ms, .. }) => {
             (reason, retry_after_ms > 0)
         }
@@ -53,14 +53,14 @@ fn refusal(answer: Answer) -> (String, bool) {
 fn grow(cluster: &mut Cluster, leader: u64, id: u64) {
     cluster.join(id);
     let (_, learners) = members(change(cluster, leader, add(id)));
-    assert_eq!(learners, [id], "it learns first");
+    assert_eq!(learners, [id], "the node starts as a learner");
     cluster.run(1_000);
     let (voters, learners) = members(change(cluster, leader, NodeChange::Promote(node_id(id))));
     assert!(voters.contains(&id) && learners.is_empty(), "{voters:?}, {learners:?}");
 }
 
 #[test]
-fn one_node_grows_to_three_and_all_are_replaced_while_it_serves() {
+fn cluster_grows_and_replaces_all_nodes() {
     for seed in 0..4 {
         let mut cluster = Cluster::new(1, seed);
         cluster.await_leader();
@@ -78,8 +78,8 @@ fn one_node_grows_to_three_and_all_are_replaced_while_it_serves() {
             let swap = NodeChange::Replace { remove: node_id(old), promote: node_id(new) };
             let (voters, _) = members(change(&mut cluster, leader, swap));
             assert!(voters.len() == 3 && !voters.contains(&old), "seed {seed}: {voters:?}");
-            let told = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
-            assert!(told, "seed {seed}: node {old} does not know that it is gone");
+            let result = cluster.run_until(3_000, |cluster| cluster.nodes[&old].failure.is_some());
+            assert!(result, "seed {seed}: node {old} did not learn of its removal");
             let failure = cluster.node(old).failure.clone();
             assert!(matches!(failure, Some(ReplicaFailure::Removed { .. })), "{failure:?}");
             cluster.crash(old, CrashPolicy::LOSE_UNSYNCED);
@@ -90,21 +90,25 @@ fn one_node_grows_to_three_and_all_are_replaced_while_it_serves() {
         cluster.run(200);
         for id in [4, 5, 6] {
             assert_eq!(cluster.content(id).len(), 24, "seed {seed}, node {id}");
-            let told = cluster.nodes[&id].memberships.last().unwrap();
-            assert!(told.is_committed, "seed {seed}, node {id}: {told:?}");
-            assert_eq!(*told.membership, *cluster.status(leader).membership, "node {id}");
+            let result = cluster.nodes[&id].memberships.last().unwrap();
+            assert!(result.is_committed, "seed {seed}, node {id}: {result:?}");
+            assert_eq!(*result.membership, *cluster.status(leader).membership, "node {id}");
         }
     }
 }
 
 #[test]
-fn who_joined_takes_the_membership_of_its_log_at_the_next_start_and_never_stands_before() {
+fn joining_node_restores_membership_and_never_campaigns() {
     let mut cluster = Cluster::new(1, 5);
     cluster.await_leader();
     cluster.join(2);
     cluster.idle(30);
     let alone = cluster.status(2);
-    assert_eq!((alone.role, alone.term.0), (RoleKind::Follower, 0), "it waits to be found");
+    assert_eq!(
+        (alone.role, alone.term.0),
+        (RoleKind::Follower, 0),
+        "a joining node waits for the leader"
+    );
     assert!(alone.membership.nodes().is_empty(), "{:?}", alone.membership);
     members(change(&mut cluster, 1, add(2)));
     cluster.run(1_000);
@@ -114,11 +118,11 @@ fn who_joined_takes_the_membership_of_its_log_at_the_next_start_and_never_stands
     assert_eq!(*membership, *cluster.status(1).membership, "from its log");
     cluster.crash(1, CrashPolicy::LOSE_UNSYNCED);
     cluster.idle(30);
-    assert_eq!(cluster.status(2).elections, 0, "a learner does not stand either");
+    assert_eq!(cluster.status(2).elections, 0, "a learner does not campaign");
 }
 
 #[test]
-fn refusals_say_what_speaks_against_a_change() {
+fn refused_changes_state_the_reason() {
     let mut cluster = Cluster::new(3, 2);
     let leader = cluster.await_leader();
     cluster.run(200);
@@ -127,62 +131,66 @@ fn refusals_say_what_speaks_against_a_change() {
     cluster.crash(dead, CrashPolicy::LOSE_UNSYNCED);
     cluster.run(400);
 
-    let told = refusal(cluster.change(leader, NodeChange::Remove(node_id(healthy))));
+    let result = refusal(cluster.change(leader, NodeChange::Remove(node_id(healthy))));
     let words =
         format!("removing node {healthy} would leave 1 healthy voter of 2; nothing was changed");
-    assert_eq!(told, (words, false));
-    let told = refusal(cluster.change(leader, NodeChange::Promote(node_id(9))));
-    assert_eq!(told, ("node 9 is no member".to_owned(), false));
-    let told = refusal(cluster.change(leader, add(3)));
-    assert_eq!(told, ("node 3 is a member already".to_owned(), false));
+    assert_eq!(result, (words, false));
+    let result = refusal(cluster.change(leader, NodeChange::Promote(node_id(9))));
+    assert_eq!(result, ("node 9 is no member".to_owned(), false));
+    let result = refusal(cluster.change(leader, add(3)));
+    assert_eq!(result, ("node 3 is a member already".to_owned(), false));
 
-    let (first, second) = (cluster.ask_change(leader, add(4)), cluster.ask_change(leader, add(5)));
-    let (reason, passes) = refusal(cluster.answer(second));
-    assert!(reason.ends_with("is still under way") && passes, "{reason}");
-    members(cluster.answer(first));
-    let (reason, passes) = refusal(cluster.change(leader, NodeChange::Promote(node_id(4))));
-    assert!(reason.starts_with("learner 4 does not answer") && !passes, "{reason}");
+    let (first, second) =
+        (cluster.propose_change(leader, add(4)), cluster.propose_change(leader, add(5)));
+    let (reason, is_temporary) = refusal(cluster.await_response(second));
+    assert!(reason.ends_with("is still under way") && is_temporary, "{reason}");
+    members(cluster.await_response(first));
+    let (reason, is_temporary) = refusal(cluster.change(leader, NodeChange::Promote(node_id(4))));
+    assert!(reason.starts_with("learner 4 does not answer") && !is_temporary, "{reason}");
 
     members(change(&mut cluster, leader, NodeChange::Remove(node_id(dead))));
-    let told = refusal(cluster.change(leader, NodeChange::Remove(node_id(dead))));
-    assert_eq!(told.0, format!("node {dead} is no member"));
+    let result = refusal(cluster.change(leader, NodeChange::Remove(node_id(dead))));
+    assert_eq!(result.0, format!("node {dead} is no member"));
     let hint = cluster.change(healthy, add(5));
     assert!(matches!(hint, Err(WireError::NotLeader { hint: Some(_), .. })), "{hint:?}");
 }
 
 #[test]
-fn a_leader_cut_off_in_the_middle_of_a_change_says_that_its_outcome_is_unknown() {
+fn partition_during_change_reports_unknown_outcome() {
     let mut cluster = Cluster::new(3, 8);
     let leader = cluster.await_leader();
     cluster.run(100);
     for other in (1..=3).filter(|id| *id != leader) {
         cluster.cut.extend([(other, leader), (leader, other)]);
     }
-    let token = cluster.ask_change(leader, add(4));
-    let told = cluster.answer(token);
-    assert!(matches!(told, Err(WireError::OutcomeUnknown { .. })), "{told:?}");
-    let in_force = |cluster: &Cluster| cluster.nodes[&leader].memberships.last().cloned().unwrap();
-    assert!(!in_force(&cluster).is_committed, "in force from its append on");
-    assert!(in_force(&cluster).membership.contains(node_id(4)), "{:?}", in_force(&cluster));
+    let token = cluster.propose_change(leader, add(4));
+    let result = cluster.await_response(token);
+    assert!(matches!(result, Err(WireError::OutcomeUnknown { .. })), "{result:?}");
+    let effective = |cluster: &Cluster| cluster.nodes[&leader].memberships.last().cloned().unwrap();
+    assert!(!effective(&cluster).is_committed, "a change takes effect when it is appended");
+    assert!(effective(&cluster).membership.contains(node_id(4)), "{:?}", effective(&cluster));
     cluster.cut.clear();
-    let taken_back = cluster.run_until(3_000, |cluster| in_force(cluster).is_committed);
-    assert!(taken_back, "{:?}", in_force(&cluster));
-    assert!(!in_force(&cluster).membership.contains(node_id(4)), "the next leader took it back");
+    let taken_back = cluster.run_until(3_000, |cluster| effective(cluster).is_committed);
+    assert!(taken_back, "{:?}", effective(&cluster));
+    assert!(
+        !effective(&cluster).membership.contains(node_id(4)),
+        "the next leader reverted the change"
+    );
 }
 
 #[test]
-fn leadership_goes_where_it_is_sent_and_a_removed_leader_hands_it_over() {
+fn leadership_transfers_on_request_and_removal() {
     let mut cluster = Cluster::new(3, 4);
     let first = cluster.await_leader();
     cluster.run(200);
     let second = first % 3 + 1;
-    let told = cluster.transfer(first, Some(second));
-    assert!(matches!(told, Ok(Response::Admin(AdminResponse::HandedOver { .. }))), "{told:?}");
+    let result = cluster.transfer(first, Some(second));
+    assert!(matches!(result, Ok(Response::Admin(AdminResponse::HandedOver { .. }))), "{result:?}");
     assert!(cluster.run_until(100, |cluster| cluster.leader() == Some(second)), "it leads");
     let elections = cluster.status(second).elections;
     cluster.run(200);
-    let told = cluster.transfer(second, Some(9));
-    assert_eq!(refusal(told), ("node 9 is no voter".to_owned(), false));
+    let result = cluster.transfer(second, Some(9));
+    assert_eq!(refusal(result), ("node 9 is no voter".to_owned(), false));
     members(change(&mut cluster, second, NodeChange::Remove(node_id(second))));
     let handed = cluster.run_until(100, |cluster| {
         cluster.leader().is_some_and(|leader| leader != second)
@@ -193,14 +201,14 @@ fn leadership_goes_where_it_is_sent_and_a_removed_leader_hands_it_over() {
     let last = cluster.await_leader();
     let rest = (1..=3).find(|id| ![second, last].contains(id)).unwrap();
     members(change(&mut cluster, last, NodeChange::Remove(node_id(rest))));
-    let told = cluster.transfer(last, None);
-    assert_eq!(refusal(told), ("no other voter answers".to_owned(), false));
+    let result = cluster.transfer(last, None);
+    assert_eq!(refusal(result), ("no other voter answers".to_owned(), false));
     written(cluster.write(last, &put("alone", "v")));
 }
 
 #[test]
-fn a_leader_whose_connections_end_is_replaced_within_a_few_heartbeats() {
-    let mut taken = Vec::new();
+fn disconnected_leader_is_replaced_quickly() {
+    let mut durations = Vec::new();
     for seed in 0..21 {
         let mut cluster = Cluster::new(4, seed);
         let leader = cluster.await_leader();
@@ -213,11 +221,11 @@ fn a_leader_whose_connections_end_is_replaced_within_a_few_heartbeats() {
         }
         let ended_at = cluster.now_ms;
         cluster.await_leader();
-        taken.push(cluster.now_ms - ended_at);
+        durations.push(cluster.now_ms - ended_at);
     }
-    taken.sort_unstable();
+    durations.sort_unstable();
     // Split votes cause outliers, so check the median. Without the disconnect event, it is at least 300 ms.
-    assert!(taken[10] <= 50, "{taken:?} ms");
+    assert!(durations[10] <= 50, "{durations:?} ms");
 }
 
 #[test]
@@ -254,11 +262,14 @@ fn with_a_lost_majority(cluster: &mut Cluster) -> u64 {
     let leaver = 3 - leader;
     cluster.crash(leaver, CrashPolicy::LOSE_UNSYNCED);
     let late = cluster.propose(leader, &put("late", "v"));
-    let asked = cluster.ask_change(leader, NodeChange::Remove(node_id(leaver)));
+    let asked = cluster.propose_change(leader, NodeChange::Remove(node_id(leaver)));
     cluster.run(3_000);
-    assert!(cluster.leader().is_none(), "one of two leads");
+    assert!(cluster.leader().is_none(), "a leader exists without a quorum");
     for token in [late, asked] {
-        assert!(cluster.answers.remove(&token).unwrap().is_err(), "one of two decides");
+        assert!(
+            cluster.responses.remove(&token).unwrap().is_err(),
+            "a request succeeded without a quorum"
+        );
     }
     cluster.crash(leader, CrashPolicy::LOSE_UNSYNCED);
     leader
@@ -266,7 +277,7 @@ fn with_a_lost_majority(cluster: &mut Cluster) -> u64 {
 
 /// Scenario 50, after the cluster got stuck.
 #[test]
-fn a_node_whose_majority_is_lost_founds_a_new_cluster_with_everything_it_has() {
+fn recovery_creates_cluster_with_all_data() {
     for seed in 0..3 {
         let mut cluster = Cluster::with(2, seed, |config| {
             config.storage.flush_log_bytes = 4 << 10;
@@ -312,14 +323,18 @@ fn a_node_whose_majority_is_lost_founds_a_new_cluster_with_everything_it_has() {
         assert_eq!(cluster.content(survivor).len(), 31, "seed {seed}: the last write too");
         let again = cluster.write(survivor, &put("after", "v"));
         assert_eq!(written(again), recovery.revision + 1, "seed {seed}");
-        assert_eq!(cluster.status(survivor).membership.highest_id(), node_id(2), "no id returns");
+        assert_eq!(
+            cluster.status(survivor).membership.highest_id(),
+            node_id(2),
+            "ids are never reused"
+        );
         grow(&mut cluster, survivor, 3);
         assert_eq!(cluster.content(3), cluster.content(survivor), "seed {seed}");
     }
 }
 
 #[test]
-fn a_recovery_that_ends_anywhere_leaves_a_complete_directory_or_none() {
+fn recovery_is_atomic_across_crashes() {
     let mut cluster = Cluster::new(2, 1);
     let survivor = with_a_lost_majority(&mut cluster);
     let before = cluster.node(survivor).vfs.fork();

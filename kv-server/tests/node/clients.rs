@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::cluster::{Cluster, PATIENCE, STALE, get, put, revision, until, value};
+use crate::cluster::{Cluster, STALE, TIMEOUT, get, put, revision, until, value};
 use bytes::Bytes;
 use kv_server::level::Level;
 use raft_rpc::{
@@ -11,7 +11,7 @@ use raft_rpc::{
 };
 
 #[test]
-fn one_node_is_a_cluster() {
+fn single_node_serves_requests() {
     let cluster = Cluster::start(1);
     let client = cluster.client(1);
     assert_eq!(revision(cluster.one(&client, put("key-01", "content 01"))), 2);
@@ -39,7 +39,7 @@ fn one_node_is_a_cluster() {
 }
 
 #[test]
-fn a_follower_hands_writes_on_and_reads_what_was_acknowledged() {
+fn follower_forwards_writes_and_serves_reads() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let followers: Vec<u64> = (1..=3).filter(|id| *id != leader).collect();
@@ -51,7 +51,7 @@ fn a_follower_hands_writes_on_and_reads_what_was_acknowledged() {
     assert_eq!(cluster.status(&at_follower).forwarded, 0);
     let second = revision(cluster.one(&at_follower, put("key-02", "content 02")));
     assert!(second > first, "{second} after {first}");
-    assert_eq!(cluster.status(&at_follower).forwarded, 1, "it really passed it on");
+    assert_eq!(cluster.status(&at_follower).forwarded, 1, "the write was forwarded");
     assert_eq!(cluster.status(&at_leader).forwarded, 0);
 
     for client in [&at_leader, &at_follower, &at_third] {
@@ -64,8 +64,8 @@ fn a_follower_hands_writes_on_and_reads_what_was_acknowledged() {
         });
     }
     let requests = (0..200).map(|n| put(format!("batch/{n:03}"), "x")).collect();
-    for answer in cluster.batch(&at_follower, requests, PATIENCE) {
-        revision(answer);
+    for response in cluster.batch(&at_follower, requests, TIMEOUT) {
+        revision(response);
     }
     assert_eq!(cluster.status(&at_follower).forwarded, 201);
     until("equal hashes at equal indexes", || {
@@ -81,7 +81,7 @@ fn a_follower_hands_writes_on_and_reads_what_was_acknowledged() {
 }
 
 #[test]
-fn the_others_go_on_without_the_leader_and_it_catches_up() {
+fn cluster_survives_leader_restart() {
     let mut cluster = Cluster::start(3);
     let old = cluster.leader(1, None);
     let others: Vec<u64> = (1..=3).filter(|id| *id != old).collect();
@@ -103,12 +103,12 @@ fn the_others_go_on_without_the_leader_and_it_catches_up() {
 }
 
 #[test]
-fn everything_is_there_after_a_stop_and_a_start() {
+fn data_survives_restart() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(1);
     let requests = (0..100).map(|n| put(format!("{n}"), "x")).collect();
-    let answers = cluster.batch(&client, requests, PATIENCE);
-    let last = answers.into_iter().map(revision).max().expect("a hundred");
+    let responses = cluster.batch(&client, requests, TIMEOUT);
+    let last = responses.into_iter().map(revision).max().expect("a hundred");
     cluster.stop(1);
     cluster.restart(1);
     let client = cluster.client(1);
@@ -118,7 +118,7 @@ fn everything_is_there_after_a_stop_and_a_start() {
 }
 
 #[test]
-fn what_is_too_large_is_refused_by_name_and_the_rest_of_the_batch_is_not() {
+fn oversized_request_fails_alone_in_batch() {
     let cluster = Cluster::start(1);
     let client = cluster.client(1);
     let requests = vec![
@@ -128,10 +128,10 @@ fn what_is_too_large_is_refused_by_name_and_the_rest_of_the_batch_is_not() {
         put("", "x"),
         put(vec![b'k'; 4096], "x"),
     ];
-    let answers = cluster.batch(&client, requests, PATIENCE);
-    let texts: Vec<String> = answers
+    let responses = cluster.batch(&client, requests, TIMEOUT);
+    let texts: Vec<String> = responses
         .iter()
-        .map(|answer| answer.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned()))
+        .map(|response| response.as_ref().map_or_else(ToString::to_string, |_| "ok".to_owned()))
         .collect();
     assert_eq!(
         texts,
@@ -146,7 +146,7 @@ fn what_is_too_large_is_refused_by_name_and_the_rest_of_the_batch_is_not() {
 }
 
 #[test]
-fn nobody_is_told_to_upgrade_a_cluster_that_is_being_founded() {
+fn new_cluster_reports_newest_level() {
     let cluster = Cluster::start(3);
     for id in 1..=3 {
         cluster.leader(id, None);
@@ -155,25 +155,25 @@ fn nobody_is_told_to_upgrade_a_cluster_that_is_being_founded() {
 }
 
 #[test]
-fn beyond_the_queue_writes_are_answered_overloaded_and_the_others_are_applied() {
+fn full_queue_rejects_writes_as_overloaded() {
     let cluster = Cluster::start_with(1, |config| config.limits.queue = 4);
     let client = cluster.client(1);
     cluster.one(&client, put("first", "x")).expect("it leads");
     // Wait for the bootstrap commands to leave the queue.
     assert_eq!(cluster.level(&client), Level::NEWEST.get());
     let requests = (0..10).map(|n| put(format!("{n}"), "x")).collect();
-    let answers = cluster.batch(&client, requests, PATIENCE);
-    let (taken, refused): (Vec<_>, Vec<_>) = answers.into_iter().partition(Result::is_ok);
+    let responses = cluster.batch(&client, requests, TIMEOUT);
+    let (taken, refused): (Vec<_>, Vec<_>) = responses.into_iter().partition(Result::is_ok);
     // An internal proposal may occupy one slot.
     assert!([(4, 6), (3, 7)].contains(&(taken.len(), refused.len())), "{refused:?}");
-    for answer in refused {
-        assert!(matches!(answer, Err(WireError::Overloaded { node: 1, .. })), "{answer:?}");
+    for response in refused {
+        assert!(matches!(response, Err(WireError::Overloaded { node: 1, .. })), "{response:?}");
     }
-    cluster.one(&client, put("later", "x")).expect("there is room again");
+    cluster.one(&client, put("later", "x")).expect("the queue has capacity again");
 }
 
 #[test]
-fn without_a_majority_writes_are_refused_and_stale_reads_are_served() {
+fn quorum_loss_allows_only_stale_reads() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let client = cluster.client(leader);
@@ -181,35 +181,35 @@ fn without_a_majority_writes_are_refused_and_stale_reads_are_served() {
     for id in (1..=3).filter(|id| *id != leader) {
         cluster.stop(id);
     }
-    until("it knows that it cannot lead", || cluster.status(&client).leader.is_none());
+    until("the leader steps down", || cluster.status(&client).leader.is_none());
     let alarms = cluster.status(&client).alarms;
     assert_eq!(alarms.len(), 2, "both links are broken: {alarms:?}");
     assert!(alarms.iter().all(|alarm| alarm.starts_with("no connection to node ")), "{alarms:?}");
-    let answers = cluster.batch(&client, vec![put("key-02", "x")], Duration::from_millis(200));
-    assert_eq!(answers, [Err(WireError::NoLeader { node: leader })]);
+    let responses = cluster.batch(&client, vec![put("key-02", "x")], Duration::from_millis(200));
+    assert_eq!(responses, [Err(WireError::NoLeader { node: leader })]);
     let reads = vec![get("key-01", Consistency::Linearizable)];
-    let answers = cluster.batch(&client, reads, Duration::from_millis(200));
-    assert_eq!(answers, [Err(WireError::NoLeader { node: leader })]);
+    let responses = cluster.batch(&client, reads, Duration::from_millis(200));
+    assert_eq!(responses, [Err(WireError::NoLeader { node: leader })]);
     let found = cluster.one(&client, get("key-01", STALE));
     assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]));
-    until("it becomes too old", || {
+    until("the data exceeds its maximum age", || {
         let young = get("key-01", Consistency::Stale { max_age_ms: Some(1) });
         matches!(cluster.one(&client, young), Err(WireError::TooStale { max_age_ms: 1, .. }))
     });
 }
 
 #[test]
-fn a_revision_that_never_comes_ends_with_the_callers_time() {
+fn read_at_future_revision_times_out() {
     let cluster = Cluster::start(1);
     let client = cluster.client(cluster.leader(1, None));
     let reads = vec![get("key", Consistency::AtLeast(1_000_000))];
-    let answers = cluster.batch(&client, reads, Duration::from_millis(50));
-    assert_eq!(answers, [Err(WireError::Timeout { node: 1 })]);
+    let responses = cluster.batch(&client, reads, Duration::from_millis(50));
+    assert_eq!(responses, [Err(WireError::Timeout { node: 1 })]);
 }
 
 /// The keys are listed before the range is deleted, and a concurrent write must not be missed.
 #[test]
-fn a_range_of_a_hundred_megabytes_is_deleted_whole() {
+fn deletes_large_range_completely() {
     let cluster = Cluster::start_with(1, |config| config.storage.memtable_bytes = 8 << 20);
     let client = cluster.client(1);
     for n in 0..120_u8 {
@@ -222,9 +222,9 @@ fn a_range_of_a_hundred_megabytes_is_deleted_whole() {
         Request::Write(WriteRequest { tag: None, operation })
     };
     let (first, second) = (delete(range.clone()), put("large/120", "written at the same time"));
-    let answers = cluster.batch(&client, vec![first, second], PATIENCE);
-    let [Ok(Response::Deleted { count, .. }), Ok(Response::Written { .. })] = &*answers else {
-        panic!("expected two writes: {answers:?}")
+    let responses = cluster.batch(&client, vec![first, second], TIMEOUT);
+    let [Ok(Response::Deleted { count, .. }), Ok(Response::Written { .. })] = &*responses else {
+        panic!("expected two writes: {responses:?}")
     };
     let rest = cluster.one(&client, delete(range));
     let Ok(Response::Deleted { count: rest, .. }) = rest else { panic!("{rest:?}") };

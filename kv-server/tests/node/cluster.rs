@@ -27,7 +27,7 @@ use tokio::runtime::Runtime;
 pub(crate) type Outcome = Result<Response, WireError>;
 
 /// A timeout generous enough for a loaded machine.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(30);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A stale read of any age.
 pub(crate) const STALE: Consistency = Consistency::Stale { max_age_ms: None };
@@ -36,7 +36,7 @@ pub(crate) const STALE: Consistency = Consistency::Stale { max_age_ms: None };
 pub(crate) struct Cluster {
     nodes: BTreeMap<u64, Server>,
     /// The initial members.
-    founding: BTreeMap<NodeId, NodeInfo>,
+    initial_members: BTreeMap<NodeId, NodeInfo>,
     /// The cluster id given to each node that joined later.
     joined: BTreeMap<u64, u128>,
     pub(crate) addresses: BTreeMap<u64, (SocketAddr, SocketAddr)>,
@@ -74,7 +74,7 @@ impl Cluster {
             .collect();
         let mut cluster = Self {
             nodes: BTreeMap::new(),
-            founding: founding(&addresses),
+            initial_members: initial_members(&addresses),
             joined: BTreeMap::new(),
             addresses,
             adjust,
@@ -93,7 +93,9 @@ impl Cluster {
         let data_dir = self.dir.path().join(format!("node-{id:02}"));
         let mut config = match self.joined.get(&id) {
             Some(cluster) => ServerConfig::joining(node(id), data_dir, client, peer, *cluster),
-            None => ServerConfig::new(node(id), data_dir, client, peer, self.founding.clone()),
+            None => {
+                ServerConfig::new(node(id), data_dir, client, peer, self.initial_members.clone())
+            }
         };
         (self.adjust)(&mut config);
         config
@@ -124,7 +126,7 @@ impl Cluster {
         let any = || "127.0.0.1:0".parse().expect("an address");
         let config =
             ServerConfig { data_dir: copy, listen_client: any(), listen_peer: any(), ..original };
-        Server::start(&config).expect("it cannot know yet")
+        Server::start(&config).expect("the copy starts")
     }
 
     /// Binds sockets for a new node, and returns them with the peer and client addresses.
@@ -155,7 +157,7 @@ impl Cluster {
     }
 
     pub(crate) fn stop(&mut self, id: u64) {
-        self.take(id).stop().expect("it stops in order");
+        self.take(id).stop().expect("a graceful shutdown");
     }
 
     pub(crate) fn client(&self, id: u64) -> KvClient {
@@ -165,7 +167,7 @@ impl Cluster {
     pub(crate) fn client_through(&self, connector: &dyn Connector, id: u64) -> KvClient {
         let address = self.addresses[&id].0.to_string();
         self.runtime.block_on(async {
-            let options = ConnectOptions { connect_timeout: PATIENCE, ..ConnectOptions::default() };
+            let options = ConnectOptions { connect_timeout: TIMEOUT, ..ConnectOptions::default() };
             let connected = connect_client(connector, &address, None, &options).await;
             let Connection { client, dispatch, .. } = connected.expect("the node answers");
             drop(tokio::spawn(dispatch));
@@ -184,24 +186,24 @@ impl Cluster {
         let batch =
             requests.into_iter().map(|request| TimedRequest { timeout_ms, request }).collect();
         self.runtime
-            .block_on(client.execute(context_for(timeout + PATIENCE), batch))
-            .expect("the connection stands")
+            .block_on(client.execute(context_for(timeout + TIMEOUT), batch))
+            .expect("the connection is open")
     }
 
     pub(crate) fn one(&self, client: &KvClient, request: Request) -> Outcome {
-        let mut answers = self.batch(client, vec![request], PATIENCE);
-        assert_eq!(answers.len(), 1, "one answer to one request");
-        answers.remove(0)
+        let mut responses = self.batch(client, vec![request], TIMEOUT);
+        assert_eq!(responses.len(), 1, "one answer to one request");
+        responses.remove(0)
     }
 
     pub(crate) fn status(&self, client: &KvClient) -> NodeStatus {
-        self.runtime.block_on(client.status(context_for(PATIENCE))).expect("the connection stands")
+        self.runtime.block_on(client.status(context_for(TIMEOUT))).expect("the connection is open")
     }
 
     /// Returns the feature level that a node reports. The node must have a leader.
     pub(crate) fn level(&self, client: &KvClient) -> u16 {
-        let answer = self.runtime.block_on(client.describe(context_for(PATIENCE)));
-        answer.expect("the connection stands").0.levels.in_force
+        let response = self.runtime.block_on(client.describe(context_for(TIMEOUT)));
+        response.expect("the connection is open").0.levels.in_force
     }
 
     /// Waits until node `id` knows a leader other than `not`, and returns it.
@@ -228,7 +230,9 @@ fn copy_directory(from: &Path, to: &Path) {
     }
 }
 
-fn founding(addresses: &BTreeMap<u64, (SocketAddr, SocketAddr)>) -> BTreeMap<NodeId, NodeInfo> {
+fn initial_members(
+    addresses: &BTreeMap<u64, (SocketAddr, SocketAddr)>,
+) -> BTreeMap<NodeId, NodeInfo> {
     let info = |(id, (client, peer)): (&u64, &(SocketAddr, SocketAddr))| {
         let (peer_addr, client_addr) = (peer.to_string(), client.to_string());
         (node(*id), NodeInfo { peer_addr, client_addr, storage_id: None })
@@ -237,9 +241,9 @@ fn founding(addresses: &BTreeMap<u64, (SocketAddr, SocketAddr)>) -> BTreeMap<Nod
 }
 
 pub(crate) fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     while !condition() {
-        assert!(Instant::now() < deadline, "{what}: not within {PATIENCE:?}");
+        assert!(Instant::now() < deadline, "{what}: not within {TIMEOUT:?}");
         std::thread::yield_now();
     }
 }

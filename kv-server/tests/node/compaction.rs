@@ -16,7 +16,7 @@ use raft_rpc::{
 use tokio::time::timeout;
 
 use crate::{
-    cluster::{Cluster, PATIENCE, put, revision},
+    cluster::{Cluster, TIMEOUT, put, revision},
     etcd::{connect, create, next, watch},
 };
 
@@ -32,7 +32,7 @@ async fn overflow_cache(kv: &Client) -> u64 {
 /// Returns the revision of the next change.
 async fn next_change(events: &mut WatchStream) -> u64 {
     loop {
-        let event = timeout(PATIENCE, events.next()).await.unwrap().unwrap().unwrap();
+        let event = timeout(TIMEOUT, events.next()).await.unwrap().unwrap().unwrap();
         if let WatchEvent::Changes { revision, .. } = event {
             return revision;
         }
@@ -66,7 +66,7 @@ async fn quiet_watches_survive_compactions() {
 }
 
 #[test]
-fn a_watch_survives_a_compaction_in_the_same_batch_as_changes_that_overflow_the_cache() {
+fn watch_survives_compaction_and_cache_overflow_in_one_batch() {
     let cluster = Cluster::start(1);
     let (node, address) = (cluster.client(1), cluster.addresses[&1].0.to_string());
     let kv = cluster.runtime.block_on(Client::connect([&address])).unwrap();
@@ -85,12 +85,12 @@ fn a_watch_survives_a_compaction_in_the_same_batch_as_changes_that_overflow_the_
     let mut batch: Vec<_> = (0..40).map(|number| put(format!("bulk/{number}"), "")).collect();
     batch.extend([put("quiet", ""), put("other", ""), put("other", "")]);
     batch.push(write(WriteOperation::Compact { revision: before + 44 }));
-    assert!(cluster.batch(&node, batch, PATIENCE).iter().all(Result::is_ok));
+    assert!(cluster.batch(&node, batch, TIMEOUT).iter().all(Result::is_ok));
     assert_eq!(cluster.runtime.block_on(next_event(&mut responses)), (before + 42, true));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_quiet_native_watch_survives_a_compaction_and_a_rolling_restart() {
+async fn quiet_native_watch_survives_compaction_and_rolling_restart() {
     let mut cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.client();
     let first = kv.put("quiet", "").await.unwrap().revision;
@@ -106,7 +106,7 @@ async fn a_quiet_native_watch_survives_a_compaction_and_a_rolling_restart() {
         for id in 1..=3 {
             cluster.stop(id).await.unwrap();
             cluster.restart(id).await.unwrap();
-            cluster.node(id).unwrap().client().get("quiet").timeout(PATIENCE).await.unwrap();
+            cluster.node(id).unwrap().client().get("quiet").timeout(TIMEOUT).await.unwrap();
         }
     }
     let written = kv.put("quiet", "").await.unwrap().revision;
@@ -114,7 +114,7 @@ async fn a_quiet_native_watch_survives_a_compaction_and_a_rolling_restart() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_watch_from_the_compaction_revision_gets_no_compacted_value_from_the_cache() {
+async fn cache_returns_no_compacted_previous_value() {
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     let (requests, mut responses) = watch(&connect(&cluster).await).await;
@@ -135,7 +135,7 @@ async fn a_watch_from_the_compaction_revision_gets_no_compacted_value_from_the_c
 }
 
 #[test]
-fn a_snapshot_cancels_only_the_watches_that_it_overtakes() {
+fn snapshot_cancels_only_overtaken_watches() {
     let mut cluster = Cluster::start_with(3, |config| {
         let storage = &mut config.storage;
         (storage.log_segment_bytes, storage.flush_log_bytes) = (1 << 20, 1 << 20);
@@ -143,7 +143,7 @@ fn a_snapshot_cancels_only_the_watches_that_it_overtakes() {
         storage.log_lag_bytes = 1 << 20;
     });
     let addresses: Vec<String> = cluster.addresses.values().map(|it| it.0.to_string()).collect();
-    let kv = Client::builder().endpoints(&addresses[..2]).timeout(PATIENCE);
+    let kv = Client::builder().endpoints(&addresses[..2]).timeout(TIMEOUT);
     let kv = cluster.runtime.block_on(kv.connect()).unwrap();
     cluster.runtime.block_on(kv.put("k", "").into_future()).unwrap();
     cluster.stop(3);
@@ -178,7 +178,7 @@ fn a_snapshot_cancels_only_the_watches_that_it_overtakes() {
 }
 
 #[test]
-fn a_lease_grant_on_a_lagging_node_reports_no_older_revision() {
+fn lease_grant_on_lagging_node_reports_current_revision() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let lagging = leader % 3 + 1;

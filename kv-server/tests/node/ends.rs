@@ -6,10 +6,10 @@ use kv_server::{ServerFailure, replica::ReplicaFailure};
 use lsm_store::vfs::{Fault, FaultKind, FaultWhen, MemVfs, OpSet};
 use raft_rpc::{Consistency, WireError, context_for};
 
-use crate::cluster::{Cluster, PATIENCE, get, put, revision, until, value};
+use crate::cluster::{Cluster, TIMEOUT, get, put, revision, until, value};
 
 #[test]
-fn a_failed_sync_stops_the_node_and_nothing_is_acknowledged_after_it() {
+fn failed_sync_stops_node_without_acknowledging() {
     let disk = MemVfs::new(1);
     let mut cluster = Cluster::start_on(1, Arc::new(disk.clone()), |_config| {});
     let client = cluster.client(1);
@@ -20,22 +20,23 @@ fn a_failed_sync_stops_the_node_and_nothing_is_acknowledged_after_it() {
         kind: FaultKind::Io,
         path_contains: String::new(),
     });
-    let answer = cluster.one(&client, put("key-02", "content 02"));
+    let response = cluster.one(&client, put("key-02", "content 02"));
     assert!(
-        matches!(answer, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })),
-        "{answer:?}"
+        matches!(response, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })),
+        "{response:?}"
     );
     let node = cluster.take(1);
     let (sender, ended) = std::sync::mpsc::sync_channel(1);
     let waiting = std::thread::spawn(move || sender.send(node.wait()));
-    let failure = ended.recv_timeout(PATIENCE).expect("it ends by itself").expect_err("it failed");
+    let failure =
+        ended.recv_timeout(TIMEOUT).expect("the node stops on its own").expect_err("it failed");
     waiting.join().expect("no panic").expect("it was received");
     assert!(matches!(failure, ServerFailure::Replica(ReplicaFailure::Log { .. })), "{failure:?}");
     assert!(failure.to_string().contains("sync"), "it says what failed: {failure}");
 }
 
 #[test]
-fn what_was_acknowledged_before_a_stop_in_the_middle_of_work_is_there_after_it() {
+fn acknowledged_writes_survive_stop_under_load() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(1);
     cluster.one(&client, put("first", "x")).expect("it leads");
@@ -49,22 +50,24 @@ fn what_was_acknowledged_before_a_stop_in_the_middle_of_work_is_there_after_it()
                         request: put(format!("{n}/{m}"), "x"),
                     })
                     .collect();
-                (n, client.execute(context_for(PATIENCE), batch).await)
+                (n, client.execute(context_for(TIMEOUT), batch).await)
             })
         })
         .collect();
     until("some are done", || cluster.status(&client).revision > 32);
     let node = cluster.take(1);
     node.stop_handle().stop();
-    node.wait().expect("it stops in order");
+    node.wait().expect("a graceful shutdown");
     cluster.restart(1);
     let client = cluster.client(1);
     let mut acknowledged = 0;
     for call in calls {
         // An interrupted call has an unknown outcome.
-        let (n, Ok(answers)) = cluster.runtime.block_on(call).expect("no panic") else { continue };
-        for (m, answer) in answers.into_iter().enumerate() {
-            if answer.is_ok() {
+        let (n, Ok(responses)) = cluster.runtime.block_on(call).expect("no panic") else {
+            continue;
+        };
+        for (m, response) in responses.into_iter().enumerate() {
+            if response.is_ok() {
                 acknowledged += 1;
                 let key: &'static str = Box::leak(format!("{n}/{m}").into_boxed_str());
                 let found = cluster.one(&client, get(key, Consistency::Linearizable));
@@ -72,16 +75,16 @@ fn what_was_acknowledged_before_a_stop_in_the_middle_of_work_is_there_after_it()
             }
         }
     }
-    assert!(acknowledged > 0, "the test shows something");
+    assert!(acknowledged > 0, "no write was acknowledged");
 }
 
 #[test]
-fn clients_within_the_process_need_no_network() {
+fn in_process_client_serves_requests() {
     let mut cluster = Cluster::start(1);
     let node = cluster.take(1);
     let client = cluster.client_through(&*node.in_process(), 1);
     revision(cluster.one(&client, put("key-01", "content 01")));
     let found = cluster.one(&client, get("key-01", Consistency::Linearizable));
     assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]));
-    node.stop().expect("it stops in order");
+    node.stop().expect("a graceful shutdown");
 }

@@ -18,7 +18,7 @@ use raft_rpc::etcd::{
 };
 use tokio::{io::AsyncWriteExt as _, net::TcpStream, sync::mpsc, time::timeout};
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// gRPC status codes.
 const INTERNAL: Option<i32> = Some(13);
 const UNAVAILABLE: Option<i32> = Some(14);
@@ -30,18 +30,18 @@ pub(crate) async fn connect(cluster: &TestCluster) -> Channel {
 
 /// Opens a watch stream, and returns its request sender and its responses.
 pub(crate) async fn watch(channel: &Channel) -> (mpsc::Sender<Watching>, Answers<WatchResponse>) {
-    let (asks, requests) = mpsc::channel(16);
+    let (sender, requests) = mpsc::channel(16);
     let requests = stream::unfold(requests, |mut requests| async move {
         let request: Option<Watching> = requests.recv().await;
         Some((WatchRequest { request: Some(request?) }, requests))
     });
-    let answers = channel.stream("etcdserverpb.Watch/Watch", requests).await;
-    (asks, answers.expect("connected"))
+    let responses = channel.stream("etcdserverpb.Watch/Watch", requests).await;
+    (sender, responses.expect("connected"))
 }
 
-pub(crate) async fn next(answers: &mut Answers<WatchResponse>) -> WatchResponse {
-    let answer = timeout(PATIENCE, answers.next()).await.expect("in time");
-    answer.expect("no error").expect("not the end")
+pub(crate) async fn next(responses: &mut Answers<WatchResponse>) -> WatchResponse {
+    let response = timeout(TIMEOUT, responses.next()).await.expect("in time");
+    response.expect("no error").expect("not the end")
 }
 
 pub(crate) fn create(key: &'static str) -> WatchCreateRequest {
@@ -49,33 +49,34 @@ pub(crate) fn create(key: &'static str) -> WatchCreateRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_needs_a_leader_is_told_when_there_is_none() {
+async fn require_leader_streams_fail_without_leader() {
     let cluster = TestCluster::start(3).await.unwrap();
-    let (_asks, mut patient) = watch(&connect(&cluster).await).await;
+    let (_asks, mut plain) = watch(&connect(&cluster).await).await;
     let channel = connect(&cluster).await.needing_leader();
-    let (asks, mut answers) = watch(&channel).await;
-    asks.send(Watching::Create(create("k"))).await.unwrap();
-    assert!(next(&mut answers).await.created);
+    let (sender, mut responses) = watch(&channel).await;
+    sender.send(Watching::Create(create("k"))).await.unwrap();
+    assert!(next(&mut responses).await.created);
     cluster.partition(&[1]);
-    let CallError { code, message } = timeout(PATIENCE, answers.next()).await.unwrap().unwrap_err();
+    let CallError { code, message } =
+        timeout(TIMEOUT, responses.next()).await.unwrap().unwrap_err();
     assert_eq!((code, &*message), (UNAVAILABLE, "etcdserver: no leader"));
-    let others = timeout(Duration::from_millis(100), patient.next()).await;
-    assert!(others.is_err(), "whoever does not care goes on");
+    let others = timeout(Duration::from_millis(100), plain.next()).await;
+    assert!(others.is_err(), "a stream without require-leader stays open");
     let mut kept: Answers<LeaseKeepAliveResponse> = channel
         .stream("etcdserverpb.Lease/LeaseKeepAlive", stream::pending::<LeaseRequest>())
         .await
         .unwrap();
-    let refused = timeout(PATIENCE, kept.next()).await.unwrap().unwrap_err();
+    let refused = timeout(TIMEOUT, kept.next()).await.unwrap().unwrap_err();
     assert_eq!((refused.code, &*refused.message), (UNAVAILABLE, "etcdserver: no leader"));
 }
 
 /// Sends a request that must succeed.
-async fn ask<A: Message + Default>(channel: &Channel, method: &str, request: &impl Message) -> A {
+async fn call<A: Message + Default>(channel: &Channel, method: &str, request: &impl Message) -> A {
     channel.ask(method, request).await.expect(method)
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn users_may_do_at_once_what_they_were_granted_and_a_refused_watch_ends_no_other() {
+async fn grants_apply_immediately_and_denied_watch_fails_alone() {
     let cluster = TestCluster::start(3).await.unwrap();
     let status = cluster.client().cluster().status().await.unwrap();
     let follower = status.nodes.iter().find(|node| node.id != status.leader).unwrap();
@@ -85,54 +86,54 @@ async fn users_may_do_at_once_what_they_were_granted_and_a_refused_watch_ends_no
     for name in ["root", &name] {
         let (name, password) = (name.to_owned(), password.clone());
         let user = UserAddRequest { name: name.clone(), password, ..Default::default() };
-        let _: HeaderResponse = ask(&admin, &auth("UserAdd"), &user).await;
+        let _: HeaderResponse = call(&admin, &auth("UserAdd"), &user).await;
         let role = RoleAddRequest { name: name.clone() };
-        let _: HeaderResponse = ask(&admin, &auth("RoleAdd"), &role).await;
+        let _: HeaderResponse = call(&admin, &auth("RoleAdd"), &role).await;
         let grant = UserGrantRequest { user: name.clone(), role: name };
-        let _: HeaderResponse = ask(&admin, &auth("UserGrantRole"), &grant).await;
+        let _: HeaderResponse = call(&admin, &auth("UserGrantRole"), &grant).await;
     }
     let perm = Permission { key: "his".into(), ..Permission::default() };
     let grant = RoleGrantRequest { name: name.clone(), perm: Some(perm) };
-    let _: HeaderResponse = ask(&admin, &auth("RoleGrantPermission"), &grant).await;
-    let _: HeaderResponse = ask(&admin, &auth("AuthEnable"), &Nothing {}).await;
+    let _: HeaderResponse = call(&admin, &auth("RoleGrantPermission"), &grant).await;
+    let _: HeaderResponse = call(&admin, &auth("AuthEnable"), &Nothing {}).await;
 
     let login = AuthenticateRequest { name: "root".to_owned(), password: password.clone() };
-    let AuthenticateResponse { token, .. } = ask(&admin, &auth("Authenticate"), &login).await;
+    let AuthenticateResponse { token, .. } = call(&admin, &auth("Authenticate"), &login).await;
     let root = admin.clone().with_token(&token).unwrap();
     let delete = RoleRequest { role: "root".to_owned() };
     let deleted = root.ask::<HeaderResponse>(&auth("RoleDelete"), &delete).await;
     assert_eq!(deleted.unwrap_err().message, "etcdserver: invalid auth management");
-    let _: HeaderResponse = ask(&root, &auth("AuthDisable"), &Nothing {}).await;
-    let _: HeaderResponse = ask(&root, &auth("RoleDelete"), &delete).await;
+    let _: HeaderResponse = call(&root, &auth("AuthDisable"), &Nothing {}).await;
+    let _: HeaderResponse = call(&root, &auth("RoleDelete"), &delete).await;
     let grant = UserGrantRequest { user: "root".to_owned(), role: "root".to_owned() };
-    let _: HeaderResponse = ask(&root, &auth("UserGrantRole"), &grant).await;
-    let _: HeaderResponse = ask(&root, &auth("AuthEnable"), &Nothing {}).await;
+    let _: HeaderResponse = call(&root, &auth("UserGrantRole"), &grant).await;
+    let _: HeaderResponse = call(&root, &auth("AuthEnable"), &Nothing {}).await;
 
     let login = AuthenticateRequest { name, password };
-    let AuthenticateResponse { token, .. } = ask(&admin, &auth("Authenticate"), &login).await;
-    let (asks, mut answers) = watch(&admin.clone().with_token(&token).unwrap()).await;
-    asks.send(Watching::Create(create("his"))).await.unwrap();
-    let created = next(&mut answers).await;
+    let AuthenticateResponse { token, .. } = call(&admin, &auth("Authenticate"), &login).await;
+    let (sender, mut responses) = watch(&admin.clone().with_token(&token).unwrap()).await;
+    sender.send(Watching::Create(create("his"))).await.unwrap();
+    let created = next(&mut responses).await;
     assert!(created.created && !created.canceled, "{created:?}");
-    asks.send(Watching::Create(create("hers"))).await.unwrap();
-    let refused = next(&mut answers).await;
+    sender.send(Watching::Create(create("hers"))).await.unwrap();
+    let refused = next(&mut responses).await;
     assert_eq!((refused.watch_id, refused.created, refused.canceled), (-1, true, true));
     let reason = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
     assert_eq!(refused.cancel_reason, reason);
 
     let put = PutRequest { key: "his".into(), ..PutRequest::default() };
-    let nobody = admin.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap_err();
-    assert_eq!(nobody.message, "etcdserver: user name is empty");
+    let anonymous = admin.ask::<PutResponse>("etcdserverpb.KV/Put", &put).await.unwrap_err();
+    assert_eq!(anonymous.message, "etcdserver: user name is empty");
 }
 
-async fn is_served(channel: &Channel) {
+async fn assert_served(channel: &Channel) {
     let put = PutRequest { key: "served".into(), ..PutRequest::default() };
-    let answer: Result<PutResponse, _> = channel.ask("etcdserverpb.KV/Put", &put).await;
-    answer.expect("served");
+    let response: Result<PutResponse, _> = channel.ask("etcdserverpb.KV/Put", &put).await;
+    response.expect("served");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn malformed_requests_are_refused_and_others_are_served() {
+async fn rejects_malformed_requests() {
     let cluster = TestCluster::start(1).await.unwrap();
     let channel = connect(&cluster).await;
     let mut deep = TxnRequest::default();
@@ -145,11 +146,11 @@ async fn malformed_requests_are_refused_and_others_are_served() {
     // The first field of a transaction is a comparison, which a string does not decode as.
     let refused = channel.ask::<TxnResponse>("etcdserverpb.KV/Txn", &"text".to_owned()).await;
     assert_eq!(refused.map(drop).unwrap_err().code, INTERNAL, "no transaction");
-    is_served(&channel).await;
+    assert_served(&channel).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn pings_without_end_hold_up_nobody() {
+async fn ping_flood_does_not_block_other_clients() {
     const PING: [u8; 17] = [0, 0, 8, 6, 0, 0, 0, 0, 0, 1, 2, 3, 4, 5, 6, 7, 8];
     let cluster = TestCluster::start(1).await.unwrap();
     let mut flood = TcpStream::connect(&cluster.endpoints()[0]).await.unwrap();
@@ -157,11 +158,11 @@ async fn pings_without_end_hold_up_nobody() {
     let pings = PING.repeat(10_000);
     // The acknowledgements are never read, so the node eventually stops reading.
     while let Ok(Ok(())) = timeout(Duration::from_millis(500), flood.write_all(&pings)).await {}
-    is_served(&connect(&cluster).await).await;
+    assert_served(&connect(&cluster).await).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_that_is_cut_off_lists_the_members_and_answers_serializable_transactions() {
+async fn partitioned_node_serves_serializable_requests() {
     let cluster = TestCluster::start(3).await.unwrap();
     let channel = connect(&cluster).await;
     let read = |serializable| {
@@ -170,12 +171,12 @@ async fn a_node_that_is_cut_off_lists_the_members_and_answers_serializable_trans
         TxnRequest { success, ..TxnRequest::default() }
     };
     cluster.client().put("k", "v").await.unwrap();
-    let before: TxnResponse = ask(&channel, "etcdserverpb.KV/Txn", &read(false)).await;
+    let before: TxnResponse = call(&channel, "etcdserverpb.KV/Txn", &read(false)).await;
     cluster.partition(&[1]);
-    let stale: TxnResponse = ask(&channel, "etcdserverpb.KV/Txn", &read(true)).await;
+    let stale: TxnResponse = call(&channel, "etcdserverpb.KV/Txn", &read(true)).await;
     assert_eq!(stale.responses, before.responses);
     let list = "etcdserverpb.Cluster/MemberList";
-    let known: MembersResponse = ask(&channel, list, &MemberListRequest::default()).await;
+    let known: MembersResponse = call(&channel, list, &MemberListRequest::default()).await;
     assert_eq!(known.members.len(), 3);
     let (fresh, confirmed) = (read(false), MemberListRequest { linearizable: true });
     let (fresh, confirmed) = tokio::join!(
@@ -187,7 +188,7 @@ async fn a_node_that_is_cut_off_lists_the_members_and_answers_serializable_trans
 
 /// Kubernetes stores up to 1 MiB of user data, plus its own metadata.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_write_may_be_as_large_as_in_etcd() {
+async fn write_size_limit_matches_etcd() {
     const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
     let cluster = TestCluster::start(1).await.unwrap();
     let channel = connect(&cluster).await;
@@ -208,38 +209,39 @@ async fn a_write_may_be_as_large_as_in_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn who_waits_for_a_lock_is_told_that_the_node_stops() {
+async fn shutdown_fails_pending_lock() {
     let mut cluster = TestCluster::start(1).await.unwrap();
     let channel = connect(&cluster).await;
     let lock = LockRequest { name: "door".into(), lease: 0 };
-    let _held: LockResponse = ask(&channel, "v3lockpb.Lock/Lock", &lock).await;
-    let (asks, mut places) = watch(&channel).await;
+    let _held: LockResponse = call(&channel, "v3lockpb.Lock/Lock", &lock).await;
+    let (sender, mut waiters) = watch(&channel).await;
     let all = WatchCreateRequest { range_end: "door0".into(), ..create("door/") };
-    asks.send(Watching::Create(all)).await.unwrap();
-    assert!(next(&mut places).await.created);
+    sender.send(Watching::Create(all)).await.unwrap();
+    assert!(next(&mut waiters).await.created);
     let mut waiting = channel.begin::<LockResponse>("v3lockpb.Lock/Lock", &lock).await.unwrap();
-    assert_eq!(next(&mut places).await.events.len(), 1);
-    is_served(&channel).await;
-    timeout(PATIENCE, cluster.stop(1)).await.unwrap().unwrap();
-    let told = timeout(PATIENCE, waiting.next()).await.unwrap().unwrap_err();
-    assert_eq!(told.message, "etcdserver: server stopped");
+    assert_eq!(next(&mut waiters).await.events.len(), 1);
+    assert_served(&channel).await;
+    timeout(TIMEOUT, cluster.stop(1)).await.unwrap().unwrap();
+    let error = timeout(TIMEOUT, waiting.next()).await.unwrap().unwrap_err();
+    assert_eq!(error.message, "etcdserver: server stopped");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_observer_is_told_each_value_that_a_leader_proclaims() {
+async fn observer_receives_every_proclaimed_value() {
     let cluster = TestCluster::start(1).await.unwrap();
     let channel = connect(&cluster).await;
     let campaign = CampaignRequest { name: "chair".into(), ..CampaignRequest::default() };
-    let won: CampaignResponse = ask(&channel, "v3electionpb.Election/Campaign", &campaign).await;
+    let won: CampaignResponse = call(&channel, "v3electionpb.Election/Campaign", &campaign).await;
     let name = LeaderRequest { name: campaign.name };
     let observed = channel.begin::<LeaderResponse>("v3electionpb.Election/Observe", &name).await;
     let mut observed = observed.unwrap();
     let mut next_version = async || {
-        timeout(PATIENCE, observed.next()).await.unwrap().unwrap().unwrap().kv.unwrap().version
+        timeout(TIMEOUT, observed.next()).await.unwrap().unwrap().unwrap().kv.unwrap().version
     };
     assert_eq!(next_version().await, 1);
     let proclaim = ProclaimRequest { leader: won.leader, value: "news".into() };
-    let proclaim = |_| ask::<HeaderResponse>(&channel, "v3electionpb.Election/Proclaim", &proclaim);
+    let proclaim =
+        |_| call::<HeaderResponse>(&channel, "v3electionpb.Election/Proclaim", &proclaim);
     futures::future::join_all((2..=20).map(proclaim)).await;
     for version in 2..=20 {
         assert_eq!(next_version().await, version);

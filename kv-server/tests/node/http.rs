@@ -6,28 +6,28 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::cluster::{Cluster, PATIENCE, put, revision, until};
+use crate::cluster::{Cluster, TIMEOUT, put, revision, until};
 use kv_server::require;
 
 /// Sends a request, and returns the status code, the head and the body of the response.
-fn ask(address: SocketAddr, request: &str) -> (u16, String, String) {
+fn send(address: SocketAddr, request: &str) -> (u16, String, String) {
     let mut stream = TcpStream::connect(address).expect("it accepts");
-    stream.set_read_timeout(Some(PATIENCE)).expect("set");
+    stream.set_read_timeout(Some(TIMEOUT)).expect("set");
     write!(stream, "{request}Host: x\r\nConnection: close\r\n\r\n").expect("written");
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).expect("answered");
-    let (head, body) = answer.split_once("\r\n\r\n").expect("a head");
+    let mut response = String::new();
+    stream.read_to_string(&mut response).expect("answered");
+    let (head, body) = response.split_once("\r\n\r\n").expect("a head");
     let status = head.split(' ').nth(1).and_then(|status| status.parse().ok());
     (status.expect("a status code"), head.to_owned(), body.to_owned())
 }
 
 fn get(address: SocketAddr, path: &str) -> (u16, String) {
-    let (status, _head, body) = ask(address, &format!("GET {path} HTTP/1.1\r\n"));
+    let (status, _head, body) = send(address, &format!("GET {path} HTTP/1.1\r\n"));
     (status, body)
 }
 
 #[test]
-fn a_node_without_a_quorum_is_live_but_not_ready() {
+fn node_without_quorum_is_live_but_not_ready() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let address = cluster.addresses[&leader].0;
@@ -36,40 +36,40 @@ fn a_node_without_a_quorum_is_live_but_not_ready() {
     for other in (1..=3).filter(|id| *id != leader) {
         cluster.stop(other);
     }
-    until("it notices", || get(address, "/readyz").0 == 503);
-    until("it leads no more", || get(address, "/readyz").1 == "no leader\n");
+    until("the node is not ready", || get(address, "/readyz").0 == 503);
+    until("the leader steps down", || get(address, "/readyz").1 == "no leader\n");
     let (status, body) = get(address, "/health");
     assert_eq!((status, &*body), (503, r#"{"health":"false","reason":"no leader"}"#));
-    assert_eq!(get(address, "/health?serializable=true").0, 200, "it answers stale reads");
+    assert_eq!(get(address, "/health?serializable=true").0, 200, "stale reads are served");
     assert_eq!(get(address, "/livez?verbose").0, 200, "a restart would not help");
     let raised = r#"kv_alarm{name="no_quorum"} 1"#;
     until("the alarm is raised", || get(address, "/metrics").1.contains(raised));
 }
 
 #[test]
-fn only_questions_are_answered() {
+fn routes_methods_and_paths() {
     let cluster = Cluster::start(1);
     let (client_addr, peer_addr) = cluster.addresses[&1];
-    let (status, head, _body) = ask(client_addr, "DELETE /livez HTTP/1.1\r\n");
+    let (status, head, _body) = send(client_addr, "DELETE /livez HTTP/1.1\r\n");
     assert_eq!(status, 405);
     assert!(head.contains("allow: GET, HEAD"), "{head}");
     let (status, body) = get(client_addr, "/nothing");
     assert!(status == 404 && body.contains("/metrics"), "{status} {body}");
     let (status, body) = get(client_addr, "/version");
     let versions = r#"{"etcdcluster":"3.6.0","etcdserver":"3.6.14"}"#;
-    assert_eq!((status, &*body), (200, versions), "some clients take no more than that");
-    let (status, _head, body) = ask(client_addr, "HEAD /livez HTTP/1.1\r\n");
+    assert_eq!((status, &*body), (200, versions), "some clients reject additional fields");
+    let (status, _head, body) = send(client_addr, "HEAD /livez HTTP/1.1\r\n");
     assert_eq!((status, &*body), (200, ""), "no body");
     let mut stream = TcpStream::connect(peer_addr).expect("it accepts");
     stream.write_all(b"GET /livez HTTP/1.1\r\n\r\n").expect("written");
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // The node may close the connection or reset it.
-    drop(stream.read_to_end(&mut answer));
-    assert_eq!(answer, b"", "the port for peers speaks no HTTP");
+    drop(stream.read_to_end(&mut response));
+    assert_eq!(response, b"", "the port for peers speaks no HTTP");
 }
 
 #[test]
-fn metrics_count_what_was_done_in_a_form_that_prometheus_accepts() {
+fn metrics_are_accurate_and_pass_promtool() {
     let cluster = Cluster::start(1);
     let client = cluster.client(1);
     for _ in 0..3 {
@@ -82,7 +82,7 @@ fn metrics_count_what_was_done_in_a_form_that_prometheus_accepts() {
     };
     assert_eq!(value(r#"kv_requests_total{op="put",result="ok"}"#), 3.0);
     assert_eq!(value(r#"kv_request_duration_seconds_count{op="put"}"#), 3.0);
-    assert_eq!(value("kv_raft_commit_duration_seconds_count"), 3.0, "of writes alone");
+    assert_eq!(value("kv_raft_commit_duration_seconds_count"), 3.0, "only writes are counted");
     assert_eq!(value(r#"kv_connections{port="client",kind="native"}"#), 1.0);
     assert_eq!(value(r#"kv_raft_role{role="leader"}"#), 1.0);
     assert_eq!(value("kv_requests_in_flight"), 0.0);
@@ -91,7 +91,7 @@ fn metrics_count_what_was_done_in_a_form_that_prometheus_accepts() {
     assert_eq!(value("kv_raft_applied_index"), value("kv_raft_last_index"));
 
     let request = "GET /metrics HTTP/1.1\r\nAccept: application/openmetrics-text\r\n";
-    let (_, head, newer) = ask(cluster.addresses[&1].0, request);
+    let (_, head, newer) = send(cluster.addresses[&1].0, request);
     assert!(head.contains("application/openmetrics-text"), "{head}");
     assert!(newer.ends_with("# EOF\n"), "{newer}");
 
@@ -113,7 +113,7 @@ fn metrics_count_what_was_done_in_a_form_that_prometheus_accepts() {
 
 /// The silent connections exceed both the handshake limit and `limits.connections`.
 #[test]
-fn silent_connections_cost_no_client_its_place() {
+fn silent_connections_do_not_displace_clients() {
     let cluster = Cluster::start_with(1, |config| config.limits.connections = 2);
     let first = cluster.client(1);
     let silent: Vec<TcpStream> = (0..400)

@@ -45,7 +45,7 @@ fn txn(operations: impl IntoIterator<Item = Operation>) -> TxnRequest {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn oversized_requests_are_rejected_without_effect_before_an_upgrade_is_finished() {
+async fn oversized_requests_have_no_effect_at_level_3() {
     let cluster = TestCluster::start_at_level(3, 3).await.unwrap();
     let kv = cluster.client();
     fill(&kv, 17).await;
@@ -69,7 +69,7 @@ async fn oversized_requests_are_rejected_without_effect_before_an_upgrade_is_fin
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_sorted_read_with_a_limit_works_on_a_range_larger_than_a_response() {
+async fn sorted_read_with_limit_works_on_large_range() {
     let cluster = TestCluster::start(1).await.unwrap();
     fill(&cluster.client(), 17).await;
     let newest = RangeRequest { sort_target: 3, sort_order: 2, limit: 1, ..all_keys() };
@@ -86,7 +86,7 @@ async fn a_sorted_read_with_a_limit_works_on_a_range_larger_than_a_response() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn batched_writes_get_their_responses_even_if_those_exceed_a_frame_together() {
+async fn batched_responses_may_exceed_a_frame() {
     const KEYS: usize = 40;
     let cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.client();
@@ -107,7 +107,7 @@ async fn batched_writes_get_their_responses_even_if_those_exceed_a_frame_togethe
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_delete_in_batches_removes_the_range_and_nothing_else() {
+async fn batched_delete_removes_only_its_range() {
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     for keys in [0..6_000, 6_000..12_000] {
@@ -120,7 +120,7 @@ async fn a_delete_in_batches_removes_the_range_and_nothing_else() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_burst_of_etcd_writes_survives_a_silent_leader_on_a_node_without_a_session() {
+async fn etcd_write_burst_survives_silent_leader() {
     let cluster = TestCluster::start(3).await.unwrap();
     let kv = cluster.client();
     kv.put("ready", "").await.unwrap();

@@ -1,6 +1,6 @@
 //! Adding, removing and moving nodes while the cluster serves requests.
 
-use crate::cluster::{Cluster, Outcome, PATIENCE, get, node, put, revision, until, value};
+use crate::cluster::{Cluster, Outcome, TIMEOUT, get, node, put, revision, until, value};
 use kv_server::{
     ServerFailure,
     level::{self, Level},
@@ -57,7 +57,8 @@ fn failure(cluster: &mut Cluster, id: u64) -> ServerFailure {
     let node = cluster.take(id);
     let (sender, ended) = std::sync::mpsc::sync_channel(1);
     let waiting = std::thread::spawn(move || sender.send(node.wait()));
-    let failure = ended.recv_timeout(PATIENCE).expect("it ends by itself").expect_err("it failed");
+    let failure =
+        ended.recv_timeout(TIMEOUT).expect("the node stops on its own").expect_err("it failed");
     waiting.join().expect("no panic").expect("it was received");
     failure
 }
@@ -76,7 +77,7 @@ fn members(cluster: &Cluster, client: &KvClient) -> Vec<u64> {
 }
 
 #[test]
-fn a_cluster_grows_while_it_serves_and_its_first_node_leaves() {
+fn cluster_grows_and_removes_first_node() {
     let mut cluster = Cluster::start(1);
     let first = cluster.client(1);
     revision(cluster.one(&first, put("key-01", "content 01")));
@@ -85,7 +86,7 @@ fn a_cluster_grows_while_it_serves_and_its_first_node_leaves() {
     assert_eq!((second, third), (2, 3), "ids follow one another");
     let at_second = cluster.client(second);
     revision(cluster.one(&at_second, put("key-02", "content 02")));
-    assert_eq!(members(&cluster, &at_second), [1, 2, 3], "any node tells, with what is complete");
+    assert_eq!(members(&cluster, &at_second), [1, 2, 3], "a follower lists the committed members");
 
     change(&cluster, &at_second, MemberChange::Remove { id: 1 });
     assert_eq!(members(&cluster, &at_second), [2, 3]);
@@ -107,11 +108,11 @@ fn a_cluster_grows_while_it_serves_and_its_first_node_leaves() {
     }
     assert_eq!(members(&cluster, &at_third), [2, 3], "from its log");
     let fourth = add(&mut cluster, &at_third);
-    assert_eq!(fourth, 4, "an id is never given again");
+    assert_eq!(fourth, 4, "ids are never reused");
 }
 
 #[test]
-fn a_node_that_was_down_when_it_was_removed_is_told_when_it_comes_back() {
+fn offline_node_learns_of_its_removal() {
     let mut cluster = Cluster::start(4);
     let leader = cluster.leader(1, None);
     let client = cluster.client(leader);
@@ -125,7 +126,7 @@ fn a_node_that_was_down_when_it_was_removed_is_told_when_it_comes_back() {
 }
 
 #[test]
-fn a_member_moves_and_is_found_again() {
+fn moved_member_reconnects() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let client = cluster.client(leader);
@@ -141,11 +142,11 @@ fn a_member_moves_and_is_found_again() {
         cluster.status(&client).peers.iter().all(|peer| peer.connected)
     });
     let found = cluster.one(&there, get("key", Consistency::Linearizable));
-    assert!(value(found).is_some(), "and asks the leader");
+    assert!(value(found).is_some(), "the moved node serves linearizable reads");
 }
 
 #[test]
-fn a_wiped_disk_under_an_old_id_is_refused_also_by_who_has_never_met_it() {
+fn wiped_node_is_rejected_by_new_members() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(1);
     revision(cluster.one(&client, put("key", "x")));
@@ -171,7 +172,7 @@ fn a_wiped_disk_under_an_old_id_is_refused_also_by_who_has_never_met_it() {
     assert!(error.contains("a node whose data was lost needs a new id"), "{error}");
     cluster.restart(second);
     let at_third = cluster.client(third);
-    until("the right one is let in", || {
+    until("the original node reconnects", || {
         let there = cluster.status(&cluster.client(second));
         let here = cluster.status(&at_third);
         [there, here].iter().all(|status| status.peers.iter().all(|peer| peer.connected))
@@ -179,7 +180,7 @@ fn a_wiped_disk_under_an_old_id_is_refused_also_by_who_has_never_met_it() {
 }
 
 #[test]
-fn a_leader_that_stops_hands_over_first() {
+fn leader_transfers_leadership_on_shutdown() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let client = cluster.client(leader);
@@ -200,15 +201,15 @@ fn a_leader_that_stops_hands_over_first() {
 }
 
 #[test]
-fn leadership_is_handed_over_through_any_node() {
+fn leadership_transfers_through_any_node() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let next = leader % 3 + 1;
     let client = cluster.client(next % 3 + 1);
     until("it leads", || {
         let request = AdminRequest::TransferLeader { from: None, to: Some(next) };
-        let answer: Outcome = cluster.one(&client, Request::Admin(request));
-        match answer {
+        let response: Outcome = cluster.one(&client, Request::Admin(request));
+        match response {
             Ok(Response::Admin(AdminResponse::HandedOver { .. }))
             // The forwarding follower may see the new leader before the old leader's response.
             | Err(WireError::OutcomeUnknown { .. } | WireError::ChangeRefused { .. }) => {}
@@ -219,7 +220,7 @@ fn leadership_is_handed_over_through_any_node() {
 }
 
 #[test]
-fn a_member_that_a_client_of_etcd_adds_gets_its_vote_unless_it_is_to_be_a_learner() {
+fn etcd_member_is_promoted_unless_learner() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(1);
     let status = cluster.status(&client);

@@ -15,7 +15,7 @@ use raft_rpc::{
 };
 use tokio::time::timeout;
 
-use crate::cluster::{Cluster, PATIENCE, put, until};
+use crate::cluster::{Cluster, TIMEOUT, put, until};
 
 /// A real file system whose syncs block while the gate is write-locked.
 #[derive(Debug, Default)]
@@ -106,13 +106,13 @@ fn start(size: u64) -> (Cluster, Arc<GatedDisk>, Client) {
         config.raft.election = Duration::from_secs(2)
     });
     let leader = cluster.addresses[&cluster.leader(1, None)].0.to_string();
-    let client = Client::builder().endpoints([leader]).timeout(PATIENCE);
+    let client = Client::builder().endpoints([leader]).timeout(TIMEOUT);
     let client = cluster.runtime.block_on(client.connect()).unwrap();
     (cluster, disk, client)
 }
 
 #[test]
-fn a_lock_is_kept_while_the_writes_of_its_client_hang() {
+fn lock_is_kept_while_writes_stall() {
     let (cluster, disk, kv) = start(1);
     let (runtime, node) = (&cluster.runtime, cluster.client(1));
     let lock = runtime.block_on(kv.lock("job").ttl(TTL).acquire()).unwrap();
@@ -133,7 +133,7 @@ fn a_lock_is_kept_while_the_writes_of_its_client_hang() {
 }
 
 #[test]
-fn a_follower_forwards_renewals_past_hanging_writes() {
+fn follower_forwards_renewals_past_stalled_writes() {
     let (cluster, disk, kv) = start(3);
     let lease = cluster.runtime.block_on(kv.lease(Duration::from_secs(600)).into_future()).unwrap();
     let follower = cluster.client(cluster.leader(1, None) % 3 + 1);
@@ -147,7 +147,7 @@ fn a_follower_forwards_renewals_past_hanging_writes() {
         drop(
             cluster
                 .runtime
-                .spawn(async move { client.execute(context_for(2 * PATIENCE), batch).await }),
+                .spawn(async move { client.execute(context_for(2 * TIMEOUT), batch).await }),
         );
         until("the write is forwarded", || cluster.status(&follower).forwarded > before);
     }

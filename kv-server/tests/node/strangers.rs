@@ -6,7 +6,7 @@ use std::{
     net::{SocketAddr, TcpListener, TcpStream},
 };
 
-use crate::cluster::{Cluster, PATIENCE, get, node, put, revision, until, value};
+use crate::cluster::{Cluster, TIMEOUT, get, node, put, revision, until, value};
 use kv_server::{
     Server,
     config::ServerConfig,
@@ -20,7 +20,7 @@ use raft_rpc::{
 use tempfile::TempDir;
 
 #[test]
-fn garbage_and_huge_lengths_on_both_ports_disturb_nothing() {
+fn garbage_on_both_ports_is_harmless() {
     let cluster = Cluster::start(1);
     let client = cluster.client(1);
     revision(cluster.one(&client, put("key-01", "content 01")));
@@ -37,26 +37,26 @@ fn garbage_and_huge_lengths_on_both_ports_disturb_nothing() {
     for address in [client_addr, peer_addr] {
         for input in &inputs {
             let mut stream = TcpStream::connect(address).expect("it accepts");
-            stream.set_read_timeout(Some(PATIENCE)).expect("set");
+            stream.set_read_timeout(Some(TIMEOUT)).expect("set");
             stream.write_all(input).expect("written");
-            let mut answer = Vec::new();
+            let mut response = Vec::new();
             // The node closes the connection, or resets it if input is left unread.
-            drop(stream.read_to_end(&mut answer));
-            let is_hello = answer.get(4..).is_some_and(|hello| Hello::decode(hello).is_ok());
-            assert!(answer.is_empty() || is_hello, "at most a hello: {answer:02x?}");
+            drop(stream.read_to_end(&mut response));
+            let is_hello = response.get(4..).is_some_and(|hello| Hello::decode(hello).is_ok());
+            assert!(response.is_empty() || is_hello, "at most a hello: {response:02x?}");
         }
     }
     let found = cluster.one(&client, get("key-01", Consistency::Linearizable));
-    assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]), "the old connection stands");
+    assert_eq!(value(found).as_deref(), Some(&b"content 01"[..]), "the existing connection works");
     cluster.one(&cluster.client(1), put("key-02", "x")).expect("new ones are accepted");
 }
 
 #[test]
-fn strangers_are_refused_by_name() {
+fn invalid_peers_are_rejected_with_reason() {
     let cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let client = cluster.client(leader);
-    until("its peers have shown their storage", || {
+    until("all peers are connected", || {
         cluster.status(&client).peers.iter().all(|peer| peer.connected)
     });
     let status = cluster.status(&client);
@@ -87,7 +87,7 @@ fn strangers_are_refused_by_name() {
 }
 
 #[test]
-fn a_copy_of_a_data_directory_does_not_run_beside_the_original() {
+fn copied_data_directory_cannot_run_twice() {
     let mut cluster = Cluster::start(3);
     let leader = cluster.leader(1, None);
     let other = leader % 3 + 1;
@@ -101,11 +101,11 @@ fn a_copy_of_a_data_directory_does_not_run_beside_the_original() {
     );
     revision(cluster.one(&client, put("key", "y")));
     let found = cluster.one(&cluster.client(other), get("key", Consistency::Linearizable));
-    assert_eq!(value(found).as_deref(), Some(&b"y"[..]), "the original goes on");
+    assert_eq!(value(found).as_deref(), Some(&b"y"[..]), "the original keeps serving");
 }
 
 #[test]
-fn a_connection_beyond_the_limit_is_told_so() {
+fn connection_limit_is_reported() {
     let cluster = Cluster::start_with(1, |config| config.limits.connections = 1);
     let client = cluster.client(1);
     let address = cluster.addresses[&1].0.to_string();
@@ -117,7 +117,7 @@ fn a_connection_beyond_the_limit_is_told_so() {
 }
 
 #[test]
-fn a_port_in_use_is_named_before_the_directory_is_touched() {
+fn port_in_use_fails_before_creating_directory() {
     let taken = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = taken.local_addr().expect("bound");
     let dir = TempDir::new().expect("a directory");
@@ -133,5 +133,5 @@ fn a_port_in_use_is_named_before_the_directory_is_touched() {
     let error = Server::start(&config).expect_err("the port is taken").to_string();
     assert!(error.starts_with(&format!("cannot listen for clients on {address}: ")), "{error}");
     assert!(error.ends_with("; stop what uses the port, or choose another"), "{error}");
-    assert!(!data_dir.exists(), "nothing was made");
+    assert!(!data_dir.exists(), "the directory was not created");
 }

@@ -8,27 +8,27 @@ use kv_server::testing::TestCluster;
 use raft_rpc::{Request, Response, TimedRequest, WatchRequest, context_for, only};
 use tokio::sync::mpsc;
 
-use crate::cluster::{Cluster, PATIENCE, STALE, get, put, revision};
+use crate::cluster::{Cluster, STALE, TIMEOUT, get, put, revision};
 
 const WATCHERS: usize = 20;
 
 /// A timeout longer than any response takes, but shorter than the node's long-poll timeout.
-const AT_ONCE: Duration = Duration::from_secs(8);
+const WAKEUP_TIMEOUT: Duration = Duration::from_secs(8);
 
 #[tokio::test(flavor = "multi_thread")]
-async fn nobody_sleeps_through_a_change() {
+async fn watchers_miss_no_wakeup() {
     let cluster = TestCluster::start(1).await.unwrap();
     let kv = cluster.client();
     let first = kv.put("seen", "").await.unwrap().revision;
-    let (tell, mut told) = mpsc::channel(WATCHERS);
+    let (sender, mut received) = mpsc::channel(WATCHERS);
     for _ in 0..WATCHERS {
         // Use a client per watcher, since the watchers of one client share their polls.
         let mut events = cluster.client().watch(prefix("seen")).from_revision(first).open();
-        let tell = tell.clone();
+        let sender = sender.clone();
         drop(tokio::spawn(async move {
             while let Some(event) = events.next().await {
                 if let WatchEvent::Changes { revision, .. } = event.unwrap() {
-                    tell.send(revision).await.unwrap();
+                    sender.send(revision).await.unwrap();
                 }
             }
         }));
@@ -37,8 +37,8 @@ async fn nobody_sleeps_through_a_change() {
     for round in 0..2_000 {
         // The watchers poll again as soon as they are notified, racing with the next write.
         for number in 0..WATCHERS {
-            let Ok(seen) = tokio::time::timeout(AT_ONCE, told.recv()).await else {
-                panic!("round {round}: {} watchers sleep", WATCHERS - number);
+            let Ok(seen) = tokio::time::timeout(WAKEUP_TIMEOUT, received.recv()).await else {
+                panic!("round {round}: {} watchers were not notified", WATCHERS - number);
             };
             assert_eq!(seen, Some(revision), "round {round}");
         }
@@ -47,7 +47,7 @@ async fn nobody_sleeps_through_a_change() {
 }
 
 #[test]
-fn a_node_that_stops_answers_who_still_waits() {
+fn shutdown_completes_pending_watches() {
     let mut cluster = Cluster::start(1);
     let client = cluster.client(1);
     let after = revision(cluster.one(&client, put("seen", "")));
@@ -57,12 +57,16 @@ fn a_node_that_stops_answers_who_still_waits() {
         previous: false,
         wait_ms: u32::MAX,
     };
-    let asked = TimedRequest { timeout_ms: u32::MAX, request: Request::Watch(watch) };
-    let mut watching = Box::pin(client.execute(context_for(PATIENCE), vec![asked]));
-    assert!(cluster.runtime.block_on(async { poll!(&mut watching) }).is_pending(), "it is asked");
+    let call = TimedRequest { timeout_ms: u32::MAX, request: Request::Watch(watch) };
+    let mut watching = Box::pin(client.execute(context_for(TIMEOUT), vec![call]));
+    assert!(
+        cluster.runtime.block_on(async { poll!(&mut watching) }).is_pending(),
+        "the watch is pending"
+    );
     // Requests are read in order, so the node has the watch once this read returns.
     drop(cluster.one(&client, get("seen", STALE)));
     cluster.stop(1);
-    let answers = cluster.runtime.block_on(watching).expect("it is answered before the end");
-    assert_eq!(answers, [Ok(Response::Changes { revision: after, changes: Vec::new() })]);
+    let responses =
+        cluster.runtime.block_on(watching).expect("the watch completes before shutdown");
+    assert_eq!(responses, [Ok(Response::Changes { revision: after, changes: Vec::new() })]);
 }

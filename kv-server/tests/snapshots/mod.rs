@@ -43,29 +43,29 @@ fn write_many(cluster: &mut Cluster, leader: u64, from: u64, count: u64) {
 
 impl Cluster {
     /// Delivers one round of snapshot requests and their responses.
-    pub(crate) fn carry_snapshots(&mut self) {
-        if !self.now_ms.is_multiple_of(self.snapshot_pause_ms) {
+    pub(crate) fn deliver_snapshots(&mut self) {
+        if !self.now_ms.is_multiple_of(self.snapshot_interval_ms) {
             return;
         }
-        for (id, question) in std::mem::take(&mut self.questions) {
+        for (id, question) in std::mem::take(&mut self.snapshot_requests) {
             let to = question.to.get();
             let is_cut = self.cut.contains(&(id, to)) || self.cut.contains(&(to, id));
             let result = if is_cut || self.nodes[&to].parts.is_none() {
                 Err("no connection".to_owned())
             } else {
-                self.answer_snapshot(to, question.ask)
+                self.serve_snapshot(to, question.ask)
             };
             let answer = SnapshotAnswer { id: question.id, result };
             let Received { question, news } = self.parts(id).snapshot_receiver.answer(answer);
-            self.questions.extend(question.map(|question| (id, question)));
+            self.snapshot_requests.extend(question.map(|question| (id, question)));
             if let Some(news) = news {
-                self.snapshot_news.push((id, news.clone()));
+                self.snapshot_events.push((id, news.clone()));
                 self.input(id, ConsensusInput::Snapshot(news));
             }
         }
     }
 
-    fn answer_snapshot(&mut self, id: u64, mut ask: SnapshotAsk) -> Result<SnapshotPart, String> {
+    fn serve_snapshot(&mut self, id: u64, mut ask: SnapshotAsk) -> Result<SnapshotPart, String> {
         if let SnapshotAsk::Read { max_bytes, .. } = &mut ask {
             // Use small chunks, so that a transfer can be interrupted.
             *max_bytes = 2 << 10;
@@ -83,7 +83,7 @@ impl Cluster {
 
     fn staged(&self, id: u64) -> usize {
         let staged = |news: &SnapshotNews| matches!(news, SnapshotNews::Staged { .. });
-        self.snapshot_news.iter().filter(|(node, news)| *node == id && staged(news)).count()
+        self.snapshot_events.iter().filter(|(node, news)| *node == id && staged(news)).count()
     }
 
     /// Waits until all nodes have the same state.
@@ -97,12 +97,15 @@ impl Cluster {
         let status: Vec<_> = self.nodes.keys().map(|id| self.status(*id)).collect();
         assert!(agreed, "{context}: no agreement: {status:#?}");
         let contents: Vec<_> = [1, 2, 3].map(|id| self.content(id)).into();
-        assert!(contents.iter().all(|content| *content == contents[0]), "{context}: other content");
+        assert!(
+            contents.iter().all(|content| *content == contents[0]),
+            "{context}: the content differs"
+        );
     }
 }
 
 #[test]
-fn logs_stay_short_under_writes_and_a_restart_finds_the_state_without_what_was_cut() {
+fn restarts_from_compacted_log() {
     for seed in 0..4 {
         let mut cluster = cluster(3, seed);
         let leader = cluster.await_leader();
@@ -121,13 +124,13 @@ fn logs_stay_short_under_writes_and_a_restart_finds_the_state_without_what_was_c
         write_many(&mut cluster, leader, 300, 1);
         cluster.await_agreement(1_000, &format!("seed {seed}"));
         assert_eq!(cluster.content(1).len(), 40, "seed {seed}");
-        assert_eq!(cluster.snapshot_news, [], "seed {seed}: nobody lacked anything");
+        assert_eq!(cluster.snapshot_events, [], "seed {seed}: no snapshot was needed");
     }
 }
 
 /// Scenarios 37 and 39. The applied index never decreases.
 #[test]
-fn a_leader_that_was_cut_off_with_a_log_of_its_own_gets_one_snapshot_and_its_callers_an_answer() {
+fn deposed_leader_recovers_with_one_snapshot() {
     for seed in 0..6 {
         let mut cluster = cluster(3, seed);
         let first = cluster.await_leader();
@@ -140,7 +143,7 @@ fn a_leader_that_was_cut_off_with_a_log_of_its_own_gets_one_snapshot_and_its_cal
         let reader = cluster.parts(first).state_reader.clone();
         let elected = cluster
             .run_until(3_000, |cluster| cluster.leader().is_some_and(|leader| leader != first));
-        assert!(elected, "seed {seed}: nobody else leads");
+        assert!(elected, "seed {seed}: no other node was elected");
         let second = cluster.leader().unwrap();
         write_many(&mut cluster, second, 20, 200);
         cluster.cut.clear();
@@ -152,18 +155,18 @@ fn a_leader_that_was_cut_off_with_a_log_of_its_own_gets_one_snapshot_and_its_cal
             applied = now;
         }
         cluster.await_agreement(1_000, &format!("seed {seed}"));
-        assert_eq!(cluster.staged(first), 1, "seed {seed}: {:?}", cluster.snapshot_news);
+        assert_eq!(cluster.staged(first), 1, "seed {seed}: {:?}", cluster.snapshot_events);
         assert_eq!(cluster.content(first).len(), 40, "seed {seed}: what was lost is not there");
         assert_eq!(reader.applied().index, applied, "seed {seed}: readers follow");
         for token in tokens {
-            assert!(cluster.answers.contains_key(&token), "seed {seed}: a caller waits for ever");
+            assert!(cluster.responses.contains_key(&token), "seed {seed}: a caller waits for ever");
         }
         assert_eq!(files_in(&cluster.nodes[&first].vfs, "store/incoming"), 0, "seed {seed}");
     }
 }
 
 #[test]
-fn a_caller_whose_committed_entry_comes_by_snapshot_is_told_that_its_fate_is_unknown() {
+fn entry_covered_by_snapshot_reports_unknown_outcome() {
     let mut cluster = Cluster::with(3, 3, |config| {
         cut_early(config);
         // Apply one entry per batch, so that most entries are still queued in consensus.
@@ -181,7 +184,7 @@ fn a_caller_whose_committed_entry_comes_by_snapshot_is_told_that_its_fate_is_unk
     cluster.cut.extend(others.iter().flat_map(|id| [(first, *id), (*id, first)]));
     let elected =
         cluster.run_until(3_000, |cluster| cluster.leader().is_some_and(|leader| leader != first));
-    assert!(elected, "nobody else leads");
+    assert!(elected, "no other node was elected");
     let second = cluster.leader().unwrap();
     write_many(&mut cluster, second, 20, 200);
     cluster.cut.clear();
@@ -191,10 +194,12 @@ fn a_caller_whose_committed_entry_comes_by_snapshot_is_told_that_its_fate_is_unk
     cluster.await_agreement(3_000, "after the snapshot");
     let (mut written, mut unknown) = (0, 0);
     for token in tokens {
-        match cluster.answers.remove(&token) {
+        match cluster.responses.remove(&token) {
             Some(Ok(Response::Written { .. })) => written += 1,
             Some(Err(WireError::OutcomeUnknown { .. })) => unknown += 1,
-            other => panic!("an entry was committed, and its caller was told {other:?}"),
+            other => {
+                panic!("an entry was committed, and the pending write got a response {other:?}")
+            }
         }
     }
     assert!(unknown > 0, "{written} had reached the applier before, the others had not");
@@ -202,7 +207,7 @@ fn a_caller_whose_committed_entry_comes_by_snapshot_is_told_that_its_fate_is_unk
 
 /// Scenario 65.
 #[test]
-fn sessions_expire_alike_over_a_change_of_leader_and_on_a_node_that_got_a_snapshot() {
+fn session_expiry_is_consistent_after_snapshot() {
     let mut cluster = cluster(3, 5);
     let first = cluster.await_leader();
     let sessions = [0, 1].map(|_| match cluster.write(first, &register()) {
@@ -239,7 +244,7 @@ fn sessions_expire_alike_over_a_change_of_leader_and_on_a_node_that_got_a_snapsh
 }
 
 #[test]
-fn a_raised_revision_comes_with_a_snapshot() {
+fn snapshot_carries_raised_revision() {
     let mut cluster = cluster(3, 6);
     let first = cluster.await_leader();
     let late = first % 3 + 1;
@@ -255,7 +260,7 @@ fn a_raised_revision_comes_with_a_snapshot() {
 
 /// Scenarios 41 and 42.
 #[test]
-fn a_slow_reception_under_writes_is_not_disturbed_and_few_snapshots_are_enough() {
+fn slow_transfer_completes_under_writes() {
     for seed in 0..4 {
         let mut cluster = cluster(3, seed);
         let leader = cluster.await_leader();
@@ -263,36 +268,36 @@ fn a_slow_reception_under_writes_is_not_disturbed_and_few_snapshots_are_enough()
         cluster.crash(slow, CrashPolicy::LOSE_UNSYNCED);
         write_many(&mut cluster, leader, 0, 150);
         // Each table takes longer than a heartbeat.
-        cluster.snapshot_pause_ms = 60;
+        cluster.snapshot_interval_ms = 60;
         cluster.start(slow).unwrap();
         let mut writes = 150;
         while cluster.staged(slow) == 0 {
             write_many(&mut cluster, leader, writes, 1);
             writes += 1;
-            assert!(writes < 3_000, "seed {seed}: it never ends: {:?}", cluster.snapshot_news);
+            assert!(writes < 3_000, "seed {seed}: it never ends: {:?}", cluster.snapshot_events);
         }
         write_many(&mut cluster, leader, writes, 50);
         cluster.await_agreement(10_000, &format!("seed {seed}"));
-        assert!(cluster.staged(slow) <= 3, "seed {seed}: {:?}", cluster.snapshot_news);
+        assert!(cluster.staged(slow) <= 3, "seed {seed}: {:?}", cluster.snapshot_events);
     }
 }
 
 /// Scenario 40.
 #[test]
-fn a_reception_survives_the_end_of_the_leader_it_came_from() {
+fn transfer_survives_leader_crash() {
     for seed in 0..6 {
         let mut cluster = cluster(3, seed);
         let first = cluster.await_leader();
         let behind = first % 3 + 1;
         cluster.crash(behind, CrashPolicy::LOSE_UNSYNCED);
         write_many(&mut cluster, first, 0, 150);
-        cluster.snapshot_pause_ms = 10;
+        cluster.snapshot_interval_ms = 10;
         cluster.start(behind).unwrap();
         let begun = cluster.run_until(3_000, |cluster| {
             files_in(&cluster.nodes[&behind].vfs, "store/incoming") > 1
         });
-        assert!(begun, "seed {seed}: no reception");
-        assert_eq!(cluster.staged(behind), 0, "seed {seed}: it is under way");
+        assert!(begun, "seed {seed}: the transfer did not start");
+        assert_eq!(cluster.staged(behind), 0, "seed {seed}: the transfer is in progress");
         cluster.crash(first, CrashPolicy::LOSE_UNSYNCED);
         cluster.run(20 + seed * 200);
         cluster.start(first).unwrap();
@@ -361,7 +366,7 @@ fn crash_everywhere(who: impl Fn(&mut Cluster) -> u64, mut after: impl FnMut(&Cl
 }
 
 #[test]
-fn a_crash_of_the_receiver_at_any_call_leaves_the_old_state_or_the_new_one() {
+fn receiver_crash_leaves_old_or_new_state() {
     let mut missed = 0;
     crash_everywhere(
         |_cluster| 3,
@@ -389,6 +394,6 @@ fn a_crash_of_the_receiver_at_any_call_leaves_the_old_state_or_the_new_one() {
 }
 
 #[test]
-fn a_crash_of_the_sender_at_any_call_only_delays_the_receiver() {
+fn sender_crash_only_delays_receiver() {
     crash_everywhere(Cluster::await_leader, |_cluster, _call| {});
 }

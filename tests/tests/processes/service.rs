@@ -111,7 +111,7 @@ async fn a_service_tells_what_it_does_and_reads_its_settings_again() {
     };
     write(&format!("[audit]\nfile = {audit:?}\nwrites = true\n"));
     service.signal("-HUP");
-    logged("the settings were read again").await;
+    logged("reloaded the configuration").await;
     kv.put("city/Utrecht", "1").await.unwrap();
     let noted = wait_until(WAIT_LIMIT, async || {
         let text = fs::read_to_string(&audit).map_err(|error| error.to_string())?;
@@ -121,7 +121,7 @@ async fn a_service_tells_what_it_does_and_reads_its_settings_again() {
 
     write("[raft]\nelection = \"1s\"\n[log]\nslow = \"1\"\n");
     service.signal("-HUP");
-    logged("the settings stay as they were").await;
+    logged("reload failed; keeping the previous configuration").await;
     assert!(log().contains("slow: missing unit in `1`"), "{}", log());
     write("[raft]\nelection = \"1s\"\n");
     service.signal("-HUP");

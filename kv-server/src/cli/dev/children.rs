@@ -41,14 +41,14 @@ const FREEZE_POLL: Duration = Duration::from_millis(1);
 
 /// The exit of a child process.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) struct Death {
+pub(crate) struct ChildExit {
     pub(crate) node: NodeId,
     pub(crate) status: ExitStatus,
 }
 
 /// A request to the task that owns a child.
 #[derive(Debug)]
-enum Order {
+enum Action {
     /// Sends a signal, and replies with the result.
     Signal(Signal, oneshot::Sender<Result<(), String>>),
     /// Sends SIGSTOP, and replies once the process has stopped.
@@ -61,7 +61,7 @@ enum Order {
 
 #[derive(Debug)]
 struct Running {
-    orders: mpsc::Sender<Order>,
+    actions: mpsc::Sender<Action>,
     task: JoinHandle<()>,
 }
 
@@ -71,15 +71,15 @@ pub(crate) struct Children {
     layout: Arc<Layout>,
     verbose: bool,
     running: BTreeMap<NodeId, Running>,
-    deaths: mpsc::Sender<Death>,
+    exits: mpsc::Sender<ChildExit>,
 }
 
 impl Children {
     /// Creates an empty set. The receiver gets every exit, including requested ones.
-    pub(crate) fn new(layout: Arc<Layout>, verbose: bool) -> (Self, mpsc::Receiver<Death>) {
+    pub(crate) fn new(layout: Arc<Layout>, verbose: bool) -> (Self, mpsc::Receiver<ChildExit>) {
         // Leave spare capacity, so that no task blocks while the receiver is busy stopping other children.
-        let (deaths, receiver) = mpsc::channel(layout.nodes.len() * 4);
-        (Self { layout, verbose, running: BTreeMap::new(), deaths }, receiver)
+        let (exits, receiver) = mpsc::channel(layout.nodes.len() * 4);
+        (Self { layout, verbose, running: BTreeMap::new(), exits }, receiver)
     }
 
     /// Starts a node and returns its PID.
@@ -102,10 +102,11 @@ impl Children {
             .map_err(|error| format!("cannot open {}: {error}", log_file.display()))?;
         let child = self.spawn(&plan, &log)?;
         let pid = child.id().unwrap_or_default();
-        let (orders, receiver) = mpsc::channel(4);
-        let deaths = self.deaths.clone();
-        let task = tokio::spawn(attend(node, child, receiver, deaths, self.verbose.then_some(log)));
-        self.running.insert(node, Running { orders, task });
+        let (actions, receiver) = mpsc::channel(4);
+        let exits = self.exits.clone();
+        let task =
+            tokio::spawn(supervise(node, child, receiver, exits, self.verbose.then_some(log)));
+        self.running.insert(node, Running { actions, task });
         Ok(pid)
     }
 
@@ -137,7 +138,7 @@ impl Children {
         let running =
             self.running.remove(&node).ok_or_else(|| format!("node {node} is not running"))?;
         // A closed channel means that the child has already exited.
-        drop(running.orders.send(Order::Kill).await);
+        drop(running.actions.send(Action::Kill).await);
         running.task.await.map_err(|error| format!("waiting for node {node}: {error}"))
     }
 
@@ -146,7 +147,7 @@ impl Children {
     /// # Errors
     /// Fails if the node is not running or does not stop.
     pub(crate) async fn freeze(&self, node: NodeId) -> Result<(), String> {
-        self.order(node, Order::Freeze).await
+        self.request(node, Action::Freeze).await
     }
 
     /// Resumes a node with SIGCONT.
@@ -154,18 +155,18 @@ impl Children {
     /// # Errors
     /// Fails if the node is not running.
     pub(crate) async fn thaw(&self, node: NodeId) -> Result<(), String> {
-        self.order(node, |answer| Order::Signal(Signal::CONT, answer)).await
+        self.request(node, |reply| Action::Signal(Signal::CONT, reply)).await
     }
 
-    async fn order(
+    async fn request(
         &self,
         node: NodeId,
-        order: impl FnOnce(oneshot::Sender<Result<(), String>>) -> Order,
+        request: impl FnOnce(oneshot::Sender<Result<(), String>>) -> Action,
     ) -> Result<(), String> {
         let gone = || format!("node {node} is not running");
         let running = self.running.get(&node).ok_or_else(gone)?;
-        let (answer, receiver) = oneshot::channel();
-        running.orders.send(order(answer)).await.map_err(|_closed| gone())?;
+        let (reply, receiver) = oneshot::channel();
+        running.actions.send(request(reply)).await.map_err(|_closed| gone())?;
         receiver.await.map_err(|_closed| gone())?
     }
 
@@ -173,13 +174,13 @@ impl Children {
     pub(crate) async fn stop_all(&mut self) {
         let running = std::mem::take(&mut self.running);
         for child in running.values() {
-            drop(child.orders.send(Order::Stop).await);
+            drop(child.actions.send(Action::Stop).await);
         }
         let deadline = tokio::time::Instant::now() + STOP_GRACE;
         for (node, mut child) in running {
             if tokio::time::timeout_at(deadline, &mut child.task).await.is_err() {
                 output::narrate(&format!("node {node} did not stop in time, killing it"));
-                drop(child.orders.send(Order::Kill).await);
+                drop(child.actions.send(Action::Kill).await);
                 drop(child.task.await);
             }
         }
@@ -192,11 +193,11 @@ impl Children {
 }
 
 /// Owns a child until it exits.
-async fn attend(
+async fn supervise(
     node: NodeId,
     mut child: Child,
-    mut orders: mpsc::Receiver<Order>,
-    deaths: mpsc::Sender<Death>,
+    mut actions: mpsc::Receiver<Action>,
+    exits: mpsc::Sender<ChildExit>,
     log: Option<File>,
 ) {
     let copying =
@@ -206,22 +207,22 @@ async fn attend(
     let status = loop {
         tokio::select! {
             status = child.wait() => break status,
-            Some(order) = orders.recv() => match order {
-                Order::Signal(signal, answer) => drop(answer.send(send(&child, signal))),
-                Order::Freeze(answer) => {
+            Some(request) = actions.recv() => match request {
+                Action::Signal(signal, reply) => drop(reply.send(send(&child, signal))),
+                Action::Freeze(reply) => {
                     let frozen = match send(&child, Signal::STOP) {
                         Ok(()) => until_stopped(&child).await,
                         Err(error) => Err(error),
                     };
-                    drop(answer.send(frozen));
+                    drop(reply.send(frozen));
                 }
-                Order::Stop => {
+                Action::Stop => {
                     drop(stdin.take());
                     // Ignore errors: the child may have just exited.
                     drop(send(&child, Signal::CONT));
                     drop(send(&child, Signal::TERM));
                 }
-                Order::Kill => drop(send(&child, Signal::KILL)),
+                Action::Kill => drop(send(&child, Signal::KILL)),
             },
         }
     };
@@ -229,7 +230,7 @@ async fn attend(
         drop(copying.await);
     }
     if let Ok(status) = status
-        && deaths.send(Death { node, status }).await.is_err()
+        && exits.send(ChildExit { node, status }).await.is_err()
     {
         // The receiver is dropped during shutdown.
         tracing::debug!(%node, %status, "a node has ended");

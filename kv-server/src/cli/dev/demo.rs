@@ -14,7 +14,7 @@ use std::{
 
 use raft_core::NodeId;
 
-use super::{LogOfStart, children::Children, layout::Layout};
+use super::{LogTail, children::Children, layout::Layout};
 use crate::cli::{
     exit, output,
     scenario::{self, Limits, Nodes, Outcome, Step},
@@ -58,8 +58,8 @@ pub(super) async fn run(
     verbose: bool,
     mut signals: StopSignals,
 ) -> exit::Code {
-    let logs: Vec<LogOfStart> = layout.nodes.iter().map(LogOfStart::of).collect();
-    let (children, mut deaths) = Children::new(Arc::clone(&layout), verbose);
+    let logs: Vec<LogTail> = layout.nodes.iter().map(LogTail::of).collect();
+    let (children, mut exits) = Children::new(Arc::clone(&layout), verbose);
     let mut nodes = DemoNodes { layout: Arc::clone(&layout), children };
     let reported = Cell::new(0);
     let is_terminal = io::stdout().is_terminal();
@@ -74,7 +74,7 @@ pub(super) async fn run(
             Err(format!("the demo took longer than {} s", TIME_LIMIT.as_secs()))
         }
         // Exits are expected; the steps detect those that matter.
-        () = async { while deaths.recv().await.is_some() {} } => Err("all nodes have exited".to_owned()),
+        () = async { while exits.recv().await.is_some() {} } => Err("all nodes have exited".to_owned()),
     };
     if let Err(reason) = &ended {
         report_rest(reported.get(), reason, is_terminal);

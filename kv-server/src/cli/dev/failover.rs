@@ -14,7 +14,7 @@ use super::{children::Children, demo::DemoNodes, layout::Layout};
 use crate::cli::{exit, output, probe::wait_until, scenario::Nodes as _, signals::StopSignals};
 
 /// The timeout for agreeing on a leader, and for a write.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The fault injected into the leader.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -42,13 +42,13 @@ pub(super) async fn run(
     times: u32,
     mut signals: StopSignals,
 ) -> exit::Code {
-    let (children, mut deaths) = Children::new(Arc::clone(&layout), verbose);
+    let (children, mut exits) = Children::new(Arc::clone(&layout), verbose);
     let mut nodes = DemoNodes { layout, children };
     let ended = tokio::select! {
         ended = measure(&mut nodes, fault, times) => ended,
         name = signals.next() => Err(format!("interrupted by {name}")),
         // Exits are expected.
-        () = async { while deaths.recv().await.is_some() {} } => Err("all nodes have exited".to_owned()),
+        () = async { while exits.recv().await.is_some() {} } => Err("all nodes have exited".to_owned()),
     };
     nodes.children.stop_all().await;
     match ended {
@@ -65,9 +65,9 @@ async fn measure(nodes: &mut DemoNodes, fault: Fault, times: u32) -> Result<(), 
     for node in endpoints.keys() {
         nodes.start(*node)?;
     }
-    let client = Client::builder().endpoints(endpoints.values().cloned()).timeout(PATIENCE);
+    let client = Client::builder().endpoints(endpoints.values().cloned()).timeout(TIMEOUT);
     let client = client.connect().await.map_err(|error| error.to_string())?;
-    let mut taken = Vec::new();
+    let mut latencies = Vec::new();
     for time in 1..=times {
         let leader = settled(&client).await?;
         let key = format!("failover-{time}");
@@ -84,19 +84,19 @@ async fn measure(nodes: &mut DemoNodes, fault: Fault, times: u32) -> Result<(), 
             fault.name(),
             took.as_millis()
         ));
-        taken.push(took);
+        latencies.push(took);
         match fault {
             Fault::Kill => nodes.start(leader)?,
             Fault::Freeze => nodes.thaw(leader).await?,
         }
     }
-    output::out(&summary(fault, &mut taken));
+    output::out(&summary(fault, &mut latencies));
     Ok(())
 }
 
 /// Waits until all nodes are connected and agree on a leader, and returns the leader.
 async fn settled(client: &Client) -> Result<NodeId, String> {
-    wait_until(PATIENCE, async || {
+    wait_until(TIMEOUT, async || {
         let status = client.cluster().report().await;
         agreed(&status).ok_or_else(|| "the nodes did not agree on a leader".to_owned())
     })
@@ -116,17 +116,17 @@ fn agreed(status: &ClusterStatus) -> Option<NodeId> {
 }
 
 /// Formats a line such as `failover: fault=kill times=20 min=38 median=71 p90=140 max=212 ms`.
-fn summary(fault: Fault, taken: &mut [Duration]) -> String {
-    taken.sort_unstable();
+fn summary(fault: Fault, latencies: &mut [Duration]) -> String {
+    latencies.sort_unstable();
     // Nearest-rank percentile.
     let at = |percent: usize| {
-        let place = (taken.len() * percent).div_ceil(100).max(1) - 1;
-        taken.get(place).map_or(0, Duration::as_millis)
+        let rank = (latencies.len() * percent).div_ceil(100).max(1) - 1;
+        latencies.get(rank).map_or(0, Duration::as_millis)
     };
     format!(
         "failover: fault={} times={} min={} median={} p90={} max={} ms",
         fault.name(),
-        taken.len(),
+        latencies.len(),
         at(0),
         at(50),
         at(90),
@@ -139,10 +139,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_summary_has_the_distribution() {
-        let mut taken: Vec<Duration> = (1..=20).rev().map(Duration::from_millis).collect();
+    fn summary_reports_percentiles() {
+        let mut latencies: Vec<Duration> = (1..=20).rev().map(Duration::from_millis).collect();
         assert_eq!(
-            summary(Fault::Kill, &mut taken),
+            summary(Fault::Kill, &mut latencies),
             "failover: fault=kill times=20 min=1 median=10 p90=18 max=20 ms"
         );
         assert!(summary(Fault::Freeze, &mut [Duration::from_millis(7)]).contains("median=7 p90=7"));

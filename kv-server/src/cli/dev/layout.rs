@@ -205,7 +205,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn directories_and_ports_follow_from_the_number_of_the_node() {
+    fn layout_follows_node_id() {
         let layout = Layout::new(Path::new("/bin/kv"), Path::new("/d"), 4, 3331).unwrap();
         let last = &layout.nodes[3];
         assert_eq!(last.directory, Path::new("/d/node-04"));
@@ -217,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_restart_command_survives_a_shell() {
+    fn restart_command_is_shell_quoted() {
         let layout =
             Layout::new(Path::new("/my programs/kv server"), Path::new("/it's"), 2, 3331).unwrap();
         let command = layout.restart_command(&layout.nodes[1]);
@@ -229,14 +229,14 @@ mod tests {
     }
 
     #[test]
-    fn ports_beyond_the_last_one_are_refused_before_anything_starts() {
+    fn rejects_ports_above_65535() {
         let error = Layout::new(Path::new("/k"), Path::new("/d"), 4, 64_533).unwrap_err();
         assert!(error.contains("65536") && error.contains("--base-port"), "{error}");
         assert!(Layout::new(Path::new("/k"), Path::new("/d"), 4, 64_531).is_ok());
     }
 
     #[test]
-    fn every_port_in_use_is_named() {
+    fn reports_every_port_in_use() {
         let held = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let taken = held.local_addr().unwrap();
         let mut layout = Layout::new(Path::new("/k"), Path::new("/d"), 2, 3331).unwrap();

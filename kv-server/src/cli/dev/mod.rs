@@ -41,10 +41,10 @@ use tokio::{
 };
 
 use self::{
-    children::{Children, Death},
+    children::{ChildExit, Children},
     failover::Fault,
     layout::{Layout, NodePlan},
-    watch::{News, Watch},
+    watch::{Event, Watch},
 };
 use super::{exit, output, signals::StopSignals};
 
@@ -66,8 +66,8 @@ const OTHER_CLUSTER: &str = "belongs to cluster";
 /// The text that a node logs if it was removed from its cluster.
 const REMOVED: &str = "this node was removed from the cluster";
 /// The number of other port ranges that a demo tries, and the distance between them.
-const MOVES_MAX: u16 = 20;
-const MOVE: u16 = 1_010;
+const PORT_RETRIES_MAX: u16 = 20;
+const PORT_STRIDE: u16 = 1_010;
 
 /// Runs `kv-server dev`.
 pub(super) fn run(matches: &ArgMatches) -> exit::Code {
@@ -96,10 +96,11 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
         },
     };
     // If the default ports are taken, a demo tries others. An explicit port is never changed.
-    let is_free_to_move =
+    let may_change_ports =
         kills && matches.value_source("base-port") == Some(ValueSource::DefaultValue);
-    let moves = if is_free_to_move { MOVES_MAX } else { 0 };
-    let elsewhere = (1..=moves).map(|step| plan(&directory, count, base_port + step * MOVE));
+    let retries = if may_change_ports { PORT_RETRIES_MAX } else { 0 };
+    let elsewhere =
+        (1..=retries).map(|step| plan(&directory, count, base_port + step * PORT_STRIDE));
     let here = plan(&directory, count, base_port);
     let planned = here.or_else(|taken| elsewhere.flatten().next().ok_or(taken));
     let planned = planned.and_then(|mut layout| {
@@ -159,12 +160,12 @@ fn plan(directory: &Path, count: u16, base_port: u16) -> Result<Layout, (exit::C
 
 /// Starts the nodes and reports their events until a stop signal arrives.
 async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) -> exit::Code {
-    let (mut children, mut deaths) = Children::new(Arc::clone(&layout), verbose);
+    let (mut children, mut exits) = Children::new(Arc::clone(&layout), verbose);
     let is_terminal = io::stdout().is_terminal();
     let mut listed = Vec::new();
     let mut logs = BTreeMap::new();
     for node in &layout.nodes {
-        logs.insert(node.id, LogOfStart::of(node));
+        logs.insert(node.id, LogTail::of(node));
         match children.start(node.id) {
             // On a terminal, the long restart command is only printed when the node dies.
             Ok(pid) if is_terminal => {
@@ -186,22 +187,22 @@ async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) ->
         output::out(line);
     }
     let mut watch = Watch::new(layout.nodes.iter().map(|node| node.id), layout.endpoints());
-    let (interval, asked) = signal::channel(POLL_UNSETTLED);
-    let mut answers = ask_all(&layout, &asked);
+    let (interval, interval_rx) = signal::channel(POLL_UNSETTLED);
+    let mut responses = poll_all(&layout, &interval_rx);
     let stop = loop {
         tokio::select! {
             name = signals.next() => break name,
-            Some(death) = deaths.recv() => {
-                watch.died(death.node);
-                let log = logs.get(&death.node).filter(|_| !watch.is_ready());
-                report_death(&layout, death, log, is_terminal);
+            Some(exited) = exits.recv() => {
+                watch.died(exited.node);
+                let log = logs.get(&exited.node).filter(|_| !watch.is_ready());
+                report_exit(&layout, exited, log, is_terminal);
             }
-            Some((node, status)) = answers.recv() => {
-                for news in watch.observe(node, status.as_ref()) {
+            Some((node, status)) = responses.recv() => {
+                for event in watch.observe(node, status.as_ref()) {
                     if is_terminal {
-                        output::out(&sentence(&news, &layout));
+                        output::out(&sentence(&event, &layout));
                     } else {
-                        report(&news);
+                        report(&event);
                     }
                 }
             }
@@ -211,17 +212,17 @@ async fn follow(layout: Arc<Layout>, verbose: bool, mut signals: StopSignals) ->
     };
     output::narrate(&format!("{stop}: stopping the nodes"));
     children.stop_all().await;
-    for node in watch.foreign() {
+    for node in watch.started_manually() {
         output::narrate(&format!("node {node} was started by hand and keeps running"));
     }
     exit::DONE
 }
 
 /// Formats an event for a terminal.
-fn sentence(news: &News, layout: &Layout) -> String {
-    match news {
-        News::Leader { node, .. } => format!("node {node} leads"),
-        News::Ready { endpoints, .. } => {
+fn sentence(event: &Event, layout: &Layout) -> String {
+    match event {
+        Event::Leader { node, .. } => format!("node {node} leads"),
+        Event::Ready { endpoints, .. } => {
             let count = layout.nodes.len();
             let directory = layout.nodes.first().and_then(|node| node.directory.parent());
             let directory = directory.unwrap_or(Path::new(".")).display();
@@ -241,28 +242,28 @@ fn sentence(news: &News, layout: &Layout) -> String {
                  Ctrl-C stops them. Data and logs are in {directory}"
             )
         }
-        News::Back { node } => format!("node {node} answers again"),
-        News::Gone { node } => format!("node {node} no longer answers"),
+        Event::Back { node } => format!("node {node} answers again"),
+        Event::Gone { node } => format!("node {node} no longer answers"),
     }
 }
 
-fn report(news: &News) {
-    if let Some(line) = news.line() {
+fn report(event: &Event) {
+    if let Some(line) = event.line() {
         output::out(&line);
         return;
     }
-    match news {
-        News::Back { node } => output::narrate(&format!("node {node} answers again")),
-        News::Gone { node } => output::narrate(&format!("node {node} no longer answers")),
-        News::Leader { .. } | News::Ready { .. } => {}
+    match event {
+        Event::Back { node } => output::narrate(&format!("node {node} answers again")),
+        Event::Gone { node } => output::narrate(&format!("node {node} no longer answers")),
+        Event::Leader { .. } | Event::Ready { .. } => {}
     }
 }
 
 /// Reports the exit of a node. `log` is given before the cluster is ready, so that the reason for a failed start is
 /// printed too.
-fn report_death(layout: &Layout, death: Death, log: Option<&LogOfStart>, is_terminal: bool) {
-    let Some(node) = layout.nodes.iter().find(|node| node.id == death.node) else { return };
-    let lines = log.map(LogOfStart::tail).unwrap_or_default();
+fn report_exit(layout: &Layout, exited: ChildExit, log: Option<&LogTail>, is_terminal: bool) {
+    let Some(node) = layout.nodes.iter().find(|node| node.id == exited.node) else { return };
+    let lines = log.map(LogTail::tail).unwrap_or_default();
     if lines.iter().any(|line| line.contains(REMOVED)) {
         let (id, directory) = (node.id, node.directory.display());
         output::narrate(&format!(
@@ -270,7 +271,7 @@ fn report_death(layout: &Layout, death: Death, log: Option<&LogOfStart>, is_term
         ));
         return;
     }
-    output::narrate(&format!("node {}: {}", node.id, death.status));
+    output::narrate(&format!("node {}: {}", node.id, exited.status));
     for line in &lines {
         output::narrate(&format!("node {} | {line}", node.id));
     }
@@ -289,12 +290,12 @@ fn report_death(layout: &Layout, death: Death, log: Option<&LogOfStart>, is_term
 
 /// The part of a node's log file that was written since this start.
 #[derive(Debug)]
-struct LogOfStart {
+struct LogTail {
     file: PathBuf,
     from: u64,
 }
 
-impl LogOfStart {
+impl LogTail {
     /// Records the current end of the file. Call it before the node starts.
     fn of(node: &NodePlan) -> Self {
         let file = node.log_file();
@@ -314,19 +315,19 @@ impl LogOfStart {
 }
 
 /// Polls the status of every node at the current `interval`.
-fn ask_all(
+fn poll_all(
     layout: &Layout,
     interval: &signal::Receiver<Duration>,
 ) -> mpsc::Receiver<(NodeId, Option<NodeStatus>)> {
     // Buffer one response per node; beyond that, the pollers wait.
-    let (answers, receiver) = mpsc::channel(layout.nodes.len());
+    let (responses, receiver) = mpsc::channel(layout.nodes.len());
     for node in &layout.nodes {
         let mut probe = layout.probe(node);
-        let (id, answers, mut interval) = (node.id, answers.clone(), interval.clone());
+        let (id, responses, mut interval) = (node.id, responses.clone(), interval.clone());
         tokio::spawn(async move {
             loop {
                 let status = probe.status().await.ok();
-                if answers.send((id, status)).await.is_err() {
+                if responses.send((id, status)).await.is_err() {
                     return;
                 }
                 let pause = *interval.borrow_and_update();

@@ -8,7 +8,7 @@ use raft_rpc::{NodeStatus, Role};
 /// The state of the cluster, tracked from status responses.
 #[derive(Debug)]
 pub(super) struct Watch {
-    nodes: BTreeMap<NodeId, Seen>,
+    nodes: BTreeMap<NodeId, NodeState>,
     endpoints: String,
     announced: Option<(NodeId, u64)>,
     ready: bool,
@@ -16,15 +16,15 @@ pub(super) struct Watch {
 
 /// The last known state of a node.
 #[derive(Clone, Debug, Default)]
-struct Seen {
+struct NodeState {
     /// The last status, or `None` if the last request failed.
-    status: Option<Brief>,
+    status: Option<StatusSummary>,
     /// True once the child process for this node has exited.
     down: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Brief {
+struct StatusSummary {
     leads: bool,
     term: u64,
     leader: Option<u64>,
@@ -32,7 +32,7 @@ struct Brief {
 
 /// An event to report.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub(super) enum News {
+pub(super) enum Event {
     /// A node leads a term that has not been reported yet.
     Leader { node: NodeId, term: u64 },
     /// All live nodes agree on a leader for the first time.
@@ -43,7 +43,7 @@ pub(super) enum News {
     Gone { node: NodeId },
 }
 
-impl News {
+impl Event {
     /// Returns the line for scripts, if this event has one.
     pub(super) fn line(&self) -> Option<String> {
         match self {
@@ -58,19 +58,19 @@ impl News {
 
 impl Watch {
     pub(super) fn new(nodes: impl IntoIterator<Item = NodeId>, endpoints: String) -> Self {
-        let nodes = nodes.into_iter().map(|id| (id, Seen::default())).collect();
+        let nodes = nodes.into_iter().map(|id| (id, NodeState::default())).collect();
         Self { nodes, endpoints, announced: None, ready: false }
     }
 
     /// Returns whether to poll frequently, because there is no leader or the cluster is not ready yet.
     pub(super) fn is_unsettled(&self) -> bool {
-        let leader_answers = self.announced.is_some_and(|(id, term)| {
+        let leader_responds = self.announced.is_some_and(|(id, term)| {
             self.nodes
                 .get(&id)
-                .and_then(|seen| seen.status)
+                .and_then(|state| state.status)
                 .is_some_and(|status| status.leads && status.term == term)
         });
-        !self.ready || !leader_answers
+        !self.ready || !leader_responds
     }
 
     /// Returns whether the `ready` line has been reported.
@@ -79,66 +79,67 @@ impl Watch {
     }
 
     /// Returns the nodes that respond although their child process has exited.
-    pub(super) fn foreign(&self) -> impl Iterator<Item = NodeId> {
+    pub(super) fn started_manually(&self) -> impl Iterator<Item = NodeId> {
         let nodes = self.nodes.iter();
-        nodes.filter(|(_, seen)| seen.down && seen.status.is_some()).map(|(id, _)| *id)
+        nodes.filter(|(_, state)| state.down && state.status.is_some()).map(|(id, _)| *id)
     }
 
     /// Records that the child process for `node` has exited.
     pub(super) fn died(&mut self, node: NodeId) {
-        if let Some(seen) = self.nodes.get_mut(&node) {
-            *seen = Seen { status: None, down: true };
+        if let Some(state) = self.nodes.get_mut(&node) {
+            *state = NodeState { status: None, down: true };
         }
     }
 
     /// Records the result of polling `node`, and returns the resulting events.
-    pub(super) fn observe(&mut self, node: NodeId, answer: Option<&NodeStatus>) -> Vec<News> {
-        let mut news = Vec::new();
-        let Some(seen) = self.nodes.get_mut(&node) else { return news };
-        let before = seen.status;
-        seen.status = answer.map(|status| Brief {
+    pub(super) fn observe(&mut self, node: NodeId, response: Option<&NodeStatus>) -> Vec<Event> {
+        let mut events = Vec::new();
+        let Some(state) = self.nodes.get_mut(&node) else { return events };
+        let before = state.status;
+        state.status = response.map(|status| StatusSummary {
             leads: status.role == Role::Leader,
             term: status.term,
             leader: status.leader,
         });
-        if seen.down && before.is_none() && seen.status.is_some() {
-            news.push(News::Back { node });
+        if state.down && before.is_none() && state.status.is_some() {
+            events.push(Event::Back { node });
         }
-        if seen.down && before.is_some() && seen.status.is_none() {
-            news.push(News::Gone { node });
+        if state.down && before.is_some() && state.status.is_none() {
+            events.push(Event::Gone { node });
         }
-        self.announce_leader(&mut news);
-        self.announce_ready(&mut news);
-        news
+        self.announce_leader(&mut events);
+        self.announce_ready(&mut events);
+        events
     }
 
     /// Reports a new leader. If several nodes claim leadership, the highest term wins; the others are stale.
-    fn announce_leader(&mut self, news: &mut Vec<News>) {
+    fn announce_leader(&mut self, events: &mut Vec<Event>) {
         let leader = self
             .nodes
             .iter()
-            .filter_map(|(id, seen)| Some((*id, seen.status?)))
+            .filter_map(|(id, state)| Some((*id, state.status?)))
             .filter(|(_, status)| status.leads)
             .max_by_key(|(_, status)| status.term);
         let Some((node, status)) = leader else { return };
         if self.announced.is_none_or(|(_, term)| status.term > term) {
             self.announced = Some((node, status.term));
-            news.push(News::Leader { node, term: status.term });
+            events.push(Event::Leader { node, term: status.term });
         }
     }
 
-    fn announce_ready(&mut self, news: &mut Vec<News>) {
+    fn announce_ready(&mut self, events: &mut Vec<Event>) {
         if self.ready {
             return;
         }
         let Some((leader, term)) = self.announced else { return };
-        let all_follow = self.nodes.values().filter(|seen| !seen.down).all(|seen| {
-            seen.status
+        let all_follow = self.nodes.values().filter(|state| !state.down).all(|state| {
+            state
+                .status
                 .is_some_and(|status| status.term == term && status.leader == Some(leader.get()))
         });
         if all_follow {
             self.ready = true;
-            news.push(News::Ready { leader, endpoints: self.endpoints.clone() });
+            events.push(Event::Ready { leader, endpoints: self.endpoints.clone() });
         }
     }
 }
@@ -178,13 +179,13 @@ mod tests {
         }
     }
 
-    fn lines(watch: &mut Watch, answers: &[(u64, Role, u64, Option<u64>)]) -> Vec<String> {
-        answers
+    fn lines(watch: &mut Watch, responses: &[(u64, Role, u64, Option<u64>)]) -> Vec<String> {
+        responses
             .iter()
             .flat_map(|(node, role, term, leader)| {
                 watch.observe(id(*node), Some(&status(*node, *role, *term, *leader)))
             })
-            .filter_map(|news| news.line())
+            .filter_map(|event| event.line())
             .collect()
     }
 
@@ -193,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn ready_comes_once_when_all_follow_one_leader() {
+    fn ready_is_reported_once() {
         let mut watch = watch();
         let early = lines(
             &mut watch,
@@ -203,15 +204,15 @@ mod tests {
                 (1, Role::Follower, 1, Some(2)),
             ],
         );
-        assert_eq!(early, ["leader: node=2 term=1"], "node 3 has not answered");
+        assert_eq!(early, ["leader: node=2 term=1"], "node 3 has not responded");
         let then =
             lines(&mut watch, &[(3, Role::Follower, 1, Some(2)), (3, Role::Follower, 1, Some(2))]);
         assert_eq!(then, ["ready: leader=2 endpoints=a,b,c"]);
-        assert!(!watch.is_unsettled(), "all is well");
+        assert!(!watch.is_unsettled(), "the cluster is stable");
     }
 
     #[test]
-    fn an_old_leader_that_has_not_heard_yet_is_no_news() {
+    fn stale_leader_is_ignored() {
         let mut watch = watch();
         let found = lines(
             &mut watch,
@@ -231,21 +232,21 @@ mod tests {
     }
 
     #[test]
-    fn a_dead_node_is_not_waited_for_and_noticed_when_it_is_back() {
+    fn dead_node_is_skipped_until_it_returns() {
         let mut watch = watch();
         lines(&mut watch, &[(1, Role::Leader, 1, Some(1)), (2, Role::Follower, 1, Some(1))]);
         watch.died(id(3));
         let found = lines(&mut watch, &[(2, Role::Follower, 1, Some(1))]);
         assert_eq!(found, ["ready: leader=1 endpoints=a,b,c"]);
         let back = status(3, Role::Follower, 1, Some(1));
-        assert_eq!(watch.observe(id(3), Some(&back)), [News::Back { node: id(3) }]);
+        assert_eq!(watch.observe(id(3), Some(&back)), [Event::Back { node: id(3) }]);
         assert_eq!(watch.observe(id(3), Some(&back)), []);
-        assert_eq!(watch.observe(id(3), None), [News::Gone { node: id(3) }]);
+        assert_eq!(watch.observe(id(3), None), [Event::Gone { node: id(3) }]);
         assert_eq!(watch.observe(id(3), None), []);
     }
 
     #[test]
-    fn a_leader_that_does_not_answer_unsettles() {
+    fn unresponsive_leader_speeds_up_polling() {
         let mut watch = watch();
         for node in [1, 2, 3] {
             let role = if node == 1 { Role::Leader } else { Role::Follower };
@@ -253,6 +254,6 @@ mod tests {
         }
         assert!(!watch.is_unsettled(), "settled at first");
         watch.observe(id(1), None);
-        assert!(watch.is_unsettled(), "nobody knows who leads");
+        assert!(watch.is_unsettled(), "the leader is unknown");
     }
 }

@@ -200,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_names_are_the_contract_in_its_order() {
+    fn step_names_are_stable() {
         let names: Vec<&str> = Step::ALL.iter().map(|step| step.name()).collect();
         assert_eq!(
             names.join(" "),
@@ -209,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_says_how_a_step_went_and_stays_one_line() {
+    fn outcome_formats_as_one_line() {
         let event = Event { took: Duration::from_micros(12_900), sentence: String::new() };
         assert_eq!(Outcome::Held(event).line(Step::Put2), "ok put-2 12 ms");
         assert_eq!(

@@ -41,7 +41,7 @@ impl<T> Drop for Background<T> {
 
 /// A leader and its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Lead {
+struct Leader {
     node: NodeId,
     term: u64,
 }
@@ -70,7 +70,7 @@ pub(super) struct Scenario<'n, N> {
     limits: Limits,
     endpoints: BTreeMap<NodeId, String>,
     probes: BTreeMap<NodeId, Probe>,
-    leader: Option<Lead>,
+    leader: Option<Leader>,
     killed: Option<Killed>,
     frozen: Option<Frozen>,
 }
@@ -119,9 +119,9 @@ impl<'n, N: Nodes> Scenario<'n, N> {
 
     async fn put_1(&mut self) -> Result<Event, String> {
         let first = self.nth(1)?;
-        let began = Instant::now();
+        let started = Instant::now();
         self.client_of(first).await?.put(FIRST.0, FIRST.1).await.map_err(explain)?;
-        let took = began.elapsed();
+        let took = started.elapsed();
         Ok(event(took, format!("{} is written through node {first}, in {}", FIRST.0, ms(took))))
     }
 
@@ -130,9 +130,9 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let second = self.nth(2)?;
         let through = if second == lead.node { self.nth(3)? } else { second };
         let before = self.status(through).await?.forwarded;
-        let began = Instant::now();
+        let started = Instant::now();
         self.client_of(through).await?.put(SECOND.0, SECOND.1).await.map_err(explain)?;
-        let took = began.elapsed();
+        let took = started.elapsed();
         let after = self.status(through).await?.forwarded;
         if after <= before {
             return Err(format!(
@@ -150,9 +150,9 @@ impl<'n, N: Nodes> Scenario<'n, N> {
     async fn get_3(&mut self) -> Result<Event, String> {
         let third = self.nth(3)?;
         let client = self.client_of(third).await?;
-        let began = Instant::now();
+        let started = Instant::now();
         expect(&client, SECOND, Consistency::Linearizable, third).await?;
-        let took = began.elapsed();
+        let took = started.elapsed();
         Ok(event(took, format!("{} is read from node {third}, in {}", SECOND.0, ms(took))))
     }
 
@@ -207,14 +207,14 @@ impl<'n, N: Nodes> Scenario<'n, N> {
 
     async fn read_all(&mut self) -> Result<Event, String> {
         let dead = self.killed()?.node;
-        let began = Instant::now();
+        let started = Instant::now();
         for node in self.others(dead) {
             let client = self.client_of(node).await?;
             for pair in [FIRST, SECOND, THIRD] {
                 expect(&client, pair, Consistency::Linearizable, node).await?;
             }
         }
-        let (took, count) = (began.elapsed(), self.endpoints.len() - 1);
+        let (took, count) = (started.elapsed(), self.endpoints.len() - 1);
         Ok(event(took, format!("each of the {count} remaining nodes returns all three keys")))
     }
 
@@ -326,13 +326,13 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         limit: Duration,
         above: u64,
         nodes: &[NodeId],
-    ) -> Result<Lead, String> {
+    ) -> Result<Leader, String> {
         wait_until(limit, async || {
             let statuses = self.statuses(nodes).await;
-            let leads = statuses.iter().filter_map(|(node, answer)| {
-                let status = answer.as_ref().ok()?;
+            let leads = statuses.iter().filter_map(|(node, response)| {
+                let status = response.as_ref().ok()?;
                 let leads = status.role == Role::Leader && status.term > above;
-                leads.then_some(Lead { node: *node, term: status.term })
+                leads.then_some(Leader { node: *node, term: status.term })
             });
             leads.max_by_key(|lead| lead.term).ok_or_else(|| {
                 format!("nobody leads a term above {above}: {}", describe(&statuses))
@@ -342,22 +342,22 @@ impl<'n, N: Nodes> Scenario<'n, N> {
     }
 
     /// Waits until exactly one of `nodes` leads, and all agree on the leader and the term.
-    async fn wait_for_agreement(&mut self, nodes: &[NodeId]) -> Result<Lead, String> {
+    async fn wait_for_agreement(&mut self, nodes: &[NodeId]) -> Result<Leader, String> {
         let limit = self.limits.step;
         wait_until(limit, async || {
             let statuses = self.statuses(nodes).await;
-            let mut answers = statuses.iter().map(|(_, answer)| answer.as_ref().ok());
-            let leaders: Vec<Lead> = statuses
+            let mut responses = statuses.iter().map(|(_, response)| response.as_ref().ok());
+            let leaders: Vec<Leader> = statuses
                 .iter()
-                .filter_map(|(node, answer)| {
-                    let status = answer.as_ref().ok()?;
+                .filter_map(|(node, response)| {
+                    let status = response.as_ref().ok()?;
                     let leads = status.role == Role::Leader;
-                    leads.then_some(Lead { node: *node, term: status.term })
+                    leads.then_some(Leader { node: *node, term: status.term })
                 })
                 .collect();
             match leaders.as_slice() {
                 [lead]
-                    if answers.all(|status| {
+                    if responses.all(|status| {
                         status.is_some_and(|status| {
                             status.term == lead.term && status.leader == Some(lead.node.get())
                         })
@@ -377,8 +377,8 @@ impl<'n, N: Nodes> Scenario<'n, N> {
         let limit = self.limits.step;
         wait_until(limit, async || {
             let statuses = self.statuses(&ids).await;
-            let mut states = statuses.iter().map(|(_, answer)| {
-                answer.as_ref().ok().map(|status| (status.applied_index, &status.state_hash))
+            let mut states = statuses.iter().map(|(_, response)| {
+                response.as_ref().ok().map(|status| (status.applied_index, &status.state_hash))
             });
             let first = states.next().flatten();
             if first.is_some() && states.all(|state| state == first) {
@@ -392,8 +392,8 @@ impl<'n, N: Nodes> Scenario<'n, N> {
 
     /// Polls `nodes` concurrently, so that an unresponsive node does not delay the others.
     async fn statuses(&mut self, nodes: &[NodeId]) -> Vec<(NodeId, Result<NodeStatus, String>)> {
-        let asked = self.probes.iter_mut().filter(|(id, _)| nodes.contains(id));
-        futures::future::join_all(asked.map(async |(id, probe)| (*id, probe.status().await))).await
+        let probes = self.probes.iter_mut().filter(|(id, _)| nodes.contains(id));
+        futures::future::join_all(probes.map(async |(id, probe)| (*id, probe.status().await))).await
     }
 
     async fn status(&mut self, node: NodeId) -> Result<NodeStatus, String> {
@@ -422,12 +422,12 @@ impl<'n, N: Nodes> Scenario<'n, N> {
     }
 
     /// Returns the node at the 1-based `position`.
-    fn nth(&self, place: usize) -> Result<NodeId, String> {
-        let found = self.endpoints.keys().nth(place - 1);
-        found.copied().ok_or_else(|| format!("there are fewer than {place} nodes"))
+    fn nth(&self, position: usize) -> Result<NodeId, String> {
+        let found = self.endpoints.keys().nth(position - 1);
+        found.copied().ok_or_else(|| format!("there are fewer than {position} nodes"))
     }
 
-    fn lead(&self) -> Result<Lead, String> {
+    fn lead(&self) -> Result<Leader, String> {
         self.leader.ok_or_else(|| "no leader is known".to_owned())
     }
 
@@ -487,7 +487,7 @@ fn explain(error: Error) -> String {
 fn describe(statuses: &[(NodeId, Result<NodeStatus, String>)]) -> String {
     let parts: Vec<String> = statuses
         .iter()
-        .map(|(node, answer)| match answer {
+        .map(|(node, response)| match response {
             Ok(status) => format!(
                 "node {node} {:?} at term {}, applied {}",
                 status.role, status.term, status.applied_index

@@ -11,7 +11,7 @@ use tokio::{
     time::timeout,
 };
 
-use super::{Etcd, PATIENCE};
+use super::{Etcd, TIMEOUT};
 
 /// Posts a JSON request and returns the response, without the fields that differ between any two clusters.
 async fn post(
@@ -25,9 +25,9 @@ async fn post(
         .header("host", "localhost")
         .body(Full::new(Bytes::copy_from_slice(body.as_bytes())))
         .unwrap();
-    let answer = timeout(PATIENCE, sender.send_request(request)).await.unwrap().unwrap();
-    let status = answer.status();
-    let body = answer.into_body().collect().await.unwrap().to_bytes();
+    let response = timeout(TIMEOUT, sender.send_request(request)).await.unwrap().unwrap();
+    let status = response.status();
+    let body = response.into_body().collect().await.unwrap().to_bytes();
     let mut body: serde_json::Value = serde_json::from_slice(&body).unwrap();
     if let Some(header) = body.get_mut("header").and_then(serde_json::Value::as_object_mut) {
         header.retain(|name, _number| name == "revision");
@@ -36,7 +36,7 @@ async fn post(
 }
 
 #[tokio::test]
-async fn answers_in_json_are_those_of_etcd() {
+async fn json_responses_match_etcd() {
     let Some(etcd) = Etcd::start() else { return };
     drop(etcd.connect().await);
     let cluster = TestCluster::start(1).await.unwrap();

@@ -27,7 +27,7 @@ use raft_rpc::{
 use tempfile::TempDir;
 use tokio::time::timeout;
 
-pub(crate) const PATIENCE: Duration = Duration::from_secs(20);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 /// The time limit for shrinking a failing list of requests.
 const SHRINK_TIME: Duration = Duration::from_secs(60);
 /// A TTL long enough that no lease expires during a test.
@@ -43,7 +43,7 @@ const NESTING: u8 = 2;
 const NO_LEASE: i64 = 99_999_999;
 
 /// A seeded generator of random requests.
-pub(crate) struct Dice {
+pub(crate) struct Generator {
     state: u64,
     /// The one kind of error that the current request may have. With several, each side could report a different one.
     fault: Fault,
@@ -56,7 +56,7 @@ enum Fault {
     NoKey,
 }
 
-impl Dice {
+impl Generator {
     pub(crate) const fn new(seed: u64) -> Self {
         Self { state: seed, fault: Fault::NoKey }
     }
@@ -121,8 +121,8 @@ impl Dice {
     }
 
     fn range(&mut self, now: i64) -> RangeRequest {
-        let bound = |dice: &mut Self| {
-            if dice.once_in(12) { now - i64::from(dice.below(20)) } else { 0 }
+        let bound = |generator: &mut Self| {
+            if generator.once_in(12) { now - i64::from(generator.below(20)) } else { 0 }
         };
         RangeRequest {
             key: self.key(),
@@ -183,27 +183,27 @@ impl Dice {
     }
 
     fn transaction(&mut self, now: i64, depth: u8) -> TxnRequest {
-        let list = |dice: &mut Self| {
-            let count = dice.below(5);
-            let operation = |dice: &mut Self| match dice.below(12) {
+        let list = |generator: &mut Self| {
+            let count = generator.below(5);
+            let operation = |generator: &mut Self| match generator.below(12) {
                 0..3 => {
-                    let range = dice.range(now);
+                    let range = generator.range(now);
                     // The meaning of a negative revision depends on the last compaction.
                     let revision = range.revision.max(0);
                     Operation::Range(RangeRequest { revision, ..range })
                 }
-                3..7 => Operation::Put(dice.put()),
-                7..10 if depth > 0 => Operation::Txn(dice.transaction(now, depth - 1)),
+                3..7 => Operation::Put(generator.put()),
+                7..10 if depth > 0 => Operation::Txn(generator.transaction(now, depth - 1)),
                 _ => {
-                    let mut delete = dice.delete();
-                    if dice.fault == Fault::NoKey && delete.range_end == "\0" {
+                    let mut delete = generator.delete();
+                    if generator.fault == Fault::NoKey && delete.range_end == "\0" {
                         // etcd panics if a put keeps the value of a key that an unbounded range has just deleted.
                         delete.range_end = "b".into();
                     }
                     Operation::DeleteRange(delete)
                 }
             };
-            (0..count).map(|_| RequestOp { request: Some(operation(dice)) }).collect()
+            (0..count).map(|_| RequestOp { request: Some(operation(generator)) }).collect()
         };
         let compares = self.below(3);
         TxnRequest {
@@ -213,18 +213,18 @@ impl Dice {
         }
     }
 
-    fn request(&mut self, now: i64) -> Asked {
+    fn request(&mut self, now: i64) -> Call {
         self.fault = self.pick(&[Fault::NoLease, Fault::Revision, Fault::NoKey]);
         match self.below(100) {
-            0..30 => Asked::Range(self.range(now)),
-            30..55 => Asked::Put(self.put()),
-            55..80 => Asked::Txn(self.transaction(now, NESTING)),
-            80..88 => Asked::Delete(self.delete()),
-            88..91 => Asked::Grant(1 + i64::from(self.below(LEASES))),
-            91..93 => Asked::Revoke(1 + i64::from(self.below(LEASES))),
-            93..96 => Asked::TimeToLive(1 + i64::from(self.below(LEASES))),
-            96..98 => Asked::Compact((now - i64::from(self.below(40))).max(2)),
-            _ => Asked::Watch(WatchCreateRequest {
+            0..30 => Call::Range(self.range(now)),
+            30..55 => Call::Put(self.put()),
+            55..80 => Call::Txn(self.transaction(now, NESTING)),
+            80..88 => Call::Delete(self.delete()),
+            88..91 => Call::Grant(1 + i64::from(self.below(LEASES))),
+            91..93 => Call::Revoke(1 + i64::from(self.below(LEASES))),
+            93..96 => Call::TimeToLive(1 + i64::from(self.below(LEASES))),
+            96..98 => Call::Compact((now - i64::from(self.below(40))).max(2)),
+            _ => Call::Watch(WatchCreateRequest {
                 key: self.key(),
                 range_end: self.end(),
                 start_revision: self.pick(&[1, now - 10, now - 30, now]).max(1),
@@ -237,7 +237,7 @@ impl Dice {
 }
 
 #[derive(Clone, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum Call {
     Range(RangeRequest),
     Put(PutRequest),
     Txn(TxnRequest),
@@ -253,7 +253,7 @@ pub(crate) enum Asked {
 /// One of the two stores.
 pub(crate) struct Side {
     pub(crate) channels: Vec<Channel>,
-    turn: usize,
+    next_node: usize,
     leases: BTreeMap<i64, i64>,
     /// Every lease id granted so far.
     lease_ids: Vec<i64>,
@@ -275,7 +275,7 @@ impl Side {
     pub(crate) const fn new(channels: Vec<Channel>) -> Self {
         Self {
             channels,
-            turn: 0,
+            next_node: 0,
             leases: BTreeMap::new(),
             lease_ids: Vec::new(),
             was_unavailable: false,
@@ -283,10 +283,10 @@ impl Side {
         }
     }
 
-    fn lease(&self, place: i64) -> i64 {
-        match place {
-            0 | NO_LEASE => place,
-            place => self.leases.get(&place).copied().unwrap_or(NO_LEASE),
+    fn lease(&self, slot: i64) -> i64 {
+        match slot {
+            0 | NO_LEASE => slot,
+            slot => self.leases.get(&slot).copied().unwrap_or(NO_LEASE),
         }
     }
 
@@ -311,65 +311,65 @@ impl Side {
         path: &str,
         message: &impl Message,
     ) -> Result<A, (Option<i32>, String)> {
-        self.turn = (self.turn + 1) % self.channels.len();
+        self.next_node = (self.next_node + 1) % self.channels.len();
         let path = format!("etcdserverpb.{path}");
-        let answer = timeout(PATIENCE, self.channels[self.turn].ask(&path, message)).await;
-        answer.expect("no answer in time").map_err(|error| {
+        let response = timeout(TIMEOUT, self.channels[self.next_node].ask(&path, message)).await;
+        response.expect("no response in time").map_err(|error| {
             self.was_unavailable |= error.code == Some(UNAVAILABLE);
             (error.code, error.message)
         })
     }
 
     /// Executes a request and formats the response, masking the fields that differ between any two clusters.
-    pub(crate) async fn ask(&mut self, asked: &Asked) -> String {
-        let text = match asked.clone() {
-            Asked::Range(it) => format!("{:?}", self.call::<RangeResponse>("KV/Range", &it).await),
-            Asked::Put(mut it) => {
+    pub(crate) async fn execute(&mut self, call: &Call) -> String {
+        let text = match call.clone() {
+            Call::Range(it) => format!("{:?}", self.call::<RangeResponse>("KV/Range", &it).await),
+            Call::Put(mut it) => {
                 it.lease = self.lease(it.lease);
                 format!("{:?}", self.call::<PutResponse>("KV/Put", &it).await)
             }
-            Asked::Txn(mut it) => {
+            Call::Txn(mut it) => {
                 self.with_leases(&mut it);
                 format!("{:?}", self.call::<TxnResponse>("KV/Txn", &it).await)
             }
-            Asked::Delete(it) => {
+            Call::Delete(it) => {
                 format!("{:?}", self.call::<DeleteRangeResponse>("KV/DeleteRange", &it).await)
             }
-            Asked::Compact(revision) => {
+            Call::Compact(revision) => {
                 let request = CompactionRequest { revision, physical: true };
                 format!("{:?}", self.call::<HeaderResponse>("KV/Compact", &request).await)
             }
-            Asked::Grant(place @ ..=2) if self.leases.contains_key(&place) => String::new(),
-            Asked::Grant(place) => {
+            Call::Grant(slot @ ..=2) if self.leases.contains_key(&slot) => String::new(),
+            Call::Grant(slot) => {
                 // The server chooses the ids of slots 1 and 2, and the client the others.
-                let id = if place > 2 { 1_000 + place } else { 0 };
+                let id = if slot > 2 { 1_000 + slot } else { 0 };
                 let request = LeaseGrantRequest { ttl: TTL, id };
                 let granted = self.call::<LeaseGrantResponse>("Lease/LeaseGrant", &request).await;
                 let granted = match granted {
                     Ok(granted) => granted,
                     Err(error) => return format!("{error:?}"),
                 };
-                self.leases.insert(place, granted.id);
+                self.leases.insert(slot, granted.id);
                 self.lease_ids.push(granted.id);
                 // Ignore the header: it has the revision of the responding node, which may lag.
                 granted.ttl.to_string()
             }
-            Asked::Revoke(place) => {
-                let request = LeaseRequest { id: self.lease(place) };
-                self.leases.remove(&place);
+            Call::Revoke(slot) => {
+                let request = LeaseRequest { id: self.lease(slot) };
+                self.leases.remove(&slot);
                 format!("{:?}", self.call::<HeaderResponse>("Lease/LeaseRevoke", &request).await)
             }
-            Asked::TimeToLive(place) => {
-                let request = LeaseTimeToLiveRequest { id: self.lease(place), keys: true };
+            Call::TimeToLive(slot) => {
+                let request = LeaseTimeToLiveRequest { id: self.lease(slot), keys: true };
                 let path = "Lease/LeaseTimeToLive";
-                let answer = self.call::<LeaseTimeToLiveResponse>(path, &request).await;
-                let Ok(mut answer) = answer else { return format!("{answer:?}") };
-                answer.keys.sort();
+                let response = self.call::<LeaseTimeToLiveResponse>(path, &request).await;
+                let Ok(mut response) = response else { return format!("{response:?}") };
+                response.keys.sort();
                 // Part of the TTL has elapsed.
-                let is_whole = answer.ttl > TTL - 1_000;
-                format!("{is_whole} {} {:?}", answer.granted_ttl, answer.keys)
+                let is_fresh = response.ttl > TTL - 1_000;
+                format!("{is_fresh} {} {:?}", response.granted_ttl, response.keys)
             }
-            Asked::Watch(create) => self.watch(create).await,
+            Call::Watch(create) => self.watch(create).await,
         };
         let text = ["cluster_id", "member_id", "raft_term"]
             .iter()
@@ -390,20 +390,20 @@ impl Side {
             failed => return format!("{failed:?}"),
         }
         let request = WatchRequest { request: Some(Watching::Create(create.clone())) };
-        self.turn = (self.turn + 1) % self.channels.len();
-        let channel = &self.channels[self.turn];
+        self.next_node = (self.next_node + 1) % self.channels.len();
+        let channel = &self.channels[self.next_node];
         let requests = stream::iter([request]).chain(stream::pending());
-        let mut answers = channel.stream("etcdserverpb.Watch/Watch", requests).await.unwrap();
+        let mut responses = channel.stream("etcdserverpb.Watch/Watch", requests).await.unwrap();
         let mut next = async || -> WatchResponse {
-            let answer = timeout(PATIENCE, answers.next()).await.expect("no answer in time");
-            answer.unwrap().expect("the stream has ended")
+            let response = timeout(TIMEOUT, responses.next()).await.expect("no response in time");
+            response.unwrap().expect("the stream has ended")
         };
         let mut created = next().await;
         // The header has the revision of the responding node, which may lag.
         created.header.as_mut().unwrap().revision = 0;
-        let mut told = format!("{created:?}");
+        let mut received = format!("{created:?}");
         if created.canceled {
-            return told;
+            return received;
         }
         // Write a sentinel that every watch on these keys sees.
         let key = if create.key.is_empty() { Bytes::from("\0") } else { create.key };
@@ -413,13 +413,13 @@ impl Side {
         drop(self.call::<DeleteRangeResponse>("KV/DeleteRange", &delete).await.unwrap());
         let mut events = Vec::new();
         loop {
-            let answer = next().await;
-            if answer.canceled {
-                let WatchResponse { compact_revision, cancel_reason, .. } = answer;
-                told += &format!("{compact_revision} {cancel_reason}");
+            let response = next().await;
+            if response.canceled {
+                let WatchResponse { compact_revision, cancel_reason, .. } = response;
+                received += &format!("{compact_revision} {cancel_reason}");
                 break;
             }
-            events.extend(answer.events.into_iter().map(|event| {
+            events.extend(response.events.into_iter().map(|event| {
                 let of = event.kv.as_ref().unwrap();
                 (of.mod_revision, of.key.clone(), format!("{event:?}"))
             }));
@@ -431,7 +431,7 @@ impl Side {
         events.retain(|(revision, ..)| *revision <= end && !self.rewritten.contains(revision));
         assert!(events.is_sorted_by_key(|(revision, ..)| *revision), "{events:?}");
         events.sort();
-        told + &format!("{events:?}")
+        received + &format!("{events:?}")
     }
 }
 
@@ -520,64 +520,64 @@ impl Etcd {
                 }
             }
         };
-        timeout(PATIENCE, connected).await.expect("etcd does not start")
+        timeout(TIMEOUT, connected).await.expect("etcd does not start")
     }
 }
 
 /// The number of concurrent clusters. With more clusters than CPUs, elections fail to settle.
-const AT_ONCE: usize = 3;
+const CONCURRENCY: usize = 3;
 
 pub(crate) fn setting(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap())
 }
 
 #[tokio::test]
-async fn answers_are_those_of_etcd() {
+async fn responses_match_etcd() {
     if Etcd::program().is_none() {
         return;
     }
     let (first, seeds) = (setting("ETCD_SEED", 1), setting("ETCD_SEEDS", 3));
     let requests = setting("ETCD_REQUESTS", 2_000);
     let compared = stream::iter(first..first + seeds).map(|seed| compare(seed, requests));
-    let results: Vec<_> = compared.buffer_unordered(AT_ONCE).collect().await;
+    let results: Vec<_> = compared.buffer_unordered(CONCURRENCY).collect().await;
     let failures: Vec<_> = results.iter().filter_map(|result| result.clone().err()).collect();
     assert!(failures.is_empty(), "{}", failures.join("\n"));
     assert_eq!(results.iter().flatten().sum::<u64>(), seeds * requests, "responses compared");
 }
 
 /// The request sequence of a seed, which depends on etcd's responses.
-pub(crate) struct Play {
-    dice: Dice,
+pub(crate) struct Workload {
+    generator: Generator,
     revision: i64,
     compacted: i64,
 }
 
-impl Play {
+impl Workload {
     pub(crate) const fn new(seed: u64) -> Self {
-        Self { dice: Dice::new(seed), revision: 1, compacted: 0 }
+        Self { generator: Generator::new(seed), revision: 1, compacted: 0 }
     }
 
-    pub(crate) fn request(&mut self) -> Asked {
-        let mut asked = self.dice.request(self.revision);
-        if let Asked::Watch(create) = &mut asked
+    pub(crate) fn request(&mut self) -> Call {
+        let mut call = self.generator.request(self.revision);
+        if let Call::Watch(create) = &mut call
             && create.start_revision == self.compacted
         {
             // etcd drops the delete events at the compaction revision itself.
             create.start_revision += 1;
         }
-        asked
+        call
     }
 
     /// Records a response of etcd. Returns its revision if the watch events of the two stores may differ there.
-    pub(crate) fn note(&mut self, asked: &Asked, answer: &str) -> Option<i64> {
-        if let Asked::Compact(revision) = asked
-            && answer.starts_with("Ok")
+    pub(crate) fn record_response(&mut self, call: &Call, response: &str) -> Option<i64> {
+        if let Call::Compact(revision) = call
+            && response.starts_with("Ok")
         {
             self.compacted = *revision;
         }
-        let revision = revision_in(answer);
+        let revision = revision_in(response);
         self.revision = revision.unwrap_or(self.revision);
-        revision.filter(|_| matches!(asked, Asked::Txn(request) if rewrites(request)))
+        revision.filter(|_| matches!(call, Call::Txn(request) if rewrites(request)))
     }
 }
 
@@ -597,7 +597,9 @@ async fn compare(seed: u64, requests: u64) -> Result<u64, String> {
     // On a busy machine, either store may lose its leader.
     for _ in 0..ATTEMPTS {
         let (mut left, mut list) = (0..requests, Vec::new());
-        let drawn = |play: &mut Play| left.next().map(|_| list.push_mut(play.request()).clone());
+        let drawn = |workload: &mut Workload| {
+            left.next().map(|_| list.push_mut(workload.request()).clone())
+        };
         match run(seed, drawn).await {
             Outcome::Equal { compared } => return Ok(compared),
             Outcome::Different(difference) => return Err(shrink(seed, list, difference).await),
@@ -611,7 +613,7 @@ async fn compare(seed: u64, requests: u64) -> Result<u64, String> {
 }
 
 /// Searches for a shorter list of requests that shows a difference, and returns a report.
-async fn shrink(seed: u64, mut list: Vec<Asked>, mut difference: String) -> String {
+async fn shrink(seed: u64, mut list: Vec<Call>, mut difference: String) -> String {
     let (count, until) = (list.len(), Instant::now() + SHRINK_TIME);
     let mut length = count;
     while length > 1 {
@@ -626,30 +628,29 @@ async fn shrink(seed: u64, mut list: Vec<Asked>, mut difference: String) -> Stri
             }
         }
     }
-    let list: String = list.iter().map(|asked| format!("{asked:?}\n")).collect();
+    let list: String = list.iter().map(|call| format!("{call:?}\n")).collect();
     format!("ETCD_SEED={seed} ETCD_SEEDS=1 ETCD_REQUESTS={count}\n{list}{difference}\n")
 }
 
 /// Sends the same requests to a new etcd and a new cluster.
-async fn run(seed: u64, mut next: impl FnMut(&mut Play) -> Option<Asked>) -> Outcome {
+async fn run(seed: u64, mut next: impl FnMut(&mut Workload) -> Option<Call>) -> Outcome {
     let etcd = Etcd::start().expect("etcd is installed");
     let cluster = TestCluster::start(if seed.is_multiple_of(2) { 3 } else { 1 }).await.unwrap();
     let mut theirs = Side::new(vec![etcd.connect().await]);
     let mut ours = Side::of(&cluster).await;
-    let mut play = Play::new(seed);
+    let mut workload = Workload::new(seed);
     let mut compared = 0;
-    while let Some(asked) = next(&mut play) {
-        let (expected, answered) = tokio::join!(theirs.ask(&asked), ours.ask(&asked));
-        let report =
-            || format!("request {compared}: {asked:?}\netcd: {expected}\nhere: {answered}");
+    while let Some(call) = next(&mut workload) {
+        let (expected, actual) = tokio::join!(theirs.execute(&call), ours.execute(&call));
+        let report = || format!("request {compared}: {call:?}\netcd: {expected}\nhere: {actual}");
         if theirs.was_unavailable || ours.was_unavailable {
             return Outcome::Unavailable(report());
         }
-        if expected != answered {
+        if expected != actual {
             return Outcome::Different(report());
         }
         compared += 1;
-        let rewritten = play.note(&asked, &expected);
+        let rewritten = workload.record_response(&call, &expected);
         theirs.rewritten.extend(rewritten);
         ours.rewritten.extend(rewritten);
     }

@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use kv_server::testing::TestCluster;
 
-use super::{Etcd, Play, Side};
+use super::{Etcd, Side, Workload};
 
 const SEED: u64 = 1;
 const REQUESTS: usize = 300;
@@ -15,29 +15,29 @@ const TRANSCRIPT: &str = include_str!("transcript.txt");
 const FILE: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/node/differential/transcript.txt");
 
 #[tokio::test]
-async fn answers_are_those_of_the_transcript() {
+async fn responses_match_transcript() {
     if std::env::var("BLESS").is_ok_and(|it| it == "overwrite") {
         return record().await;
     }
     let cluster = TestCluster::start(1).await.unwrap();
-    let (mut here, mut play) = (Side::of(&cluster).await, Play::new(SEED));
+    let (mut ours, mut workload) = (Side::of(&cluster).await, Workload::new(SEED));
     assert_eq!(TRANSCRIPT.lines().count(), REQUESTS);
     for expected in TRANSCRIPT.lines() {
-        let asked = play.request();
-        assert_eq!(here.ask(&asked).await, expected, "{asked:?}");
-        here.rewritten.extend(play.note(&asked, expected));
+        let call = workload.request();
+        assert_eq!(ours.execute(&call).await, expected, "{call:?}");
+        ours.rewritten.extend(workload.record_response(&call, expected));
     }
 }
 
 async fn record() {
     let etcd = Etcd::start().expect("it is installed");
-    let (mut there, mut play) = (Side::new(vec![etcd.connect().await]), Play::new(SEED));
+    let (mut theirs, mut workload) = (Side::new(vec![etcd.connect().await]), Workload::new(SEED));
     let mut transcript = String::new();
     for _ in 0..REQUESTS {
-        let asked = play.request();
-        let answer = there.ask(&asked).await;
-        writeln!(transcript, "{answer}").unwrap();
-        there.rewritten.extend(play.note(&asked, &answer));
+        let call = workload.request();
+        let response = theirs.execute(&call).await;
+        writeln!(transcript, "{response}").unwrap();
+        theirs.rewritten.extend(workload.record_response(&call, &response));
     }
     std::fs::write(FILE, transcript).unwrap();
 }

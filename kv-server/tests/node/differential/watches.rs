@@ -7,7 +7,7 @@ use kv_server::testing::TestCluster;
 use raft_rpc::etcd::{client::Answers, messages::*};
 use tokio::time::timeout;
 
-use super::{Asked, Dice, Etcd, PATIENCE, Side, revision_in, setting};
+use super::{Call, Etcd, Generator, Side, TIMEOUT, revision_in, setting};
 
 const KEYS: [&str; 3] = ["a", "b", "c"];
 const STREAMS: u8 = 3;
@@ -17,7 +17,7 @@ const AHEAD: i64 = 50;
 
 struct Stream {
     requests: mpsc::Sender<WatchRequest>,
-    answers: Answers<WatchResponse>,
+    responses: Answers<WatchResponse>,
     /// The events received by each watch.
     events: BTreeMap<i64, Vec<Event>>,
 }
@@ -28,72 +28,74 @@ fn revision(event: &Event) -> i64 {
 
 impl Stream {
     /// Creates or cancels a watch, and waits until that is confirmed.
-    async fn ask(&mut self, request: Watching) {
+    async fn send_and_confirm(&mut self, request: Watching) {
         self.requests.send(WatchRequest { request: Some(request) }).await.unwrap();
         while !self.read().await {}
     }
 
     /// Reads one response, and returns whether it confirms a creation or cancellation.
     async fn read(&mut self) -> bool {
-        let answer = timeout(PATIENCE, self.answers.next()).await.expect("a watch is silent");
-        let WatchResponse { watch_id, created, canceled, events, .. } = answer.unwrap().unwrap();
+        let response = timeout(TIMEOUT, self.responses.next()).await.expect("a watch is silent");
+        let WatchResponse { watch_id, created, canceled, events, .. } = response.unwrap().unwrap();
         if canceled {
             self.events.remove(&watch_id);
         } else if created {
             self.events.insert(watch_id, Vec::new());
-        } else if let Some(told) = self.events.get_mut(&watch_id) {
+        } else if let Some(received) = self.events.get_mut(&watch_id) {
             assert!(
-                told.last().map(revision) < events.first().map(revision),
+                received.last().map(revision) < events.first().map(revision),
                 "a revision is split"
             );
-            told.extend(events);
+            received.extend(events);
         }
         created || canceled
     }
 }
 
-fn put(key: &'static str) -> Asked {
-    Asked::Put(PutRequest { key: key.into(), ..PutRequest::default() })
+fn put(key: &'static str) -> Call {
+    Call::Put(PutRequest { key: key.into(), ..PutRequest::default() })
 }
 
-fn delete(key: &'static str, end: &'static str) -> Asked {
-    Asked::Delete(DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false })
+fn delete(key: &'static str, end: &'static str) -> Call {
+    Call::Delete(DeleteRangeRequest { key: key.into(), range_end: end.into(), prev_kv: false })
 }
 
 /// Runs a seed, and returns the events of each watch with its stream and id.
-async fn play(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
+async fn run_seed(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
     let mut streams = Vec::new();
     for _ in 0..STREAMS {
         let (requests, sent) = mpsc::channel(1);
-        let answers = side.channels[0].stream("etcdserverpb.Watch/Watch", sent).await.unwrap();
-        streams.push(Stream { requests, answers, events: BTreeMap::new() });
+        let responses = side.channels[0].stream("etcdserverpb.Watch/Watch", sent).await.unwrap();
+        streams.push(Stream { requests, responses, events: BTreeMap::new() });
     }
-    let mut write = async |asked| revision_in(&side.ask(&asked).await).unwrap();
-    let (mut dice, mut now) = (Dice::new(seed), 1);
+    let mut write = async |call| revision_in(&side.execute(&call).await).unwrap();
+    let (mut generator, mut now) = (Generator::new(seed), 1);
     for _ in 0..STEPS {
-        let stream = &mut streams[usize::from(dice.below(STREAMS))];
-        let (key, end) = (dice.pick(&KEYS), dice.pick(&["", "z"]));
+        let stream = &mut streams[usize::from(generator.below(STREAMS))];
+        let (key, end) = (generator.pick(&KEYS), generator.pick(&["", "z"]));
         let ids: Vec<i64> = stream.events.keys().copied().collect();
-        match dice.below(10) {
+        match generator.below(10) {
             0..4 => now = write(put(key)).await,
             4 => now = write(delete(key, end)).await,
             5 if !ids.is_empty() => {
                 stream
-                    .ask(Watching::Cancel(WatchCancelRequest { watch_id: dice.pick(&ids) }))
+                    .send_and_confirm(Watching::Cancel(WatchCancelRequest {
+                        watch_id: generator.pick(&ids),
+                    }))
                     .await;
             }
             // Create several watches on the same range, since the server groups them.
             _ => {
-                for _ in 0..=dice.below(3) {
+                for _ in 0..=generator.below(3) {
                     let create = WatchCreateRequest {
                         key: key.into(),
                         range_end: end.into(),
-                        start_revision: dice.pick(&[0, 0, now / 2, now, now + 1, now + AHEAD]),
-                        filters: dice.pick(&[vec![], vec![], vec![0], vec![1]]),
-                        prev_kv: dice.once_in(3),
+                        start_revision: generator.pick(&[0, 0, now / 2, now, now + 1, now + AHEAD]),
+                        filters: generator.pick(&[vec![], vec![], vec![0], vec![1]]),
+                        prev_kv: generator.once_in(3),
                         ..WatchCreateRequest::default()
                     };
-                    stream.ask(Watching::Create(create)).await;
+                    stream.send_and_confirm(Watching::Create(create)).await;
                 }
             }
         }
@@ -105,28 +107,28 @@ async fn play(seed: u64, mut side: Side) -> Vec<(usize, i64, Vec<Event>)> {
     write(delete("a", "z")).await;
     let mut all = Vec::new();
     for (number, mut stream) in streams.into_iter().enumerate() {
-        while stream.events.values().any(|told| told.last().map(revision) <= Some(now)) {
+        while stream.events.values().any(|received| received.last().map(revision) <= Some(now)) {
             stream.read().await;
         }
-        for (id, mut told) in stream.events {
-            told.retain(|event| revision(event) <= now);
-            all.push((number, id, told));
+        for (id, mut received) in stream.events {
+            received.retain(|event| revision(event) <= now);
+            all.push((number, id, received));
         }
     }
     all
 }
 
 #[tokio::test]
-async fn events_are_those_of_etcd() {
+async fn events_match_etcd() {
     let first = setting("ETCD_SEED", 1);
     for seed in first..first + setting("ETCD_SEEDS", 1) {
         let Some(etcd) = Etcd::start() else { return };
         let cluster = TestCluster::start(1).await.unwrap();
         let (theirs, ours) = (Side::new(vec![etcd.connect().await]), Side::of(&cluster).await);
-        let (expected, told) = tokio::join!(play(seed, theirs), play(seed, ours));
-        assert_eq!(told.len(), expected.len(), "ETCD_SEED={seed}");
-        for (told, expected) in told.iter().zip(&expected) {
-            assert_eq!(told, expected, "ETCD_SEED={seed}");
+        let (expected, received) = tokio::join!(run_seed(seed, theirs), run_seed(seed, ours));
+        assert_eq!(received.len(), expected.len(), "ETCD_SEED={seed}");
+        for (received, expected) in received.iter().zip(&expected) {
+            assert_eq!(received, expected, "ETCD_SEED={seed}");
         }
     }
 }
