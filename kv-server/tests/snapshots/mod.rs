@@ -198,7 +198,7 @@ fn entry_covered_by_snapshot_reports_unknown_outcome() {
             Some(Ok(Response::Written { .. })) => written += 1,
             Some(Err(WireError::OutcomeUnknown { .. })) => unknown += 1,
             other => {
-                panic!("an entry was committed, and the pending write got a response {other:?}")
+                panic!("unexpected response to a committed write: {other:?}")
             }
         }
     }
