@@ -1,4 +1,4 @@
-//! Users: from a cluster that is open to everybody to one that asks who is there, and who gets in how.
+//! Authentication: enabling it on an open cluster, and each way to log in.
 
 use std::{
     fs,
@@ -28,24 +28,24 @@ use tests::{
 
 use crate::tls::{certificates, restart_all, words};
 
-/// Runs `kvctl` on a node's own socket.
+/// Runs `kvctl` on the admin socket of node 1.
 fn on_socket(cluster: &Cluster, arguments: &[&str]) -> Output {
     let socket = format!("unix:{}/admin.sock", cluster.directory(node(1)).display());
     run(&cluster.programs().kvctl, &[&["--endpoints", &socket][..], arguments].concat())
 }
 
-/// The same, which has to succeed.
+/// Runs `kvctl` on the admin socket, asserts success, and returns its standard output.
 pub(crate) fn administer(cluster: &Cluster, arguments: &[&str]) -> String {
     let done = on_socket(cluster, arguments);
     assert!(done.status.success(), "{arguments:?}: {}", words(&done));
     String::from_utf8(done.stdout).unwrap()
 }
 
-/// Without what only says how far a watch is.
+/// Returns the next changes, skipping progress events.
 async fn next_changes(watch: &mut WatchStream) -> kv_client::Result<Vec<Change>> {
     loop {
-        let next = tokio::time::timeout(WAIT_LIMIT, watch.next()).await.expect("in time");
-        if let WatchEvent::Changes { changes, .. } = next.expect("no end")? {
+        let next = tokio::time::timeout(WAIT_LIMIT, watch.next()).await.expect("watch timed out");
+        if let WatchEvent::Changes { changes, .. } = next.expect("watch closed")? {
             return Ok(changes);
         }
     }
@@ -57,7 +57,7 @@ pub(crate) async fn client_as(cluster: &Cluster, user: &str, secret: &str) -> Cl
     Client::builder().endpoints([endpoints]).credentials(credentials).connect().await.unwrap()
 }
 
-/// Alice is root, and ci may read and write what begins with `build/`.
+/// Adds `alice`, who is root, and `ci`, who can read and write the prefix `build/`.
 pub(crate) async fn with_users(cluster: &Cluster) {
     let access = cluster.client().await.access();
     access.add_user("alice", Secret::Password("alice's".to_owned())).await.unwrap();
@@ -70,12 +70,12 @@ pub(crate) async fn with_users(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_begins_to_ask_for_logins_without_a_failed_write() {
+async fn enabling_authentication_fails_no_write() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.wait_for_agreement().await;
     cluster.client().await.cluster().finish_upgrade().await.unwrap();
     with_users(&cluster).await;
-    // Whoever has a login can use it before it is needed.
+    // Credentials are accepted before authentication is enabled.
     let (ci, alice) =
         (client_as(&cluster, "ci", "ci's").await, client_as(&cluster, "alice", "alice's").await);
     let done = Arc::new(AtomicBool::new(false));
@@ -91,36 +91,40 @@ async fn a_cluster_begins_to_ask_for_logins_without_a_failed_write() {
         }
     });
     alice.access().enable().await.unwrap();
-    let stranger = cluster.client().await;
-    let refused = stranger.get("build/count").await.expect_err("nobody has logged in");
+    let anonymous = cluster.client().await;
+    let refused = anonymous.get("build/count").await.expect_err("the client is anonymous");
     assert_eq!((refused.kind(), refused.hint()), (ErrorKind::Denied, "log in: kvctl login"));
     done.store(true, Ordering::Relaxed);
     let written = writer.await.unwrap().expect("no write failed");
     assert_eq!(ci.get("build/count").await.unwrap().unwrap().value, (written - 1).to_string());
 
-    // Who watches is told at once that it may not any more, and nothing that was written since.
+    // Revoking the permission cancels the watch before it delivers any later write.
     let mut watch = ci.watch(prefix("build/")).open();
-    let begins = watch.next().await.unwrap().unwrap();
-    assert!(matches!(begins, WatchEvent::Progress { .. }), "{begins:?}");
+    let first_event = watch.next().await.unwrap().unwrap();
+    assert!(matches!(first_event, WatchEvent::Progress { .. }), "{first_event:?}");
     ci.put("build/1", "seen").await.unwrap();
     let seen = next_changes(&mut watch).await.unwrap();
     let keys: Vec<_> = seen.into_iter().map(|change| change.key).collect();
     assert_eq!(keys, ["build/1"]);
     alice.access().revoke("ci", "builds").await.unwrap();
     alice.put("build/2", "secret").await.unwrap();
-    let ended = next_changes(&mut watch).await.expect_err("it may not watch any more");
+    let ended = next_changes(&mut watch).await.expect_err("the permission was revoked");
     assert_eq!(ended.kind(), ErrorKind::Denied);
     for id in cluster.ids() {
         let endpoint = cluster.endpoint(id);
         let credentials = Credentials::password("ci", "ci's");
         let ci = Client::builder().endpoints([endpoint]).credentials(credentials);
         let read = ci.connect().await.unwrap().get("build/2").await;
-        assert_eq!(read.expect_err("on no node").kind(), ErrorKind::Denied, "node {id}");
+        assert_eq!(
+            read.expect_err("every node denies the read").kind(),
+            ErrorKind::Denied,
+            "node {id}"
+        );
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn whoever_can_open_the_socket_of_a_node_is_never_locked_out() {
+async fn admin_socket_is_never_locked_out() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let audit = cluster.root().join("audit.log");
     cluster.set_extra_arguments(&["--audit-file", audit.to_str().unwrap(), "--audit-writes"]);
@@ -134,7 +138,7 @@ async fn whoever_can_open_the_socket_of_a_node_is_never_locked_out() {
     administer(&cluster, &["auth", "enable"]);
     let last = words(&on_socket(&cluster, &["user", "remove", "alice"]));
     assert!(last.contains("nobody would have the role root"), "{last}");
-    // Her password is lost.
+    // Reset a lost password.
     let key = administer(&cluster, &["user", "passwd", "alice", "--generate"]);
     let alice = client_as(&cluster, "alice", key.trim()).await;
     alice.put("build/key", "a value").await.unwrap();
@@ -144,15 +148,15 @@ async fn whoever_can_open_the_socket_of_a_node_is_never_locked_out() {
     let refused = wrong.connect().await.expect_err("that was her old password");
     assert_eq!(refused.to_string(), "the user or the password is wrong");
 
-    let noted = wait_until(WAIT_LIMIT, async || {
+    let audited = wait_until(WAIT_LIMIT, async || {
         let text = fs::read_to_string(&audit).unwrap();
         let has = |user: &str, action: &str, outcome: &str| {
             text.lines().map(|line| serde_json::from_str::<serde_json::Value>(line).unwrap()).any(
                 |line| {
-                    let about = |name: &str| line[name].as_str().unwrap_or_default().to_owned();
-                    about("user") == user
-                        && about("action").starts_with(action)
-                        && about("outcome").starts_with(outcome)
+                    let field = |name: &str| line[name].as_str().unwrap_or_default().to_owned();
+                    field("user") == user
+                        && field("action").starts_with(action)
+                        && field("outcome").starts_with(outcome)
                 },
             )
         };
@@ -162,28 +166,28 @@ async fn whoever_can_open_the_socket_of_a_node_is_never_locked_out() {
             && has("root", "Enable", "ok");
         if all { Ok(()) } else { Err(text) }
     });
-    noted.await.unwrap();
+    audited.await.unwrap();
     let text = fs::read_to_string(&audit).unwrap();
     for secret in ["alice's", "ci's", "a value", key.trim()] {
         assert!(!text.contains(secret), "{secret} is in {text}");
     }
 }
 
-/// The status and the body of an answer.
+/// Returns the status code and body of the response.
 fn curl(arguments: &[&str], ca: &Path) -> (String, String) {
-    let asked = Command::new("curl")
+    let output = Command::new("curl")
         .args(["-s", "-w", "\n%{http_code}", "--cacert"])
         .arg(ca)
         .args(arguments)
         .output()
         .unwrap();
-    let text = String::from_utf8(asked.stdout).unwrap();
+    let text = String::from_utf8(output.stdout).unwrap();
     let (body, status) = text.rsplit_once('\n').unwrap();
     (status.to_owned(), body.to_owned())
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_certificate_a_password_and_a_cookie_say_who_asks() {
+async fn certificates_passwords_and_cookies_authenticate() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = certificates(&cluster);
     let ca = certs.join("ca.pem");
@@ -219,7 +223,7 @@ async fn a_certificate_a_password_and_a_cookie_say_who_asks() {
     assert!(status == "200" && text.contains("kv_logins_total{result=\"ok\"}"), "{status} {text}");
     assert_eq!(curl(&["-u", "ci:ci's", &url("/cluster.json")], &ca).0, "403");
 
-    // As the page does it.
+    // By cookie, as the web console does.
     let jar = cluster.root().join("cookies");
     let form = r#"{"user":"alice","secret":"alice's"}"#;
     let json = ["-H", "content-type: application/json", "-d", form];
@@ -230,11 +234,11 @@ async fn a_certificate_a_password_and_a_cookie_say_who_asks() {
     let (status, text) = curl(&["-b", jar.to_str().unwrap(), &url("/cluster.json")], &ca);
     assert!(status == "200" && text.contains("\"leader\":1"), "{status} {text}");
     let other_site = ["-H", "content-type: text/plain", "-d", form, &url("/login")];
-    assert_eq!(curl(&other_site, &ca).0, "400", "another page cannot send it");
+    assert_eq!(curl(&other_site, &ca).0, "400", "cross-site forms are rejected");
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_serializable_transaction_is_in_the_audit_log() {
+async fn denied_serializable_transaction_is_audited() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let audit = cluster.root().join("audit.log");
     cluster.set_extra_arguments(&["--audit-file", audit.to_str().unwrap()]);
@@ -245,11 +249,11 @@ async fn a_refused_serializable_transaction_is_in_the_audit_log() {
     let range = RangeRequest { key: "hidden".into(), serializable: true, ..Default::default() };
     let success = vec![RequestOp { request: Some(Operation::Range(range)) }];
     let read = TxnRequest { success, ..TxnRequest::default() };
-    let stranger = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
-    stranger.ask::<TxnResponse>("etcdserverpb.KV/Txn", &read).await.unwrap_err();
-    let noted = wait_until(WAIT_LIMIT, async || {
+    let anonymous = Channel::connect(&cluster.endpoint(node(1))).await.unwrap();
+    anonymous.ask::<TxnResponse>("etcdserverpb.KV/Txn", &read).await.unwrap_err();
+    let audited = wait_until(WAIT_LIMIT, async || {
         let text = fs::read_to_string(&audit).unwrap();
         if text.contains("anonymous may not use this cluster") { Ok(()) } else { Err(text) }
     });
-    noted.await.unwrap();
+    audited.await.unwrap();
 }

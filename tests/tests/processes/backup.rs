@@ -80,7 +80,7 @@ pub(crate) async fn assert_protected(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_brings_back_users_but_not_tokens_even_after_a_failed_attempt() {
+async fn retried_restore_keeps_users_but_not_tokens() {
     let mut cluster = protected().await;
     let endpoint = cluster.endpoint(node(1));
     let old_token = authenticate(&endpoint, "alice", "alice's").await.unwrap();
@@ -113,7 +113,7 @@ async fn a_restore_brings_back_users_but_not_tokens_even_after_a_failed_attempt(
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_restore_keeps_the_users_of_the_new_cluster() {
+async fn restore_keeps_existing_users() {
     let mut cluster = protected().await;
     shell(&cluster, "admin snapshot save all.zst", 0);
     wipe(&mut cluster, &[]).await;
@@ -125,7 +125,7 @@ async fn a_restore_keeps_the_users_of_the_new_cluster() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_without_users_is_never_restored_silently() {
+async fn restore_without_users_warns() {
     let mut cluster = protected().await;
     let save = "kvctl --user backup --password-file <(echo backup-key) snapshot save keys.zst";
     assert_contains(&shell(&cluster, save, 0), "will not include users and roles");
@@ -146,7 +146,7 @@ async fn a_backup_without_users_is_never_restored_silently() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn mandatory_tls_is_restored_if_the_nodes_have_certificates() {
+async fn restore_requires_tls_if_nodes_have_certificates() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = certificates(&cluster);
     cluster.client().await.access().require_tls(true).await.unwrap();
@@ -189,7 +189,7 @@ async fn snapshots_pass_through_pipes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_documented_rollback_cannot_empty_a_key() {
+async fn documented_rollback_cannot_empty_a_key() {
     let manual = include_str!("../../../docs/operating.md");
     let recipe = manual.lines().find(|line| line.ends_with("# as it was at revision 812")).unwrap();
     let cluster = Cluster::started(programs!(), 1).await;

@@ -1,4 +1,4 @@
-//! What `kvctl bench` measures of that which coordinates programs, each with its own check.
+//! The transaction, watch and lease workloads of `kvctl bench`, each of which verifies its results.
 
 use serde_json::Value;
 use tests::{cluster::Cluster, programs};
@@ -10,10 +10,10 @@ async fn bench_checks_transactions_watchers_and_leases() {
     let bench = |arguments: &[&str]| {
         let common = ["-o", "json", "bench", "--seconds", "1", "--clients", "8"];
         let output = cluster.kvctl(&cluster.ids(), &[&common, arguments].concat());
-        let said = String::from_utf8_lossy(&output.stderr);
-        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {said}");
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {stderr}");
         let document: Value = serde_json::from_slice(&output.stdout).unwrap();
-        assert_eq!(document["errors"], 0, "{document}: {said}");
+        assert_eq!(document["errors"], 0, "{document}: {stderr}");
         document
     };
     let number = |document: &Value, field: &str| document[field].as_u64().unwrap();
@@ -24,11 +24,15 @@ async fn bench_checks_transactions_watchers_and_leases() {
     let watched = bench(&["watch", "--watchers", "20"]);
     assert_eq!((number(&watched, "watchers"), number(&watched, "verified")), (20, 20), "{watched}");
     assert!(number(&watched, "ops") > 0, "{watched}");
-    assert_eq!(number(&watched, "ops") % 20, 0, "each has seen as many: {watched}");
+    assert_eq!(number(&watched, "ops") % 20, 0, "all watchers saw the same events: {watched}");
 
     let leases = bench(&["lease"]);
     assert!(number(&leases, "ops") > 0 && number(&leases, "verified") > 0, "{leases}");
 
-    let beside = bench(&["put", "--leases", "50"]);
-    assert_eq!((number(&beside, "leases"), number(&beside, "leases_lost")), (50, 0), "{beside}");
+    let with_leases = bench(&["put", "--leases", "50"]);
+    assert_eq!(
+        (number(&with_leases, "leases"), number(&with_leases, "leases_lost")),
+        (50, 0),
+        "{with_leases}"
+    );
 }

@@ -1,4 +1,4 @@
-//! What clients coordinate by: transactions, watches, leases and locks, while leaders die.
+//! Transactions, watches, leases and locks across leader failures.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use tests::{
     programs,
 };
 
-/// Everything a watch sees up to a revision.
+/// Returns the changes that a watch delivers from revision `from` to `upto`.
 async fn changes_up_to(client: &Client, from: u64, upto: u64) -> Vec<Change> {
     let mut events = client.watch(prefix("city/")).from_revision(from).previous().open();
     let mut seen = Vec::new();
@@ -32,7 +32,7 @@ async fn changes_up_to(client: &Client, from: u64, upto: u64) -> Vec<Change> {
 }
 
 #[tokio::test]
-async fn a_watch_sees_every_change_once_and_in_order_while_leaders_die() {
+async fn watch_delivers_changes_once_in_order_across_failovers() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let first = cluster.wait_for_agreement().await;
     let client = cluster.client().await;
@@ -49,7 +49,7 @@ async fn a_watch_sees_every_change_once_and_in_order_while_leaders_die() {
     });
     let watching = tokio::spawn({
         let client = client.clone();
-        // 34,006 cities, each a revision.
+        // 34,006 cities, one revision each.
         async move { changes_up_to(&client, begin + 1, begin + 34_006).await }
     });
     let revision_above = async |cluster: &mut Cluster, node, above| {
@@ -73,14 +73,14 @@ async fn a_watch_sees_every_change_once_and_in_order_while_leaders_die() {
     let seen = tokio::time::timeout(WAIT_LIMIT, watching).await.expect("the watch ends").unwrap();
     assert_eq!(seen.len(), 34_006, "every change, once");
     assert!(seen.is_sorted_by(|a, b| a.revision < b.revision), "in order");
-    // Who comes later sees the same, from history.
+    // A later watch replays the same changes from history.
     let late = cluster.client().await;
     let again = changes_up_to(&late, begin + 1, begin + 34_006).await;
-    assert!(again == seen, "another history");
+    assert!(again == seen, "the replayed history differs");
 }
 
 #[tokio::test]
-async fn a_thousand_increments_of_one_counter_by_four_clients_end_at_a_thousand() {
+async fn concurrent_increments_survive_failover() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let leader = cluster.wait_for_agreement().await;
     let mut tasks = Vec::new();
@@ -122,7 +122,7 @@ async fn a_thousand_increments_of_one_counter_by_four_clients_end_at_a_thousand(
 }
 
 #[tokio::test]
-async fn leases_outlive_a_leader_and_end_with_their_keys_when_nobody_wants_them() {
+async fn leases_survive_failover_and_expire_with_their_keys() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let leader = cluster.wait_for_agreement().await;
     let client = cluster.client().await;
@@ -144,9 +144,9 @@ async fn leases_outlive_a_leader_and_end_with_their_keys_when_nobody_wants_them(
     })
     .await
     .unwrap();
-    assert!(!kept.is_lost(), "it was kept alive over the change of leader");
+    assert!(!kept.is_lost(), "the lease survives the failover");
     assert!(client.get("kept").await.unwrap().is_some());
-    assert_eq!(client.leases().await.unwrap().len(), 1, "the other has ended");
+    assert_eq!(client.leases().await.unwrap().len(), 1, "the other lease expired");
     assert_eq!(kept.revoke().await.unwrap().count, 2);
     assert_eq!(client.get("both").await.unwrap(), None);
     let gone = client.revoke_lease(1 << 40).await.unwrap_err();
@@ -154,14 +154,14 @@ async fn leases_outlive_a_leader_and_end_with_their_keys_when_nobody_wants_them(
 }
 
 #[tokio::test]
-async fn a_lock_has_one_holder_at_a_time_and_refuses_the_writes_of_the_one_before() {
+async fn lock_is_exclusive_and_fences_the_previous_holder() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     cluster.wait_for_agreement().await;
     let client = cluster.client().await;
     let first = client.lock("nightly").acquire().await.unwrap();
     assert!(client.lock("nightly").try_acquire().await.unwrap().is_none(), "it is taken");
     let other = client.lock("nightly/backup").try_acquire().await.unwrap();
-    assert!(other.is_some(), "another lock, whose name begins like that of the first");
+    assert!(other.is_some(), "a lock with a common name prefix is independent");
     let holder = client.lock("nightly").holder().await.unwrap();
     assert_eq!(holder.map(|holder| holder.fence), Some(first.fence()));
     client.put("out", "first").fenced_by(&first).await.unwrap();
@@ -176,7 +176,7 @@ async fn a_lock_has_one_holder_at_a_time_and_refuses_the_writes_of_the_one_befor
     .await
     .unwrap();
     assert!(!waiting.is_finished(), "one holder at a time");
-    // As if its holder had stood still for too long.
+    // Simulate a holder that stalled until its lease expired.
     let lease = client.leases().await.unwrap()[0].lease;
     client.revoke_lease(lease).await.unwrap();
     let second = waiting.await.unwrap();

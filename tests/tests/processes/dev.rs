@@ -1,4 +1,4 @@
-//! `kv-server dev`: the contract of its standard output, held by a script that reads it.
+//! The standard output of `kv-server dev`, as scripts parse it.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -16,7 +16,7 @@ use tests::{
     programs,
 };
 
-/// The lines of a program's standard output, each waited for with a deadline.
+/// A program's standard output, read line by line with a timeout.
 struct Lines(mpsc::Receiver<String>);
 
 impl Lines {
@@ -36,7 +36,7 @@ impl Lines {
         self.0.recv_timeout(WAIT_LIMIT).expect("another line")
     }
 
-    /// The next line, which must begin with `start`; gives back the rest of it.
+    /// Returns the next line without its expected prefix `start`.
     fn expect(&self, start: &str) -> String {
         let line = self.next();
         let rest = line.strip_prefix(start);
@@ -44,7 +44,7 @@ impl Lines {
     }
 }
 
-/// A node as `dev` lists it at the start.
+/// A node as listed by `dev` on startup.
 struct Listed {
     id: String,
     pid: u32,
@@ -77,16 +77,16 @@ fn listed(lines: &Lines) -> Vec<Listed> {
         .collect()
 }
 
-/// The leader named by `leader: node=3 term=5` without its first word, and the term.
+/// Parses the leader and term from what follows `leader: node=`, such as `3 term=5`.
 fn leader_and_term(rest: &str) -> (String, u64) {
     let (node, term) = rest.split_once(" term=").unwrap();
     (node.to_owned(), term.parse().unwrap())
 }
 
 #[tokio::test]
-async fn a_script_can_follow_a_cluster_through_a_death_a_restart_by_hand_and_a_second_start() {
-    let turn = Cluster::new(programs!(), 1).await;
-    let directory = turn.root().join("it's a directory");
+async fn output_tracks_crashes_and_restarts() {
+    let slot = Cluster::new(programs!(), 1).await;
+    let directory = slot.root().join("it's a directory");
     let base = free_ports(4);
     let (dev, lines) = start_dev(&directory, base);
     let nodes = listed(&lines);
@@ -97,19 +97,19 @@ async fn a_script_can_follow_a_cluster_through_a_death_a_restart_by_hand_and_a_s
         format!("leader={leader} endpoints={}", endpoints.join(","))
     );
 
-    // One dies; dev says so, with the command, and who leads then. It restarts nothing.
+    // `dev` reports a dead node with its restart command, then the new leader. It does not restart the node.
     let killed = nodes.iter().find(|node| node.id == leader).unwrap();
     signal_process(killed.pid, Signal::KILL);
     assert_eq!(lines.expect("down: "), format!("node={leader} restart: {}", killed.restart));
     let (next, next_term) = leader_and_term(&lines.expect("leader: node="));
     assert!(next != leader && next_term > term, "{next} {next_term}");
 
-    // Started by hand, by the printed command in a shell, it belongs to the cluster again.
-    let by_hand_log = turn.root().join("by-hand-log");
-    let by_hand = Process::start(
+    // The printed command makes the node rejoin the cluster.
+    let manual_log = slot.root().join("by-hand-log");
+    let manual = Process::start(
         Path::new("/bin/sh"),
         &["-c".to_owned(), format!("exec {}", killed.restart)],
-        &by_hand_log,
+        &manual_log,
         Stdio::null(),
     );
     let number: usize = leader.parse().unwrap();
@@ -121,21 +121,21 @@ async fn a_script_can_follow_a_cluster_through_a_death_a_restart_by_hand_and_a_s
     .await
     .unwrap();
     wait_until(WAIT_LIMIT, async || {
-        let told = dev.log();
-        if told.contains(&format!("node {leader} answers again")) { Ok(()) } else { Err(told) }
+        let output = dev.log();
+        if output.contains(&format!("node {leader} answers again")) { Ok(()) } else { Err(output) }
     })
     .await
     .unwrap();
 
-    // SIGTERM ends dev and its own children, not the one started by hand.
+    // SIGTERM stops `dev` and its children, but not the manually started node.
     dev.terminate();
     let log = dev.log();
     assert_eq!(dev.wait().code(), Some(0), "{log}");
-    probe.status().await.expect("the node started by hand goes on");
-    by_hand.terminate();
-    assert_eq!(by_hand.wait().code(), Some(0));
+    probe.status().await.expect("the manually started node keeps running");
+    manual.terminate();
+    assert_eq!(manual.wait().code(), Some(0));
 
-    // A second start finds the data: a term at least as high.
+    // A second run reuses the data, so its term is higher.
     let (dev, lines) = start_dev(&directory, base);
     listed(&lines);
     let (_, term_after) = leader_and_term(&lines.expect("leader: node="));
@@ -146,12 +146,12 @@ async fn a_script_can_follow_a_cluster_through_a_death_a_restart_by_hand_and_a_s
     assert_eq!(dev.wait().code(), Some(0));
 }
 
-/// Data of another list of members is another cluster's: nothing is mixed, and the reason is said.
+/// A different member list means a different cluster, so the nodes refuse the existing data.
 #[tokio::test]
-async fn a_second_start_with_another_number_of_nodes_is_refused_by_the_nodes_with_a_hint() {
-    let turn = Cluster::new(programs!(), 1).await;
+async fn restart_with_different_node_count_is_refused() {
+    let slot = Cluster::new(programs!(), 1).await;
     let base = free_ports(4);
-    let directory = turn.root().join("data");
+    let directory = slot.root().join("data");
     let (dev, lines) = start_dev(&directory, base);
     listed(&lines);
     lines.expect("leader: ");
@@ -163,7 +163,7 @@ async fn a_second_start_with_another_number_of_nodes_is_refused_by_the_nodes_wit
         .chain(["--base-port", &base.to_string()])
         .map(str::to_owned)
         .collect();
-    let log = turn.root().join("three-log");
+    let log = slot.root().join("three-log");
     let mut dev = Process::start(&programs!().node, &arguments, &log, Stdio::piped());
     let lines = Lines::of(dev.take_stdout().unwrap());
     for _ in 1..=3 {
@@ -172,18 +172,18 @@ async fn a_second_start_with_another_number_of_nodes_is_refused_by_the_nodes_wit
     for _ in 1..=3 {
         lines.expect("down: ");
     }
-    let told = dev.log();
-    assert!(told.contains("another --nodes or --base-port"), "{told}");
-    assert!(told.contains("belongs to cluster"), "{told}");
+    let output = dev.log();
+    assert!(output.contains("another --nodes or --base-port"), "{output}");
+    assert!(output.contains("belongs to cluster"), "{output}");
     dev.terminate();
     assert_eq!(dev.wait().code(), Some(0));
 }
 
 #[tokio::test]
-async fn nodes_end_when_dev_is_killed() {
-    let turn = Cluster::new(programs!(), 1).await;
+async fn nodes_exit_when_dev_is_killed() {
+    let slot = Cluster::new(programs!(), 1).await;
     let base = free_ports(4);
-    let (dev, lines) = start_dev(&turn.root().join("data"), base);
+    let (dev, lines) = start_dev(&slot.root().join("data"), base);
     let nodes = listed(&lines);
     lines.expect("leader: ");
     dev.kill();
@@ -196,7 +196,7 @@ async fn nodes_end_when_dev_is_killed() {
                 Ok(()) | Err(_) => Ok(()),
             });
         if let Err(reason) = ended.await {
-            // A failed test leaves nothing behind either.
+            // Do not leak the process if the test fails.
             signal_process(node.pid, Signal::KILL);
             left.push(reason);
         }
@@ -204,14 +204,14 @@ async fn nodes_end_when_dev_is_killed() {
     assert!(left.is_empty(), "{left:?}");
 }
 
-/// An ended process whose new parent has not looked at it yet.
+/// Returns whether a process has exited but has not been reaped.
 fn is_zombie(pid: u32) -> bool {
     std::fs::read_to_string(format!("/proc/{pid}/stat"))
         .is_ok_and(|stat| stat.rsplit(')').next().is_some_and(|rest| rest.starts_with(" Z")))
 }
 
 #[test]
-fn every_port_in_use_is_named_before_anything_starts() {
+fn ports_in_use_are_reported_before_startup() {
     let base = free_ports(4);
     let client = std::net::TcpListener::bind(("127.0.0.1", base + 1)).unwrap();
     let peer = std::net::TcpListener::bind(("127.0.0.1", base + 1003)).unwrap();
@@ -228,17 +228,17 @@ fn every_port_in_use_is_named_before_anything_starts() {
         let address = listener.local_addr().unwrap().to_string();
         assert!(message.contains(&address), "{address} is not in: {message}");
     }
-    assert!(!data.exists(), "nothing was made");
+    assert!(!data.exists(), "nothing was created");
 }
 
-/// Standard output of `dev` may end before `dev` does, as with `dev | head -1`.
+/// The reader can close the pipe early, as in `dev | head -1`.
 #[tokio::test]
-async fn dev_goes_on_when_nobody_reads_its_output_any_more() {
-    let turn = Cluster::new(programs!(), 1).await;
+async fn dev_survives_closed_stdout() {
+    let slot = Cluster::new(programs!(), 1).await;
     let base = free_ports(3);
     let mut dev = Command::new(&programs!().node)
         .args(["dev", "--nodes", "3", "--base-port", &base.to_string(), "--data-dir"])
-        .arg(turn.root().join("data"))
+        .arg(slot.root().join("data"))
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
         .stderr(Stdio::null())
@@ -247,7 +247,7 @@ async fn dev_goes_on_when_nobody_reads_its_output_any_more() {
     drop(dev.stdout.take());
     let mut probe = Probe::new(format!("127.0.0.1:{base}"));
     let limit = Duration::from_secs(30);
-    let led = wait_until(limit, async || {
+    let elected = wait_until(limit, async || {
         let status = probe.status().await?;
         if status.leader.is_some() { Ok(()) } else { Err("no leader".to_owned()) }
     })
@@ -255,7 +255,7 @@ async fn dev_goes_on_when_nobody_reads_its_output_any_more() {
     let running = dev.try_wait().unwrap().is_none();
     signal_process(dev.id(), Signal::TERM);
     let code = dev.wait().unwrap().code();
-    assert_eq!(led, Ok(()));
-    assert!(running, "dev ended with its output");
+    assert_eq!(elected, Ok(()));
+    assert!(running, "dev exited when its output was closed");
     assert_eq!(code, Some(0));
 }

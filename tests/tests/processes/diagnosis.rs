@@ -102,7 +102,7 @@ async fn load_balancer(cluster: &Cluster) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_cluster_is_up() {
+async fn full_cluster_is_reported_up() {
     let cluster = full_cluster().await;
     let at = cluster.endpoint(node(1));
     await_status(&cluster, &at, |it| it["condition"] == "full" && it["voters_to_spare"] == 1).await;
@@ -138,7 +138,7 @@ async fn one_address_shows_live_and_dead_nodes() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_incomplete_restore_is_not_healthy() {
+async fn incomplete_restore_is_unhealthy() {
     let cluster = Cluster::started(programs!(), 1).await;
     let (at, client) = (cluster.endpoint(node(1)), cluster.client().await);
     client.put(raft_rpc::RESTORE_MARKER, "").await.unwrap();
@@ -150,7 +150,7 @@ async fn an_incomplete_restore_is_not_healthy() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_restarted_at_a_new_address_gets_the_command_that_fixes_it() {
+async fn moved_node_is_reported_with_the_fix() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.stop(node(3));
     let port = free_ports(2);

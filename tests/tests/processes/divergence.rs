@@ -103,7 +103,7 @@ async fn await_repair(cluster: &Cluster, id: NodeId) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_node_with_a_forked_history_repairs_itself() {
+async fn forked_history_is_repaired() {
     for level in [3, 4] {
         let (mut fork, _) = Contents::take(&mut started(1, level, "999").await, node(1)).await;
         let mut cluster = started(3, level, "100").await;
@@ -117,14 +117,14 @@ async fn a_node_with_a_forked_history_repairs_itself() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_changed_row_is_repaired_even_over_the_quota() {
+async fn changed_row_is_repaired_even_over_quota() {
     let mut cluster = full_cluster().await;
     garble(&mut cluster, node(3)).await;
     await_repair(&cluster, node(3)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn divergence_without_a_majority_is_reported_and_discards_nothing() {
+async fn divergence_without_majority_is_only_reported() {
     let mut cluster = started(2, 4, "100").await;
     garble(&mut cluster, node(2)).await;
     let endpoint = cluster.endpoint(node(1));

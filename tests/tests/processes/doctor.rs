@@ -1,4 +1,4 @@
-//! `kvctl doctor`: what it says about faults that are really there.
+//! The findings of `kvctl doctor` for real faults.
 
 use std::{ffi::OsStr, io, net::SocketAddr, process::Command, sync::Arc, time::Duration};
 
@@ -18,74 +18,74 @@ use crate::{
     tls::{arguments, certificates, words},
 };
 
-/// What it prints, and its exit code.
-fn examine(cluster: &Cluster, endpoints: &str) -> (String, Option<i32>) {
+/// Runs `kvctl doctor`, and returns its output and exit code.
+fn doctor(cluster: &Cluster, endpoints: &str) -> (String, Option<i32>) {
     let arguments = ["--endpoints", endpoints, "--timeout", "2s", "doctor", "-o", "plain"];
-    let told = run(&cluster.programs().kvctl, &arguments);
-    (words(&told), told.status.code())
+    let output = run(&cluster.programs().kvctl, &arguments);
+    (words(&output), output.status.code())
 }
 
-/// Waits until it says all of this.
-async fn await_words(cluster: &Cluster, expected: &[&str]) {
+/// Waits until the output of `kvctl doctor` contains all of `expected`.
+async fn await_findings(cluster: &Cluster, expected: &[&str]) {
     let endpoints = cluster.endpoints(&cluster.ids());
-    let told = wait_until(WAIT_LIMIT, async || {
-        let (told, _code) = examine(cluster, &endpoints);
-        let is_all = expected.iter().all(|words| told.contains(words));
-        if is_all { Ok(()) } else { Err(told) }
+    let output = wait_until(WAIT_LIMIT, async || {
+        let (output, _code) = doctor(cluster, &endpoints);
+        let is_all = expected.iter().all(|finding| output.contains(finding));
+        if is_all { Ok(()) } else { Err(output) }
     });
-    told.await.unwrap_or_else(|told| panic!("{expected:?} is not all in {told}"));
+    output.await.unwrap_or_else(|output| panic!("{expected:?} not found in {output}"));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_doctor_names_what_is_wrong_with_a_cluster() {
+async fn doctor_reports_cluster_faults() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let other = Cluster::started(programs!(), 1).await;
-    let well = examine(&cluster, &cluster.endpoints(&cluster.ids()));
-    assert_eq!(well.1, Some(0), "{}", well.0);
-    assert!(well.0.contains("nothing is wrong with 3 nodes"), "{}", well.0);
+    let healthy = doctor(&cluster, &cluster.endpoints(&cluster.ids()));
+    assert_eq!(healthy.1, Some(0), "{}", healthy.0);
+    assert!(healthy.0.contains("nothing is wrong with 3 nodes"), "{}", healthy.0);
 
-    let wrong_port = examine(&cluster, &cluster.peer_address(node(1)));
+    let wrong_port = doctor(&cluster, &cluster.peer_address(node(1)));
     assert!(wrong_port.0.contains("--endpoints") && wrong_port.1 != Some(0), "{wrong_port:?}");
     let two = format!("{},{}", cluster.endpoint(node(1)), other.endpoint(node(1)));
-    let foreign = examine(&cluster, &two);
+    let foreign = doctor(&cluster, &two);
     assert!(
         foreign.0.contains("but this client uses cluster") && foreign.1 == Some(6),
         "{foreign:?}"
     );
 
     for _ in 0..4 {
-        let handed_over = cluster.kvctl(&cluster.ids(), &["transfer-leader"]);
-        assert!(handed_over.status.success(), "{}", words(&handed_over));
+        let transferred = cluster.kvctl(&cluster.ids(), &["transfer-leader"]);
+        assert!(transferred.status.success(), "{}", words(&transferred));
     }
-    await_words(&cluster, &["elections within an hour"]).await;
+    await_findings(&cluster, &["elections within an hour"]).await;
     cluster.kill(node(3));
-    await_words(&cluster, &["problem\tnode 3 at", "kvctl members replace 3 NEW"]).await;
+    await_findings(&cluster, &["problem\tnode 3 at", "kvctl members replace 3 NEW"]).await;
     cluster.kill(node(2));
-    await_words(&cluster, &["problem\tnothing can be written", "kv-server recover"]).await;
+    await_findings(&cluster, &["problem\tnothing can be written", "kv-server recover"]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_doctor_names_what_is_wrong_with_disks_and_numbers() {
+async fn doctor_reports_disk_voter_and_tls_problems() {
     let mut cluster = Cluster::new(programs!(), 2).await;
     let is_mounted = Mount::new(cluster.directory(node(1)), "256m");
     cluster.start_all();
     cluster.wait_for_agreement().await;
-    await_words(&cluster, &["there are two voters", "kvctl members add"]).await;
+    await_findings(&cluster, &["there are two voters", "kvctl members add"]).await;
     if is_mounted.is_some() {
-        await_words(&cluster, &["node 1: the data is in memory (tmpfs)"]).await;
+        await_findings(&cluster, &["node 1: the data is in memory (tmpfs)"]).await;
     }
     let with_tls = arguments(&certificates(&cluster), &[]);
     cluster.set_extra_arguments(&with_tls.iter().map(String::as_str).collect::<Vec<_>>());
     assert_eq!(cluster.stop(node(1)), Some(0), "{}", cluster.log(node(1)));
     cluster.start(node(1));
-    await_words(&cluster, &["node 2 takes no TLS, unlike the others", "kvctl tls node"]).await;
+    await_findings(&cluster, &["node 2 takes no TLS, unlike the others", "kvctl tls node"]).await;
 }
 
-/// Dials from another address of this machine.
+/// A connector that dials from a second loopback address.
 #[derive(Debug)]
-struct Elsewhere;
+struct SecondAddress;
 
-impl Connector for Elsewhere {
+impl Connector for SecondAddress {
     fn connect(&self, address: &str) -> BoxFuture<'static, io::Result<Io>> {
         let address: SocketAddr = address.parse().unwrap();
         Box::pin(async move {
@@ -97,12 +97,12 @@ impl Connector for Elsewhere {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_doctor_names_a_client_that_makes_most_of_the_load() {
+async fn doctor_reports_a_dominant_client() {
     let cluster = Cluster::started(programs!(), 1).await;
     let endpoint = cluster.endpoint(node(1));
-    let busy = Client::builder().endpoints([&endpoint]).connector(Arc::new(Elsewhere));
+    let busy = Client::builder().endpoints([&endpoint]).connector(Arc::new(SecondAddress));
     let busy = busy.connect().await.unwrap();
-    // 4,000 requests a second, of which it takes 1,000: as many as possible would keep other tests waiting.
+    // 4,000 requests per second, where 1,000 trigger the finding. An unthrottled client would starve other tests.
     let mut tasks = JoinSet::new();
     for _ in 0..40 {
         let (busy, mut pace) = (busy.clone(), interval(Duration::from_millis(10)));
@@ -112,12 +112,12 @@ async fn the_doctor_names_a_client_that_makes_most_of_the_load() {
             }
         });
     }
-    await_words(&cluster, &["client 127.0.0.2 makes", "kvctl top"]).await;
+    await_findings(&cluster, &["client 127.0.0.2 makes", "kvctl top"]).await;
 }
 
-/// In a network of its own, where nobody else reaches the port.
+/// Runs in its own network namespace, so that the port is not actually exposed.
 #[test]
-fn the_doctor_names_ports_that_are_open_to_everybody() {
+fn doctor_reports_unprotected_ports() {
     const SCRIPT: &str = r#"
         ip link set lo up
         "$0" run --id 1 --data-dir "$2" --listen-client 0.0.0.0:3331 --listen-peer 127.0.0.1:4331 \
@@ -140,7 +140,10 @@ fn the_doctor_names_ports_that_are_open_to_everybody() {
     let (directory, programs) = (tempfile::tempdir().unwrap(), programs!());
     let (server, kvctl) = (programs.node.as_os_str(), programs.kvctl.as_os_str());
     let shell = ["sh".as_ref(), "-c".as_ref(), SCRIPT.as_ref()];
-    let told = isolated(&[&shell[..], &[server, kvctl, directory.path().as_os_str()]].concat());
-    let told = words(&told.unwrap());
-    assert!(told.contains("whoever reaches 0.0.0.0:3331 can read and write everything"), "{told}");
+    let output = isolated(&[&shell[..], &[server, kvctl, directory.path().as_os_str()]].concat());
+    let output = words(&output.unwrap());
+    assert!(
+        output.contains("whoever reaches 0.0.0.0:3331 can read and write everything"),
+        "{output}"
+    );
 }

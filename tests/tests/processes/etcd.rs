@@ -1,4 +1,4 @@
-//! `etcdctl` against a cluster of this store. The program is the one in `PATH`; the tests say so if it is missing.
+//! `etcdctl` against a cluster of this store. Requires `etcdctl` in `PATH`.
 
 use std::{
     io::Write as _,
@@ -16,7 +16,7 @@ use tests::{
     programs,
 };
 
-/// Runs `etcdctl`, with this on its standard input, and returns what it prints.
+/// Runs `etcdctl` with `input` on its standard input, and returns its output.
 fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> String {
     let mut process = Command::new("etcdctl")
         .env("ETCDCTL_API", "3")
@@ -31,13 +31,13 @@ fn etcdctl(endpoints: &str, arguments: &[&str], input: &str) -> String {
     process.stdin.take().unwrap().write_all(input.as_bytes()).unwrap();
     let output = process.wait_with_output().unwrap();
     let errors = String::from_utf8_lossy(&output.stderr);
-    // The last line is for people, those before it are a log.
+    // The last line is the error message; the earlier ones are log lines.
     let error = errors.lines().last().filter(|_| !output.status.success()).unwrap_or_default();
     String::from_utf8_lossy(&output.stdout).into_owned() + error
 }
 
 #[tokio::test]
-async fn etcdctl_reads_writes_compares_and_locks_through_any_node() {
+async fn etcdctl_works_through_any_node() {
     if require::program("etcdctl", "etcd-client").is_none() {
         return;
     }
@@ -61,7 +61,7 @@ async fn etcdctl_reads_writes_compares_and_locks_through_any_node() {
     let members = etcdctl(one, &["member", "list"], "");
     assert!(members.contains(&format!("http://{three}, false\n")), "{members}");
 
-    // What was written natively is there, and the other way round.
+    // Both protocols see each other's writes.
     let kv = cluster.client().await;
     kv.put("native", "yes").await.unwrap();
     assert_eq!(etcdctl(one, &["get", "native"], ""), "native\nyes\n");
@@ -74,9 +74,9 @@ async fn etcdctl_reads_writes_compares_and_locks_through_any_node() {
     assert_eq!(etcdctl(&cluster.endpoint(left), &["put", "a", "4"], ""), "OK\n");
 }
 
-/// Clients of etcd do not repeat a transaction, and not every member of a new cluster has to be there when they come.
+/// etcd clients do not retry transactions, and may connect before all members of a new cluster are up.
 #[tokio::test]
-async fn a_transaction_waits_for_the_last_member_of_a_new_cluster() {
+async fn transaction_waits_for_the_last_initial_member() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     let (first, last) = ([node(1), node(2)], node(3));
     first.into_iter().for_each(|id| cluster.start(id));
@@ -85,17 +85,17 @@ async fn a_transaction_waits_for_the_last_member_of_a_new_cluster() {
     let put = PutRequest { key: "key".into(), ..PutRequest::default() };
     let success = vec![RequestOp { request: Some(Operation::Put(put)) }];
     let write = TxnRequest { success, ..TxnRequest::default() };
-    let asked = Instant::now();
-    let (told, ()) = tokio::join!(client.ask("etcdserverpb.KV/Txn", &write), async {
+    let sent_at = Instant::now();
+    let (response, ()) = tokio::join!(client.ask("etcdserverpb.KV/Txn", &write), async {
         cluster.start(last);
     });
-    let told: Result<TxnResponse, _> = told;
-    match told {
-        Ok(told) => assert_eq!(told.header.unwrap().revision, 2, "it is the first write"),
-        // On a busy machine the last member may need more than half of the client's time, which is 7 s, and the first leader
-        // may be lost.
+    let response: Result<TxnResponse, _> = response;
+    match response {
+        Ok(response) => assert_eq!(response.header.unwrap().revision, 2, "it is the first write"),
+        // On a busy machine, the last member can take more than half of the 7 s request timeout, and the first leader
+        // can lose its leadership.
         Err(error) => {
-            let is_early = asked.elapsed() < Duration::from_secs(3);
+            let is_early = sent_at.elapsed() < Duration::from_secs(3);
             assert!(!is_early || error.message.ends_with("request timed out"), "{error:?}");
         }
     }

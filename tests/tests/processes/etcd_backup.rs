@@ -76,7 +76,7 @@ async fn users_survive_a_round_trip_through_etcd() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_etcd_data_directory_is_refused_unless_a_node_already_uses_it() {
+async fn etcd_data_directory_is_refused_unless_in_use() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     shell(&cluster, "kvctl put a 1; mkdir -p etcd/member/{snap,wal}", 0);
     let (server, port) = (cluster.programs().node.display().to_string(), free_ports(2));

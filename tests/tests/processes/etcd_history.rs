@@ -1,4 +1,4 @@
-//! Clients of etcd while leaders are killed: is there an order of all they did that explains every answer?
+//! Checks that the history of etcd clients is linearizable while leaders are killed.
 
 use std::{sync::Arc, time::Duration};
 
@@ -24,12 +24,12 @@ use tokio::{sync::watch, task::JoinSet, time::timeout};
 const CLIENTS: u32 = 8;
 const KEYS: [&str; 4] = ["a", "b", "c", "d"];
 const KILLS: usize = 3;
-/// Operations before each time a leader is killed, and after the last.
+/// The number of operations before each kill, and after the last one.
 const OPERATIONS: usize = 500;
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
-/// What is asked by etcd's protocol instead, and its answer as a native one.
-async fn ask(channel: &Channel, request: Request) -> Result<Response, CallError> {
+/// Sends a native request over the etcd protocol, and converts the response back.
+async fn send(channel: &Channel, request: Request) -> Result<Response, CallError> {
     let revision = |header: Option<messages::ResponseHeader>| {
         header.unwrap_or_default().revision.cast_unsigned()
     };
@@ -37,22 +37,25 @@ async fn ask(channel: &Channel, request: Request) -> Result<Response, CallError>
     match request {
         Request::Get(GetRequest { key, .. }) => {
             let get = messages::RangeRequest { key, ..Default::default() };
-            let told: messages::RangeResponse = channel.ask("etcdserverpb.KV/Range", &get).await?;
-            Ok(Response::Value { revision: revision(told.header), found: found(told.kvs) })
+            let response: messages::RangeResponse =
+                channel.ask("etcdserverpb.KV/Range", &get).await?;
+            Ok(Response::Value { revision: revision(response.header), found: found(response.kvs) })
         }
         Request::Range(_everything) => {
             let (key, range_end) = ("\0".into(), "\0".into());
             let all = messages::RangeRequest { key, range_end, ..Default::default() };
-            let told: messages::RangeResponse = channel.ask("etcdserverpb.KV/Range", &all).await?;
-            let items = told.kvs.into_iter().map(Into::into).collect();
-            Ok(Response::Page { revision: revision(told.header), items, more: told.more })
+            let response: messages::RangeResponse =
+                channel.ask("etcdserverpb.KV/Range", &all).await?;
+            let items = response.kvs.into_iter().map(Into::into).collect();
+            Ok(Response::Page { revision: revision(response.header), items, more: response.more })
         }
         Request::Write(WriteRequest { operation, .. }) => match operation {
             WriteOperation::Put { key, value, condition: Condition::Always, .. } => {
                 let put = PutRequest { key, value, prev_kv: true, ..Default::default() };
-                let told: messages::PutResponse = channel.ask("etcdserverpb.KV/Put", &put).await?;
-                let previous = told.prev_kv.map(Into::into);
-                Ok(Response::Written { revision: revision(told.header), previous })
+                let response: messages::PutResponse =
+                    channel.ask("etcdserverpb.KV/Put", &put).await?;
+                let previous = response.prev_kv.map(Into::into);
+                Ok(Response::Written { revision: revision(response.header), previous })
             }
             WriteOperation::Put { key, value, condition, .. } => {
                 let seen = match condition {
@@ -72,29 +75,31 @@ async fn ask(channel: &Channel, request: Request) -> Result<Response, CallError>
                     success: operation(Operation::Put(put)),
                     failure: operation(Operation::Range(get)),
                 };
-                let told: messages::TxnResponse = channel.ask("etcdserverpb.KV/Txn", &swap).await?;
-                let revision = revision(told.header);
-                Ok(match told.responses.into_iter().next().and_then(|it| it.response) {
-                    Some(messages::Outcome::Range(told)) => {
-                        Response::Refused { revision, current: found(told.kvs) }
+                let response: messages::TxnResponse =
+                    channel.ask("etcdserverpb.KV/Txn", &swap).await?;
+                let revision = revision(response.header);
+                Ok(match response.responses.into_iter().next().and_then(|it| it.response) {
+                    Some(messages::Outcome::Range(response)) => {
+                        Response::Refused { revision, current: found(response.kvs) }
                     }
                     _put => Response::Written { revision, previous: None },
                 })
             }
             WriteOperation::Delete { key, .. } => {
                 let delete = DeleteRangeRequest { key, ..Default::default() };
-                let told: messages::DeleteRangeResponse =
+                let response: messages::DeleteRangeResponse =
                     channel.ask("etcdserverpb.KV/DeleteRange", &delete).await?;
-                let (revision, count) = (revision(told.header), told.deleted.unsigned_abs());
+                let (revision, count) =
+                    (revision(response.header), response.deleted.unsigned_abs());
                 Ok(Response::Deleted { revision, count, previous: None })
             }
-            other => panic!("no client here does that: {other:?}"),
+            other => panic!("unexpected write: {other:?}"),
         },
-        other => panic!("no client here asks that: {other:?}"),
+        other => panic!("unexpected request: {other:?}"),
     }
 }
 
-/// The next request of a client that saw the key last at this revision.
+/// Returns the next request of a client that last saw the key at revision `seen`.
 fn request(number: usize, key: Bytes, value: Bytes, seen: Option<u64>) -> Request {
     let consistency = Consistency::Linearizable;
     let put = |condition, return_previous| WriteOperation::Put {
@@ -122,12 +127,12 @@ fn request(number: usize, key: Bytes, value: Bytes, seen: Option<u64>) -> Reques
     Request::Write(WriteRequest { tag: None, operation })
 }
 
-/// Asks until it is told to stop, each time through the next node; counts its answers.
-async fn play(
+/// Sends requests until `stop` is set, and counts the responses. Reconnects after each failure.
+async fn run_client(
     client: u32,
     endpoints: Vec<String>,
     history: Arc<Mutex<History>>,
-    answers: watch::Sender<usize>,
+    completed: watch::Sender<usize>,
     stop: watch::Receiver<bool>,
 ) {
     let (mut channel, mut seen) = (None, [None; KEYS.len()]);
@@ -142,44 +147,44 @@ async fn play(
                 channel
             }
         };
-        // Clients and kinds of requests meet every key in every order.
+        // Vary the key independently of the client and the request kind.
         let key = number / 3 % KEYS.len();
         let value = format!("{client}-{number}").into();
         let request = request(number, KEYS[key].into(), value, seen[key]);
         let id = history.lock().invoke(ClientId(client), request.clone());
-        match timeout(PATIENCE, ask(&connection, request)).await {
-            Ok(Ok(answer)) => {
-                seen[key] = match &answer {
+        match timeout(TIMEOUT, send(&connection, request)).await {
+            Ok(Ok(response)) => {
+                seen[key] = match &response {
                     Response::Written { revision, .. } => Some(*revision),
                     Response::Value { found: Some(found), .. }
                     | Response::Refused { current: Some(found), .. } => Some(found.mod_revision),
                     _ => None,
                 };
-                history.lock().answer(id, answer);
-                answers.send_modify(|count| *count += 1);
+                history.lock().answer(id, response);
+                completed.send_modify(|count| *count += 1);
                 channel = Some(connection);
             }
-            // Nobody knows whether it was done.
+            // The outcome is indeterminate.
             Ok(Err(_)) | Err(_) => history.lock().give_up(id),
         }
     }
 }
 
 #[tokio::test]
-async fn what_clients_of_etcd_are_told_while_leaders_are_killed_is_linearizable() {
+async fn etcd_history_is_linearizable_across_failovers() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let endpoints: Vec<String> = cluster.ids().into_iter().map(|id| cluster.endpoint(id)).collect();
     let history = Arc::new(Mutex::new(History::new()));
-    let (answers, stop) = (watch::Sender::new(0), watch::Sender::new(false));
+    let (completed, stop) = (watch::Sender::new(0), watch::Sender::new(false));
     let mut clients = JoinSet::new();
     for client in 0..CLIENTS {
-        let (history, answers) = (Arc::clone(&history), answers.clone());
-        clients.spawn(play(client, endpoints.clone(), history, answers, stop.subscribe()));
+        let (history, completed) = (Arc::clone(&history), completed.clone());
+        clients.spawn(run_client(client, endpoints.clone(), history, completed, stop.subscribe()));
     }
-    let mut told = answers.subscribe();
+    let mut progress = completed.subscribe();
     for round in 1..=KILLS + 1 {
-        let enough = told.wait_for(|count| *count >= round * OPERATIONS);
-        timeout(6 * PATIENCE, enough).await.expect("clients are answered").unwrap();
+        let enough = progress.wait_for(|count| *count >= round * OPERATIONS);
+        timeout(6 * TIMEOUT, enough).await.expect("clients make progress").unwrap();
         if round <= KILLS {
             let leader = cluster.wait_for_agreement().await.node;
             cluster.kill(leader);

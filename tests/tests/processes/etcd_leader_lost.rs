@@ -1,4 +1,4 @@
-//! Clients of etcd do not notice that a leader is lost, as long as their own node is there: what they wrote is repeated for them.
+//! etcd clients do not notice a failover while their own node is up, because the node retries their writes.
 
 use std::time::Duration;
 
@@ -11,15 +11,15 @@ use tests::{cluster::Cluster, programs};
 use tokio::{sync::watch, task::JoinSet, time::timeout};
 
 const CLIENTS: usize = 16;
-/// Writes before a leader is lost, and after it.
+/// The number of writes before the failover, and after it.
 const WRITES: usize = 500;
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Writes a key until it is told to stop. Returns how often that was.
+/// Writes a key until `stop` is set. Returns the number of writes.
 async fn write(
     address: String,
     key: String,
-    answers: watch::Sender<usize>,
+    completed: watch::Sender<usize>,
     stop: watch::Receiver<bool>,
 ) -> i64 {
     let channel = Channel::connect(&address).await.unwrap();
@@ -27,30 +27,31 @@ async fn write(
     while !*stop.borrow() {
         let value = count.to_string().into();
         let put = PutRequest { key: key.clone().into(), value, ..Default::default() };
-        let told: Result<PutResponse, _> = channel.ask("etcdserverpb.KV/Put", &put).await;
-        told.unwrap_or_else(|error| panic!("write {count} of {key} through {address}: {error:?}"));
+        let response: Result<PutResponse, _> = channel.ask("etcdserverpb.KV/Put", &put).await;
+        response
+            .unwrap_or_else(|error| panic!("write {count} of {key} through {address}: {error:?}"));
         count += 1;
-        answers.send_modify(|count| *count += 1);
+        completed.send_modify(|count| *count += 1);
     }
     count
 }
 
-async fn lose_a_leader(cluster: &mut Cluster, lose: impl FnOnce(&mut Cluster, NodeId)) {
+async fn fail_over(cluster: &mut Cluster, fail_leader: impl FnOnce(&mut Cluster, NodeId)) {
     let leader = cluster.wait_for_agreement().await;
-    let (answers, stop) = (watch::Sender::new(0), watch::Sender::new(false));
+    let (completed, stop) = (watch::Sender::new(0), watch::Sender::new(false));
     let others = cluster.others(leader.node);
     let mut clients = JoinSet::new();
     for (client, node) in others.iter().cycle().take(CLIENTS).enumerate() {
         let (address, key) = (cluster.endpoint(*node), format!("{}-{client}", leader.term));
-        let (answers, stop) = (answers.clone(), stop.subscribe());
-        clients.spawn(async move { (key.clone(), write(address, key, answers, stop).await) });
+        let (completed, stop) = (completed.clone(), stop.subscribe());
+        clients.spawn(async move { (key.clone(), write(address, key, completed, stop).await) });
     }
-    let mut told = answers.subscribe();
-    timeout(PATIENCE, told.wait_for(|count| *count >= WRITES)).await.expect("writes").unwrap();
-    lose(cluster, leader.node);
+    let mut progress = completed.subscribe();
+    timeout(TIMEOUT, progress.wait_for(|count| *count >= WRITES)).await.expect("writes").unwrap();
+    fail_leader(cluster, leader.node);
     cluster.wait_for_leader_above(leader.term, &others).await;
-    let after = *answers.borrow() + WRITES;
-    timeout(PATIENCE, told.wait_for(|count| *count >= after)).await.expect("writes").unwrap();
+    let after = *completed.borrow() + WRITES;
+    timeout(TIMEOUT, progress.wait_for(|count| *count >= after)).await.expect("writes").unwrap();
     stop.send_replace(true);
 
     let channel = Channel::connect(&cluster.endpoint(others[0])).await.unwrap();
@@ -58,21 +59,21 @@ async fn lose_a_leader(cluster: &mut Cluster, lose: impl FnOnce(&mut Cluster, No
         let (key, count) = client.unwrap();
         let get = RangeRequest { key: key.clone().into(), ..Default::default() };
         let found: RangeResponse = channel.ask("etcdserverpb.KV/Range", &get).await.unwrap();
-        assert_eq!(found.kvs[0].version, count, "{key} was written as often as answered");
+        assert_eq!(found.kvs[0].version, count, "{key} has one version per acknowledged write");
     }
 }
 
 #[tokio::test]
-async fn clients_of_etcd_do_not_notice_that_a_leader_of_another_node_is_lost() {
+async fn failover_is_transparent_to_etcd_clients() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     for _ in 0..2 {
         let mut killed = None;
-        lose_a_leader(&mut cluster, |cluster, leader| {
+        fail_over(&mut cluster, |cluster, leader| {
             cluster.kill(leader);
             killed = Some(leader);
         })
         .await;
         cluster.start(killed.unwrap());
     }
-    lose_a_leader(&mut cluster, |cluster, leader| cluster.freeze(leader)).await;
+    fail_over(&mut cluster, |cluster, leader| cluster.freeze(leader)).await;
 }

@@ -1,11 +1,11 @@
-//! A data directory written once and kept: every later version has to open it.
+//! A checked-in data directory that every later version must be able to open.
 //!
-//! `data/format-1` holds the files of one node, each compressed by itself, and `expected.jsonl` what the
-//! node held then, with its revisions. The node had a small memtable, so there are tables, was stopped in
-//! order, written to again and killed, so there is a log above them. Its cluster is of one node whose
-//! addresses nobody has to reach.
+//! `data/format-1` holds the files of one node, compressed individually, and `expected.jsonl` lists its keys and
+//! revisions. The node had a small memtable, so there are tables. It was shut down cleanly, restarted, written to and
+//! killed, so the log has entries that are not in the tables. It is the only member, so its addresses need not be
+//! reachable.
 //!
-//! A new format gets a new directory beside the old one:
+//! For a new format, add a directory next to the old one:
 //! `cargo test -p tests --test processes -- --ignored writes_a_data_directory`.
 
 use std::{
@@ -28,7 +28,7 @@ const DIRECTORY: &str = "format-1";
 const EXPECTED: &str = "expected.jsonl";
 const CLUSTER: &str = "1=node-1.fixture:4331/node-1.fixture:3331";
 
-/// A node alone, running on a directory.
+/// A single-node cluster running on a given directory.
 pub(crate) struct OneNode {
     process: Process,
     pub(crate) endpoint: String,
@@ -53,7 +53,7 @@ impl OneNode {
             cluster,
             "--storage-log-segment",
             "1MiB",
-            // So small that a few writes make a table.
+            // Flush a table after only a few writes.
             "--storage-memtable",
             "64KiB",
         ]
@@ -76,7 +76,7 @@ impl OneNode {
     }
 }
 
-/// Everything in the store, with its history in numbers, a line a key.
+/// Returns every key with its value, revisions and version, one per line.
 async fn content(client: &Client) -> String {
     let page = client.range(prefix("")).await.unwrap();
     assert!(page.next.is_none(), "one page holds it");
@@ -94,7 +94,7 @@ async fn content(client: &Client) -> String {
     lines.chain([format!("{}\n", serde_json::json!({"revision": page.revision}))]).collect()
 }
 
-/// Every file below `directory`, relative to it, in order.
+/// Returns the sorted relative paths of all files under `directory`.
 fn files(directory: &Path) -> Vec<PathBuf> {
     fn collect(directory: &Path, root: &Path, found: &mut Vec<PathBuf>) {
         for entry in fs::read_dir(directory).unwrap() {
@@ -125,7 +125,7 @@ fn unpack(to: &Path) {
 }
 
 #[tokio::test]
-async fn a_data_directory_of_format_1_opens_with_everything_in_it() {
+async fn format_1_directory_opens_completely() {
     let scratch = TempDir::new().unwrap();
     let directory = scratch.path().join("node-01");
     unpack(&directory);
@@ -133,7 +133,7 @@ async fn a_data_directory_of_format_1_opens_with_everything_in_it() {
     let client = node.client().await;
     let expected = fs::read_to_string(test_data(DIRECTORY).join(EXPECTED)).unwrap();
     assert_eq!(content(&client).await, expected);
-    // And it goes on from there.
+    // The store also accepts new writes.
     let written = client.put("written", "by this version").await.unwrap();
     assert_eq!(
         client.get("written").await.unwrap().map(|item| item.mod_revision),

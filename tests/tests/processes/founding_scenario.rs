@@ -1,4 +1,4 @@
-//! The scenario everything started from: the named steps, on processes of the harness and as the demo.
+//! The basic failover scenario, run on the test harness and as the demo.
 
 use std::time::Duration;
 
@@ -9,28 +9,28 @@ use tests::{
     programs,
 };
 
-/// Far beyond what a healthy cluster needs; a test makes no statement about time.
-const PATIENT: Limits = Limits { elect: Duration::from_secs(30), step: Duration::from_secs(30) };
+/// Far more than a healthy cluster needs, because these tests do not check timing.
+const LIMITS: Limits = Limits { elect: Duration::from_secs(30), step: Duration::from_secs(30) };
 
 #[tokio::test]
-async fn every_step_of_the_founding_scenario_holds() {
+async fn scenario_passes_on_four_nodes() {
     let mut cluster = Cluster::new(programs!(), 4).await;
-    let mut played = Vec::new();
-    let held = scenario::play(&mut cluster, PATIENT, |step, outcome| {
+    let mut steps = Vec::new();
+    let held = scenario::play(&mut cluster, LIMITS, |step, outcome| {
         eprintln!("{}", outcome.line(step));
         assert!(matches!(outcome, Outcome::Held(_)), "{}", outcome.line(step));
-        played.push(step);
+        steps.push(step);
     })
     .await;
     assert!(held);
-    assert_eq!(played, Step::ALL);
+    assert_eq!(steps, Step::ALL);
 }
 
 #[tokio::test]
-async fn the_scenario_holds_on_three_nodes_and_on_five() {
+async fn scenario_passes_on_three_and_five_nodes() {
     for count in [3, 5] {
         let mut cluster = Cluster::new(programs!(), count).await;
-        let held = scenario::play(&mut cluster, PATIENT, |step, outcome| {
+        let held = scenario::play(&mut cluster, LIMITS, |step, outcome| {
             assert!(outcome.held(), "{count} nodes: {}", outcome.line(step));
         });
         assert!(held.await);
@@ -38,9 +38,9 @@ async fn the_scenario_holds_on_three_nodes_and_on_five() {
 }
 
 #[tokio::test]
-async fn the_demo_prints_a_line_a_step_and_leaves_nothing_running() {
-    // Holds the turn, so that no other cluster slows the demo's elections down.
-    let turn = Cluster::new(programs!(), 1).await;
+async fn demo_prints_each_step_and_stops_its_nodes() {
+    // Hold a cluster slot, so that fewer concurrent clusters slow down the demo's elections.
+    let slot = Cluster::new(programs!(), 1).await;
     let base = free_ports(4);
     let output = run(&programs!().node, &["dev", "--demo", "--base-port", &base.to_string()]);
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -56,15 +56,15 @@ async fn the_demo_prints_a_line_a_step_and_leaves_nothing_running() {
         assert!(millis.parse::<u64>().is_ok(), "{line}");
     }
     assert_eq!(output.status.code(), Some(0));
-    // Were a node left, its port would still be taken.
+    // A leaked node would still hold its port.
     for port in base..base + 4 {
         std::net::TcpListener::bind(("127.0.0.1", port)).unwrap();
     }
-    drop(turn);
+    drop(slot);
 }
 
 #[test]
-fn the_demo_refuses_fewer_than_three_nodes() {
+fn demo_needs_three_nodes() {
     let output = run(&programs!().node, &["dev", "--demo", "--nodes", "2"]);
     assert_eq!(output.status.code(), Some(2));
     assert!(output.stdout.is_empty());

@@ -1,4 +1,4 @@
-//! From a real etcd to this store, and back. The programs are those in `PATH`; the tests say so if they are missing.
+//! Migration from a real etcd and back. Requires `etcd` and `etcdctl` in `PATH`.
 
 use std::{
     path::Path,
@@ -30,7 +30,7 @@ use tokio::task::JoinHandle;
 
 const INVALID_ARGUMENT: i32 = 3;
 
-/// Starts an etcd of one member on this port and the next one. Returns it with its address and a connection.
+/// Starts a single-member etcd on `port` and `port + 1`. Returns the process, its address and a connection.
 pub(crate) async fn start(directory: &Path, port: u16) -> (Process, String, Channel) {
     let (clients, peers) =
         (format!("http://127.0.0.1:{port}"), format!("http://127.0.0.1:{}", port + 1));
@@ -52,8 +52,9 @@ pub(crate) async fn start(directory: &Path, port: u16) -> (Process, String, Chan
     let ready = wait_until(WAIT_LIMIT, async || {
         let channel = Channel::connect(&address).await.map_err(|error| error.to_string())?;
         let request = RangeRequest { key: "a".into(), ..RangeRequest::default() };
-        let answer: Result<RangeResponse, _> = channel.ask("etcdserverpb.KV/Range", &request).await;
-        match answer {
+        let response: Result<RangeResponse, _> =
+            channel.ask("etcdserverpb.KV/Range", &request).await;
+        match response {
             // With authentication enabled, a rejection also shows that it is serving.
             Err(error) if error.code != Some(INVALID_ARGUMENT) => Err(error.to_string()),
             Ok(_) | Err(_) => Ok(channel),
@@ -66,8 +67,8 @@ pub(crate) async fn start(directory: &Path, port: u16) -> (Process, String, Chan
 async fn put(channel: &Channel, key: &str, value: String, lease: i64) -> i64 {
     let (key, value) = (Bytes::copy_from_slice(key.as_bytes()), value.into());
     let request = PutRequest { key, value, lease, ..PutRequest::default() };
-    let answer: PutResponse = channel.ask("etcdserverpb.KV/Put", &request).await.unwrap();
-    answer.header.unwrap().revision
+    let response: PutResponse = channel.ask("etcdserverpb.KV/Put", &request).await.unwrap();
+    response.header.unwrap().revision
 }
 
 async fn grant(channel: &Channel, id: i64, ttl: i64) {
@@ -75,7 +76,7 @@ async fn grant(channel: &Channel, id: i64, ttl: i64) {
     channel.ask::<LeaseGrantResponse>("etcdserverpb.Lease/LeaseGrant", &grant).await.unwrap();
 }
 
-/// Begins an import that follows, and waits until it has copied a key. It ends with what it has printed.
+/// Starts `kvctl import --follow` and waits until it has copied `key`. The task returns the command's output.
 async fn follow(cluster: &Cluster, etcd: &str, idle: &str, key: &str) -> JoinHandle<String> {
     let (kvctl, endpoints) = (cluster.programs().kvctl.clone(), cluster.endpoints(&cluster.ids()));
     let line = format!("--endpoints {endpoints} import --from-etcd {etcd} --follow --idle {idle}");
@@ -93,7 +94,7 @@ async fn follow(cluster: &Cluster, etcd: &str, idle: &str, key: &str) -> JoinHan
     importing
 }
 
-/// Watches a key from a revision on.
+/// Watches a key from `start_revision`.
 async fn watch(address: &str, key: &str, start_revision: i64) -> Answers<WatchResponse> {
     let key = Bytes::copy_from_slice(key.as_bytes());
     let create = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
@@ -103,12 +104,11 @@ async fn watch(address: &str, key: &str, start_revision: i64) -> Answers<WatchRe
     channel.stream("etcdserverpb.Watch/Watch", requests).await.unwrap()
 }
 
-/// The values that a watch tells until it has told this one, with those that came together with it; and the revision of the
-/// last.
-async fn values(answers: &mut Answers<WatchResponse>, awaited: &str) -> (Vec<String>, i64) {
+/// Collects values from a watch up to the response that contains `awaited`. Returns them with the last one's revision.
+async fn values(responses: &mut Answers<WatchResponse>, awaited: &str) -> (Vec<String>, i64) {
     let (mut values, mut revision) = (Vec::new(), 0);
     while !values.iter().any(|value| value == awaited) {
-        for event in answers.next().await.unwrap().expect("the watch goes on").events {
+        for event in responses.next().await.unwrap().expect("watch closed").events {
             let item = event.kv.unwrap();
             values.push(String::from_utf8(item.value.to_vec()).unwrap());
             revision = item.mod_revision;
@@ -117,11 +117,11 @@ async fn values(answers: &mut Answers<WatchResponse>, awaited: &str) -> (Vec<Str
     (values, revision)
 }
 
-/// Counts in a key until it shall stop. Returns the next number.
-async fn count(address: String, from: u64, stops: Arc<AtomicBool>) -> u64 {
+/// Writes increasing numbers to a key until `stop` is set. Returns the next number.
+async fn count(address: String, from: u64, stop: Arc<AtomicBool>) -> u64 {
     let channel = Channel::connect(&address).await.unwrap();
     let mut next = from;
-    while !stops.load(Ordering::Relaxed) {
+    while !stop.load(Ordering::Relaxed) {
         put(&channel, "count", next.to_string(), 0).await;
         next += 1;
     }
@@ -129,7 +129,7 @@ async fn count(address: String, from: u64, stops: Arc<AtomicBool>) -> u64 {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
+async fn migration_loses_no_write_or_event() {
     if require::program("etcd", "etcd-server").is_none() {
         return;
     }
@@ -139,26 +139,26 @@ async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
     put(&channel, "leased", "yes".to_owned(), 77).await;
     let mut watched = watch(&old, "count", 1).await;
 
-    let stops = Arc::new(AtomicBool::new(false));
-    let counting = tokio::spawn(count(old.clone(), 1, Arc::clone(&stops)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let counting = tokio::spawn(count(old.clone(), 1, Arc::clone(&stop)));
     let (mut seen, _revision) = values(&mut watched, "50").await;
     let importing = follow(&cluster, &old, "2s", "count").await;
-    stops.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     let next = counting.await.unwrap();
     let (more, revision) = values(&mut watched, &(next - 1).to_string()).await;
     seen.extend(more);
     assert_eq!(importing.await.unwrap(), format!("equal at revision {revision}: 2 keys\n"));
 
-    // The program goes on with another address, and its watch where it was.
+    // The application switches to the new address and resumes its watch.
     let new = cluster.endpoint(node(2));
     let mut watched = watch(&new, "count", revision + 1).await;
-    let stops = Arc::new(AtomicBool::new(false));
-    let counting = tokio::spawn(count(new.clone(), next, Arc::clone(&stops)));
+    let stop = Arc::new(AtomicBool::new(false));
+    let counting = tokio::spawn(count(new.clone(), next, Arc::clone(&stop)));
     seen.extend(values(&mut watched, &(next + 50).to_string()).await.0);
-    stops.store(true, Ordering::Relaxed);
+    stop.store(true, Ordering::Relaxed);
     counting.await.unwrap();
     let all: Vec<String> = (1..=next + 50).map(|number| number.to_string()).collect();
-    assert_eq!(seen.get(..all.len()), Some(&*all), "each once, in their order");
+    assert_eq!(seen.get(..all.len()), Some(&*all), "each value once, in order");
 
     let kv = cluster.client().await;
     let leased = kv.get("leased").await.unwrap().unwrap();
@@ -168,7 +168,7 @@ async fn a_program_moves_from_etcd_without_losing_a_write_or_an_event() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
+async fn import_follows_slow_writer_and_copies_short_and_empty_leases() {
     if require::program("etcd", "etcd-server").is_none() {
         return;
     }
@@ -179,7 +179,7 @@ async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
     let (short, empty) = (1, 2);
     grant(&channel, empty, 600).await;
     grant(&channel, short, 3).await;
-    // So slow that the import is level with it nearly all the time, and for longer than it waits.
+    // Write so slowly that the import is almost always caught up, and for longer than its idle timeout.
     let mut pace = tokio::time::interval(Duration::from_millis(450));
     for step in (0..).take_while(|step| *step < 10 || !importing.is_finished()) {
         pace.tick().await;
@@ -195,13 +195,13 @@ async fn an_import_outlasts_a_slow_writer_and_brings_short_and_empty_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn what_is_beyond_the_limits_ends_an_import_before_it_has_written_anything() {
+async fn import_over_limits_writes_nothing() {
     if require::program("etcd", "etcd-server").is_none() {
         return;
     }
     let cluster = Cluster::started(programs!(), 1).await;
     let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
-    // More than one command holds.
+    // More data than fits in one command.
     for key in ["a", "b", "c"] {
         put(&channel, key, "x".repeat(600 << 10), 0).await;
     }
@@ -213,7 +213,7 @@ async fn what_is_beyond_the_limits_ends_an_import_before_it_has_written_anything
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_snapshot_for_etcd_leads_back() {
+async fn snapshot_restores_into_etcd() {
     if require::program("etcd", "etcd-server").is_none()
         || require::program("etcdctl", "etcd-client").is_none()
     {
@@ -251,12 +251,12 @@ async fn a_snapshot_for_etcd_leads_back() {
     let (_etcd, _address, channel) = start(cluster.root(), port).await;
     let (key, range_end) = (Bytes::from("\0"), Bytes::from("\0"));
     let everything = RangeRequest { key, range_end, ..RangeRequest::default() };
-    let there: RangeResponse = channel.ask("etcdserverpb.KV/Range", &everything).await.unwrap();
-    assert_eq!(there.header.unwrap().revision.unsigned_abs(), revision);
-    let here: Vec<raft_rpc::KeyValue> =
+    let in_etcd: RangeResponse = channel.ask("etcdserverpb.KV/Range", &everything).await.unwrap();
+    assert_eq!(in_etcd.header.unwrap().revision.unsigned_abs(), revision);
+    let in_store: Vec<raft_rpc::KeyValue> =
         kv.range(kv_client::all()).stream().try_collect().await.unwrap();
-    let there: Vec<_> = there.kvs.into_iter().map(raft_rpc::KeyValue::from).collect();
-    assert_eq!((there.len(), there == here), (3_000, true));
+    let in_etcd: Vec<_> = in_etcd.kvs.into_iter().map(raft_rpc::KeyValue::from).collect();
+    assert_eq!((in_etcd.len(), in_etcd == in_store), (3_000, true));
 
     // The same file can be imported here.
     let other = Cluster::started(programs!(), 1).await;
@@ -265,5 +265,5 @@ async fn a_snapshot_for_etcd_leads_back() {
     assert!(imported.status.success(), "{errors}");
     let copy: Vec<raft_rpc::KeyValue> =
         other.client().await.range(kv_client::all()).stream().try_collect().await.unwrap();
-    assert!(copy == here, "the copy differs");
+    assert!(copy == in_store, "the copy differs");
 }

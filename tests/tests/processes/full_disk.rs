@@ -1,4 +1,4 @@
-//! A disk that is really full: a small file system of its own, if this machine lets us have one.
+//! Full disks, using a small tmpfs where the test is permitted to mount one.
 
 use std::{
     fs,
@@ -16,11 +16,11 @@ use tests::{
 };
 use xxhash_rust::xxh3::xxh3_64;
 
-/// A file system in memory.
+/// A tmpfs that is unmounted on drop.
 pub(crate) struct Mount(PathBuf);
 
 impl Mount {
-    /// Mounts it, or skips the test if that is not permitted.
+    /// Mounts a tmpfs, or skips the test if that is not permitted.
     pub(crate) fn new(at: &Path, size: &str) -> Option<Self> {
         fs::create_dir_all(at).unwrap();
         let options = format!("size={size}");
@@ -36,13 +36,13 @@ impl Mount {
 
 impl Drop for Mount {
     fn drop(&mut self) {
-        // Lazily: a process that is just ending may still have a file open there.
+        // Unmount lazily: an exiting process may still have a file open.
         drop(Command::new("umount").arg("-l").arg(&self.0).status());
     }
 }
 
 #[tokio::test]
-async fn a_full_disk_refuses_writes_with_exit_code_4_and_everything_goes_on_when_there_is_room() {
+async fn full_disk_refuses_writes_until_space_is_freed() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let id = node(1);
     let Some(_mount) = Mount::new(cluster.directory(id), "64m") else {
@@ -82,28 +82,28 @@ async fn a_full_disk_refuses_writes_with_exit_code_4_and_everything_goes_on_when
             assert!(written < 1_000, "the disk is not full after {written} writes");
             continue;
         }
-        // Once what was logged is in tables there may be room again, for a while.
+        // Flushing the log to tables can free space temporarily.
         let status = cluster.status_of(id).await;
         if status.storage == StorageState::Full {
             break (output, status);
         }
     };
-    let words = String::from_utf8(refused.stderr).unwrap();
-    assert_eq!(refused.status.code(), Some(4), "{words}");
+    let stderr = String::from_utf8(refused.stderr).unwrap();
+    assert_eq!(refused.status.code(), Some(4), "{stderr}");
     for part in ["\"kind\":\"no_space\"", "\"effect\":\"none\"", "is full"] {
-        assert!(words.contains(part), "`{part}` is not in:\n{words}");
+        assert!(stderr.contains(part), "`{part}` is not in:\n{stderr}");
     }
     assert!(status.alarms.iter().any(|alarm| alarm.contains("the disk is full")), "{status:?}");
-    assert!(cluster.kvctl(&[id], &["get", "key/0"]).status.success(), "reads go on");
+    assert!(cluster.kvctl(&[id], &["get", "key/0"]).status.success(), "reads still work");
 
     fs::remove_file(ballast).unwrap();
-    cluster.wait_for_status(id, "has room", |s| s.storage == StorageState::Ok).await;
-    assert!(put(&cluster, "after").status.success(), "writes go on");
+    cluster.wait_for_status(id, "has free space", |s| s.storage == StorageState::Ok).await;
+    assert!(put(&cluster, "after").status.success(), "writes resume");
     assert_eq!(cluster.stop(id), Some(0), "{}", cluster.log(id));
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn deleting_and_compacting_recovers_when_only_the_followers_disks_are_full() {
+async fn compaction_recovers_full_follower_disks() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     let small = [node(2), node(3)];
     let mounts: Option<Vec<_>> =

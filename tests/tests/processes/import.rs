@@ -1,4 +1,4 @@
-//! The main job on real input: the leader is killed in the middle of an import, and nothing is missing.
+//! An import of real data loses nothing when the leader is killed midway.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,10 +14,10 @@ use tests::{
     programs,
 };
 
-/// The revision at which the leader is killed, if no sooner look sees it: a third of the file.
+/// The leader is killed once it passes this revision, about a third of the way through the file.
 const KILL_ABOVE: u64 = 10_000;
 
-/// (key, value) of every line of the input; the last line of a key wins, as it does in the store.
+/// Returns the key-value pairs of the input. As in the store, the last line for a key wins.
 fn input() -> BTreeSet<(String, String)> {
     let file = std::fs::File::open(test_data("cities.jsonl.zst")).unwrap();
     let text = zstd::decode_all(file).unwrap();
@@ -36,7 +36,7 @@ fn pairs(lines: &[u8]) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
-async fn an_import_survives_the_death_of_the_leader_and_every_node_has_all_of_it() {
+async fn import_survives_failover() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let old = cluster.wait_for_agreement().await;
     let ids = cluster.ids();
@@ -60,7 +60,7 @@ async fn an_import_survives_the_death_of_the_leader_and_every_node_has_all_of_it
     let total = u64::try_from(expected.len()).unwrap();
     assert!(at_kill < total, "the import was over before the leader was killed");
 
-    // The test waits for the import on a thread of its own, since it has nothing else to do.
+    // Wait on a blocking thread, to keep the runtime free.
     let output =
         tokio::task::spawn_blocking(move || import.wait_with_output().unwrap()).await.unwrap();
     assert_eq!(output.status.code(), Some(0), "{}", String::from_utf8_lossy(&output.stderr));

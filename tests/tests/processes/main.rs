@@ -1,7 +1,7 @@
-//! Four real processes: what a newcomer does by hand, done by a program.
+//! End-to-end tests with real processes.
 //!
-//! Every module is a story of operating the cluster. The processes are the programs themselves, built
-//! together with these tests; see `tests::cluster` for how they are started and never left behind.
+//! Each module covers one operational scenario. The binaries are built together with the tests; `tests::cluster` starts
+//! them and cleans them up.
 
 mod access;
 mod backup;

@@ -1,5 +1,5 @@
-//! A cluster of one grows to four, every node is replaced by a new one, and it shrinks to one again, by what
-//! `kvctl members` does and prints, while an import goes on. No write fails and no row is missing.
+//! Membership changes during an import: `kvctl members` grows a cluster from one node to four, replaces every node, and
+//! shrinks it to one again. No write fails and no row is lost.
 
 use std::{
     collections::BTreeMap,
@@ -16,10 +16,10 @@ use tests::{
     programs,
 };
 
-/// A part of the input for each change of the members, so that the import is under way in all of them.
+/// The input is fed in parts, so that the import is active during every membership change.
 const PARTS: usize = 8;
 
-/// Runs a command that has to succeed, and gives back the JSON it prints.
+/// Runs a command, asserts success, and returns its JSON output.
 #[track_caller]
 fn kvctl(cluster: &Cluster, at: NodeId, arguments: &[&str]) -> Value {
     let all = [&["-o", "json", "--timeout", "20s"], arguments].concat();
@@ -32,8 +32,8 @@ fn kvctl(cluster: &Cluster, at: NodeId, arguments: &[&str]) -> Value {
 /// Adds a node and starts it with the command that was printed.
 fn add(cluster: &mut Cluster, at: NodeId) -> NodeId {
     let port = free_ports(1);
-    let place = format!("127.0.0.1:{}/127.0.0.1:{port}", port + 1000);
-    let added = kvctl(cluster, at, &["members", "add", &place]);
+    let addresses = format!("127.0.0.1:{}/127.0.0.1:{port}", port + 1000);
+    let added = kvctl(cluster, at, &["members", "add", &addresses]);
     let command: Vec<String> = serde_json::from_value(added["command"].clone()).unwrap();
     let id = cluster.join(&command);
     assert_eq!(added["id"], Value::from(id.get()));
@@ -46,8 +46,8 @@ fn voters(members: &Value) -> Vec<u64> {
     voters.map(|member| member["id"].as_u64().unwrap()).collect()
 }
 
-/// The removed node says so and ends.
-fn is_gone(cluster: &mut Cluster, id: NodeId) {
+/// Asserts that a removed node logs its removal and exits.
+fn assert_removed(cluster: &mut Cluster, id: NodeId) {
     assert_eq!(cluster.wait_for_exit(id), Some(3), "{}", cluster.log(id));
     let log = cluster.log(id);
     let last = log.lines().last().unwrap();
@@ -64,7 +64,7 @@ fn pairs(lines: &str) -> BTreeMap<String, String> {
 }
 
 #[tokio::test]
-async fn every_node_is_replaced_under_a_running_import() {
+async fn every_node_is_replaced_during_an_import() {
     let packed = std::fs::File::open(test_data("cities.jsonl.zst")).unwrap();
     let input = String::from_utf8(zstd::decode_all(packed).unwrap()).unwrap();
     let lines: Vec<&str> = input.split_inclusive('\n').collect();
@@ -105,7 +105,7 @@ async fn every_node_is_replaced_under_a_running_import() {
         let (from, to) = (old.to_string(), new.to_string());
         let members = kvctl(&cluster, at, &["members", "replace", &from, &to, "--wait", "20s"]);
         assert!(!voters(&members).contains(&old.get()), "{members}");
-        is_gone(&mut cluster, old);
+        assert_removed(&mut cluster, old);
     }
     feed(&mut parts);
     assert!(parts.next().is_none(), "all of the input was given");
@@ -129,14 +129,14 @@ async fn every_node_is_replaced_under_a_running_import() {
     for gone in 5..=7 {
         let id = gone.to_string();
         wait_until(WAIT_LIMIT, async || {
-            // The others have to answer the leader, which may be a new one since the last change.
+            // The leader may have changed, and must hear from the other nodes first.
             let removed = cluster.kvctl(&[node(8)], &["members", "remove", &id]);
             let errors = String::from_utf8_lossy(&removed.stderr).into_owned();
             if removed.status.success() { Ok(()) } else { Err(errors) }
         })
         .await
         .unwrap();
-        is_gone(&mut cluster, node(gone));
+        assert_removed(&mut cluster, node(gone));
     }
     kvctl(&cluster, node(8), &["put", "alone", "x"]);
     let count = kvctl(&cluster, node(8), &["range", "--count"]);

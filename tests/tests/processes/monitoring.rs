@@ -1,5 +1,5 @@
-//! What operators connect to a cluster: Prometheus with its rules, a browser, and their own eyes on the log. The programs are
-//! Debian's.
+//! Monitoring: Prometheus and its rules, the web console, `kvctl top` and the log. Uses Debian's Prometheus and
+//! Chromium.
 
 use std::{
     collections::BTreeSet,
@@ -19,14 +19,14 @@ use tokio::{
     net::TcpStream,
 };
 
-/// The body of an answer.
+/// Sends an HTTP GET request and returns the response body.
 pub(crate) async fn fetch(address: &str, path: &str) -> io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
     stream.write_all(request.as_bytes()).await?;
-    let mut answer = String::new();
-    stream.read_to_string(&mut answer).await?;
-    Ok(answer.split_once("\r\n\r\n").map(|(_head, body)| body.to_owned()).unwrap_or_default())
+    let mut response = String::new();
+    stream.read_to_string(&mut response).await?;
+    Ok(response.split_once("\r\n\r\n").map(|(_head, body)| body.to_owned()).unwrap_or_default())
 }
 
 fn monitoring() -> PathBuf {
@@ -34,7 +34,7 @@ fn monitoring() -> PathBuf {
 }
 
 #[tokio::test]
-async fn prometheus_scrapes_every_node_and_reads_the_alerts() {
+async fn prometheus_scrapes_nodes_and_loads_alerts() {
     let Some(prometheus) = require::program("prometheus", "prometheus") else { return };
     let mut cluster = Cluster::started(programs!(), 3).await;
     let lead = cluster.wait_for_agreement().await;
@@ -60,23 +60,23 @@ async fn prometheus_scrapes_every_node_and_reads_the_alerts() {
 
     let leads = "/api/v1/query?query=sum(kv_raft_role%7Brole%3D%22leader%22%7D)%20%2B%20sum(up)";
     let scraped = wait_until(WAIT_LIMIT, async || {
-        let answer = fetch(&address, leads).await.map_err(|error| error.to_string())?;
-        // One leads, and three are up.
-        if answer.contains(r#","4"]"#) { Ok(()) } else { Err(answer) }
+        let response = fetch(&address, leads).await.map_err(|error| error.to_string())?;
+        // One leader plus three nodes up.
+        if response.contains(r#","4"]"#) { Ok(()) } else { Err(response) }
     });
     scraped.await.unwrap_or_else(|error| panic!("{error}\n{}", process.log()));
 
     cluster.kill(lead.node);
     let down = "/api/v1/query?query=ALERTS%7Balertname%3D%22KvNodeDown%22%7D";
-    let noticed = wait_until(WAIT_LIMIT, async || {
-        let answer = fetch(&address, down).await.map_err(|error| error.to_string())?;
-        if answer.contains("pending") { Ok(()) } else { Err(answer) }
+    let alerted = wait_until(WAIT_LIMIT, async || {
+        let response = fetch(&address, down).await.map_err(|error| error.to_string())?;
+        if response.contains("pending") { Ok(()) } else { Err(response) }
     });
-    noticed.await.unwrap();
+    alerted.await.unwrap();
 }
 
 #[test]
-fn each_alert_is_raised_by_its_fault_alone() {
+fn each_alert_fires_only_for_its_fault() {
     let Some(promtool) = require::program("promtool", "prometheus") else { return };
     let tested = Command::new(promtool)
         .args(["test", "rules", "alerts_test.yml"])
@@ -86,38 +86,37 @@ fn each_alert_is_raised_by_its_fault_alone() {
     assert!(tested.status.success(), "{}", String::from_utf8_lossy(&tested.stdout));
 }
 
-/// Alerts and dashboard ask for metrics that exist.
 #[tokio::test]
-async fn the_alerts_and_the_dashboard_know_the_metrics() {
+async fn alerts_and_dashboard_use_existing_metrics() {
     let cluster = Cluster::started(programs!(), 1).await;
     let kv = cluster.client_of(node(1)).await;
     kv.put("key", "value").await.unwrap();
     let metrics = fetch(&cluster.endpoint(node(1)), "/metrics").await.unwrap();
-    let mut asked = BTreeSet::new();
+    let mut referenced = BTreeSet::new();
     for file in ["alerts.yml", "grafana.json"] {
         let text = fs::read_to_string(monitoring().join(file)).unwrap();
         let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
         let names = words.filter(|word| word.starts_with("kv_") || word.starts_with("process_"));
-        asked.extend(names.map(str::to_owned));
+        referenced.extend(names.map(str::to_owned));
     }
-    assert!(asked.len() > 10, "{asked:?}");
+    assert!(referenced.len() > 10, "{referenced:?}");
     // These need followers, a quota and a certificate.
-    asked.remove("kv_quota_bytes");
-    asked.remove("kv_raft_peer_lag_entries");
-    asked.remove("kv_tls_expiry_timestamp_seconds");
-    let missing: Vec<&String> = asked.iter().filter(|name| !metrics.contains(*name)).collect();
+    referenced.remove("kv_quota_bytes");
+    referenced.remove("kv_raft_peer_lag_entries");
+    referenced.remove("kv_tls_expiry_timestamp_seconds");
+    let missing: Vec<&String> = referenced.iter().filter(|name| !metrics.contains(*name)).collect();
     assert!(missing.is_empty(), "{missing:?} are not in:\n{metrics}");
 }
 
 #[tokio::test]
-async fn the_page_shows_nodes_and_keys_and_runs_nothing_that_a_key_says() {
+async fn console_shows_nodes_and_escapes_keys() {
     let Some(chromium) = require::program("chromium", "chromium") else { return };
     let cluster = Cluster::started(programs!(), 3).await;
     let kv = cluster.client().await;
     kv.put("<img src=x onerror=document.title='run'>", "<b>bold</b>").await.unwrap();
     let profile = cluster.root().join("chromium");
     let url = format!("http://{}/", cluster.endpoint(node(2)));
-    let shown = tokio::task::spawn_blocking(move || {
+    let output = tokio::task::spawn_blocking(move || {
         Command::new(chromium)
             .args(["--headless=new", "--no-sandbox", "--disable-gpu", "--dump-dom"])
             .args(["--timeout=20000", "--virtual-time-budget=3000"])
@@ -126,7 +125,7 @@ async fn the_page_shows_nodes_and_keys_and_runs_nothing_that_a_key_says() {
             .stderr(Stdio::null())
             .output()
     });
-    let page = String::from_utf8(shown.await.unwrap().unwrap().stdout).unwrap();
+    let page = String::from_utf8(output.await.unwrap().unwrap().stdout).unwrap();
     for part in [
         "3 of 3 nodes up, 1 more may fail",
         "restart: safe",
@@ -142,15 +141,15 @@ async fn the_page_shows_nodes_and_keys_and_runs_nothing_that_a_key_says() {
 async fn top_has_a_line_for_each_node() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.wait_for_agreement().await;
-    let shown = cluster.kvctl(&[node(1)], &["top", "--once"]);
-    let text = String::from_utf8(shown.stdout).unwrap();
-    assert!(shown.status.success(), "{}", String::from_utf8_lossy(&shown.stderr));
+    let output = cluster.kvctl(&[node(1)], &["top", "--once"]);
+    let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     assert_eq!(text.matches("\tsafe\n").count(), 3, "{text}");
     assert_eq!(text.matches("\tleader\t").count(), 1, "{text}");
 }
 
 #[tokio::test]
-async fn a_slow_request_is_one_line_with_its_key() {
+async fn slow_request_is_logged_with_its_key() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&["--log-slow", "1ms"]);
     cluster.start(node(1));

@@ -1,4 +1,4 @@
-//! The old leader comes back, in two ways: from the dead, and from a standstill.
+//! A former leader returns after being killed or frozen.
 
 use std::{
     collections::BTreeSet,
@@ -13,7 +13,7 @@ use tests::{
 };
 
 #[tokio::test]
-async fn a_leader_killed_and_started_again_follows_and_catches_up() {
+async fn restarted_leader_follows_and_catches_up() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let old = cluster.wait_for_agreement().await;
     let client = cluster.client().await;
@@ -37,16 +37,16 @@ async fn a_leader_killed_and_started_again_follows_and_catches_up() {
     assert!(status.term >= new.term, "{status:?}");
     let state = cluster.wait_for_equal_states().await;
     assert_eq!(state.revision, 101, "100 writes after revision 1");
-    let alone = cluster.client_of(old.node).await;
+    let direct = cluster.client_of(old.node).await;
     let stale = Consistency::Stale { max_age: None };
     for key in ["before/49", "after/49"] {
-        assert!(alone.get(key).consistency(stale).await.unwrap().is_some(), "{key}");
+        assert!(direct.get(key).consistency(stale).await.unwrap().is_some(), "{key}");
     }
 }
 
-/// Its connections end with it, and nobody waits for a timeout. Without that the least time is two seconds.
+/// The closed connections trigger an election. Waiting for the election timeout would take at least two seconds.
 #[tokio::test]
-async fn a_killed_leader_is_replaced_long_before_it_would_be_missed() {
+async fn killed_leader_is_replaced_before_the_election_timeout() {
     let mut cluster = Cluster::new(programs!(), 4).await;
     cluster.set_extra_arguments(&["--raft-election", "2s", "--raft-election-jitter", "100ms"]);
     cluster.start_all();
@@ -66,10 +66,10 @@ async fn a_killed_leader_is_replaced_long_before_it_would_be_missed() {
     }
 }
 
-/// SIGSTOP is the worst a scheduler, a hypervisor or a debugger can do: on SIGCONT the old leader is
-/// still sure that it leads, and its clock says that no time has passed for its threads.
+/// SIGSTOP models a pause by the scheduler, a hypervisor or a debugger. After SIGCONT, the old leader still believes
+/// that it is the leader, and its threads have not seen any time pass.
 #[tokio::test]
-async fn a_frozen_leader_steps_down_when_it_goes_on_and_tells_nobody_anything_old() {
+async fn resumed_leader_steps_down_without_stale_reads() {
     let mut cluster = Cluster::started_calm(programs!(), 4).await;
     let old = cluster.wait_for_agreement().await;
     let through_old = cluster.client_of(old.node).await;
@@ -100,7 +100,7 @@ async fn a_frozen_leader_steps_down_when_it_goes_on_and_tells_nobody_anything_ol
         .await;
     assert!(after.role_changes > before.role_changes, "{after:?}");
     let lines = role_lines(&cluster, old).split_off(logged);
-    assert!(!lines.is_empty(), "the log says that it leads no more");
+    assert!(!lines.is_empty(), "stepping down is logged");
     let distinct: BTreeSet<&String> = lines.iter().collect();
     assert_eq!(distinct.len(), lines.len(), "each change is logged once: {lines:#?}");
 
@@ -116,24 +116,24 @@ async fn a_frozen_leader_steps_down_when_it_goes_on_and_tells_nobody_anything_ol
     cluster.wait_for_equal_states().await;
 }
 
-/// The follower knows of the new leader long before the frozen one could answer: its caller is told at
-/// once that the outcome is unknown, and can repeat the write under the same tag.
+/// The follower learns of the new leader long before the frozen one can respond. It reports an unknown outcome
+/// immediately, so that the client can retry with the same tag.
 #[tokio::test]
-async fn a_write_handed_to_a_leader_that_froze_is_answered_once_another_leads() {
+async fn write_forwarded_to_frozen_leader_returns_after_failover() {
     let mut cluster = Cluster::started_calm(programs!(), 4).await;
     let old = cluster.wait_for_agreement().await;
     let through = cluster.others(old.node)[0];
-    // The connection from there to the leader stands, so that the write is sent and then waits.
+    // Establish the connection to the leader, so that the next write is sent and then blocks.
     cluster.client_of(through).await.put("handed", "on").await.unwrap();
     let (address, options) = (cluster.endpoint(through), raft_rpc::ConnectOptions::default());
     let connected =
         raft_rpc::connect_client(&raft_rpc::TcpConnector, &address, None, &options).await.unwrap();
     let raft_rpc::Connection { client, dispatch, .. } = connected;
     let dispatch = tokio::spawn(dispatch);
-    // Longer than the test may take: only the change of leader can end the wait.
-    let patience = WAIT_LIMIT * 10;
+    // Longer than the test can run, so that only the leader change can end the wait.
+    let request_timeout = WAIT_LIMIT * 10;
     let put = TimedRequest {
-        timeout_ms: u32::try_from(patience.as_millis()).unwrap(),
+        timeout_ms: u32::try_from(request_timeout.as_millis()).unwrap(),
         request: Request::Write(WriteRequest {
             tag: None,
             operation: WriteOperation::Put {
@@ -146,23 +146,24 @@ async fn a_write_handed_to_a_leader_that_froze_is_answered_once_another_leads() 
     };
 
     cluster.freeze(old.node);
-    let answer = client.execute(raft_rpc::context_for(patience), vec![put]);
-    let answer =
-        tokio::time::timeout(WAIT_LIMIT, answer).await.expect("an answer while it is frozen");
+    let response = client.execute(raft_rpc::context_for(request_timeout), vec![put]);
+    let response = tokio::time::timeout(WAIT_LIMIT, response)
+        .await
+        .expect("a response while the leader is frozen");
     cluster.thaw(old.node);
     dispatch.abort();
 
-    match answer.unwrap().remove(0) {
+    match response.unwrap().remove(0) {
         Err(WireError::OutcomeUnknown { node, .. }) => assert_eq!(node, through.get()),
         other => panic!("{other:?}"),
     }
     cluster.wait_for_equal_states().await;
 }
 
-/// The lines in which the old leader says that it follows, without their times.
+/// Returns the log lines in which the old leader becomes a follower, without timestamps.
 fn role_lines(cluster: &Cluster, old: Lead) -> Vec<String> {
     let log = cluster.log(old.node);
-    let about = |line: &&str| line.contains(" term=") && line.contains("follow");
+    let is_role_change = |line: &&str| line.contains(" term=") && line.contains("follow");
     let text = |line: &str| line.split_once(' ').map_or(line, |(_, text)| text).to_owned();
-    log.lines().filter(about).map(text).collect()
+    log.lines().filter(is_role_change).map(text).collect()
 }

@@ -140,7 +140,7 @@ fn etcd_put(key: &'static str, value: Bytes) -> Operation {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn concurrent_writers_stop_at_the_quota_and_a_new_client_frees_space() {
+async fn quota_stops_writers_and_new_client_frees_space() {
     let secured = Secured::start().await;
     let (kv, value) = (secured.native().await, value());
     let lock = kv.lock("job").acquire().await.unwrap();
@@ -186,7 +186,7 @@ async fn concurrent_writers_stop_at_the_quota_and_a_new_client_frees_space() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_runbook_of_etcd_recovers_from_overwrites_after_a_crash() {
+async fn etcd_runbook_recovers_space_after_a_crash() {
     let mut secured = Secured::start().await;
     let (etcd, value) = (secured.etcd(node(1), "alice").await, value());
     transact(&etcd, etcd_put("pod", "running".into())).await.unwrap();
@@ -227,7 +227,7 @@ async fn the_runbook_of_etcd_recovers_from_overwrites_after_a_crash() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_put_directly_after_the_compaction_waits_for_the_space() {
+async fn put_after_compaction_waits_for_space() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&["--quota-size", "1MiB"]);
     cluster.start_all();

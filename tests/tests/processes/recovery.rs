@@ -1,4 +1,4 @@
-//! Everything down and up again, and a node that was away for a while.
+//! Restarts of the whole cluster, and nodes that catch up after an outage.
 
 use std::{fmt::Write as _, time::Instant};
 
@@ -16,7 +16,7 @@ async fn put_many(client: &Client, name: &str, count: usize) {
     futures::future::join_all(puts).await;
 }
 
-/// All keys and values as text, for comparing.
+/// Returns all keys and values as text, for comparison.
 async fn content(client: &Client, consistency: Consistency) -> String {
     use futures::StreamExt as _;
     let mut items = client.range(prefix("")).consistency(consistency).stream();
@@ -30,7 +30,7 @@ async fn content(client: &Client, consistency: Consistency) -> String {
 }
 
 #[tokio::test]
-async fn four_nodes_killed_at_once_and_started_again_keep_everything() {
+async fn crash_of_all_nodes_loses_nothing() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let client = cluster.client().await;
     put_many(&client, "kept", 500).await;
@@ -44,7 +44,7 @@ async fn four_nodes_killed_at_once_and_started_again_keep_everything() {
     }
     cluster.start_all();
     let lead = cluster.wait_for_agreement().await;
-    assert!(lead.term > state.term, "a new term after everybody's death");
+    assert!(lead.term > state.term, "the restart begins a new term");
 
     let client = cluster.client().await;
     let after = content(&client, Consistency::Linearizable).await;
@@ -52,14 +52,14 @@ async fn four_nodes_killed_at_once_and_started_again_keep_everything() {
     let again = cluster.wait_for_equal_states().await;
     assert_eq!(again.revision, state.revision);
     for id in cluster.ids() {
-        let alone = cluster.client_of(id).await;
-        let stale = content(&alone, Consistency::Stale { max_age: None }).await;
+        let direct = cluster.client_of(id).await;
+        let stale = content(&direct, Consistency::Stale { max_age: None }).await;
         assert_eq!(stale, before, "node {id}");
     }
 }
 
 #[tokio::test]
-async fn a_cluster_stopped_in_order_exits_with_0_and_keeps_everything() {
+async fn graceful_shutdown_exits_with_0_and_loses_nothing() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let client = cluster.client().await;
     put_many(&client, "kept", 100).await;
@@ -80,14 +80,14 @@ async fn a_cluster_stopped_in_order_exits_with_0_and_keeps_everything() {
 }
 
 #[tokio::test]
-async fn a_follower_that_stood_still_for_a_while_catches_up() {
+async fn frozen_follower_catches_up() {
     let mut cluster = Cluster::started_calm(programs!(), 4).await;
     let lead = cluster.wait_for_agreement().await;
-    let away = cluster.others(lead.node)[0];
+    let follower = cluster.others(lead.node)[0];
     let client = cluster.client_of(lead.node).await;
     put_many(&client, "before", 100).await;
-    cluster.freeze(away);
-    // Long enough that it believes the leader dead when it goes on.
+    cluster.freeze(follower);
+    // Long enough for its election timeout to expire.
     let frozen = Instant::now();
     let mut rounds = 0;
     while rounds == 0 || frozen.elapsed() < CALM_ELECTION_MAX {
@@ -95,30 +95,30 @@ async fn a_follower_that_stood_still_for_a_while_catches_up() {
         rounds += 1;
     }
     let committed = cluster.status_of(lead.node).await.commit_index;
-    cluster.thaw(away);
+    cluster.thaw(follower);
     cluster
-        .wait_for_status(away, "has applied what it missed", |s| s.applied_index >= committed)
+        .wait_for_status(follower, "has applied what it missed", |s| s.applied_index >= committed)
         .await;
     let state = cluster.wait_for_equal_states().await;
-    assert_eq!(state.leader, Some(lead.node.get()), "nobody was disturbed by its return");
+    assert_eq!(state.leader, Some(lead.node.get()), "the leader is unchanged");
     assert_eq!(state.term, lead.term);
 }
 
 #[tokio::test]
-async fn a_node_that_was_down_for_a_while_catches_up_from_the_log() {
+async fn restarted_node_catches_up_from_the_log() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let lead = cluster.wait_for_agreement().await;
-    let away = cluster.others(lead.node)[0];
-    cluster.kill(away);
+    let follower = cluster.others(lead.node)[0];
+    cluster.kill(follower);
     let client = cluster.client_of(lead.node).await;
     put_many(&client, "while away", 3_000).await;
-    cluster.start(away);
+    cluster.start(follower);
     let state = cluster.wait_for_equal_states().await;
     assert_eq!(state.revision, 3_001);
 }
 
 #[tokio::test]
-async fn two_of_four_accept_nothing_and_three_do() {
+async fn writes_need_three_of_four_nodes() {
     let mut cluster = Cluster::started(programs!(), 4).await;
     let client = cluster.client().await;
     client.put("with", "four").await.unwrap();

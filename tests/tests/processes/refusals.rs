@@ -1,5 +1,5 @@
-//! Bad input of every kind: each gives the error that says what is wrong and what to do, and the node
-//! goes on, or refuses to start and names the file.
+//! Invalid input produces an error that names the problem and the fix. The node either keeps running, or refuses to
+//! start and names the file.
 
 use std::{
     fs,
@@ -19,7 +19,7 @@ use tests::{
     programs,
 };
 
-/// Starts a node that is expected to refuse, and gives back what it says.
+/// Starts a node that is expected to refuse to start, and returns its log.
 fn refusal(cluster: &mut Cluster, id: NodeId) -> String {
     let before = cluster.log(id).len();
     cluster.start(id);
@@ -29,17 +29,17 @@ fn refusal(cluster: &mut Cluster, id: NodeId) -> String {
     log
 }
 
-/// Runs a node with arguments of the test's own until it ends, and gives back its exit code and its words.
+/// Runs a node with custom arguments until it exits, and returns its exit code and log.
 fn run_node(cluster: &Cluster, arguments: &[String]) -> (Option<i32>, String) {
     let log = cluster.root().join("another-log");
     let mut process = Process::start(&programs!().node, arguments, &log, Stdio::null());
     let status = tests::process::wait_for("the node to refuse", || process.ended());
-    let words = process.log();
+    let message = process.log();
     fs::remove_file(&log).unwrap();
-    (status.code(), words)
+    (status.code(), message)
 }
 
-/// `arguments` with the value of a flag changed.
+/// Returns `arguments` with the value of `flag` replaced.
 fn with(mut arguments: Vec<String>, flag: &str, value: &str) -> Vec<String> {
     let at = arguments.iter().position(|argument| argument == flag).unwrap();
     arguments[at + 1] = value.to_owned();
@@ -47,14 +47,14 @@ fn with(mut arguments: Vec<String>, flag: &str, value: &str) -> Vec<String> {
 }
 
 #[track_caller]
-fn assert_says(words: &str, parts: &[&str]) {
+fn assert_contains_all(message: &str, parts: &[&str]) {
     for part in parts {
-        assert!(words.contains(part), "`{part}` is not in:\n{words}");
+        assert!(message.contains(part), "`{part}` is not in:\n{message}");
     }
 }
 
 #[tokio::test]
-async fn keys_and_values_that_are_too_large_are_refused_by_name_and_nothing_else_suffers() {
+async fn oversized_keys_and_values_are_rejected() {
     let cluster = Cluster::started(programs!(), 3).await;
     let ids = cluster.ids();
     let file = cluster.root().join("large");
@@ -62,13 +62,19 @@ async fn keys_and_values_that_are_too_large_are_refused_by_name_and_nothing_else
     let output =
         cluster.kvctl(&ids, &["-o", "json", "put", "large", "--file", file.to_str().unwrap()]);
     assert_eq!(output.status.code(), Some(4));
-    let words = String::from_utf8(output.stderr).unwrap();
-    assert_says(&words, &["\"kind\":\"too_large\"", "limits.value", "\"effect\":\"none\""]);
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_contains_all(
+        &message,
+        &["\"kind\":\"too_large\"", "limits.value", "\"effect\":\"none\""],
+    );
 
     let output = cluster.kvctl(&ids, &["-o", "json", "put", &"k".repeat(4097), "v"]);
     assert_eq!(output.status.code(), Some(4));
-    let words = String::from_utf8(output.stderr).unwrap();
-    assert_says(&words, &["\"kind\":\"too_large\"", "key is 4097 bytes", "\"effect\":\"none\""]);
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_contains_all(
+        &message,
+        &["\"kind\":\"too_large\"", "key is 4097 bytes", "\"effect\":\"none\""],
+    );
 
     fs::write(&file, vec![b'v'; 1 << 20]).unwrap();
     let output = cluster.kvctl(&ids, &["put", "large", "--file", file.to_str().unwrap()]);
@@ -78,7 +84,7 @@ async fn keys_and_values_that_are_too_large_are_refused_by_name_and_nothing_else
 }
 
 #[tokio::test]
-async fn a_malformed_line_stops_an_import_with_its_place_or_is_skipped_and_counted() {
+async fn malformed_import_line_is_reported_or_skipped() {
     let cluster = Cluster::started(programs!(), 3).await;
     let ids = cluster.ids();
     let file = cluster.root().join("rows.jsonl");
@@ -90,8 +96,8 @@ async fn a_malformed_line_stops_an_import_with_its_place_or_is_skipped_and_count
     let path = file.to_str().unwrap();
     let output = cluster.kvctl(&ids, &["-o", "json", "import", path]);
     assert_eq!(output.status.code(), Some(2));
-    let words = String::from_utf8(output.stderr).unwrap();
-    assert_says(&words, &["rows.jsonl", "3"]);
+    let message = String::from_utf8(output.stderr).unwrap();
+    assert_contains_all(&message, &["rows.jsonl", "3"]);
     let output = cluster.kvctl(&ids, &["-o", "json", "import", "--skip-bad", path]);
     assert_eq!(output.status.code(), Some(0));
     let stdout = String::from_utf8(output.stdout).unwrap();
@@ -100,64 +106,64 @@ async fn a_malformed_line_stops_an_import_with_its_place_or_is_skipped_and_count
 }
 
 #[tokio::test]
-async fn a_port_in_use_is_named() {
+async fn port_in_use_is_reported() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     for address in [cluster.endpoint(node(1)), cluster.peer_address(node(1))] {
         let held = TcpListener::bind(&address).unwrap();
-        let words = refusal(&mut cluster, node(1));
-        assert_says(&words, &[&address, "in use"]);
+        let message = refusal(&mut cluster, node(1));
+        assert_contains_all(&message, &[&address, "in use"]);
         drop(held);
     }
 }
 
 #[tokio::test]
-async fn a_data_directory_of_another_node_or_cluster_is_refused() {
+async fn foreign_data_directory_is_refused() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.stop(node(1));
     let directory = cluster.directory(node(1)).to_str().unwrap().to_owned();
 
     let as_another_node = with(cluster.arguments(node(1)), "--id", "2");
-    let (code, words) = run_node(&cluster, &as_another_node);
-    assert_eq!(code, Some(1), "{words}");
-    assert_says(&words, &["node-01", "belongs to cluster", "node 1", "2"]);
+    let (code, message) = run_node(&cluster, &as_another_node);
+    assert_eq!(code, Some(1), "{message}");
+    assert_contains_all(&message, &["node-01", "belongs to cluster", "node 1", "2"]);
 
     let list = cluster.member_list().replace("127.0.0.1", "localhost");
     let as_another_cluster = with(cluster.arguments(node(1)), "--cluster", &list);
-    let (code, words) = run_node(&cluster, &as_another_cluster);
-    assert_eq!(code, Some(1), "{words}");
-    assert_says(&words, &[&directory, "belongs to cluster"]);
+    let (code, message) = run_node(&cluster, &as_another_cluster);
+    assert_eq!(code, Some(1), "{message}");
+    assert_contains_all(&message, &[&directory, "belongs to cluster"]);
 
     cluster.start(node(1));
     cluster.wait_for_agreement().await;
 }
 
 #[tokio::test]
-async fn a_data_directory_in_use_is_refused_and_its_user_undisturbed() {
+async fn locked_data_directory_is_refused() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let arguments = with(cluster.arguments(node(1)), "--listen-client", "127.0.0.1:0");
     let arguments = with(arguments, "--listen-peer", "127.0.0.1:0");
-    let (code, words) = run_node(&cluster, &arguments);
-    assert_eq!(code, Some(1), "{words}");
-    assert_says(&words, &["node-01", "in use by another process"]);
+    let (code, message) = run_node(&cluster, &arguments);
+    assert_eq!(code, Some(1), "{message}");
+    assert_contains_all(&message, &["node-01", "in use by another process"]);
     cluster.status_of(node(1)).await;
 }
 
-/// Sends bytes that are no handshake and waits until the node hangs up.
-fn send_and_wait_for_the_end(address: &str, bytes: &[u8]) {
+/// Sends an invalid handshake and waits until the node closes the connection.
+fn send_and_await_close(address: &str, bytes: &[u8]) {
     let mut stream = TcpStream::connect(address).unwrap();
     stream.set_read_timeout(Some(Duration::from_secs(10))).unwrap();
-    // The node may hang up before it has read everything.
+    // The node may close the connection before it has read everything.
     drop(stream.write_all(bytes));
-    let mut answer = Vec::new();
-    match stream.read_to_end(&mut answer) {
+    let mut response = Vec::new();
+    match stream.read_to_end(&mut response) {
         Ok(_) => {}
         Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}"),
     }
-    assert!(answer.len() <= 4096 + 4, "{} bytes came back", answer.len());
+    assert!(response.len() <= 4096 + 4, "{} bytes came back", response.len());
 }
 
 #[tokio::test]
-async fn garbage_and_huge_lengths_on_both_ports_close_that_connection_only() {
+async fn garbage_closes_only_its_connection() {
     let mut cluster = Cluster::started_calm(programs!(), 3).await;
     let before = cluster.status_of(node(1)).await;
     let mut garbage = vec![0_u8; 64 << 10];
@@ -172,7 +178,7 @@ async fn garbage_and_huge_lengths_on_both_ports_close_that_connection_only() {
     for address in [cluster.endpoint(node(1)), cluster.peer_address(node(1))] {
         for bytes in [&garbage[..], &huge[..], b"get / http/1.1\r\nhost: x\r\n\r\n", b"\0"] {
             let (address, bytes) = (address.clone(), bytes.to_vec());
-            tokio::task::spawn_blocking(move || send_and_wait_for_the_end(&address, &bytes))
+            tokio::task::spawn_blocking(move || send_and_await_close(&address, &bytes))
                 .await
                 .unwrap();
         }
@@ -180,19 +186,18 @@ async fn garbage_and_huge_lengths_on_both_ports_close_that_connection_only() {
     let client = cluster.client_of(node(1)).await;
     client.put("still", "here").await.unwrap();
     let after = cluster.status_of(node(1)).await;
-    assert_eq!((after.term, after.role), (before.term, before.role), "nothing was disturbed");
-    assert_says(&cluster.log(node(1)), &["handshake"]);
+    assert_eq!((after.term, after.role), (before.term, before.role), "term and role are unchanged");
+    assert_contains_all(&cluster.log(node(1)), &["handshake"]);
 }
 
-/// A stranger configured into this cluster's addresses, but of another cluster, is refused by every
-/// node, which says so; it gets nobody's vote and disturbs nobody.
+/// Every node rejects a peer from another cluster and logs the reason. The peer gets no votes and causes no election.
 #[tokio::test]
-async fn a_node_of_another_cluster_is_refused_with_a_reason() {
+async fn peer_from_another_cluster_is_rejected() {
     let mut cluster = Cluster::started_calm(programs!(), 4).await;
     let lead = cluster.wait_for_agreement().await;
     let base = free_ports(1);
     let own = format!("127.0.0.1:{}/127.0.0.1:{base}", base + 1000);
-    // The same members, but node 4 lives elsewhere: another list, so another cluster id.
+    // A different address for node 4 changes the member list, and therefore the cluster id.
     let theirs = format!("{}/{}", cluster.peer_address(node(4)), cluster.endpoint(node(4)));
     let list = cluster.member_list().replace(&theirs, &own);
     let directory = cluster.root().join("stranger");
@@ -201,22 +206,22 @@ async fn a_node_of_another_cluster_is_refused_with_a_reason() {
     arguments = with(arguments, "--listen-client", &format!("127.0.0.1:{base}"));
     arguments = with(arguments, "--listen-peer", &format!("127.0.0.1:{}", base + 1000));
     let log = cluster.root().join("stranger-log");
-    let stranger = Process::start(&programs!().node, &arguments, &log, Stdio::null());
+    let foreign = Process::start(&programs!().node, &arguments, &log, Stdio::null());
 
     for id in [Some(node(1)), Some(node(2)), Some(node(3)), None] {
-        let told = wait_until(WAIT_LIMIT, async || {
-            let log = id.map_or_else(|| stranger.log(), |id| cluster.log(id));
+        let logged = wait_until(WAIT_LIMIT, async || {
+            let log = id.map_or_else(|| foreign.log(), |id| cluster.log(id));
             if log.contains("belongs to cluster") { Ok(()) } else { Err(log) }
         });
-        told.await.unwrap();
+        logged.await.unwrap();
     }
     let now = cluster.wait_for_agreement().await;
-    assert_eq!(now, lead, "nobody was disturbed");
+    assert_eq!(now, lead, "the leader is unchanged");
 }
 
-/// `kv-server run 2>&1 | head`: whoever reads the log goes away, and the node stays.
+/// The log's reader can exit early, as in `kv-server run 2>&1 | head`.
 #[tokio::test]
-async fn a_node_does_not_die_of_its_log() {
+async fn node_survives_closed_stderr() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let mut process = Command::new(&cluster.programs().node)
         .args(cluster.arguments(node(1)))
@@ -235,11 +240,11 @@ async fn a_node_does_not_die_of_its_log() {
     drop(process.stdin.take());
     let code = process.wait().unwrap().code();
     assert_eq!(status, Ok(()));
-    assert_eq!(code, Some(0), "it stops in order when its standard input ends");
+    assert_eq!(code, Some(0), "closing stdin shuts the node down cleanly");
 }
 
 #[tokio::test]
-async fn a_node_is_configured_by_a_file_alone_and_check_config_agrees_with_it() {
+async fn config_file_works_for_run_and_check_config() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     let file = cluster.root().join("kv.toml");
     let text = format!(
@@ -266,12 +271,15 @@ async fn a_node_is_configured_by_a_file_alone_and_check_config_agrees_with_it() 
     fs::write(&file, "[raft]\nelectoin = \"1s\"\nheartbeat = 50\n").unwrap();
     let checked = run(&cluster.programs().node, &["check-config", path]);
     assert_eq!(checked.status.code(), Some(2));
-    let words = String::from_utf8(checked.stderr).unwrap();
-    assert_says(&words, &["kv.toml:2: unknown key \"electoin\"", "\"election\"", "kv.toml:3: "]);
+    let message = String::from_utf8(checked.stderr).unwrap();
+    assert_contains_all(
+        &message,
+        &["kv.toml:2: unknown key \"electoin\"", "\"election\"", "kv.toml:3: "],
+    );
 }
 
 #[tokio::test]
-async fn a_log_in_json_holds_one_object_a_line_with_its_numbers_as_fields() {
+async fn json_log_has_one_object_per_line() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&["--log-format", "json"]);
     cluster.start_all();
@@ -280,40 +288,40 @@ async fn a_log_in_json_holds_one_object_a_line_with_its_numbers_as_fields() {
     let log = cluster.log(node(1));
     let lines: Vec<serde_json::Value> =
         log.lines().map(|line| serde_json::from_str(line).unwrap()).collect();
-    let about_the_role: Vec<_> = lines.iter().filter(|line| line["term"] == 1).collect();
-    assert!(!about_the_role.is_empty(), "{log}");
-    for line in about_the_role {
+    let role_lines: Vec<_> = lines.iter().filter(|line| line["term"] == 1).collect();
+    assert!(!role_lines.is_empty(), "{log}");
+    for line in role_lines {
         assert_eq!((&line["level"], &line["node"]), (&"INFO".into(), &1.into()), "{line}");
     }
 }
 
 #[tokio::test]
-async fn a_data_directory_of_a_newer_version_is_refused_by_number() {
+async fn newer_data_directory_is_refused() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     cluster.stop(node(3));
     let file = cluster.directory(node(3)).join("IDENTITY");
     let text = fs::read_to_string(&file).unwrap();
-    // Which version it has depends on whether the new cluster reached its level before the node stopped.
+    // The version depends on whether the new cluster raised its feature level before the node stopped.
     let (version, values) = text.split_once('\n').unwrap();
     assert!(version.starts_with("kv-server identity version "), "{text}");
     fs::write(&file, format!("kv-server identity version 3\n{values}")).unwrap();
-    let words = refusal(&mut cluster, node(3));
-    assert_says(&words, &["IDENTITY", "version 3", "newer"]);
+    let message = refusal(&mut cluster, node(3));
+    assert_contains_all(&message, &["IDENTITY", "version 3", "newer"]);
 }
 
 #[tokio::test]
-async fn settings_that_make_no_sense_exit_with_2_and_are_all_named() {
+async fn invalid_settings_are_all_reported() {
     let cluster = Cluster::new(programs!(), 3).await;
     let mut arguments = with(cluster.arguments(node(1)), "--id", "7");
     arguments.extend(["--raft-heartbeat", "50"].map(str::to_owned));
-    let (code, words) = run_node(&cluster, &arguments);
-    assert_eq!(code, Some(2), "{words}");
-    assert_says(&words, &["node.id is 7", "--raft-heartbeat", "missing unit"]);
-    assert!(!cluster.directory(node(1)).exists(), "nothing was made");
+    let (code, message) = run_node(&cluster, &arguments);
+    assert_eq!(code, Some(2), "{message}");
+    assert_contains_all(&message, &["node.id is 7", "--raft-heartbeat", "missing unit"]);
+    assert!(!cluster.directory(node(1)).exists(), "nothing was created");
 }
 
 #[test]
-fn the_settings_that_the_package_brings_have_no_mistake() {
+fn packaged_config_is_valid() {
     let file = Path::new(env!("CARGO_MANIFEST_DIR")).join("../packaging/deb/kv.toml");
     let checked = run(&programs!().node, &["check-config", file.to_str().unwrap()]);
     assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));

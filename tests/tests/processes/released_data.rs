@@ -14,7 +14,7 @@ use tests::{cluster::WAIT_LIMIT, process::run, programs};
 
 use crate::fixture::OneNode;
 
-/// The list of members that the directory was made with; nobody else has to be reached.
+/// The member list that the directories were created with. The addresses need not be reachable.
 const CLUSTER: &str = "1=127.0.0.1:4331/127.0.0.1:3331";
 
 fn data(name: &str) -> PathBuf {
@@ -22,7 +22,7 @@ fn data(name: &str) -> PathBuf {
     tests.parent().unwrap().join("kv-server/tests/data").join(name)
 }
 
-/// What a command prints, which has to succeed.
+/// Runs `kvctl`, asserts success, and returns its standard output.
 fn kvctl(endpoint: &str, arguments: &[&str]) -> String {
     let output = run(&programs!().kvctl, &[&["--endpoints", endpoint], arguments].concat());
     let errors = String::from_utf8_lossy(&output.stderr);
@@ -30,7 +30,7 @@ fn kvctl(endpoint: &str, arguments: &[&str]) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-/// An export as of release 0.1.0, which did not say which keys hang on a lease.
+/// Strips the leases from an export, because release 0.1.0 did not export them.
 fn without_leases(export: &str) -> String {
     Regex::new(",\"lease\":[0-9]+").unwrap().replace_all(export, "").into_owned()
 }
@@ -47,7 +47,7 @@ async fn start_on(packed: &str, scratch: &Path) -> OneNode {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_and_a_snapshot_of_0_1_0_hold_what_they_held() {
+async fn directory_and_snapshot_of_0_1_0_open_completely() {
     let expected = fs::read_to_string(data("0.1.0/export.jsonl")).unwrap();
     let scratch = TempDir::new().unwrap();
     let node = start_on("0.1.0/node.tar.zst", scratch.path()).await;
@@ -67,7 +67,7 @@ async fn a_directory_and_a_snapshot_of_0_1_0_hold_what_they_held() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_directory_of_0_3_0_keeps_its_users_leases_and_history_at_the_old_and_the_new_level() {
+async fn directory_of_0_3_0_opens_before_and_after_upgrade() {
     let transcript = fs::read_to_string(data("0.3.0/transcript.txt")).unwrap();
     for finish_upgrade in [false, true] {
         let scratch = TempDir::new().unwrap();
@@ -92,7 +92,7 @@ async fn a_directory_of_0_3_0_keeps_its_users_leases_and_history_at_the_old_and_
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_backup_of_0_3_0_restores_its_keys_and_leases() {
+async fn backup_of_0_3_0_restores_keys_and_leases() {
     let fresh = TestCluster::start(1).await.unwrap();
     let endpoint = &fresh.endpoints()[0];
     kvctl(endpoint, &["snapshot", "restore", data("0.3.0/snapshot.zst").to_str().unwrap()]);

@@ -1,4 +1,4 @@
-//! A whole store as a file, and from there into another cluster, where no time runs backwards.
+//! Saving a snapshot and restoring it into another cluster, without revisions going backwards.
 
 use std::{fs, path::Path, time::Duration};
 
@@ -13,10 +13,10 @@ use tests::{
     programs,
 };
 
-/// Keys that the store holds beside a few special ones: several batches.
+/// The number of ordinary keys, enough for several batches.
 const MANY: u64 = 2_500;
 
-/// What `kvctl snapshot …` prints as JSON, or on standard error, and its exit code.
+/// Runs `kvctl snapshot`, and returns its JSON result or error and its exit code.
 fn snapshot(cluster: &Cluster, arguments: &[&str]) -> (Value, i32) {
     let output = cluster.kvctl(&cluster.ids(), &[&["-o", "json", "snapshot"], arguments].concat());
     let code = output.status.code().unwrap();
@@ -34,7 +34,7 @@ async fn everything(client: &Client) -> Vec<KeyValue> {
     client.range(all()).stream().map(Result::unwrap).collect().await
 }
 
-/// Writes a store with history, leases and bytes of every kind.
+/// Writes keys with history, binary data and an empty value.
 async fn fill(client: &Client) {
     for first in (0..MANY).step_by(500) {
         let some =
@@ -50,7 +50,7 @@ async fn fill(client: &Client) {
 }
 
 #[tokio::test]
-async fn a_store_is_saved_and_restored_and_who_knew_the_old_one_is_told() {
+async fn restore_keeps_data_and_invalidates_old_revisions() {
     let mut old = Cluster::started(programs!(), 3).await;
     let leader = old.wait_for_agreement().await;
     let client = old.client().await;
@@ -67,10 +67,10 @@ async fn a_store_is_saved_and_restored_and_who_knew_the_old_one_is_told() {
     assert_eq!(code, 0, "{saved}");
     assert_eq!((&saved["keys"], &saved["leases"]), (&(MANY + 5).into(), &1.into()), "{saved}");
     let expected = everything(&client).await;
-    // The old cluster goes on.
+    // The old cluster advances past the snapshot.
     let late = client.put("changed", "3").await.unwrap().revision;
     assert!(saved["revision"].as_u64().unwrap() < late, "{saved}");
-    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "nothing lies beside it");
+    assert_eq!(fs::read_dir(directory.path()).unwrap().count(), 1, "no temporary file is left");
 
     let (verified, code) = snapshot(&old, &["verify", path]);
     assert_eq!((code, &verified["keys"]), (0, &saved["keys"]), "{verified}");
@@ -79,11 +79,11 @@ async fn a_store_is_saved_and_restored_and_who_knew_the_old_one_is_told() {
     bytes.truncate(bytes.len() / 2);
     fs::write(&damaged, bytes).unwrap();
     for command in ["verify", "restore"] {
-        let (said, code) = snapshot(&old, &[command, damaged.to_str().unwrap()]);
-        assert_eq!((code, &said["kind"]), (6, &"bad_file".into()), "{said}");
+        let (error, code) = snapshot(&old, &[command, damaged.to_str().unwrap()]);
+        assert_eq!((code, &error["kind"]), (6, &"bad_file".into()), "{error}");
     }
-    let (said, code) = snapshot(&old, &["restore", path]);
-    assert_eq!((code, &said["effect"]), (4, &"none".into()), "into a store in use: {said}");
+    let (error, code) = snapshot(&old, &["restore", path]);
+    assert_eq!((code, &error["effect"]), (4, &"none".into()), "into a store in use: {error}");
     assert_eq!(everything(&client).await.len(), expected.len(), "nothing was written");
 
     // One cluster at a time.
@@ -91,7 +91,7 @@ async fn a_store_is_saved_and_restored_and_who_knew_the_old_one_is_told() {
     let mut new = Cluster::started(programs!(), 3).await;
     new.wait_for_agreement().await;
     let client = new.client().await;
-    leave_half_a_restore(&client, &file).await;
+    simulate_interrupted_restore(&client, &file).await;
     let (restored, code) = snapshot(&new, &["restore", path]);
     assert_eq!((code, &restored["keys"]), (0, &saved["keys"]), "{restored}");
 
@@ -99,14 +99,14 @@ async fn a_store_is_saved_and_restored_and_who_knew_the_old_one_is_told() {
     let pairs = |items: &[KeyValue]| -> Vec<_> {
         items.iter().map(|it| (it.key.clone(), it.value.clone(), it.lease > 0)).collect()
     };
-    assert!(pairs(&found) == pairs(&expected), "other keys, values or leases");
+    assert!(pairs(&found) == pairs(&expected), "keys, values or leases differ");
     assert!(found.iter().all(|it| it.version == 1 && it.create_revision > late), "all are new");
     let leases = client.leases().await.unwrap();
     let held = leases.iter().find(|it| it.ttl_ms == 600_000).expect("the lease is there");
     assert_eq!(client.revoke_lease(held.lease).await.unwrap().count, 2, "with its keys");
 
-    time_does_not_run_backwards(&client, &expected, late).await;
-    // Also for a node that gets all of it from its disk.
+    assert_old_revisions_rejected(&client, &expected, late).await;
+    // The same holds after a restart from disk.
     let leader = new.wait_for_agreement().await;
     new.kill(leader.node);
     new.start(leader.node);
@@ -117,11 +117,11 @@ async fn a_store_is_saved_and_restored_and_who_knew_the_old_one_is_told() {
     })
     .await
     .unwrap();
-    time_does_not_run_backwards(&client, &expected, late).await;
+    assert_old_revisions_rejected(&client, &expected, late).await;
 }
 
-/// What a restore of this file leaves behind that was killed on its way.
-async fn leave_half_a_restore(client: &Client, file: &Path) {
+/// Recreates the state that an interrupted restore of `file` leaves behind.
+async fn simulate_interrupted_restore(client: &Client, file: &Path) {
     let text = zstd::decode_all(fs::File::open(file).unwrap()).unwrap();
     let last = text.trim_ascii_end().rsplit(|byte| *byte == b'\n').next().unwrap();
     let last: Value = serde_json::from_slice(last).unwrap();
@@ -131,11 +131,11 @@ async fn leave_half_a_restore(client: &Client, file: &Path) {
     client.put("many/00000", "x").await.unwrap();
 }
 
-/// Somebody who knows revisions of the old store is refused, and nothing is taken for what it was.
-async fn time_does_not_run_backwards(client: &Client, before: &[KeyValue], late: u64) {
+/// Asserts that revisions of the old store are rejected, not mistaken for revisions of the new one.
+async fn assert_old_revisions_rejected(client: &Client, before: &[KeyValue], late: u64) {
     let mut watch = client.watch(all()).from_revision(late + 1).open();
-    let told = watch.next().await.unwrap().unwrap_err();
-    assert_eq!(told.kind(), ErrorKind::Compacted, "{told}");
+    let error = watch.next().await.unwrap().unwrap_err();
+    assert_eq!(error.kind(), ErrorKind::Compacted, "{error}");
     let mut watch = client.watch(prefix("changed")).from_revision(late + 1).resync().open();
     let event = watch.next().await.unwrap().unwrap();
     assert!(matches!(&event, WatchEvent::State { items, .. } if items.len() == 1), "{event:?}");

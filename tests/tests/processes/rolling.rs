@@ -1,8 +1,9 @@
-//! A cluster exchanged node by node for another release, and back, while it serves.
+//! Rolling upgrades and rollbacks under load.
 //!
-//! Programs of both releases use it all the time: `pipe` writes without a pause, `watch` sees every change, `lock` holds a
-//! lock, which hangs on a lease. Nodes are stopped in order and killed in turn; one each way stays away until the others
-//! have nothing left of the log that it lacks. From 0.3.0 on, the cluster has TLS and users, and an etcd client writes too.
+//! Clients of both releases run throughout: `pipe` writes continuously, `watch` sees every change, and `lock` holds a
+//! lock backed by a lease. Nodes are alternately shut down and killed. In each direction, one node stays down until the
+//! others have truncated the log entries it needs. From 0.3.0 on, the cluster has TLS and users, and an etcd client
+//! writes too.
 
 use std::{
     collections::BTreeMap,
@@ -40,7 +41,7 @@ use tests::{
 
 use crate::tls;
 
-/// Logs that keep hardly anything.
+/// Settings that truncate the log aggressively.
 const SETTINGS: &[&str] = &[
     "--storage-log-segment",
     "1MiB",
@@ -54,10 +55,10 @@ const SETTINGS: &[&str] = &[
     "1MiB",
 ];
 
-/// Writes of one `pipe` that are under way at once.
-const UNDER_WAY: u64 = 4;
+/// The number of writes that each `pipe` keeps in flight.
+const IN_FLIGHT: u64 = 4;
 
-/// The last change that a watch waits for.
+/// The key whose write stops the watchers.
 const LAST: &str = "load/~";
 
 const USER: &str = "admin";
@@ -87,37 +88,37 @@ impl Writer {
         Self { stop, written }
     }
 
-    /// How many keys it has written.
+    /// Stops the writer and returns the number of keys written.
     fn finish(self) -> u64 {
         self.stop.store(true, Ordering::Relaxed);
         let written = self.written.join().unwrap();
-        assert!(written > UNDER_WAY, "only {written} writes");
+        assert!(written > IN_FLIGHT, "only {written} writes");
         written
     }
 }
 
-/// Until told to stop. Each key is created, which a write that was applied twice would not do.
+/// Creates keys until `stop` is set. A create that was applied twice would fail its condition.
 fn write(pipe: &mut Child, name: &str, stop: &AtomicBool) -> u64 {
     let mut requests = pipe.stdin.take().unwrap();
-    let mut answers = BufReader::new(pipe.stdout.take().unwrap()).lines();
+    let mut responses = BufReader::new(pipe.stdout.take().unwrap()).lines();
     let mut next = 0;
-    let mut ask = || {
+    let mut send = || {
         let key = format!("load/{name}/{next:07}");
         let line = json!({"id": next, "op": "cas", "key": key, "value": name, "expect": null});
         writeln!(requests, "{line}").unwrap();
         next += 1;
     };
-    (0..UNDER_WAY).for_each(|_| ask());
+    (0..IN_FLIGHT).for_each(|_| send());
     let mut check = || {
-        let line = answers.next().expect("pipe goes on").unwrap();
-        let answer: Value = serde_json::from_str(&line).unwrap();
-        assert_eq!(answer["result"], json!(true), "a write of {name}: {line}");
+        let line = responses.next().expect("pipe closed").unwrap();
+        let response: Value = serde_json::from_str(&line).unwrap();
+        assert_eq!(response["result"], json!(true), "a write of {name}: {line}");
     };
     while !stop.load(Ordering::Relaxed) {
         check();
-        ask();
+        send();
     }
-    (0..UNDER_WAY).for_each(|_| check());
+    (0..IN_FLIGHT).for_each(|_| check());
     drop(requests);
     assert!(pipe.wait().unwrap().success(), "{name}");
     next
@@ -213,14 +214,14 @@ impl Watcher {
     }
 }
 
-/// What a release's own `kvctl` does with the cluster all the time.
-struct Users {
+/// The `kvctl` processes of one release that run throughout the test.
+struct Clients {
     writer: Writer,
     watcher: Watcher,
     lock: Process,
 }
 
-impl Users {
+impl Clients {
     fn start(cluster: &Cluster, programs: &Programs, login: &[&str], name: &'static str) -> Self {
         let endpoints = cluster.endpoints(&cluster.ids());
         let log = |of: &str| cluster.root().join(format!("{of}-{name}"));
@@ -236,22 +237,30 @@ impl Users {
 }
 
 /// A cluster whose nodes run different releases.
-struct Mixture {
+struct MixedCluster {
     cluster: Cluster,
     client: Client,
     releases: BTreeMap<NodeId, &'static str>,
 }
 
-impl Mixture {
-    /// The program of a node is exchanged: it ends, and the other one goes on with its directory.
-    async fn exchange(&mut self, id: NodeId, to: (&'static str, &Programs), end: End, away: bool) {
+impl MixedCluster {
+    /// Stops a node and restarts it on the same directory with another release.
+    async fn switch_release(
+        &mut self,
+        id: NodeId,
+        to: (&'static str, &Programs),
+        shutdown: Shutdown,
+        needs_snapshot: bool,
+    ) {
         let before = self.cluster.log(id).len();
-        match end {
-            End::Stopped => assert_eq!(self.cluster.stop(id), Some(0), "node {id} stops in order"),
-            End::Killed => self.cluster.kill(id),
+        match shutdown {
+            Shutdown::Graceful => {
+                assert_eq!(self.cluster.stop(id), Some(0), "node {id} shuts down cleanly")
+            }
+            Shutdown::Killed => self.cluster.kill(id),
         }
-        if away {
-            // Three times what the others keep for it.
+        if needs_snapshot {
+            // Three times as much log as the others retain for a lagging follower.
             for number in 0..200 {
                 self.client.put("blob", vec![number; 32 << 10]).await.unwrap();
             }
@@ -261,40 +270,43 @@ impl Mixture {
         let applied = self.cluster.status_of(leader).await.applied_index;
         self.cluster.set_programs(to.1);
         self.cluster.start(id);
-        self.cluster
-            .wait_for_status(id, "has what the leader had", |it| it.applied_index >= applied)
-            .await;
+        self.cluster.wait_for_status(id, "has caught up", |it| it.applied_index >= applied).await;
         self.releases.insert(id, to.0);
-        if away {
+        if needs_snapshot {
             // The line is logged after the new state becomes visible.
             tests::process::wait_for("the node installs a snapshot", || {
                 self.cluster.log(id)[before..].contains("snapshot installed").then_some(())
             });
         }
-        // Each release leads the mixture.
+        // Let each release lead the mixed cluster.
         let mut leads: BTreeMap<&str, NodeId> = BTreeMap::new();
         leads.extend(self.releases.iter().map(|(id, release)| (*release, *id)));
         for to in leads.into_values() {
-            let handed_over = wait_until(WAIT_LIMIT, async || {
+            let transferred = wait_until(WAIT_LIMIT, async || {
                 let led = self.client.cluster().transfer_leadership(Some(to.get())).await;
                 led.map_err(|error| error.to_string())
             });
-            assert_eq!(handed_over.await, Ok(to.get()));
+            assert_eq!(transferred.await, Ok(to.get()));
         }
     }
 
-    /// All nodes are exchanged, one after the other.
-    async fn roll(&mut self, to: (&'static str, &Programs), ends: [End; 3], first_is_away: bool) {
-        for (id, end) in (1..).zip(ends) {
-            self.exchange(node(id), to, end, first_is_away && id == 1).await;
+    /// Switches all nodes to a release, one at a time.
+    async fn roll(
+        &mut self,
+        to: (&'static str, &Programs),
+        shutdowns: [Shutdown; 3],
+        first_needs_snapshot: bool,
+    ) {
+        for (id, shutdown) in (1..).zip(shutdowns) {
+            self.switch_release(node(id), to, shutdown, first_needs_snapshot && id == 1).await;
         }
     }
 }
 
-/// How a program ends.
+/// The way a node is stopped.
 #[derive(Clone, Copy)]
-enum End {
-    Stopped,
+enum Shutdown {
+    Graceful,
     Killed,
 }
 
@@ -307,14 +319,14 @@ async fn started(programs: Programs) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_0_1_0_is_upgraded_and_rolled_back_under_load() {
+async fn upgrade_and_rollback_from_0_1_0() {
     let cluster = started(V0_1_0.programs(&programs!())).await;
     let client = cluster.client().await;
     upgrade_and_roll_back(cluster, client, &[], None).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_cluster_of_0_3_0_is_upgraded_and_rolled_back_with_tls_users_and_etcd_traffic() {
+async fn upgrade_and_rollback_from_0_3_0_with_tls_users_and_etcd() {
     let mut cluster = started(V0_3_0.programs(&programs!())).await;
     let certs = tls::certificates(&cluster);
     let arguments = tls::arguments(&certs, SETTINGS);
@@ -360,8 +372,8 @@ async fn upgrade_and_roll_back(
     etcd: Option<Writer>,
 ) {
     let (old, new) = (cluster.programs().clone(), programs!());
-    let users = [(&old, "old"), (&new, "new")]
-        .map(|(programs, name)| Users::start(&cluster, programs, login, name));
+    let clients = [(&old, "old"), (&new, "new")]
+        .map(|(programs, name)| Clients::start(&cluster, programs, login, name));
     let locked = wait_until(WAIT_LIMIT, async || {
         let held = client.count(prefix("__lock/")).await.map_err(|error| error.to_string())?;
         if held.count == 2 { Ok(()) } else { Err(format!("{held:?}")) }
@@ -371,18 +383,18 @@ async fn upgrade_and_roll_back(
     client.put("leased", "1").lease(&lease).await.unwrap();
 
     let releases = cluster.ids().into_iter().map(|id| (id, "old")).collect();
-    let mut mixture = Mixture { cluster, client, releases };
+    let mut mixed = MixedCluster { cluster, client, releases };
     {
-        use End::{Killed, Stopped};
-        mixture.roll(("new", &new), [Stopped, Killed, Stopped], true).await;
-        mixture.roll(("old", &old), [Killed, Stopped, Killed], true).await;
-        mixture.roll(("new", &new), [Killed, Stopped, Killed], false).await;
+        use Shutdown::{Graceful, Killed};
+        mixed.roll(("new", &new), [Graceful, Killed, Graceful], true).await;
+        mixed.roll(("old", &old), [Killed, Graceful, Killed], true).await;
+        mixed.roll(("new", &new), [Killed, Graceful, Killed], false).await;
     }
 
-    let Mixture { mut cluster, client, .. } = mixture;
+    let MixedCluster { mut cluster, client, .. } = mixed;
     let mut written = etcd.map_or(0, Writer::finish);
     let mut watchers = Vec::new();
-    for Users { writer, watcher, mut lock } in users {
+    for Clients { writer, watcher, mut lock } in clients {
         written += writer.finish();
         watchers.push(watcher);
         assert_eq!(lock.ended(), None, "the lock was lost: {}", lock.log());
@@ -405,7 +417,7 @@ async fn upgrade_and_roll_back(
     }
     cluster.wait_for_equal_states().await;
 
-    // The way back ends where an operator says so, and the data is still whole.
+    // Finishing the upgrade rules out a rollback, and a failed attempt leaves the data intact.
     let finished =
         cluster.kvctl(&cluster.ids(), &[login, &["upgrade", "finish", "--yes"]].concat());
     assert!(finished.status.success(), "{}", String::from_utf8_lossy(&finished.stderr));

@@ -112,7 +112,7 @@ async fn finishing_the_upgrade_rotates_the_signing_key() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_password_set_by_its_hash_is_never_empty() {
+async fn password_set_by_hash_is_never_empty() {
     let cluster = before_the_upgrade(1).await;
     let endpoint = cluster.endpoint(node(1));
     let as_root = async || {
@@ -152,7 +152,7 @@ async fn a_password_set_by_its_hash_is_never_empty() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_full_store_still_gets_a_new_signing_key() {
+async fn full_store_still_rotates_the_signing_key() {
     let mut cluster = before_the_upgrade(1).await;
     cluster.stop(node(1));
     cluster.set_extra_arguments(&["--quota-size", "1"]);

@@ -1,4 +1,4 @@
-//! What a supervisor sees and does: notifications, a reload of the settings, quotas, and a port for probes.
+//! Running under a supervisor: notifications, configuration reloads, quotas and the probe port.
 
 use std::{
     fs,
@@ -22,10 +22,10 @@ use tests::{
 
 use crate::{monitoring::fetch, tls::words};
 
-/// A node as systemd starts it, with what it tells.
+/// A node started as systemd would start it, with its notification socket.
 struct Service {
     process: Child,
-    told: UnixDatagram,
+    notifications: UnixDatagram,
 }
 
 impl Service {
@@ -36,8 +36,8 @@ impl Service {
 
     fn start_with_log(program: &Path, directory: &Path, config: &Path, log: Stdio) -> Self {
         let socket = directory.join("notify");
-        let told = UnixDatagram::bind(&socket).unwrap();
-        told.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
+        let notifications = UnixDatagram::bind(&socket).unwrap();
+        notifications.set_read_timeout(Some(Duration::from_secs(1))).unwrap();
         let process = Command::new(program)
             .args(["run", "--config"])
             .arg(config)
@@ -46,22 +46,22 @@ impl Service {
             .stderr(log)
             .spawn()
             .unwrap();
-        Self { process, told }
+        Self { process, notifications }
     }
 
-    /// Waits until the node says something that begins like this.
-    fn await_word(&self, begin: &str) -> String {
+    /// Waits for a notification that starts with `prefix`.
+    fn await_notification(&self, prefix: &str) -> String {
         let (until, mut buffer) = (Instant::now() + WAIT_LIMIT, [0; 4_096]);
         let mut all = Vec::new();
         while Instant::now() < until {
-            let Ok(length) = self.told.recv(&mut buffer) else { continue };
+            let Ok(length) = self.notifications.recv(&mut buffer) else { continue };
             let text = String::from_utf8_lossy(&buffer[..length]).into_owned();
-            if let Some(line) = text.lines().find(|line| line.starts_with(begin)) {
+            if let Some(line) = text.lines().find(|line| line.starts_with(prefix)) {
                 return line.to_owned();
             }
             all.push(text);
         }
-        panic!("{begin} was not told: {all:?}");
+        panic!("{prefix} was not notified: {all:?}");
     }
 
     fn signal(&self, name: &str) {
@@ -72,14 +72,14 @@ impl Service {
 
 impl Drop for Service {
     fn drop(&mut self) {
-        // Both fail if it has ended, which is what is wanted.
+        // Both calls can fail if the process has already exited.
         drop(self.process.kill());
         drop(self.process.wait());
     }
 }
 
 #[tokio::test]
-async fn a_service_tells_what_it_does_and_reads_its_settings_again() {
+async fn service_notifies_and_reloads_its_config() {
     let directory = tempfile::tempdir().unwrap();
     let (config, data) = (directory.path().join("kv.toml"), directory.path().join("data"));
     let port = free_ports(3);
@@ -93,9 +93,9 @@ async fn a_service_tells_what_it_does_and_reads_its_settings_again() {
     };
     write("");
     let mut service = Service::start(&programs!().node, directory.path(), &config);
-    service.await_word("READY=1");
-    service.await_word("STATUS=leads since term");
-    service.await_word("WATCHDOG=1");
+    service.await_notification("READY=1");
+    service.await_notification("STATUS=leads since term");
+    service.await_notification("WATCHDOG=1");
     assert_eq!(fetch(&probes, "/livez").await.unwrap(), "ok\n");
     assert!(fetch(&probes, "/metrics").await.unwrap().contains("kv_raft_has_leader 1"));
     let page = fetch(&probes, "/").await.unwrap();
@@ -113,11 +113,11 @@ async fn a_service_tells_what_it_does_and_reads_its_settings_again() {
     service.signal("-HUP");
     logged("reloaded the configuration").await;
     kv.put("city/Utrecht", "1").await.unwrap();
-    let noted = wait_until(WAIT_LIMIT, async || {
+    let audited = wait_until(WAIT_LIMIT, async || {
         let text = fs::read_to_string(&audit).map_err(|error| error.to_string())?;
         if text.contains("city/Utrecht") { Ok(()) } else { Err(text) }
     });
-    noted.await.unwrap();
+    audited.await.unwrap();
 
     write("[raft]\nelection = \"1s\"\n[log]\nslow = \"1\"\n");
     service.signal("-HUP");
@@ -129,12 +129,12 @@ async fn a_service_tells_what_it_does_and_reads_its_settings_again() {
     kv.put("city/Utrecht", "2").await.unwrap();
 
     service.signal("-TERM");
-    service.await_word("STOPPING=1");
+    service.await_notification("STOPPING=1");
     assert!(service.process.wait().unwrap().success());
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn beyond_its_quota_a_node_takes_only_what_makes_room() {
+async fn node_over_quota_accepts_only_writes_that_free_space() {
     let mut cluster = Cluster::new(programs!(), 1).await;
     cluster.set_extra_arguments(&["--quota-size", "3MiB", "--storage-memtable", "1MiB"]);
     cluster.start_all();
@@ -154,42 +154,42 @@ async fn beyond_its_quota_a_node_takes_only_what_makes_room() {
             Ok(_) => written += 1,
             Err(error) => return Ok(error),
         }
-        Err(format!("{written} writes were taken"))
+        Err(format!("{written} writes were accepted"))
     });
     let refused = refused.await.unwrap();
     assert_eq!(refused.kind(), ErrorKind::NoSpace, "{refused}");
     assert!(kv.get("key/0").await.unwrap().is_some(), "reads still work");
     kv.delete("key/0").await.expect("so do deletes");
-    let told =
+    let output =
         run(&cluster.programs().kvctl, &["--endpoints", &cluster.endpoint(node(1)), "doctor"]);
-    assert!(words(&told).contains("`quota.size` permits 3"), "{}", words(&told));
+    assert!(words(&output).contains("`quota.size` permits 3"), "{}", words(&output));
 
     kv.delete(kv_client::prefix("key/")).await.unwrap();
     let revision = kv.put("key/end", "").await.expect_err("still too much").to_string();
     assert!(revision.contains("needed"), "{revision}");
     let now = kv.cluster().status().await.unwrap().revision;
     kv.compact(now).await.unwrap();
-    let room = wait_until(WAIT_LIMIT, async || {
+    let accepted = wait_until(WAIT_LIMIT, async || {
         kv.put("key/new", "").await.map(drop).map_err(|error| error.to_string())
     });
-    room.await.unwrap();
+    accepted.await.unwrap();
 }
 
 #[tokio::test]
-async fn the_doctor_compares_the_nodes_and_passes_on_what_they_say() {
+async fn doctor_reports_differing_settings() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     cluster.start(node(1));
     cluster.set_extra_arguments(&["--raft-election", "1s"]);
     cluster.start(node(2));
     cluster.start(node(3));
     cluster.wait_for_agreement().await;
-    let told = cluster.kvctl(&cluster.ids(), &["doctor", "-o", "plain"]);
+    let output = cluster.kvctl(&cluster.ids(), &["doctor", "-o", "plain"]);
     let expected = "raft.election is 1s on nodes 2 and 3, and 300ms on node 1";
-    assert!(words(&told).contains(expected), "{}", words(&told));
+    assert!(words(&output).contains(expected), "{}", words(&output));
 }
 
 #[tokio::test]
-async fn a_node_starts_serves_and_stops_while_its_log_is_not_read() {
+async fn blocked_log_does_not_stall_the_node() {
     let directory = tempfile::tempdir().unwrap();
     let (config, data) = (directory.path().join("kv.toml"), directory.path().join("data"));
     let port = free_ports(2);
@@ -207,7 +207,7 @@ async fn a_node_starts_serves_and_stops_while_its_log_is_not_read() {
 
     let log = OwnedFd::from(log).into();
     let mut service = Service::start_with_log(&programs!().node, directory.path(), &config, log);
-    service.await_word("STATUS=leads since term");
+    service.await_notification("STATUS=leads since term");
     Client::connect([&client]).await.unwrap().put("key", "value").await.unwrap();
     service.signal("-TERM");
     assert!(wait_for("the node to exit", || service.process.try_wait().unwrap()).success());

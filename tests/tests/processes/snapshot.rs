@@ -1,4 +1,4 @@
-//! A node that was away until the log it needs is gone.
+//! A node catches up by snapshot after the log entries it needs were truncated.
 
 use std::{path::Path, sync::Arc, time::Duration};
 
@@ -11,7 +11,7 @@ use tests::{
 };
 use tokio::sync::watch;
 
-/// Logs that keep hardly anything, and snapshots so slow that there is time in between.
+/// Settings that truncate the log aggressively, and throttle snapshots so that the test can interrupt them.
 const SETTINGS: &[&str] = &[
     "--storage-log-segment",
     "1MiB",
@@ -27,19 +27,18 @@ const SETTINGS: &[&str] = &[
     "3MiB",
 ];
 
-/// Written before the node comes back.
+/// The number of keys written before the node restarts.
 const FIRST: u64 = 1_500;
 
-/// A value that no compression makes smaller. Those written while the snapshot is under way are small: the
-/// node has to catch up with them.
+/// Returns an incompressible value. Values written during the transfer are small, so that the node can catch up.
 fn value(number: u64) -> Vec<u8> {
     let mut random = lsm_store::rng::SplitMix64::new(number);
     let words = if number < FIRST { 1_024 } else { 16 };
     (0..words).flat_map(|_| random.next_u64().to_le_bytes()).collect()
 }
 
-/// Writes without a pause until told to stop; returns how many keys there are.
-async fn write_on(client: Client, from: u64, stop: watch::Receiver<bool>) -> u64 {
+/// Writes continuously until `stop` is set. Returns the total number of keys.
+async fn write_until_stopped(client: Client, from: u64, stop: watch::Receiver<bool>) -> u64 {
     let mut next = from;
     while !*stop.borrow() {
         client.put(format!("load/{next:06}"), value(next)).await.unwrap();
@@ -48,12 +47,12 @@ async fn write_on(client: Client, from: u64, stop: watch::Receiver<bool>) -> u64
     next
 }
 
-/// Tables of a snapshot that have arrived whole.
+/// Returns the number of snapshot tables that were received completely.
 fn received(directory: &Path) -> usize {
     let snapshots = std::fs::read_dir(directory.join("store/incoming")).into_iter().flatten();
     let files = snapshots.flatten().flat_map(|snapshot| std::fs::read_dir(snapshot.path()));
     let names = files.flatten().flatten().map(|file| file.path());
-    names.filter(|path| path.extension().is_some_and(|ending| ending == "sst")).count()
+    names.filter(|path| path.extension().is_some_and(|extension| extension == "sst")).count()
 }
 
 async fn wait_for_tables(cluster: &Cluster, id: NodeId, more_than: usize) -> usize {
@@ -65,15 +64,15 @@ async fn wait_for_tables(cluster: &Cluster, id: NodeId, more_than: usize) -> usi
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_node_away_for_too_long_comes_back_by_snapshot_though_both_ends_are_killed_in_between() {
+async fn snapshot_survives_receiver_and_sender_crashes() {
     let mut cluster = Cluster::new(programs!(), 3).await;
     cluster.set_extra_arguments(SETTINGS);
     cluster.start_all();
     let lead = cluster.wait_for_agreement().await;
-    let away = cluster.others(lead.node)[0];
+    let lagging = cluster.others(lead.node)[0];
     let client = cluster.client().await;
     client.put("before", "everything").await.unwrap();
-    cluster.kill(away);
+    cluster.kill(lagging);
     for from in (0..FIRST).step_by(100) {
         let puts = (from..from + 100).map(|number| {
             let put = client.put(format!("load/{number:06}"), value(number));
@@ -82,19 +81,19 @@ async fn a_node_away_for_too_long_comes_back_by_snapshot_though_both_ends_are_ki
         futures::future::join_all(puts).await;
     }
     let (stop, stopping) = watch::channel(false);
-    let writer = tokio::spawn(write_on(cluster.client().await, FIRST, stopping));
+    let writer = tokio::spawn(write_until_stopped(cluster.client().await, FIRST, stopping));
 
-    cluster.start(away);
-    let some = wait_for_tables(&cluster, away, 1).await;
-    cluster.kill(away);
-    cluster.start(away);
-    wait_for_tables(&cluster, away, some).await;
-    let sender = cluster.wait_for_leader_above(0, &cluster.others(away)).await;
+    cluster.start(lagging);
+    let some = wait_for_tables(&cluster, lagging, 1).await;
+    cluster.kill(lagging);
+    cluster.start(lagging);
+    wait_for_tables(&cluster, lagging, some).await;
+    let sender = cluster.wait_for_leader_above(0, &cluster.others(lagging)).await;
     cluster.kill(sender.node);
     cluster.start(sender.node);
 
     let installed = wait_until(WAIT_LIMIT, async || {
-        let log = cluster.log(away);
+        let log = cluster.log(lagging);
         if log.contains("snapshot installed") { Ok(()) } else { Err(String::new()) }
     });
     assert!(installed.await.is_ok(), "no snapshot was installed");
@@ -102,17 +101,20 @@ async fn a_node_away_for_too_long_comes_back_by_snapshot_though_both_ends_are_ki
     let written = writer.await.unwrap();
     cluster.wait_for_equal_states().await;
 
-    let alone = Arc::new(cluster.client_of(away).await);
+    let direct = Arc::new(cluster.client_of(lagging).await);
     let stale = Consistency::Stale { max_age: Some(Duration::from_secs(60)) };
-    assert!(alone.get("before").consistency(stale).await.unwrap().is_some());
+    assert!(direct.get("before").consistency(stale).await.unwrap().is_some());
     for number in 0..written {
-        let found = alone.get(format!("load/{number:06}")).consistency(stale).await.unwrap();
+        let found = direct.get(format!("load/{number:06}")).consistency(stale).await.unwrap();
         let found = found.unwrap_or_else(|| panic!("key {number} of {written} is lost"));
-        assert!(found.value == value(number), "key {number} has another value");
+        assert!(found.value == value(number), "key {number} has the wrong value");
     }
-    for (id, line) in [(away, "snapshot received"), (away, "snapshot installed")] {
-        assert!(cluster.log(id).contains(line), "node {id} says nothing of: {line}");
+    for (id, line) in [(lagging, "snapshot received"), (lagging, "snapshot installed")] {
+        assert!(cluster.log(id).contains(line), "node {id} did not log: {line}");
     }
-    let logs: String = cluster.others(away).into_iter().map(|id| cluster.log(id)).collect();
-    assert!(logs.contains("snapshot made") && logs.contains("snapshot sent"), "the senders say so");
+    let logs: String = cluster.others(lagging).into_iter().map(|id| cluster.log(id)).collect();
+    assert!(
+        logs.contains("snapshot made") && logs.contains("snapshot sent"),
+        "the senders log the transfer"
+    );
 }

@@ -1,4 +1,4 @@
-//! From plain text to TLS while clients write, and who is refused then, with which words.
+//! Switching from plaintext to TLS under load, and the errors that rejected clients get.
 
 use std::{
     io::{BufRead as _, BufReader},
@@ -21,7 +21,7 @@ use tests::{
     programs,
 };
 
-/// Makes the certificates of a running cluster.
+/// Generates certificates for a running cluster.
 pub(crate) fn certificates(cluster: &Cluster) -> PathBuf {
     let directory = cluster.root().join("certs");
     let made = cluster.kvctl(&[node(1)], &["tls", "init", "--dir", directory.to_str().unwrap()]);
@@ -29,7 +29,7 @@ pub(crate) fn certificates(cluster: &Cluster) -> PathBuf {
     directory
 }
 
-/// Those that give each node its certificate.
+/// Returns the node arguments that enable TLS, followed by `more`.
 pub(crate) fn arguments(certs: &Path, more: &[&str]) -> Vec<String> {
     let file = |name: &str| certs.join(name).display().to_string();
     let mut all = vec!["--tls-cert".to_owned(), file("node-{node}.pem")];
@@ -39,7 +39,7 @@ pub(crate) fn arguments(certs: &Path, more: &[&str]) -> Vec<String> {
     all
 }
 
-/// Restarts all nodes with these arguments, one after the other.
+/// Restarts the nodes one at a time with TLS and the arguments in `more`.
 pub(crate) async fn restart_all(cluster: &mut Cluster, certs: &Path, more: &[&str]) {
     let (arguments, ca) = (arguments(certs, more), certs.join("ca.pem").display().to_string());
     cluster.set_extra_arguments(&arguments.iter().map(String::as_str).collect::<Vec<_>>());
@@ -51,8 +51,8 @@ pub(crate) async fn restart_all(cluster: &mut Cluster, certs: &Path, more: &[&st
         let number = id.to_string();
         let ready = [secure, &["status", "--restart", &number, "--wait", "30s"]].concat();
         let ready = cluster.kvctl(&cluster.ids(), &ready);
-        let alone = cluster.ids().len() == 1;
-        assert!(alone || ready.status.success(), "{}\n{}", words(&ready), cluster.log(id));
+        let is_single_node = cluster.ids().len() == 1;
+        assert!(is_single_node || ready.status.success(), "{}\n{}", words(&ready), cluster.log(id));
     }
 }
 
@@ -61,7 +61,7 @@ pub(crate) fn words(output: &Output) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cluster_changes_to_tls_without_a_failed_write() {
+async fn enabling_tls_fails_no_write() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let certs = certificates(&cluster);
     let connector = TlsConnector::new(&certs.join("ca.pem"), None).unwrap();
@@ -95,9 +95,9 @@ async fn a_cluster_changes_to_tls_without_a_failed_write() {
     assert!(refused.contains("takes only connections with TLS: kvctl needs --tls-ca"), "{refused}");
     let ca = certs.join("ca.pem").display().to_string();
     let read = ["--endpoints", &endpoints, "--tls-ca", &ca, "get", "count"];
-    assert!(run(&cluster.programs().kvctl, &read).status.success(), "with the authority it works");
+    assert!(run(&cluster.programs().kvctl, &read).status.success(), "the right CA is accepted");
 
-    // Another authority signs for a cluster that looks the same.
+    // A different CA, for a cluster with the same names.
     let other = cluster.root().join("other");
     let read = ["--tls-ca", &ca, "--endpoints", &endpoints, "tls", "init", "--dir"];
     let made = run(&cluster.programs().kvctl, &[&read[..], &[other.to_str().unwrap()]].concat());
@@ -109,7 +109,7 @@ async fn a_cluster_changes_to_tls_without_a_failed_write() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn one_command_ends_plain_text_on_all_nodes_and_another_brings_it_back() {
+async fn tls_require_and_optional_apply_to_all_nodes() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let endpoints = cluster.endpoints(&cluster.ids());
     cluster.client().await.cluster().finish_upgrade().await.unwrap();
@@ -125,18 +125,18 @@ async fn one_command_ends_plain_text_on_all_nodes_and_another_brings_it_back() {
         let secure = ["--endpoints", &endpoints, "--tls-ca", &ca];
         run(&cluster.programs().kvctl, &[&secure[..], arguments].concat())
     };
-    // On a busy machine a node that has just started may be too slow to answer.
-    let asked = wait_until(WAIT_LIMIT, async || {
-        let asked = words(&kvctl(&["tls", "require"]));
-        if asked.contains("within the last hour (127.0.0.1)") { Ok(()) } else { Err(asked) }
+    // On a busy machine, a node that has just started may respond too slowly.
+    let warning = wait_until(WAIT_LIMIT, async || {
+        let warning = words(&kvctl(&["tls", "require"]));
+        if warning.contains("within the last hour (127.0.0.1)") { Ok(()) } else { Err(warning) }
     });
-    asked.await.unwrap();
+    warning.await.unwrap();
     let required = wait_until(WAIT_LIMIT, async || {
         let required = kvctl(&["tls", "require", "--yes"]);
         if required.status.success() { Ok(()) } else { Err(words(&required)) }
     });
     required.await.unwrap();
-    // Each node learns of it in its turn.
+    // Each node applies the change at its own pace.
     let refused = wait_until(WAIT_LIMIT, async || match plain.get("key").await {
         Err(error) if error.to_string().contains("takes only connections with TLS") => Ok(()),
         other => Err(format!("{other:?}")),
@@ -149,7 +149,7 @@ async fn one_command_ends_plain_text_on_all_nodes_and_another_brings_it_back() {
 }
 
 #[tokio::test]
-async fn other_programs_see_the_certificate_and_clients_can_be_asked_for_theirs() {
+async fn tls_works_with_openssl_curl_and_client_certificates() {
     let mut cluster = Cluster::started(programs!(), 1).await;
     let certs = certificates(&cluster);
     let (endpoint, ca) = (cluster.endpoint(node(1)), certs.join("ca.pem"));
@@ -185,7 +185,7 @@ async fn other_programs_see_the_certificate_and_clients_can_be_asked_for_theirs(
 }
 
 #[tokio::test]
-async fn a_node_does_not_start_with_the_certificate_of_another() {
+async fn node_refuses_another_nodes_certificate() {
     let mut cluster = Cluster::started(programs!(), 3).await;
     let certs = certificates(&cluster);
     assert_eq!(cluster.stop(node(2)), Some(0));
@@ -199,23 +199,23 @@ async fn a_node_does_not_start_with_the_certificate_of_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_development_cluster_is_encrypted_with_one_option() {
-    let turn = Cluster::new(programs!(), 1).await;
-    let (base, data) = (free_ports(3), turn.root().join("data"));
+async fn dev_cluster_supports_tls() {
+    let slot = Cluster::new(programs!(), 1).await;
+    let (base, data) = (free_ports(3), slot.root().join("data"));
     let arguments = ["dev", "--tls", "--nodes", "3", "--data-dir", data.to_str().unwrap()];
     let mut arguments: Vec<String> = arguments.map(str::to_owned).into();
     arguments.extend(["--base-port".to_owned(), base.to_string()]);
-    let log = turn.root().join("dev-log");
-    let mut dev = Process::start(&turn.programs().node, &arguments, &log, Stdio::piped());
+    let log = slot.root().join("dev-log");
+    let mut dev = Process::start(&slot.programs().node, &arguments, &log, Stdio::piped());
     let lines = BufReader::new(dev.take_stdout().unwrap()).lines();
     let ready = lines.map(Result::unwrap).find(|line| line.starts_with("ready: "));
     assert!(ready.is_some(), "{}", dev.log());
     let ca = data.join("certs/ca.pem").display().to_string();
     let endpoint = format!("127.0.0.1:{base}");
     let put = ["--endpoints", &endpoint, "--tls-ca", &ca, "put", "key", "value"];
-    let put = run(&turn.programs().kvctl, &put);
+    let put = run(&slot.programs().kvctl, &put);
     assert!(put.status.success(), "{}", words(&put));
-    let plain = run(&turn.programs().kvctl, &["--endpoints", &endpoint, "get", "key"]);
+    let plain = run(&slot.programs().kvctl, &["--endpoints", &endpoint, "get", "key"]);
     assert!(words(&plain).contains("takes only connections with TLS"), "{}", words(&plain));
     dev.terminate();
     assert_eq!(dev.wait().code(), Some(0));
