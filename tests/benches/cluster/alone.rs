@@ -1,4 +1,4 @@
-//! What only this store is asked: how it grows with its nodes and keys, and what a follower costs that is away.
+//! Benchmarks of this store only: scaling with nodes and keys, and the cost of a stopped or slow follower.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt as _;
@@ -20,11 +20,11 @@ use crate::target::{BUSY_GET, BUSY_PUT, LARGE_PUT, LONE_PUT, Target};
 use crate::usage::{self, Usage};
 use crate::{OURS, Options};
 
-/// Bytes of values after which a follower that was away gets a snapshot: more than `storage.log-lag`.
+/// The number of value bytes after which a stopped follower needs a snapshot. Exceeds `storage.log-lag`.
 const SNAPSHOT_BYTES: usize = 320 << 20;
-/// What a sync of a slow disk takes longer.
+/// The delay added to each sync to simulate a slow disk.
 const SLOW_SYNC: Duration = Duration::from_millis(20);
-/// The longest time for a node to catch up.
+/// The timeout for a node to catch up.
 const CATCH_UP_MAX: Duration = Duration::from_secs(1800);
 
 /// Starts a cluster of this store and fills it.
@@ -47,7 +47,7 @@ fn processes(cluster: &Cluster) -> Vec<u32> {
     cluster.ids().into_iter().map(|id| cluster.process(id).id()).collect()
 }
 
-/// Puts on clusters of several sizes.
+/// Measures puts on clusters of several sizes.
 pub(crate) async fn sizes(options: &Options) -> Outcome<()> {
     let mut results = Results::new(&[OURS]);
     for count in &options.nodes {
@@ -62,14 +62,14 @@ pub(crate) async fn sizes(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// Puts and gets on single nodes with few and many keys.
+/// Measures puts and gets on a single node with different numbers of keys.
 pub(crate) async fn growth(options: &Options) -> Outcome<()> {
     let mut results = Results::new(&[OURS]);
     let mut nodes = Vec::new();
     for rows in &options.growth {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         let (mut cluster, target) = start(1, &Options { rows: *rows, ..options.clone() }).await?;
-        let filled = begun.elapsed();
+        let filled = started_at.elapsed();
         for row in [BUSY_PUT, BUSY_GET] {
             results.add(&format!("{rows} keys: {}", row.name), OURS, target.measure(row).await?);
         }
@@ -90,11 +90,11 @@ pub(crate) async fn growth(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// All rows, then a cluster that idles, one with a follower that is away or slow, and a restart.
+/// Measures all rows, then an idle cluster, a stopped follower, a slow follower and a restart.
 pub(crate) async fn all(options: &Options) -> Outcome<()> {
     let (mut cluster, mut target) = start(crate::NODES, options).await?;
     let mut results = Results::new(&[OURS]);
-    for row in options.rows_asked() {
+    for row in options.selected_rows() {
         results.add(row.name, OURS, target.measure(row).await?);
     }
 
@@ -105,10 +105,10 @@ pub(crate) async fn all(options: &Options) -> Outcome<()> {
 
     let leader = cluster.wait_for_agreement().await.node;
     let follower = *cluster.others(leader).first().ok_or("a cluster of one node")?;
-    let snapshots = away(&mut cluster, follower, &target, &mut results).await?;
+    let snapshots = stopped_follower(&mut cluster, follower, &target, &mut results).await?;
     let resident = target.processes.iter().map(|process| usage::resident_bytes(*process));
     let resident = resident.collect::<Outcome<Vec<u64>>>()?.into_iter().max().unwrap_or_default();
-    slow(&mut cluster, follower, &mut target, &mut results).await?;
+    slow_follower(&mut cluster, follower, &mut target, &mut results).await?;
     let restarted = restart(&mut cluster, follower).await?;
     let verified = target.verify().await?;
 
@@ -123,8 +123,8 @@ pub(crate) async fn all(options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// Puts while a follower is stopped, and while it comes back; says how many snapshots it got.
-async fn away(
+/// Measures puts while a follower is stopped and while it catches up. Returns the number of snapshots it installed.
+async fn stopped_follower(
     cluster: &mut Cluster,
     follower: NodeId,
     target: &Target,
@@ -148,8 +148,8 @@ async fn away(
     Ok(cluster.log(follower).matches("snapshot installed").count())
 }
 
-/// Puts while each sync of a follower takes longer. `strace` delays them, which needs no root.
-async fn slow(
+/// Measures puts while a follower's syncs are slow. `strace` injects the delay, which does not require root.
+async fn slow_follower(
     cluster: &mut Cluster,
     follower: NodeId,
     target: &mut Target,
@@ -161,7 +161,7 @@ async fn slow(
     }
     let programs = programs!();
     let script = cluster.root().join("slow-node");
-    // With -D the node, not strace, is the process that is started.
+    // With -D, the spawned process is the node, not strace.
     let text = format!(
         "#!/bin/sh\nexec strace -D -f --seccomp-bpf -qq -o /dev/null -e trace=fdatasync \
          -e inject=fdatasync:delay_exit={} '{}' \"$@\"\n",
@@ -179,19 +179,19 @@ async fn slow(
     Ok(())
 }
 
-/// Restarts a node, and says how long it took from the start until it had caught up.
+/// Restarts a node, and returns the time from its start until it has caught up.
 async fn restart(cluster: &mut Cluster, id: NodeId) -> Outcome<Duration> {
     let committed = committed(cluster).await?;
     if cluster.stop(id) != Some(0) {
-        return Err(format!("node {id} did not stop as told").into());
+        return Err(format!("node {id} did not shut down cleanly").into());
     }
-    let begun = Instant::now();
+    let started_at = Instant::now();
     cluster.start(id);
     catch_up(cluster, id, committed).await?;
-    Ok(begun.elapsed())
+    Ok(started_at.elapsed())
 }
 
-/// What the cluster has committed by now.
+/// Returns the highest commit index in the cluster.
 async fn committed(cluster: &mut Cluster) -> Outcome<u64> {
     let mut committed = 0;
     for id in cluster.ids() {
@@ -200,7 +200,7 @@ async fn committed(cluster: &mut Cluster) -> Outcome<u64> {
     Ok(committed)
 }
 
-/// Waits until a node has applied this much.
+/// Waits until a node has applied the index `committed`.
 async fn catch_up(cluster: &mut Cluster, id: NodeId, committed: u64) -> Outcome<()> {
     let caught_up = wait_until(CATCH_UP_MAX, async || {
         let applied = cluster.status(id).await?.applied_index;

@@ -1,4 +1,4 @@
-//! What the callers ask, over each store's own protocol.
+//! The benchmark's requests, over each store's own protocol.
 
 use bytes::Bytes;
 use kv_client::{Client, DEFAULT_TIMEOUT, between};
@@ -11,7 +11,7 @@ use raft_rpc::etcd::messages::{
 };
 use tokio::time::timeout;
 
-/// A connection to one of the clusters; its clones share it.
+/// A connection to one of the clusters. Clones share the connection.
 #[derive(Clone)]
 pub(crate) enum Connection {
     Ours(Client),
@@ -22,8 +22,8 @@ fn put(key: Bytes, value: Bytes) -> PutRequest {
     PutRequest { key, value, ..PutRequest::default() }
 }
 
-/// Calls a method of etcd's, for as long as our own client waits.
-pub(crate) async fn ask<A: Message + Default>(
+/// Calls an etcd method with the native client's default timeout.
+pub(crate) async fn call<A: Message + Default>(
     etcd: &Channel,
     method: &str,
     message: &impl Message,
@@ -33,7 +33,7 @@ pub(crate) async fn ask<A: Message + Default>(
 
 async fn range(etcd: &Channel, key: Bytes, end: Bytes) -> Outcome<Vec<(Bytes, Bytes)>> {
     let request = RangeRequest { key, range_end: end, ..RangeRequest::default() };
-    let found: RangeResponse = ask(etcd, "etcdserverpb.KV/Range", &request).await?;
+    let found: RangeResponse = call(etcd, "etcdserverpb.KV/Range", &request).await?;
     Ok(found.kvs.into_iter().map(|found| (found.key, found.value)).collect())
 }
 
@@ -42,12 +42,12 @@ impl Connection {
         match self {
             Self::Ours(client) => Ok(client.put(key, value).await.map(drop)?),
             Self::Etcd(etcd) => {
-                ask::<PutResponse>(etcd, "etcdserverpb.KV/Put", &put(key, value)).await.map(drop)
+                call::<PutResponse>(etcd, "etcdserverpb.KV/Put", &put(key, value)).await.map(drop)
             }
         }
     }
 
-    /// Writes all of these or none; etcd takes 128 at most.
+    /// Writes all items atomically. etcd accepts at most 128.
     pub(crate) async fn put_many(&mut self, items: Vec<(Bytes, Bytes)>) -> Outcome<()> {
         match self {
             Self::Ours(client) => Ok(client.put_many(items).await.map(drop)?),
@@ -55,12 +55,12 @@ impl Connection {
                 let puts = items.into_iter().map(|(key, value)| Operation::Put(put(key, value)));
                 let success = puts.map(|put| RequestOp { request: Some(put) }).collect();
                 let request = TxnRequest { success, ..TxnRequest::default() };
-                ask::<TxnResponse>(etcd, "etcdserverpb.KV/Txn", &request).await.map(drop)
+                call::<TxnResponse>(etcd, "etcdserverpb.KV/Txn", &request).await.map(drop)
             }
         }
     }
 
-    /// A linearizable read.
+    /// Reads a key linearizably.
     pub(crate) async fn get(&mut self, key: Bytes) -> Outcome<Option<Bytes>> {
         match self {
             Self::Ours(client) => Ok(client.get(key).await?.map(|found| found.value)),
@@ -71,7 +71,7 @@ impl Connection {
         }
     }
 
-    /// A linearizable read of all keys from `start` up to but not including `end`.
+    /// Reads the keys in `start..end` linearizably.
     pub(crate) async fn range(&mut self, start: Bytes, end: Bytes) -> Outcome<Vec<(Bytes, Bytes)>> {
         match self {
             Self::Ours(client) => {

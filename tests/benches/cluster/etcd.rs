@@ -12,13 +12,13 @@ use tempfile::TempDir;
 use tests::cluster::free_ports;
 use tests::process::Process;
 
-use crate::connection::{Connection, ask};
+use crate::connection::{Connection, call};
 
-/// What a peer port is above its client port; `free_ports` looks at both.
+/// The offset of a peer port from its client port. `free_ports` checks both.
 const PEER_PORT_OFFSET: u16 = 1000;
 const START_MAX: Duration = Duration::from_secs(30);
 
-/// The nodes. They end with this value.
+/// The etcd nodes, which are killed on drop.
 pub(crate) struct Etcd {
     nodes: Vec<Process>,
     endpoints: Vec<String>,
@@ -26,10 +26,10 @@ pub(crate) struct Etcd {
 }
 
 impl Etcd {
-    /// The version of the program in `PATH`.
+    /// Returns the version of the `etcd` in `PATH`.
     ///
     /// # Errors
-    /// There is none.
+    /// If `etcd` cannot be run.
     pub(crate) fn version() -> Outcome<String> {
         let output = Command::new("etcd").arg("--version").output().map_err(|error| {
             format!("cannot run etcd: {error}; Debian has it in the package etcd-server")
@@ -77,16 +77,16 @@ impl Etcd {
         self.nodes.iter().map(Process::id).collect()
     }
 
-    /// Connections to the leader: another node would only pass the requests on to it.
+    /// Connects to the leader, because other nodes would only forward the requests.
     pub(crate) async fn connect(&self, count: usize) -> Outcome<Vec<Connection>> {
         connect(&self.leader().await?.0, count).await
     }
 
-    /// Where the leader is reached, and its process.
+    /// Returns the leader's endpoint and process id.
     pub(crate) async fn leader(&self) -> Outcome<(String, u32)> {
         let found = wait_until(START_MAX, async || {
             for (endpoint, node) in self.endpoints.iter().zip(&self.nodes) {
-                if leads(endpoint).await.map_err(|error| error.to_string())? {
+                if is_leader(endpoint).await.map_err(|error| error.to_string())? {
                     return Ok((endpoint.clone(), node.id()));
                 }
             }
@@ -95,12 +95,12 @@ impl Etcd {
         found.await.map_err(|error| {
             let log = self.nodes.first().map(Process::log).unwrap_or_default();
             let last = log.lines().last().unwrap_or_default();
-            format!("etcd does not start: {error}; its first node says last: {last}").into()
+            format!("etcd does not start: {error}; last log line of the first node: {last}").into()
         })
     }
 }
 
-/// Connections to one node, whichever store's it is.
+/// Opens `count` etcd protocol connections to a node of either store.
 pub(crate) async fn connect(endpoint: &str, count: usize) -> Outcome<Vec<Connection>> {
     let mut connections = Vec::new();
     for _ in 0..count {
@@ -109,14 +109,14 @@ pub(crate) async fn connect(endpoint: &str, count: usize) -> Outcome<Vec<Connect
     Ok(connections)
 }
 
-/// A client of either store by etcd's protocol.
+/// Connects to either store over the etcd protocol.
 pub(crate) async fn client(endpoint: &str) -> Outcome<Channel> {
     let address = endpoint.strip_prefix("http://").unwrap_or(endpoint);
     Ok(Channel::connect(address).await?)
 }
 
-async fn leads(endpoint: &str) -> Outcome<bool> {
+async fn is_leader(endpoint: &str) -> Outcome<bool> {
     let etcd = client(endpoint).await?;
-    let status: StatusResponse = ask(&etcd, "etcdserverpb.Maintenance/Status", &()).await?;
+    let status: StatusResponse = call(&etcd, "etcdserverpb.Maintenance/Status", &()).await?;
     Ok(status.header.is_some_and(|header| header.member_id == status.leader))
 }

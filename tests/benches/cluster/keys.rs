@@ -1,24 +1,24 @@
-//! The keys of a cluster, and what each must hold.
+//! The benchmark's keys and their expected values.
 //!
-//! A key has one writer at a time, and its value follows from the key and the number of the write. So every byte that
-//! a read returns is verified, and a lost or an old write is found.
+//! Each key has one writer at a time, and its value is derived from the key and the write's sequence number. Every byte
+//! of a read can therefore be verified, which detects lost and stale writes.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use lsm_store::bench::Outcome;
 
-/// The number of a write that failed: whether it took effect is unknown, so its key is not verified from then on.
+/// The sequence number recorded for a failed write. Its outcome is unknown, so the key is no longer verified.
 const UNCERTAIN: u32 = u32::MAX;
-/// Of the number in a key.
+/// The width of the number in a key.
 const NUMBER_DIGITS: usize = 10;
-/// A range that is read in one answer has fewer bytes of values.
+/// The maximum number of value bytes in a range read, so that it fits in one response.
 const RANGE_BYTES_MAX: usize = 512 << 10;
 
 pub(crate) struct Keys {
     prefix: &'static str,
     value_bytes: usize,
-    /// The number of the last acknowledged write of each key.
+    /// The sequence number of each key's last acknowledged write.
     writes: Vec<AtomicU32>,
 }
 
@@ -35,7 +35,7 @@ impl Keys {
         self.value_bytes
     }
 
-    /// Keys of a range, 100 of them if their values are small.
+    /// Returns the number of keys per range read: 100, or fewer if the values are large.
     pub(crate) fn range_keys(&self) -> usize {
         (RANGE_BYTES_MAX / self.value_bytes).clamp(1, 100)
     }
@@ -44,12 +44,12 @@ impl Keys {
         format!("{}/{number:0NUMBER_DIGITS$}", self.prefix).into()
     }
 
-    /// The first write of a key.
+    /// Returns the initial value of a key.
     pub(crate) fn first_value(&self, number: usize) -> Bytes {
         self.value(number, 0)
     }
 
-    /// The next write of a key: its number and its value.
+    /// Returns the sequence number and value of a key's next write.
     pub(crate) fn next_write(&self, number: usize) -> (u32, Bytes) {
         let write = self.writes[number].load(Ordering::Relaxed).saturating_add(1);
         (write, self.value(number, write))
@@ -63,10 +63,10 @@ impl Keys {
         self.writes[number].store(UNCERTAIN, Ordering::Relaxed);
     }
 
-    /// Verifies what a read of a key returned while nobody wrote it.
+    /// Verifies the result of a read that had no concurrent write.
     ///
     /// # Errors
-    /// It is not the last write.
+    /// If the value is not that of the last write.
     pub(crate) fn verify(&self, number: usize, found: Option<&Bytes>) -> Outcome<()> {
         let write = self.writes[number].load(Ordering::Relaxed);
         if write == UNCERTAIN || found.is_some_and(|found| self.is_value(found, number, write)) {
@@ -79,10 +79,10 @@ impl Keys {
         Err(format!("WRONG READ: key {number} must hold write {write}, but holds {what}").into())
     }
 
-    /// Verifies what a read of `count` keys from `first` on returned.
+    /// Verifies the result of reading `count` keys, starting at `first`.
     ///
     /// # Errors
-    /// These are not the keys, or one does not hold its last write.
+    /// If the keys are wrong, or a value is not that of the last write.
     pub(crate) fn verify_range(
         &self,
         first: usize,
@@ -101,7 +101,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Whether `found` is this key. Callers share the processors with the nodes: they verify without a copy.
+    /// Returns whether `found` is key `number`. Avoids allocating, because the callers share the CPU with the nodes.
     fn is_key(&self, found: &[u8], number: usize) -> bool {
         let digits =
             found.strip_prefix(self.prefix.as_bytes()).and_then(|it| it.strip_prefix(b"/"));
@@ -116,7 +116,7 @@ impl Keys {
         })
     }
 
-    /// Whether `found` is what this write of a key has written.
+    /// Returns whether `found` is the value of the given write.
     fn is_value(&self, found: &[u8], number: usize, write: u32) -> bool {
         let (whole, rest) = found.as_chunks();
         let mut parts = parts(number, write).map(u64::to_be_bytes);
@@ -135,13 +135,13 @@ impl Keys {
     }
 }
 
-/// Numbers that do not compress: a value of any length.
+/// Returns an endless, incompressible sequence of words for a value.
 fn parts(number: usize, write: u32) -> impl Iterator<Item = u64> {
     let seed = mix(number as u64) ^ u64::from(write);
     (0..).map(move |part| mix(seed.wrapping_add(part)))
 }
 
-/// A step of `SplitMix64`: numbers in a row become numbers that look random.
+/// Applies one step of `SplitMix64`, which maps consecutive numbers to pseudorandom ones.
 pub(crate) fn mix(number: u64) -> u64 {
     let mut mixed = number.wrapping_add(1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! Many leases, each kept alive once a second; both stores by etcd's protocol.
+//! Many leases, each renewed once per second, over the etcd protocol for both stores.
 
 use std::time::Duration;
 
@@ -13,18 +13,18 @@ use tests::programs;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, interval_at};
 
-use crate::connection::ask;
+use crate::connection::call;
 use crate::etcd::{Etcd, client};
 use crate::report::{compared, millis};
 use crate::usage::{Usage, settle};
 use crate::{NODES, OURS, Options, load};
 
-/// Connections that share the leases; each lease has a stream of its own.
+/// The number of connections. Each lease has its own stream on one of them.
 const CLIENTS: usize = 10;
-/// Leases granted at a time.
+/// The number of concurrent grants.
 const GRANTS: usize = 256;
-const EVERY: Duration = Duration::from_secs(1);
-/// None ends while it is measured.
+const INTERVAL: Duration = Duration::from_secs(1);
+/// Long enough that no lease expires during the run.
 const TTL: i64 = 3600;
 
 pub(crate) async fn compare(count: usize, options: &Options) -> Outcome<()> {
@@ -45,7 +45,7 @@ pub(crate) async fn compare(count: usize, options: &Options) -> Outcome<()> {
     Ok(())
 }
 
-/// The median and the 99th percentile of the answers in milliseconds, and the microseconds of processor time for each.
+/// Returns the median and 99th percentile latency in milliseconds, and the CPU time per renewal in microseconds.
 async fn measure(
     endpoint: &str,
     processes: Vec<u32>,
@@ -59,29 +59,29 @@ async fn measure(
     let granted = stream::iter(clients.iter().cycle().take(count)).map(async |etcd| {
         let request = LeaseGrantRequest { ttl: TTL, id: 0 };
         let lease: LeaseGrantResponse =
-            ask(etcd, "etcdserverpb.Lease/LeaseGrant", &request).await?;
+            call(etcd, "etcdserverpb.Lease/LeaseGrant", &request).await?;
         let (keeper, kept) = mpsc::channel(1);
-        let answers = etcd.stream("etcdserverpb.Lease/LeaseKeepAlive", kept).await?;
-        Outcome::Ok((LeaseRequest { id: lease.id }, keeper, answers))
+        let responses = etcd.stream("etcdserverpb.Lease/LeaseKeepAlive", kept).await?;
+        Outcome::Ok((LeaseRequest { id: lease.id }, keeper, responses))
     });
     let streams: Vec<_> = granted.buffer_unordered(GRANTS).try_collect().await?;
     settle(&processes).await?;
     let before = Usage::of(&processes)?.cpu;
     let mut keepers = JoinSet::new();
-    for (number, (lease, mut keeper, mut answers)) in streams.into_iter().enumerate() {
-        // Spread over the second.
-        let first = Instant::now() + EVERY.mul_f64(number as f64 / count as f64);
+    for (number, (lease, mut keeper, mut responses)) in streams.into_iter().enumerate() {
+        // Spread the renewals over the interval.
+        let first = Instant::now() + INTERVAL.mul_f64(number as f64 / count as f64);
         keepers.spawn(async move {
-            let (mut ticks, mut took) = (interval_at(first, EVERY), Vec::new());
+            let (mut ticks, mut took) = (interval_at(first, INTERVAL), Vec::new());
             for _ in 0..seconds {
-                let asked = ticks.tick().await;
+                let sent_at = ticks.tick().await;
                 keeper.send(lease.clone()).await?;
-                let answer: Option<LeaseKeepAliveResponse> = answers.next().await?;
-                let left = answer.ok_or("a stream has ended")?.ttl;
+                let response: Option<LeaseKeepAliveResponse> = responses.next().await?;
+                let left = response.ok_or("a stream has ended")?.ttl;
                 if left < TTL - 1 {
                     return Err(format!("a lease has {left} s left").into());
                 }
-                took.push(u32::try_from(asked.elapsed().as_micros())?);
+                took.push(u32::try_from(sent_at.elapsed().as_micros())?);
             }
             Outcome::Ok(took)
         });

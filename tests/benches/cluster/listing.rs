@@ -1,4 +1,4 @@
-//! A listing of all keys in pages, each of which also says how many keys there are; both stores by etcd's protocol.
+//! A paginated listing of all keys, with a key count in every page, over the etcd protocol for both stores.
 
 use std::time::{Duration, Instant};
 
@@ -6,12 +6,12 @@ use bytes::Bytes;
 use lsm_store::bench::Outcome;
 use raft_rpc::etcd::messages::{RangeRequest, RangeResponse};
 
-use crate::connection::ask;
+use crate::connection::call;
 use crate::etcd::{Etcd, client};
 use crate::report::{compared, millis};
 use crate::{NODES, OURS, Options, alone};
 
-/// Keys of a page, as Kubernetes asks for them.
+/// The page size that Kubernetes uses.
 const PAGE: i64 = 500;
 
 pub(crate) async fn compare(options: &Options) -> Outcome<()> {
@@ -55,7 +55,7 @@ fn median(times: &[Duration]) -> f64 {
     times.get(times.len() / 2).copied().map_or(0.0, millis)
 }
 
-/// How long each page took. All are of the revision of the first.
+/// Returns the latency of each page. All pages are read at the revision of the first.
 async fn list(endpoint: &str, keys: usize) -> Outcome<Vec<Duration>> {
     let etcd = client(endpoint).await?;
     let mut request = RangeRequest {
@@ -66,11 +66,11 @@ async fn list(endpoint: &str, keys: usize) -> Outcome<Vec<Duration>> {
     };
     let (mut listed, mut times) = (0, Vec::new());
     loop {
-        let asked = Instant::now();
-        let page: RangeResponse = ask(&etcd, "etcdserverpb.KV/Range", &request).await?;
-        times.push(asked.elapsed());
+        let sent_at = Instant::now();
+        let page: RangeResponse = call(&etcd, "etcdserverpb.KV/Range", &request).await?;
+        times.push(sent_at.elapsed());
         if listed + page.count as usize != keys {
-            return Err(format!("{} keys behind the first {listed}", page.count).into());
+            return Err(format!("{} keys after the first {listed}", page.count).into());
         }
         listed += page.kvs.len();
         request.revision = page.header.map_or(0, |header| header.revision);

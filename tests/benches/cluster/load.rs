@@ -1,4 +1,4 @@
-//! Callers in closed loops: each asks, waits for the answer, and asks again.
+//! A closed-loop load generator: each caller waits for a response before it sends its next request.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -9,10 +9,10 @@ use tokio::task::JoinSet;
 use crate::connection::Connection;
 use crate::keys::{Keys, mix};
 
-/// Callers that write all keys at first, and read them back at last.
+/// The number of callers that write the initial keys and verify them at the end.
 const FILLERS: usize = 256;
-/// Keys that each of them writes at once at most: 8 MiB under way in all.
-const FILLED_AT_ONCE: usize = 128;
+/// The maximum number of keys per initial write, for a total of 8 MiB in flight.
+const FILL_BATCH_MAX: usize = 128;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Operation {
@@ -21,35 +21,35 @@ pub(crate) enum Operation {
     Range,
 }
 
-/// An answer: when it came and how long it took, in microseconds.
+/// The arrival time and latency of a response, in microseconds.
 #[derive(Clone, Copy, Debug)]
-struct Answer {
+struct Sample {
     at_us: u32,
     took_us: u32,
 }
 
-/// All answers to a load.
+/// The samples and errors of one run.
 #[derive(Default, Debug)]
-pub(crate) struct Answers {
-    answers: Vec<Answer>,
+pub(crate) struct Samples {
+    samples: Vec<Sample>,
     pub(crate) errors: usize,
     pub(crate) first_error: Option<String>,
     pub(crate) elapsed: Duration,
 }
 
-impl Answers {
+impl Samples {
     pub(crate) fn count(&self) -> usize {
-        self.answers.len()
+        self.samples.len()
     }
 
-    /// The latency that this share of the answers did not exceed.
+    /// Returns the latency at the quantile `share`.
     pub(crate) fn quantile(&self, share: f64) -> Duration {
-        quantile(&mut self.answers.iter().map(|answer| answer.took_us).collect::<Vec<_>>(), share)
+        quantile(&mut self.samples.iter().map(|sample| sample.took_us).collect::<Vec<_>>(), share)
     }
 
-    /// The longest time in which nobody got an answer.
+    /// Returns the longest interval without any response.
     pub(crate) fn longest_pause(&self) -> Duration {
-        let mut times: Vec<u32> = self.answers.iter().map(|answer| answer.at_us).collect();
+        let mut times: Vec<u32> = self.samples.iter().map(|sample| sample.at_us).collect();
         times.push(0);
         times.push(micros(self.elapsed));
         times.sort_unstable();
@@ -58,33 +58,33 @@ impl Answers {
     }
 
     fn add(&mut self, part: Self) {
-        self.answers.extend(part.answers);
+        self.samples.extend(part.samples);
         self.errors += part.errors;
         self.first_error = self.first_error.take().or(part.first_error);
     }
 }
 
-/// What this share of some microseconds does not exceed.
+/// Returns the quantile `share` of durations in microseconds.
 pub(crate) fn quantile(micros: &mut [u32], share: f64) -> Duration {
-    let place = (micros.len() as f64 * share).ceil() as usize;
+    let rank = (micros.len() as f64 * share).ceil() as usize;
     if micros.is_empty() {
         return Duration::ZERO;
     }
-    let (_, found, _) = micros.select_nth_unstable(place.clamp(1, micros.len()) - 1);
+    let (_, found, _) = micros.select_nth_unstable(rank.clamp(1, micros.len()) - 1);
     Duration::from_micros(u64::from(*found))
 }
 
-/// Lets `callers` call for this long.
+/// Runs `callers` concurrent callers for `time`.
 ///
 /// # Errors
-/// A read returned something else than was written. What a store refuses is only counted.
+/// If a read returns a wrong value. Failed requests are only counted.
 pub(crate) async fn run(
     connections: &[Connection],
     keys: &Arc<Keys>,
     operation: Operation,
     callers: usize,
     time: Duration,
-) -> Outcome<Answers> {
+) -> Outcome<Samples> {
     let start = Instant::now();
     let mut tasks = JoinSet::new();
     for (number, connection) in (0..callers).zip(connections.iter().cycle()) {
@@ -98,7 +98,7 @@ pub(crate) async fn run(
         };
         tasks.spawn(caller.run(operation, time));
     }
-    let mut all = Answers::default();
+    let mut all = Samples::default();
     while let Some(part) = tasks.join_next().await {
         all.add(part??);
     }
@@ -116,19 +116,19 @@ struct Caller {
 }
 
 impl Caller {
-    async fn run(mut self, operation: Operation, time: Duration) -> Outcome<Answers> {
-        let mut part = Answers::default();
+    async fn run(mut self, operation: Operation, time: Duration) -> Outcome<Samples> {
+        let mut part = Samples::default();
         while self.start.elapsed() < time {
-            let asked = Instant::now();
-            let answer = match operation {
+            let sent_at = Instant::now();
+            let result = match operation {
                 Operation::Put => self.put().await,
                 Operation::Get => self.get().await?,
                 Operation::Range => self.range().await?,
             };
-            let took_us = micros(asked.elapsed());
-            match answer {
+            let took_us = micros(sent_at.elapsed());
+            match result {
                 Ok(()) => {
-                    part.answers.push(Answer { at_us: micros(self.start.elapsed()), took_us });
+                    part.samples.push(Sample { at_us: micros(self.start.elapsed()), took_us });
                 }
                 Err(error) => {
                     part.errors += 1;
@@ -183,10 +183,10 @@ impl Caller {
 /// Writes every key once.
 ///
 /// # Errors
-/// The first write that fails.
+/// If a write fails.
 pub(crate) async fn fill(connections: &[Connection], keys: &Arc<Keys>) -> Outcome<()> {
     let mut tasks = JoinSet::new();
-    let step = keys.range_keys().min(FILLED_AT_ONCE);
+    let step = keys.range_keys().min(FILL_BATCH_MAX);
     for (filler, connection) in (0..FILLERS).zip(connections.iter().cycle()) {
         let (mut connection, keys) = (connection.clone(), Arc::clone(keys));
         tasks.spawn(async move {
@@ -207,7 +207,7 @@ pub(crate) async fn fill(connections: &[Connection], keys: &Arc<Keys>) -> Outcom
 /// Reads every key back.
 ///
 /// # Errors
-/// The first read that fails, or returns something else than was written last.
+/// If a read fails or does not return the last value written.
 pub(crate) async fn verify(connections: &[Connection], keys: &Arc<Keys>) -> Outcome<()> {
     let mut tasks = JoinSet::new();
     let step = keys.range_keys();

@@ -1,15 +1,15 @@
-//! A cluster of this store beside one of etcd, in one run and by the same callers.
+//! Benchmarks a cluster of this store against an etcd cluster, in one run and with the same callers.
 //!
-//! `cargo bench -p tests --features etcd --bench cluster [-- OPTIONS]`; `--help` has the options.
+//! Run `cargo bench -p tests --features etcd --bench cluster [-- OPTIONS]`; `--help` lists the options.
 //!
-//! * Both run on this machine, with their data on the same file system and with their defaults. Only one of them is
-//!   loaded at a time; they take turns row by row.
-//! * The callers are this program: closed loops over the same number of connections to the leader, each store by its
-//!   own protocol, or both by etcd's.
+//! * Both clusters run on this machine with default settings and on the same file system. Only one is under load at a
+//!   time; they alternate row by row.
+//! * This program is the client: closed loops over the same number of connections to the leader, using either each
+//!   store's own protocol or etcd's for both.
 //! * Every value read is verified in full, and all keys are read back at the end; a wrong or missing one ends the run.
 //!
-//! `target` says what is measured, `load` asks, `keys` verifies, `usage` has what the servers spend, `alone` is what
-//! only this store is asked. By etcd's protocol alone: `watches`, `leases`, and `listing` of all keys in pages.
+//! `target` defines the rows, `load` sends requests, `keys` verifies results, `usage` measures the servers' resources,
+//! and `alone` benchmarks this store only. `watches`, `leases` and `listing` always use the etcd protocol.
 
 mod alone;
 mod connection;
@@ -42,34 +42,34 @@ const NODES: u16 = 4;
 /// Needs the program `etcd` in PATH (Debian: etcd-server). A first impression within a minute: --seconds 1 --rows 10000
 #[derive(Clone, Parser, Debug)]
 pub(crate) struct Options {
-    /// Time of each row, in seconds
+    /// Duration of each row, in seconds
     #[arg(long, default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=3600))]
     seconds: u64,
-    /// Keys with values of 256 bytes; as many bytes again are in values of 16 KiB
+    /// Number of keys with 256-byte values; the same total size is also written as 16 KiB values
     #[arg(long, default_value_t = 100_000, value_parser = rows)]
     rows: usize,
     /// Only rows whose name contains this, such as "get" or "64 callers"
     #[arg(long, default_value = "", hide_default_value = true)]
     only: String,
-    /// Runs of everything, each on new clusters; the tables show medians
+    /// Number of runs, each on new clusters; the tables show medians
     #[arg(long, default_value_t = 1)]
     repeat: usize,
     /// Connections to each cluster, which all callers share
     #[arg(long, default_value_t = 1, value_parser = connections)]
     connections: usize,
-    /// Ask this store by etcd's protocol, too: with the same client for both
+    /// Use the etcd protocol and the same client for both stores
     #[arg(long, conflicts_with_all = ["alone", "nodes", "growth"])]
     etcd_protocol: bool,
-    /// Measure so many watches on one key instead, of both stores by etcd's protocol, such as 1000
+    /// Instead, measure this many watches on one key over the etcd protocol, such as 1000
     #[arg(long, value_parser = rows, conflicts_with_all = ["alone", "nodes", "growth", "etcd_protocol"])]
     watches: Option<usize>,
-    /// Measure so many leases that are kept alive instead, of both stores by etcd's protocol, such as 10000
+    /// Instead, measure renewals of this many leases over the etcd protocol, such as 10000
     #[arg(long, value_parser = rows, conflicts_with_all = ["alone", "nodes", "growth", "etcd_protocol", "watches", "pages"])]
     leases: Option<usize>,
-    /// List all keys in pages instead, of both stores by etcd's protocol
+    /// Instead, measure a paginated listing of all keys over the etcd protocol
     #[arg(long, conflicts_with_all = ["alone", "nodes", "growth", "etcd_protocol", "watches"])]
     pages: bool,
-    /// Measure only this store: also while a follower is stopped and when it returns, idle, and at a restart
+    /// Measure only this store, including a stopped follower, its catch-up, idle load and a restart
     #[arg(long)]
     alone: bool,
     /// Measure only puts to this store, in clusters of these sizes, such as 1,3,5,7
@@ -80,29 +80,29 @@ pub(crate) struct Options {
         conflicts_with = "alone"
     )]
     nodes: Vec<u16>,
-    /// Measure only this store, one node with so many keys each time, such as 300000,30000000
+    /// Measure only a single node of this store, with these numbers of keys, such as 300000,30000000
     #[arg(long, value_delimiter = ',', value_parser = rows, conflicts_with_all = ["alone", "nodes"])]
     growth: Vec<usize>,
     /// Directory for the data of all nodes, on the disk to be measured
     #[arg(long, default_value = env!("CARGO_TARGET_TMPDIR"), hide_default_value = true)]
     dir: PathBuf,
-    /// Cargo adds it.
+    /// Passed by Cargo.
     #[arg(long, hide = true)]
     bench: bool,
 }
 
 impl Options {
-    fn rows_asked(&self) -> impl Iterator<Item = Row> {
+    fn selected_rows(&self) -> impl Iterator<Item = Row> {
         ROWS.into_iter().filter(|row| row.name.contains(&self.only))
     }
 
     fn needs_large_values(&self) -> bool {
         let only_small = !self.nodes.is_empty() || !self.growth.is_empty() || self.pages;
-        self.alone || !only_small && self.rows_asked().any(|row| row.large)
+        self.alone || !only_small && self.selected_rows().any(|row| row.large)
     }
 }
 
-/// Every caller needs a key of its own.
+/// Parses a key count, which must give every caller its own key.
 fn rows(text: &str) -> Result<usize, String> {
     at_least(1000, text)
 }
@@ -119,10 +119,10 @@ fn at_least(least: usize, text: &str) -> Result<usize, String> {
 #[tokio::main]
 async fn main() -> ExitCode {
     let options = Options::parse();
-    // The nodes end when `run` is dropped.
+    // Dropping `run` kills the nodes.
     let done = tokio::select! {
         biased;
-        stopped = told_to_stop() => stopped,
+        stopped = shutdown_signal() => stopped,
         done = run(&options) => done,
     };
     match done {
@@ -134,7 +134,7 @@ async fn main() -> ExitCode {
     }
 }
 
-async fn told_to_stop() -> Outcome<()> {
+async fn shutdown_signal() -> Outcome<()> {
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut terminate = signal(SignalKind::terminate())?;
     let mut hangup = signal(SignalKind::hangup())?;
@@ -147,7 +147,7 @@ async fn told_to_stop() -> Outcome<()> {
 }
 
 async fn run(options: &Options) -> Outcome<()> {
-    if options.rows_asked().next().is_none() {
+    if options.selected_rows().next().is_none() {
         let names = ROWS.map(|row| row.name).join("; ");
         return Err(format!("no row contains {:?}: there are {names}", options.only).into());
     }
@@ -190,9 +190,9 @@ async fn compare(options: &Options) -> Outcome<()> {
         let connections = nodes.connect(options.connections).await?;
         let theirs = Target::fill(&etcd, nodes.processes(), connections, options).await?;
         let mut targets = [ours, theirs];
-        // None always runs first.
+        // Alternate which store runs first.
         targets.rotate_left(round % 2);
-        for row in options.rows_asked() {
+        for row in options.selected_rows() {
             for target in &targets {
                 let measured = target.measure(row).await?;
                 eprintln!("{}, {}: {:.0} a second", target.name, row.name, measured.rate);

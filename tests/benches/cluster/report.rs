@@ -1,14 +1,14 @@
-//! The tables: how fast each store was, and what an operation cost it.
+//! The result tables: the speed of each store, and its cost per operation.
 
 use std::fs;
 use std::time::Duration;
 
 use crate::target::Measured;
 
-/// A row during which others used this share of the machine or more is marked.
+/// A row is marked if other processes used at least this share of the machine.
 const DISTURBED: f64 = 0.12;
 
-/// A column: what is measured, and whether more of it is better.
+/// A table column: a metric, and whether higher values are better.
 struct Column {
     name: &'static str,
     more_is_better: bool,
@@ -45,7 +45,7 @@ const COST: [Column; 4] = [
     },
 ];
 
-/// What was measured, by row and by store.
+/// The measurements, by row and store.
 pub(crate) struct Results {
     stores: Vec<String>,
     rows: Vec<(String, Vec<Vec<Measured>>)>,
@@ -57,11 +57,11 @@ impl Results {
     }
 
     pub(crate) fn add(&mut self, row: &str, store: &str, measured: Measured) {
-        let place = self.rows.iter().position(|(name, _)| name == row).unwrap_or_else(|| {
+        let index = self.rows.iter().position(|(name, _)| name == row).unwrap_or_else(|| {
             self.rows.push((row.to_owned(), vec![Vec::new(); self.stores.len()]));
             self.rows.len() - 1
         });
-        let runs = self.stores.iter().zip(&mut self.rows[place].1);
+        let runs = self.stores.iter().zip(&mut self.rows[index].1);
         runs.filter(|(name, _)| *name == store).for_each(|(_, runs)| runs.push(measured.clone()));
     }
 
@@ -94,14 +94,14 @@ fn is_disturbed(stores: &[Vec<Measured>]) -> bool {
     stores.iter().flatten().any(|run| run.others >= DISTURBED)
 }
 
-/// The values of all stores; of several runs the median.
+/// Formats the median of each store's runs.
 fn cell(column: &Column, stores: &[Vec<Measured>]) -> String {
     let values: Vec<f64> =
         stores.iter().map(|runs| median(runs.iter().map(column.value).collect())).collect();
     compared(&values, column.more_is_better)
 }
 
-/// Values of one or two stores, and how many times better the first is.
+/// Formats the values of one or two stores, with the factor by which the first is better.
 pub(crate) fn compared(values: &[f64], more_is_better: bool) -> String {
     if values.iter().all(|value| *value < 0.005) {
         return "–".to_owned();
@@ -120,7 +120,7 @@ fn median(mut values: Vec<f64>) -> f64 {
     values.get(values.len().saturating_sub(1) / 2).copied().unwrap_or_default()
 }
 
-/// Three digits that matter, and thousands apart.
+/// Formats a value with at least three significant digits and a thousands separator.
 pub(crate) fn rounded(value: f64) -> String {
     match value {
         1000.0.. => {
@@ -141,7 +141,7 @@ fn micros_each(measured: &Measured, time: Duration) -> f64 {
     time.as_secs_f64() * 1e6 / measured.operations as f64
 }
 
-/// Where it is measured.
+/// Prints the CPU and kernel version.
 pub(crate) fn print_machine() {
     let read = |file: &str| fs::read_to_string(file).unwrap_or_default();
     let cpu = read("/proc/cpuinfo");

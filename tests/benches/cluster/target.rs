@@ -1,4 +1,4 @@
-//! A cluster under measurement: its processes, connections to it, and what its keys must hold.
+//! A cluster under measurement: its processes, connections and expected keys.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,7 +16,7 @@ const LARGE_VALUE_BYTES: usize = 16 << 10;
 /// Fewer would not give each caller a key of its own.
 const LARGE_KEYS_MIN: usize = 1024;
 
-/// A line of the tables.
+/// A row of the result tables.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Row {
     pub(crate) name: &'static str,
@@ -35,7 +35,7 @@ pub(crate) const BUSY_GET: Row = row("get, 256 callers", Operation::Get, 256);
 pub(crate) const LARGE_PUT: Row =
     Row { large: true, ..row("put of 16 KiB, 64 callers", Operation::Put, 64) };
 
-/// What both stores are measured by.
+/// The rows measured for both stores.
 pub(crate) const ROWS: [Row; 8] = [
     LONE_PUT,
     row("put, 64 callers", Operation::Put, 64),
@@ -47,7 +47,7 @@ pub(crate) const ROWS: [Row; 8] = [
     LARGE_PUT,
 ];
 
-/// What a row has shown. What the servers have used is that of all nodes together, until they were idle again.
+/// The measurements of one row. Server usage is summed over all nodes, until they are idle again.
 #[derive(Clone, Debug)]
 pub(crate) struct Measured {
     pub(crate) operations: usize,
@@ -58,15 +58,15 @@ pub(crate) struct Measured {
     pub(crate) cpu: Duration,
     pub(crate) client_cpu: Duration,
     pub(crate) switches: u64,
-    /// Bytes written to disk by each node for a byte of the values; 0 for small values, of which the system would only
-    /// count the whole pages of each sync.
+    /// The bytes that each node wrote to disk per value byte. 0 for small values, where the whole pages written by each
+    /// sync would dominate.
     pub(crate) write_amplification: f64,
-    /// What others than the callers and these servers used of the machine meanwhile, from 0 to 1.
+    /// The share of the machine that unrelated processes used meanwhile, from 0 to 1.
     pub(crate) others: f64,
 }
 
 impl Measured {
-    /// Bytes of all values of [`LARGE_PUT`].
+    /// Returns the value bytes written, if the row is [`LARGE_PUT`].
     pub(crate) fn large_bytes(&self) -> usize {
         self.operations * LARGE_VALUE_BYTES
     }
@@ -82,7 +82,7 @@ pub(crate) struct Target {
 }
 
 impl Target {
-    /// Writes all keys: as many bytes of large values as of small ones, if there are to be any.
+    /// Writes all keys. Large values, if needed, add up to the same size as the small ones.
     pub(crate) async fn fill(
         name: &str,
         processes: Vec<u32>,
@@ -111,7 +111,7 @@ impl Target {
         let client = [std::process::id()];
         let (before, client_before) = (Usage::of(&self.processes)?, Usage::of(&client)?);
         let busy_before = usage::machine_busy()?;
-        let answers = load::run(&self.connections, keys, row.operation, row.callers, self.time)
+        let samples = load::run(&self.connections, keys, row.operation, row.callers, self.time)
             .await
             .map_err(|error| format!("{}: {error}", self.name))?;
         let busy = usage::machine_busy()?.saturating_sub(busy_before);
@@ -121,33 +121,33 @@ impl Target {
         let cores = std::thread::available_parallelism()?.get() as f64;
         usage::settle(&self.processes).await?;
         let used = Usage::of(&self.processes)?.since(before);
-        if let Some(error) = &answers.first_error {
-            println!("{}, {}: {} errors, first: {error}", self.name, row.name, answers.errors);
+        if let Some(error) = &samples.first_error {
+            println!("{}, {}: {} errors, first: {error}", self.name, row.name, samples.errors);
         }
-        if answers.count() == 0 {
-            return Err(format!("{}, {}: no answer", self.name, row.name).into());
+        if samples.count() == 0 {
+            return Err(format!("{}, {}: no response", self.name, row.name).into());
         }
         let write_amplification = if row.large {
-            let given = answers.count() * keys.value_bytes() * self.processes.len();
+            let given = samples.count() * keys.value_bytes() * self.processes.len();
             used.written_bytes as f64 / given as f64
         } else {
             0.0
         };
         Ok(Measured {
-            operations: answers.count(),
-            rate: answers.count() as f64 / answers.elapsed.as_secs_f64(),
-            p50: answers.quantile(0.5),
-            p99: answers.quantile(0.99),
-            longest_pause: answers.longest_pause(),
+            operations: samples.count(),
+            rate: samples.count() as f64 / samples.elapsed.as_secs_f64(),
+            p50: samples.quantile(0.5),
+            p99: samples.quantile(0.99),
+            longest_pause: samples.longest_pause(),
             cpu: used.cpu,
             client_cpu,
             switches: used.switches,
             write_amplification,
-            others: others.as_secs_f64() / (answers.elapsed.as_secs_f64() * cores),
+            others: others.as_secs_f64() / (samples.elapsed.as_secs_f64() * cores),
         })
     }
 
-    /// Reads every key back, and says how many.
+    /// Verifies every key, and returns the number of keys.
     pub(crate) async fn verify(&self) -> Outcome<usize> {
         for keys in [&self.small, &self.large] {
             load::verify(&self.connections, keys)

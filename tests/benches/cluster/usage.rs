@@ -1,4 +1,4 @@
-//! What processes use, from `/proc`.
+//! The resource usage of processes, read from `/proc`.
 
 use std::fs;
 use std::time::Duration;
@@ -6,22 +6,22 @@ use std::time::Duration;
 use kv_server::cli::probe::wait_until;
 use lsm_store::bench::Outcome;
 
-/// `/proc` counts processor time in hundredths of a second on every Linux.
+/// `/proc` reports CPU time in hundredths of a second on every Linux system.
 const TICK_MS: u64 = 10;
-/// How long servers are watched to see whether they still work off a load.
-const WATCH: Duration = Duration::from_millis(200);
-/// What they may use in that time and count as idle: 15 % of a core.
+/// The sampling interval for deciding whether the servers are idle.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(200);
+/// The CPU time per interval that still counts as idle: 15 % of a core.
 const IDLE_MAX: Duration = Duration::from_millis(30);
-/// The longest time to work off a load, such as the compactions of many gigabytes.
+/// The timeout for background work to finish, such as compacting many gigabytes.
 const SETTLE_MAX: Duration = Duration::from_secs(1800);
 
-/// What some processes have used since they started.
+/// The cumulative resource usage of a set of processes.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Usage {
     pub(crate) cpu: Duration,
-    /// Context switches, voluntary and not, of the threads that exist.
+    /// Voluntary and involuntary context switches of the live threads.
     pub(crate) switches: u64,
-    /// Bytes written to files of a disk; whole pages count.
+    /// Bytes written to disk, counted in whole pages.
     pub(crate) written_bytes: u64,
 }
 
@@ -33,7 +33,7 @@ impl Usage {
             sum.written_bytes += field(&format!("/proc/{process}/io"), "write_bytes:")?;
             for thread in fs::read_dir(format!("/proc/{process}/task"))? {
                 let status = thread?.path().join("status").display().to_string();
-                // A thread may end meanwhile.
+                // The thread may have exited.
                 for name in ["voluntary_ctxt_switches:", "nonvoluntary_ctxt_switches:"] {
                     sum.switches += field(&status, name).unwrap_or_default();
                 }
@@ -51,17 +51,17 @@ impl Usage {
     }
 }
 
-/// The memory that a process has in use.
+/// Returns the resident memory of a process.
 pub(crate) fn resident_bytes(process: u32) -> Outcome<u64> {
     Ok(field(&format!("/proc/{process}/status"), "VmRSS:")? * 1024)
 }
 
-/// Time that all cores together have spent working, for anybody.
+/// Returns the busy time of all cores, across all processes.
 pub(crate) fn machine_busy() -> Outcome<Duration> {
     let text = fs::read_to_string("/proc/stat")?;
     let fields = text.lines().next().unwrap_or_default().split_ascii_whitespace().skip(1).take(8);
     let ticks = fields.map(str::parse).collect::<Result<Vec<u64>, _>>()?;
-    // user nice system idle iowait irq softirq steal; what follows is counted in user already.
+    // The remaining fields are already included in `user`.
     let [user, nice, system, _idle, _wait, irq, softirq, steal] = ticks[..] else {
         return Err("the first line of /proc/stat is too short".into());
     };
@@ -69,12 +69,12 @@ pub(crate) fn machine_busy() -> Outcome<Duration> {
     Ok(Duration::from_millis(TICK_MS * busy))
 }
 
-/// Waits until processes have worked off what a load has left them, such as compactions.
+/// Waits until the processes have finished their background work, such as compactions.
 pub(crate) async fn settle(processes: &[u32]) -> Outcome<()> {
     let settled = wait_until(SETTLE_MAX, async || {
         let cpu = || Usage::of(processes).map_err(|error| error.to_string()).map(|usage| usage.cpu);
         let before = cpu()?;
-        tokio::time::sleep(WATCH).await;
+        tokio::time::sleep(SAMPLE_INTERVAL).await;
         let used = cpu()?.saturating_sub(before);
         if used <= IDLE_MAX { Ok(()) } else { Err(format!("the servers used {used:?}")) }
     });
@@ -83,7 +83,7 @@ pub(crate) async fn settle(processes: &[u32]) -> Outcome<()> {
 
 fn cpu(process: u32) -> Outcome<Duration> {
     let stat = fs::read_to_string(format!("/proc/{process}/stat"))?;
-    // The name, in parentheses, may hold anything.
+    // The name in parentheses can contain any character.
     let (_, fields) = stat.rsplit_once(')').ok_or("a line of /proc/PID/stat without a name")?;
     let ticks: Vec<u64> = fields
         .split_ascii_whitespace()
@@ -94,7 +94,7 @@ fn cpu(process: u32) -> Outcome<Duration> {
     Ok(Duration::from_millis(TICK_MS * ticks.iter().sum::<u64>()))
 }
 
-/// The number after `name` at the begin of a line.
+/// Returns the number on the line that starts with `name`.
 fn field(file: &str, name: &str) -> Outcome<u64> {
     let text = fs::read_to_string(file)?;
     let rest = text.lines().find_map(|line| line.strip_prefix(name));

@@ -1,4 +1,4 @@
-//! Many watches on one key, which is written at a steady pace; both stores are asked by etcd's protocol.
+//! Many watches on one key that is written at a steady rate, over the etcd protocol for both stores.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use tests::programs;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
-use crate::connection::ask;
+use crate::connection::call;
 use crate::etcd::{Etcd, client};
 use crate::load::quantile;
 use crate::report::{compared, millis};
@@ -23,16 +23,16 @@ use crate::usage::{Usage, resident_bytes, settle};
 use crate::{NODES, OURS, Options};
 
 const KEY: Bytes = Bytes::from_static(b"watched");
-/// Connections that share the watches, as a program on each of some machines has them.
+/// The number of connections that share the watches, like one process on each of several machines.
 const CLIENTS: usize = 10;
-/// How often the key is written in a second.
-const PACES: [u32; 3] = [10, 100, 1000];
-/// The longest time for the last change to reach everybody.
+/// The write rates, per second.
+const WRITE_RATES: [u32; 3] = [10, 100, 1000];
+/// The timeout for the last change to reach every watch.
 const LATE_MAX: Duration = Duration::from_secs(60);
 
-/// What a pace has shown.
+/// The measurements at one write rate.
 struct Measured {
-    /// Changes that were told to a watch, in a second.
+    /// Events delivered per second.
     rate: f64,
     p50: Duration,
     p99: Duration,
@@ -54,7 +54,7 @@ pub(crate) async fn compare(count: usize, options: &Options) -> Outcome<()> {
         "| changes a second | told a second | p50, ms | p99, ms | CPU time of the leader for each, µs | its memory grows by, MiB |"
     );
     println!("|---|---|---|---|---|---|");
-    for pace in PACES {
+    for pace in WRITE_RATES {
         let time = Duration::from_secs(options.seconds);
         let ours = measure(&ours, count, pace, time).await?;
         let theirs = measure(&theirs, count, pace, time).await?;
@@ -87,20 +87,20 @@ async fn measure(
         let create = WatchRequest { request: Some(Watching::Create(create)) };
         let wanted = stream::iter(vec![create; own]).chain(stream::pending());
         let etcd = client(endpoint).await?;
-        let mut told = etcd.stream("etcdserverpb.Watch/Watch", wanted).await?;
+        let mut responses = etcd.stream("etcdserverpb.Watch/Watch", wanted).await?;
         for _ in 0..own {
-            if !told.next().await?.is_some_and(|answer: WatchResponse| answer.created) {
+            if !responses.next().await?.is_some_and(|response: WatchResponse| response.created) {
                 return Err(format!("{endpoint} refuses a watch").into());
             }
         }
-        watchers.spawn(timeout(time + LATE_MAX, listen(told, (own, changes), start)));
+        watchers.spawn(timeout(time + LATE_MAX, listen(responses, (own, changes), start)));
     }
     let before = Usage::of(&[*process])?.cpu;
     write(endpoint, changes, pace, start).await?;
     let mut took = Vec::new();
-    while let Some(heard) = watchers.join_next().await {
-        let heard = heard?.map_err(|_late| format!("{endpoint}: changes are missing"))?;
-        took.extend(heard?);
+    while let Some(received) = watchers.join_next().await {
+        let received = received?.map_err(|_late| format!("{endpoint}: changes are missing"))?;
+        took.extend(received?);
     }
     let elapsed = start.elapsed();
     let cpu = Usage::of(&[*process])?.cpu - before;
@@ -113,7 +113,7 @@ async fn measure(
     })
 }
 
-/// Writes when a change began into its value. A store that is too slow gets them as fast as it can.
+/// Writes the key, with the send time as its value. A store that cannot keep up is written as fast as it allows.
 async fn write(endpoint: &str, changes: usize, pace: u32, start: Instant) -> Outcome<()> {
     let etcd = client(endpoint).await?;
     let mut ticks = interval(Duration::from_secs(1) / pace);
@@ -125,11 +125,11 @@ async fn write(endpoint: &str, changes: usize, pace: u32, start: Instant) -> Out
             puts.join_next().await.transpose()?.transpose()?;
         }
         let etcd = etcd.clone();
-        let begun = u32::try_from(start.elapsed().as_micros())?;
+        let sent_at = u32::try_from(start.elapsed().as_micros())?;
         puts.spawn(async move {
-            let value = Bytes::copy_from_slice(&begun.to_be_bytes());
+            let value = Bytes::copy_from_slice(&sent_at.to_be_bytes());
             let request = PutRequest { key: KEY, value, ..PutRequest::default() };
-            ask::<PutResponse>(&etcd, "etcdserverpb.KV/Put", &request).await.map(drop)
+            call::<PutResponse>(&etcd, "etcdserverpb.KV/Put", &request).await.map(drop)
         });
     }
     while let Some(done) = puts.join_next().await {
@@ -138,29 +138,29 @@ async fn write(endpoint: &str, changes: usize, pace: u32, start: Instant) -> Out
     Ok(())
 }
 
-/// Hears every change once for each watch, in their order, and says how many microseconds after its beginning.
+/// Checks that every watch receives every change once and in order. Returns the latencies in microseconds.
 async fn listen(
-    mut told: Answers<WatchResponse>,
+    mut responses: Answers<WatchResponse>,
     (watches, changes): (usize, usize),
     start: Instant,
 ) -> Outcome<Vec<u32>> {
     let mut took = Vec::with_capacity(watches * changes);
-    let mut heard: BTreeMap<i64, i64> = BTreeMap::new();
+    let mut received: BTreeMap<i64, i64> = BTreeMap::new();
     while took.len() < watches * changes {
-        let answer = told.next().await?.ok_or("a stream of watches has ended")?;
-        let last = heard.entry(answer.watch_id).or_default();
-        for event in answer.events {
+        let response = responses.next().await?.ok_or("a stream of watches has ended")?;
+        let last = received.entry(response.watch_id).or_default();
+        for event in response.events {
             let change = event.kv.ok_or("a change without its key")?;
             if change.mod_revision <= *last {
                 return Err(format!("revision {} after {last}", change.mod_revision).into());
             }
             *last = change.mod_revision;
-            let begun = u32::from_be_bytes(change.value[..].try_into()?);
-            took.push(u32::try_from(start.elapsed().as_micros())?.saturating_sub(begun));
+            let sent_at = u32::from_be_bytes(change.value[..].try_into()?);
+            took.push(u32::try_from(start.elapsed().as_micros())?.saturating_sub(sent_at));
         }
     }
-    if heard.len() != watches {
-        return Err(format!("{} of {watches} watches were told", heard.len()).into());
+    if received.len() != watches {
+        return Err(format!("{} of {watches} watches received events", received.len()).into());
     }
     Ok(took)
 }

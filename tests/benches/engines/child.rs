@@ -1,4 +1,4 @@
-//! A process of its own for one engine and one group of rows. It prints a JSON object for each row.
+//! The child process that runs one group of rows on one engine. It prints a JSON object for each row.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -14,7 +14,7 @@ use crate::redb_db::Redb;
 use crate::rocks::Rocks;
 use crate::sets::{Group, SETS};
 
-/// What a process is told to do, as JSON on its command line.
+/// The work of a child process, passed as JSON on its command line.
 #[derive(Clone, Debug)]
 pub(crate) struct Task {
     pub(crate) engine: String,
@@ -23,7 +23,7 @@ pub(crate) struct Task {
     pub(crate) seconds: u64,
     pub(crate) directory: PathBuf,
     pub(crate) group: Group,
-    /// Writes before the crash that is to be recovered from; 0 for the process that crashes.
+    /// The number of writes before the crash to recover from, or 0 for the process that crashes.
     pub(crate) written: u64,
 }
 
@@ -71,7 +71,7 @@ impl Task {
     }
 }
 
-/// Does it.
+/// Runs a task in this process.
 pub(crate) fn run(task: &Task) -> Outcome<()> {
     match task.engine.as_str() {
         LsmStore::NAME => run_on::<LsmStore>(task),
@@ -88,7 +88,7 @@ pub(crate) fn run(task: &Task) -> Outcome<()> {
 fn run_on<E: Engine>(task: &Task) -> Outcome<()> {
     let set = SETS.into_iter().find(|set| set.name == task.set).ok_or("no such set")?;
     let config = Config {
-        // The crash leaves its own store, not the loaded one.
+        // The crash test uses its own store, not the loaded one.
         dir: task.directory.join(if task.group.recover { "crashed" } else { "store" }),
         keys: task.keys,
         value_bytes: set.value_bytes,

@@ -1,5 +1,5 @@
-//! fjall. A write hands its journal record to the operating system before it returns (the default,
-//! `manual_journal_persist` off); a synced one is followed by `persist(SyncData)`, which is `fdatasync`.
+//! The fjall adapter. A write passes its journal record to the operating system before it returns (the default, with
+//! `manual_journal_persist` off). A synced write is followed by `persist(SyncData)`, which is `fdatasync`.
 
 use std::path::Path;
 

@@ -1,8 +1,8 @@
-//! LevelDB, the version that the crate `leveldb-rs-binding` brings along, by its C interface.
+//! The LevelDB adapter, using the C API of the version that `leveldb-rs-binding` bundles.
 //!
-//! It maps its tables into memory and uses uncompressed blocks where they lie, beside the cache, without a look at
-//! their checksums, unless `CHECKED` (`verify_checksums` is off by default); it has one background thread. Where others
-//! compress with LZ4 it uses Snappy. Its C interface copies every value that is looked up.
+//! LevelDB memory-maps its tables and reads uncompressed blocks in place, bypassing the cache. It verifies their
+//! checksums only if `CHECKED` is set (`verify_checksums` is off by default). It has one background thread, and uses
+//! Snappy where the others use LZ4. Its C API copies every value that is looked up.
 
 use std::path::Path;
 
@@ -74,7 +74,7 @@ impl<const CHECKED: bool> Engine for Level<CHECKED> {
         Ok(LevelReader(&self.0))
     }
 
-    /// A compaction of any range begins with a flush; there are no keys in this one.
+    /// Compacts an empty range, because every compaction starts with a flush.
     fn flush(&self) -> Outcome<()> {
         self.0.compact(Slice::from(b"~".as_slice()), Slice::from(b"~".as_slice()));
         Ok(())
@@ -98,7 +98,7 @@ impl<const CHECKED: bool> LevelReader<'_, CHECKED> {
     }
 }
 
-/// From where the iterator was put, to the end.
+/// An iteration policy that runs from the seek position to the end.
 struct FromHere;
 
 impl Policy for FromHere {

@@ -1,16 +1,16 @@
-//! This store and other engines, in one run and by the same workloads (`lsm_store::bench`).
+//! Benchmarks this store against other engines, in one run and with the same workloads (`lsm_store::bench`).
 //!
-//! `cargo bench -p tests --features peers --bench engines [-- OPTIONS]`; `--help` has the options.
+//! Run `cargo bench -p tests --features peers --bench engines [-- OPTIONS]`; `--help` lists the options.
 //!
-//! * Equal settings: memtable 64 MiB, blocks of 4 KiB, 10 bits of Bloom filter per key, two background threads, the
-//!   same cache, the same durability, compression off (except in set `lz4`). What an engine does not have, its file
-//!   here says.
-//! * Each group of rows runs in a process of its own: this program, started again. So memory, processor time and
-//!   bytes written are one engine's alone. Groups take turns: one group on all engines, then the next group.
+//! * All engines get the same settings: a 64 MiB memtable, 4 KiB blocks, 10 Bloom filter bits per key, two background
+//!   threads, the same cache size and durability, and no compression (except in the set `lz4`). Each adapter documents
+//!   the features that its engine lacks.
+//! * Each group of rows runs in a child process, so that memory, CPU time and bytes written belong to one engine. A
+//!   group runs on all engines before the next group starts.
 //! * Every value read is verified in full; a wrong or missing one ends the run.
-//! * A row disturbed by other processes, which used 12 % of the machine or more meanwhile, is marked `~`.
+//! * A row is marked `~` if other processes used at least 12 % of the machine while it ran.
 //!
-//! `sets` says what is measured, `child` measures, `report` prints, the rest are the engines.
+//! `sets` defines the rows, `child` measures them, and `report` prints the results. The other modules are adapters.
 
 mod child;
 mod fjall_db;
@@ -41,13 +41,13 @@ const ENGINES: &[&str] = if cfg!(feature = "peers") {
     &["lsm-store", "fjall", "leveldb", "redb"]
 };
 
-/// LevelDB as it is when it verifies the checksums of what it reads, as all others do. Only if it is asked for.
+/// LevelDB with checksum verification on reads, which all other engines do. Runs only on request.
 const LEVELDB_CHECKED: &str = "leveldb-checked";
 
 /// Compares lsm-store with RocksDB, fjall, LevelDB and redb.
 #[derive(Parser, Debug)]
 pub(crate) struct Options {
-    /// Engines to run; besides those of the default there is leveldb-checked, which verifies the checksums of blocks.
+    /// Engines to run; leveldb-checked, which verifies block checksums, is also available.
     #[arg(long, value_delimiter = ',', default_values = ENGINES.iter().copied())]
     engines: Vec<String>,
     /// Sets of rows to run: main, kib, c64, lz4, big.
@@ -56,28 +56,28 @@ pub(crate) struct Options {
     /// Rows to run, by name; all of a set if none is given.
     #[arg(long, value_delimiter = ',')]
     rows: Vec<String>,
-    /// Keys of a set with small values; a set of large values gets a fifth. Each set has its own number otherwise.
+    /// Number of keys, divided by five for sets with large values; defaults to each set's own number.
     #[arg(long)]
     n: Option<u64>,
-    /// Runs of everything; the table shows medians.
+    /// Number of runs; the table shows medians.
     #[arg(long, default_value_t = 1)]
     repeat: usize,
-    /// Longest time of a row in seconds; loading is never cut.
+    /// Time limit per row in seconds; loading always runs to completion.
     #[arg(long, default_value_t = 10)]
     seconds: u64,
-    /// Directory for the stores: on the disk to be measured.
+    /// Directory for the stores, on the disk to be measured.
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// File for one JSON object per result; they go to the standard output otherwise.
+    /// File for the results, one JSON object each; defaults to standard output.
     #[arg(long)]
     json: Option<PathBuf>,
-    /// Huge pages for all memory that malloc gives out, for every engine alike.
+    /// Make malloc use huge pages, for all engines.
     #[arg(long)]
     thp: bool,
-    /// Cargo adds it.
+    /// Passed by Cargo.
     #[arg(long, hide = true)]
     bench: bool,
-    /// What a process of its own is to do.
+    /// The task of a child process.
     #[arg(long, hide = true)]
     child: Option<String>,
 }
@@ -120,7 +120,7 @@ fn main() -> Outcome<()> {
     Ok(())
 }
 
-/// A run of everything asked for.
+/// One invocation of the benchmark.
 struct Run {
     options: Options,
     json: Option<File>,
@@ -132,7 +132,7 @@ impl Run {
     fn set(&mut self, set: &Set, round: usize) -> Outcome<()> {
         let groups = set.groups(&self.options.rows);
         let mut engines = self.options.engines.clone();
-        // No engine always runs first.
+        // Rotate which engine runs first.
         engines.rotate_left(round % self.options.engines.len());
         for group in &groups {
             for engine in engines.iter().filter(|engine| set.has(engine)) {
@@ -170,14 +170,14 @@ impl Run {
         if !group.recover {
             return self.process(&task, round);
         }
-        // The first process ends itself the hard way.
+        // The first process kills itself with SIGKILL.
         let task = Task { written: 0, ..task };
         let ended = self.command(&task)?.stderr(Stdio::inherit()).output()?;
         let written = String::from_utf8(ended.stdout)?.trim().parse()?;
         self.process(&Task { written, ..task }, round)
     }
 
-    /// Runs a task in a process of its own and takes its rows.
+    /// Runs a task in a child process and collects its rows.
     fn process(&mut self, task: &Task, round: usize) -> Outcome<()> {
         let mut command = self.command(task)?;
         let mut child = command.stdout(Stdio::piped()).spawn()?;

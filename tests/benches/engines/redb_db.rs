@@ -1,6 +1,7 @@
-//! redb, a B+tree. `Durability::Immediate` is a synced write. Its unsynced one, `Durability::None`, is weaker than the
-//! others': it is only in memory until the next immediate commit, so the end of the process loses it. It has no
-//! filters, no compression and no background threads. While nothing is written one read transaction serves all reads.
+//! The adapter for redb, a B+tree. `Durability::Immediate` is a synced write. `Durability::None` is weaker than the
+//! unsynced writes of the other engines: it stays in memory until the next immediate commit, so a process crash loses
+//! it. redb has no filters, compression or background threads. Without concurrent writes, one read transaction serves
+//! all reads.
 
 use std::path::Path;
 

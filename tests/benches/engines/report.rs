@@ -1,4 +1,4 @@
-//! The tables. Speed first, with ours against the best of the others; then what it costs.
+//! The result tables: speed relative to the best other engine, then resource costs.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::Options;
 use crate::sets::Set;
 
-/// A row during which others used this share of the machine or more is marked.
+/// A row is marked if other processes used at least this share of the machine.
 const DISTURBED: f64 = 0.12;
 /// Rows that are durations, not rates.
 const DURATIONS: [&str; 3] = ["compact", "reopen", "recover"];
@@ -26,7 +26,7 @@ impl Cell {
         self.members.get(name).copied().unwrap_or(0.0)
     }
 
-    /// Seconds of an operation.
+    /// Returns the seconds per operation.
     fn cost(&self) -> f64 {
         self.get("seconds") / self.get("operations").max(1.0)
     }
@@ -49,7 +49,7 @@ impl Cell {
     }
 }
 
-/// Three digits that matter.
+/// A number displayed with three significant digits.
 struct Rounded(f64);
 
 impl std::fmt::Display for Rounded {
@@ -77,7 +77,7 @@ impl Results {
         Ok(())
     }
 
-    /// The median by time for an operation; of an even number the better one, which is the harder one to beat.
+    /// Returns the median run by time per operation. Of an even number, picks the faster one, which is harder to beat.
     fn median(&self, set: &str, row: &str, engine: &str) -> Option<Cell> {
         let place = (set.to_owned(), row.to_owned(), engine.to_owned());
         let mut cells = self.0.get(&place)?.clone();
@@ -86,7 +86,7 @@ impl Results {
         Some(cells.swap_remove(middle))
     }
 
-    /// Ours against the best of the others that lost nothing: above 1 is faster.
+    /// Returns our speed relative to the best other engine that lost no data, and that engine. Above 1 is faster.
     fn ratio(&self, set: &str, row: &str, engines: &[String]) -> Option<(f64, String)> {
         let ours = self.median(set, row, OURS)?;
         let best = engines
@@ -124,7 +124,7 @@ impl Results {
         }
     }
 
-    /// Lines of the second table for a row.
+    /// Prints a row's lines of the cost table.
     fn print_costs(&self, set: &Set, row: &str, engines: &[String]) {
         let line = |what: &str, member: &str, scale: f64, digits: usize| {
             let cells = engines.iter().map(|engine| match self.median(set.name, row, engine) {
@@ -152,7 +152,7 @@ impl Results {
         line("writes/s beside", "writes_per_second", 1.0, 0);
     }
 
-    /// How many rows are level with the best of the others, ahead of it by 1.3, or behind.
+    /// Prints how many rows match the best other engine, beat it by a factor of 1.3, or are slower.
     pub(crate) fn print_verdict(&self, sets: &[Set], engines: &[String]) {
         let mut behind = Vec::new();
         let (mut rows, mut level, mut ahead) = (0, 0, 0);
@@ -181,7 +181,7 @@ fn header(engines: &[String], last: &str) {
     println!("|---|{}---|", "---|".repeat(engines.len()));
 }
 
-/// What was measured, and where.
+/// Prints the machine, the engine versions and the options.
 pub(crate) fn environment(options: &Options) {
     let lock = include_str!("../../../Cargo.lock");
     let version = |name: &str| {

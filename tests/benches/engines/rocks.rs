@@ -1,7 +1,7 @@
-//! RocksDB, the version that the crate `rocksdb` brings along.
+//! The RocksDB adapter, using the version that the `rocksdb` crate bundles.
 //!
-//! Leveled compaction, whole filters and indexes held by the open tables, LRU block cache. `sync` is `fdatasync`;
-//! without it a record is with the operating system before the write returns.
+//! It uses leveled compaction, full filters and indexes held by the open tables, and an LRU block cache. `sync` is
+//! `fdatasync`; without it, a record reaches the operating system before the write returns.
 
 use std::path::Path;
 

@@ -1,15 +1,15 @@
-//! What is measured: sets of rows, each with its sizes, and the groups of rows that share a process.
+//! The benchmark's sets of rows with their sizes, and the groups of rows that share a process.
 
 use lsm_store::bench::{Settings, Workload};
 
-/// After a crash: the row that is not a workload of one process.
+/// The crash recovery row, which takes two processes and is not a [`Workload`].
 pub(crate) const RECOVER: &str = "recover";
 
 /// Rows that run on the same sizes and settings.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Set {
     pub(crate) name: &'static str,
-    /// What the table says above it.
+    /// The table's heading.
     pub(crate) title: &'static str,
     keys: u64,
     pub(crate) value_bytes: usize,
@@ -20,21 +20,21 @@ pub(crate) struct Set {
 
 const MIB: usize = 1 << 20;
 
-/// One process, in this order.
+/// Workloads that run in order in one process.
 #[derive(Clone, Copy, Debug)]
 struct Rows {
     workloads: &'static [Workload],
     needs: Needs,
 }
 
-/// What a process finds.
+/// The state that a process starts from.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Needs {
-    /// Nothing: it begins with an empty store.
+    /// An empty store.
     Nothing,
-    /// The store that the group with [`Workload::FillBatch`] left.
+    /// The store written by the group with [`Workload::FillBatch`].
     Load,
-    /// What a killed process left.
+    /// The store of a killed process.
     Crash,
 }
 
@@ -48,7 +48,7 @@ const fn loaded(workloads: &'static [Workload]) -> Rows {
 
 use Workload as W;
 
-/// Everything.
+/// All rows.
 const ALL: &[Rows] = &[
     alone(&[W::FillSeq]),
     alone(&[W::FillSync]),
@@ -69,7 +69,7 @@ const ALL: &[Rows] = &[
     loaded(&[W::Mixed]),
 ];
 
-/// What depends on the cache.
+/// The rows that depend on the cache.
 const READS: &[Rows] = &[
     alone(&[W::FillBatch, W::Compact, W::Reopen]),
     loaded(&[W::ReadRandom, W::ReadMissing, W::ReadHot, W::SeekRandom, W::ReadSeq, W::ReadReverse]),
@@ -127,13 +127,13 @@ pub(crate) const SETS: [Set; 5] = [
 /// The rows of one process.
 #[derive(Clone, Debug)]
 pub(crate) struct Group {
-    /// What it runs.
+    /// The workloads to run.
     pub(crate) workloads: Vec<Workload>,
-    /// The rows of it that were asked for; the others only prepare.
+    /// The requested rows. The other workloads only prepare the store.
     pub(crate) shown: Vec<String>,
-    /// The store is loaded already.
+    /// Set if the store is already loaded.
     pub(crate) on_loaded: bool,
-    /// A process that is killed, and one that opens what it left.
+    /// Set if one process is killed and a second one recovers its store.
     pub(crate) recover: bool,
 }
 
@@ -144,7 +144,7 @@ impl Group {
 }
 
 impl Set {
-    /// How many keys; `n` in place of the set's own number.
+    /// Returns the number of keys. `n` overrides the set's default.
     pub(crate) fn keys(&self, n: Option<u64>) -> u64 {
         match n {
             None => self.keys,
@@ -161,42 +161,42 @@ impl Set {
         }
     }
 
-    /// Whether the set means anything for an engine: redb compresses nothing.
+    /// Returns whether the set applies to an engine. redb has no compression.
     pub(crate) fn has(&self, engine: &str) -> bool {
         !(self.compressed && engine == "redb")
     }
 
-    /// The processes to run for these rows, all rows if none are named.
+    /// Returns the processes needed for `rows`, or for all rows if it is empty.
     pub(crate) fn groups(&self, rows: &[String]) -> Vec<Group> {
-        let asked = |name: &str| rows.is_empty() || rows.iter().any(|row| row == name);
+        let is_requested = |name: &str| rows.is_empty() || rows.iter().any(|row| row == name);
         let mut groups = Vec::new();
         for group in self.groups {
             let names = group.workloads.iter().map(|workload| workload.name());
             let recover = group.needs == Needs::Crash;
             let shown: Vec<String> = names
                 .chain(recover.then_some(RECOVER))
-                .filter(|name| asked(name))
+                .filter(|name| is_requested(name))
                 .map(str::to_owned)
                 .collect();
             let loads = group.workloads.contains(&Workload::FillBatch);
             let later_reads = self.groups.iter().any(|other| {
-                other.needs == Needs::Load && other.workloads.iter().any(|w| asked(w.name()))
+                other.needs == Needs::Load && other.workloads.iter().any(|w| is_requested(w.name()))
             });
             if shown.is_empty() && !(loads && later_reads) {
                 continue;
             }
-            // What comes after the last row asked for is not needed, unless others read it.
-            let last = group.workloads.iter().rposition(|w| asked(w.name()));
+            // Skip the workloads after the last requested row, unless later groups need the store.
+            let last = group.workloads.iter().rposition(|w| is_requested(w.name()));
             let until = match last {
                 _ if loads && later_reads => group.workloads.len(),
                 Some(last) => last + 1,
                 None => 0,
             };
             let workloads = group.workloads.iter().take(until).copied();
-            // A load for others needs no reopening, and a row on a loaded store none before it.
+            // Skip unrequested reopens, and unrequested rows on a loaded store.
             let workloads = workloads
-                .filter(|w| group.needs == Needs::Nothing || asked(w.name()))
-                .filter(|w| *w != Workload::Reopen || asked(w.name()))
+                .filter(|w| group.needs == Needs::Nothing || is_requested(w.name()))
+                .filter(|w| *w != Workload::Reopen || is_requested(w.name()))
                 .collect();
             let on_loaded = group.needs == Needs::Load;
             groups.push(Group { workloads, shown, on_loaded, recover });
@@ -204,7 +204,7 @@ impl Set {
         groups
     }
 
-    /// Names of the rows, in order.
+    /// Returns the names of the rows, in order.
     pub(crate) fn rows(&self) -> Vec<&'static str> {
         let mut rows = Vec::new();
         for group in self.groups {
