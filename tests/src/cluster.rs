@@ -1,9 +1,8 @@
-//! A cluster of real processes on loopback, each with a directory of its own, for the integration tests.
+//! A cluster of real processes on loopback, each with its own data directory, for the integration tests.
 //!
-//! Nothing here sleeps for a guess of how long something takes: every wait asks the nodes for a
-//! condition, with a deadline far beyond what a healthy cluster needs. Only a few clusters of one test program
-//! run beside each other, so that they do not take each other's processor time away and elections
-//! stay what they are. When a test fails, the end of each node's log is printed.
+//! Nothing here sleeps for a fixed time: every wait polls the nodes for a condition, with a generous timeout. Only a
+//! few clusters per test binary run concurrently, so that CPU contention does not cause spurious elections. When a test
+//! fails, the tail of each node's log is printed.
 
 use std::{
     collections::BTreeMap,
@@ -27,20 +26,20 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::process::{self, Process, Programs};
 
-/// Any wait for a condition; reached only when something is broken.
+/// The timeout for any wait. It expires only if something is broken.
 pub const WAIT_LIMIT: Duration = Duration::from_secs(30);
-/// Lines of each log that a failed test shows.
+/// The number of log lines per node that a failed test prints.
 const LOG_TAIL_LINES: usize = 40;
-/// What a peer port is above its client port, as in `kv-server dev`.
+/// The offset of a peer port from its client port, as in `kv-server dev`.
 const PEER_PORT_OFFSET: u16 = 1000;
 
-/// The most that a node of [`Cluster::started_calm`] waits before it asks for an election.
+/// The longest election timeout in a cluster from [`Cluster::started_calm`].
 pub const CALM_ELECTION_MAX: Duration = Duration::from_millis(1_500);
 
-/// Most of the time a cluster waits for something: three of them fill two processors.
-static PLACES: Semaphore = Semaphore::const_new(3);
+/// Limits the number of concurrent clusters. Clusters are mostly idle, so it takes three to saturate two cores.
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
 
-/// One node: where it is, and its process if it runs.
+/// A node's port and files, and its process while it runs.
 #[derive(Debug)]
 struct Node {
     client_port: u16,
@@ -48,42 +47,42 @@ struct Node {
     log: PathBuf,
     process: Option<Process>,
     probe: Probe,
-    /// The id of the cluster that it joined; a founding member has none.
+    /// The id of the cluster that the node joined, or `None` for an initial member.
     joined: Option<String>,
 }
 
-/// Several nodes.
+/// A cluster of node processes.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: BTreeMap<NodeId, Node>,
     programs: Programs,
     extra_arguments: Vec<String>,
     directory: TempDir,
-    _turn: SemaphorePermit<'static>,
+    _permit: SemaphorePermit<'static>,
 }
 
-/// A node that leads, and its term.
+/// A leader and its term.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Lead {
-    /// Which.
+    /// The leader's id.
     pub node: NodeId,
-    /// In which term.
+    /// The leader's term.
     pub term: u64,
 }
 
-/// The node numbered `id`.
+/// Returns the [`NodeId`] for `id`.
 ///
 /// # Panics
-/// For 0.
+/// If `id` is 0.
 #[must_use]
 pub fn node(id: u64) -> NodeId {
     NodeId::new(id).unwrap()
 }
 
 impl Cluster {
-    /// A cluster of nodes 1 to `count`, none of them started, in a new directory on free ports.
+    /// Prepares nodes 1 to `count` in a temporary directory and on free ports, without starting them.
     pub async fn new(programs: Programs, count: u16) -> Self {
-        let turn = PLACES.acquire().await.unwrap();
+        let permit = CLUSTER_SLOTS.acquire().await.unwrap();
         let directory = tempfile::tempdir().unwrap();
         let base = free_ports(count);
         let nodes = (0..count)
@@ -101,10 +100,10 @@ impl Cluster {
                 (id, node)
             })
             .collect();
-        Self { nodes, programs, extra_arguments: Vec::new(), directory, _turn: turn }
+        Self { nodes, programs, extra_arguments: Vec::new(), directory, _permit: permit }
     }
 
-    /// A cluster whose nodes have started and follow one leader.
+    /// Starts a cluster and waits until all nodes follow one leader.
     pub async fn started(programs: Programs, count: u16) -> Self {
         let mut cluster = Self::new(programs, count).await;
         cluster.start_all();
@@ -112,8 +111,8 @@ impl Cluster {
         cluster
     }
 
-    /// A cluster that has started and waits longer before it elects, for tests that say that nobody was
-    /// disturbed: on a busy machine the default times would be too short for that.
+    /// Starts a cluster with a longer election timeout, for tests that assert that the leader does not change. The
+    /// default is too short for that on a busy machine.
     pub async fn started_calm(programs: Programs, count: u16) -> Self {
         let mut cluster = Self::new(programs, count).await;
         cluster.set_extra_arguments(&["--raft-election", "1s", "--raft-election-jitter", "500ms"]);
@@ -122,59 +121,59 @@ impl Cluster {
         cluster
     }
 
-    /// Arguments that every node started from now on gets besides its own.
+    /// Sets additional arguments for nodes started from now on. `{node}` is replaced with the node's id.
     pub fn set_extra_arguments(&mut self, arguments: &[&str]) {
         self.extra_arguments = arguments.iter().map(ToString::to_string).collect();
     }
 
-    /// The programs of every node started from now on, and of every command.
+    /// Sets the binaries for nodes and commands started from now on.
     pub fn set_programs(&mut self, programs: &Programs) {
         self.programs.clone_from(programs);
     }
 
-    /// All ids.
+    /// Returns the ids of all nodes.
     #[must_use]
     pub fn ids(&self) -> Vec<NodeId> {
         self.nodes.keys().copied().collect()
     }
 
-    /// All ids but one.
+    /// Returns the ids of all nodes but one.
     #[must_use]
     pub fn others(&self, than: NodeId) -> Vec<NodeId> {
         self.nodes.keys().copied().filter(|id| *id != than).collect()
     }
 
-    /// Where clients reach a node.
+    /// Returns a node's client address.
     #[must_use]
     pub fn endpoint(&self, id: NodeId) -> String {
         format!("127.0.0.1:{}", self.nodes[&id].client_port)
     }
 
-    /// Where peers reach a node.
+    /// Returns a node's peer address.
     #[must_use]
     pub fn peer_address(&self, id: NodeId) -> String {
         format!("127.0.0.1:{}", self.nodes[&id].client_port + PEER_PORT_OFFSET)
     }
 
-    /// A node's data directory.
+    /// Returns a node's data directory.
     #[must_use]
     pub fn directory(&self, id: NodeId) -> &Path {
         &self.nodes[&id].directory
     }
 
-    /// The directory of all of it, for files of the test's own.
+    /// Returns the cluster's temporary directory, which tests can use for their own files.
     #[must_use]
     pub fn root(&self) -> &Path {
         self.directory.path()
     }
 
-    /// The programs under test.
+    /// Returns the binaries under test.
     #[must_use]
     pub fn programs(&self) -> &Programs {
         &self.programs
     }
 
-    /// The list of founding members as the flag `--cluster` takes it.
+    /// Returns the initial members in the format of `--cluster`.
     #[must_use]
     pub fn member_list(&self) -> String {
         let mut list = String::new();
@@ -185,7 +184,7 @@ impl Cluster {
         list
     }
 
-    /// The arguments that run a node.
+    /// Returns a node's command-line arguments.
     #[must_use]
     pub fn arguments(&self, id: NodeId) -> Vec<String> {
         let node = &self.nodes[&id];
@@ -215,20 +214,20 @@ impl Cluster {
     /// Starts a node, without waiting for it.
     ///
     /// # Panics
-    /// If it runs already.
+    /// If the node is already running.
     pub fn start(&mut self, id: NodeId) {
         let arguments = self.arguments(id);
         let node = self.nodes.get_mut(&id).unwrap();
-        assert!(node.process.is_none(), "node {id} runs already");
+        assert!(node.process.is_none(), "node {id} is already running");
         let process = Process::start(&self.programs.node, &arguments, &node.log, Stdio::null());
         node.process = Some(process);
     }
 
-    /// Starts a node that was added, as the command says that `kvctl members add` has printed, but with its
-    /// data in the directory of this cluster.
+    /// Starts a new member with the command that `kvctl members add` printed, but with its data in this cluster's
+    /// directory.
     ///
     /// # Panics
-    /// If that is no such command.
+    /// If `command` is not such a command.
     pub fn join(&mut self, command: &[String]) -> NodeId {
         let value = |flag: &str| {
             let at = command.iter().position(|argument| argument == flag);
@@ -245,7 +244,7 @@ impl Cluster {
             probe: Probe::new(format!("127.0.0.1:{client_port}")),
             joined: Some(value("--cluster-id")),
         };
-        assert!(self.nodes.insert(id, added).is_none(), "node {id} is there already");
+        assert!(self.nodes.insert(id, added).is_none(), "node {id} already exists");
         let (ours, theirs) = (self.arguments(id), command);
         assert!(
             theirs[2..].iter().all(|it| ours.contains(it) || it.starts_with("node-")),
@@ -255,7 +254,7 @@ impl Cluster {
         id
     }
 
-    /// Starts every node that does not run.
+    /// Starts every node that is not running.
     pub fn start_all(&mut self) {
         for id in self.ids() {
             if self.nodes[&id].process.is_none() {
@@ -264,63 +263,63 @@ impl Cluster {
         }
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(&mut self, id: NodeId) {
         self.take_process(id).kill();
     }
 
-    /// SIGSTOP; returns when the process stands still.
+    /// Sends SIGSTOP and waits until the process has stopped.
     pub fn freeze(&self, id: NodeId) {
         self.process(id).freeze();
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn thaw(&self, id: NodeId) {
         self.process(id).thaw();
     }
 
-    /// SIGTERM; returns the exit code.
+    /// Sends SIGTERM and returns the exit code.
     pub fn stop(&mut self, id: NodeId) -> Option<i32> {
         let process = self.take_process(id);
         process.terminate();
         process.wait().code()
     }
 
-    /// Waits until a node that was started ends by itself, and gives back its exit code.
+    /// Waits for a node to exit on its own, and returns its exit code.
     pub fn wait_for_exit(&mut self, id: NodeId) -> Option<i32> {
         self.take_process(id).wait().code()
     }
 
-    /// What a node has logged, over all its starts.
+    /// Returns a node's log, across restarts.
     #[must_use]
     pub fn log(&self, id: NodeId) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.nodes[&id].log).unwrap_or_default())
             .into_owned()
     }
 
-    /// The process of a node that runs.
+    /// Returns the process of a running node.
     #[must_use]
     pub fn process(&self, id: NodeId) -> &Process {
-        self.nodes[&id].process.as_ref().unwrap_or_else(|| panic!("node {id} does not run"))
+        self.nodes[&id].process.as_ref().unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
     fn take_process(&mut self, id: NodeId) -> Process {
         let process = self.nodes.get_mut(&id).unwrap().process.take();
-        process.unwrap_or_else(|| panic!("node {id} does not run"))
+        process.unwrap_or_else(|| panic!("node {id} is not running"))
     }
 
-    /// What a node says of itself.
+    /// Requests a node's status.
     ///
     /// # Errors
-    /// Why there is no answer.
+    /// If the node does not respond.
     pub async fn status(&mut self, id: NodeId) -> Result<NodeStatus, String> {
         self.nodes.get_mut(&id).unwrap().probe.status().await
     }
 
-    /// What a node that runs says of itself.
+    /// Returns the status of a running node.
     ///
     /// # Panics
-    /// If it does not answer.
+    /// If the node does not respond.
     pub async fn status_of(&mut self, id: NodeId) -> NodeStatus {
         self.status(id).await.unwrap()
     }
@@ -328,7 +327,7 @@ impl Cluster {
     /// Waits until a node's status satisfies `condition`.
     ///
     /// # Panics
-    /// If it does not within the limit.
+    /// On timeout.
     pub async fn wait_for_status(
         &mut self,
         id: NodeId,
@@ -345,10 +344,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until one of the nodes that run leads a term above `term`.
+    /// Waits until a node in `among` is the leader in a term above `term`.
     ///
     /// # Panics
-    /// If nobody does within the limit.
+    /// On timeout.
     pub async fn wait_for_leader_above(&mut self, term: u64, among: &[NodeId]) -> Lead {
         let found = wait_until(WAIT_LIMIT, async || {
             let mut seen = String::new();
@@ -371,10 +370,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes that run follow the same leader, and gives it back.
+    /// Waits until all running nodes follow the same leader, and returns that leader.
     ///
     /// # Panics
-    /// If they do not within the limit.
+    /// On timeout.
     pub async fn wait_for_agreement(&mut self) -> Lead {
         let running: Vec<NodeId> = self.running();
         let found = wait_until(WAIT_LIMIT, async || {
@@ -402,10 +401,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until all nodes that run have applied the same entries to the same effect.
+    /// Waits until all running nodes have the same applied index, state hash and revision.
     ///
     /// # Panics
-    /// If they do not within the limit.
+    /// On timeout.
     pub async fn wait_for_equal_states(&mut self) -> NodeStatus {
         let running: Vec<NodeId> = self.running();
         let found = wait_until(WAIT_LIMIT, async || {
@@ -431,31 +430,31 @@ impl Cluster {
         self.nodes.iter().filter(|(_, node)| node.process.is_some()).map(|(id, _)| *id).collect()
     }
 
-    /// A client of one node only.
+    /// Connects a client to a single node.
     ///
     /// # Panics
-    /// If the node does not answer.
+    /// If the node does not respond.
     pub async fn client_of(&self, id: NodeId) -> Client {
         Client::connect([self.endpoint(id)]).await.unwrap()
     }
 
-    /// A client of all nodes.
+    /// Connects a client to all nodes.
     ///
     /// # Panics
-    /// If none answers.
+    /// If no node responds.
     pub async fn client(&self) -> Client {
         Client::connect(self.ids().into_iter().map(|id| self.endpoint(id))).await.unwrap()
     }
 
-    /// The endpoints of `ids` as `kvctl` takes them.
+    /// Returns the endpoints of `ids` in the format of `--endpoints`.
     #[must_use]
     pub fn endpoints(&self, ids: &[NodeId]) -> String {
         let endpoints: Vec<String> = ids.iter().map(|id| self.endpoint(*id)).collect();
         endpoints.join(",")
     }
 
-    /// Runs `kvctl` against the nodes `ids` to its end. Never on a test's only thread while something
-    /// else of the test has to go on.
+    /// Runs `kvctl` against the nodes `ids`. This blocks, so do not call it on a single-threaded runtime whose other
+    /// tasks must make progress.
     #[must_use]
     pub fn kvctl(&self, ids: &[NodeId], arguments: &[&str]) -> Output {
         let endpoints = self.endpoints(ids);
@@ -499,7 +498,7 @@ impl Drop for Cluster {
         for id in self.nodes.keys() {
             let log = self.log(*id);
             let lines: Vec<&str> = log.lines().collect();
-            eprintln!("--- the end of the log of node {id}");
+            eprintln!("--- log tail of node {id}");
             for line in lines.iter().skip(lines.len().saturating_sub(LOG_TAIL_LINES)) {
                 eprintln!("{line}");
             }
@@ -507,28 +506,29 @@ impl Drop for Cluster {
     }
 }
 
-/// A port from which on `count` ports are free, and as many a thousand higher.
+/// Returns the first of `count` consecutive free ports. The ports 1,000 higher are free too.
 ///
-/// Taken from below the range that the system gives to outgoing connections, so that a port stays free
-/// while its node is down. Different test programs begin at different places.
+/// The ports are below the ephemeral range, so they stay free while a node is down. Each test process starts its search
+/// at a different offset.
 ///
 /// # Panics
-/// If there are none.
+/// If no such range is free.
 #[must_use]
 pub fn free_ports(count: u16) -> u16 {
     const FIRST: u16 = 10_000;
     const STEP: u16 = 16;
-    /// Places whose client ports end before the first one's peer ports begin; after those, the next ones.
-    const TOGETHER: u16 = PEER_PORT_OFFSET / STEP;
-    const PLACES: u16 = 9 * TOGETHER;
+    /// The number of slots whose client ports fit below the peer ports of the first one.
+    const SLOTS_PER_BLOCK: u16 = PEER_PORT_OFFSET / STEP;
+    const SLOTS: u16 = 9 * SLOTS_PER_BLOCK;
     static NEXT: AtomicU16 = AtomicU16::new(0);
     assert!(count <= STEP, "{count} ports in a row");
-    let begin = u16::try_from(std::process::id() % u32::from(PLACES)).unwrap();
-    for _ in 0..PLACES {
-        let place = (begin + NEXT.fetch_add(1, Ordering::Relaxed)) % PLACES;
-        let base = FIRST + place / TOGETHER * 2 * PEER_PORT_OFFSET + place % TOGETHER * STEP;
-        // Asked by dialling, not by binding: a process that another test starts just then would inherit the
-        // bound socket for a moment, and keep the port from whom it was meant for.
+    let begin = u16::try_from(std::process::id() % u32::from(SLOTS)).unwrap();
+    for _ in 0..SLOTS {
+        let slot = (begin + NEXT.fetch_add(1, Ordering::Relaxed)) % SLOTS;
+        let base =
+            FIRST + slot / SLOTS_PER_BLOCK * 2 * PEER_PORT_OFFSET + slot % SLOTS_PER_BLOCK * STEP;
+        // Probe by connecting, not by binding: a process that another test is spawning would briefly inherit the bound
+        // socket and keep the port busy.
         let is_free = |port| TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err();
         let free = (base..base + count)
             .all(|port| [port, port + PEER_PORT_OFFSET].into_iter().all(is_free));

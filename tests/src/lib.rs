@@ -1,4 +1,4 @@
-//! The harness of the whole-cluster tests.
+//! The harness for whole-cluster tests.
 
 pub mod cluster;
 pub mod history;

@@ -1,8 +1,7 @@
-//! One process under test: started with its output in a file, signalled, waited for with a deadline,
-//! and never left behind.
+//! A process under test, with its log in a file, signals, and waits that time out.
 //!
-//! A process ends with its handle (dropped also when a test panics). If the whole test program is
-//! killed, a node ends by itself, since its standard input does.
+//! Dropping the handle kills the process, also when a test panics. If the test binary itself is killed, a node exits
+//! because its standard input closes.
 
 use std::{
     fs::{self, File},
@@ -13,10 +12,10 @@ use std::{
 
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
-/// Any wait for a process; reached only when something is broken.
+/// The timeout for any wait. It expires only if something is broken.
 const WAIT_LIMIT: Duration = Duration::from_secs(30);
 
-/// The programs under test, built together with the tests. Made by [`programs!`](crate::programs!).
+/// The binaries under test, built together with the tests. Created by [`programs!`](crate::programs!).
 #[derive(Clone, Debug)]
 pub struct Programs {
     /// `kv-server`.
@@ -25,7 +24,7 @@ pub struct Programs {
     pub kvctl: PathBuf,
 }
 
-/// The [`Programs`] of the test that is being compiled.
+/// Returns the [`Programs`] of the test being compiled.
 #[macro_export]
 macro_rules! programs {
     () => {
@@ -41,12 +40,12 @@ macro_rules! programs {
 pub struct Process {
     child: Child,
     log: PathBuf,
-    /// Its standard input; open as long as it may run.
+    /// Kept open for as long as the process should run.
     _stdin: Option<ChildStdin>,
 }
 
 impl Process {
-    /// Starts `program`, its standard error appended to `log` and its standard output to `stdout`.
+    /// Starts `program`, appending its standard error to `log` and sending its standard output to `stdout`.
     ///
     /// # Panics
     /// If it cannot be started.
@@ -55,7 +54,7 @@ impl Process {
         let file = File::options().append(true).create(true).open(log).unwrap();
         let mut child = Command::new(program)
             .args(arguments)
-            // Settings of whoever runs the tests are not settings of the nodes under test.
+            // Keep the developer's own settings away from the nodes under test.
             .env_clear()
             .envs(std::env::vars_os().filter(|(name, _)| {
                 let is_setting = |name: &str| name.starts_with("KV") || name.starts_with("ETCD_");
@@ -70,55 +69,55 @@ impl Process {
         Self { child, log: log.to_owned(), _stdin: stdin }
     }
 
-    /// Its process id.
+    /// Returns the process id.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Its standard output, if it is piped and was not taken before.
+    /// Takes the standard output, if it is piped and has not been taken yet.
     pub fn take_stdout(&mut self) -> Option<std::process::ChildStdout> {
         self.child.stdout.take()
     }
 
-    /// What it has written to standard error until now.
+    /// Returns the standard error written so far.
     #[must_use]
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the process to exit.
     pub fn kill(mut self) {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
 
-    /// SIGSTOP; returns when every thread stands still.
+    /// Sends SIGSTOP and waits until every thread has stopped.
     pub fn freeze(&self) {
         self.signal(Signal::STOP);
         waitid(WaitId::Pid(self.pid()), WaitIdOptions::STOPPED | WaitIdOptions::NOWAIT).unwrap();
     }
 
-    /// SIGCONT.
+    /// Sends SIGCONT.
     pub fn thaw(&self) {
         self.signal(Signal::CONT);
     }
 
-    /// SIGTERM.
+    /// Sends SIGTERM.
     pub fn terminate(&self) {
         self.signal(Signal::TERM);
     }
 
-    /// Waits for its end.
+    /// Waits for the process to exit.
     ///
     /// # Panics
-    /// If it does not end.
+    /// On timeout.
     #[must_use]
     pub fn wait(mut self) -> ExitStatus {
         wait_for("the process to end", || self.child.try_wait().unwrap())
     }
 
-    /// Whether it has ended by itself.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().unwrap()
     }
@@ -134,7 +133,7 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // Both fail if it has ended, which is what is wanted.
+        // Both calls can fail if the process has already exited.
         drop(self.child.kill());
         drop(self.child.wait());
     }
@@ -149,7 +148,7 @@ pub fn signal_process(id: u32, signal: Signal) {
     kill_process(pid, signal).unwrap();
 }
 
-/// Runs a program to its end.
+/// Runs a program to completion.
 ///
 /// # Panics
 /// If it cannot be started.
@@ -163,10 +162,10 @@ pub fn run(program: &Path, arguments: &[&str]) -> Output {
         .unwrap()
 }
 
-/// Looks at `condition` until it gives something.
+/// Polls `condition` until it returns a value.
 ///
 /// # Panics
-/// If that takes longer than any healthy program would.
+/// On timeout.
 pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     let deadline = Instant::now() + WAIT_LIMIT;
     loop {
@@ -178,7 +177,7 @@ pub fn wait_for<T>(what: &str, mut condition: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// Where a file of the test data of this package is.
+/// Returns the path of a file in this package's test data.
 #[must_use]
 pub fn test_data(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("data").join(name)

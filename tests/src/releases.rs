@@ -1,8 +1,8 @@
-//! The programs of earlier releases, built from the repository's history.
+//! The binaries of earlier releases, built from the repository's history.
 //!
-//! They are built once for each target directory, in the `dev` profile. Their dependencies are those that the tests
-//! have compiled already, and their own crates are not optimised: what they do in tests needs no speed.
-//! `KV_RELEASES=DIR` names finished ones instead, as `DIR/VERSION/kv-server` and `DIR/VERSION/kvctl`.
+//! They are built once per target directory, in the `dev` profile, reusing the dependencies that were compiled for the
+//! tests. Their own crates are not optimised, because the tests do not need the speed. Set `KV_RELEASES=DIR` to use
+//! prebuilt binaries at `DIR/VERSION/kv-server` and `DIR/VERSION/kvctl` instead.
 
 use std::{
     env,
@@ -13,11 +13,11 @@ use std::{
 
 use crate::process::Programs;
 
-/// What a release is made of.
+/// The crates of a release.
 const CRATES: [&str; 5] = ["raft-core", "raft-rpc", "lsm-store", "kv-client", "kv-server"];
 
-/// How the first release names dependencies, and what gives them the features that they have in today's build. With
-/// others they, and all that needs them, would be compiled once more.
+/// Dependency declarations of the first release, each with a replacement that has today's features. With different
+/// features, these crates and their dependents would be compiled again.
 const SAME_FEATURES: [[&str; 2]; 3] = [
     [
         r#"proptest = "1.12""#,
@@ -30,7 +30,7 @@ const SAME_FEATURES: [[&str; 2]; 3] = [
     [r#"zstd = "0.14""#, r#"zstd = { version = "0.14", default-features = false }"#],
 ];
 
-/// The same for what the first release does not name: it is added to a crate that needs nothing else.
+/// Features of dependencies that the first release does not declare. They are added to a crate that needs nothing else.
 const MORE_FEATURES: &str = r#"
 [build-dependencies]
 syn = "2"
@@ -40,12 +40,12 @@ futures-channel = "0.3"
 tokio-util = { version = "0.7", features = ["io"] }
 "#;
 
-/// A release whose programs have to get along with those under test.
+/// A release that must interoperate with the binaries under test.
 #[derive(Clone, Copy, Debug)]
 pub struct Release {
-    /// Its number.
+    /// The version number.
     pub number: &'static str,
-    /// The commit it was made of.
+    /// The commit that was released.
     commit: &'static str,
     /// Edits the manifests in its source directory, so that it reuses today's compiled dependencies.
     align_features: Option<fn(&Path)>,
@@ -66,14 +66,14 @@ pub const V0_3_0: Release = Release {
 };
 
 impl Release {
-    /// Its programs, beside `current`, those under test; built if they are not there.
+    /// Returns the release's binaries, building them in the target directory of `current` if necessary.
     ///
     /// # Panics
-    /// If they cannot be had; says why, and what to do.
+    /// If they cannot be found or built. The message explains why and how to fix it.
     #[must_use]
     pub fn programs(&self, current: &Programs) -> Programs {
-        if let Some(finished) = env::var_os("KV_RELEASES") {
-            let programs = in_directory(&Path::new(&finished).join(self.number));
+        if let Some(binaries) = env::var_os("KV_RELEASES") {
+            let programs = in_directory(&Path::new(&binaries).join(self.number));
             assert!(
                 programs.node.exists() && programs.kvctl.exists(),
                 "KV_RELEASES is set, but {} or kvctl beside it is missing",
@@ -83,22 +83,22 @@ impl Release {
         }
         // TARGET/PROFILE/PROGRAM
         let target = current.node.ancestors().nth(2).expect("cargo has put the program there");
-        let place = target.join("releases").join(self.number);
-        fs::create_dir_all(&place).unwrap();
-        // Whoever comes second waits and finds them finished.
-        let lock = File::create(place.join("lock")).unwrap();
+        let directory = target.join("releases").join(self.number);
+        fs::create_dir_all(&directory).unwrap();
+        // Concurrent callers wait here, and then find the binaries built.
+        let lock = File::create(directory.join("lock")).unwrap();
         lock.lock().unwrap();
-        let programs = in_directory(&place.join("build/debug"));
+        let programs = in_directory(&directory.join("build/debug"));
         if !(programs.node.exists() && programs.kvctl.exists()) {
             eprintln!("building the programs of release {}", self.number);
-            let source = place.join("source");
+            let source = directory.join("source");
             self.unpack(&source);
-            self.build(&source, target, &place.join("build"));
+            self.build(&source, target, &directory.join("build"));
         }
         programs
     }
 
-    /// The sources as the commit has them.
+    /// Extracts the release's sources into `source`.
     fn unpack(&self, source: &Path) {
         if source.exists() {
             fs::remove_dir_all(source).unwrap();
@@ -115,7 +115,7 @@ impl Release {
         assert!(
             written.status.success(),
             "release {} is commit {}, which cannot be taken from this repository: {}\n\
-             fetch the whole history (`git fetch --unshallow`), or name finished programs with KV_RELEASES=DIR",
+             fetch the whole history (`git fetch --unshallow`), or use prebuilt binaries with KV_RELEASES=DIR",
             self.number,
             self.commit,
             errors(&written)
@@ -129,12 +129,13 @@ impl Release {
         }
     }
 
-    fn build(&self, source: &Path, target: &Path, finished: &Path) {
+    fn build(&self, source: &Path, target: &Path, binaries: &Path) {
         let mut build = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-        // Not `--locked`: with our features some packages in its `Cargo.lock` are not needed. The versions are those in it.
+        // Not `--locked`: with our features, some packages in its `Cargo.lock` are unused. The locked versions still
+        // apply.
         build.args(["build", "--workspace", "--bin", "kv-server", "--bin", "kvctl"]);
-        // Dev-dependencies choose features too, and only an example brings them in: with it, everything from the
-        // registry is what the tests have.
+        // Dev-dependencies affect feature resolution, and building an example activates them. All registry dependencies
+        // then match those of the tests.
         build.args(["--example", "four_nodes_in_memory"]);
         for setting in profile() {
             build.arg("--config").arg(setting);
@@ -147,11 +148,11 @@ impl Release {
         let built = build
             .current_dir(source)
             .arg("--target-dir")
-            .arg(finished)
-            // Where the tests' dependencies are.
+            .arg(binaries)
+            // Reuse the tests' compiled dependencies.
             .env("CARGO_BUILD_BUILD_DIR", target)
             .env("CARGO_INCREMENTAL", "0")
-            // Today's lints are not for it.
+            // Do not apply today's lints to old code.
             .env_remove("RUSTC_WORKSPACE_WRAPPER")
             .stdin(Stdio::null())
             .output()
@@ -176,7 +177,7 @@ fn align_features_of_0_1(source: &Path) {
     fs::write(manifest, text).unwrap();
     let core = source.join("raft-core/Cargo.toml");
     let text = fs::read_to_string(&core).unwrap();
-    // For its benchmarks alone.
+    // Only its benchmarks need this.
     let text = text.replace("divan.workspace = true\n", "");
     fs::write(core, text.replace("\n[dev-dependencies]\n", MORE_FEATURES)).unwrap();
 }
@@ -190,7 +191,7 @@ fn errors(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).trim_end().to_owned()
 }
 
-/// The profile of this build, as settings of cargo: what was built with the same is not built again.
+/// Returns this build's profile as Cargo settings, so that dependencies are not rebuilt.
 fn profile() -> Vec<String> {
     fn flatten(at: &str, value: &toml::Value, settings: &mut Vec<String>) {
         let Some(table) = value.as_table() else { return settings.push(format!("{at}={value}")) };
@@ -202,7 +203,7 @@ fn profile() -> Vec<String> {
     let manifest: toml::Table = fs::read_to_string(manifest).unwrap().parse().unwrap();
     let mut settings = Vec::new();
     flatten("profile.dev", &manifest["profile"]["dev"], &mut settings);
-    // What the environment sets instead holds for both, but would lose against an argument.
+    // An environment override applies to both builds, but `--config` would take precedence over it.
     settings.retain(|setting| {
         let name = setting.split('=').next().unwrap().replace('"', "");
         env::var_os(format!("CARGO_{}", name.replace(['.', '-'], "_").to_uppercase())).is_none()

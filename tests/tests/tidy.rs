@@ -1,7 +1,7 @@
-//! Rules of the house as tests: crate arrows, small trees, module headers, file sizes, documents.
+//! Repository conventions as tests: crate layering, dependency trees, module headers, file sizes and documentation.
 //!
-//! A rule that only reviewers know is broken within a month. Exceptions are listed here with their
-//! size; they may shrink, not grow.
+//! Conventions that only reviewers enforce do not last. Exceptions are listed here with their size, which may shrink
+//! but not grow.
 
 // These have nothing to run, so they need no test binary of their own.
 #[macro_use]
@@ -17,10 +17,10 @@ use std::{
     process::Command,
 };
 
-/// Lines a file may have without being listed.
+/// The line limit for files that are not in [`LONG_FILES`].
 const LINES_MAX: usize = 700;
 
-/// Files that hold one idea in more lines, and how many they may have.
+/// Files that may exceed the limit because they cover a single topic, with their own limits.
 const LONG_FILES: [(&str, usize); 1] = [
     // One test for each rule of the paper, in the paper's order.
     ("raft-core/tests/paper.rs", 760),
@@ -57,10 +57,10 @@ const ARROWS: [(&str, &[&str]); 12] = [
     ),
 ];
 
-/// Direct dependencies the consensus core may have.
+/// The maximum number of direct dependencies of `raft-core`.
 const CORE_DEPENDENCIES_MAX: usize = 5;
 
-/// What a program that only wants the typed client must not have to build.
+/// Packages that `kv-client` must not build without its default features.
 const NOT_IN_THE_CLIENT: [&str; 10] = [
     "clap",
     "clap_builder",
@@ -83,7 +83,7 @@ fn manifest(member: &str) -> toml::Table {
     fs::read_to_string(path).unwrap().parse().unwrap()
 }
 
-/// Names of a manifest's dependencies in `table`, also those of `[target.…]`.
+/// Returns the names of a manifest's dependencies in `table`, including target-specific ones.
 fn dependencies(manifest: &toml::Table, table: &str) -> BTreeSet<String> {
     let names = |manifest: &toml::Table| -> Vec<String> {
         let found = manifest.get(table).and_then(toml::Value::as_table);
@@ -96,7 +96,7 @@ fn dependencies(manifest: &toml::Table, table: &str) -> BTreeSet<String> {
     all
 }
 
-/// Every Rust file of the members.
+/// Returns every Rust file in the workspace.
 fn rust_files() -> Vec<PathBuf> {
     fn collect(directory: &Path, found: &mut Vec<PathBuf>) {
         let mut entries: Vec<PathBuf> =
@@ -139,7 +139,7 @@ fn every_crate_is_listed() {
 }
 
 #[test]
-fn arrows_between_crates_point_one_way() {
+fn crates_depend_only_on_lower_layers() {
     let members: BTreeSet<String> =
         ARROWS.iter().map(|(member, _)| member.trim_start_matches("crates/").to_owned()).collect();
     for (member, allowed) in ARROWS {
@@ -155,21 +155,25 @@ fn arrows_between_crates_point_one_way() {
 }
 
 #[test]
-fn the_server_needs_the_client_only_for_its_programs_and_for_who_embeds_it() {
+fn server_depends_on_client_only_for_cli_and_embed() {
     let manifest = manifest("kv-server");
     let client = &manifest["dependencies"]["kv-client"];
     assert_eq!(client.get("optional").and_then(toml::Value::as_bool), Some(true), "{client}");
     let features = manifest["features"].as_table().unwrap();
     for (feature, parts) in features {
-        let asks = parts.as_array().unwrap().iter().any(|part| {
+        let enables_client = parts.as_array().unwrap().iter().any(|part| {
             part.as_str().is_some_and(|part| part.trim_start_matches("dep:") == "kv-client")
         });
-        assert_eq!(asks, ["cli", "embed"].contains(&feature.as_str()), "feature {feature}");
+        assert_eq!(
+            enables_client,
+            ["cli", "embed"].contains(&feature.as_str()),
+            "feature {feature}"
+        );
     }
 }
 
 #[test]
-fn consensus_has_few_dependencies_and_none_that_could_do_io() {
+fn raft_core_has_few_dependencies_and_no_io() {
     let found = dependencies(&manifest("raft-core"), "dependencies");
     assert!(found.len() <= CORE_DEPENDENCIES_MAX, "{found:?}");
     for forbidden in ["tokio", "tarpc", "tracing", "log", "rand", "libc", "rustix"] {
@@ -180,14 +184,14 @@ fn consensus_has_few_dependencies_and_none_that_could_do_io() {
 }
 
 #[test]
-fn the_store_knows_nothing_of_the_network_and_of_consensus() {
+fn store_has_no_network_or_consensus_dependencies() {
     let found = dependencies(&manifest("lsm-store"), "dependencies");
     for forbidden in ["tokio", "tarpc", "raft-core", "raft-rpc", "futures"] {
         assert!(!found.contains(forbidden), "lsm-store depends on {forbidden}");
     }
 }
 
-/// Names of the packages that a build of `arguments` links, by `cargo tree`, without the network.
+/// Returns the packages that a build with `arguments` links, according to an offline `cargo tree`.
 fn tree(arguments: &[&str]) -> BTreeSet<String> {
     let output = Command::new(env!("CARGO"))
         .current_dir(root())
@@ -212,7 +216,7 @@ fn tree(arguments: &[&str]) -> BTreeSet<String> {
 }
 
 #[test]
-fn the_typed_client_builds_no_argument_parser_terminal_or_table() {
+fn minimal_client_has_no_cli_dependencies() {
     let packages = tree(&["-p", "kv-client", "--no-default-features"]);
     assert!(packages.contains("tarpc"), "the tree is complete: {packages:?}");
     for forbidden in NOT_IN_THE_CLIENT {
@@ -223,7 +227,7 @@ fn the_typed_client_builds_no_argument_parser_terminal_or_table() {
 }
 
 #[test]
-fn an_embedded_server_builds_no_program() {
+fn minimal_server_has_no_cli_dependencies() {
     let packages = tree(&["-p", "kv-server", "--no-default-features"]);
     for forbidden in ["clap", "clap_builder", "shlex", "kv-client", "prost", "tonic"] {
         assert!(!packages.contains(forbidden), "kv-server without features builds {forbidden}");
@@ -231,7 +235,7 @@ fn an_embedded_server_builds_no_program() {
 }
 
 #[test]
-fn every_file_says_at_its_top_what_it_is_for() {
+fn every_file_has_a_module_header() {
     let without: Vec<String> = rust_files()
         .iter()
         .filter(|path| {
@@ -252,7 +256,7 @@ fn every_file_says_at_its_top_what_it_is_for() {
 }
 
 #[test]
-fn no_file_is_long_without_being_listed_and_listed_ones_do_not_grow() {
+fn files_stay_within_their_line_limits() {
     let listed: BTreeMap<&str, usize> = LONG_FILES.into();
     let mut wrong = Vec::new();
     let mut seen = BTreeSet::new();
@@ -284,10 +288,10 @@ fn no_file_is_long_without_being_listed_and_listed_ones_do_not_grow() {
 }
 
 #[test]
-fn folders_are_modules_by_mod_rs() {
+fn folder_modules_use_mod_rs() {
     let wrong: Vec<String> = rust_files()
         .iter()
-        // Beside `tests/NAME.rs` a folder `NAME` holds that test's data.
+        // A folder `NAME` next to `tests/NAME.rs` holds that test's data.
         .filter(|path| !path.parent().is_some_and(|parent| parent.ends_with("tests")))
         .filter(|path| path.with_extension("").is_dir())
         .map(|path| shown(path))
@@ -295,7 +299,7 @@ fn folders_are_modules_by_mod_rs() {
     assert!(wrong.is_empty(), "a file beside a folder of its name: {wrong:#?}");
 }
 
-/// The name in a line that begins a public item; not of fields, modules and re-exports.
+/// Returns the name of the public item that a line declares. Ignores fields, modules and re-exports.
 fn public_name(line: &str) -> Option<&str> {
     let mut words = line.strip_prefix("pub ")?.split(' ').peekable();
     let keywords = ["async", "const", "fn", "struct", "enum", "trait", "type"];
@@ -304,7 +308,7 @@ fn public_name(line: &str) -> Option<&str> {
     rest.split(|c: char| !c.is_alphanumeric() && c != '_').next()
 }
 
-/// Public items of a file with their documentation, methods as `Type::method`.
+/// Returns a file's public items with their documentation. Methods are named `Type::method`.
 fn documented_items(text: &str) -> Vec<(String, String)> {
     let (mut owner, mut documentation, mut found) = ("", String::new(), Vec::new());
     for line in text.lines() {
@@ -328,12 +332,12 @@ fn documented_items(text: &str) -> Vec<(String, String)> {
     found
 }
 
-/// Whether code calls a function, with or without types.
+/// Returns whether `code` calls `function`, with or without a turbofish.
 fn calls(code: &str, function: &str) -> bool {
     [format!("{function}("), format!("{function}::<")].iter().any(|call| code.contains(call))
 }
 
-/// Items without an example of their own, or a link to one that shows them.
+/// Returns the items that have neither their own example nor a link to one that uses them.
 fn without_example(items: &[(String, String)]) -> Vec<&str> {
     let example = |wanted: &str| {
         let (_, text) = items.iter().find(|(name, _)| name == wanted)?;
@@ -352,7 +356,7 @@ fn without_example(items: &[(String, String)]) -> Vec<&str> {
 }
 
 #[test]
-fn everything_public_in_the_client_has_an_example() {
+fn public_client_items_have_examples() {
     let items: Vec<(String, String)> = rust_files()
         .iter()
         .filter(|path| path.starts_with(root().join("kv-client/src")))
@@ -364,7 +368,7 @@ fn everything_public_in_the_client_has_an_example() {
 }
 
 #[test]
-fn a_link_to_an_example_counts_if_that_shows_the_item() {
+fn linked_example_must_use_the_item() {
     let text = "
 /// A door.
 /// ```

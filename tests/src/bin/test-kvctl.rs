@@ -1,5 +1,5 @@
-//! `kvctl` for the integration tests: the same function the real binary calls. Built together with the
-//! tests, so it is never a stale one.
+//! `kvctl` for the integration tests. It has the real binary's entry point, and is built with the tests so that it is
+//! never stale.
 
 use std::process::ExitCode;
 

@@ -1,5 +1,5 @@
-//! `kv-server` for the integration tests and benchmarks: the same function the real binary calls, with the same allocator.
-//! Built together with the tests, so it is never a stale one.
+//! `kv-server` for the integration tests and benchmarks. It has the real binary's entry point and allocator, and is
+//! built with the tests so that it is never stale.
 
 use std::process::ExitCode;
 

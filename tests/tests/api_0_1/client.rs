@@ -1,4 +1,4 @@
-//! What programs use of `kv_client`.
+//! The public items of `kv_client` in release 0.1.0.
 
 use std::{
     error::Error as StdError,
@@ -200,7 +200,7 @@ traits! {
     Send, Debug, Stream<Item = std::result::Result<WatchEvent, Error>> => WatchStream;
 }
 
-/// What programs implement: no trait asks for more.
+/// Traits that users implement must not gain required items.
 #[derive(Clone, Debug)]
 struct Own;
 

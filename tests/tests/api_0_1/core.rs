@@ -1,4 +1,4 @@
-//! What programs use of `raft_core`.
+//! The public items of `raft_core` in release 0.1.0.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

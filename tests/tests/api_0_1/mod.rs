@@ -1,22 +1,21 @@
-//! Everything public in release 0.1.0 that programs rely on, each item used as a program may use it: by its signature,
-//! with all fields, with all variants. Nothing here runs. What does not compile against a later release would not in
-//! somebody's program either: the release has to change, not these files.
+//! The public API of release 0.1.0, pinned by signature, fields and variants. Nothing here runs. If this stops
+//! compiling, so does a user's program: fix the crate, not these files.
 //!
-//! New items do not belong here. `raft_core::Message` is left out: drivers carry it and do not look inside.
+//! Do not add new items here. `raft_core::Message` is left out, because drivers treat it as opaque.
 
 #![expect(dead_code, reason = "it is compiled, not run")]
 
-/// Takes a value of this type and of no other.
+/// Asserts that a value has exactly the type `T`.
 pub(crate) const fn is<T>(_: &T) {}
 
-/// Constants and statics with their types.
+/// Pins the types of constants and statics.
 macro_rules! constants {
     ($($($path:ident)::+: $type:ty;)*) => {
         $(const _: fn() = || crate::api_0_1::is::<$type>(&$($path)::+);)*
     };
 }
 
-/// Functions and methods with their signatures; what they are generic over stands before.
+/// Pins the signatures of functions and methods. Generic parameters come first.
 macro_rules! calls {
     ($($([$($generic:tt)*])? $($path:ident)::+ ($($name:ident: $type:ty),* $(,)?) $(-> $result:ty)?;)*) => {
         $(const _: () = {
@@ -27,20 +26,20 @@ macro_rules! calls {
     };
 }
 
-/// The same for those that are `async`: what they return can be spawned.
+/// Pins the signatures of `async` functions, and that their futures can be spawned.
 macro_rules! async_calls {
     ($($([$($generic:tt)*])? $($path:ident)::+ ($($name:ident: $type:ty),* $(,)?) $(-> $result:ty)?;)*) => {
         calls! { $($([$($generic)*])? $($path)::+ ($($name: $type),*) -> future!($($result)?);)* }
     };
 }
 
-/// What such a function returns.
+/// Expands to the return type of such a function.
 macro_rules! future {
     () => { impl Future<Output = ()> + Send };
     ($result:ty) => { impl Future<Output = $result> + Send };
 }
 
-/// Structs that programs make and take apart.
+/// Pins structs that users construct and destructure.
 macro_rules! structs {
     ($($([$($generic:tt)*])? $type:ident { $($field:ident: $of:ty),* $(,)? })*) => {
         $(const _: () = {
@@ -53,7 +52,7 @@ macro_rules! structs {
     };
 }
 
-/// The same for those with one field that has no name.
+/// Pins tuple structs with a single field.
 macro_rules! tuples {
     ($($($type:ident),+ ($of:ty);)*) => {
         $($(const _: fn($of) -> $type = |it| {
@@ -63,7 +62,7 @@ macro_rules! tuples {
     };
 }
 
-/// Structs whose fields programs read: they may get more.
+/// Pins structs whose fields users only read. They may gain fields.
 macro_rules! fields {
     ($($([$($generic:tt)*])? $type:ident { $($field:ident: $of:ty),* $(,)? })*) => {
         $(const _: () = {
@@ -74,7 +73,7 @@ macro_rules! fields {
     };
 }
 
-/// Enums that programs match without `_`.
+/// Pins enums that users match exhaustively.
 macro_rules! enums {
     ($($([$($generic:tt)*])? $type:ident { $(
         $variant:ident $({ $($field:ident: $of:ty),* })? $(($($part:ident: $kind:ty),*))?
@@ -92,7 +91,7 @@ macro_rules! enums {
     };
 }
 
-/// Enums that may get more variants.
+/// Pins enums that may gain variants.
 macro_rules! open_enums {
     ($($([$($generic:tt)*])? $type:ident { $(
         $variant:ident $({ $($field:ident: $of:ty),* })? $(($($part:ident: $kind:ty),*))?
@@ -111,7 +110,7 @@ macro_rules! open_enums {
     };
 }
 
-/// What types implement.
+/// Pins trait implementations.
 macro_rules! traits {
     ($($($bound:path),+ => $($type:ty),+;)*) => {
         $(const _: fn() = || {

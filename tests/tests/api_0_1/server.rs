@@ -1,4 +1,4 @@
-//! `kv_server`: what programs embed, and its configuration.
+//! The public items of `kv_server` in release 0.1.0: the embeddable server and its configuration.
 
 use std::{
     collections::BTreeMap,

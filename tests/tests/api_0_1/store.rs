@@ -1,4 +1,4 @@
-//! What programs use of `lsm_store`.
+//! The public items of `lsm_store` in release 0.1.0.
 
 use std::{
     error::Error as StdError,

@@ -1,5 +1,5 @@
-//! What documents say of the repository is true: links lead somewhere, files that are named exist, and the map of folders
-//! is complete.
+//! Checks the documentation against the repository: links resolve, referenced files exist, and the folder map is
+//! complete.
 
 use std::{
     collections::BTreeSet,
@@ -9,7 +9,7 @@ use std::{
 
 use crate::{ARROWS, root, shown};
 
-/// Every document, with its text.
+/// Returns the path and text of every document.
 fn documents() -> Vec<(PathBuf, String)> {
     fn collect(directory: &Path, depth: usize, found: &mut Vec<(PathBuf, String)>) {
         for entry in fs::read_dir(directory).unwrap() {
@@ -31,7 +31,7 @@ fn documents() -> Vec<(PathBuf, String)> {
     found
 }
 
-/// The lines of a Markdown text that are not code.
+/// Returns the lines of a Markdown text that are outside code blocks.
 fn prose(text: &str) -> impl Iterator<Item = &str> {
     let mut in_code = false;
     text.lines().filter(move |line| {
@@ -41,13 +41,13 @@ fn prose(text: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-/// Targets of `[text](target)`.
+/// Returns the targets of all `[text](target)` links.
 fn links(text: &str) -> Vec<&str> {
     let after = prose(text).flat_map(|line| line.split("](").skip(1));
     after.filter_map(|rest| rest.split_once(')')).map(|(target, _)| target).collect()
 }
 
-/// What `#…` may name in a text: its headings, as web pages of repositories name them.
+/// Returns the anchors that repository hosts generate for the headings of a text.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     for heading in prose(text).filter(|line| line.starts_with('#')) {
@@ -62,7 +62,7 @@ fn anchors(text: &str) -> BTreeSet<String> {
 }
 
 #[test]
-fn links_lead_to_documents_and_headings_that_are_there() {
+fn links_resolve() {
     let documents = documents();
     let (mut checked, mut dead) = (0, Vec::new());
     for (path, text) in &documents {
@@ -73,11 +73,11 @@ fn links_lead_to_documents_and_headings_that_are_there() {
                 "" => path.clone(),
                 target => path.parent().unwrap().join(target),
             };
-            let is_there = match fs::read_to_string(&target) {
+            let exists = match fs::read_to_string(&target) {
                 Ok(text) if !anchor.is_empty() => anchors(&text).contains(anchor),
                 _ => target.exists(),
             };
-            if !is_there {
+            if !exists {
                 dead.push(format!("{}: {link}", shown(path)));
             }
         }
@@ -87,14 +87,14 @@ fn links_lead_to_documents_and_headings_that_are_there() {
 }
 
 #[test]
-fn links_and_headings_are_found_outside_of_code_only() {
+fn links_and_headings_in_code_are_ignored() {
     let text =
         "# A `b`: c_d\nsee [a](A.md) and [b](B.md#part)\n```\n# x\n[c](C.md)\n```\n## A b c_d\n";
     assert_eq!(links(text), ["A.md", "B.md#part"]);
     assert_eq!(anchors(text), ["a-b-c_d", "a-b-c_d-1"].map(str::to_owned).into());
 }
 
-/// Paths from the root of the repository in `…` of a text.
+/// Returns the repository-relative paths that appear in inline code.
 fn named_files(text: &str) -> Vec<&str> {
     let quoted = prose(text).flat_map(|line| line.split('`').skip(1).step_by(2));
     let is_path = |quoted: &&str| {
@@ -107,7 +107,7 @@ fn named_files(text: &str) -> Vec<&str> {
 }
 
 #[test]
-fn files_that_documents_name_exist() {
+fn referenced_files_exist() {
     let documents = documents().into_iter().filter(|(path, _)| {
         path.parent().is_some_and(|folder| folder == root() || folder == root().join("docs"))
     });
@@ -124,7 +124,7 @@ fn files_that_documents_name_exist() {
     assert_eq!(missing, [""; 0]);
 }
 
-/// The files and folders in ARCHITECTURE.md's map, from the root of the repository.
+/// Returns the repository-relative paths in the folder map of ARCHITECTURE.md.
 fn map(text: &str) -> BTreeSet<PathBuf> {
     let (_, map) = text.split_once("## The folders\n\n```text\n").unwrap();
     let (map, _) = map.split_once("```").unwrap();
@@ -136,7 +136,7 @@ fn map(text: &str) -> BTreeSet<PathBuf> {
             found.insert(member.clone());
             continue;
         }
-        // The first has a folder, in which the others are as well.
+        // All names on a line share the folder of the first one.
         let mut folder = member.clone();
         for name in names.split(", ") {
             let path = folder.join(name);
@@ -148,7 +148,7 @@ fn map(text: &str) -> BTreeSet<PathBuf> {
 }
 
 #[test]
-fn the_map_of_folders_names_what_is_there_and_nothing_else() {
+fn folder_map_matches_the_repository() {
     let named = map(&fs::read_to_string(root().join("ARCHITECTURE.md")).unwrap());
     let mut wrong: Vec<String> = named
         .iter()
@@ -159,7 +159,7 @@ fn the_map_of_folders_names_what_is_there_and_nothing_else() {
         let source = Path::new(member).join("src");
         let entries = fs::read_dir(root().join(&source)).unwrap();
         let folders = entries.map(|entry| entry.unwrap()).filter(|entry| entry.path().is_dir());
-        // Programs have a few lines there.
+        // `bin` folders hold only short entry points, and need not be listed.
         let folders = folders.map(|entry| source.join(entry.file_name()));
         let folders = folders.filter(|folder| !folder.ends_with("bin"));
         for path in folders.chain([PathBuf::from(member)]) {

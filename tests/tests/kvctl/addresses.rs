@@ -1,4 +1,4 @@
-//! The addresses that transcripts name, and those that the nodes have.
+//! Maps the addresses in transcripts to the real addresses of the nodes, and back.
 
 use std::collections::BTreeMap;
 
@@ -6,15 +6,15 @@ use kv_server::testing::TestCluster;
 use regex::{Captures, Regex};
 use tests::cluster::free_ports;
 
-/// Of `kv-server dev`: where node 1 is for clients, and for its peers.
+/// The client and peer ports of node 1 in `kv-server dev`.
 const CLIENT_PORT: u64 = 3331;
 const PEER_PORT: u64 = 4331;
 
-/// Each address of the documentation with the one it stands for.
+/// A map from documented addresses to real ones.
 pub(crate) struct Addresses(BTreeMap<String, String>);
 
 impl Addresses {
-    /// For five nodes that are still to be started.
+    /// Allocates addresses for five nodes that have not been started yet.
     pub(crate) fn free() -> Self {
         let mut addresses = Self(BTreeMap::new());
         let base = free_ports(5);
@@ -25,7 +25,7 @@ impl Addresses {
         addresses
     }
 
-    /// Those of a cluster, and of a fifth node that a transcript may start.
+    /// Returns the addresses of a cluster, plus those of a fifth node that a transcript may start.
     pub(crate) async fn of(cluster: &TestCluster) -> Self {
         let mut addresses = Self::free();
         for member in cluster.client().cluster().members().await.unwrap().members {
@@ -40,12 +40,12 @@ impl Addresses {
         }
     }
 
-    /// The port of the first node.
+    /// Returns the client port of node 1.
     pub(crate) fn base_port(&self) -> String {
         self.real("127.0.0.1:3331").replace("127.0.0.1:", "")
     }
 
-    /// Where clients reach the cluster.
+    /// Returns the client endpoints of the cluster.
     pub(crate) fn endpoints(&self) -> String {
         self.real("127.0.0.1:3331,127.0.0.1:3332,127.0.0.1:3333,127.0.0.1:3334")
     }
@@ -61,7 +61,7 @@ impl Addresses {
     }
 }
 
-/// The text with other addresses. In a table, where spaces follow, its width stays.
+/// Replaces the addresses in `text`. An address followed by padding keeps its width, so tables stay aligned.
 fn replaced<'a>(text: &str, other: impl Fn(&str) -> Option<&'a String>) -> String {
     let address = Regex::new(r"(127\.0\.0\.1:\d+)(   )?").unwrap();
     let replace = |found: &Captures<'_>| {

@@ -1,8 +1,8 @@
 //! The output of earlier releases, which programs and scripts rely on.
 //!
-//! `tests/compat/0.1` holds the transcripts of 0.1.0. They hold for its `kvctl` against the nodes under test, and for the `kvctl`
-//! under test against those nodes. Free are tables, the wording of errors and hints, numbers of releases, and further
-//! fields in a line of JSON; everything else is as it was, to the byte.
+//! `tests/compat/0.1` holds the transcripts of 0.1.0. Both its `kvctl` and the current one must reproduce them against
+//! the current nodes. Tables, the wording of errors and hints, and version numbers may change, and JSON lines may gain
+//! fields. Everything else must match byte for byte.
 //!
 //! `tests/compat/0.3` holds transcripts of 0.3.0, for its `kvctl` against the nodes under test. `{RELEASE}` and `{LEVEL}` stand
 //! for the release and the newest feature level of those nodes.
@@ -20,7 +20,7 @@ use tests::{
 };
 
 use crate::{
-    TURNS, redactions, replay,
+    CLUSTER_SLOTS, redactions, replay,
     shell::{Part, parts},
 };
 
@@ -28,12 +28,12 @@ fn directory(series: &str) -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("compat").join(series)
 }
 
-/// What was wrong in release 0.1.0: a command, what it printed, and what is right.
+/// Corrected bugs of release 0.1.0: the command, its old output, and the correct output.
 const CORRECTED: [(&str, &str, &str); 1] =
-    // As a shell says it: 7 may be the command's own.
+    // Follows the shell's convention; 7 could be the command's own exit code.
     [("$ kvctl lock nightly -- no-such-program\n", "(exit code 7)", "(exit code 127)")];
 
-/// An old transcript as it has to be by now.
+/// Applies [`CORRECTED`] to an old transcript.
 fn corrected(old: &str) -> String {
     CORRECTED.iter().fold(old.to_owned(), |text, (command, wrong, right)| {
         let Some((before, after)) = text.split_once(command) else { return text };
@@ -41,15 +41,15 @@ fn corrected(old: &str) -> String {
     })
 }
 
-/// Fails unless `found` is what the old transcript says, apart from what is free.
+/// Asserts that `found` matches the old transcript, ignoring the parts that may change.
 fn compare(old: &str, found: &str) {
     let redactions = redactions();
     let (expected, found) = comparable(&redactions.redact(old), &redactions.redact(found));
     Assert::new().normalize_paths(false).eq(found, expected);
 }
 
-/// Holds the `kvctl` under test to the old transcript of this name, if there is one. Today's transcript is played
-/// anyway; while it types the same, what it printed serves for both.
+/// Checks the current `kvctl` against the old transcript called `name`, if there is one. Reuses the output of the
+/// current transcript if both have the same commands.
 pub(crate) async fn check(name: &str, text: &str, found: &str) {
     let Ok(old) = fs::read_to_string(directory("0.1").join(name).with_extension("md")) else {
         return;
@@ -64,12 +64,12 @@ pub(crate) async fn check(name: &str, text: &str, found: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_kvctl_of_0_1_prints_the_same_against_these_nodes() {
+async fn kvctl_0_1_output_is_unchanged() {
     replay_with_kvctl_of(V0_1_0, "0.1").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_kvctl_of_0_3_prints_the_same_against_these_nodes() {
+async fn kvctl_0_3_output_is_unchanged() {
     replay_with_kvctl_of(V0_3_0, "0.3").await;
 }
 
@@ -81,7 +81,7 @@ async fn replay_with_kvctl_of(release: Release, series: &str) {
     assert!(paths.len() >= 10, "the transcripts are there: {paths:?}");
     let programs = &programs;
     join_all(paths.iter().map(async |path| {
-        let _turn = TURNS.acquire().await.unwrap();
+        let _permit = CLUSTER_SLOTS.acquire().await.unwrap();
         let name = path.file_stem().unwrap().to_str().unwrap();
         let text = fs::read_to_string(path)
             .unwrap()
@@ -94,7 +94,7 @@ async fn replay_with_kvctl_of(release: Release, series: &str) {
     .await;
 }
 
-/// Both transcripts without what is free: what still differs is a break.
+/// Strips the parts that may change from both transcripts. Any remaining difference breaks compatibility.
 fn comparable(old: &str, new: &str) -> (String, String) {
     let (mut expected, mut found) = (String::new(), String::new());
     for (old, new) in parts(old).iter().zip(&parts(new)) {
@@ -107,7 +107,7 @@ fn comparable(old: &str, new: &str) -> (String, String) {
             continue;
         };
         let is_table = lines.iter().any(|line| line.contains("-o table"));
-        let [old, new] = [old, new].map(|printed| fixed(printed, is_table));
+        let [old, new] = [old, new].map(|printed| stable_lines(printed, is_table));
         for (at, line) in new.iter().enumerate() {
             let same = old.get(at).filter(|old| has_fields_of(line, old));
             found.extend([same.unwrap_or(line), "\n"]);
@@ -117,10 +117,10 @@ fn comparable(old: &str, new: &str) -> (String, String) {
     (expected, found)
 }
 
-/// What is printed, without tables, errors and advice for people.
-fn fixed<'a>(printed: &[&'a str], is_table: bool) -> Vec<&'a str> {
+/// Returns the output lines without tables, error messages and hints.
+fn stable_lines<'a>(printed: &[&'a str], is_table: bool) -> Vec<&'a str> {
     const END_OF_USAGE: &str = "For more information, try '--help'.";
-    let mut fixed = Vec::new();
+    let mut stable_lines = Vec::new();
     let mut rest = printed.iter();
     while let Some(line) = rest.next() {
         if line.starts_with("error: ") {
@@ -132,18 +132,18 @@ fn fixed<'a>(printed: &[&'a str], is_table: bool) -> Vec<&'a str> {
             .any(|advice| line.starts_with(advice))
             && (!is_table || line.starts_with("(exit code "))
         {
-            fixed.push(*line);
+            stable_lines.push(*line);
         }
     }
-    fixed
+    stable_lines
 }
 
-/// Whether a line of JSON, or a part of one, has everything that the old one has, in the same order. Sentences and releases
-/// are free.
+/// Returns whether a full or partial JSON line has all fields of the old one, in the same order. Messages and versions
+/// may differ.
 fn has_fields_of(new: &str, old: &str) -> bool {
     const TEXT: &str = r#""(?:[^"\\]|\\.)*""#;
-    let sentence = Regex::new(&format!(r#""(error|hint|version)":{TEXT}"#)).unwrap();
-    // Brackets, fields with their names, values. A name in brackets stands for what differs from run to run.
+    let message = Regex::new(&format!(r#""(error|hint|version)":{TEXT}"#)).unwrap();
+    // A token is a bracket, a named field or a value. A name in brackets is a redacted value.
     let token = Regex::new(&format!(
         r#"{TEXT}:(?:{TEXT}|\[[A-Z]+\]|[^"\[\]{{}},]+)?|{TEXT}|[\[\]{{}}]|[^"\[\]{{}},]+"#
     ))
@@ -151,13 +151,13 @@ fn has_fields_of(new: &str, old: &str) -> bool {
     if !old.starts_with('{') {
         return old == new;
     }
-    let [old, new] = [old, new].map(|line| sentence.replace_all(line, r#""$1":"""#));
-    let mut there = token.find_iter(&new).map(|found| found.as_str());
-    token.find_iter(&old).all(|wanted| there.any(|found| found == wanted.as_str()))
+    let [old, new] = [old, new].map(|line| message.replace_all(line, r#""$1":"""#));
+    let mut new_tokens = token.find_iter(&new).map(|found| found.as_str());
+    token.find_iter(&old).all(|wanted| new_tokens.any(|found| found == wanted.as_str()))
 }
 
 #[test]
-fn json_may_have_more_fields_and_other_sentences_and_nothing_else() {
+fn json_may_only_gain_fields_and_reword_messages() {
     let old = r#"{"id":1,"of":{"a":[N]},"list":[{"b":"x, \"y\""}],"error":"no","kind":"k"}"#;
     for (new, holds) in [
         (
@@ -176,7 +176,7 @@ fn json_may_have_more_fields_and_other_sentences_and_nothing_else() {
 }
 
 #[test]
-fn errors_for_people_and_tables_are_free_and_exit_codes_are_not() {
+fn errors_and_tables_may_change_but_not_exit_codes() {
     let usage = [
         "1 row",
         "error: what",
@@ -186,9 +186,9 @@ fn errors_for_people_and_tables_are_free_and_exit_codes_are_not() {
         "For more information, try '--help'.",
         "(exit code 2)",
     ];
-    assert_eq!(fixed(&usage, false), ["1 row", "(exit code 2)"]);
+    assert_eq!(stable_lines(&usage, false), ["1 row", "(exit code 2)"]);
     let advised =
         ["error: what", "hint: do", "2", "level 1, all nodes know level 2", "(exit code 4)"];
-    assert_eq!(fixed(&advised, false), ["2", "(exit code 4)"]);
-    assert_eq!(fixed(&["│ a │", "(exit code 1)"], true), ["(exit code 1)"]);
+    assert_eq!(stable_lines(&advised, false), ["2", "(exit code 4)"]);
+    assert_eq!(stable_lines(&["│ a │", "(exit code 1)"], true), ["(exit code 1)"]);
 }

@@ -1,12 +1,12 @@
-//! Everything that `kvctl` prints, as the person at the terminal sees it.
+//! Transcript tests for everything that `kvctl` prints.
 //!
-//! Each `.md` file here is documentation and test in one: its ```` ```console ```` blocks are typed into one
-//! shell, from top to bottom, against a new cluster of four nodes, and what is printed has to be what the file
-//! says. `$ ` begins a command and `> ` continues it; standard error is among the output; an exit code other
-//! than 0 is in the last line. What differs from run to run has a name in brackets, see [`redactions`]. Nodes
-//! have the addresses of `kv-server dev`: 127.0.0.1:3331 and so on stand for those they really have.
+//! Each `.md` file here is both documentation and a test. Its ```` ```console ```` blocks run in order, in one shell,
+//! against a new four-node cluster, and the output must match the file. `$ ` starts a command and `> ` continues it.
+//! Standard error is part of the output, and a non-zero exit code is shown on the last line. Values that vary between
+//! runs are replaced with a name in brackets; see [`redactions`]. The addresses of `kv-server dev` (127.0.0.1:3331 and
+//! so on) stand for the real addresses of the nodes.
 //!
-//! After a change that is meant: `BLESS=overwrite cargo test -p tests --test kvctl`, and read the diff.
+//! After an intended change, run `BLESS=overwrite cargo test -p tests --test kvctl` and review the diff.
 
 mod addresses;
 mod compat;
@@ -22,10 +22,10 @@ use tokio::sync::Semaphore;
 
 use crate::{addresses::Addresses, shell::Shell};
 
-/// Clusters take each other's processor time away, so few run beside each other.
-static TURNS: Semaphore = Semaphore::const_new(3);
+/// Limits the number of concurrent clusters, which compete for CPU time.
+static CLUSTER_SLOTS: Semaphore = Semaphore::const_new(3);
 
-/// A test for each transcript, and the list of them.
+/// Defines a test for each transcript, and the list of their names.
 macro_rules! transcripts {
     ($($name:ident)*) => {
         const TRANSCRIPTS: &[&str] = &[$(stringify!($name)),*];
@@ -45,7 +45,7 @@ fn directory() -> PathBuf {
     PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/kvctl")
 }
 
-/// What no two runs have in common, and how a transcript names it.
+/// Returns the patterns of values that vary between runs, with their placeholders.
 fn redactions() -> Redactions {
     let mut redactions = Redactions::new();
     for (name, pattern) in [
@@ -80,10 +80,10 @@ fn redactions() -> Redactions {
     redactions
 }
 
-/// What a transcript prints against a new cluster of the nodes under test.
+/// Runs a transcript against a new cluster, and returns it with the actual output.
 async fn replay(name: &str, text: &str, programs: &Programs) -> String {
     let cluster = match name {
-        // It starts its own, as a newcomer does.
+        // The tour starts its own cluster.
         "tour" => None,
         "access" | "leases" | "status" | "upgrade" => {
             Some(TestCluster::start_at_level(4, 1).await.unwrap())
@@ -99,7 +99,7 @@ async fn replay(name: &str, text: &str, programs: &Programs) -> String {
 }
 
 async fn check(name: &str) {
-    let _turn = TURNS.acquire().await.unwrap();
+    let _permit = CLUSTER_SLOTS.acquire().await.unwrap();
     let path = directory().join(name).with_extension("md");
     let text = fs::read_to_string(&path).unwrap();
     if name == "etcdctl" && require::program(name, "etcd-client").is_none() {
@@ -109,7 +109,7 @@ async fn check(name: &str) {
     compat::check(name, &text, &found).await;
     Assert::new()
         .action_env("BLESS")
-        // A backslash is no separator of paths here.
+        // Backslashes are not path separators here.
         .normalize_paths(false)
         .redact_with(redactions())
         .eq(found, Data::read_from(&path, Some(DataFormat::Text)));
@@ -125,7 +125,7 @@ fn every_transcript_has_a_test() {
     assert_eq!(names, TRANSCRIPTS.iter().map(ToString::to_string).collect());
 }
 
-/// The commands of a document's tour, without remarks and what only a terminal needs.
+/// Returns the commands of the README's tour, without comments and trailing `&`.
 fn tour_of(readme: &str) -> Vec<&str> {
     let (_, tour) = readme.split_once("## The five-minute tour").unwrap();
     let (tour, _) = tour.split_once("\n## ").unwrap();
@@ -136,7 +136,7 @@ fn tour_of(readme: &str) -> Vec<&str> {
 }
 
 #[test]
-fn the_tour_of_the_readme_is_the_one_that_is_tested() {
+fn readme_tour_is_tested() {
     let readme = fs::read_to_string(directory().join("../../../README.md")).unwrap();
     let tested = fs::read_to_string(directory().join("tour.md")).unwrap();
     let commands = tour_of(&readme);
@@ -147,7 +147,7 @@ fn the_tour_of_the_readme_is_the_one_that_is_tested() {
 }
 
 #[test]
-fn every_command_that_help_lists_has_its_own_help_shown() {
+fn help_transcript_covers_every_command() {
     let text = fs::read_to_string(directory().join("help.md")).unwrap();
     let (mut command, mut listed) = (String::new(), BTreeSet::new());
     let mut in_list = false;
@@ -156,7 +156,7 @@ fn every_command_that_help_lists_has_its_own_help_shown() {
             command = format!("{name} ");
         }
         in_list = line == "Commands:" || in_list && !line.is_empty();
-        // Further lines of a description are indented more.
+        // Continuation lines of a description are indented further.
         let name = line.strip_prefix("  ").and_then(|line| line.split(' ').next());
         if let Some(name) = name.filter(|name| in_list && !["", "help"].contains(name)) {
             listed.insert(format!("$ help {command}{name}"));

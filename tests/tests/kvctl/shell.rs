@@ -1,7 +1,7 @@
-//! The shell that a transcript is typed into.
+//! The shell that runs the commands of a transcript.
 //!
-//! All commands of a file become one script, so that variables, files and background jobs live on from one to
-//! the next. After each command the script prints a mark with the exit code, by which the output is taken apart.
+//! All commands of a file form one script, so that variables, files and background jobs persist between them. After
+//! each command, the script prints a delimiter with the exit code, which is used to split the output.
 
 use std::{
     fmt::Write as _,
@@ -19,24 +19,24 @@ use tokio::{process::Command, time::timeout};
 
 use crate::addresses::Addresses;
 
-/// For a whole transcript; reached only when something is broken.
+/// The timeout for a whole transcript. It expires only if something is broken.
 const WAIT_LIMIT: Duration = Duration::from_secs(300);
 
-/// Around the exit code of a command: nothing else prints it.
-const MARK: char = '\u{1e}';
+/// The delimiter around a command's exit code. Nothing else prints it.
+const DELIMITER: char = '\u{1e}';
 
-/// Ends everything that was left in the background when the test program is gone.
+/// Kills the background jobs if the test process dies.
 const WATCHDOG: &str = "exec 3<&0\n{ cat; kill -KILL 0; } <&3 >/dev/null 2>&1 &\n";
 
-/// `kvctl`, more patient: a busy machine is no reason to fail, nor is a node of the tour that starts after the others.
+/// A `kvctl` wrapper that tolerates a busy machine, and waits until all nodes of the tour are ready.
 const KVCTL: &str = r#"if [ -e nodes ]; then until grep -q ^ready: nodes; do sleep 0.05; done; fi
 exec "$PROGRAMS/kvctl" --timeout 30s "$@""#;
 
-/// `kv-server`, which starts `dev` at ports that are free.
+/// A `kv-server` wrapper that runs `dev` on free ports.
 const KV_SERVER: &str = r#"[ "$1" = dev ] && shift && set -- dev --base-port "$BASE_PORT" "$@"
 exec "$PROGRAMS/kv-server" "$@""#;
 
-/// A directory to work in, and an environment in which `kvctl` finds the cluster.
+/// A working directory, and an environment that points `kvctl` at the cluster.
 pub(crate) struct Shell {
     directory: TempDir,
     environment: [(&'static str, String); 4],
@@ -52,13 +52,13 @@ impl Shell {
         for (name, program, script) in
             [("kvctl", &programs.kvctl, KVCTL), ("kv-server", &programs.node, KV_SERVER)]
         {
-            // Programs call themselves as they are called.
+            // The binaries print the name that they were invoked with.
             symlink(program, at("programs").join(name)).unwrap();
             let path = at("bin").join(name);
             fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
             fs::set_permissions(&path, Permissions::from_mode(0o755)).unwrap();
         }
-        // Transcripts name test data as one does at the root of the repository.
+        // Transcripts refer to test data relative to the repository root.
         symlink(env!("CARGO_MANIFEST_DIR"), at("work/tests")).unwrap();
         let path = std::env::var("PATH").unwrap();
         let environment = [
@@ -70,15 +70,16 @@ impl Shell {
         Self { directory, environment }
     }
 
-    /// The text with what its commands print now.
+    /// Runs the commands in `text`, and returns it with their actual output.
     pub(crate) async fn replay(&self, text: &str) -> String {
         let parts = parts(text);
         let mut script = String::new();
         for typed in parts.iter().filter_map(Part::typed) {
-            write!(script, "{{\n{typed}}} </dev/null\nprintf '{MARK}%d{MARK}' $?\n").unwrap();
+            write!(script, "{{\n{typed}}} </dev/null\nprintf '{DELIMITER}%d{DELIMITER}' $?\n")
+                .unwrap();
         }
         let printed = self.run(&script).await;
-        let mut printed = printed.split(MARK);
+        let mut printed = printed.split(DELIMITER);
         let mut replayed = String::new();
         for part in parts {
             part.lines().iter().for_each(|line| writeln!(replayed, "{line}").unwrap());
@@ -98,7 +99,7 @@ impl Shell {
         replayed
     }
 
-    /// Everything that a script prints. What it leaves running ends with it.
+    /// Runs a script and returns its output. Kills any process that it leaves running.
     async fn run(&self, script: &str) -> String {
         let at = |name: &str| self.directory.path().join(name);
         fs::write(at("script"), format!("{WATCHDOG}{script}")).unwrap();
@@ -117,7 +118,7 @@ impl Shell {
             .spawn()
             .unwrap();
         let group = shell.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?)).unwrap();
-        // `wait` would close it, and that means that this program is gone.
+        // `wait` would close stdin, which triggers the watchdog.
         let stdin = shell.stdin.take();
         let ended = timeout(WAIT_LIMIT, shell.wait()).await;
         kill_process_group(group, Signal::KILL).unwrap();
@@ -130,19 +131,19 @@ impl Shell {
 
 /// A piece of a transcript.
 pub(crate) enum Part<'a> {
-    /// What stays as it is.
+    /// A line that is copied unchanged.
     Line(&'a str),
     /// A command.
     Command {
-        /// Its lines, with their `$ ` and `> `.
+        /// The command's lines, including `$ ` and `> `.
         lines: Vec<&'a str>,
-        /// What it printed, and how it ended.
+        /// The command's output and exit code.
         printed: Vec<&'a str>,
     },
 }
 
 impl Part<'_> {
-    /// Its lines, without what was printed.
+    /// Returns the lines of this part, without any output.
     pub(crate) fn lines(&self) -> &[&str] {
         match self {
             Self::Line(line) => slice::from_ref(line),
@@ -150,7 +151,7 @@ impl Part<'_> {
         }
     }
 
-    /// What is typed, if anything is.
+    /// Returns the shell input, if this part is a command.
     pub(crate) fn typed(&self) -> Option<String> {
         let Self::Command { lines, .. } = self else { return None };
         Some(lines.iter().map(|line| format!("{}\n", &line[2..])).collect())

@@ -77,7 +77,7 @@ fn folders_have_no_import_cycles() {
 }
 
 #[test]
-fn the_cycle_check_sees_nested_imports_and_cycles() {
+fn cycle_check_finds_nested_imports_and_cycles() {
     let found = paths("use crate::{a::{B, c::D}, e};\n// crate::f\nfn g() { crate::h::i() }");
     let found: Vec<_> = found.iter().filter(|path| path.starts_with("crate")).collect();
     assert_eq!(found, ["crate::a::B", "crate::a::c::D", "crate::e", "crate::h::i"]);
@@ -104,7 +104,7 @@ fn front_ends_use_only_the_service() {
 }
 
 #[test]
-fn the_replica_and_the_state_machine_cannot_import_tokio() {
+fn replica_and_state_machine_cannot_import_tokio() {
     let packages = tree(&["-p", "kv-replica"]);
     assert!(packages.contains("kv-state"), "{packages:?}");
     for forbidden in ["tokio", "tarpc", "futures", "raft-rpc"] {
