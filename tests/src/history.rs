@@ -1,16 +1,14 @@
-//! What clients asked, what they were told, and in which order: the input of every check.
+//! The history of client requests and responses, which is the input of every check.
 //!
-//! A history is recorded by whoever drives the clients (the simulation, a test with real processes).
-//! It speaks in the wire's own types, so that nothing is lost or beautified on the way.
+//! The driver of the clients (the simulation, or a test with real processes) records the history. It uses the wire
+//! types, so that no information is lost in a conversion.
 //!
 //! Rules:
-//! 1. One [`Operation`] is one logical call of a client. Retries with the same session tag belong to
-//!    the operation they retry.
-//! 2. Time is a counter of events ([`Moment`]), not a clock: `a` ended before `b` began exactly if
-//!    `a.completed < b.invoked`.
-//! 3. An operation that is never ended is the same as one with an unknown outcome: it may take effect
-//!    at any time after it began, or never.
-//! 4. `NoEffect` is a promise of the store: the operation never takes effect. The checker holds it to it.
+//! 1. An [`Operation`] is one logical call. Retries with the same session tag belong to the original operation.
+//! 2. Time is an event counter ([`Moment`]), not a clock: `a` precedes `b` if and only if `a.completed < b.invoked`.
+//! 3. An operation that never completes has an unknown outcome: it may take effect at any time after its invocation, or
+//!    never.
+//! 4. `NoEffect` is the store's guarantee that the operation never takes effect. The checker verifies it.
 
 use std::fmt;
 
@@ -26,43 +24,43 @@ use raft_rpc::{
 pub struct Moment(pub u64);
 
 impl Moment {
-    /// After everything.
+    /// Later than every event.
     pub const NEVER: Self = Self(u64::MAX);
 }
 
-/// Names an operation within its history.
+/// The id of an operation within its history.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct OperationId(pub usize);
 
-/// Names a client. A client has one operation under way at a time, or several; nothing depends on it.
+/// The id of a client. A client may have any number of operations in flight.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ClientId(pub u32);
 
-/// What the client knows of its operation's end.
+/// The outcome of an operation, as known to the client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// It was answered.
+    /// The client received a response.
     Answered(Response),
-    /// It failed, and the store promised that it has no effect.
+    /// The operation failed, and the store guarantees that it has no effect.
     NoEffect,
-    /// It may have taken effect, may yet do so, or may never.
+    /// The operation may have taken effect, may do so later, or may never.
     Unknown,
 }
 
-/// One call of a client.
+/// One call by a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Operation {
-    /// Its name.
+    /// The operation's id.
     pub id: OperationId,
-    /// Who called.
+    /// The calling client.
     pub client: ClientId,
-    /// What was asked.
+    /// The request.
     pub request: Request,
-    /// When it began.
+    /// The time of the invocation.
     pub invoked: Moment,
-    /// When its end was known; [`Moment::NEVER`] while it is not.
+    /// The time of completion, or [`Moment::NEVER`] while the outcome is unknown.
     pub completed: Moment,
-    /// How it ended.
+    /// The outcome.
     pub outcome: Outcome,
 }
 
@@ -74,13 +72,13 @@ pub struct History {
 }
 
 impl History {
-    /// An empty history.
+    /// Creates an empty history.
     #[must_use]
     pub const fn new() -> Self {
         Self { operations: Vec::new(), events: 0 }
     }
 
-    /// A client begins an operation.
+    /// Records the invocation of an operation.
     pub fn invoke(&mut self, client: ClientId, request: Request) -> OperationId {
         let id = OperationId(self.operations.len());
         let invoked = self.next_moment();
@@ -95,17 +93,17 @@ impl History {
         id
     }
 
-    /// The operation is answered.
+    /// Records the response to an operation.
     pub fn answer(&mut self, id: OperationId, response: Response) {
         self.end(id, Outcome::Answered(response));
     }
 
-    /// The operation failed and the store promises that it has no effect.
+    /// Records a failure that the store guarantees has no effect.
     pub fn no_effect(&mut self, id: OperationId) {
         self.end(id, Outcome::NoEffect);
     }
 
-    /// The client gives up without knowing. The operation stays open: it may take effect later.
+    /// Records that the client gave up. The operation stays open, because it may still take effect.
     pub fn give_up(&mut self, id: OperationId) {
         let operation = &self.operations[id.0];
         assert!(
@@ -114,7 +112,7 @@ impl History {
         );
     }
 
-    /// The same with what else is known of the operations that never ended.
+    /// Returns a copy in which `known` supplies the outcomes of the operations that never completed.
     #[must_use]
     pub fn informed(&self, known: impl Fn(&Operation) -> Outcome) -> Self {
         let mut informed = self.clone();
@@ -126,13 +124,13 @@ impl History {
         informed
     }
 
-    /// Everything that was recorded, in the order in which it began.
+    /// Returns all operations in invocation order.
     #[must_use]
     pub fn operations(&self) -> &[Operation] {
         &self.operations
     }
 
-    /// One operation.
+    /// Returns the operation with the given id.
     #[must_use]
     pub fn operation(&self, id: OperationId) -> &Operation {
         &self.operations[id.0]
@@ -170,11 +168,11 @@ impl fmt::Display for Operation {
     }
 }
 
-/// Everything that a write stores, or may store: keys and values.
+/// Returns the key-value pairs that a write may store.
 #[must_use]
 pub fn puts(operation: &WriteOperation) -> Vec<(&Bytes, &Bytes)> {
-    fn add<'a>(asked: &'a Transaction, found: &mut Vec<(&'a Bytes, &'a Bytes)>) {
-        for operation in asked.then.iter().chain(&asked.otherwise) {
+    fn add<'a>(request: &'a Transaction, found: &mut Vec<(&'a Bytes, &'a Bytes)>) {
+        for operation in request.then.iter().chain(&request.otherwise) {
             match operation {
                 TransactionOperation::Put { key, value, .. } => found.push((key, value)),
                 TransactionOperation::Transaction(nested) => add(nested, found),
@@ -185,9 +183,9 @@ pub fn puts(operation: &WriteOperation) -> Vec<(&Bytes, &Bytes)> {
     let mut found = Vec::new();
     match operation {
         WriteOperation::Put { key, value, .. } => found.push((key, value)),
-        WriteOperation::Transaction(asked) => add(asked, &mut found),
-        WriteOperation::Ordered(asked) => {
-            let puts = ordered_puts(asked).into_iter().filter(|put| !put.keep_value);
+        WriteOperation::Transaction(request) => add(request, &mut found),
+        WriteOperation::Ordered(request) => {
+            let puts = ordered_puts(request).into_iter().filter(|put| !put.keep_value);
             found.extend(puts.map(|put| (&put.key, &put.value)));
         }
         _ => {}
@@ -200,13 +198,13 @@ pub fn puts(operation: &WriteOperation) -> Vec<(&Bytes, &Bytes)> {
 pub fn may_put(operation: &WriteOperation) -> bool {
     match operation {
         WriteOperation::Update(_) => true,
-        WriteOperation::Ordered(asked) => !ordered_puts(asked).is_empty(),
+        WriteOperation::Ordered(request) => !ordered_puts(request).is_empty(),
         _ => !puts(operation).is_empty(),
     }
 }
 
-fn ordered_puts(asked: &OrderedTransaction) -> Vec<&Update> {
-    let puts = asked.operations().flat_map(|operation| match operation {
+fn ordered_puts(request: &OrderedTransaction) -> Vec<&Update> {
+    let puts = request.operations().flat_map(|operation| match operation {
         OrderedOperation::Put(put) => vec![put],
         OrderedOperation::Transaction(nested) => ordered_puts(nested),
         OrderedOperation::Delete(_) | OrderedOperation::Read(_) => Vec::new(),
@@ -214,10 +212,10 @@ fn ordered_puts(asked: &OrderedTransaction) -> Vec<&Update> {
     puts.collect()
 }
 
-/// Whether the store is another one since this was answered to a write.
+/// Returns whether the response to a write shows that it changed the store.
 #[must_use]
-pub fn has_changed(told: &Response) -> bool {
-    match told {
+pub fn has_changed(response: &Response) -> bool {
+    match response {
         Response::Written { .. } => true,
         Response::Deleted { count, .. } => *count > 0,
         Response::Transaction { result, .. } => result.results.iter().any(has_changed),
@@ -225,7 +223,7 @@ pub fn has_changed(told: &Response) -> bool {
     }
 }
 
-/// Prints a request in a few words.
+/// A short display form of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct Asked<'a>(pub &'a Request);
 
@@ -250,7 +248,7 @@ impl fmt::Display for Asked<'_> {
                     f.write_str("delete range ")?;
                     display_range(range, f)
                 }
-                WriteOperation::Transaction(asked) => display_transaction(asked, f),
+                WriteOperation::Transaction(request) => display_transaction(request, f),
                 WriteOperation::GrantLease { ttl_ms } => write!(f, "grant lease of {ttl_ms} ms"),
                 WriteOperation::RevokeLease { lease } => write!(f, "revoke lease {lease}"),
                 WriteOperation::Compact { revision } => write!(f, "compact up to {revision}"),
@@ -258,7 +256,7 @@ impl fmt::Display for Asked<'_> {
                     write!(f, "raise the revision to {revision}")
                 }
                 WriteOperation::Access(change) => write!(f, "{change:?}"),
-                WriteOperation::Ordered(asked) => write!(f, "{asked:?}"),
+                WriteOperation::Ordered(request) => write!(f, "{request:?}"),
                 WriteOperation::GrantLeaseAs { lease, ttl_ms } => {
                     write!(f, "grant lease {lease} of {ttl_ms} ms")
                 }
@@ -276,13 +274,13 @@ impl fmt::Display for Asked<'_> {
                 write!(f, " {:?} {:?}", range.projection, range.consistency)?;
                 range.revision.map_or(Ok(()), |revision| write!(f, " at revision {revision}"))
             }
-            Request::Admin(asked) => write!(f, "{asked:?}"),
-            Request::Watch(asked) => write!(f, "{asked:?}"),
+            Request::Admin(request) => write!(f, "{request:?}"),
+            Request::Watch(request) => write!(f, "{request:?}"),
         }
     }
 }
 
-/// Prints a response in a few words.
+/// A short display form of a response.
 #[derive(Clone, Copy, Debug)]
 pub struct Told<'a>(pub &'a Response);
 
@@ -310,7 +308,7 @@ impl fmt::Display for Told<'_> {
             Response::Count { revision, count } => {
                 write!(f, "at revision {revision} {count} keys")
             }
-            Response::Admin(told) => write!(f, "{told:?}"),
+            Response::Admin(response) => write!(f, "{response:?}"),
             Response::Transaction { revision, result } => {
                 write!(f, "at revision {revision} ")?;
                 display_result(result, f)
@@ -329,7 +327,7 @@ impl fmt::Display for Told<'_> {
     }
 }
 
-/// Prints what a key holds.
+/// A display form of a key's value and metadata.
 #[derive(Clone, Copy, Debug)]
 pub struct Held<'a>(pub Option<&'a KeyValue>);
 
@@ -349,7 +347,7 @@ impl fmt::Display for Held<'_> {
     }
 }
 
-/// Prints bytes as text, escaped and cut at 40.
+/// A display form of bytes, escaped and truncated to 40.
 #[derive(Clone, Copy, Debug)]
 pub struct Text<'a>(pub &'a [u8]);
 
@@ -371,11 +369,11 @@ fn display_condition(condition: &Condition, f: &mut fmt::Formatter<'_>) -> fmt::
     }
 }
 
-fn display_transaction(asked: &Transaction, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let Transaction { when, then, otherwise } = asked;
+fn display_transaction(request: &Transaction, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let Transaction { when, then, otherwise } = request;
     f.write_str("{")?;
-    for (place, Compare { keys, check }) in when.iter().enumerate() {
-        f.write_str(if place == 0 { "if " } else { " and " })?;
+    for (index, Compare { keys, check }) in when.iter().enumerate() {
+        f.write_str(if index == 0 { "if " } else { " and " })?;
         match keys {
             CompareKeys::One(key) => write!(f, "{}", Text(key))?,
             CompareKeys::Range(range) => display_range(range, f)?,
@@ -384,8 +382,8 @@ fn display_transaction(asked: &Transaction, f: &mut fmt::Formatter<'_>) -> fmt::
     }
     for (word, operations) in [(" then ", then), (" else ", otherwise)] {
         f.write_str(word)?;
-        for (place, operation) in operations.iter().enumerate() {
-            f.write_str(if place == 0 { "" } else { ", " })?;
+        for (index, operation) in operations.iter().enumerate() {
+            f.write_str(if index == 0 { "" } else { ", " })?;
             match operation {
                 TransactionOperation::Put { key, value, lease, .. } => {
                     write!(f, "put {}={} on lease {lease}", Text(key), Text(value))?;
@@ -410,8 +408,8 @@ fn display_transaction(asked: &Transaction, f: &mut fmt::Formatter<'_>) -> fmt::
 
 fn display_result(result: &TransactionResult, f: &mut fmt::Formatter<'_>) -> fmt::Result {
     f.write_str(if result.succeeded { "held [" } else { "did not hold [" })?;
-    for (place, response) in result.results.iter().enumerate() {
-        write!(f, "{}{}", if place == 0 { "" } else { ", " }, Told(response))?;
+    for (index, response) in result.results.iter().enumerate() {
+        write!(f, "{}{}", if index == 0 { "" } else { ", " }, Told(response))?;
     }
     f.write_str("]")
 }

@@ -1,8 +1,8 @@
-//! Leases: keys that go without anybody asking for it.
+//! Leases, whose expiry deletes keys without any client request.
 //!
-//! A lease that nobody revoked may have ended at any time after it was granted, and every key that hung on it then went
-//! with it. Which keys may have hung on it is known from what clients asked for. A chosen id can be granted again, so
-//! each of its grants may be followed by an expiry.
+//! A lease that was not revoked may have expired at any time after its grant, deleting every key attached to it. The
+//! requests show which keys may have been attached. A chosen id can be granted again, so each of its grants may be
+//! followed by an expiry.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,7 +12,7 @@ use raft_rpc::{
     WriteOperation,
 };
 
-use super::observe::{Compared, Effect, Observer, What};
+use super::observe::{Compared, Effect, Observation, Observer};
 use super::ordered::unordered;
 use crate::history::{History, Operation, Outcome};
 
@@ -24,10 +24,10 @@ pub(super) struct Attached {
     chosen: BTreeSet<u64>,
 }
 
-/// Finds out which keys may hang on which leases.
+/// Collects the keys that may be attached to each lease.
 pub(super) fn attached(history: &History) -> Attached {
-    fn add(asked: &Transaction, attached: &mut BTreeMap<u64, BTreeSet<Bytes>>) {
-        for operation in asked.then.iter().chain(&asked.otherwise) {
+    fn add(transaction: &Transaction, attached: &mut BTreeMap<u64, BTreeSet<Bytes>>) {
+        for operation in transaction.then.iter().chain(&transaction.otherwise) {
             match operation {
                 TransactionOperation::Put { key, lease: lease @ 1.., .. } => {
                     attached.entry(*lease).or_default().insert(key.clone());
@@ -41,8 +41,10 @@ pub(super) fn attached(history: &History) -> Attached {
     for operation in history.operations() {
         let Request::Write(write) = &operation.request else { continue };
         match &write.operation {
-            WriteOperation::Transaction(asked) => add(asked, &mut attached.keys),
-            WriteOperation::Ordered(asked) => add(&unordered(asked), &mut attached.keys),
+            WriteOperation::Transaction(transaction) => add(transaction, &mut attached.keys),
+            WriteOperation::Ordered(transaction) => {
+                add(&unordered(transaction), &mut attached.keys)
+            }
             WriteOperation::GrantLeaseAs { lease, .. } => drop(attached.chosen.insert(*lease)),
             _ => {}
         }
@@ -62,23 +64,23 @@ impl Attached {
 }
 
 impl Observer {
-    /// Somebody ended a lease, and so many keys went with it.
+    /// Records a revocation that deleted `count` keys.
     pub(super) fn revoked(&mut self, operation: &Operation, lease: u64, revision: u64, count: u64) {
         self.place(operation, revision, count > 0, true);
         for key in self.attached.end(lease) {
-            let what = match count {
-                0 => What::Compared(Compared {
+            let observation = match count {
+                0 => Observation::Compared(Compared {
                     check: Check::Lease(Relation::NotEqual, lease),
                     held: true,
                     if_there: false,
                 }),
-                _ => What::changed(Effect::End(lease)),
+                _ => Observation::changed(Effect::End(lease)),
             };
-            self.note(operation, &key, revision, what);
+            self.record(operation, &key, revision, observation);
         }
     }
 
-    /// The leases that nobody revoked.
+    /// Records a possible expiry for every lease that was not revoked.
     pub(super) fn perhaps_ended(&mut self, history: &History) {
         for operation in history.operations() {
             let Request::Write(write) = &operation.request else { continue };

@@ -1,28 +1,26 @@
-//! Is there an order of all operations that explains every answer? The checker of histories.
+//! The linearizability checker for client histories.
 //!
-//! [`check`] takes a [`History`] and finds out whether it is strictly serialisable: whether some
-//! total order of the operations (a) keeps `a` before `b` if `a` ended before `b` began, and (b)
-//! gives a sequential store exactly the answers that were given.
+//! [`check`] decides whether a [`History`] is strictly serialisable, that is, whether some total order of its
+//! operations (a) puts `a` before `b` if `a` completed before `b` was invoked, and (b) makes a sequential store return
+//! exactly the recorded responses.
 //!
-//! In general that is a search (Wing and Gong 1993; Lowe 2017 adds remembering what was tried).
-//! Here every answer carries the store's revision, which leaves little to search:
-//! 1. Each write has a revision of its own, and a read is made *at* a revision. So the answered
-//!    operations can only be in one order: by revision, a write before the reads at its revision.
-//!    `order` checks that this order respects real time, over all keys at once.
-//! 2. A range read is a read of each key it covers at one revision. A transaction is reads and comparisons of
-//!    the revision before it and, if it changed anything, writes at its own (`transaction`, `ordered`).
-//! 3. What remains are operations with unknown outcomes. One whose value somebody saw took effect at
-//!    the revision that was seen with it. The others may be anywhere after their invocation, or
-//!    nowhere: `search` looks for places for them, per key, remembering configurations it has tried,
-//!    and treating alike those that nobody can tell apart.
-//! 4. Reads that need not be fresh (stale, historical) are reads that may be placed anywhere before
-//!    their end.
-//! 5. Keys that hang on a lease may go at any time after it was granted (`lease`).
+//! In general this requires a search (Wing and Gong 1993; Lowe 2017 adds memoization). Here every response carries the
+//! store's revision, which leaves little to search:
+//! 1. Each write has its own revision, and each read is made *at* a revision. Completed operations are therefore
+//!    ordered by revision, with a write before the reads at its revision. `order` checks that this order respects real
+//!    time, across all keys.
+//! 2. A range read is a read of every key it covers, at one revision. A transaction reads and compares at the preceding
+//!    revision and, if it changes anything, writes at its own (`transaction`, `ordered`).
+//! 3. This leaves the operations with unknown outcomes. One whose value was observed took effect at the observed
+//!    revision. The others may take effect at any time after their invocation, or never. `search` places them key by
+//!    key, memoizing configurations and merging indistinguishable writes.
+//! 4. Stale and historical reads may be placed anywhere before their completion.
+//! 5. A key attached to a lease may be deleted at any time after the grant (`lease`).
 //!
-//! The check is exact for what concerns one key: a history passes exactly if an order exists. What concerns several
-//! at once and is not known is taken key by key: range deletes and transactions of unknown outcome. Not looked at are a
-//! count of keys (`Projection::Count`), and why a transaction failed if it made several comparisons; the
-//! simulation compares them with its model. The same goes for the keys under [`UNCHECKED_PREFIX`].
+//! The check is exact for single-key operations: a history passes if and only if an order exists. Range deletes and
+//! transactions with unknown outcomes are approximated key by key. Key counts (`Projection::Count`) and the reason why
+//! a transaction with several comparisons failed are not checked; the simulation compares them with its model. The same
+//! applies to the keys under [`UNCHECKED_PREFIX`].
 
 mod lease;
 mod observe;
@@ -39,80 +37,79 @@ use crate::history::{History, Moment, Operation};
 /// so only the revisions of operations on these keys are checked.
 pub const UNCHECKED_PREFIX: &str = "x/";
 
-/// What was checked.
+/// The statistics of a successful check.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Checked {
-    /// Operations with an answer.
+    /// The number of operations with a response.
     pub answered: usize,
-    /// Operations with an unknown outcome.
+    /// The number of operations with an unknown outcome.
     pub unknown: usize,
-    /// Keys.
+    /// The number of keys.
     pub keys: usize,
-    /// Configurations visited by the search; close to the number of operations times keys if nothing
-    /// had to be tried twice.
+    /// The number of configurations visited. Without backtracking, this is close to operations times keys.
     pub configurations: usize,
 }
 
-/// Why no order explains a history.
+/// The reason why a history is not linearizable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Violation {
-    /// An answer that cannot be, whatever else happened.
+    /// A response is invalid regardless of any other operation.
     Nonsense {
         /// The operation.
         operation: String,
-        /// What is wrong with its answer.
+        /// The problem with its response.
         why: String,
     },
     /// Two writes have the same revision.
     SameRevision {
         /// The revision.
         revision: u64,
-        /// The two.
+        /// The two writes.
         operations: [String; 2],
     },
-    /// The later of two operations saw an older store than the earlier one.
+    /// The later of two operations observed an older state than the earlier one.
     RealTime {
-        /// Ended first.
+        /// The operation that completed first.
         earlier: String,
-        /// Began after that, and must nevertheless come before it.
+        /// The operation that was invoked afterwards, but is ordered first by revision.
         later: String,
     },
-    /// A value was seen that no operation can have written.
+    /// A value was observed that no operation can have written.
     NobodyWrote {
         /// The key.
         key: String,
-        /// What was seen.
+        /// The observed value.
         seen: String,
-        /// Who saw it.
+        /// The operation that observed it.
         observer: String,
-        /// Operations that would have written it but were answered as having no effect.
+        /// The operations that would have written the value, but were reported to have no effect.
         denied: Vec<String>,
     },
-    /// The value of one write was seen with another revision than the write was given.
+    /// The value of one write was observed at more than one revision.
     AppliedTwice {
         /// The write.
         operation: String,
         /// The revisions.
         revisions: Vec<u64>,
     },
-    /// The operations on a key cannot be put in order.
+    /// The operations on a key have no valid order.
     NotLinearizable {
         /// The key.
         key: String,
-        /// What the key holds after the longest order that was found.
+        /// The key's state after the longest valid order found.
         holds: String,
         /// The last operations of that order.
         before: Vec<String>,
-        /// What has to come next and cannot.
+        /// The operation that must come next but cannot.
         stuck: String,
-        /// Operations with unknown outcomes that could have come in between, and do not help.
+        /// The operations with unknown outcomes that were tried in between.
         tried: Vec<String>,
     },
-    /// The search grew past its limit; nothing is known.
+    /// The search exceeded its limit without a verdict.
     Undecided {
         /// The key.
         key: String,
-        /// How many configurations were visited.
+        /// The number of configurations visited.
         configurations: usize,
     },
 }
@@ -120,7 +117,7 @@ pub enum Violation {
 /// Checks a history.
 ///
 /// # Errors
-/// What no order can explain.
+/// If the history is not linearizable, or the search exceeds its limit.
 pub fn check(history: &History) -> Result<Checked, Violation> {
     let observed = observe::observe(history)?;
     order::check(history, &observed)?;
@@ -136,7 +133,7 @@ pub fn check(history: &History) -> Result<Checked, Violation> {
     Ok(checked)
 }
 
-/// An operation as it appears in messages.
+/// Formats an operation for messages.
 fn describe(operation: &Operation) -> String {
     operation.to_string()
 }
@@ -189,7 +186,7 @@ impl fmt::Display for Violation {
     }
 }
 
-/// The earliest a read may be placed.
+/// Returns the earliest moment at which a read may be placed.
 const fn earliest(fresh: bool, invoked: Moment) -> Moment {
     if fresh { invoked } else { Moment(0) }
 }

@@ -1,8 +1,7 @@
-//! From a history to what it says about each key: reads at revisions, writes with revisions, and
-//! writes of which nothing is known.
+//! Splits a history into per-key observations: reads at revisions, writes with revisions, and writes with unknown
+//! outcomes.
 //!
-//! Answers that make no sense by themselves are refused here, so that the later steps can take every
-//! observation at its word.
+//! Responses that are invalid on their own are rejected here, so that later steps can trust every observation.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,21 +16,20 @@ use super::ordered::unordered;
 use super::{UNCHECKED_PREFIX, Violation, describe, earliest, transaction};
 use crate::history::{History, Moment, Operation, OperationId, Outcome, Text, puts};
 
-/// What a history says about its keys.
+/// The observations extracted from a history.
 #[derive(Debug, Default)]
 pub(super) struct Observed {
-    /// Per key, what is known, unordered.
+    /// The unordered observations of each key.
     pub(super) keys: BTreeMap<Bytes, KeyOperations>,
-    /// Writes with a revision, over all keys, each operation once.
+    /// The write at each revision, across all keys.
     pub(super) writes: BTreeMap<u64, OperationId>,
-    /// The revision of each operation that is placed by its revision, with the earliest moment it
-    /// may be placed at.
+    /// The operations that are ordered by revision, each with the earliest moment at which it may be placed.
     pub(super) placed: Vec<Placed>,
     pub(super) answered: usize,
     pub(super) unknown: usize,
 }
 
-/// An operation whose place in the order follows from its revision.
+/// An operation whose position in the order follows from its revision.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Placed {
     pub(super) operation: OperationId,
@@ -41,12 +39,12 @@ pub(super) struct Placed {
     pub(super) completed: Moment,
 }
 
-/// What is known of one key.
+/// The observations of one key.
 #[derive(Debug, Default)]
 pub(super) struct KeyOperations {
     /// Operations with a revision.
     pub(super) known: Vec<Known>,
-    /// Writes of which nobody saw an effect.
+    /// Writes whose effect was never observed.
     pub(super) unknown: Vec<Unknown>,
 }
 
@@ -57,22 +55,22 @@ pub(super) struct Known {
     pub(super) revision: u64,
     pub(super) invoked: Moment,
     pub(super) completed: Moment,
-    pub(super) what: What,
+    pub(super) observation: Observation,
 }
 
-/// What it did or saw.
+/// The kind of an observation.
 #[derive(Clone, Debug)]
-pub(super) enum What {
-    /// It saw this.
+pub(super) enum Observation {
+    /// A read and its result.
     Read(Option<Seen>),
-    /// It compared this, and it held or did not.
+    /// A comparison and its result.
     Compared(Compared),
-    /// It changed the key.
+    /// A change to the key.
     Write {
         effect: Effect,
-        /// What must have held.
+        /// The condition that must have held.
         condition: Condition,
-        /// What it saw there before, if it was told.
+        /// The previous state, if the response included it.
         previous: Option<Option<Seen>>,
         /// Whether the key must have existed; `None` if either is fine.
         existed: Option<bool>,
@@ -83,27 +81,27 @@ pub(super) enum What {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Compared {
     pub(super) check: Check,
-    /// Whether it held.
+    /// The result of the comparison.
     pub(super) held: bool,
-    /// It was made of the keys that exist in a range.
+    /// Set for range comparisons, which apply only to keys that exist.
     pub(super) if_there: bool,
 }
 
-/// A change of one key. The search tries later ones first: what puts something explains most.
+/// A change to one key. The search tries later variants first, because a put explains the most.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub(super) enum Effect {
-    /// It is gone.
+    /// Deletes the key.
     Delete,
-    /// It is gone if it hung on this lease.
+    /// Deletes the key if it is attached to this lease.
     End(u64),
-    /// It holds this afterwards, and hangs on this lease.
+    /// Sets the value and attaches the key to this lease.
     Put(Bytes, u64),
 }
 
-/// A key as it was seen.
+/// An observed state of a key.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) struct Seen {
-    /// The value, unless only the key was asked for.
+    /// The value, unless the read was keys-only.
     pub(super) value: Option<Bytes>,
     pub(super) create_revision: u64,
     pub(super) mod_revision: u64,
@@ -115,15 +113,15 @@ pub(super) struct Seen {
 #[derive(Clone, Debug)]
 pub(super) struct Unknown {
     pub(super) operation: OperationId,
-    /// Which of the operation's writes happen together: those of one list of a transaction.
+    /// The transaction branch. Writes of the same operation and branch happen atomically.
     pub(super) list: usize,
     pub(super) invoked: Moment,
     pub(super) effect: Effect,
     pub(super) condition: Condition,
 }
 
-impl What {
-    /// The key was changed like this, whatever it held.
+impl Observation {
+    /// Returns an unconditional write.
     pub(super) const fn changed(effect: Effect) -> Self {
         Self::Write { effect, condition: Condition::Always, previous: None, existed: None }
     }
@@ -141,7 +139,7 @@ impl Seen {
     }
 }
 
-/// Sorts a history by key.
+/// Splits a history by key.
 pub(super) fn observe(history: &History) -> Result<Observed, Violation> {
     let mut observed = Observed::default();
     let universe = universe(history);
@@ -172,7 +170,7 @@ pub(super) fn observe(history: &History) -> Result<Observed, Violation> {
         }
         if placed.revision == 0 {
             let operation = history.operation(placed.operation);
-            return Err(nonsense(operation, "a write at revision 0"));
+            return Err(invalid(operation, "a write at revision 0"));
         }
         if let Some(other) = observed.writes.insert(placed.revision, placed.operation)
             && other != placed.operation
@@ -186,7 +184,7 @@ pub(super) fn observe(history: &History) -> Result<Observed, Violation> {
     Ok(observed)
 }
 
-/// Every key that is named anywhere.
+/// Returns every key that the history refers to.
 fn universe(history: &History) -> BTreeSet<Bytes> {
     let mut keys = BTreeSet::new();
     for operation in history.operations() {
@@ -195,9 +193,9 @@ fn universe(history: &History) -> BTreeSet<Bytes> {
                 WriteOperation::Put { key, .. } | WriteOperation::Delete { key, .. } => {
                     keys.insert(key.clone());
                 }
-                WriteOperation::Transaction(asked) => transaction::add_keys(asked, &mut keys),
-                WriteOperation::Ordered(asked) => {
-                    transaction::add_keys(&unordered(asked), &mut keys)
+                WriteOperation::Transaction(request) => transaction::add_keys(request, &mut keys),
+                WriteOperation::Ordered(request) => {
+                    transaction::add_keys(&unordered(request), &mut keys)
                 }
                 _ => {}
             },
@@ -236,13 +234,15 @@ impl Observer {
                     self.perhaps(operation, 0, &key, Effect::Delete, &Condition::Always);
                 }
             }
-            WriteOperation::Transaction(asked) => self.perhaps_transacted(operation, asked),
-            WriteOperation::Ordered(asked) => self.perhaps_transacted(operation, &unordered(asked)),
+            WriteOperation::Transaction(request) => self.perhaps_transacted(operation, request),
+            WriteOperation::Ordered(request) => {
+                self.perhaps_transacted(operation, &unordered(request))
+            }
             _ => {}
         }
     }
 
-    /// The key may have been changed like this.
+    /// Records a write that may have happened.
     pub(super) fn perhaps(
         &mut self,
         operation: &Operation,
@@ -256,7 +256,7 @@ impl Observer {
         self.observed.keys.entry(key.clone()).or_default().unknown.push(unknown);
     }
 
-    /// Every key of a range that is named anywhere.
+    /// Returns the keys in `range` that the history refers to.
     pub(super) fn keys_in(&self, range: &KeyRange) -> Vec<Bytes> {
         self.universe.iter().filter(|key| contains(range, key)).cloned().collect()
     }
@@ -268,7 +268,7 @@ impl Observer {
             }
             (Request::Get(get), Response::Value { revision, found }) => {
                 if found.as_ref().is_some_and(|found| found.key != get.key) {
-                    return Err(nonsense(operation, "another key than the one asked for"));
+                    return Err(invalid(operation, "another key than the one asked for"));
                 }
                 let seen = found.as_ref().map(|found| Seen::of(found, true));
                 let fresh = fresh(operation, get.revision, get.consistency, *revision)?;
@@ -282,7 +282,7 @@ impl Observer {
             }
             (Request::Admin(_) | Request::Watch(_), _) => Ok(()),
             (Request::Get(_) | Request::Range(_), _) => {
-                Err(nonsense(operation, "not an answer to what was asked"))
+                Err(invalid(operation, "the wrong kind of response"))
             }
         }
     }
@@ -290,10 +290,10 @@ impl Observer {
     fn written(
         &mut self,
         operation: &Operation,
-        asked: &WriteOperation,
+        request: &WriteOperation,
         response: &Response,
     ) -> Result<(), Violation> {
-        match (asked, response) {
+        match (request, response) {
             (WriteOperation::RegisterSession, Response::Session { .. }) => Ok(()),
             (
                 WriteOperation::Put { key, value, condition, return_previous },
@@ -301,11 +301,11 @@ impl Observer {
             ) => {
                 let previous = return_previous.then_some(previous.as_ref());
                 self.place(operation, *revision, true, true);
-                self.note(
+                self.record(
                     operation,
                     key,
                     *revision,
-                    What::Write {
+                    Observation::Write {
                         effect: Effect::Put(value.clone(), 0),
                         condition: condition.clone(),
                         previous: previous.map(|found| found.map(|found| Seen::of(found, true))),
@@ -320,7 +320,7 @@ impl Observer {
                 Response::Refused { revision, current },
             ) => {
                 if holds(condition, current.as_ref()) {
-                    return Err(nonsense(operation, "refused although the condition holds"));
+                    return Err(invalid(operation, "refused although the condition holds"));
                 }
                 let seen = current.as_ref().map(|found| Seen::of(found, true));
                 self.place(operation, *revision, false, true);
@@ -339,11 +339,11 @@ impl Observer {
             ) => {
                 let previous = return_previous.then_some(previous.as_ref());
                 self.place(operation, *revision, true, true);
-                self.note(
+                self.record(
                     operation,
                     key,
                     *revision,
-                    What::Write {
+                    Observation::Write {
                         effect: Effect::Delete,
                         condition: condition.clone(),
                         previous: previous.map(|found| found.map(|found| Seen::of(found, true))),
@@ -359,8 +359,8 @@ impl Observer {
                 self.place(operation, *revision, *count > 0, true);
                 self.deleted(operation, range, *revision, *revision, *count)
             }
-            (WriteOperation::Transaction(asked), Response::Transaction { revision, result }) => {
-                self.transacted(operation, asked, *revision, result)
+            (WriteOperation::Transaction(request), Response::Transaction { revision, result }) => {
+                self.transacted(operation, request, *revision, result)
             }
             (
                 WriteOperation::RevokeLease { lease },
@@ -369,14 +369,14 @@ impl Observer {
                 self.revoked(operation, *lease, *revision, *count);
                 Ok(())
             }
-            (WriteOperation::Ordered(asked), Response::Transaction { revision, result }) => {
-                self.transacted_in_order(operation, asked, *revision, result)
+            (WriteOperation::Ordered(request), Response::Transaction { revision, result }) => {
+                self.transacted_in_order(operation, request, *revision, result)
             }
             (
-                WriteOperation::Import(Import { revision: asked, .. })
-                | WriteOperation::RaiseRevision { revision: asked },
+                WriteOperation::Import(Import { revision: requested, .. })
+                | WriteOperation::RaiseRevision { revision: requested },
                 Response::Written { revision, previous: None },
-            ) if asked == revision => {
+            ) if requested == revision => {
                 self.place(operation, *revision, true, true);
                 Ok(())
             }
@@ -390,15 +390,15 @@ impl Observer {
                 self.place(operation, *revision, false, true);
                 Ok(())
             }
-            // They say nothing of a key.
+            // These reveal nothing about any key.
             (WriteOperation::GrantLease { .. }, Response::Lease { .. })
             | (WriteOperation::GrantLeaseAs { .. }, Response::Lease { .. })
             | (WriteOperation::Compact { .. }, Response::Compacted { .. }) => Ok(()),
-            (_, _) => Err(nonsense(operation, "not an answer to what was asked")),
+            (_, _) => Err(invalid(operation, "the wrong kind of response")),
         }
     }
 
-    /// So many keys of a range were removed, at `revision`; `before` is the revision at which there were none.
+    /// Records a range delete of `count` keys at `revision`. If `count` is 0, the range was empty at `before`.
     pub(super) fn deleted(
         &mut self,
         operation: &Operation,
@@ -411,7 +411,7 @@ impl Observer {
             if count == 0 {
                 self.read(operation, &key, before, None, true)?;
             } else {
-                self.note(operation, &key, revision, What::changed(Effect::Delete));
+                self.record(operation, &key, revision, Observation::changed(Effect::Delete));
             }
         }
         Ok(())
@@ -420,51 +420,49 @@ impl Observer {
     fn page(
         &mut self,
         operation: &Operation,
-        asked: &RangeRequest,
+        request: &RangeRequest,
         revision: u64,
         items: &[KeyValue],
         more: bool,
     ) -> Result<(), Violation> {
-        let fresh = fresh(operation, asked.revision, asked.consistency, revision)?;
-        let at = asked.revision.unwrap_or(revision);
+        let fresh = fresh(operation, request.revision, request.consistency, revision)?;
+        let at = request.revision.unwrap_or(revision);
         self.place(operation, at, false, fresh);
-        self.items(operation, asked, |_key| at, fresh, (items, more))
+        self.items(operation, request, |_key| at, fresh, (items, more))
     }
 
-    /// What a page says about every key that it covers.
+    /// Records a read of every key that a page covers.
     pub(super) fn items(
         &mut self,
         operation: &Operation,
-        asked: &RangeRequest,
+        request: &RangeRequest,
         at: impl Fn(&Bytes) -> u64,
         fresh: bool,
         (items, more): (&[KeyValue], bool),
     ) -> Result<(), Violation> {
         let ordered =
-            items.is_sorted_by(|a, b| if asked.reverse { a.key > b.key } else { a.key < b.key });
-        if !ordered || items.iter().any(|item| !contains(&asked.range, &item.key)) {
-            return Err(nonsense(operation, "items out of order or outside the range"));
+            items.is_sorted_by(|a, b| if request.reverse { a.key > b.key } else { a.key < b.key });
+        if !ordered || items.iter().any(|item| !contains(&request.range, &item.key)) {
+            return Err(invalid(operation, "items out of order or outside the range"));
         }
         let count = u64::try_from(items.len()).unwrap_or(u64::MAX);
-        if asked.limit.is_some_and(|limit| count > limit) || (more && items.is_empty()) {
-            return Err(nonsense(operation, "more items than the limit, or none and yet more"));
+        if request.limit.is_some_and(|limit| count > limit) || (more && items.is_empty()) {
+            return Err(invalid(operation, "more items than the limit, or none and yet more"));
         }
-        let with_value = match asked.projection {
+        let with_value = match request.projection {
             Projection::KeyValues => true,
             Projection::KeysOnly => false,
             Projection::Count => {
-                return Err(nonsense(operation, "a page though a count was asked for"));
+                return Err(invalid(operation, "a page though a count was asked for"));
             }
         };
-        // A page that ends early says nothing about the keys past its last item.
+        // A truncated page does not cover the keys after its last item.
         let end = if more { items.last().map(|item| item.key.clone()) } else { None };
         let covered = |key: &Bytes| {
-            contains(&asked.range, key)
-                && end.as_ref().is_none_or(
-                    |end| {
-                        if asked.reverse { key >= end } else { key <= end }
-                    },
-                )
+            contains(&request.range, key)
+                && end
+                    .as_ref()
+                    .is_none_or(|end| if request.reverse { key >= end } else { key <= end })
         };
         let keys: Vec<_> = self.universe.iter().filter(|key| covered(key)).cloned().collect();
         for key in keys {
@@ -491,14 +489,20 @@ impl Observer {
         });
     }
 
-    /// An operation that is answered did this to a key, or learnt this of it.
-    pub(super) fn note(&mut self, operation: &Operation, key: &Bytes, revision: u64, what: What) {
+    /// Records an observation of a key by a completed operation.
+    pub(super) fn record(
+        &mut self,
+        operation: &Operation,
+        key: &Bytes,
+        revision: u64,
+        observation: Observation,
+    ) {
         self.observed.keys.entry(key.clone()).or_default().known.push(Known {
             operation: operation.id,
             revision,
             invoked: operation.invoked,
             completed: operation.completed,
-            what,
+            observation,
         });
     }
 
@@ -517,7 +521,7 @@ impl Observer {
                 && seen.mod_revision <= revision
                 && (seen.version == 1) == (seen.create_revision == seen.mod_revision))
         {
-            return Err(nonsense(
+            return Err(invalid(
                 operation,
                 &format!("revisions that contradict each other at revision {revision}: {seen:?}"),
             ));
@@ -527,25 +531,25 @@ impl Observer {
             revision,
             invoked: earliest(fresh, operation.invoked),
             completed: operation.completed,
-            what: What::Read(seen),
+            observation: Observation::Read(seen),
         });
         Ok(())
     }
 }
 
-/// Writes that happened together, if they did: an operation, and the list of a transaction.
-type Together = (OperationId, usize);
+/// A group of atomic writes: an operation and a transaction branch.
+type AtomicGroup = (OperationId, usize);
 
-/// Gives unknown writes whose value somebody saw the revision it was seen with, and refuses values
-/// that nobody wrote and writes that have several revisions.
+/// Assigns each unknown write whose value was observed the observed revision. Rejects values that were never written,
+/// and writes with several revisions.
 fn pin(history: &History, observed: &mut Observed) -> Result<(), Violation> {
-    let mut pinned: BTreeMap<Together, u64> = BTreeMap::new();
+    let mut pinned: BTreeMap<AtomicGroup, u64> = BTreeMap::new();
     for (key, operations) in &observed.keys {
-        for (together, revision) in seen_writes(history, key, operations)? {
-            let known = *pinned.entry(together).or_insert(revision);
+        for (group, revision) in seen_writes(history, key, operations)? {
+            let known = *pinned.entry(group).or_insert(revision);
             if known != revision {
                 return Err(Violation::AppliedTwice {
-                    operation: describe(history.operation(together.0)),
+                    operation: describe(history.operation(group.0)),
                     revisions: vec![known.min(revision), known.max(revision)],
                 });
             }
@@ -571,27 +575,32 @@ fn pin(history: &History, observed: &mut Observed) -> Result<(), Violation> {
                 revision,
                 invoked,
                 completed: Moment::NEVER,
-                what: What::Write { effect, condition, previous: None, existed: None },
+                observation: Observation::Write {
+                    effect,
+                    condition,
+                    previous: None,
+                    existed: None,
+                },
             });
         }
     }
     Ok(())
 }
 
-/// The unknown writes whose value somebody saw under a key, with the revision it was seen with.
+/// Returns the unknown writes to a key whose value was observed, with the observed revision.
 fn seen_writes(
     history: &History,
     key: &Bytes,
     operations: &KeyOperations,
-) -> Result<Vec<(Together, u64)>, Violation> {
+) -> Result<Vec<(AtomicGroup, u64)>, Violation> {
     let mut revisions_of: BTreeMap<&Bytes, BTreeSet<u64>> = BTreeMap::new();
     let mut observer_of: BTreeMap<&Bytes, (OperationId, &Seen)> = BTreeMap::new();
-    let mut writers: BTreeMap<&Bytes, Vec<(Together, Option<u64>)>> = BTreeMap::new();
+    let mut writers: BTreeMap<&Bytes, Vec<(AtomicGroup, Option<u64>)>> = BTreeMap::new();
     for known in &operations.known {
-        let seen = match &known.what {
-            What::Read(seen) => seen.as_ref(),
-            What::Compared(_) => None,
-            What::Write { previous, .. } => previous.as_ref().and_then(Option::as_ref),
+        let seen = match &known.observation {
+            Observation::Read(seen) => seen.as_ref(),
+            Observation::Compared(_) => None,
+            Observation::Write { previous, .. } => previous.as_ref().and_then(Option::as_ref),
         };
         if let Some(seen) = seen
             && let Some(value) = &seen.value
@@ -599,7 +608,7 @@ fn seen_writes(
             revisions_of.entry(value).or_default().insert(seen.mod_revision);
             observer_of.entry(value).or_insert((known.operation, seen));
         }
-        if let What::Write { effect: Effect::Put(value, _), .. } = &known.what {
+        if let Observation::Write { effect: Effect::Put(value, _), .. } = &known.observation {
             writers.entry(value).or_default().push(((known.operation, 0), Some(known.revision)));
         }
     }
@@ -620,7 +629,7 @@ fn seen_writes(
                     denied: denied(history, key, value),
                 });
             }
-            // Only one operation wrote this value, so it was seen with that one's revision.
+            // Only one operation wrote this value, so every observation must have its revision.
             Some(&[(writer, revision)]) => {
                 let mut revisions = revisions.clone();
                 revisions.extend(revision);
@@ -640,7 +649,7 @@ fn seen_writes(
     Ok(found)
 }
 
-/// Operations that would have written a value but were answered as having no effect.
+/// Returns the operations that would have written a value, but were reported to have no effect.
 fn denied(history: &History, key: &Bytes, value: &Bytes) -> Vec<String> {
     let wrote = |operation: &&Operation| {
         let Request::Write(write) = &operation.request else { return false };
@@ -649,23 +658,23 @@ fn denied(history: &History, key: &Bytes, value: &Bytes) -> Vec<String> {
     history.operations().iter().filter(wrote).map(describe).collect()
 }
 
-/// Whether a read has to see everything that was acknowledged before it began.
+/// Returns whether a read must see every write that was acknowledged before its invocation.
 fn fresh(
     operation: &Operation,
-    asked: Option<u64>,
+    requested: Option<u64>,
     consistency: Consistency,
     revision: u64,
 ) -> Result<bool, Violation> {
     match consistency {
-        Consistency::Linearizable => Ok(asked.is_none()),
+        Consistency::Linearizable => Ok(requested.is_none()),
         Consistency::AtLeast(least) if revision < least => {
-            Err(nonsense(operation, "an older revision than the one asked for"))
+            Err(invalid(operation, "an older revision than the one asked for"))
         }
         Consistency::AtLeast(_) | Consistency::Stale { .. } => Ok(false),
     }
 }
 
-/// Whether a condition holds for what a key holds.
+/// Returns whether a condition holds for a key's current state.
 fn holds(condition: &Condition, current: Option<&KeyValue>) -> bool {
     match condition {
         Condition::Always => true,
@@ -681,11 +690,10 @@ fn is_checked(key: &Bytes) -> bool {
     !key.starts_with(UNCHECKED_PREFIX.as_bytes())
 }
 
-/// Whether a range holds a key.
 fn contains(range: &KeyRange, key: &Bytes) -> bool {
     range.start <= *key && range.end.as_ref().is_none_or(|end| key < end)
 }
 
-pub(super) fn nonsense(operation: &Operation, why: &str) -> Violation {
+pub(super) fn invalid(operation: &Operation, why: &str) -> Violation {
     Violation::Nonsense { operation: describe(operation), why: why.to_owned() }
 }

@@ -1,8 +1,8 @@
-//! Does the order of the revisions respect real time, over all keys at once?
+//! Checks that the order of revisions respects real time, across all keys.
 //!
-//! Operations with a revision can only be ordered by it: writes have revisions of their own, a read
-//! at revision `r` comes after the write `r` and before the next. If in that order an operation comes
-//! before one that had ended before it began, no order explains the history.
+//! Revisions determine the order: each write has its own, and a read at revision `r` comes after write `r` and before
+//! the next one. If this order puts an operation before one that completed before its invocation, the history is not
+//! linearizable.
 
 use std::cmp::Reverse;
 
@@ -10,7 +10,7 @@ use super::observe::{Observed, Placed};
 use super::{Violation, describe};
 use crate::history::{History, Moment};
 
-/// Checks the order of everything that has a revision.
+/// Checks the order of all operations that have a revision.
 pub(super) fn check(history: &History, observed: &Observed) -> Result<(), Violation> {
     let mut placed = observed.placed.clone();
     placed.sort_by_key(|p| (p.revision, Reverse(p.writes), p.invoked));

@@ -1,4 +1,4 @@
-//! What an ordered transaction says about each key.
+//! Splits an ordered transaction into observations of single keys.
 //!
 //! It writes each checked key at most once. A read therefore sees a key as of the transaction's own revision if an earlier
 //! operation has written it, and as of the revision before otherwise.
@@ -12,12 +12,12 @@ use raft_rpc::{
 };
 
 use super::Violation;
-use super::observe::{Effect, Observer, Seen, What, nonsense};
+use super::observe::{Effect, Observation, Observer, Seen, invalid};
 use crate::history::{Operation, has_changed};
 use crate::model::range_request;
 
 /// Returns a transaction with the same comparisons and writes, for checks that do not depend on their order.
-pub(super) fn unordered(asked: &OrderedTransaction) -> Transaction {
+pub(super) fn unordered(request: &OrderedTransaction) -> Transaction {
     let convert = |operation: &OrderedOperation| match operation {
         OrderedOperation::Put(put) => Some(TransactionOperation::Put {
             key: put.key.clone(),
@@ -34,9 +34,9 @@ pub(super) fn unordered(asked: &OrderedTransaction) -> Transaction {
         }
     };
     Transaction {
-        when: asked.when.clone(),
-        then: asked.then.iter().filter_map(convert).collect(),
-        otherwise: asked.otherwise.iter().filter_map(convert).collect(),
+        when: request.when.clone(),
+        then: request.then.iter().filter_map(convert).collect(),
+        otherwise: request.otherwise.iter().filter_map(convert).collect(),
     }
 }
 
@@ -60,34 +60,34 @@ impl Observer {
     pub(super) fn transacted_in_order(
         &mut self,
         operation: &Operation,
-        asked: &OrderedTransaction,
+        request: &OrderedTransaction,
         revision: u64,
         result: &TransactionResult,
     ) -> Result<(), Violation> {
         let wrote = result.results.iter().any(has_changed);
         let Some(before) = revision.checked_sub(u64::from(wrote)) else {
-            return Err(nonsense(operation, "a write at revision 0"));
+            return Err(invalid(operation, "a write at revision 0"));
         };
         self.place(operation, revision, wrote, true);
         let mut progress = Progress { before, current: before, written: BTreeSet::new() };
-        self.branch(operation, asked, result, &mut progress)
+        self.branch(operation, request, result, &mut progress)
     }
 
     fn branch(
         &mut self,
         operation: &Operation,
-        asked: &OrderedTransaction,
+        request: &OrderedTransaction,
         result: &TransactionResult,
         at: &mut Progress,
     ) -> Result<(), Violation> {
-        self.compared(operation, &asked.when, result.succeeded, at.before)?;
-        let chosen = if result.succeeded { &asked.then } else { &asked.otherwise };
+        self.compared(operation, &request.when, result.succeeded, at.before)?;
+        let chosen = if result.succeeded { &request.then } else { &request.otherwise };
         if chosen.len() != result.results.len() {
-            return Err(nonsense(operation, "not one response for each operation"));
+            return Err(invalid(operation, "not one response for each operation"));
         }
-        for (asked, response) in chosen.iter().zip(&result.results) {
-            if self.step(operation, asked, response, at)? != at.current {
-                return Err(nonsense(operation, "an operation with the wrong revision"));
+        for (request, response) in chosen.iter().zip(&result.results) {
+            if self.step(operation, request, response, at)? != at.current {
+                return Err(invalid(operation, "an operation with the wrong revision"));
             }
         }
         Ok(())
@@ -97,19 +97,19 @@ impl Observer {
     fn step(
         &mut self,
         operation: &Operation,
-        asked: &OrderedOperation,
+        request: &OrderedOperation,
         response: &Response,
         at: &mut Progress,
     ) -> Result<u64, Violation> {
         let own = at.before + 1;
-        match (asked, response) {
+        match (request, response) {
             (OrderedOperation::Put(put), Response::Written { revision, previous }) => {
                 if put.return_previous {
                     let seen = previous.as_ref().map(|found| Seen::of(found, true));
                     self.read(operation, &put.key, at.before, seen, true)?;
                 }
                 let effect = Effect::Put(put.value.clone(), put.lease);
-                self.note(operation, &put.key, own, What::changed(effect));
+                self.record(operation, &put.key, own, Observation::changed(effect));
                 at.written.insert(put.key.clone());
                 at.current = own;
                 Ok(*revision)
@@ -117,9 +117,13 @@ impl Observer {
             (OrderedOperation::Delete(range), Response::Deleted { revision, count, .. }) => {
                 if *count > 0 && *range == only(&range.start) {
                     let (effect, condition) = (Effect::Delete, Condition::Always);
-                    let what =
-                        What::Write { effect, condition, previous: None, existed: Some(true) };
-                    self.note(operation, &range.start, own, what);
+                    let observation = Observation::Write {
+                        effect,
+                        condition,
+                        previous: None,
+                        existed: Some(true),
+                    };
+                    self.record(operation, &range.start, own, observation);
                 } else {
                     self.deleted(operation, range, at.before, own, *count)?;
                 }
@@ -140,7 +144,7 @@ impl Observer {
                 self.branch(operation, nested, result, at)?;
                 Ok(*revision)
             }
-            (_, _) => Err(nonsense(operation, "a response that does not match its operation")),
+            (_, _) => Err(invalid(operation, "a response that does not match its operation")),
         }
     }
 }
@@ -156,7 +160,7 @@ mod tests {
     use crate::linearizability::check;
 
     #[test]
-    fn a_read_sees_the_earlier_writes_of_its_transaction_and_no_later_ones() {
+    fn read_sees_only_earlier_writes_of_its_transaction() {
         let (key, value) = (Bytes::from("a"), Bytes::from("1"));
         let read = OrderedOperation::Read(OrderedRead {
             range: only(&key),

@@ -1,18 +1,16 @@
-//! The search on one key: places for writes with unknown outcomes between operations whose order is
-//! known.
+//! The per-key search, which places writes with unknown outcomes between operations whose order is known.
 //!
-//! A configuration is: how many of the known operations are placed, how many unknown writes of each
-//! class, and what the key holds then. From it, either the next known operation is placed, or the
-//! next unknown write of some class. Depth first, remembering every configuration that was visited
-//! (Lowe 2017), as a hash of 128 bits; how many writes of each class are placed is such a hash too, so that a
-//! configuration stays small however many unknown writes there are.
+//! A configuration consists of the number of known operations placed, the number of unknown writes placed from each
+//! class, and the key's state. Each step places either the next known operation or the next unknown write of some
+//! class. The search is depth-first, and memoizes visited configurations (Lowe 2017) as 128-bit hashes. The per-class
+//! counts are also stored as such a hash, so a configuration has a constant size.
 //!
-//! What keeps it small, each without changing the answer:
+//! These rules prune the search without changing its result:
 //! 1. The order of the known operations is fixed by their revisions.
-//! 2. Unknown writes with the same condition and the same effect are one class, and so are puts of
-//!    values that nobody saw or asked for: any order that uses a later one can use the earliest.
-//! 3. A read that agrees with what the key holds is placed at once: an unknown write before it that
-//!    leaves the key as it is could as well never take effect.
+//! 2. Unknown writes with the same condition and effect form one class, as do puts of values that were never observed
+//!    or compared. Any order that uses a later member of a class can use the earliest instead.
+//! 3. A read that matches the key's state is placed immediately. An unknown write before it that leaves the key
+//!    unchanged might as well never take effect.
 
 use std::collections::{BTreeMap, HashSet};
 use std::hash::{BuildHasherDefault, Hash, Hasher};
@@ -21,17 +19,17 @@ use bytes::Bytes;
 use raft_rpc::{Check, Condition, Relation};
 use xxhash_rust::xxh3::Xxh3;
 
-use super::observe::{Compared, Effect, KeyOperations, Known, Seen, Unknown, What};
+use super::observe::{Compared, Effect, KeyOperations, Known, Observation, Seen, Unknown};
 use super::{Violation, describe};
 use crate::history::{History, Moment, OperationId, Text};
 
-/// Past this many configurations the search gives up and says so.
+/// The number of configurations after which the search gives up.
 const CONFIGURATIONS_MAX: usize = 2_000_000;
 
-/// How many operations an explanation shows on each side.
+/// The number of operations that an explanation shows on each side.
 const SHOWN_MAX: usize = 5;
 
-/// A revision, or what is known of it: the least and the most it can be.
+/// The inclusive bounds of a revision that may not be known exactly.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct Revision {
     least: u64,
@@ -47,17 +45,17 @@ impl Revision {
         Self { least: bound + 1, most: u64::MAX }
     }
 
-    /// What is known after it was seen to be `seen`, or `None` if it cannot be.
+    /// Narrows the bounds to an observed revision. Returns `None` if it is out of bounds.
     fn refine(self, seen: u64) -> Option<Self> {
         (self.least..=self.most).contains(&seen).then_some(Self::exactly(seen))
     }
 
-    /// What is known after something later has revision `bound` or, being unknown, at most that.
+    /// Narrows the bounds, given that a later revision is at most `bound`.
     fn below(self, bound: u64) -> Self {
         Self { most: self.most.min(bound.saturating_sub(1)), ..self }
     }
 
-    /// What is known after a comparison with `at` came out as `held`, or `None` if it cannot.
+    /// Narrows the bounds, given the result of a comparison with `at`. Returns `None` if that result is impossible.
     fn compared(self, relation: Relation, at: u64, held: bool) -> Option<Self> {
         let Self { least, most } = self;
         let narrowed = match (relation, held) {
@@ -74,9 +72,9 @@ impl Revision {
     }
 }
 
-/// What a key holds.
+/// The state of an existing key.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
-struct Holds {
+struct KeyState {
     value: Bytes,
     modified: Revision,
     created: Revision,
@@ -88,11 +86,11 @@ struct Holds {
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 struct Configuration {
     placed: usize,
-    /// Exclusive or of [`mark`] over all placed unknown writes.
+    /// The XOR of [`mark`] over all placed unknown writes.
     used: u128,
-    /// The least the store's revision can be: each unknown write needs one of its own.
+    /// A lower bound on the store's revision. Each unknown write takes a revision of its own.
     revision: u64,
-    holds: Option<Holds>,
+    holds: Option<KeyState>,
 }
 
 impl Configuration {
@@ -117,7 +115,7 @@ impl Hasher for DigestHasher {
     }
 }
 
-/// What may follow a configuration.
+/// A possible successor of a configuration.
 struct Choice {
     operation: OperationId,
     /// The class of the unknown write; `None` for a known operation.
@@ -128,7 +126,7 @@ struct Choice {
 /// One step of the path to a configuration.
 struct Frame {
     configuration: Configuration,
-    /// What may follow, last first.
+    /// The untried successors, taken from the end.
     choices: Vec<Choice>,
     /// The operation that led here, and its class if it is an unknown write.
     by: Option<(OperationId, Option<usize>)>,
@@ -136,9 +134,9 @@ struct Frame {
 
 struct Search<'a> {
     known: Vec<&'a Known>,
-    /// Per known operation: when the first of it and all that follow it ends.
+    /// For each known operation, the earliest completion among it and its successors.
     first_end: Vec<Moment>,
-    /// Unknown writes by class, each class by invocation, with their [`mark`]s.
+    /// The unknown writes by class, sorted by invocation, with their [`mark`]s.
     classes: Vec<Vec<(&'a Unknown, u128)>>,
 }
 
@@ -192,16 +190,18 @@ pub(super) fn check(
 impl<'a> Search<'a> {
     fn new(operations: &'a KeyOperations) -> Self {
         let mut known: Vec<_> = operations.known.iter().collect();
-        known.sort_by_key(|k| (k.revision, !matches!(k.what, What::Write { .. }), k.invoked));
+        known.sort_by_key(|k| {
+            (k.revision, !matches!(k.observation, Observation::Write { .. }), k.invoked)
+        });
         let mut first_end = vec![Moment::NEVER; known.len() + 1];
         for (place, operation) in known.iter().enumerate().rev() {
             first_end[place] = first_end[place + 1].min(operation.completed);
         }
-        let telling = telling_values(operations);
+        let observed = observed_values(operations);
         let mut classes: BTreeMap<_, Vec<&'a Unknown>> = BTreeMap::new();
         for unknown in &operations.unknown {
             let effect = match &unknown.effect {
-                Effect::Put(value, lease) if !telling.contains(value) => {
+                Effect::Put(value, lease) if !observed.contains(value) => {
                     (Effect::Put(Bytes::new(), *lease), false)
                 }
                 effect => (effect.clone(), true),
@@ -222,7 +222,7 @@ impl<'a> Search<'a> {
         Self { known, first_end, classes }
     }
 
-    /// What may follow a configuration, the likeliest last.
+    /// Returns the successors of a configuration, with the most likely one last.
     fn choices(&self, from: &Configuration, used: &[usize]) -> Vec<Choice> {
         let Some(known) = self.known.get(from.placed) else { return Vec::new() };
         let placed = Self::place(known, from).map(|holds| Choice {
@@ -235,7 +235,7 @@ impl<'a> Search<'a> {
                 holds,
             },
         });
-        if let What::Read(_) = known.what
+        if let Observation::Read(_) = known.observation
             && let Some(choice) = &placed
             && choice.next.holds == from.holds
         {
@@ -259,15 +259,17 @@ impl<'a> Search<'a> {
         choices
     }
 
-    /// What the key holds after a known operation, or `None` if it cannot come now.
-    fn place(known: &Known, from: &Configuration) -> Option<Option<Holds>> {
+    /// Returns the key's state after a known operation, or `None` if the operation cannot be placed here.
+    fn place(known: &Known, from: &Configuration) -> Option<Option<KeyState>> {
         let holds = from.holds.as_ref();
-        match &known.what {
-            What::Read(_) | What::Compared(_) if known.revision < from.revision => None,
-            What::Read(seen) => refine(holds, seen.as_ref()),
-            What::Compared(compared) => compare(compared, holds),
-            What::Write { .. } if known.revision <= from.revision => None,
-            What::Write { effect, condition, previous, existed } => {
+        match &known.observation {
+            Observation::Read(_) | Observation::Compared(_) if known.revision < from.revision => {
+                None
+            }
+            Observation::Read(seen) => refine(holds, seen.as_ref()),
+            Observation::Compared(compared) => compare(compared, holds),
+            Observation::Write { .. } if known.revision <= from.revision => None,
+            Observation::Write { effect, condition, previous, existed } => {
                 let mut holds = meet(condition, holds)?;
                 if let Some(previous) = previous {
                     holds = refine(holds.as_ref(), previous.as_ref())?;
@@ -292,7 +294,7 @@ impl<'a> Search<'a> {
     ) -> Violation {
         let describe = |id: OperationId| describe(history.operation(id));
         let holds = deepest.holds.as_ref().map_or("nothing".to_owned(), |holds| {
-            let Holds { value, modified, created, version, .. } = holds;
+            let KeyState { value, modified, created, version, .. } = holds;
             format!(
                 "{} (mod {} create {} version {version})",
                 Text(value),
@@ -317,39 +319,39 @@ impl<'a> Search<'a> {
     }
 }
 
-/// Values that somebody saw or made a condition: puts of others cannot be told apart.
-fn telling_values(operations: &KeyOperations) -> HashSet<Bytes> {
-    let mut telling = HashSet::new();
+/// Returns the values that were observed or compared. Puts of other values are indistinguishable.
+fn observed_values(operations: &KeyOperations) -> HashSet<Bytes> {
+    let mut observed = HashSet::new();
     let mut add_condition = |condition: &Condition| {
         if let Condition::Value(value) = condition {
-            telling.insert(value.clone());
+            observed.insert(value.clone());
         }
     };
     for unknown in &operations.unknown {
         add_condition(&unknown.condition);
     }
     for known in &operations.known {
-        if let What::Write { condition, .. } = &known.what {
+        if let Observation::Write { condition, .. } = &known.observation {
             add_condition(condition);
         }
     }
     for known in &operations.known {
-        let seen = match &known.what {
-            What::Read(seen) => seen.as_ref(),
-            What::Compared(Compared { check: Check::Value(_, value), .. }) => {
-                telling.insert(value.clone());
+        let seen = match &known.observation {
+            Observation::Read(seen) => seen.as_ref(),
+            Observation::Compared(Compared { check: Check::Value(_, value), .. }) => {
+                observed.insert(value.clone());
                 None
             }
-            What::Compared(_) => None,
-            What::Write { previous, .. } => previous.as_ref().and_then(Option::as_ref),
+            Observation::Compared(_) => None,
+            Observation::Write { previous, .. } => previous.as_ref().and_then(Option::as_ref),
         };
-        telling.extend(seen.and_then(|seen| seen.value.clone()));
+        observed.extend(seen.and_then(|seen| seen.value.clone()));
     }
-    telling
+    observed
 }
 
-/// What the key holds, given that it was seen like this; `None` if it cannot be.
-fn refine(holds: Option<&Holds>, seen: Option<&Seen>) -> Option<Option<Holds>> {
+/// Narrows the key's state by an observation. Returns `None` if they contradict each other.
+fn refine(holds: Option<&KeyState>, seen: Option<&Seen>) -> Option<Option<KeyState>> {
     match (holds, seen) {
         (None, None) => Some(None),
         (None, Some(_)) | (Some(_), None) => None,
@@ -360,7 +362,7 @@ fn refine(holds: Option<&Holds>, seen: Option<&Seen>) -> Option<Option<Holds>> {
             {
                 return None;
             }
-            Some(Some(Holds {
+            Some(Some(KeyState {
                 modified: holds.modified.refine(seen.mod_revision)?,
                 created: holds.created.refine(seen.create_revision)?,
                 ..holds.clone()
@@ -369,11 +371,11 @@ fn refine(holds: Option<&Holds>, seen: Option<&Seen>) -> Option<Option<Holds>> {
     }
 }
 
-/// What the key holds, given how a comparison came out; `None` if it cannot have.
-fn compare(compared: &Compared, holds: Option<&Holds>) -> Option<Option<Holds>> {
+/// Narrows the key's state by the result of a comparison. Returns `None` if that result is impossible.
+fn compare(compared: &Compared, holds: Option<&KeyState>) -> Option<Option<KeyState>> {
     let Compared { check, held, if_there } = compared;
     let Some(holds) = holds else {
-        let is_so = match check {
+        let result = match check {
             Check::Exists | Check::Value(..) => false,
             Check::Absent => true,
             Check::Version(relation, number)
@@ -381,16 +383,16 @@ fn compare(compared: &Compared, holds: Option<&Holds>) -> Option<Option<Holds>> 
             | Check::ModRevision(relation, number)
             | Check::Lease(relation, number) => relation.holds(&0, number),
         };
-        return (*if_there || is_so == *held).then_some(None);
+        return (*if_there || result == *held).then_some(None);
     };
-    let Holds { mut created, mut modified, version, .. } = *holds;
-    let is_so = match check {
+    let KeyState { mut created, mut modified, version, .. } = *holds;
+    let result = match check {
         Check::Exists => true,
         Check::Absent => false,
         Check::Value(relation @ (Relation::Equal | Relation::NotEqual), value) => {
             relation.holds(&holds.value, value)
         }
-        // Values that nobody saw stand for each other, and are not in order.
+        // Unobserved values are interchangeable, so they have no order.
         Check::Value(Relation::Less | Relation::Greater, _) => *held,
         Check::Version(relation, number) => relation.holds(&version, number),
         Check::Lease(relation, lease) => relation.holds(&holds.lease, lease),
@@ -409,11 +411,11 @@ fn compare(compared: &Compared, holds: Option<&Holds>) -> Option<Option<Holds>> 
             *held
         }
     };
-    (is_so == *held).then(|| Some(Holds { created, modified, ..holds.clone() }))
+    (result == *held).then(|| Some(KeyState { created, modified, ..holds.clone() }))
 }
 
-/// What the key holds, given that a condition holds; `None` if it cannot.
-fn meet(condition: &Condition, holds: Option<&Holds>) -> Option<Option<Holds>> {
+/// Narrows the key's state, given that a condition holds. Returns `None` if it cannot hold.
+fn meet(condition: &Condition, holds: Option<&KeyState>) -> Option<Option<KeyState>> {
     match condition {
         Condition::Always => Some(holds.cloned()),
         Condition::Absent => holds.is_none().then_some(None),
@@ -424,14 +426,14 @@ fn meet(condition: &Condition, holds: Option<&Holds>) -> Option<Option<Holds>> {
             let holds = holds?;
             let modified = holds.modified.refine(*revision)?;
             let created = if holds.version == 1 { modified } else { holds.created };
-            Some(Some(Holds { modified, created, ..holds.clone() }))
+            Some(Some(KeyState { modified, created, ..holds.clone() }))
         }
     }
 }
 
-/// The least revision after an unknown write, and what the key holds then; `None` if it would change
-/// nothing.
-fn attempt(write: &Unknown, from: &Configuration) -> Option<(u64, Option<Holds>)> {
+/// Applies an unknown write, and returns the lowest possible revision and the key's state. Returns `None` if the write
+/// would change nothing.
+fn attempt(write: &Unknown, from: &Configuration) -> Option<(u64, Option<KeyState>)> {
     let holds = meet(&write.condition, from.holds.as_ref())?;
     let changes = match &write.effect {
         Effect::Put(..) => true,
@@ -446,8 +448,8 @@ fn attempt(write: &Unknown, from: &Configuration) -> Option<(u64, Option<Holds>)
     Some((before + 1, after))
 }
 
-/// The change itself.
-fn change(effect: &Effect, holds: Option<Holds>, revision: Revision) -> Option<Holds> {
+/// Applies an effect to the key's state.
+fn change(effect: &Effect, holds: Option<KeyState>, revision: Revision) -> Option<KeyState> {
     match effect {
         Effect::Delete => None,
         Effect::End(lease) => holds.filter(|holds| holds.lease != *lease),
@@ -456,12 +458,12 @@ fn change(effect: &Effect, holds: Option<Holds>, revision: Revision) -> Option<H
                 (holds.created.below(revision.most), holds.version + 1)
             });
             let (value, lease) = (value.clone(), *lease);
-            Some(Holds { value, modified: revision, created, version, lease })
+            Some(KeyState { value, modified: revision, created, version, lease })
         }
     }
 }
 
-/// A number for "the `count`th write of this class is placed", spread over 128 bits.
+/// Returns a 128-bit hash that stands for placing write number `count` of a class.
 fn mark(class: usize, count: usize) -> u128 {
     let mut hasher = Xxh3::new();
     (class, count).hash(&mut hasher);

@@ -1,8 +1,8 @@
-//! What a transaction says about each key it names.
+//! Splits a transaction into observations of single keys.
 //!
-//! Everything that it compared and read it saw as of the revision before its own; if it changed nothing it has none,
-//! and saw the store as it was. Of a transaction of unknown outcome only the writes are known, each of which may have
-//! happened; those of one list happen together.
+//! Comparisons and reads see the revision before the transaction's own. A transaction that changes nothing has no
+//! revision of its own and sees the current one. If the outcome is unknown, each write may have happened, and the
+//! writes of one branch happen atomically.
 
 use std::collections::BTreeSet;
 
@@ -13,17 +13,17 @@ use raft_rpc::{
 };
 
 use super::Violation;
-use super::observe::{Compared, Effect, Observer, Seen, What, nonsense};
+use super::observe::{Compared, Effect, Observation, Observer, Seen, invalid};
 use crate::history::{Operation, has_changed};
 
-/// Adds every key that a transaction names.
-pub(super) fn add_keys(asked: &Transaction, keys: &mut BTreeSet<Bytes>) {
-    for compare in &asked.when {
+/// Adds every key that a transaction refers to.
+pub(super) fn add_keys(request: &Transaction, keys: &mut BTreeSet<Bytes>) {
+    for compare in &request.when {
         if let CompareKeys::One(key) = &compare.keys {
             keys.insert(key.clone());
         }
     }
-    for operation in asked.then.iter().chain(&asked.otherwise) {
+    for operation in request.then.iter().chain(&request.otherwise) {
         match operation {
             TransactionOperation::Put { key, .. }
             | TransactionOperation::Delete { key, .. }
@@ -36,7 +36,7 @@ pub(super) fn add_keys(asked: &Transaction, keys: &mut BTreeSet<Bytes>) {
     }
 }
 
-/// The revision that a transaction saw, and the one that its writes have.
+/// The revisions at which a transaction reads and writes.
 #[derive(Clone, Copy)]
 struct Revisions {
     before: u64,
@@ -44,49 +44,49 @@ struct Revisions {
 }
 
 impl Observer {
-    /// A transaction that was answered.
+    /// Records a transaction that has a response.
     pub(super) fn transacted(
         &mut self,
         operation: &Operation,
-        asked: &Transaction,
+        request: &Transaction,
         revision: u64,
         result: &TransactionResult,
     ) -> Result<(), Violation> {
         let wrote = result.results.iter().any(has_changed);
         let Some(before) = revision.checked_sub(u64::from(wrote)) else {
-            return Err(nonsense(operation, "a write at revision 0"));
+            return Err(invalid(operation, "a write at revision 0"));
         };
         self.place(operation, revision, wrote, true);
-        self.decided(operation, asked, result, Revisions { before, own: revision })
+        self.record_branch(operation, request, result, Revisions { before, own: revision })
     }
 
-    fn decided(
+    fn record_branch(
         &mut self,
         operation: &Operation,
-        asked: &Transaction,
+        request: &Transaction,
         result: &TransactionResult,
         at: Revisions,
     ) -> Result<(), Violation> {
-        self.compared(operation, &asked.when, result.succeeded, at.before)?;
-        let chosen = if result.succeeded { &asked.then } else { &asked.otherwise };
+        self.compared(operation, &request.when, result.succeeded, at.before)?;
+        let chosen = if result.succeeded { &request.then } else { &request.otherwise };
         if chosen.len() != result.results.len() {
-            return Err(nonsense(operation, "not one answer for each operation"));
+            return Err(invalid(operation, "not one response for each operation"));
         }
-        for (asked, told) in chosen.iter().zip(&result.results) {
-            self.done(operation, asked, told, at)?;
+        for (request, response) in chosen.iter().zip(&result.results) {
+            self.record_operation(operation, request, response, at)?;
         }
         Ok(())
     }
 
-    fn done(
+    fn record_operation(
         &mut self,
         operation: &Operation,
-        asked: &TransactionOperation,
-        told: &Response,
+        request: &TransactionOperation,
+        response: &Response,
         at: Revisions,
     ) -> Result<(), Violation> {
         let Revisions { before, own } = at;
-        match (asked, told) {
+        match (request, response) {
             (
                 TransactionOperation::Put { key, value, lease, return_previous },
                 Response::Written { revision, previous },
@@ -96,7 +96,7 @@ impl Observer {
                     self.read(operation, key, before, seen, true)?;
                 }
                 let effect = Effect::Put(value.clone(), *lease);
-                self.note(operation, key, own, What::changed(effect));
+                self.record(operation, key, own, Observation::changed(effect));
                 Ok(())
             }
             (
@@ -111,11 +111,11 @@ impl Observer {
                 let effect = Effect::Delete;
                 let previous = previous.map(|found| found.map(|found| Seen::of(found, true)));
                 let (condition, existed) = (Condition::Always, Some(true));
-                self.note(
+                self.record(
                     operation,
                     key,
                     own,
-                    What::Write { effect, condition, previous, existed },
+                    Observation::Write { effect, condition, previous, existed },
                 );
                 Ok(())
             }
@@ -138,7 +138,7 @@ impl Observer {
                 TransactionOperation::Range { range, limit, reverse, projection },
                 Response::Page { revision, items, more },
             ) if *revision == before => {
-                let asked = RangeRequest {
+                let request = RangeRequest {
                     range: range.clone(),
                     limit: *limit,
                     reverse: *reverse,
@@ -146,17 +146,17 @@ impl Observer {
                     revision: None,
                     consistency: Consistency::Linearizable,
                 };
-                self.items(operation, &asked, |_key| before, true, (items, *more))
+                self.items(operation, &request, |_key| before, true, (items, *more))
             }
             (
                 TransactionOperation::Transaction(nested),
                 Response::Transaction { revision, result },
-            ) if *revision == own => self.decided(operation, nested, result, at),
-            (_, _) => Err(nonsense(operation, "not an answer to what a transaction asked")),
+            ) if *revision == own => self.record_branch(operation, nested, result, at),
+            (_, _) => Err(invalid(operation, "a response that does not match its operation")),
         }
     }
 
-    /// All comparisons held, or one did not: which one is known if there was only one.
+    /// Records the result of the comparisons. A failure is attributed only if there is a single comparison.
     pub(super) fn compared(
         &mut self,
         operation: &Operation,
@@ -165,32 +165,32 @@ impl Observer {
         at: u64,
     ) -> Result<(), Violation> {
         if when.is_empty() && !held {
-            return Err(nonsense(operation, "nothing was compared, and yet it did not hold"));
+            return Err(invalid(operation, "nothing was compared, and yet it did not hold"));
         }
         for Compare { keys, check } in when.iter().filter(|_| held || when.len() == 1) {
             let compared =
-                |if_there| What::Compared(Compared { check: check.clone(), held, if_there });
+                |if_there| Observation::Compared(Compared { check: check.clone(), held, if_there });
             match keys {
-                CompareKeys::One(key) => self.note(operation, key, at, compared(false)),
+                CompareKeys::One(key) => self.record(operation, key, at, compared(false)),
                 CompareKeys::Range(range) if held => {
                     for key in self.keys_in(range) {
-                        self.note(operation, &key, at, compared(true));
+                        self.record(operation, &key, at, compared(true));
                     }
                 }
-                // One of its keys did not satisfy it: nobody knows which.
+                // The response does not show which key in the range failed.
                 CompareKeys::Range(_) => {}
             }
         }
         Ok(())
     }
 
-    /// A transaction of unknown outcome.
-    pub(super) fn perhaps_transacted(&mut self, operation: &Operation, asked: &Transaction) {
-        let mut lists = vec![&asked.then, &asked.otherwise];
+    /// Records a transaction with an unknown outcome.
+    pub(super) fn perhaps_transacted(&mut self, operation: &Operation, request: &Transaction) {
+        let mut lists = vec![&request.then, &request.otherwise];
         let mut list = 0;
         while let Some(operations) = lists.get(list).copied() {
-            for asked in operations {
-                let (keys, effect) = match asked {
+            for request in operations {
+                let (keys, effect) = match request {
                     TransactionOperation::Put { key, value, lease, .. } => {
                         (vec![key.clone()], Effect::Put(value.clone(), *lease))
                     }
@@ -255,7 +255,7 @@ mod tests {
         })
     }
 
-    fn told(revision: u64, succeeded: bool, results: Vec<Response>) -> Response {
+    fn txn_response(revision: u64, succeeded: bool, results: Vec<Response>) -> Response {
         let result = Nested::new(TransactionResult { succeeded, results });
         Response::Transaction { revision, result }
     }
@@ -265,17 +265,21 @@ mod tests {
         history.answer(id, response);
     }
 
-    /// Whether an order explains a transaction about `a`, which holds `1` since revision 2, that was answered like this.
-    fn explains(asked: Request, answer: Response) -> bool {
+    /// Returns whether `response` is valid for `request`, given that `a` was set to `1` at revision 2.
+    fn is_valid(request: Request, response: Response) -> bool {
         let mut history = History::new();
         let written = |revision| Response::Written { revision, previous: None };
-        call(&mut history, transaction(&[], vec![put("a", "1")]), told(2, true, vec![written(2)]));
-        call(&mut history, asked, answer);
+        call(
+            &mut history,
+            transaction(&[], vec![put("a", "1")]),
+            txn_response(2, true, vec![written(2)]),
+        );
+        call(&mut history, request, response);
         check(&history).is_ok()
     }
 
     #[test]
-    fn what_a_transaction_compared_and_read_has_to_be_what_was_there_before_it() {
+    fn comparisons_and_reads_see_the_previous_revision() {
         let written = |revision| Response::Written { revision, previous: None };
         let found = |revision, found| vec![Response::Value { revision, found }];
         let held_since = |relation, revision| ("a", Check::ModRevision(relation, revision));
@@ -291,19 +295,22 @@ mod tests {
             (false, held_since(Relation::Greater, 2)),
             (false, ("a", Check::Lease(Relation::NotEqual, 0))),
         ] {
-            let asked = transaction(std::slice::from_ref(&check), vec![put("c", "3")]);
-            let succeeded = explains(asked.clone(), told(3, true, vec![written(3)]));
+            let request = transaction(std::slice::from_ref(&check), vec![put("c", "3")]);
+            let succeeded = is_valid(request.clone(), txn_response(3, true, vec![written(3)]));
             assert_eq!(succeeded, holds, "{check:?} held");
-            let failed = explains(asked, told(2, false, found(2, held("a", "1", 2))));
+            let failed = is_valid(request, txn_response(2, false, found(2, held("a", "1", 2))));
             assert_eq!(failed, !holds, "{check:?} did not hold");
         }
-        let asked = || transaction(&[("a", Check::Absent)], Vec::new());
-        assert!(!explains(asked(), told(2, false, found(2, None))), "it read something else");
-        assert!(!explains(asked(), told(2, false, Vec::new())), "an answer is missing");
+        let request = || transaction(&[("a", Check::Absent)], Vec::new());
+        assert!(
+            !is_valid(request(), txn_response(2, false, found(2, None))),
+            "it read something else"
+        );
+        assert!(!is_valid(request(), txn_response(2, false, Vec::new())), "a response is missing");
     }
 
     #[test]
-    fn a_transaction_of_unknown_outcome_happens_as_a_whole() {
+    fn indeterminate_transaction_is_atomic() {
         for (revision, whole) in [(2, true), (3, false)] {
             let mut history = History::new();
             let lost = transaction(&[], vec![put("a", "1"), put("b", "2")]);
