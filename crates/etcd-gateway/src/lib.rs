@@ -63,34 +63,37 @@ impl Gateway {
         connection: Arc<Connection>,
         credentials: Option<Login>,
     ) -> Response<Body> {
-        let (service, is_grpc) = (&self.0.service, is_grpc(&request));
-        let mut ctx = service
-            .context(&connection.info, if is_grpc { Protocol::Grpc } else { Protocol::Json });
-        let path = request.uri().path();
+        let (service, is_grpc, path) = (&self.0.service, is_grpc(&request), request.uri().path());
+        let mut caller = Caller {
+            gateway: Arc::clone(&self.0),
+            ctx: service
+                .context(&connection.info, if is_grpc { Protocol::Grpc } else { Protocol::Json }),
+            operation: routes::operation(path),
+            timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
+            needs_leader: request.headers().get("hasleader").is_some_and(|it| it == "true"),
+        };
+        // Admission comes first, because the next two steps may wait.
+        let permit = match connection.admit(&caller, routes::kind(path)) {
+            Ok(permit) => Arc::new(permit),
+            Err(status) => return error_response(is_grpc, status),
+        };
         // A client that logs in again may still send its expired token.
         if credentials.is_some()
             && !path.ends_with("/Authenticate")
             && !path.ends_with("/authenticate")
         {
-            ctx = match Box::pin(service.authenticate(ctx, credentials)).await {
+            caller.ctx = match Box::pin(service.authenticate(caller.ctx, credentials)).await {
                 Ok(ctx) => ctx,
                 Err(error) => return error_response(is_grpc, errors::status_of(&error)),
             };
         }
-        let caller = Caller {
-            gateway: Arc::clone(&self.0),
-            ctx,
-            operation: routes::operation(path),
-            timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
-            needs_leader: request.headers().get("hasleader").is_some_and(|it| it == "true"),
-        };
         if caller.needs_leader && !caller.has_leader().await {
             return error_response(is_grpc, errors::no_leader());
         }
         let response = match is_grpc {
-            true => routes::grpc(caller, connection, request).await,
+            true => routes::grpc(caller, permit, request).await,
             // Boxed, to keep the future of the hot gRPC path small.
-            false => Box::pin(routes::json(caller, connection, request)).await,
+            false => Box::pin(routes::json(caller, permit, request)).await,
         };
         response.unwrap_or_else(|status| error_response(is_grpc, status))
     }

@@ -13,7 +13,7 @@ use crate::{
     services::{lease, lock, snapshot, watch},
     transport::{
         grpc, json,
-        memory::{CallKind, Connection},
+        memory::{CallKind, CallPermit},
     },
 };
 
@@ -30,35 +30,42 @@ pub(crate) fn operation(path: &str) -> Operation {
     }
 }
 
-/// Defines [`grpc`] and [`json`] from a list of the unary methods.
+/// Returns whether a method is unary or streaming.
+pub(crate) fn kind(path: &str) -> CallKind {
+    match path.rsplit('/').next().unwrap_or_default() {
+        "Watch" | "watch" | "LeaseKeepAlive" | "keepalive" | "Observe" | "observe" | "Snapshot"
+        | "snapshot" => CallKind::Stream,
+        _ => CallKind::Unary,
+    }
+}
+
+/// Defines the functions `grpc` and `json` from a list of the unary methods.
 macro_rules! methods {
     ($($name:literal $($path:literal)|+ => $method:ident;)+) => {
         /// Handles a gRPC call. Each method gets its own boxed future, since a common one would be as large as the largest.
         pub(crate) fn grpc(
             caller: Caller,
-            connection: Arc<Connection>,
+            permit: Arc<CallPermit>,
             request: Request<Incoming>,
         ) -> BoxFuture<'static, GrpcResult<Response<Body>>> {
             match request.uri().path().strip_prefix('/').unwrap_or_default() {
                 $($name => async move {
-                    let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
                     let (request, _memory) = grpc::read_one(&caller, request.into_body(), &permit).await?;
                     Ok(grpc::respond(&caller, caller.$method(request).await?))
                 }
                 .boxed(),)+
-                _ => grpc_stream(caller, connection, request).boxed(),
+                _ => grpc_stream(caller, permit, request).boxed(),
             }
         }
 
         /// Handles a JSON call.
-        pub(crate) async fn json(caller: Caller, connection: Arc<Connection>, request: Request<Incoming>) -> GrpcResult<Response<Body>> {
+        pub(crate) async fn json(caller: Caller, permit: Arc<CallPermit>, request: Request<Incoming>) -> GrpcResult<Response<Body>> {
             match json::method(request.uri().path()).unwrap_or_default() {
                 $($($path)|+ => {
-                    let permit = Arc::new(connection.admit(&caller, CallKind::Unary)?);
                     let (request, _memory) = json::read_one(&caller, request, &permit).await?;
                     json::respond(&caller, Box::pin(caller.$method(request)).await?)
                 })+
-                _ => json_stream(caller, connection, request).await,
+                _ => json_stream(caller, permit, request).await,
             }
         }
     };
@@ -66,10 +73,9 @@ macro_rules! methods {
 
 async fn grpc_stream(
     caller: Caller,
-    connection: Arc<Connection>,
+    permit: Arc<CallPermit>,
     request: Request<Incoming>,
 ) -> GrpcResult<Response<Body>> {
-    let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
     let (head, body) = request.into_parts();
     Ok(match head.uri.path().strip_prefix('/').unwrap_or_default() {
         "etcdserverpb.Watch/Watch" => {
@@ -94,10 +100,9 @@ async fn grpc_stream(
 
 async fn json_stream(
     caller: Caller,
-    connection: Arc<Connection>,
+    permit: Arc<CallPermit>,
     request: Request<Incoming>,
 ) -> GrpcResult<Response<Body>> {
-    let permit = Arc::new(connection.admit(&caller, CallKind::Stream)?);
     Ok(match json::method(request.uri().path()).unwrap_or_default() {
         "watch" => {
             let requests = json::read_all(&caller, request, &permit).await?;

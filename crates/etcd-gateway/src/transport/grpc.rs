@@ -1,4 +1,4 @@
-//! gRPC framing.
+//! gRPC framing for unary and streaming calls.
 //!
 //! tonic's server would buffer messages outside the memory budget, and allocates 16 KiB for every call. Only its
 //! `Status` is used.

@@ -1,6 +1,6 @@
 //! [`Reply`]: encodes the response to a unary call.
 
-use std::iter;
+use std::{iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use etcd_wire::{
@@ -8,17 +8,21 @@ use etcd_wire::{
     messages::{KeyValue, RangeResponse},
 };
 use kv_node::service::MemoryBudget;
+use parking_lot::Mutex;
 use prost::Message;
 use raft_rpc::Reservation;
 use serde::Serialize;
 
 use crate::{
-    errors::{GrpcResult, internal},
+    errors::{GrpcResult, internal, timed_out},
     transport::memory::charged,
 };
 
 /// The size of the chunks in which a large range is encoded.
 const CHUNK_BYTES: usize = 128 << 10;
+
+/// The time for which a client may stop reading a large range.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An encoded response.
 pub(crate) enum Encoded {
@@ -53,6 +57,32 @@ fn whole(data: Bytes, memory: &MemoryBudget) -> Encoded {
         Ok(memory) if memory.bytes() > 0 => charged(data.into(), memory),
         Ok(_) | Err(_) => data,
     })
+}
+
+/// Drops `chunks`, and with them their memory, once the client has stopped reading. The response then ends with an error.
+fn abandon_if_stalled(
+    chunks: impl Iterator<Item = GrpcResult<Bytes>> + Send + 'static,
+) -> Box<dyn Iterator<Item = GrpcResult<Bytes>> + Send> {
+    let state = Arc::new(Mutex::new((Some(chunks), true)));
+    let watched = Arc::downgrade(&state);
+    drop(tokio::spawn(async move {
+        while let Some(state) = watched.upgrade() {
+            {
+                let (chunks, has_progressed) = &mut *state.lock();
+                if !std::mem::take(has_progressed) {
+                    *chunks = None;
+                    return;
+                }
+            }
+            drop(state);
+            tokio::time::sleep(STALL_TIMEOUT).await;
+        }
+    }));
+    Box::new(iter::from_fn(move || {
+        let (chunks, has_progressed) = &mut *state.lock();
+        *has_progressed = true;
+        chunks.as_mut().map_or_else(|| Some(Err(timed_out())), Iterator::next)
+    }))
 }
 
 fn json(value: &impl Serialize) -> GrpcResult<Vec<u8>> {
@@ -107,7 +137,7 @@ impl Reply for RangeReply {
             .chain(chunks.map(|kvs| RangeResponse { kvs, ..Default::default() }))
             .chain([tail]);
         let parts = iter::once(prefix.to_vec()).chain(parts.map(|part| part.encode_to_vec()));
-        Encoded::Chunks(Box::new(parts.map(|part| Ok(part.into()))))
+        Encoded::Chunks(abandon_if_stalled(parts.map(|part| Ok(part.into()))))
     }
 
     fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded> {
@@ -125,7 +155,7 @@ impl Reply for RangeReply {
             text[0] = b',';
             Ok(Bytes::from(text).slice(usize::from(index == 0)..))
         });
-        Ok(Encoded::Chunks(Box::new(
+        Ok(Encoded::Chunks(abandon_if_stalled(
             iter::once(Ok(head.into())).chain(chunks).chain([Ok(tail.into())]),
         )))
     }
@@ -137,8 +167,8 @@ mod tests {
 
     use super::*;
 
-    #[test]
-    fn chunks_match_plain_encoding_and_hold_memory() {
+    #[tokio::test(start_paused = true)]
+    async fn chunks_match_plain_encoding_and_hold_memory() {
         let item = |number: u8| KeyValue {
             key: vec![number].into(),
             value: vec![number; 50_000].into(),
@@ -160,5 +190,12 @@ mod tests {
         assert!(join(reply().into_grpc(&budget)) == framed(&response));
         assert!(join(reply().into_json(&budget).unwrap()) == json(&response).unwrap());
         assert_eq!(budget.total().used(), 0);
+
+        let Encoded::Chunks(mut stalled) = reply().into_grpc(&budget) else {
+            panic!("not chunked")
+        };
+        tokio::time::sleep(3 * STALL_TIMEOUT).await;
+        assert_eq!(budget.total().used(), 0, "a stalled client keeps no memory");
+        assert!(stalled.next().unwrap().is_err());
     }
 }
