@@ -53,9 +53,6 @@ pub(crate) fn is_http(first: [u8; 4]) -> bool {
     first.iter().all(|byte| byte.is_ascii_uppercase() || *byte == b' ')
 }
 
-/// The first bytes of the HTTP/2 connection preface.
-pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
-
 /// Routes HTTP requests.
 #[derive(Debug)]
 pub(crate) struct HttpService {

@@ -34,7 +34,7 @@ const LOG_TARGET: &str = "kv_server::server::accept";
 /// A client connection is evicted only after it has been idle for this long.
 const IDLE_MIN: Duration = Duration::from_secs(60);
 /// The pause after `accept` has failed, most likely for lack of file descriptors.
-const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
+pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
 /// A source of connections.
 pub(crate) enum Listener {

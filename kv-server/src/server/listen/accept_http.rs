@@ -6,12 +6,14 @@ use raft_rpc::{HandshakeError, Io, Refusal};
 use tokio::time::sleep;
 
 use crate::server::{
-    http::{self, HttpClient, Trust},
+    http::{HttpClient, Trust},
     listen::{
         accept::{Acceptor, Remote},
         error::ConnectionError,
     },
-    net::{connection_limit::ConnectionLimit, handshake_limit::HandshakePermit},
+    net::{
+        connection_limit::ConnectionLimit, handshake_limit::HandshakePermit, http_connection::HTTP2,
+    },
 };
 
 /// A connection that has not called etcd's API is evicted only after it has been idle for this long.
@@ -34,7 +36,7 @@ impl Acceptor {
             Arc::new(HttpClient::new(&self.service, remote.address, remote.transport, trust));
         let served = async {
             // Only gRPC uses HTTP/2.
-            match connection.0 == http::HTTP2 {
+            match connection.0 == HTTP2 {
                 true => self.serve_http2(connection, client, client_limit, handshake_permit).await,
                 false => self.serve_http1(connection, client, client_limit, handshake_permit).await,
             }
@@ -43,6 +45,8 @@ impl Acceptor {
             biased;
             // A graceful shutdown would let watches keep sending values in plaintext.
             () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => Ok(()),
+            // It can only make probes, so it must not keep a client's slot.
+            () = sleep(HTTP_LIFETIME), if trust != Trust::Sufficient => Ok(()),
             served = served => served,
         }
     }

@@ -6,12 +6,12 @@ use raft_rpc::{handshake, tcp_io};
 use tokio::{
     net::{TcpListener, TcpStream},
     task::JoinSet,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::server::{
     http::{self, HttpService},
-    listen::accept::Remote,
+    listen::accept::{ACCEPT_BACKOFF, Remote},
     net::{handshake_limit::HandshakeLimit, http_connection},
 };
 
@@ -29,7 +29,10 @@ pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
             Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
             accepted = listener.accept() => accepted,
         };
-        let Ok((stream, from)) = accepted else { continue };
+        let Ok((stream, from)) = accepted else {
+            sleep(ACCEPT_BACKOFF).await;
+            continue;
+        };
         let (slot, http) = (slots.admit().await, Arc::clone(&http));
         connections.spawn(async move {
             tokio::select! {

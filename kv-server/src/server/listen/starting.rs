@@ -13,15 +13,16 @@ use tokio::{
     runtime::{Handle, Runtime},
     sync::{Notify, watch},
     task::{JoinHandle, JoinSet},
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use crate::server::{
     http::{self, etcd_health, refuse_method, reply, version},
-    net::{http_connection, prefixed_io::replay},
+    listen::accept::ACCEPT_BACKOFF,
+    net::{handshake_limit::HandshakeLimit, http_connection, prefixed_io::replay},
 };
 
-/// The maximum number of concurrent connections. Further ones wait in the listen backlog.
+/// Beyond this many connections, a new one displaces the oldest, so that probes get through.
 const CONNECTIONS_MAX: usize = 64;
 
 /// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
@@ -72,18 +73,25 @@ async fn run(
     progress: Arc<Progress>,
     open: watch::Receiver<bool>,
 ) {
-    let mut connections = JoinSet::new();
+    let (slots, mut connections) = (HandshakeLimit::new(CONNECTIONS_MAX), JoinSet::new());
     loop {
         tokio::select! {
             () = wait_until_open(open.clone()) => break,
             Some(_ended) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = listener.accept(), if connections.len() < CONNECTIONS_MAX => {
-                let Ok((stream, _from)) = accepted else { continue };
+            accepted = listener.accept() => {
+                let Ok((stream, _from)) = accepted else {
+                    sleep(ACCEPT_BACKOFF).await;
+                    continue;
+                };
+                let slot = slots.admit().await;
                 let (tls, progress) = (tls.clone(), Arc::clone(&progress));
                 let opened = wait_until_open(open.clone());
                 connections.spawn(async move {
-                    // A client that has disconnected needs no response.
-                    drop(serve(stream, tls, progress, opened).await);
+                    tokio::select! {
+                        () = slot.evicted() => {}
+                        // A client that has disconnected needs no response.
+                        _served = serve(stream, tls, progress, opened) => {}
+                    }
                 });
             }
         }

@@ -27,7 +27,10 @@ use parking_lot::Mutex;
 use raft_rpc::{Io, Turns, gather};
 use tokio::{task::unconstrained, time::timeout};
 
-use crate::server::{http::HTTP2, net::prefixed_io::replay};
+use crate::server::net::prefixed_io::replay;
+
+/// The first bytes of the HTTP/2 connection preface.
+pub(crate) const HTTP2: [u8; 4] = *b"PRI ";
 
 /// The maximum number of requests started in one batch: about a millisecond of work.
 const BATCH_MAX: usize = 128;
