@@ -153,7 +153,6 @@ impl Release {
             .env("CARGO_BUILD_BUILD_DIR", target)
             .env("CARGO_INCREMENTAL", "0")
             // Do not apply today's lints to old code.
-            .env_remove("RUSTC_WORKSPACE_WRAPPER")
             .stdin(Stdio::null())
             .output()
             .unwrap();

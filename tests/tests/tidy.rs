@@ -30,7 +30,7 @@ const LONG_FILES: [(&str, usize); 1] = [
 const ARROWS: [(&str, &[&str]); 12] = [
     ("raft-core", &[]),
     ("lsm-store", &[]),
-    ("crates/kv-types", &[]),
+    ("crates/kv-types", &["raft-core"]),
     ("crates/etcd-wire", &["kv-types"]),
     ("raft-rpc", &["etcd-wire", "kv-types", "raft-core"]),
     ("kv-client", &["raft-rpc"]),

@@ -23,6 +23,7 @@ mod full_disk;
 mod host_names;
 mod import;
 mod members;
+mod memory;
 mod monitoring;
 mod old_leader;
 mod quota;

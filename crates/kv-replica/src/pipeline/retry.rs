@@ -84,7 +84,6 @@ impl Retries {
         }
     }
 
-    #[expect(clippy::wildcard_enum_match_arm, reason = "a new error is final until listed here")]
     fn retry(&mut self, attempt: &Attempt<'_>, error: &WireError) -> Option<Decision> {
         let should_retry = match (error, attempt.kind) {
             (WireError::NotLeader { node, hint, .. }, _) => {

@@ -1,0 +1,248 @@
+//! A node stays within its memory under loads that once exhausted it, while another client keeps writing.
+//!
+//! By default, the loads and the budget are a quarter of their full size. With `FULL_LOAD=1`, the budget is the one that a
+//! process limit of 512 MiB implies, and the node's peak resident memory must stay below that limit.
+
+use std::fs;
+
+use bytes::Bytes;
+use futures::{StreamExt as _, future::join_all, stream};
+use kv_client::{Client, Credentials, Secret};
+use raft_rpc::etcd::{
+    client::Channel,
+    messages::{
+        RangeRequest, RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest,
+        WatchRequest, WatchResponse, Watching,
+    },
+};
+use tests::{
+    cluster::{Cluster, node},
+    programs,
+};
+use tokio::{
+    io::{AsyncReadExt as _, AsyncWriteExt as _, copy, sink},
+    net::TcpStream,
+};
+
+const MIB: usize = 1 << 20;
+/// The memory of an idle node, rounded up.
+const IDLE_BYTES: usize = 96 * MIB;
+const WATCH: &str = "etcdserverpb.Watch/Watch";
+const RESOURCE_EXHAUSTED: Option<i32> = Some(8);
+
+fn scaled(full: usize) -> usize {
+    if std::env::var_os("FULL_LOAD").is_some() { full } else { full / 4 }
+}
+
+struct Node {
+    cluster: Cluster,
+    writer: Client,
+}
+
+impl Node {
+    async fn start() -> Self {
+        let mut cluster = Cluster::new(programs!(), 1).await;
+        let size = |full: usize| format!("{}MiB", scaled(full));
+        cluster.set_extra_arguments(&[
+            "--limits-client-memory",
+            &size(128),
+            "--storage-memtable",
+            &size(64),
+            "--storage-block-cache",
+            &size(128),
+        ]);
+        cluster.start_all();
+        cluster.wait_for_agreement().await;
+        Self { writer: cluster.client().await, cluster }
+    }
+
+    /// Runs a load next to a writer, and checks the peak memory while the load's result is still alive.
+    async fn survives<T>(&self, name: &str, load: impl Future<Output = T>) -> T {
+        let write = async || self.writer.put("other", "value").await.unwrap();
+        let writes = async {
+            loop {
+                write().await;
+            }
+        };
+        let result = tokio::select! {
+            result = load => result,
+            never = writes => never,
+        };
+        write().await;
+        let status =
+            fs::read_to_string(format!("/proc/{}/status", self.cluster.process(node(1)).id()))
+                .unwrap();
+        let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap();
+        let peak = peak.trim_end_matches("kB").trim().parse::<usize>().unwrap() << 10;
+        println!("{name}: {} MiB", peak / MIB);
+        assert!(peak < IDLE_BYTES + scaled(512 * MIB - IDLE_BYTES), "{name}: {} MiB", peak / MIB);
+        result
+    }
+
+    async fn etcd(&self) -> Channel {
+        Channel::connect(&self.cluster.endpoint(node(1))).await.unwrap()
+    }
+
+    /// Sends a JSON request without its last `missing` bytes.
+    async fn post(&self, path: &str, body: &str, missing: usize) -> TcpStream {
+        let mut stream = TcpStream::connect(self.cluster.endpoint(node(1))).await.unwrap();
+        let length = body.len() + missing;
+        let request = format!(
+            "POST /v3/{path} HTTP/1.1\r\nhost: localhost\r\nconnection: close\r\ncontent-length: {length}\r\n\r\n{body}"
+        );
+        // The node closes the connection if it rejects the request early.
+        drop(stream.write_all(request.as_bytes()).await);
+        stream
+    }
+
+    /// Returns the status and size of the response to a JSON range request.
+    async fn list(&self, body: &str) -> (String, u64) {
+        let (mut stream, mut head) = (self.post("kv/range", body, 0).await, [0; 12]);
+        stream.read_exact(&mut head).await.unwrap();
+        (
+            String::from_utf8_lossy(&head[9..]).into_owned(),
+            copy(&mut stream, &mut sink()).await.unwrap(),
+        )
+    }
+}
+
+fn watch(key: usize) -> WatchRequest {
+    let create = WatchCreateRequest { key: key.to_string().into(), ..Default::default() };
+    WatchRequest { request: Some(Watching::Create(create)) }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn listings_take_turns_or_are_rejected() {
+    let (node, value) = (Node::start().await, Bytes::from(vec![b'v'; 100_000]));
+    for number in 0..scaled(2_000) {
+        let prefix = if number < scaled(600) { "a" } else { "b" };
+        node.writer.put(format!("{prefix}{number}"), value.clone()).await.unwrap();
+    }
+    let request = RangeRequest { key: "a".into(), range_end: "b".into(), ..Default::default() };
+    let list = async || {
+        node.etcd()
+            .await
+            .ask::<RangeResponse>("etcdserverpb.KV/Range", &request)
+            .await
+            .map(|it| it.kvs.len())
+    };
+    let listed = node.survives("gRPC listings", join_all([(); 8].map(|()| list()))).await;
+    assert!(listed.iter().any(Result::is_ok), "{listed:?}");
+    for result in listed {
+        assert!(
+            result
+                .as_ref()
+                .map_or_else(|error| error.code == RESOURCE_EXHAUSTED, |keys| *keys == scaled(600)),
+            "{result:?}"
+        );
+    }
+
+    let list = || node.list(r#"{"key":"YQ==","range_end":"Yg=="}"#);
+    let listed = node.survives("JSON listings", join_all([(); 8].map(|()| list()))).await;
+    let is_complete =
+        |(status, bytes): &(String, u64)| status == "200" && *bytes > scaled(80_000_000) as u64;
+    assert!(
+        listed.iter().any(is_complete) && listed.iter().all(|it| is_complete(it) || it.0 == "429"),
+        "{listed:?}"
+    );
+
+    let all = node.list(r#"{"key":"YQ==","range_end":"Yw=="}"#);
+    assert_eq!(node.survives("a listing over the budget", all).await.0, "429");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn stalled_uploads_and_bloated_transactions_are_rejected() {
+    let node = Node::start().await;
+    let body = format!(r#"{{"key":"YQ==","value":"{}"#, "A".repeat(1_900_000));
+    let uploads =
+        stream::iter(0..scaled(600)).then(|_| node.post("kv/put", &body, 2)).collect::<Vec<_>>();
+    drop(node.survives("stalled uploads", uploads).await);
+
+    let (etcd, txn) = (
+        node.etcd().await,
+        TxnRequest { success: vec![RequestOp::default(); 400_000], ..Default::default() },
+    );
+    let rejected = node
+        .survives(
+            "a transaction of empty operations",
+            etcd.ask::<TxnResponse>("etcdserverpb.KV/Txn", &txn),
+        )
+        .await;
+    assert!(rejected.unwrap_err().message.contains("too many"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn streams_and_watches_are_bounded() {
+    let node = Node::start().await;
+    let etcd = node.etcd().await;
+    let open = async |key| {
+        let mut responses = etcd
+            .stream::<WatchResponse>(WATCH, stream::iter([watch(key)]).chain(stream::pending()))
+            .await
+            .unwrap();
+        let created = responses.next().await;
+        (created.map(|it| !it.unwrap().canceled).map_err(|error| error.code), responses)
+    };
+    let streams = node
+        .survives(
+            "streams",
+            stream::iter(0..scaled(25_000)).map(open).buffered(64).collect::<Vec<_>>(),
+        )
+        .await;
+    assert_eq!((&streams[0].0, &streams.last().unwrap().0), (&Ok(true), &Err(RESOURCE_EXHAUSTED)));
+    drop((streams, node));
+
+    let node = Node::start().await;
+    let count = scaled(250_000);
+    let mut responses = node
+        .etcd()
+        .await
+        .stream::<WatchResponse>(WATCH, stream::iter(0..count).map(watch))
+        .await
+        .unwrap();
+    let created = async {
+        let mut created = 0;
+        for _ in 0..count {
+            let response = responses.next().await.unwrap().unwrap();
+            assert!(
+                !response.canceled || response.cancel_reason.contains("limits.client-memory"),
+                "{response:?}"
+            );
+            created += usize::from(!response.canceled);
+        }
+        created
+    };
+    let created = node.survives("watches", created).await;
+    assert!((scaled(10_000)..count).contains(&created), "{created}");
+    drop(responses);
+
+    let body = r#"{"create_request":{"key":"YQ=="}}"#.repeat(scaled(90_000));
+    let stalled = async || {
+        let mut stream = node.post("watch", &body, 0).await;
+        stream.read_u8().await.map(|_| stream)
+    };
+    node.survives("JSON watch bodies", join_all([stalled(), stalled()])).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn abandoned_logins_are_bounded() {
+    let mut node = Node::start().await;
+    let access = node.writer.access();
+    access.add_user("alice", Secret::Password("correct horse".to_owned())).await.unwrap();
+    access.add_user("ci", Secret::Key("key".to_owned())).await.unwrap();
+    access.grant("ci", "root").await.unwrap();
+    let builder = Client::builder().endpoints([node.cluster.endpoint(self::node(1))]);
+    node.writer = builder.credentials(Credentials::password("ci", "key")).connect().await.unwrap();
+    node.writer.access().enable().await.unwrap();
+    let logins = async {
+        for _ in 0..scaled(160) {
+            let login = || {
+                node.post("auth/authenticate", r#"{"name":"alice","password":"correct horse"}"#, 0)
+            };
+            let _abandoned = join_all([(); 8].map(|()| login())).await;
+            // The node starts on them during this round trip.
+            node.writer.put("paced", "value").await.unwrap();
+        }
+    };
+    node.survives("abandoned logins", logins).await;
+}
