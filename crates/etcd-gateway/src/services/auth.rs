@@ -10,6 +10,7 @@ use etcd_wire::{
         UserResponse, UserRevokeRequest, UsersResponse,
     },
 };
+use kv_state::access::Need;
 use raft_rpc::{
     AccessChange, AccessReport, AdminRequest, AdminResponse, Login, Permission, READER, ROOT,
     Request, Response, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
@@ -74,6 +75,13 @@ impl Caller {
         self.access().await
     }
 
+    /// Returns the users and roles to check a change against. Unlike `access`, it does not count as a request of its own.
+    async fn lookup(&self, need: Need<'_>) -> GrpcResult<AccessReport> {
+        self.barrier().await?;
+        self.authorize(need)?;
+        Ok(self.view().access_report())
+    }
+
     async fn change_access(&self, change: AccessChange) -> GrpcResult<HeaderResponse> {
         let (revision, ..) = write_result(self.write(WriteOperation::Access(change)).await?)?;
         Ok(HeaderResponse { header: self.header(revision) })
@@ -117,7 +125,7 @@ impl Caller {
     }
 
     pub(crate) async fn enable_auth(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
-        let report = self.access().await?;
+        let report = self.lookup(Need::Admin).await?;
         let root = report.users.iter().find(|it| it.name == ROOT);
         let root = root.ok_or_else(|| refused("root user does not exist"))?;
         if !root.roles.iter().any(|it| it == ROOT) {
@@ -134,7 +142,7 @@ impl Caller {
         if request.name.is_empty() {
             return Err(errors::bad_input("user name is empty"));
         }
-        if user(&self.access().await?, &request.name).is_ok() {
+        if user(&self.lookup(Need::Admin).await?, &request.name).is_ok() {
             return Err(refused("user name already exists"));
         }
         let secret = match request.options {
@@ -164,7 +172,7 @@ impl Caller {
     }
 
     pub(crate) async fn remove_user(&self, request: UserRequest) -> GrpcResult<HeaderResponse> {
-        user(&self.access().await?, &request.name)?;
+        user(&self.lookup(Need::Admin).await?, &request.name)?;
         self.check_root(&request.name)?;
         self.change_access(AccessChange::RemoveUser { user: request.name }).await
     }
@@ -173,7 +181,7 @@ impl Caller {
         &self,
         request: UserPasswordRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let report = self.access_for(|user| user.name == request.name).await?;
+        let report = self.lookup(Need::Identity(&request.name)).await?;
         let secret = match user(&report, &request.name)?.has_secret {
             true => secret(request.password, &request.hashed_password)?,
             // As in etcd, a user created with `no_password` stays without one.
@@ -183,7 +191,7 @@ impl Caller {
     }
 
     pub(crate) async fn grant_role(&self, request: UserGrantRequest) -> GrpcResult<HeaderResponse> {
-        let report = self.access().await?;
+        let report = self.lookup(Need::Admin).await?;
         user(&report, &request.user)?;
         if !is_built_in(&request.role) {
             role(&report, &request.role)?;
@@ -192,11 +200,8 @@ impl Caller {
         self.change_access(AccessChange::Grant { user, role }).await
     }
 
-    pub(crate) async fn revoke_role(
-        &self,
-        request: UserRevokeRequest,
-    ) -> GrpcResult<HeaderResponse> {
-        let report = self.access().await?;
+    pub(crate) async fn revoke_role(&self, request: UserRevokeRequest) -> GrpcResult<HeaderResponse> {
+        let report = self.lookup(Need::Admin).await?;
         if !user(&report, &request.name)?.roles.contains(&request.role) {
             return Err(refused("role is not granted to the user"));
         }
@@ -216,7 +221,9 @@ impl Caller {
             self.access().await?;
             return Ok(HeaderResponse { header: self.header(self.revision()) });
         }
-        if is_built_in(&request.name) || role(&self.access().await?, &request.name).is_ok() {
+        if is_built_in(&request.name)
+            || role(&self.lookup(Need::Admin).await?, &request.name).is_ok()
+        {
             return Err(refused("role name already exists"));
         }
         self.change_access(AccessChange::AddRole { role: request.name }).await
@@ -240,7 +247,7 @@ impl Caller {
     }
 
     pub(crate) async fn remove_role(&self, request: RoleRequest) -> GrpcResult<HeaderResponse> {
-        let report = self.access().await?;
+        let report = self.lookup(Need::Admin).await?;
         if request.role != ROOT {
             role(&report, &request.role)?;
             return self.change_access(AccessChange::RemoveRole { role: request.role }).await;
@@ -254,11 +261,8 @@ impl Caller {
         Ok(HeaderResponse { header: self.header(self.revision()) })
     }
 
-    pub(crate) async fn grant_permission(
-        &self,
-        request: RoleGrantRequest,
-    ) -> GrpcResult<HeaderResponse> {
-        let report = self.access().await?;
+    pub(crate) async fn grant_permission(&self, request: RoleGrantRequest) -> GrpcResult<HeaderResponse> {
+        let report = self.lookup(Need::Admin).await?;
         let before = &role(&report, &request.name)?.permissions;
         let perm = request.perm.ok_or_else(|| errors::bad_input("permission not given"))?;
         let keys = keys(&perm.key, &perm.range_end);
@@ -282,11 +286,8 @@ impl Caller {
         Ok(response)
     }
 
-    pub(crate) async fn revoke_permission(
-        &self,
-        request: RoleRevokeRequest,
-    ) -> GrpcResult<HeaderResponse> {
-        let report = self.access().await?;
+    pub(crate) async fn revoke_permission(&self, request: RoleRevokeRequest) -> GrpcResult<HeaderResponse> {
+        let report = self.lookup(Need::Admin).await?;
         let role = role(&report, &request.role)?;
         let keys = keys(&request.key, &request.range_end);
         let permitted = [Permission::Read(keys.clone()), Permission::Write(keys)];

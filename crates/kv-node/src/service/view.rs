@@ -88,6 +88,12 @@ impl NodeView {
         self.0.auth.live.now().is_enabled()
     }
 
+    /// Returns the users and roles that this node has applied. Authorize a client before disclosing them.
+    #[must_use]
+    pub fn access_report(&self) -> raft_rpc::AccessReport {
+        self.0.auth.live.now().report()
+    }
+
     /// Subscribes to changes of users, roles and security settings. The value is the log index of the last change.
     #[must_use]
     pub fn access_changes(&self) -> watch::Receiver<u64> {
