@@ -50,7 +50,9 @@ impl Caller {
     pub(crate) async fn grant(&self, request: LeaseGrantRequest) -> GrpcResult<LeaseGrantResponse> {
         let ttl_ms = request.ttl.max(TTL_MIN).cast_unsigned().saturating_mul(1_000);
         if ttl_ms > LONG_TTL_MS_MAX {
-            return Err(errors::error(Code::OutOfRange, "too large lease TTL"));
+            let reason = "too large lease TTL";
+            drop(self.reject(&raft_rpc::WireError::BadInput { reason: reason.to_owned() }));
+            return Err(errors::error(Code::OutOfRange, reason));
         }
         // The result of a grant has no revision, and this node's may be older than one that the client has seen elsewhere.
         // Catching up comes first because it can fail, which must not be reported for a lease that exists.
