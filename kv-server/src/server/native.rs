@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use arc_swap::ArcSwap;
-use kv_node::service::{Format, Operation, RequestContext, Service, overloaded};
+use kv_node::service::{
+    ConnInfo, Format, Operation, Protocol, RequestContext, Service, overloaded,
+};
 use kv_state::{jobs::Answer, response_size::fit_frame};
 use raft_rpc::{
     Growing, Kv, KvRequest, KvResponse, LoggedIn, Login, NodeDescription, NodeStatus, TimedRequest,
@@ -15,25 +17,26 @@ use tarpc::context::Context;
 #[derive(Clone)]
 pub(crate) struct NativeConnection {
     service: Arc<Service>,
+    conn: Arc<ConnInfo>,
     /// The request context, which a login replaces.
     ctx: Arc<ArcSwap<RequestContext>>,
 }
 
 impl Kv for NativeConnection {
     async fn execute(self, _: Context, batch: Vec<TimedRequest>) -> Vec<Answer> {
-        let mut responses = self.service.execute(&self.ctx.load_full(), batch).await;
+        let mut responses = self.service.execute(&self.context(), batch).await;
         fit_frame(self.service.view().id().get(), &mut responses);
         responses
     }
 
     async fn status(self, _: Context) -> NodeStatus {
-        self.service.status(&self.ctx.load_full()).await
+        self.service.status(&self.context()).await
     }
 
     async fn ping(self, _: Context) {}
 
     async fn describe(self, _: Context) -> Growing<NodeDescription> {
-        Growing(self.service.describe(&self.ctx.load_full()).await)
+        Growing(self.service.describe(&self.context()).await)
     }
 
     async fn login(
@@ -41,20 +44,35 @@ impl Kv for NativeConnection {
         _: Context,
         Growing(login): Growing<Login>,
     ) -> Result<Growing<LoggedIn>, WireError> {
-        let (ctx, logged_in) = self.service.login(&self.ctx.load_full(), login).await?;
+        let (ctx, logged_in) = self.service.login(&self.context(), login).await?;
         self.ctx.store(Arc::new(ctx));
         Ok(Growing(logged_in))
     }
 
     async fn metrics(self, _: Context, open_metrics: bool) -> Result<String, WireError> {
         let format = if open_metrics { Format::OpenMetrics } else { Format::Text };
-        self.service.metrics(&self.ctx.load_full(), format).await
+        self.service.metrics(&self.context(), format).await
     }
 }
 
 impl NativeConnection {
-    pub(crate) fn new(service: Arc<Service>, ctx: RequestContext) -> Self {
-        Self { service, ctx: Arc::new(ArcSwap::from_pointee(ctx)) }
+    pub(crate) fn new(service: Arc<Service>, conn: Arc<ConnInfo>) -> Self {
+        let ctx = Arc::new(ArcSwap::from_pointee(service.context(&conn, Protocol::Native)));
+        Self { service, conn, ctx }
+    }
+
+    /// Returns the context for a request. The user of a certificate may have become known since the connection was accepted.
+    fn context(&self) -> Arc<RequestContext> {
+        let ctx = self.ctx.load_full();
+        if ctx.is_anonymous() && self.conn.is_encrypted() {
+            let current = self.service.context(&self.conn, Protocol::Native);
+            if !current.is_anonymous() {
+                // A concurrent login takes precedence.
+                drop(self.ctx.compare_and_swap(&ctx, Arc::new(current)));
+                return self.ctx.load_full();
+            }
+        }
+        ctx
     }
 
     /// Returns whether the connection's login is no longer valid.

@@ -5,7 +5,7 @@ use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 use kv_node::{
     cluster::tls::NodeTls,
     peer::PeerPort,
-    service::{MemoryUse, Protocol, Service, Transport},
+    service::{MemoryUse, Service, Transport},
     telemetry::{Telemetry, plaintext::Who},
 };
 use raft_rpc::{
@@ -257,9 +257,8 @@ impl Acceptor {
         version: u16,
     ) -> Result<(), FrameError> {
         let (service, lacks_tls) = (&self.service, remote.lacks_tls());
-        let ctx =
-            service.context(&service.connect(remote.address, remote.transport), Protocol::Native);
-        let connection = NativeConnection::new(Arc::clone(service), ctx);
+        let conn = service.connect(remote.address, remote.transport);
+        let connection = NativeConnection::new(Arc::clone(service), conn);
         let (io, tracked) = limit.clients.track(io);
         let is_revoked =
             || connection.is_logged_out() || lacks_tls && service.view().requires_tls();
