@@ -24,9 +24,10 @@
 
 mod steps;
 
-use std::{collections::BTreeMap, fmt, future::Future, time::Duration};
+use std::{collections::BTreeMap, fmt, future::Future, sync::Arc, time::Duration};
 
 use raft_core::NodeId;
+use raft_rpc::{Connector, TcpConnector};
 
 /// A step of the scenario. Scripts rely on the step names.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
@@ -102,6 +103,10 @@ impl fmt::Display for Step {
 pub trait Nodes {
     /// Returns the client address of each node. There must be at least three.
     fn endpoints(&self) -> BTreeMap<NodeId, String>;
+    /// Returns the connector for the endpoints, which is plain TCP by default.
+    fn connector(&self) -> Arc<dyn Connector> {
+        Arc::new(TcpConnector)
+    }
     /// Starts a node without waiting for it to be ready.
     ///
     /// # Errors

@@ -78,8 +78,8 @@ pub(super) struct Scenario<'n, N> {
 impl<'n, N: Nodes> Scenario<'n, N> {
     pub(super) fn new(nodes: &'n mut N, limits: Limits) -> Self {
         let endpoints = nodes.endpoints();
-        let probes =
-            endpoints.iter().map(|(id, address)| (*id, Probe::new(address.as_str()))).collect();
+        let probe = |address: &str| Probe::new(address).over(nodes.connector());
+        let probes = endpoints.iter().map(|(id, address)| (*id, probe(address))).collect();
         Self { nodes, limits, endpoints, probes, leader: None, killed: None, frozen: None }
     }
 
@@ -405,12 +405,17 @@ impl<'n, N: Nodes> Scenario<'n, N> {
     async fn client_of(&self, node: NodeId) -> Result<Client, String> {
         let endpoint =
             self.endpoints.get(&node).ok_or_else(|| format!("there is no node {node}"))?;
-        Client::connect([endpoint.as_str()]).await.map_err(explain)
+        self.connect(vec![endpoint.as_str()]).await
     }
 
     async fn client_of_all_but(&self, node: NodeId) -> Result<Client, String> {
         let others = self.endpoints.iter().filter(|(id, _)| **id != node);
-        Client::connect(others.map(|(_, endpoint)| endpoint.as_str())).await.map_err(explain)
+        self.connect(others.map(|(_, endpoint)| endpoint.as_str()).collect()).await
+    }
+
+    async fn connect(&self, endpoints: Vec<&str>) -> Result<Client, String> {
+        let builder = Client::builder().endpoints(endpoints).connector(self.nodes.connector());
+        builder.connect().await.map_err(explain)
     }
 
     fn ids(&self) -> Vec<NodeId> {
