@@ -1,0 +1,558 @@
+//! [`Session`]: the same operations over each front end.
+//!
+//! It speaks the wire protocols directly. An operation is therefore exactly one request, and nothing retries or reconnects.
+
+use std::{fmt::Write as _, sync::Arc};
+
+use bytes::Bytes;
+use kv_client::prefix;
+use raft_rpc::{
+    self as native, AccessChange, AdminRequest, AdminResponse, Check, CompareKeys, Condition,
+    ConnectOptions, Connector, Consistency, Growing, Io, KvClient, Login, Projection, Relation,
+    Request, Response, TimedRequest, TransactionOperation, WireError, WriteOperation, WriteRequest,
+    connect_client, context_for,
+    etcd::{
+        client::{CallError, Channel},
+        messages::{self as etcd, WatchResponse},
+    },
+};
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+use tests::cluster::WAIT_LIMIT;
+use tokio::io::{AsyncBufReadExt as _, AsyncReadExt as _, AsyncWriteExt as _, BufReader};
+use xxhash_rust::xxh3::xxh3_128;
+
+pub(crate) const WATCH: &str = "etcdserverpb.Watch/Watch";
+pub(crate) const KEEP_ALIVE: &str = "etcdserverpb.Lease/LeaseKeepAlive";
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum FrontEnd {
+    Native,
+    Grpc,
+    Json,
+    Console,
+}
+
+impl FrontEnd {
+    pub(crate) const ALL: [Self; 4] = [Self::Native, Self::Grpc, Self::Json, Self::Console];
+    /// All but the console, which is read-only.
+    pub(crate) const APIS: [Self; 3] = [Self::Native, Self::Grpc, Self::Json];
+
+    /// Returns the name in the audit log.
+    pub(crate) const fn protocol(self) -> &'static str {
+        match self {
+            Self::Native => "native",
+            Self::Grpc => "grpc",
+            Self::Json => "json",
+            Self::Console => "http",
+        }
+    }
+
+    pub(crate) const fn supports(self, op: Op<'_>) -> bool {
+        match self {
+            Self::Native => !matches!(op, Op::LeaseKeys(_)),
+            Self::Grpc | Self::Json => true,
+            Self::Console => matches!(op, Op::Range(_) | Op::Watch(_) | Op::Login { .. }),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Op<'a> {
+    Get(&'a str),
+    /// Lists a prefix.
+    Range(&'a str),
+    /// Writes a value of this many bytes.
+    Put(&'a str, usize),
+    Delete(&'a str),
+    /// Deletes a prefix.
+    DeleteRange(&'a str),
+    /// Writes one key and deletes another, provided that a third is absent.
+    Txn {
+        absent: &'a str,
+        put: &'a str,
+        delete: &'a str,
+    },
+    /// Waits for the first changes in the history of a key.
+    Watch(&'a str),
+    Grant {
+        lease: u64,
+        seconds: u64,
+    },
+    KeepAlive(u64),
+    Revoke(u64),
+    Leases,
+    LeaseKeys(u64),
+    AddRole(&'a str),
+    Login {
+        user: &'a str,
+        secret: &'a str,
+    },
+}
+
+/// The class of an error.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Rejection {
+    Denied,
+    /// The credentials are wrong, or the token is no longer valid.
+    Unauthenticated,
+    Throttled,
+    /// The request is invalid or too large.
+    Invalid,
+    NoSpace,
+    Other(String),
+}
+
+/// The keys or lease ids in a response, or its error.
+pub(crate) type Outcome = Result<Vec<String>, Rejection>;
+
+impl From<WireError> for Rejection {
+    fn from(error: WireError) -> Self {
+        match error {
+            WireError::Denied { .. } => Self::Denied,
+            WireError::LoginRefused { retry_after_ms: 0, .. } => Self::Unauthenticated,
+            WireError::LoginRefused { .. } => Self::Throttled,
+            WireError::TooLarge { .. } | WireError::BadInput { .. } => Self::Invalid,
+            WireError::NoSpace { .. } => Self::NoSpace,
+            other => Self::Other(other.to_string()),
+        }
+    }
+}
+
+impl From<CallError> for Rejection {
+    fn from(error: CallError) -> Self {
+        Self::of_etcd(&error.message)
+    }
+}
+
+impl Rejection {
+    /// Classifies by text, as etcd's clients do: etcd uses the code `InvalidArgument` for three of the classes, and a
+    /// canceled watch has no code at all.
+    pub(crate) fn of_etcd(message: &str) -> Self {
+        let classes = [
+            ("permission denied", Self::Denied),
+            ("user name is empty", Self::Denied),
+            ("authentication failed", Self::Unauthenticated),
+            ("invalid auth token", Self::Unauthenticated),
+            ("too many failures", Self::Throttled),
+            ("too large", Self::Invalid),
+            ("1 to 64 letters", Self::Invalid),
+            ("database space exceeded", Self::NoSpace),
+        ];
+        let class = classes.into_iter().find(|(text, _)| message.contains(text));
+        class.map_or_else(|| Self::Other(message.to_owned()), |(_, class)| class)
+    }
+}
+
+enum Link {
+    Native(KvClient),
+    Grpc(Channel),
+    /// A connection for each request.
+    Http,
+}
+
+pub(crate) struct Session {
+    front_end: FrontEnd,
+    connector: Arc<dyn Connector>,
+    endpoint: String,
+    link: Link,
+    pub(crate) token: String,
+}
+
+/// An HTTP response whose body has not been read yet.
+struct HttpResponse {
+    status: u16,
+    head: String,
+    body: BufReader<Io>,
+}
+
+impl Session {
+    pub(crate) async fn connect(
+        front_end: FrontEnd,
+        connector: Arc<dyn Connector>,
+        endpoint: String,
+    ) -> Self {
+        let link = match front_end {
+            FrontEnd::Native => {
+                let options = ConnectOptions { connect_timeout: WAIT_LIMIT, ..Default::default() };
+                let connection = connect_client(&*connector, &endpoint, None, &options).await;
+                let connection = connection.unwrap();
+                drop(tokio::spawn(connection.dispatch));
+                Link::Native(connection.client)
+            }
+            FrontEnd::Grpc => {
+                let io = connector.connect(&endpoint).await.unwrap();
+                Link::Grpc(Channel::over(io).await.unwrap())
+            }
+            FrontEnd::Json | FrontEnd::Console => Link::Http,
+        };
+        Self { front_end, connector, endpoint, link, token: String::new() }
+    }
+
+    pub(crate) async fn login(&mut self, user: &str, secret: &str) -> Result<(), Rejection> {
+        let (user, secret) = (user.to_owned(), secret.to_owned());
+        self.token = match &self.link {
+            Link::Native(client) => {
+                let login = Growing(Login { user, secret, token: String::new() });
+                client.login(context_for(WAIT_LIMIT), login).await.unwrap()?.0.token
+            }
+            Link::Http if self.front_end == FrontEnd::Console => {
+                let form = json!({ "user": user, "secret": secret }).to_string();
+                let (head, _body) = self.console("POST /login", &form).await?;
+                let (_, cookie) = head.split_once("kv-token=").unwrap();
+                cookie.split_once(';').unwrap().0.to_owned()
+            }
+            Link::Grpc(_) | Link::Http => {
+                let request = etcd::AuthenticateRequest { name: user, password: secret };
+                let method = ("etcdserverpb.Auth/Authenticate", "auth/authenticate");
+                self.unary::<etcd::AuthenticateResponse>(method, &request).await?.token
+            }
+        };
+        Ok(())
+    }
+
+    pub(crate) async fn run(&mut self, op: Op<'_>) -> Outcome {
+        assert!(self.front_end.supports(op), "{:?} has no {op:?}", self.front_end);
+        in_time(async {
+            match (op, self.front_end) {
+                (Op::Login { user, secret }, _) => self.login(user, secret).await.map(|()| vec![]),
+                (_, FrontEnd::Native) => self.run_native(op).await,
+                (_, FrontEnd::Grpc | FrontEnd::Json) => self.run_etcd(op).await,
+                (_, FrontEnd::Console) => self.run_console(op).await,
+            }
+        })
+        .await
+    }
+
+    pub(crate) async fn execute(&self, request: Request) -> Result<Response, Rejection> {
+        let Link::Native(client) = &self.link else { panic!("not a native session") };
+        let timeout_ms = WAIT_LIMIT.as_millis().try_into().unwrap();
+        let batch = vec![TimedRequest { timeout_ms, request }];
+        Ok(client.execute(context_for(WAIT_LIMIT), batch).await.unwrap().remove(0)?)
+    }
+
+    pub(crate) async fn change_access(&self, change: AccessChange) {
+        self.execute(write(WriteOperation::Access(change))).await.unwrap();
+    }
+
+    /// Writes a key that is attached to `lease`, or to none for 0. Returns the revision.
+    pub(crate) async fn put(&self, key: &str, lease: u64) -> u64 {
+        let transaction = native::Transaction {
+            when: vec![],
+            then: vec![native_put(key, lease)],
+            otherwise: vec![],
+        };
+        match self.execute(write(WriteOperation::Transaction(transaction))).await.unwrap() {
+            Response::Transaction { revision, .. } => revision,
+            other => panic!("{other:?}"),
+        }
+    }
+
+    pub(crate) fn channel(&self) -> Channel {
+        let Link::Grpc(channel) = &self.link else { panic!("not a gRPC session") };
+        match &*self.token {
+            "" => channel.clone(),
+            token => channel.clone().with_token(token).unwrap(),
+        }
+    }
+
+    async fn run_native(&self, op: Op<'_>) -> Outcome {
+        let (consistency, condition) = (Consistency::Linearizable, Condition::Always);
+        let request = match op {
+            Op::Get(key) => {
+                Request::Get(native::GetRequest { key: bytes(key), revision: None, consistency })
+            }
+            Op::Range(keys) => Request::Range(native::RangeRequest {
+                range: prefix(bytes(keys)),
+                limit: None,
+                reverse: false,
+                projection: Projection::KeyValues,
+                revision: None,
+                consistency,
+            }),
+            Op::Put(key, size) => {
+                let (key, value) = (bytes(key), value(size));
+                write(WriteOperation::Put { key, value, condition, return_previous: false })
+            }
+            Op::Delete(key) => {
+                write(WriteOperation::Delete { key: bytes(key), condition, return_previous: false })
+            }
+            Op::DeleteRange(keys) => {
+                write(WriteOperation::DeleteRange { range: prefix(bytes(keys)) })
+            }
+            Op::Txn { absent, put, delete } => {
+                let keys = CompareKeys::One(bytes(absent));
+                let delete =
+                    TransactionOperation::Delete { key: bytes(delete), return_previous: false };
+                write(WriteOperation::Transaction(native::Transaction {
+                    when: vec![native::Compare { keys, check: Check::Version(Relation::Equal, 0) }],
+                    then: vec![native_put(put, 0), delete],
+                    otherwise: vec![],
+                }))
+            }
+            Op::Watch(key) => native_watch(key, 1),
+            Op::Grant { lease, seconds } => {
+                write(WriteOperation::GrantLeaseAs { lease, ttl_ms: seconds * 1_000 })
+            }
+            Op::KeepAlive(lease) => Request::Admin(AdminRequest::KeepAlive { leases: vec![lease] }),
+            Op::Revoke(lease) => write(WriteOperation::RevokeLease { lease }),
+            Op::Leases => Request::Admin(AdminRequest::Leases),
+            Op::AddRole(role) => {
+                write(WriteOperation::Access(AccessChange::AddRole { role: role.to_owned() }))
+            }
+            Op::LeaseKeys(_) | Op::Login { .. } => unreachable!("handled by `run`"),
+        };
+        Ok(match (self.execute(request).await?, op) {
+            (Response::Value { found, .. }, _) => texts(found.map(|it| it.key)),
+            (Response::Page { items, .. }, _) => texts(items.into_iter().map(|it| it.key)),
+            (Response::Changes { changes, .. }, _) => texts(changes.into_iter().map(|it| it.key)),
+            (Response::Admin(AdminResponse::Leases(all)), _) => ids(all.iter().map(|it| it.lease)),
+            (Response::Admin(AdminResponse::KeptAlive { ttls_ms }), Op::KeepAlive(lease)) => {
+                ids((ttls_ms[0] > 0).then_some(lease))
+            }
+            _ => vec![],
+        })
+    }
+
+    async fn run_etcd(&self, op: Op<'_>) -> Outcome {
+        const RANGE: (&str, &str) = ("etcdserverpb.KV/Range", "kv/range");
+        let end = |keys: &str| prefix(bytes(keys)).end.unwrap();
+        let put = |key, size| etcd::PutRequest {
+            key: bytes(key),
+            value: value(size),
+            ..Default::default()
+        };
+        let delete = |key, range_end| etcd::DeleteRangeRequest {
+            key: bytes(key),
+            range_end,
+            ..Default::default()
+        };
+        let lease = |lease: u64| etcd::LeaseRequest { id: lease.cast_signed() };
+        match op {
+            Op::Get(key) | Op::Range(key) => {
+                let range_end = if let Op::Get(_) = op { Bytes::new() } else { end(key) };
+                let request =
+                    etcd::RangeRequest { key: bytes(key), range_end, ..Default::default() };
+                let response: etcd::RangeResponse = self.unary(RANGE, &request).await?;
+                Ok(texts(response.kvs.into_iter().map(|it| it.key)))
+            }
+            Op::Put(key, size) => {
+                self.ack(("etcdserverpb.KV/Put", "kv/put"), &put(key, size)).await
+            }
+            Op::Delete(key) | Op::DeleteRange(key) => {
+                let range_end = if let Op::Delete(_) = op { Bytes::new() } else { end(key) };
+                let method = ("etcdserverpb.KV/DeleteRange", "kv/deleterange");
+                self.ack(method, &delete(key, range_end)).await
+            }
+            Op::Txn { absent, put: written, delete: deleted } => {
+                let operand = Some(etcd::Operand::Version(0));
+                let success = [
+                    etcd::Operation::Put(put(written, 1)),
+                    etcd::Operation::DeleteRange(delete(deleted, Bytes::new())),
+                ];
+                let request = etcd::TxnRequest {
+                    compare: vec![etcd::Compare {
+                        key: bytes(absent),
+                        operand,
+                        ..Default::default()
+                    }],
+                    success: success.map(|it| etcd::RequestOp { request: Some(it) }).into(),
+                    failure: vec![],
+                };
+                self.ack(("etcdserverpb.KV/Txn", "kv/txn"), &request).await
+            }
+            Op::Watch(key) => {
+                let is_last = |it: &WatchResponse| it.canceled || !it.events.is_empty();
+                watched(self.stream((WATCH, "watch"), &etcd_watch(key, 1), is_last).await?)
+            }
+            Op::Grant { lease, seconds } => {
+                let (id, ttl) = (lease.cast_signed(), seconds.cast_signed());
+                let method = ("etcdserverpb.Lease/LeaseGrant", "lease/grant");
+                self.ack(method, &etcd::LeaseGrantRequest { id, ttl }).await
+            }
+            Op::KeepAlive(id) => {
+                let response: etcd::LeaseKeepAliveResponse =
+                    self.stream((KEEP_ALIVE, "lease/keepalive"), &lease(id), |_| true).await?;
+                Ok(ids((response.ttl > 0).then_some(id)))
+            }
+            Op::Revoke(id) => {
+                self.ack(("etcdserverpb.Lease/LeaseRevoke", "lease/revoke"), &lease(id)).await
+            }
+            Op::Leases => {
+                let method = ("etcdserverpb.Lease/LeaseLeases", "lease/leases");
+                let response: etcd::LeaseLeasesResponse =
+                    self.unary(method, &etcd::Nothing::default()).await?;
+                Ok(ids(response.leases.iter().map(|it| it.id.cast_unsigned())))
+            }
+            Op::LeaseKeys(id) => {
+                let method = ("etcdserverpb.Lease/LeaseTimeToLive", "lease/timetolive");
+                let request = etcd::LeaseTimeToLiveRequest { id: id.cast_signed(), keys: true };
+                Ok(texts(self.unary::<etcd::LeaseTimeToLiveResponse>(method, &request).await?.keys))
+            }
+            Op::AddRole(role) => {
+                let request = etcd::RoleAddRequest { name: role.to_owned() };
+                self.ack(("etcdserverpb.Auth/RoleAdd", "auth/role/add"), &request).await
+            }
+            Op::Login { .. } => unreachable!("handled by `run`"),
+        }
+    }
+
+    async fn run_console(&self, op: Op<'_>) -> Outcome {
+        let (route, key, list, pointer) = match op {
+            Op::Range(keys) => ("keys.json?prefix", keys, "keys", "/key"),
+            Op::Watch(key) => ("history.json?key", key, "changes", "/now/key"),
+            _ => unreachable!("handled by `run`"),
+        };
+        let mut request = format!("GET /{route}=");
+        key.bytes().for_each(|byte| write!(request, "{byte:02x}").unwrap());
+        let page: Value = serde_json::from_str(&self.console(&request, "").await?.1).unwrap();
+        let keys = page[list].as_array().unwrap().iter().map(|it| it.pointer(pointer).unwrap());
+        Ok(keys.map(|key| key.as_str().unwrap().to_owned()).collect())
+    }
+
+    /// Calls a method whose response matters only for its status.
+    async fn ack(&self, method: (&str, &str), request: &impl Message) -> Outcome {
+        self.unary::<etcd::HeaderResponse>(method, request).await.map(|_| vec![])
+    }
+
+    async fn unary<A: Message + Default + DeserializeOwned>(
+        &self,
+        method: (&str, &str),
+        request: &impl Message,
+    ) -> Result<A, Rejection> {
+        self.stream(method, request, |_| true).await
+    }
+
+    /// Calls a method, given by its gRPC name and its JSON path, and returns the first response that `is_last` accepts.
+    async fn stream<A: Message + Default + DeserializeOwned>(
+        &self,
+        (name, path): (&str, &str),
+        request: &impl Message,
+        is_last: impl Fn(&A) -> bool,
+    ) -> Result<A, Rejection> {
+        if self.front_end == FrontEnd::Grpc {
+            let mut responses = self.channel().begin(name, request).await?;
+            loop {
+                if let Some(response) = Some(responses.next().await?.unwrap()).filter(&is_last) {
+                    return Ok(response);
+                }
+            }
+        }
+        let body = serde_json::to_string(request).unwrap();
+        let mut lines = self.http(&format!("POST /v3/{path}"), &body).await.body.lines();
+        loop {
+            let line: Value =
+                serde_json::from_str(&lines.next_line().await.unwrap().unwrap()).unwrap();
+            if let Some(error) = line.get("error") {
+                return Err(Rejection::of_etcd(&error.to_string()));
+            }
+            let response = A::deserialize(line.get("result").unwrap_or(&line)).unwrap();
+            if is_last(&response) {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Returns the head and the body of a successful response.
+    pub(crate) async fn console(
+        &self,
+        request: &str,
+        body: &str,
+    ) -> Result<(String, String), Rejection> {
+        let (mut response, mut text) = (self.http(request, body).await, String::new());
+        let length = response.head.lines().find_map(|it| it.strip_prefix("content-length: "));
+        let length = length.unwrap().parse().unwrap();
+        (&mut response.body).take(length).read_to_string(&mut text).await.unwrap();
+        match response.status {
+            200 => Ok((response.head, text)),
+            400 => Err(Rejection::Invalid),
+            401 => Err(Rejection::Unauthenticated),
+            403 => Err(Rejection::Denied),
+            429 => Err(Rejection::Throttled),
+            status => Err(Rejection::Other(format!("{status} {text}"))),
+        }
+    }
+
+    /// Uses HTTP/1.0, so that a streamed body arrives without chunked encoding.
+    async fn http(&self, request: &str, body: &str) -> HttpResponse {
+        let credentials = match (&*self.token, self.front_end) {
+            ("", _) => String::new(),
+            (token, FrontEnd::Console) => format!("cookie: kv-token={token}\r\n"),
+            (token, _) => format!("authorization: {token}\r\n"),
+        };
+        let (host, length) = (&self.endpoint, body.len());
+        let request = format!(
+            "{request} HTTP/1.0\r\nhost: {host}\r\n{credentials}\
+             content-type: application/json\r\ncontent-length: {length}\r\n\r\n{body}"
+        );
+        let mut io = BufReader::new(self.connector.connect(host).await.unwrap());
+        io.write_all(request.as_bytes()).await.unwrap();
+        io.flush().await.unwrap();
+        let mut head = String::new();
+        while !head.ends_with("\r\n\r\n") {
+            assert_ne!(io.read_line(&mut head).await.unwrap(), 0, "closed after {head:?}");
+        }
+        let status = head.split(' ').nth(1).unwrap().parse().unwrap();
+        HttpResponse { status, head, body: io }
+    }
+}
+
+/// A message of etcd's API, in both of its encodings.
+trait Message: prost::Message + serde::Serialize {}
+
+impl<T: prost::Message + serde::Serialize> Message for T {}
+
+pub(crate) async fn in_time<T>(future: impl Future<Output = T>) -> T {
+    tokio::time::timeout(WAIT_LIMIT, future).await.expect("timed out")
+}
+
+pub(crate) fn native_watch(key: &str, after: u64) -> Request {
+    let (ranges, wait_ms) = (vec![native::only(&bytes(key))], u32::MAX);
+    Request::Watch(native::WatchRequest { ranges, after, previous: false, wait_ms })
+}
+
+pub(crate) fn etcd_watch(key: &str, after: u64) -> etcd::WatchRequest {
+    let start_revision = after.cast_signed() + 1;
+    let create = etcd::WatchCreateRequest { key: bytes(key), start_revision, ..Default::default() };
+    etcd::WatchRequest { request: Some(etcd::Watching::Create(create)) }
+}
+
+/// Returns the changed keys, or the reason that the watch was canceled.
+pub(crate) fn watched(response: WatchResponse) -> Outcome {
+    match response.canceled {
+        true => Err(Rejection::of_etcd(&response.cancel_reason)),
+        false => Ok(texts(response.events.into_iter().map(|it| it.kv.unwrap().key))),
+    }
+}
+
+/// Returns the outcome of a request that succeeds with these keys or ids.
+pub(crate) fn ok<T: ToString>(items: &[T]) -> Outcome {
+    Ok(items.iter().map(ToString::to_string).collect())
+}
+
+pub(crate) fn texts(keys: impl IntoIterator<Item = Bytes>) -> Vec<String> {
+    keys.into_iter().map(|key| String::from_utf8(key.into()).unwrap()).collect()
+}
+
+fn ids(leases: impl IntoIterator<Item = u64>) -> Vec<String> {
+    let mut leases = Vec::from_iter(leases);
+    leases.sort_unstable();
+    leases.iter().map(u64::to_string).collect()
+}
+
+const fn write(operation: WriteOperation) -> Request {
+    Request::Write(WriteRequest { tag: None, operation })
+}
+
+fn native_put(key: &str, lease: u64) -> TransactionOperation {
+    TransactionOperation::Put { key: bytes(key), value: value(1), lease, return_previous: false }
+}
+
+fn bytes(text: &str) -> Bytes {
+    Bytes::copy_from_slice(text.as_bytes())
+}
+
+/// Returns an incompressible value.
+fn value(size: usize) -> Bytes {
+    (0_u64..).flat_map(|at| xxh3_128(&at.to_le_bytes()).to_le_bytes()).take(size).collect()
+}
