@@ -20,6 +20,10 @@ const REFUSAL_HEARD: u64 = 500;
 pub(super) enum Caller {
     /// A lane of a client.
     Lane { client: usize, lane: usize },
+    /// A lane of an etcd client, with the position of its operation in the history and its timeout in microseconds.
+    Etcd { client: usize, lane: usize, operation: usize, timeout: u64 },
+    /// A node, on behalf of an etcd client.
+    Gateway,
     /// Somebody who watches.
     Watcher(usize),
     /// Who gives rights to the guest and takes them away.
@@ -92,7 +96,7 @@ impl World {
         let answer = match &request {
             Request::Get(get) => machine.state_reader.get(get),
             Request::Range(range) => machine.state_reader.range(range),
-            Request::Watch(watch) => return self.serve_watcher(node, token, watch.clone()),
+            Request::Watch(watch) => return self.serve_watch(node, token, watch.clone()),
             Request::Write(_) | Request::Admin(_) => return,
         };
         match &answer {
@@ -158,19 +162,15 @@ impl World {
             self.send_reply(node, via, call, Reply::Answered(Err(error), None));
             return;
         }
+        if let Caller::Etcd { operation, timeout, .. } = call.caller {
+            return self.accept_etcd(node, call, operation, timeout);
+        }
         if let Request::Write(_) | Request::Admin(_) = &call.request
             && let Some(leader) = leader
             && leader != id
             && via.is_none()
         {
-            self.counts.forwarded += 1;
-            let to = position(leader);
-            let delays = self.carry(node, to);
-            for delay in delays.into_iter().take(1) {
-                let call = Box::new(call.clone());
-                self.schedule(delay, Event::Forwarded { node: to, via: node, call });
-            }
-            return;
+            return self.forward(node, position(leader), call);
         }
         self.tokens += 1;
         let token = Token(self.tokens);
@@ -219,6 +219,14 @@ impl World {
         self.wake_soon(node);
     }
 
+    /// Forwards a request to the node that `via` takes for the leader.
+    pub(super) fn forward(&mut self, via: usize, to: usize, call: Call) {
+        self.counts.forwarded += 1;
+        if let Some(&delay) = self.carry(via, to).first() {
+            self.schedule(delay, Event::Forwarded { node: to, via, call: Box::new(call) });
+        }
+    }
+
     /// A node answers someone who waits there. I26: everyone is answered once.
     pub(super) fn answer(&mut self, node: usize, token: Token, answer: Answer) {
         let Some(answer) = self.answer_operator(token, answer) else { return };
@@ -245,6 +253,9 @@ impl World {
                     self.schedule(delay, Event::Returned { node: via, call, reply });
                 }
             }
+            None if call.caller == Caller::Gateway => {
+                self.schedule(1, Event::Returned { node, call, reply });
+            }
             None => {
                 let delay = self.network.client_delay(&mut self.random);
                 if !self.network.loses_for_client(&mut self.random) {
@@ -256,7 +267,9 @@ impl World {
 
     /// A follower passes the leader's answer on, if it is still there.
     pub(super) fn returned(&mut self, node: usize, call: Call, reply: Reply) {
-        if self.nodes[node].machine.is_some() {
+        if call.caller == Caller::Gateway {
+            self.gateway_reply(node, call.attempt, reply);
+        } else if self.nodes[node].machine.is_some() {
             self.send_reply(node, None, call, reply);
         }
     }

@@ -29,6 +29,9 @@ const SECOND: u64 = 1_000_000;
 /// The pause between two operations of a client of chosen leases: well below their TTLs.
 const LEASE_THINK: Span = Span { min: 20_000, max: 400_000 };
 
+/// The timeout of an etcd request, long enough for its node to retry.
+const ETCD_TIMEOUT: Span = Span { min: 300_000, max: 1_500_000 };
+
 /// A client.
 #[derive(Debug)]
 pub(super) struct Client {
@@ -36,6 +39,8 @@ pub(super) struct Client {
     repertoire: Repertoire,
     /// Draws what it asks for; a client's questions depend on no other's.
     random: Random,
+    /// Whether the client leaves sessions and retries to its node, and only repeats requests that had no effect.
+    is_etcd: bool,
     wants_session: bool,
     session: Option<Session>,
     lanes: Vec<Lane>,
@@ -174,11 +179,13 @@ impl World {
         }
         // Without a session, a blocked write is given up after one attempt, and the next one is sent.
         let wants_session = wants_session && (number < lockers_end || self.random.chance(500));
+        let is_etcd = self.plan.has_etcd_clients && number.is_multiple_of(2);
         self.clients.push(Client {
             id: ClientId(id),
             repertoire,
             random: self.random.branch(),
-            wants_session,
+            is_etcd,
+            wants_session: wants_session && !is_etcd,
             session: None,
             lanes: (0..lanes).map(|_| Lane::default()).collect(),
             think,
@@ -301,12 +308,21 @@ impl World {
             }
         }
         let node = match (&running.request, client.leader) {
-            (Request::Write(_) | Request::Admin(_), Some(leader)) if self.random.chance(700) => {
+            (Request::Write(_) | Request::Admin(_), Some(leader))
+                if !client.is_etcd && self.random.chance(700) =>
+            {
                 leader
             }
             _ => anybody,
         };
         let (request, floor) = (running.request.clone(), running.floor);
+        if let Some(OperationId(operation)) = running.operation.filter(|_| client.is_etcd) {
+            let timeout = ETCD_TIMEOUT.draw(&mut self.random);
+            let caller = Caller::Etcd { client: number, lane, operation, timeout };
+            self.send_call(node, Call::new(caller, attempt, request, floor));
+            let timed_out = Event::Timeout { client: number, lane, attempt };
+            return self.schedule(timeout + SECOND / 10, timed_out);
+        }
         let caller = Caller::Lane { client: number, lane };
         self.send_call(node, Call::new(caller, attempt, request, floor));
         let wait = self.plan.attempt_timeout.draw(&mut self.random);
@@ -337,7 +353,7 @@ impl World {
 
     pub(super) fn reply(&mut self, call: &Call, reply: Reply) {
         let (number, lane) = match call.caller {
-            Caller::Lane { client, lane } => (client, lane),
+            Caller::Lane { client, lane } | Caller::Etcd { client, lane, .. } => (client, lane),
             Caller::Watcher(number) => return self.tell_watcher(number, call.attempt, &reply),
             Caller::Keeper => return self.tell_keeper(call.attempt, &reply),
             Caller::Guest => return self.tell_guest(call.attempt, &reply),
@@ -345,7 +361,7 @@ impl World {
                 self.probe = Some(reply);
                 return;
             }
-            Caller::Probe | Caller::Auditor => return,
+            Caller::Probe | Caller::Auditor | Caller::Gateway => return,
         };
         // An answer to an attempt that was given up is no longer heard.
         if !self.awaits(number, lane, call.attempt) {

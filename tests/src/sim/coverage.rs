@@ -259,6 +259,30 @@ counts! {
     stalled_apply_drills: "drills: stalled apply",
     /// Drills with an exceeded quota.
     quota_drills: "drills: quota",
+    /// Tags that nodes took from their session pools.
+    pooled_writes: "writes tagged from a session pool",
+    /// Attempts that a node retried for an etcd client after a pause.
+    node_retries: "retries by a node",
+    /// Retries of a tagged write whose outcome was unknown.
+    unknown_retried: "… after an unknown outcome",
+    /// Retries at the leader that another node named.
+    node_redirects: "redirects followed by a node",
+    /// Retries in another session, because the pooled one had expired.
+    pooled_sessions_replaced: "pooled sessions replaced",
+    /// Rejections reported as an unknown outcome, because an earlier attempt may have committed.
+    rejections_masked: "rejections after an unknown outcome",
+    /// Periods in which a leader held writes.
+    holds: "writes held for space",
+    /// Releases that admitted a held write.
+    holds_admitted: "… and then admitted",
+    /// Periods that ended with the rejection of the remaining writes.
+    holds_rejected: "… and then rejected",
+    /// Watch requests that entered a wait list.
+    watches_waiting: "watches in a wait list",
+    /// Requests that a wait list woke.
+    watches_woken: "… woken",
+    /// Requests that timed out at a later position than they were inserted with.
+    watches_progressed: "… timed out with progress",
 }
 
 impl Counts {
@@ -279,7 +303,8 @@ impl Counts {
 }
 
 /// What has to happen in at least a third of the seeds.
-const OFTEN: [&str; 7] = [
+const OFTEN: [&str; 8] = [
+    "watches in a wait list",
     "newest level reached",
     "command: ordered transaction",
     "client operations",

@@ -74,11 +74,13 @@ pub enum Feature {
     ChosenLeases,
     /// Apply stalls, all disks are slow, or the quota is exceeded.
     StorageFaults,
+    /// Some clients are etcd clients.
+    EtcdClients,
 }
 
 impl Feature {
     /// All of them, in the order of their numbers.
-    pub const ALL: [Self; 22] = [
+    pub const ALL: [Self; 23] = [
         Self::Lost,
         Self::Doubled,
         Self::Late,
@@ -101,6 +103,7 @@ impl Feature {
         Self::NewestLevel,
         Self::ChosenLeases,
         Self::StorageFaults,
+        Self::EtcdClients,
     ];
 }
 

@@ -31,7 +31,7 @@ use super::snapshots::SnapshotWork;
 use super::strangers::STRANGER;
 use super::tamper::{skip_commands, skip_compares};
 use super::trace::brief;
-use super::watchers::may_skip_revisions;
+use super::wait_list::may_skip_revisions;
 use super::world::{Event, World};
 
 /// A crash in the middle of a write to the log is at one of so many calls. Most writes take two, those
@@ -43,6 +43,9 @@ const FULL_DISK: u64 = 100_000;
 
 /// How often the log notes on disk how far it is durable, per thousand writes.
 const NOTED: u64 = 50;
+
+/// The time for which a compaction counts as freeing space, in microseconds.
+const RECLAIM_TIME: u64 = 500_000;
 
 impl World {
     /// Something is in a node's inbox: consensus will look at it soon.
@@ -73,6 +76,7 @@ impl World {
         machine.wake_at = None;
         let mut left = machine.inbox.len();
         let is_over_quota = self.measure_usage(node);
+        self.release_writes(node, boot, is_over_quota);
         if left > 1 && self.random.chance(self.plan.partial_inbox) {
             left = self.random.index(left) + 1;
         }
@@ -86,8 +90,11 @@ impl World {
             }
             // A leader that is handing over leaves the refusal to the core. Flush before a timer can end the transfer.
             let must_refuse = is_over_quota && self.expect_refusals(node, &input);
-            let Some(machine) = self.machine(node, boot) else { return };
-            machine.consensus.handle(local, input);
+            if let ConsensusInput::Propose(proposals) = input {
+                self.propose(node, proposals);
+            } else if let Some(machine) = self.machine(node, boot) {
+                machine.consensus.handle(local, input);
+            }
             if self.random.chance(self.plan.flush_between) || must_refuse {
                 self.flush(node, boot);
             }
@@ -100,6 +107,7 @@ impl World {
         let Some(machine) = self.machine(node, boot) else { return };
         if machine.inbox.is_empty() {
             let deadline = machine.consensus.deadline();
+            let deadline = machine.held.deadline(local).map_or(deadline, |held| held.min(deadline));
             let due = self.nodes[node].clock.when(deadline);
             self.wake_within(node, due.saturating_sub(now));
         } else {
@@ -112,7 +120,7 @@ impl World {
         if node.boot == boot { node.machine.as_mut() } else { None }
     }
 
-    fn flush(&mut self, node: usize, boot: u64) {
+    pub(super) fn flush(&mut self, node: usize, boot: u64) {
         let local = self.local(node);
         let Some(machine) = self.machine(node, boot) else { return };
         let mut outputs = std::mem::take(&mut machine.outputs);
@@ -559,11 +567,19 @@ impl World {
         }
         let Some(job) = machine.apply_busy.take() else { return };
         let identity = self.identity_before(node);
+        let reclaims_until = self.now + RECLAIM_TIME;
         let Some(machine) = self.machine(node, boot) else { return };
         let may_skip = may_skip_revisions(&job);
+        if !machine.watches.waiting.is_empty() {
+            machine.watches.pin.get_or_insert_with(|| machine.state_reader.pin_history());
+        }
+        let oldest = machine.state_reader.applied().oldest_revision;
         let (mut done, answers) = machine.applier.handle(job);
         if may_skip {
-            machine.skipped_to = machine.state_reader.applied().revision;
+            machine.watches.skipped_to = machine.state_reader.applied().revision;
+        }
+        if machine.state_reader.applied().oldest_revision > oldest {
+            machine.reclaims_until = reclaims_until;
         }
         let news = machine.applier.take_lease_news();
         self.put_identity_back(node, identity);
@@ -599,7 +615,7 @@ impl World {
         self.report(node, ConsensusInput::Leases(news));
         self.report(node, ConsensusInput::ApplyDone(done));
         self.serve_reads(node, boot);
-        self.wake_watchers(node, boot);
+        self.publish_to_watches(node, boot);
         self.start_apply(node, boot);
     }
 

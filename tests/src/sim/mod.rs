@@ -53,6 +53,7 @@ pub mod coverage;
 pub mod decisions;
 mod disk;
 mod driver;
+mod etcd;
 mod faults;
 mod guests;
 pub mod mutation;
@@ -71,6 +72,7 @@ mod tamper;
 #[cfg(test)]
 mod tests;
 pub mod trace;
+mod wait_list;
 mod watchers;
 pub mod world;
 
@@ -131,6 +133,12 @@ pub enum Sabotage {
     IdentityLast,
     /// Nodes look only at the beginning of a read whether it is permitted.
     RightsRemembered,
+    /// A node that retries for an etcd client forgets that an earlier attempt may have committed.
+    RetriesForgotten,
+    /// A woken watch resumes one revision too late.
+    WakeupSkipsRevision,
+    /// Held writes are never released.
+    HeldWritesForgotten,
 }
 
 impl Sabotage {

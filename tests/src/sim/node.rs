@@ -7,6 +7,7 @@ use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use kv_replica::pipeline::HeldWrites;
 use kv_server::identity;
 use kv_server::level::Level;
 use kv_server::limits::Limits;
@@ -23,8 +24,10 @@ use raft_core::{
     Compaction, Entry, FetchFor, FetchId, LogIndex, Membership, Micros, NodeId, NodeInfo, Term,
 };
 
+use super::etcd::Gateway;
 use super::plan::Plan;
 use super::snapshots::SnapshotWork;
+use super::wait_list::Watches;
 use super::world::Event;
 
 /// Where every node keeps its data, each on its own disk.
@@ -148,12 +151,11 @@ pub(super) struct Machine {
     pub(super) snapshot_answered: u64,
     /// Reads that wait for an index to be applied.
     pub(super) reads: Vec<(LogIndex, Token)>,
-    /// Watchers that wait for something new.
-    pub(super) watching: Vec<Token>,
-    /// When they are served next, if that is in the future.
-    pub(super) watches_due_at: u64,
-    /// The revision after the last snapshot, import or raised revision, which may have left a gap in its history.
-    pub(super) skipped_to: u64,
+    pub(super) watches: Watches,
+    pub(super) gateway: Gateway,
+    pub(super) held: HeldWrites<Token>,
+    /// The time until which the last compaction may still free space.
+    pub(super) reclaims_until: u64,
     /// The newest revision it served.
     pub(super) served: u64,
 }
@@ -338,6 +340,7 @@ impl Node {
         }
         let last = consensus.status().last_index;
         let entries = read_log(&log_reader, last);
+        let watches = Watches::new(state_reader.applied().revision);
         let machine = Machine {
             consensus,
             log_writer,
@@ -364,9 +367,10 @@ impl Node {
             snapshot_questions: 0,
             snapshot_answered: 0,
             reads: Vec::new(),
-            watching: Vec::new(),
-            watches_due_at: 0,
-            skipped_to: 0,
+            watches,
+            gateway: Gateway::default(),
+            held: HeldWrites::default(),
+            reclaims_until: 0,
             served: 0,
         };
         Ok(Opened { machine, entries, mended: report.mended })

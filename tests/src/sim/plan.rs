@@ -310,6 +310,8 @@ pub struct Plan {
     pub has_guests: bool,
     /// Whether the commands of the divergence check are proposed.
     pub has_audits: bool,
+    /// Whether every second client leaves sessions and retries to its node.
+    pub has_etcd_clients: bool,
     /// The fault that is injected at the end of the quiet phase.
     pub drill: Option<Drill>,
     /// How often a node learns that the connection to another has broken, per thousand.
@@ -381,6 +383,7 @@ impl Plan {
             releases: Vec::new(),
             has_guests: false,
             has_audits: false,
+            has_etcd_clients: false,
             drill: None,
             breaks_noticed: 0,
             raft: raft_core::Config::default(),
@@ -400,6 +403,7 @@ impl Plan {
         plan.invite_guests(seed);
         plan.add_newer_commands(seed, withheld);
         plan.add_storage_faults(seed, withheld);
+        plan.add_etcd_clients(seed, withheld);
         plan
     }
 
@@ -486,6 +490,7 @@ impl Plan {
             releases: Vec::new(),
             has_guests: false,
             has_audits: false,
+            has_etcd_clients: false,
             drill: None,
             breaks_noticed: *random.pick(&[0, 500, 1_000]),
             raft: raft_core::Config { compaction, leases, ..Self::draw_raft(random) },
@@ -553,7 +558,8 @@ impl Plan {
                 Feature::Releases
                 | Feature::NewestLevel
                 | Feature::ChosenLeases
-                | Feature::StorageFaults => {}
+                | Feature::StorageFaults
+                | Feature::EtcdClients => {}
             }
         }
     }

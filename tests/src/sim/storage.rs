@@ -3,12 +3,16 @@
 //! In half of the runs these faults are mixed with all others, and the safety invariants have to hold:
 //! * I35: a leader over its quota logs no write that adds data, and no other write is refused for lack of space.
 //!
+//! Every write passes through the server's `HeldWrites`, which may delay it near the quota.
+//!
 //! Progress can be required only if nothing else is wrong, so some runs end with a [`Drill`] of one fault:
 //! * L11: if all disks are slow, writes succeed and the leader stays.
 //! * L12: a leader that cannot apply transfers leadership.
 //! * L13: over the quota, writes that free space succeed, and writes resume when the quota is lifted.
 
-use kv_server::replica::{Answer, ConsensusInput, Usage};
+use std::time::Duration;
+
+use kv_server::replica::{Answer, ConsensusInput, Proposal, Usage};
 use raft_core::Voters;
 use raft_rpc::{
     Condition, OrderedOperation, OrderedTransaction, Request, Response, WireError, WriteOperation,
@@ -115,6 +119,41 @@ impl World {
             machine.consensus.set_usage(Usage::new(used, node.quota));
         }
         used > node.quota
+    }
+
+    /// Passes a batch of writes to consensus through the held writes.
+    pub(super) fn propose(&mut self, node: usize, proposals: Vec<Proposal<Token>>) {
+        let (local, timeout) =
+            (self.local(node), Duration::from_micros(self.plan.attempt_timeout.max));
+        let Some(machine) = &mut self.nodes[node].machine else { return };
+        let is_reclaiming = self.now < machine.reclaims_until;
+        let was_empty = machine.held.deadline(local).is_none();
+        machine.held.propose(local, &mut machine.consensus, proposals, timeout, &|| is_reclaiming);
+        self.counts.holds += u64::from(was_empty && machine.held.deadline(local).is_some());
+    }
+
+    /// Releases the held writes that are due, as the server does on each turn.
+    pub(super) fn release_writes(&mut self, node: usize, boot: u64, is_over_quota: bool) {
+        let local = self.local(node);
+        let Some(machine) = &mut self.nodes[node].machine else { return };
+        if machine.held.deadline(local).is_none() || self.sabotage == Sabotage::HeldWritesForgotten
+        {
+            return;
+        }
+        if !is_over_quota {
+            // A write that arrived over the quota and was held may be admitted now.
+            self.over_quota
+                .retain(|token| self.waiting.get(token).is_some_and(|it| it.node != node));
+        }
+        let is_reclaiming = self.now < machine.reclaims_until;
+        let before = machine.consensus.status().waiting_proposals;
+        machine.held.release(local, &mut machine.consensus, &|| is_reclaiming);
+        let is_admitted = machine.consensus.status().waiting_proposals > before;
+        self.counts.holds_admitted += u64::from(is_admitted);
+        self.counts.holds_rejected +=
+            u64::from(!is_admitted && machine.held.deadline(local).is_none());
+        // A leader that is transferring leaves the rejection to the core. Flush before a timer can end the transfer.
+        self.flush(node, boot);
     }
 
     /// Marks the writes in `input` that a node over its quota must not log. Returns whether there are any.

@@ -1,28 +1,23 @@
-//! Those who watch keys: they remember how far they are, and ask any node for what comes after.
+//! Watch clients, which keep their position and request the next changes from any node, as `kv-client` does.
 //!
-//! They behave as `kv-client/src/watch.rs` does; a node that has nothing new lets them wait, as the server does. What a
-//! watcher is told has to be exactly what the model has changed since it was told something last, up to the revision that
-//! it is told. So all it was ever told, put together, is every change once, in order and without a gap, whoever
-//! answered, and whatever happened in between. In the quiet phase each of them comes to the end.
+//! The node's side is in `wait_list.rs`. In the quiet phase every watcher must reach the newest revision (L9).
 //!
 //! * I33: compaction does not cancel a watch that is waiting at a node, nor one that starts at the compaction revision.
 //! * I34: the changes of one revision have the same order in every response, from memory or from history, on any node.
+//! * I36: a response has exactly the model's changes between the watcher's position and its new one. A watcher therefore
+//!   receives every change of its ranges once and in order, unless its position is compacted.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use kv_server::replica::ApplyJob;
 use kv_server::state_machine::FIRST_REVISION;
-use kv_server::state_machine::command::{self, Operation};
-use raft_core::{Body, Entry};
 use raft_rpc::{Change, KeyRange, Request, Response, WatchRequest, WireError};
 
 use super::calls::{Call, Caller, Reply};
-use super::node::Token;
+use super::get;
 use super::plan::Span;
 use super::random::Random;
 use super::world::{Event, World};
-use super::{Sabotage, get};
 use crate::workload::lock::GUARDED;
 
 /// How long a node lets a watcher wait, in milliseconds.
@@ -33,10 +28,6 @@ const PATIENCE: u64 = 300_000;
 
 /// Between an answer and the next question; some do not keep up.
 const PAUSE: Span = Span { min: 10, max: 300_000 };
-
-/// How often, per thousand, a node is late in serving its waiting watches, so that compaction can pass them.
-const BUSY: u64 = 100;
-const BUSY_FOR: Span = Span { min: 10_000, max: 500_000 };
 
 /// Somebody who watches.
 #[derive(Debug)]
@@ -78,33 +69,19 @@ impl EventOrder {
     }
 }
 
-/// Returns whether a job may move the state past revisions that a waiting watch can then no longer read.
-pub(super) fn may_skip_revisions(job: &ApplyJob<Token>) -> bool {
-    let migrates = |entry: &Entry| {
-        let Body::Command(body) = &entry.body else { return false };
-        command::decode_stamped(body.clone()).is_ok_and(|(_stamp, command)| {
-            matches!(command.operation, Operation::Import(_) | Operation::RaiseRevision { .. })
-        })
-    };
-    match job {
-        ApplyJob::Entries { entries, .. } => entries.iter().any(migrates),
-        ApplyJob::Adopt { .. } => true,
-        ApplyJob::Flush => false,
-    }
-}
-
 impl World {
     pub(super) fn add_watchers(&mut self) {
         for number in 0..self.plan.watchers {
             let mut random = self.random.branch();
             let keys = self.plan.keys;
-            let mut range = |_| {
+            let mut range = |place: u8| {
                 let start = format!("k{}", random.below(keys));
                 match random.below(4) {
                     0 => KeyRange { start: "".into(), end: None },
                     1 => {
                         KeyRange { start: GUARDED.into(), end: Some(format!("{GUARDED}\0").into()) }
                     }
+                    2 if place == 1 => KeyRange::prefix(Bytes::from(start)),
                     2 => KeyRange { end: Some(format!("{start}\0").into()), start: start.into() },
                     _ => KeyRange { start: start.into(), end: None },
                 }
@@ -207,7 +184,7 @@ impl World {
             && (after..=model.revision().max(after)).contains(&upto);
         if !is_right {
             self.fail(format!(
-                "{name} is told up to {upto} after {after}: {told:?}, must be told {expected:?}"
+                "I36: {name} receives {told:?} for ({after}, {upto}], expected {expected:?}"
             ));
         }
         for changes in told.chunk_by(|a, b| a.revision == b.revision) {
@@ -244,87 +221,5 @@ impl World {
     pub(super) fn watchers_are_at_the_end(&self) -> bool {
         let revision = self.checkers.model.revision();
         self.watchers.iter().all(|watcher| watcher.seen == Some(revision))
-    }
-
-    /// A node looks for something new for a watcher, who waits there as long as there is nothing.
-    pub(super) fn serve_watcher(&mut self, node: usize, token: Token, mut request: WatchRequest) {
-        let Some(machine) = &mut self.nodes[node].machine else { return };
-        let mut answer = machine.state_reader.changes(&request);
-        let (after, oldest) = (request.after, machine.state_reader.applied().oldest_revision);
-        let is_caught_up = machine.watching.contains(&token) && after >= machine.skipped_to;
-        if is_caught_up && after + 1 < oldest {
-            self.counts.watches_overtaken += 1;
-            if self.sabotage == Sabotage::CompactionCancelsWatch {
-                answer = Err(WireError::Compacted { requested: after, oldest });
-            }
-        }
-        if is_caught_up
-            && matches!(answer, Err(WireError::Compacted { .. }))
-            && self.checkers.enabled()
-        {
-            return self.fail(format!("I33: node {node} cancels a watch that waits after {after}"));
-        }
-        if let Ok(Response::Changes { revision, changes }) = &mut answer {
-            if changes.is_empty() {
-                let begins = !machine.watching.contains(&token);
-                if begins {
-                    machine.watching.push(token);
-                    let due_in = machine.watches_due_at.checked_sub(self.now);
-                    let (boot, wait) = (self.nodes[node].boot, u64::from(request.wait_ms) * 1_000);
-                    self.schedule(wait, Event::WatchOver { node, boot, token });
-                    if let Some(delay) = due_in {
-                        self.schedule(delay, Event::Serve { node, boot, token });
-                    }
-                }
-                request.after = *revision;
-                if let Some(waiting) = self.waiting.get_mut(&token) {
-                    waiting.call.request = Request::Watch(request);
-                }
-                return;
-            }
-            match self.sabotage {
-                Sabotage::ChangeLeftOut => drop(changes.pop()),
-                Sabotage::ChangeToldTwice => *revision -= 1,
-                Sabotage::ChangesReordered if node == 0 => {
-                    changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(<[_]>::reverse);
-                }
-                _ => {}
-            }
-        }
-        machine.watching.retain(|other| *other != token);
-        self.answer(node, token, answer);
-    }
-
-    /// There was nothing new for so long.
-    pub(super) fn watch_over(&mut self, node: usize, boot: u64, token: Token) {
-        let Some(machine) = self.machine(node, boot) else { return };
-        if !machine.watching.contains(&token) {
-            return;
-        }
-        machine.watching.retain(|other| *other != token);
-        if let Some(waiting) = self.waiting.get(&token)
-            && let Request::Watch(WatchRequest { after, .. }) = waiting.call.request
-        {
-            let changes = Vec::new();
-            self.answer(node, token, Ok(Response::Changes { revision: after, changes }));
-        }
-    }
-
-    /// The state of a node is another one: whoever watches there may get something.
-    pub(super) fn wake_watchers(&mut self, node: usize, boot: u64) {
-        let now = self.now;
-        if self
-            .machine(node, boot)
-            .is_none_or(|it| it.watching.is_empty() || now < it.watches_due_at)
-        {
-            return;
-        }
-        let latency = if self.random.chance(BUSY) { BUSY_FOR } else { self.plan.consensus_latency };
-        let delay = latency.draw(&mut self.random);
-        let Some(machine) = self.machine(node, boot) else { return };
-        machine.watches_due_at = now + delay;
-        for token in machine.watching.clone() {
-            self.schedule(delay, Event::Serve { node, boot, token });
-        }
     }
 }

@@ -16,6 +16,7 @@ use kv_server::replica::{ConsensusInput, FetchJob, OpenError, ReplicaStatus};
 use kv_server::snapshot::SnapshotAnswer;
 use lsm_store::vfs::{CrashPolicy, MemVfs};
 use raft_core::{Envelope, Micros, RoleKind};
+use raft_rpc::SessionTag;
 
 use super::calls::{Call, Reply, Waiting};
 use super::checkers::{Checked, Checkers};
@@ -85,6 +86,10 @@ pub(super) enum Event {
     Audit,
     /// A watcher does not want to wait at a node any longer.
     WatchOver { node: usize, boot: u64, token: Token },
+    /// A node advances its wait list.
+    AdvanceWatches { node: usize, boot: u64 },
+    /// A node's attempt or pause for an etcd client is over.
+    GatewayTimer { node: usize, attempt: u64 },
     /// A fault of the plan.
     Fault { planned: PlannedFault },
     /// Something is wanted of the cluster.
@@ -122,6 +127,8 @@ impl Event {
             | Self::SnapshotAsked { node, .. }
             | Self::SnapshotAnswer { node, .. }
             | Self::WatchOver { node, .. }
+            | Self::AdvanceWatches { node, .. }
+            | Self::GatewayTimer { node, .. }
             | Self::Order { node, .. } => Some(*node),
             Self::Reply { .. }
             | Self::Lane { .. }
@@ -173,6 +180,8 @@ impl Event {
             Self::Keeper { serial } => [32, *serial],
             Self::Guest { serial } => [33, *serial],
             Self::Audit => [34, 0],
+            Self::AdvanceWatches { node, .. } => [35, *node as u64],
+            Self::GatewayTimer { attempt, .. } => [36, *attempt],
         }
     }
 }
@@ -225,6 +234,8 @@ pub struct World {
     pub(super) waiting: BTreeMap<Token, Waiting>,
     /// The waiting writes that add data and reached a leader over its quota.
     pub(super) over_quota: BTreeSet<Token>,
+    /// The last tag that a node gave to the write of an etcd client, by its position in the history.
+    pub(super) pooled_tags: BTreeMap<usize, SessionTag>,
     pub(super) tokens: u64,
     pub(super) attempts: u64,
     /// What clients asked and were told.
@@ -285,6 +296,7 @@ impl World {
             operator: Operator::default(),
             waiting: BTreeMap::new(),
             over_quota: BTreeSet::new(),
+            pooled_tags: BTreeMap::new(),
             tokens: 0,
             attempts: 0,
             history: History::new(),
@@ -466,6 +478,8 @@ impl World {
             Event::Guest { serial } => self.ask_as_guest(serial),
             Event::Audit => self.audit(),
             Event::WatchOver { node, boot, token } => self.watch_over(node, boot, token),
+            Event::AdvanceWatches { node, boot } => self.advance_watches(node, boot),
+            Event::GatewayTimer { node, attempt } => self.gateway_timer(node, attempt),
             Event::Fault { planned } => self.fault(planned),
             Event::Wanted { planned } => self.begin_errand(planned),
             Event::Errand { number, serial } => self.errand(number, serial),
