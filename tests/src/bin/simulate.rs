@@ -1,12 +1,11 @@
-//! Runs the simulation of the whole cluster: as many seeds as asked, or one again.
+//! Runs the cluster simulation for many seeds, or replays one.
 //!
-//! `simulate --seeds 1000` runs the seeds 0 to 999 on all cores, prints what happened in them and ends
-//! with the line `seeds=… violations=… seeds_per_s=…`. A seed that fails is made small first: decisions
-//! it can do without are taken back. It is printed with what did not hold, the end of its trace and the
-//! command that shows it again; the exit code is then 1. So it is if over many seeds something was never
-//! tried: that would prove nothing. `simulate --seed 42 --trace` prints everything that happens in one run.
+//! `simulate --seeds 1000` runs the seeds 0 to 999 on all cores, prints their coverage, and ends with the line `seeds=…
+//! violations=… seeds_per_s=…`. A failing seed is minimized, then printed with its violation, the end of its trace and
+//! the command that replays it; the exit code is then 1. It is also 1 if many seeds leave a gap in the coverage.
+//! `simulate --seed 42 --trace` prints every event of one run.
 //!
-//! Built with `--profile simulate`: in the release profile a panic ends the program before it can name the seed.
+//! Build it with `--profile simulate`: in the release profile, a panic aborts the program before it can print the seed.
 
 use std::env;
 use std::io::{self, Write};
@@ -26,37 +25,37 @@ use tests::sim::{self, Failure, Options, Report, Sabotage};
 /// How often progress is printed.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 
-/// From so many seeds on everything the simulation can do has to have happened.
+/// The number of seeds from which full coverage is required.
 const COVERED_FROM: u64 = 1_000;
 
-/// Failures that are made small; further ones are only counted.
+/// The number of failures that are minimized; further ones are only counted.
 const REDUCED_MAX: u64 = 3;
 
 /// Runs the seeded simulation of the whole cluster.
 #[derive(Debug, Parser)]
 struct Arguments {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 1, conflicts_with = "seed")]
     seeds: u64,
-    /// The first of them
+    /// First seed
     #[arg(long, default_value_t = 0, conflicts_with = "seed")]
     from: u64,
-    /// Run this seed alone
+    /// Run only this seed
     #[arg(long)]
     seed: Option<u64>,
-    /// Take back these decisions of the seed, as the report of a failure says
+    /// Withhold these decisions of the seed, as listed in a failure report
     #[arg(long, requires = "seed", default_value_t = Withheld::default())]
     without: Withheld,
-    /// Print everything that happens
+    /// Print every event
     #[arg(long, requires = "seed")]
     trace: bool,
-    /// Go on after a seed that fails
+    /// Continue after a failing seed
     #[arg(long)]
     keep_going: bool,
-    /// Put known bugs into the consensus core, one after the other, and say which seed notices each
+    /// Inject each known bug into the consensus core, and report the seed that detects it
     #[arg(long, conflicts_with_all = ["seed", "seeds", "from"])]
     mutants: bool,
-    /// Threads; as many as there are cores if not given
+    /// Number of threads; defaults to the number of cores
     #[arg(long)]
     jobs: Option<usize>,
 }
@@ -65,7 +64,7 @@ type Outcome = (u64, Result<Report, Box<Failure>>);
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    // What panics is reported with its seed, unless the build makes it the end of the process.
+    // A panic is reported with its seed, unless the build aborts on panic.
     if cfg!(panic = "unwind") {
         std::panic::set_hook(Box::new(|_| {}));
     }
@@ -73,18 +72,18 @@ fn main() -> ExitCode {
     match done {
         Ok(0) => ExitCode::SUCCESS,
         Ok(_) => ExitCode::from(1),
-        // Nobody reads any more: that is no failure of a seed, and there is nowhere to say it.
+        // Stdout is closed, which is not a failure of a seed and cannot be reported.
         Err(_closed) => ExitCode::from(2),
     }
 }
 
-/// Threads to run on.
+/// Returns the number of threads.
 fn jobs(arguments: &Arguments) -> usize {
     let cores = || thread::available_parallelism().map_or(1, usize::from);
     arguments.jobs.unwrap_or_else(cores).max(1)
 }
 
-/// Hunts all known bugs; returns how many nobody notices.
+/// Tests all known bugs. Returns the number that were not detected.
 fn mutants(arguments: &Arguments) -> io::Result<u64> {
     let jobs = jobs(arguments);
     match env::var("MUTANTS") {
@@ -93,7 +92,7 @@ fn mutants(arguments: &Arguments) -> io::Result<u64> {
     }
 }
 
-/// Builds this program from a copy of the sources that has the bugs, and runs that. There, `MUTANTS` lists them.
+/// Builds and runs this program from a copy of the sources with the bugs, which `MUTANTS` lists there.
 fn start_with_mutants(jobs: usize) -> io::Result<u64> {
     let run = concat!(env!("CARGO_MANIFEST_DIR"), "/../raft-core/tests/mutants/run");
     let status = Command::new(run)
@@ -122,7 +121,7 @@ fn hunt_all(mutants: &str, jobs: usize) -> io::Result<u64> {
     Ok(alive)
 }
 
-/// Runs what was asked; returns how many seeds failed, or how many kinds of events were missing.
+/// Runs the requested seeds. Returns the number of failed seeds, or of coverage gaps.
 fn simulate(arguments: &Arguments) -> io::Result<u64> {
     let (first, count) = match arguments.seed {
         Some(seed) => (seed, 1),
@@ -137,7 +136,7 @@ fn simulate(arguments: &Arguments) -> io::Result<u64> {
     let jobs = jobs(arguments);
     let (next, stop) = (AtomicU64::new(first), AtomicBool::new(false));
     let end = first.saturating_add(count);
-    // Room for one result of each thread: a slow reader holds the runs back.
+    // One slot per thread, so that a slow reader applies backpressure.
     let (results, received) = mpsc::sync_channel::<Outcome>(jobs);
     thread::scope(|scope| {
         for _ in 0..jobs {
@@ -147,7 +146,7 @@ fn simulate(arguments: &Arguments) -> io::Result<u64> {
         drop(results);
         let violations = collect(arguments, count, &options, &received);
         stop.store(true, Ordering::Relaxed);
-        // Whoever still has a result to hand over is let go.
+        // Unblock the threads that are still sending a result.
         drop(received);
         violations
     })
@@ -168,7 +167,7 @@ fn work(
     }
 }
 
-/// Takes the results of all runs and prints what they say; returns how many failed.
+/// Collects and prints the results of all runs. Returns the number of failures.
 fn collect(
     arguments: &Arguments,
     count: u64,

@@ -1,4 +1,4 @@
-//! How requests of clients reach a node, wait there and are answered.
+//! The path of a client request to a node, and of its response.
 
 use bytes::Bytes;
 use kv_server::level;
@@ -12,10 +12,10 @@ use super::Sabotage;
 use super::node::{Token, position};
 use super::world::{Event, World};
 
-/// Of how many answers lost with a broken connection the client hears, per thousand.
+/// How often a client learns that its connection was refused, per thousand.
 const REFUSAL_HEARD: u64 = 500;
 
-/// Who asks.
+/// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Caller {
     /// A lane of a client.
@@ -24,11 +24,11 @@ pub(super) enum Caller {
     Etcd { client: usize, lane: usize, operation: usize, timeout: u64 },
     /// A node, on behalf of an etcd client.
     Gateway,
-    /// Somebody who watches.
+    /// A watcher.
     Watcher(usize),
-    /// Who gives rights to the guest and takes them away.
+    /// The administrator who grants and revokes the guest's permissions.
     Keeper,
-    /// A user with these rights.
+    /// The user with these permissions.
     Guest,
     /// The divergence check, which ignores responses.
     Auditor,
@@ -36,7 +36,7 @@ pub(super) enum Caller {
     Probe,
 }
 
-/// A request on its way.
+/// A request in flight.
 #[derive(Clone, Debug)]
 pub(super) struct Call {
     pub(super) caller: Caller,
@@ -45,9 +45,9 @@ pub(super) struct Call {
     pub(super) request: Request,
     /// The highest index acknowledged to any client before the operation began.
     pub(super) floor: u64,
-    /// The write of a user, as the first node has signed it.
+    /// A user's write, with the user attached by the first node.
     pub(super) command: Option<Bytes>,
-    /// What a user could do when its read arrived.
+    /// The user's permissions when its read arrived.
     pub(super) pass: Option<UserPass>,
 }
 
@@ -57,30 +57,30 @@ impl Call {
     }
 }
 
-/// What a client's attempt ends with.
+/// The result of an attempt.
 #[derive(Clone, Debug)]
 pub(super) enum Reply {
-    /// The node's answer; for a write that took effect with the index of its entry.
+    /// The node's response, with the log index of an applied write.
     Answered(Answer, Option<u64>),
-    /// Nobody listens there: nothing happened.
+    /// The node is down, so the request had no effect.
     ConnectionRefused,
     /// The connection broke after the request was sent.
     ConnectionLost,
 }
 
-/// A caller who waits for a node.
+/// A request that waits at a node.
 #[derive(Clone, Debug)]
 pub(super) struct Waiting {
     pub(super) node: usize,
     pub(super) call: Call,
-    /// The follower that handed the request on.
+    /// The follower that forwarded the request.
     pub(super) via: Option<usize>,
     /// For a write at the applier: its index, and whether the previous value is wanted.
     pub(super) applying: Option<(u64, bool)>,
 }
 
 impl World {
-    /// A request sets out for a node, and may be lost.
+    /// Sends a request to a node. It may be lost.
     pub(super) fn send_call(&mut self, node: usize, call: Call) {
         if !self.network.loses_for_client(&mut self.random) {
             let delay = self.network.client_delay(&mut self.random);
@@ -110,7 +110,7 @@ impl World {
         self.answer(node, token, permitted.and(answer));
     }
 
-    /// A node has nothing left of a revision only if somebody let go of it.
+    /// Checks that a revision reported as compacted is compacted in the model too.
     fn check_compacted(&mut self, node: usize, requested: u64) {
         self.counts.reads_compacted += 1;
         let oldest = self.checkers.model.oldest();
@@ -120,7 +120,7 @@ impl World {
         }
     }
 
-    /// What a node serves never goes back, however old it may be.
+    /// Checks that the revisions that a node serves never decrease, even for stale reads.
     fn check_never_back(&mut self, node: usize, request: &Request, response: &Response) {
         let revision = match (request, response) {
             (Request::Get(get), Response::Value { revision, .. }) if get.revision.is_none() => {
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    /// A request arrives at a node, from a client or from a follower.
+    /// Handles a request from a client or from a follower.
     pub(super) fn request(&mut self, node: usize, via: Option<usize>, mut call: Call) {
         let (boot, id) = (self.nodes[node].boot, self.nodes[node].id);
         let Some(machine) = &self.nodes[node].machine else {
@@ -227,7 +227,7 @@ impl World {
         }
     }
 
-    /// A node answers someone who waits there. I26: everyone is answered once.
+    /// Responds to a waiting request. I26: every request gets exactly one response.
     pub(super) fn answer(&mut self, node: usize, token: Token, answer: Answer) {
         let Some(answer) = self.answer_operator(token, answer) else { return };
         self.trace.line(self.now, || format!("node {node} answers {token:?}"));
@@ -243,7 +243,7 @@ impl World {
         self.send_reply(node, waiting.via, waiting.call, Reply::Answered(answer, index));
     }
 
-    /// The answer travels to the client, over the follower that handed the request on.
+    /// Sends a reply to the client, through the follower that forwarded the request, if any.
     pub(super) fn send_reply(&mut self, node: usize, via: Option<usize>, call: Call, reply: Reply) {
         let (call, reply) = (Box::new(call), Box::new(reply));
         match via {
@@ -265,7 +265,7 @@ impl World {
         }
     }
 
-    /// A follower passes the leader's answer on, if it is still there.
+    /// Relays the leader's response, if the follower is still running.
     pub(super) fn returned(&mut self, node: usize, call: Call, reply: Reply) {
         if call.caller == Caller::Gateway {
             self.gateway_reply(node, call.attempt, reply);
@@ -274,7 +274,7 @@ impl World {
         }
     }
 
-    /// What a linearizable or stale read must give, by the model; for reads made at a revision.
+    /// Compares a read with the model at the revision of its response.
     pub(super) fn check_read(&mut self, request: &Request, response: &Response) {
         let model = &self.checkers.model;
         let (revision, expected) = match (request, response) {

@@ -1,6 +1,6 @@
-//! What clients claim of the effect of their writes, compared with the log.
+//! Compares the outcomes that clients saw with the log.
 //!
-//! An effect that was denied must not be there; one that was confirmed must be there once, as it was told.
+//! A write reported as having no effect must not be applied. A confirmed write must be applied once, as reported.
 
 use bytes::Bytes;
 use kv_server::state_machine::command;
@@ -14,7 +14,7 @@ use crate::history::{Operation, Outcome, has_changed, puts};
 use crate::model::Told;
 
 impl World {
-    /// Compares what clients claim with the log.
+    /// Compares the outcome of every write with the log.
     pub fn check_claims(&mut self) {
         if !self.checkers.enabled() {
             return;
@@ -32,13 +32,13 @@ impl World {
         }
     }
 
-    /// What became of a write whose client never learned it, as the log has it.
+    /// Returns the outcome, according to the log, of a write whose client never learned it.
     pub(super) fn true_outcome(&self, operation: &Operation) -> Outcome {
         let Request::Write(write) = &operation.request else { return Outcome::Unknown };
         let model = &self.checkers.model;
         let told = match self.tag_of(operation, write) {
             Some(tag) => model.executed(tag),
-            // Values occur once, and so do writes that store one.
+            // Values are unique, so a value identifies its write.
             None if !puts(&write.operation).is_empty() => {
                 let Ok(command) = command::decode(command::encode(write)) else {
                     return Outcome::Unknown;
@@ -90,7 +90,7 @@ impl World {
     }
 }
 
-/// Whether a write that was executed with this answer did anything.
+/// Returns whether a write with this response had an effect.
 fn took_effect(asked: &WriteOperation, told: &Response) -> bool {
     match asked {
         WriteOperation::RegisterSession
@@ -110,7 +110,7 @@ fn took_effect(asked: &WriteOperation, told: &Response) -> bool {
     }
 }
 
-/// The values that a write stored, by its answer.
+/// Returns the values that a write stored, according to its response.
 fn stored<'a>(asked: &'a WriteOperation, told: &Response) -> Vec<&'a Bytes> {
     fn add<'a>(asked: &'a Transaction, told: &Response, found: &mut Vec<&'a Bytes>) {
         let Response::Transaction { result, .. } = told else { return };

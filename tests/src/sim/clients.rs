@@ -1,9 +1,8 @@
-//! Simulated clients: they behave as `kv-client` does, and what they claim is checked.
+//! Simulated clients, which behave like `kv-client` or like etcd clients (`etcd.rs`).
 //!
-//! A client has several lanes, each with one operation at a time. An operation is tried again, with the
-//! same tag, until it is answered or its time is over. What the client then says of its effect follows one
-//! rule: *none* if no attempt can have reached a log, *unknown* otherwise. The end of a run compares every
-//! claim with the log (`claims.rs`).
+//! A client has several lanes, each with one operation at a time. An operation is retried with the same tag until it
+//! gets a response or times out. A failed operation has *no effect* if no attempt can have reached a log, and an
+//! *unknown* outcome otherwise. At the end of a run, every outcome is compared with the log (`claims.rs`).
 
 use std::collections::BTreeSet;
 
@@ -37,7 +36,7 @@ const ETCD_TIMEOUT: Span = Span { min: 300_000, max: 1_500_000 };
 pub(super) struct Client {
     id: ClientId,
     repertoire: Repertoire,
-    /// Draws what it asks for; a client's questions depend on no other's.
+    /// The generator of its requests, which are thus independent of other clients.
     random: Random,
     /// Whether the client leaves sessions and retries to its node, and only repeats requests that had no effect.
     is_etcd: bool,
@@ -45,11 +44,11 @@ pub(super) struct Client {
     session: Option<Session>,
     lanes: Vec<Lane>,
     think: Span,
-    /// Operations it has begun.
+    /// The number of operations started.
     begun: u32,
-    /// Operations it has yet to begin.
+    /// The number of operations left to start.
     left: u64,
-    /// The node it believes to lead.
+    /// The presumed leader.
     leader: Option<usize>,
 }
 
@@ -62,14 +61,14 @@ struct Session {
 
 #[derive(Debug, Default)]
 struct Lane {
-    /// Rises with each step: what was meant for an earlier one is dropped.
+    /// Incremented on each step, so that stale events are dropped.
     serial: u64,
     running: Option<Running>,
 }
 
 #[derive(Debug)]
 struct Running {
-    /// `None` while the session is registered.
+    /// `None` for the registration of a session.
     operation: Option<OperationId>,
     request: Request,
     attempt: u64,
@@ -77,13 +76,13 @@ struct Running {
     /// Whether an attempt may have reached a log.
     uncertain: bool,
     begun_at: u64,
-    /// When the last attempt was made.
+    /// The start time of the last attempt.
     asked_at: u64,
     gives_up_at: u64,
     floor: u64,
 }
 
-/// Whether an error leaves open what happened to a write.
+/// Returns whether an error leaves the outcome of a write unknown.
 ///
 /// `repeated`: whether an earlier attempt may have reached a log.
 const fn is_uncertain(error: &WireError, repeated: bool) -> bool {
@@ -110,7 +109,7 @@ const fn is_uncertain(error: &WireError, repeated: bool) -> bool {
     }
 }
 
-/// Whether trying again may help.
+/// Returns whether a retry may succeed.
 const fn is_worth_repeating(error: &WireError) -> bool {
     match error {
         WireError::NotLeader { .. }
@@ -136,7 +135,7 @@ const fn is_worth_repeating(error: &WireError) -> bool {
     }
 }
 
-/// What a request comes to, for the checker of histories: of its forms of a put it has to know only one.
+/// Normalizes an update to a put, so that the linearizability checker needs only one form.
 fn in_short(request: Request) -> Request {
     let Request::Write(WriteRequest { tag, operation: WriteOperation::Update(put) }) = request
     else {
@@ -148,7 +147,7 @@ fn in_short(request: Request) -> Request {
 }
 
 impl World {
-    /// Adds the clients of the plan; they begin at once.
+    /// Adds and starts the clients of the plan.
     pub fn add_clients(&mut self) {
         for number in 0..self.plan.all_clients() {
             let wants_session = !self.random.chance(self.plan.without_session);
@@ -199,27 +198,27 @@ impl World {
         }
     }
 
-    /// Clients finish what they have begun and begin nothing more.
+    /// Lets clients finish their operations in flight, but start no more.
     pub fn stop_clients(&mut self) {
         for client in &mut self.clients {
             client.left = 0;
         }
     }
 
-    /// Whether no client has an operation under way.
+    /// Returns whether no operation is in flight.
     #[must_use]
     pub fn clients_are_idle(&self) -> bool {
         let mut lanes = self.clients.iter().flat_map(|client| &client.lanes);
         lanes.all(|lane| lane.running.is_none())
     }
 
-    /// Whether all clients have done everything they were to do.
+    /// Returns whether all clients have finished all their operations.
     #[must_use]
     pub fn clients_are_done(&self) -> bool {
         self.clients_are_idle() && self.clients.iter().all(|client| client.left == 0)
     }
 
-    /// A lane goes on: it begins its next operation, or tries again.
+    /// Starts a lane's next operation, or retries its current one.
     pub(super) fn lane(&mut self, client: usize, lane: usize, serial: u64) {
         if self.clients[client].lanes[lane].serial != serial {
             return;
@@ -329,7 +328,7 @@ impl World {
         self.schedule(wait, Event::Timeout { client: number, lane, attempt });
     }
 
-    /// Mostly a node that is in service: clients know the members, but not always the newest.
+    /// Picks a node, usually one in service: a client's member list may be outdated.
     pub(super) fn any_node(&mut self) -> usize {
         let known = self.in_service();
         if known.is_empty() || self.random.chance(50) {
@@ -363,7 +362,7 @@ impl World {
             }
             Caller::Probe | Caller::Auditor | Caller::Gateway => return,
         };
-        // An answer to an attempt that was given up is no longer heard.
+        // Ignore the response to an abandoned attempt.
         if !self.awaits(number, lane, call.attempt) {
             return;
         }
@@ -424,8 +423,8 @@ impl World {
         self.next(number, lane);
     }
 
-    /// The client may rely on leases for a while from when it asked: for a new one from the first attempt on, since a
-    /// later one gets the first one's answer.
+    /// Records lease guarantees, which run from the time of the request. For a grant that is the first attempt, because
+    /// a retry gets the first attempt's response.
     fn note_promises(&mut self, running: &Running, response: &Response) {
         match (&running.request, response) {
             (_, Response::Lease { lease, ttl_ms }) => {
@@ -446,7 +445,7 @@ impl World {
         }
     }
 
-    /// An attempt failed.
+    /// Retries or fails an operation after a failed attempt.
     fn failed(&mut self, number: usize, lane: usize, uncertain: bool, worth_repeating: bool) {
         let client = &mut self.clients[number];
         let Some(running) = &mut client.lanes[lane].running else { return };
@@ -456,7 +455,7 @@ impl World {
             Request::Write(write) => write.tag.is_some() || running.operation.is_none(),
             Request::Get(_) | Request::Range(_) | Request::Admin(_) | Request::Watch(_) => true,
         };
-        // Without a tag a repetition might take effect twice.
+        // Without a tag, a retry might take effect twice.
         let repeats =
             worth_repeating && self.now < running.gives_up_at && (tagged || !running.uncertain);
         if repeats {
@@ -500,8 +499,8 @@ impl World {
         self.schedule(delay, Event::Lane { client: number, lane, serial });
     }
 
-    /// Sends a request to a node, outside the clients' lanes and the history; the answer comes to
-    /// [`World::take_answer`]. One at a time.
+    /// Sends a request to a node, outside the lanes and the history. [`World::take_answer`] returns the response. Only
+    /// one such request may be in flight.
     pub fn post(&mut self, node: usize, request: &Request) {
         self.probe = None;
         self.attempts += 1;
@@ -512,7 +511,7 @@ impl World {
         self.schedule(0, Event::Request { node, call: Box::new(call) });
     }
 
-    /// The answer to [`World::post`], once it is there; a broken connection is an unknown outcome.
+    /// Returns the response to [`World::post`], if it has arrived. A broken connection is an unknown outcome.
     pub fn take_answer(&mut self) -> Option<Answer> {
         let node = u64::MAX;
         match self.probe.take()? {
@@ -530,15 +529,15 @@ impl World {
         }
     }
 
-    /// Sends a request to a node and waits for at most `micros`; `None` if nothing came back.
+    /// Sends a request to a node and waits up to `micros` for the response.
     pub fn ask(&mut self, node: usize, request: &Request, micros: u64) -> Option<Answer> {
         self.post(node, request);
         self.run_until(micros, |world| world.probe.is_some());
         self.take_answer()
     }
 
-    /// Executes one request at a node and records it in the history, trying again for `micros`. A write that
-    /// may have reached a log is not tried again.
+    /// Executes a request at a node and records it in the history, retrying for up to `micros`. A write that may have
+    /// reached a log is not retried.
     pub fn execute(&mut self, node: usize, request: &Request, micros: u64) -> Option<Response> {
         let id = self.history.invoke(ClientId(u32::MAX), request.clone());
         let deadline = self.now + micros;
@@ -563,18 +562,18 @@ impl World {
         None
     }
 
-    /// Whether a read of the newest state says that it may be old.
+    /// Returns whether a read accepts stale data.
     pub(super) const fn may_be_old(request: &Request) -> bool {
         match request {
             Request::Get(get) => !matches!(get.consistency, Consistency::Linearizable),
             Request::Range(range) => !matches!(range.consistency, Consistency::Linearizable),
-            // A watcher says itself what it knows.
+            // A watch carries its own position.
             Request::Watch(_) => true,
             Request::Write(_) | Request::Admin(_) => false,
         }
     }
 
-    /// How often clients had a lock, and how often a fence kept them from writing.
+    /// Returns the number of locks acquired, and of writes rejected by a fence.
     pub(super) fn locks(&self) -> (u64, u64) {
         let lockers = self.clients.iter().filter_map(|client| match &client.repertoire {
             Repertoire::Lock(locker) => Some((locker.acquired, locker.refused)),
@@ -583,7 +582,7 @@ impl World {
         lockers.fold((0, 0), |sum, locker| (sum.0 + locker.0, sum.1 + locker.1))
     }
 
-    /// Once a holder has written what its lock protects, no earlier one does.
+    /// Checks I28: once a lock holder has written the guarded key, no earlier holder does.
     pub(super) fn check_fences(&mut self) {
         let fences = self.checkers.model.versions(GUARDED.as_bytes());
         let fences: Vec<_> = fences.filter_map(|found| fence_of(&found.value)).collect();
@@ -594,12 +593,12 @@ impl World {
 }
 
 impl Client {
-    /// The operation is over for the client, however it ended.
+    /// Acknowledges the tag of a finished operation, whatever its outcome.
     fn acknowledge(&mut self, request: &Request) {
         if let (Request::Write(write), Some(session)) = (request, &mut self.session)
             && let Some(tag) = write.tag
         {
-            // It may be of a session that has expired since.
+            // The tag may belong to an expired session.
             if tag.session == session.id {
                 session.unanswered.remove(&tag.sequence);
             }
@@ -608,7 +607,7 @@ impl Client {
 }
 
 impl Session {
-    /// The tag of the next write.
+    /// Returns the tag of the next write.
     fn tag(&mut self) -> SessionTag {
         let sequence = self.next_sequence;
         self.next_sequence += 1;

@@ -71,7 +71,7 @@ impl Counts {
             Operation::ExtendLeases { .. } => &mut self.extend_leases,
             // By the operator (`operator.rs`).
             Operation::RaiseLevel { .. } => &mut self.raise_level,
-            // By the doorkeeper (`guests.rs`).
+            // By the administrator (`guests.rs`).
             Operation::Access(AccessChange::InitTokenKey { .. }) => &mut self.access_level_4,
             Operation::Access(_) => &mut self.access,
             // By `World::audit`.

@@ -1,7 +1,7 @@
-//! What happened in a run, in numbers, and over many runs: whether anything was tried at all.
+//! Event counters for one run, and their coverage over many runs.
 //!
-//! A simulation that never loses an unsynced write proves nothing about losing one. So every kind of
-//! event is counted, and [`Coverage`] says for each how often it happened and in how many of the seeds.
+//! A simulation that never loses an unsynced write proves nothing about losing one. So every kind of event is counted,
+//! and [`Coverage`] reports how often it occurred and in how many seeds.
 
 use std::fmt;
 
@@ -12,14 +12,14 @@ use crate::history::has_changed;
 
 macro_rules! counts {
     ($($(#[$doc:meta])* $name:ident: $label:literal,)*) => {
-        /// What happened in a run, in numbers.
+        /// The event counters of a run.
         #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
         pub struct Counts {
             $($(#[$doc])* pub $name: u64,)*
         }
 
         impl Counts {
-            /// All of them, with what they count.
+            /// Returns all counters with their labels.
             #[must_use]
             pub fn named(&self) -> Vec<(&'static str, u64)> {
                 vec![$(($label, self.$name)),*]
@@ -35,65 +35,65 @@ macro_rules! counts {
 }
 
 counts! {
-    /// Operations of clients that ended, however they did.
+    /// Client operations that finished, with any outcome.
     operations: "client operations",
-    /// Operations of clients that were answered.
+    /// Client operations that got a response.
     answered: "… answered",
-    /// Operations that had no effect, promised.
+    /// Operations reported as having no effect.
     no_effect: "… without effect",
     /// Operations with an unknown outcome.
     unknown: "… of unknown outcome",
-    /// Transactions that were answered.
+    /// Transactions that got a response.
     transactions: "transactions",
-    /// Those whose comparisons did not hold.
+    /// Transactions whose comparisons failed.
     transactions_otherwise: "… whose comparisons did not hold",
-    /// Those that changed something.
+    /// Transactions that changed something.
     transactions_writing: "… that changed something",
-    /// Compactions of history that clients asked for.
+    /// Compactions of history that clients requested.
     history_compacted: "compactions of history",
-    /// Reads of revisions that were let go of.
+    /// Reads of compacted revisions.
     reads_compacted: "reads of compacted revisions refused",
-    /// Answers that could no longer be given, since what they show is compacted.
+    /// Responses that could not be built because their data was compacted.
     answers_compacted: "answers lost to compaction",
-    /// Answers that watchers got.
+    /// Watch responses.
     watch_answers: "answers to watchers",
-    /// Changes in them.
+    /// Changes in watch responses.
     changes_told: "changes told to watchers",
-    /// Watchers that were so far behind that history was gone.
+    /// Watches cancelled by compaction.
     watches_compacted: "watchers behind compacted history",
     /// Leases that clients were granted.
     leases_granted: "leases granted",
-    /// Leases that somebody kept alive.
+    /// Lease renewals.
     leases_kept: "leases kept alive",
-    /// Leases that ended since nobody kept them alive.
+    /// Leases that expired.
     leases_expired: "leases ended by time",
-    /// Leases that got a later bound, since somebody kept them alive.
+    /// Leases whose bound was extended by a renewal.
     leases_extended: "leases extended",
-    /// How often a client had a lock.
+    /// Lock acquisitions.
     locks_acquired: "locks acquired",
-    /// Writes that were refused, since their client had lost the lock.
+    /// Writes rejected because their client had lost the lock.
     fenced_off: "writes refused by a fence",
-    /// Requests of a user that were answered.
+    /// Requests of the guest that succeeded.
     guests_served: "requests of a user answered",
-    /// Requests of a user that were refused, since it had no right to them.
+    /// Requests of the guest that were denied.
     guests_denied: "… refused for want of rights",
-    /// Attempts that were repetitions.
+    /// Retries by clients.
     retries: "attempts repeated",
-    /// Requests handed on by followers.
+    /// Requests forwarded by followers.
     forwarded: "requests forwarded",
     /// Requests refused for overload.
     overloaded: "requests refused for overload",
     /// Sessions that a client found expired.
     sessions_expired: "sessions found expired",
-    /// Real elections begun.
+    /// Elections started, not counting pre-votes.
     elections: "elections",
     /// Terms that had a leader.
     terms_led: "terms led",
     /// Entries committed.
     committed: "entries committed",
-    /// Entries committed that brought another membership.
+    /// Configuration entries committed.
     memberships: "memberships committed",
-    /// Changes of the membership that a node said to be done.
+    /// Membership changes reported as complete.
     changes_done: "membership changes done",
     /// Changes that were refused.
     changes_refused: "… refused",
@@ -101,51 +101,51 @@ counts! {
     changes_unknown: "… of unknown outcome",
     /// Nodes that started with an empty disk to join.
     joined: "new nodes",
-    /// Nodes that heard that they were removed.
+    /// Nodes that learned of their removal.
     removed: "nodes told that they were removed",
-    /// Leaders that handed over because somebody wanted it.
+    /// Requested leadership transfers that succeeded.
     handed_over: "leaders that handed over",
-    /// Leaders that could not hand over.
+    /// Requested leadership transfers that failed.
     handovers_refused: "… that could not",
-    /// How often a node cut entries off its log for a leader's.
+    /// Truncations of a conflicting log suffix.
     truncations: "logs cut for a leader's",
-    /// How often a node let go of the beginning of its log.
+    /// Log compactions.
     compactions: "logs cut at their beginning",
     /// Snapshots that a node made for others.
     snapshots_made: "snapshots made",
-    /// Snapshots that arrived whole.
+    /// Snapshots received completely.
     snapshots_received: "snapshots received",
-    /// Receptions that ended before.
+    /// Snapshot transfers that were aborted.
     snapshots_broken: "… broken off",
     /// Snapshots that replaced a log.
     snapshots_installed: "snapshots installed",
     /// Jobs of the log reader.
     fetches: "old entries fetched",
-    /// Losses of power, of one node each.
+    /// Power losses, counted per node.
     crashes: "crashes",
-    /// Losses of power in the middle of a write.
+    /// Power losses during a write.
     crashes_in_write: "crashes in a write",
-    /// Losses of power that took something unsynced.
+    /// Power losses that lost unsynced data.
     crashes_losing: "crashes with lost unsynced data",
-    /// Losses of power that left something unsynced in part.
+    /// Power losses that tore a write.
     torn_writes: "crashes with torn writes",
-    /// Processes that ended without a loss of power.
+    /// Processes killed without a power loss.
     kills: "processes killed",
     /// Starts after the first.
     restarts: "restarts",
-    /// Nodes stopped for a while.
+    /// Node pauses.
     pauses: "pauses",
-    /// Groups separated.
+    /// Network partitions.
     partitions: "partitions",
     /// Cuts in one direction.
     one_way_cuts: "one-way cuts",
-    /// Times in which the network was bad.
+    /// Periods of message loss and delay.
     bad_networks: "bad networks",
     /// Links clogged.
     clogs: "clogged links",
-    /// Times in which answers to a leader were held back until another leads.
+    /// Periods in which responses to a leader were delayed until after an election.
     answers_held: "answers to a leader held back",
-    /// Messages of who is no member.
+    /// Messages from non-members.
     strangers: "messages of strangers",
     /// Messages lost.
     messages_lost: "messages lost",
@@ -157,9 +157,9 @@ counts! {
     failed_syncs: "failed syncs and writes",
     /// Disks slow for a while.
     slow_disks: "slow disks",
-    /// Disks with hardly any room for a while.
+    /// Disks almost full for a while.
     full_disks: "full disks",
-    /// Disks that finish nothing for a while.
+    /// Disks stalled for a while.
     stalls: "stalled disks",
     /// Clocks that run at another rate, or jump.
     clock_faults: "odd clocks",
@@ -169,21 +169,21 @@ counts! {
     misdirected_writes: "damaged files: misdirected writes",
     /// Disks lost.
     wipes: "disks wiped",
-    /// Nodes that stopped or did not start, and named damage.
+    /// Nodes that halted or refused to start because of damage.
     damage_found: "damage that stopped a node",
     /// Nodes that started without a part of their log, and did not vote.
     quarantines: "quarantines",
-    /// Damaged nodes that got everything back from the others.
+    /// Damaged nodes that recovered from their peers.
     repairs: "repairs",
-    /// Raises of the level that an operator was told of.
+    /// Raises of the feature level that were confirmed to the operator.
     levels_raised: "levels raised",
-    /// Raises that were refused, since a member was away or too old.
+    /// Raises rejected because a member was unreachable or too old.
     raises_refused: "… refused",
-    /// Programs that did not know the level, and were exchanged.
+    /// Releases that did not support the feature level and were replaced.
     programs_too_old: "programs too old for the level",
-    /// Messages to who does not know the sender's level, or the other way round.
+    /// Messages dropped because one side did not support the other's feature level.
     not_admitted: "messages between strangers by level",
-    /// Lost members that were replaced, or removed, at last.
+    /// Lost members that were replaced or removed in the quiet phase.
     replaced: "lost members replaced at the end",
     /// Applied commands: register session.
     register_session: "command: register session",
@@ -286,7 +286,7 @@ counts! {
 }
 
 impl Counts {
-    /// A client was answered.
+    /// Counts a response to a client.
     pub(super) fn count_answer(&mut self, response: &Response) {
         self.answered += 1;
         match response {
@@ -302,7 +302,7 @@ impl Counts {
     }
 }
 
-/// What has to happen in at least a third of the seeds.
+/// The events that must occur in at least a third of the seeds.
 const OFTEN: [&str; 8] = [
     "watches in a wait list",
     "newest level reached",
@@ -314,10 +314,10 @@ const OFTEN: [&str; 8] = [
     "partitions",
 ];
 
-/// Clients do at least so much in the median seed.
+/// The minimum number of client operations in the median seed.
 const OPERATIONS_MIN: u64 = 500;
 
-/// What happened over many seeds.
+/// The counters of many seeds.
 #[derive(Clone, Debug, Default)]
 pub struct Coverage {
     /// Seeds that passed.
@@ -326,7 +326,7 @@ pub struct Coverage {
     pub events: u64,
     /// Simulated time in microseconds.
     pub simulated: u64,
-    /// By kind: how often in all, and in how many seeds.
+    /// For each kind of event: its label, its total, and the number of seeds with it.
     rows: Vec<(&'static str, u64, u64)>,
     /// Client operations of each seed.
     operations: Vec<u64>,
@@ -349,7 +349,7 @@ impl Coverage {
         }
     }
 
-    /// The median of client operations in a seed.
+    /// Returns the median number of client operations per seed.
     #[must_use]
     pub fn median_operations(&self) -> u64 {
         let mut sorted = self.operations.clone();
@@ -357,14 +357,14 @@ impl Coverage {
         sorted.get(sorted.len() / 2).copied().unwrap_or(0)
     }
 
-    /// How often something happened in all, and in how many seeds.
+    /// Returns the total of an event and the number of seeds with it.
     #[must_use]
     pub fn row(&self, label: &str) -> Option<(u64, u64)> {
         self.rows.iter().find(|row| row.0 == label).map(|row| (row.1, row.2))
     }
 
-    /// What happened too rarely for the runs to prove much: anything that never did, what has to happen in
-    /// a third of the seeds and did not, little work of clients.
+    /// Returns the coverage gaps: events that never occurred, required events that were too rare, and too few client
+    /// operations.
     #[must_use]
     pub fn gaps(&self) -> Vec<String> {
         let never =
@@ -380,7 +380,7 @@ impl Coverage {
     }
 }
 
-/// A table, one line for each kind.
+/// Formats a table with one row per kind of event.
 impl fmt::Display for Coverage {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { passed, events, simulated, .. } = self;

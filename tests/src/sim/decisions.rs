@@ -1,9 +1,8 @@
-//! The decisions of a run that can be taken back, each by its number: what a failing seed is reduced by.
+//! The numbered decisions of a run, which can be withheld to minimize a failing seed.
 //!
-//! A seed decides four things that stand alone: how the run is unlike a calm one ([`Feature`]), which
-//! faults happen when, which changes of the cluster are wanted when, and which operations clients ask for. Each such decision has a number, and each
-//! draws what it needs from a generator of its own, so that taking one back leaves the others as they
-//! are. What remains, how long things take and which message is lost, is drawn as the run goes.
+//! A seed decides four independent things: how the run differs from a calm one ([`Feature`]), its faults, its operator
+//! tasks, and its client operations. Each decision has a number and its own random generator, so withholding one leaves
+//! the others unchanged. Everything else, such as latencies and message loss, is drawn during the run.
 //!
 //! | number | decision |
 //! |---|---|
@@ -12,7 +11,7 @@
 //! | 50,000 … 99,999 | an errand of the cluster's operator, in the order of time |
 //! | 100,000 (c + 1) + n | operation n of client c |
 //!
-//! A seed and the numbers that are withheld are a whole run: [`Withheld`] prints and reads them.
+//! A seed and its withheld numbers determine a run. [`Withheld`] prints and parses them.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -24,25 +23,25 @@ const FAULTS_FROM: u32 = 100;
 /// The number of the first errand.
 const ERRANDS_FROM: u32 = 50_000;
 
-/// Numbers set aside for each client's operations, and for everything else.
+/// The numbers reserved for each client's operations, and for everything else.
 const OPERATIONS_FROM: u32 = 100_000;
 
-/// A way in which a run is unlike a calm one.
+/// A way in which a run differs from a calm one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Feature {
-    /// Messages are lost on an ordinary day.
+    /// Messages are lost without a fault.
     Lost,
-    /// Messages are delivered twice on an ordinary day.
+    /// Messages are duplicated without a fault.
     Doubled,
-    /// Messages are very late on an ordinary day.
+    /// Messages are very late without a fault.
     Late,
-    /// Delays are long, and spread in another way than evenly.
+    /// Delays are long and not uniformly distributed.
     Delay,
-    /// Links are unlike each other.
+    /// Links differ in quality.
     OddLinks,
-    /// Disks and appliers take long.
+    /// Disks and appliers are slow.
     SlowWork,
-    /// Consensus learns late of what is done.
+    /// Reports reach consensus late.
     SlowReports,
     /// Consensus handles its inbox in parts.
     PartialInbox,
@@ -54,17 +53,17 @@ pub enum Feature {
     SmallLimits,
     /// Segments and memtables are small.
     SmallFiles,
-    /// A client has several operations under way at a time.
+    /// A client has several operations in flight.
     Lanes,
-    /// Logs are cut at their beginning, and who lags needs a snapshot.
+    /// Logs are compacted, so a lagging node needs a snapshot.
     ShortLogs,
     /// Leaders serve reads by lease.
     Leases,
-    /// Some clients want a lock.
+    /// Some clients take a lock.
     Locks,
-    /// Somebody watches.
+    /// Some clients watch.
     Watchers,
-    /// Leaders let go of history soon.
+    /// Leaders compact history early.
     ShortHistory,
     /// Nodes run different releases.
     Releases,
@@ -79,7 +78,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// All of them, in the order of their numbers.
+    /// All features, in the order of their numbers.
     pub const ALL: [Self; 23] = [
         Self::Lost,
         Self::Doubled,
@@ -107,85 +106,85 @@ impl Feature {
     ];
 }
 
-/// Numbers of decisions that are taken back.
+/// The numbers of the withheld decisions.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Withheld(BTreeSet<u32>);
 
 impl Withheld {
-    /// These.
+    /// Creates a set from decision numbers.
     #[must_use]
     pub fn new(numbers: impl IntoIterator<Item = u32>) -> Self {
         Self(numbers.into_iter().collect())
     }
 
-    /// How many.
+    /// Returns the number of withheld decisions.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether the run is as its seed says.
+    /// Returns whether nothing is withheld.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// With these as well.
+    /// Returns a copy that also withholds `numbers`.
     #[must_use]
     pub fn with(&self, numbers: &[u32]) -> Self {
         Self(self.0.iter().chain(numbers).copied().collect())
     }
 
-    /// Whether this is taken back.
+    /// Returns whether a feature is withheld.
     #[must_use]
     pub fn feature(&self, feature: Feature) -> bool {
         self.0.contains(&feature_number(feature))
     }
 
-    /// Whether this fault is taken back.
+    /// Returns whether a fault is withheld.
     #[must_use]
     pub fn fault(&self, number: u32) -> bool {
         self.0.contains(&fault_number(number))
     }
 
-    /// Whether this errand is taken back.
+    /// Returns whether an operator task is withheld.
     #[must_use]
     pub fn errand(&self, number: u32) -> bool {
         self.0.contains(&errand_number(number))
     }
 
-    /// Whether this operation is taken back.
+    /// Returns whether an operation is withheld.
     #[must_use]
     pub fn operation(&self, client: u32, number: u32) -> bool {
         self.0.contains(&operation_number(client, number))
     }
 }
 
-/// The number of a feature.
+/// Returns the decision number of a feature.
 #[must_use]
 pub const fn feature_number(feature: Feature) -> u32 {
     feature as u32
 }
 
-/// The number of a run's fault.
+/// Returns the decision number of a fault.
 #[must_use]
 pub const fn fault_number(number: u32) -> u32 {
     FAULTS_FROM + number
 }
 
-/// The number of an errand.
+/// Returns the decision number of an operator task.
 #[must_use]
 pub const fn errand_number(number: u32) -> u32 {
     ERRANDS_FROM + number
 }
 
-/// The number of a client's operation.
+/// Returns the decision number of a client's operation.
 #[must_use]
 pub const fn operation_number(client: u32, number: u32) -> u32 {
     OPERATIONS_FROM * (client + 1) + number
 }
 
-/// As ranges: `3,7,100-140`.
+/// Formats the numbers as ranges: `3,7,100-140`.
 impl fmt::Display for Withheld {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut numbers = self.0.iter().copied().peekable();

@@ -1,9 +1,8 @@
-//! What goes wrong with a simulated disk, and what that took.
+//! Crashes and corruption of a simulated disk.
 //!
-//! Crashes go by the policies of [`MemVfs`]; here it is found out whether something unsynced was lost
-//! in one, and whether something was torn: kept in part. Damage hits what was synced long ago: tables,
-//! segments of the log that are complete, the small files. The segment that is being written is left
-//! out: damage in its last record cannot be told from a torn write by anything that is on the same disk.
+//! Crashes follow the policies of [`MemVfs`]; this module determines whether unsynced data was lost or torn. Corruption
+//! hits data that was synced long ago: tables, complete log segments and the small files. The active segment is spared,
+//! because damage in its last record is indistinguishable from a torn write.
 
 use std::path::{Path, PathBuf};
 
@@ -11,19 +10,19 @@ use lsm_store::vfs::{CrashPolicy, MemVfs};
 
 use super::random::Random;
 
-/// A misdirected write is so long, in bytes.
+/// The size of a misdirected write, in bytes.
 const SECTOR_BYTES: usize = 512;
 
-/// What a loss of power took.
+/// The effects of a power loss.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Taken {
-    /// Something that was not synced is gone.
+    /// Whether unsynced data was lost.
     pub lost: bool,
-    /// Something that was not synced is there in part.
+    /// Whether unsynced data survived only in part.
     pub torn: bool,
 }
 
-/// A disk loses power.
+/// Cuts the power of a disk.
 pub(super) fn crash(disk: &MemVfs, policy: CrashPolicy, seed: u64) -> Taken {
     let unsynced: Vec<_> = disk
         .files()
@@ -49,7 +48,7 @@ pub(super) fn crash(disk: &MemVfs, policy: CrashPolicy, seed: u64) -> Taken {
     taken
 }
 
-/// Flips bits somewhere; says in which file, if there was anything to damage.
+/// Flips bits in a file. Returns its path, or `None` if no file is eligible.
 pub(super) fn flip_bits(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
     let path = pick_file(disk, random)?;
     let len = disk.content(&path).ok()?.len() as u64;
@@ -60,7 +59,7 @@ pub(super) fn flip_bits(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
     Some(path)
 }
 
-/// Writes a sector of one file over another; says over which, if there was anything to damage.
+/// Writes a sector of one file over another. Returns the damaged file, or `None` if no file is eligible.
 pub(super) fn misdirect(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
     let (from, to) = (pick_file(disk, random)?, pick_file(disk, random)?);
     let source = disk.content(&from).ok()?;
@@ -79,7 +78,7 @@ pub(super) fn misdirect(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
     changed.then_some(to)
 }
 
-/// A file that was complete some time ago; tables most of all.
+/// Picks a completed file, preferably a table.
 fn pick_file(disk: &MemVfs, random: &mut Random) -> Option<PathBuf> {
     let files = disk.files();
     let has = |path: &Path, extension| path.extension().is_some_and(|found| found == extension);

@@ -1,4 +1,4 @@
-//! What the server's shell does with its threads, as events: the three machines of each node.
+//! The server's threads as events: consensus, the log writer and the applier of each node.
 //!
 //! ```text
 //!   message, request, report ──► inbox ──(consensus latency)──► Wake: handle*, flush ──► outputs
@@ -6,12 +6,11 @@
 //!   apply jobs ──► queue ──(apply latency)──► Applied: Applier::handle ──(report latency)──► inbox
 //! ```
 //!
-//! The work is done when its time is over, all at once; a crash before that finds it undone, and a crash
-//! in the middle of the write itself is made by stopping the disk at one of its calls. Between the work
-//! and consensus' hearing of it time passes as well.
+//! A job is executed atomically once its latency has elapsed, so an earlier crash finds it undone. A crash within a
+//! write is simulated by stopping the disk at one of its calls. More time passes before consensus gets the report.
 //!
-//! The driver's contract (the documentation of `raft-core`) is kept, and stretched where it allows: inboxes are handled in
-//! parts, flushed in between, log jobs are taken in parts, fetches overtake each other.
+//! The driver keeps the contract in the documentation of `raft-core`, and uses all the freedom that it leaves: inboxes
+//! are handled in parts with flushes in between, log jobs are split, and fetches overtake each other.
 
 use kv_server::level::Level;
 use kv_server::limits::Limits;
@@ -34,21 +33,20 @@ use super::trace::brief;
 use super::wait_list::may_skip_revisions;
 use super::world::{Event, World};
 
-/// A crash in the middle of a write to the log is at one of so many calls. Most writes take two, those
-/// that begin a segment some more.
+/// A crash within a log write hits one of this many calls. Most writes make two, and more if they start a segment.
 const WRITE_CALLS_MAX: u64 = 4;
 
-/// A full disk or a stalled applier is tried again after so many microseconds.
+/// The retry interval for a full disk or a stalled applier, in microseconds.
 const FULL_DISK: u64 = 100_000;
 
-/// How often the log notes on disk how far it is durable, per thousand writes.
+/// How often the log records its durable position on disk, per thousand writes.
 const NOTED: u64 = 50;
 
 /// The time for which a compaction counts as freeing space, in microseconds.
 const RECLAIM_TIME: u64 = 500_000;
 
 impl World {
-    /// Something is in a node's inbox: consensus will look at it soon.
+    /// Schedules a wakeup of consensus for a new input.
     pub(super) fn wake_soon(&mut self, node: usize) {
         let latency = self.plan.consensus_latency.draw(&mut self.random);
         self.wake_within(node, latency);
@@ -64,12 +62,12 @@ impl World {
         }
     }
 
-    /// Consensus handles its inbox, or a part of it, and its timer.
+    /// Lets consensus handle its inbox, or a part of it, and its timer.
     pub(super) fn wake(&mut self, node: usize, boot: u64) {
         let now = self.now;
         let local = self.local(node);
         let Some(machine) = self.machine(node, boot) else { return };
-        // A later wake-up that was overtaken by an earlier one has nothing to do.
+        // This wakeup was superseded by an earlier one.
         if machine.wake_at.is_none_or(|wake_at| wake_at > now) {
             return;
         }
@@ -174,7 +172,7 @@ impl World {
         }
     }
 
-    /// A leader lets leases end, by its own clock, and raises the level.
+    /// Records a leader's decisions to expire leases and to raise the feature level.
     fn note_decisions(&mut self, node: usize, term: Term, jobs: &[LogJob]) {
         for job in jobs {
             let LogJob::Write(op) = job else { continue };
@@ -198,7 +196,7 @@ impl World {
         }
     }
 
-    /// I17: while a leader may serve reads by lease, nobody commits in a later term. `node` just did so in `term`.
+    /// Checks I17 after `node` has committed in `term`: no leader of an earlier term still holds a read lease.
     fn check_leases(&mut self, node: usize, term: Term) {
         let serves = |it: &Node| {
             it.lease.is_some_and(|(of, until)| of < term && it.clock.read(self.now) < until)
@@ -212,7 +210,7 @@ impl World {
         }
     }
 
-    /// I22: what may wait is bounded.
+    /// Checks I22: the queues are bounded.
     fn check_bounds(&mut self, node: usize, status: &kv_server::replica::ReplicaStatus) {
         self.waiting_writes_max = self.waiting_writes_max.max(status.waiting_proposals);
         if status.waiting_proposals > Limits::default().queue
@@ -234,7 +232,7 @@ impl World {
             if let ApplyJob::Entries { entries, waiters } = &mut job {
                 let checked = self.checkers.apply(node, entries);
                 self.check(checked);
-                // Not where someone waits: the applier itself would notice.
+                // Only entries without a waiter, or the applier itself would notice.
                 let unwatched = node == 0 && waiters.is_empty();
                 match self.sabotage {
                     Sabotage::SkipOneApply if unwatched => skip_commands(entries),
@@ -297,10 +295,10 @@ impl World {
         }
     }
 
-    /// The node has everything again.
+    /// Removes the damaged files of a node that has recovered.
     fn remove_set_aside(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
-        // What cannot be removed is by the next start.
+        // The next start removes anything that is left.
         let _removed = machine.set_aside.remove().is_ok();
         if self.nodes[node].disk.has_stopped() {
             self.lost_power_in_write(node);
@@ -309,7 +307,7 @@ impl World {
         }
     }
 
-    /// A node says that it has everything it ever had. It is trusted if no damaged file is left.
+    /// Handles a node's report that it has recovered. It counts as intact if no corrupted file is left.
     pub(super) fn is_whole(&mut self, node: usize) {
         let it = &mut self.nodes[node];
         if it.fate == Fate::Damaged && it.is_sound() {
@@ -320,7 +318,7 @@ impl World {
         }
     }
 
-    /// What a node's engine says of damaged files reaches consensus.
+    /// Passes the engine's damage reports to consensus.
     pub(super) fn hear_engine(&mut self, node: usize) {
         let Some(machine) = &self.nodes[node].machine else { return };
         for reason in machine.damage.take() {
@@ -328,8 +326,7 @@ impl World {
         }
     }
 
-    /// The node has to stop: that is right after a failed sync or when it no longer belongs to the cluster, and
-    /// wrong at any other time.
+    /// Handles a halt, which is legitimate only after a disk fault, a removal or an unsupported feature level.
     fn halted(&mut self, node: usize, why: &ReplicaFailure) {
         self.trace.line(self.now, || format!("node {node} halts: {why}"));
         if let ReplicaFailure::Removed { at } = why {
@@ -400,7 +397,7 @@ impl World {
         }
     }
 
-    /// What a thread has done reaches consensus a little later; what one thread reports stays in order.
+    /// Delivers a thread's report to consensus after a delay. The reports of one thread stay in order.
     pub(super) fn report(&mut self, node: usize, input: ConsensusInput<Token>) {
         let delay = self.plan.report_latency.draw(&mut self.random);
         let boot = self.nodes[node].boot;
@@ -434,7 +431,7 @@ impl World {
         stalled + latency.draw(&mut self.random) * self.nodes[node].disk_slowness
     }
 
-    /// The log writer takes what is queued, or a part of it.
+    /// Starts the log writer on its queue, or a part of it.
     fn start_log(&mut self, node: usize, boot: u64) {
         let part = self.random.chance(self.plan.partial_log_batch);
         let drawn = self.random.any();
@@ -473,7 +470,7 @@ impl World {
             self.lost_power_in_write(node);
             return;
         }
-        // What is left is tried again after a while.
+        // The remaining jobs are retried later.
         let waits = self.machine(node, boot).is_some_and(|it| it.log_writer.lacks_room());
         if let LogDone::Persisted { upto } = done
             && last.is_some_and(|last| last != upto)
@@ -494,8 +491,7 @@ impl World {
         self.watch_space(node);
     }
 
-    /// As the log's thread does: the room on the disk is measured after each write, and by itself while there is too
-    /// little.
+    /// Measures the free space, as the log thread does after each write, and periodically while the disk is full.
     pub(super) fn watch_space(&mut self, node: usize) {
         let boot = self.nodes[node].boot;
         let Some(machine) = &mut self.nodes[node].machine else { return };
@@ -515,13 +511,12 @@ impl World {
         self.log_written(node, boot);
     }
 
-    /// The process ends while the log is written: some calls of the write are made, or all of them, and
-    /// nobody hears of it.
+    /// Executes some or all calls of the log write in flight when a process ends, without reporting it.
     pub(super) fn write_in_part(&mut self, node: usize) {
         let calls = self.random.below(WRITE_CALLS_MAX);
         let Node { machine, disk, .. } = &mut self.nodes[node];
         let Some(machine) = machine else { return };
-        // A sabotaged driver owes earlier writes: this one cannot be made without them.
+        // A sabotaged driver has skipped earlier writes, which this one depends on.
         let writes = !machine.log_busy.is_empty() && machine.log_owed.is_empty();
         if !writes || disk.has_stopped() {
             return;
@@ -534,7 +529,7 @@ impl World {
         }
     }
 
-    /// As in an idle moment: the log notes on disk how far it is durable.
+    /// Records the durable position on disk, as an idle log writer does.
     fn note_durable(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
         let noted = machine.log_writer.note_durable();
@@ -619,7 +614,7 @@ impl World {
         self.start_apply(node, boot);
     }
 
-    /// The power went while something was written.
+    /// Handles a power loss during a write.
     pub(super) fn lost_power_in_write(&mut self, node: usize) {
         self.counts.crashes_in_write += 1;
         let policy = *self.random.pick(&CrashPolicy::ALL);
@@ -633,7 +628,7 @@ impl World {
         self.report(node, ConsensusInput::Fetched(done));
     }
 
-    /// Reads whose index is applied are served a little later.
+    /// Schedules the reads whose index has been applied.
     fn serve_reads(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
         let applied = machine.state_reader.applied().index;

@@ -1,14 +1,12 @@
-//! What goes wrong, and when: the faults of the plan, each with its end.
+//! Injects the faults of the plan, and schedules their ends.
 //!
-//! Any number of nodes may be down, paused or cut off at a time: what was synced survives every crash, so
-//! none of that exceeds what the protocol promises to survive. Only progress may stop, and the quiet phase
-//! at the end of a run demands it back.
+//! Any number of nodes may be down, paused or cut off at a time: synced data survives every crash, so the protocol
+//! tolerates all of that. Only progress may stop, and it must resume in the quiet phase.
 //!
-//! Damage and wiped disks do take what was synced, so they have a budget: by every membership that may be in
-//! force those that remain are a quorum with everything; learners do not count. A damaged node sets the damaged part
-//! aside and gets it from the others; until it has everything again it must not vote, which the checkers see, and
-//! counts as lost. A node that has lost its disk, or what it has voted, stays away, and so does one of which something
-//! is still damaged in the quiet phase. Somebody may replace it by a new one, under a new id.
+//! Corruption and wiped disks destroy synced data, so they have a budget: in every membership that may be in force, the
+//! intact voters form a quorum. A damaged node sets the damaged part aside and restores it from its peers; until then
+//! it must not vote, and counts as lost. A node that has lost its disk or its ballot stays down, as does one that is
+//! still damaged in the quiet phase. The operator may replace it with a new node under a new id.
 
 use lsm_store::vfs::{CrashPolicy, Fault, FaultKind as VfsFault, FaultWhen, MemVfs, OpSet};
 
@@ -19,11 +17,11 @@ use super::plan::{CLOCK_DRIFT_MAX, FaultKind, PlannedFault};
 use super::random::Random;
 use super::world::{Event, World};
 
-/// A clock jumps ahead by at most so much, in microseconds: longer than sessions live.
+/// The maximum clock jump in microseconds, which exceeds the lifetime of a session.
 const CLOCK_JUMP_MAX: u64 = 7_200_000_000;
 
 impl World {
-    /// What is planned begins: faults, and what is wanted of the cluster.
+    /// Schedules the faults and operator tasks of the plan.
     pub fn begin_plan(&mut self) {
         self.faults_on = true;
         if self.plan.has_audits {
@@ -41,7 +39,7 @@ impl World {
         }
     }
 
-    /// A node that is down starts again after a while.
+    /// Schedules the restart of a stopped node.
     pub(super) fn start_later(&mut self, node: usize) {
         let delay = self.plan.fault_length.draw(&mut self.random);
         let boot = self.nodes[node].boot;
@@ -66,7 +64,7 @@ impl World {
         self.schedule(length, Event::Resume { node });
     }
 
-    /// A fault of the plan happens.
+    /// Injects a fault of the plan.
     pub(super) fn fault(&mut self, planned: PlannedFault) {
         if !self.faults_on {
             return;
@@ -142,12 +140,12 @@ impl World {
                 let rate = random.between(1_000 - drift, 1_000 + drift);
                 let now = self.now;
                 self.nodes[node].clock.set_rate(now, rate);
-                // Its next deadline comes at another time now.
+                // Its next deadline has moved.
                 self.wake_soon(node);
             }
             FaultKind::ClockJump => {
                 let by = draw_jump(&mut random);
-                // Leases trust each clock to go on evenly: then all of them jump, or none.
+                // Read leases assume steady clocks, so with them either all clocks jump or none.
                 if self.plan.raft.leases.is_none() {
                     self.jump_clock(node, by);
                 }
@@ -180,7 +178,7 @@ impl World {
         let other = *random.pick(&others);
         match kind {
             FaultKind::Partition => {
-                // Somebody is on either side.
+                // Neither side is empty.
                 let mut inside = |at| at == node || at != other && random.chance(500);
                 let group: Vec<_> = (0..nodes).filter(|&at| inside(at)).collect();
                 self.counts.partitions += 1;
@@ -217,7 +215,7 @@ impl World {
             }
             _ => {
                 self.counts.clogs += 1;
-                // It comes free by itself.
+                // A clog clears by itself.
                 let until = self.now + length;
                 let both_ways = random.chance(500);
                 self.network.clog(node, other, until);
@@ -230,7 +228,7 @@ impl World {
         self.schedule(length, Event::HealNetwork);
     }
 
-    /// A disk finishes nothing for so long; what is under way is not hurried.
+    /// Stalls a disk for `micros`.
     fn stall_disk(&mut self, node: usize, micros: u64) {
         self.counts.stalls += 1;
         let until = self.now + micros;
@@ -246,7 +244,7 @@ impl World {
         self.wake_soon(node);
     }
 
-    /// What was synced is changed or lost, if the budget admits it.
+    /// Corrupts or wipes synced data, if the budget allows it.
     fn destroy(&mut self, kind: FaultKind, node: usize, random: &mut Random) {
         if !self.is_survivable(None, Some(node)) {
             return;
@@ -276,8 +274,7 @@ impl World {
         }
     }
 
-    /// Everything is well again: links whole, disks and clocks as they should be, all nodes up but those
-    /// that have lost what they had synced, and cannot get it back.
+    /// Heals all links, disks and clocks, and starts all nodes except those that have lost synced data irrecoverably.
     pub fn heal(&mut self) {
         self.faults_on = false;
         self.trace.line(self.now, || "everything is well again".to_owned());
@@ -294,7 +291,7 @@ impl World {
             self.nodes[node].heal_storage();
             self.nodes[node].clock.set_rate(now, 1000);
             let disk = &self.nodes[node].disk;
-            // A sync that failed has lost what was unsynced: such a node cannot go on, and will see it.
+            // A failed sync has lost the unsynced data, so the node will halt.
             disk.clear_faults();
             disk.crash_at(u64::MAX);
             self.resume(node);
@@ -308,7 +305,7 @@ impl World {
         self.start_all();
         for node in 0..self.nodes.len() {
             if self.nodes[node].fate == Fate::Damaged && !self.nodes[node].is_sound() {
-                // Somebody lets the disk be examined, and takes the node out of service.
+                // The operator verifies the disk, and takes the node out of service.
                 self.stop(node);
                 self.nodes[node].fate = Fate::Gone;
             }
@@ -316,7 +313,7 @@ impl World {
     }
 }
 
-/// Mostly around the timeouts, sometimes longer than anything waits.
+/// Draws a jump that is usually near the timeouts, and sometimes longer than all of them.
 fn draw_jump(random: &mut Random) -> u64 {
     let most = *random.pick(&[50_000, 400_000, 1_000_000, 30_000_000, CLOCK_JUMP_MAX]);
     random.between(1, most)

@@ -1,10 +1,10 @@
-//! A user whose rights come and go: in some runs, the doorkeeper gives them and takes them away while the guest writes and reads,
-//! and nodes fail as ever.
+//! A user whose permissions change: in some runs, an administrator grants and revokes them while the guest reads and
+//! writes.
 //!
-//! * I31: nothing is answered against a right whose withdrawal was acknowledged before the request began.
+//! * I31: no request succeeds with a permission whose revocation was acknowledged before the request began.
 //!
-//! Everybody else is `anonymous`, who may do everything. The doorkeeper has a session, so that no change that was sent again
-//! takes effect after a later one. The guest never changes anything: its writes have a condition that nothing meets.
+//! All other clients are `anonymous`, which has full access. The administrator has a session, so that a retried change
+//! cannot take effect after a later one. The guest never changes anything: the condition of its writes never holds.
 
 use kv_server::level::Level;
 use kv_server::server::UserPass;
@@ -23,38 +23,38 @@ const GUEST: &str = "guest";
 const ROLE: &str = "door";
 const KEY: &str = "k0";
 
-/// How long both wait for an answer, in microseconds.
+/// The request timeout, in microseconds.
 const PATIENCE: u64 = 400_000;
-/// Between an answer and the next request.
+/// The pause between a response and the next request.
 const PAUSE: Span = Span { min: 1_000, max: 200_000 };
 
-/// See the module.
+/// The state of the administrator and the guest.
 #[derive(Debug)]
 pub(super) struct Guests {
     random: Random,
-    /// The doorkeeper's next step.
+    /// The administrator's next step.
     step: usize,
     session: Option<u64>,
     keeper: Wait,
     guest: Wait,
-    /// Whether the guest is known to have no rights.
+    /// Whether the guest is known to have no permissions.
     is_closed: bool,
-    /// How often somebody has begun to give it some.
+    /// The number of attempts to grant it some.
     openings: u64,
-    /// That number when the guest last asked, if it had no rights then.
+    /// That number at the guest's last request, if it had no permissions then.
     asked_in_vain: Option<u64>,
 }
 
-/// What somebody waits for.
+/// A request in flight.
 #[derive(Clone, Copy, Debug, Default)]
 struct Wait {
     attempt: u64,
-    /// Rises with each step: what was meant for an earlier one is dropped.
+    /// Incremented on each step, so that stale events are dropped.
     serial: u64,
 }
 
 impl Plan {
-    /// In some of the runs in which all nodes have today's program.
+    /// Adds the guest to some of the runs in which all nodes run the current release.
     pub(super) fn invite_guests(&mut self, seed: u64) {
         if seed % 4 != 1 || !self.releases.is_empty() {
             return;
@@ -69,7 +69,7 @@ impl Plan {
     }
 }
 
-/// What the doorkeeper does at a step: at first everything that has to be there, then the guest gets its role and loses it.
+/// Returns the administrator's change at a step: first the setup, then alternately a grant and a revocation.
 fn change(step: usize) -> AccessChange {
     let everything = || KeyRange { start: "".into(), end: None };
     let (user, role) = (GUEST.to_owned(), ROLE.to_owned());
@@ -110,7 +110,7 @@ impl World {
         self.schedule(0, Event::Guest { serial: 0 });
     }
 
-    /// The doorkeeper makes its next change, or the same once more.
+    /// Sends the administrator's next change, or retries the current one.
     pub(super) fn keep_door(&mut self, serial: u64) {
         let (node, is_over) = (self.any_node(), self.now > self.plan.fault_time);
         let Some(guests) = &mut self.guests else { return };
@@ -160,7 +160,7 @@ impl World {
         self.schedule(pause, Event::Keeper { serial });
     }
 
-    /// The guest wants something.
+    /// Sends the guest's next request.
     pub(super) fn ask_as_guest(&mut self, serial: u64) {
         let node = self.any_node();
         let Some(guests) = &mut self.guests else { return };
@@ -203,10 +203,10 @@ impl World {
         self.schedule(pause, Event::Guest { serial });
     }
 
-    /// A request of the guest arrives at the first node: as in the server, that node looks whether it is permitted.
+    /// Authorizes a request of the guest at the first node, as the server does.
     ///
     /// # Errors
-    /// It is not.
+    /// The user does not exist or lacks the permission.
     pub(super) fn let_in(&self, node: usize, call: &mut Call) -> Result<(), WireError> {
         let Some(machine) = self.nodes[node].machine.as_ref() else { return Ok(()) };
         if call.caller != Caller::Guest || call.command.is_some() {
@@ -228,7 +228,7 @@ impl World {
         Ok(())
     }
 
-    /// Whether a read may still be answered.
+    /// Authorizes a read again before its response is sent.
     pub(super) fn check_pass(&self, call: &Call) -> Result<(), WireError> {
         match (&call.pass, &call.request) {
             (Some(pass), Request::Get(get)) if self.sabotage != Sabotage::RightsRemembered => {

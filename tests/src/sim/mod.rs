@@ -1,34 +1,35 @@
-//! The whole cluster in one thread: many replicas on simulated network, disks and clocks, from one seed.
+//! A deterministic simulation of a whole cluster on one thread, with simulated network, disks and clocks.
 //!
-//! The replicas are the server's own ([`kv_server::replica`]), state machine and engine with them; network,
-//! disks, clocks, threads and clients are simulated. A run has two phases. First faults, while clients
-//! write and read:
-//! * each link has its own delay and spread, loses, repeats, delays and reorders, is cut in one direction
-//!   or both, or clogged;
-//! * each disk is slow, stalls, is full, fails a sync or a write, loses or tears any part of what was not synced at
-//!   a crash; bits flip, a write goes to the wrong place, all of it is lost;
+//! The replicas ([`kv_server::replica`]), their state machine and engine, and the decisions of the request pipeline
+//! ([`kv_replica::pipeline`]) are the server's own code. A run has two phases. In the first, faults are injected while
+//! clients read and write:
+//! * each link has its own delay distribution, loses, duplicates, delays and reorders messages, and is cut in one or
+//!   both directions, or clogged;
+//! * each disk is slow, stalls, fills up, fails a sync or a write, and loses or tears unsynced data in a crash; bits
+//!   flip, writes are misdirected, and whole disks are lost;
 //! * apply stalls, all disks are slow at once, the quota is exceeded (`storage.rs`);
-//! * each node crashes, is stopped, has a clock that runs oddly or jumps;
-//! * somebody adds nodes with empty disks, promotes, demotes, replaces and removes members, several at once,
-//!   and moves leadership (`operator.rs`);
-//! * in half of the runs nodes have programs of different releases, get others, and the level is raised (`releases.rs`);
-//! * in a quarter of them answers to a leader arrive when another leads, and strangers say what no member would
-//!   (`strangers.rs`).
+//! * nodes crash and pause, and their clocks drift and jump;
+//! * an operator adds, promotes, demotes, replaces and removes members, also several at once, and transfers leadership
+//!   (`operator.rs`);
+//! * in half of the runs, nodes run different releases and are upgraded, and the feature level is raised
+//!   (`releases.rs`);
+//! * in a quarter, responses reach a leader after it was replaced, and non-members send messages (`strangers.rs`).
 //!
-//! In an eighth of them a user's rights come and go (`guests.rs`).
+//! In an eighth of the runs, a user's permissions are granted and revoked (`guests.rs`).
 //!
-//! Clients put, delete, read, compact history, do transactions and let keys hang on leases; some want a lock
-//! ([`crate::workload`]), and some watch (`watchers.rs`). Every kind of command is generated (`commands.rs`).
+//! Clients put, delete, read, compact, run transactions, attach keys to leases and take locks ([`crate::workload`]).
+//! Some are etcd clients, for which a node tags and retries writes (`etcd.rs`), and some watch (`watchers.rs`,
+//! `wait_list.rs`). Every kind of command is generated (`commands.rs`).
 //!
-//! Then quiet (`quiet.rs`): everything is well again, and the cluster has to come back: one leader, lost
-//! members replaced, fresh writes and reads, all members equal, nothing acknowledged lost, leases that nobody keeps
-//! ended, watchers told everything. Damage has a budget:
-//! by every membership that may be in force a minority of the voters may lose what it had synced, since the
-//! protocol promises to survive no more. Nodes mend what can be mended, and do not vote until they have.
+//! In the quiet phase (`quiet.rs`) all faults are healed and the cluster must recover: it has one leader, replaces lost
+//! members, serves new writes and reads, converges without losing an acknowledged write, expires abandoned leases, and
+//! delivers every change to its watchers. Data loss has a budget: in every membership that may be in force, only a
+//! minority of the voters may lose synced data, which is all that the protocol tolerates. Damaged nodes repair what
+//! they can, and do not vote until they have.
 //!
-//! After every step the invariants of the protocol are checked over all nodes ([`checkers`]); every answer
-//! is compared with a plain model of the store ([`crate::model`]); at the end the clients' history is checked
-//! for linearizability ([`crate::linearizability`]) and their claims of effect against the log.
+//! The protocol's invariants are checked across all nodes after every step ([`checkers`]), and every response is
+//! compared with a model of the store ([`crate::model`]). At the end, the history is checked for linearizability
+//! ([`crate::linearizability`]), and the outcomes that clients saw are compared with the log.
 //!
 //! ```text
 //! plan ── drawn from the seed ──► world ── events ──► driver    nodes: kv_server::replica on MemVfs
@@ -39,10 +40,9 @@
 //!                                   └── every step ─► checkers, model, trace, coverage
 //! ```
 //!
-//! Same seed, same program, same run: the trace's hash is equal (tested). A seed that fails is made small
-//! ([`reduce`]) by taking back what it decides ([`decisions`]), and the smaller run replays just as well.
-//! [`Sabotage`] breaks the driver or the clients on purpose, `mutation` puts known bugs into the core;
-//! each has to be caught. What happened at all is counted ([`coverage`]).
+//! A seed determines its run, down to the hash of the trace. A failing seed is minimized ([`reduce`]) by withholding
+//! its [`decisions`], and the smaller run replays too. [`Sabotage`] breaks the driver or the clients on purpose, and
+//! `mutation` puts known bugs into the core; each must be detected. [`coverage`] counts the events that occurred.
 
 mod calls;
 pub mod checkers;
@@ -89,27 +89,27 @@ use self::random::Random;
 use self::world::World;
 use crate::linearizability::{self, Violation};
 
-/// What is broken on purpose.
+/// A deliberate bug, which the checks must detect.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Sabotage {
-    /// Nothing.
+    /// No bug.
     #[default]
     None,
     /// The log writer reports a batch as durable and syncs it only with the next one.
     AcknowledgeWithoutSync,
-    /// Linearizable reads are served at once, from whatever the node has applied.
+    /// Linearizable reads are served at once from the local state.
     UnconfirmedReads,
-    /// Clients give a repeated write a new number.
+    /// Clients retry a write with a new sequence number.
     RetryWithNewTag,
-    /// Clients take a time-out for a promise that nothing happened.
+    /// Clients assume that a write that timed out had no effect.
     DenyUnknown,
-    /// One node's applier leaves commands out.
+    /// One node's applier skips commands.
     SkipOneApply,
-    /// Transactions do what they are to do if all comparisons hold, whatever holds.
+    /// Transactions always take their success branch.
     SkipCompares,
-    /// Watchers are not told the last of several changes.
+    /// The last change of a watch response is dropped.
     ChangeLeftOut,
-    /// Watchers are told that they know less than they do.
+    /// A watch response reports a position before its last change.
     ChangeToldTwice,
     /// Compaction cancels watches that are waiting for changes.
     CompactionCancelsWatch,
@@ -117,21 +117,21 @@ pub enum Sabotage {
     ChangesReordered,
     /// Consensus does not learn that the quota is exceeded.
     QuotaIgnored,
-    /// Who keeps a lease alive is told so, and nobody notes it.
+    /// Keep-alives are acknowledged but not recorded.
     KeepAliveForgotten,
-    /// Who holds a lock writes what it protects without comparing the fence.
+    /// Lock holders write without comparing the fencing token.
     UnfencedWrites,
-    /// Leaders serve reads by lease, and trust clocks that are far worse than they believe.
+    /// Leaders serve lease reads although clock drift exceeds the configured bound.
     ClocksBeyondDrift,
-    /// Writes are logged that the level does not permit yet.
+    /// Writes are logged that the feature level does not permit yet.
     CommandAboveLevel,
-    /// Newer programs do something else with an old command, whatever the level.
+    /// Newer releases apply an old command differently, at any feature level.
     BranchWithoutLevel,
-    /// The level is raised though a member is away, or does not know it.
+    /// The feature level is raised although a member is unreachable or does not support it.
     RaiseWithMemberAway,
-    /// `IDENTITY` names a level after everything else is written.
+    /// The feature level is written to `IDENTITY` last.
     IdentityLast,
-    /// Nodes look only at the beginning of a read whether it is permitted.
+    /// Nodes check permissions only at the start of a read.
     RightsRemembered,
     /// A node that retries for an etcd client forgets that an earlier attempt may have committed.
     RetriesForgotten,
@@ -142,7 +142,7 @@ pub enum Sabotage {
 }
 
 impl Sabotage {
-    /// What breaks upgrades.
+    /// The bugs that break upgrades.
     pub const RELEASES: [Self; 4] = [
         Self::CommandAboveLevel,
         Self::BranchWithoutLevel,
@@ -151,14 +151,14 @@ impl Sabotage {
     ];
 }
 
-/// How to run.
+/// The options of a run.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Which of the seed's decisions are taken back.
+    /// The decisions of the seed that are withheld.
     pub withheld: Withheld,
-    /// What is broken on purpose.
+    /// The deliberate bug.
     pub sabotage: Sabotage,
-    /// Whether invariants are checked at every step; without, only clients' histories are.
+    /// Whether invariants are checked at every step. Otherwise only the history is checked.
     pub invariants: bool,
     /// Whether the last lines of the trace are kept.
     pub lines: bool,
@@ -173,33 +173,33 @@ impl Default for Options {
     }
 }
 
-/// What a run was like.
+/// The summary of a successful run.
 #[derive(Clone, Debug, Default)]
 pub struct Report {
     /// The hash of its trace.
     pub trace_hash: u64,
-    /// Events.
+    /// The number of events.
     pub events: u64,
     /// Simulated time in microseconds.
     pub simulated: u64,
-    /// What happened.
+    /// The event counters.
     pub counts: Counts,
-    /// What the checker of histories visited.
+    /// The statistics of the linearizability check.
     pub checked: linearizability::Checked,
 }
 
-/// A run in which something did not hold.
+/// A run that violated an invariant.
 #[derive(Clone, Debug)]
 pub struct Failure {
     /// Its seed.
     pub seed: u64,
-    /// Decisions of the seed that were taken back.
+    /// The decisions of the seed that were withheld.
     pub withheld: Withheld,
-    /// What did not hold.
+    /// The violation.
     pub what: String,
     /// The last lines of its trace.
     pub tail: Vec<String>,
-    /// What kind of run it was.
+    /// The plan of the run.
     pub plan: String,
     /// The hash of its trace.
     pub trace_hash: u64,
@@ -222,10 +222,10 @@ impl fmt::Display for Failure {
 
 impl std::error::Error for Failure {}
 
-/// Runs a seed. A failing one is run a second time, for the lines of its trace.
+/// Runs a seed. A failing seed is run again to collect its trace.
 ///
 /// # Errors
-/// What did not hold.
+/// Returns the first violation.
 pub fn run(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
     match run_once(seed, options) {
         Err(_) if !options.lines => run_once(seed, &Options { lines: true, ..options.clone() }),
@@ -239,12 +239,12 @@ fn run_once(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
     let described = format!("{plan:?}");
     let fault_time = plan.fault_time;
     let mut world = World::new(plan, random, options);
-    // An assertion of the code that is simulated is a failure like any other.
+    // A panic in the simulated code counts as a violation.
     let driven = panic::catch_unwind(AssertUnwindSafe(|| {
         world.start_all();
         world.add_clients();
         world.begin_plan();
-        // What clients were kept from while there were faults, they do after the last one.
+        // Clients that faults have delayed get time to finish.
         world.run_until(2 * fault_time, World::clients_are_done);
         settle(&mut world);
     }));
@@ -260,10 +260,10 @@ fn run_once(seed: u64, options: &Options) -> Result<Report, Box<Failure>> {
     })
 }
 
-/// What is left of a run that failed.
+/// The violation and trace of a failed run.
 #[derive(Clone, Debug)]
 pub struct Unfinished {
-    /// What did not hold.
+    /// The violation.
     pub what: String,
     /// The last lines of its trace.
     pub tail: Vec<String>,
@@ -271,10 +271,10 @@ pub struct Unfinished {
     pub trace_hash: u64,
 }
 
-/// Checks the history of a run and sums it up.
+/// Checks the history of a run and summarizes it.
 ///
 /// # Errors
-/// What did not hold, at any time.
+/// Returns the first violation of the run.
 pub fn finish(world: World) -> Result<Report, Box<Unfinished>> {
     let unfinished = |what| {
         let (tail, trace_hash) = (world.trace.tail(), world.trace.hash());
@@ -284,8 +284,8 @@ pub fn finish(world: World) -> Result<Report, Box<Unfinished>> {
         return Err(unfinished(what.clone()));
     }
     let checked = match linearizability::check(&world.history) {
-        // Too many outcomes are unknown to try them all. With those of the log it is an order that is there or
-        // not: if it is, it explains what the clients were told as well.
+        // There are too many unknown outcomes to search. Take them from the log: a linearization with these outcomes
+        // also explains the responses that clients saw.
         Err(Violation::Undecided { .. }) => {
             let informed = world.history.informed(|operation| world.true_outcome(operation));
             linearizability::check(&informed)
@@ -303,7 +303,7 @@ pub fn finish(world: World) -> Result<Report, Box<Unfinished>> {
     })
 }
 
-/// A plain put without a session.
+/// Returns an unconditional put without a session.
 #[must_use]
 pub fn put(key: &str, value: &str) -> Request {
     let operation = WriteOperation::Put {
@@ -315,7 +315,7 @@ pub fn put(key: &str, value: &str) -> Request {
     Request::Write(WriteRequest { tag: None, operation })
 }
 
-/// A linearizable read of the newest value.
+/// Returns a linearizable read of the newest value.
 #[must_use]
 pub fn get(key: &str) -> Request {
     Request::Get(GetRequest {

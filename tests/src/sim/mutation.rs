@@ -1,11 +1,11 @@
-//! A test of the tests: runs the simulation with known bugs, and sees which seed notices each.
+//! Mutation testing: runs the simulation with known bugs, and reports the seed that detects each.
 //!
-//! [`Sabotage::RELEASES`] has the bugs of upgrades. Those of consensus are in a patch, which
-//! `raft-core/tests/mutants/run` applies to a copy of the sources; built there, this program starts itself once more
-//! for each, with the bug's name in the environment.
+//! [`Sabotage::RELEASES`] has the upgrade bugs. The consensus bugs are in a patch, which `raft-core/tests/mutants/run`
+//! applies to a copy of the sources. Built there, this program runs itself once per bug, with the bug's name in the
+//! environment.
 //!
-//! Seeds are run until one fails. It counts only if it passes without the bug. What no seed notices is left to the tests
-//! of the core itself.
+//! Seeds are run until one fails that passes without the bug. Bugs that no seed detects are left to the core's own
+//! tests.
 
 use std::env;
 use std::fmt;
@@ -16,22 +16,22 @@ use std::thread;
 
 use super::{Options, Sabotage, run};
 
-/// Seeds that are run with a bug.
+/// The maximum number of seeds per bug.
 pub const SEEDS_MAX: u64 = 1_000;
 
-/// Who noticed a bug.
+/// The test that detected a bug.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Killer {
     /// A seed of the simulation.
     Seed {
         /// The seed.
         seed: u64,
-        /// What did not hold.
+        /// The violation.
         what: String,
     },
     /// Tests of the core.
     Tests(Vec<String>),
-    /// Nobody.
+    /// The bug was not detected.
     Nobody,
 }
 
@@ -57,7 +57,7 @@ impl fmt::Display for Killer {
     }
 }
 
-/// Finds the seed or the tests that notice a bug of consensus, on this many threads.
+/// Finds the seed or the tests that detect a consensus bug, on `jobs` threads.
 ///
 /// # Panics
 /// If this program or cargo cannot be started.
@@ -72,14 +72,14 @@ pub fn hunt(mutant: &str, jobs: usize) -> Killer {
     }
 }
 
-/// Finds the seed that notices a bug of an upgrade.
+/// Finds the seed that detects an upgrade bug.
 #[must_use]
 pub fn hunt_sabotage(sabotage: Sabotage, jobs: usize) -> Killer {
     let options = Options { sabotage, ..Options::default() };
     killing_seed(|from| first_failure(&options, from, jobs)).unwrap_or(Killer::Nobody)
 }
 
-/// The first seed that passes without the bug, of those that fail with it. `failure` finds one from a seed on.
+/// Returns the first seed that fails only with the bug. `failure` finds the next failing seed from a given one.
 fn killing_seed(failure: impl Fn(u64) -> Option<(u64, String)>) -> Option<Killer> {
     let mut from = 0;
     while let Some((seed, what)) = failure(from) {
@@ -91,7 +91,7 @@ fn killing_seed(failure: impl Fn(u64) -> Option<(u64, String)>) -> Option<Killer
     None
 }
 
-/// A seed from `from` on that fails in a process of its own, in which `mutant` is active.
+/// Finds a failing seed from `from` on, in a child process with `mutant` active.
 fn failure_with(mutant: &str, from: u64, jobs: usize) -> Option<(u64, String)> {
     let program = env::current_exe().expect("a program has a path");
     let mut simulation = Command::new(program)
@@ -106,13 +106,13 @@ fn failure_with(mutant: &str, from: u64, jobs: usize) -> Option<(u64, String)> {
         let (seed, what) = line.strip_prefix("seed ")?.split_once(" fails: ")?;
         Some((seed.parse().ok()?, what.to_owned()))
     });
-    // One failure is enough. It would go on to reduce it.
+    // One failure is enough; the child would go on to minimize it.
     simulation.kill().expect("it is this program's own");
     simulation.wait().expect("it has ended");
     failure
 }
 
-/// The lowest seed from `from` on that fails.
+/// Returns the lowest failing seed from `from` on.
 fn first_failure(options: &Options, from: u64, jobs: usize) -> Option<(u64, String)> {
     let (next, lowest) = (AtomicU64::new(from), AtomicU64::new(u64::MAX));
     let work = || {
@@ -137,7 +137,7 @@ fn first_failure(options: &Options, from: u64, jobs: usize) -> Option<(u64, Stri
     })
 }
 
-/// The tests of the core that fail with the bug.
+/// Returns the core's tests that fail with the bug.
 fn failing_tests(mutant: &str) -> Vec<String> {
     let output = Command::new(env!("CARGO"))
         .args(["test", "-p", "raft-core", "--test", "rules"])

@@ -1,16 +1,16 @@
-//! The simulated network: what happens to a message between two nodes.
+//! The simulated network between nodes.
 //!
-//! Every ordered pair of nodes has a link of its own, with its own quality, so that a cut can be one-way
-//! and one slow path stands beside quick ones. A message is lost, repeated, late, or held by a clogged
-//! link; on a link that keeps no order every message draws its own delay, so messages overtake each
-//! other. A cut stops messages that are sent while it lasts; what is under way arrives, perhaps long after.
+//! Every ordered pair of nodes has its own link with its own quality, so cuts can be one-way and one path can be slower
+//! than the others. A message may be lost, duplicated, late, or held by a clogged link. On an unordered link every
+//! message draws its own delay, so messages overtake each other. A cut drops the messages sent while it lasts; those in
+//! flight still arrive, possibly much later.
 
 use super::random::Random;
 
-/// How delays are spread between the shortest and the longest.
+/// The distribution of delays between the minimum and the maximum.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Spread {
-    /// Evenly.
+    /// Uniform.
     Even,
     /// Mostly near the shortest.
     Steady,
@@ -18,17 +18,16 @@ pub enum Spread {
     LongTail,
 }
 
-/// How a link behaves.
+/// The behaviour of a link.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct LinkQuality {
-    /// Least delay, in microseconds.
+    /// The minimum delay, in microseconds.
     pub delay_min: u64,
-    /// Most delay of an ordinary message, in microseconds.
+    /// The maximum delay of an ordinary message, in microseconds.
     pub delay_max: u64,
-    /// How delays are spread between the two.
+    /// The distribution of delays.
     pub spread: Spread,
-    /// Whether messages arrive in the order in which they were sent, as over one connection; those that
-    /// are very late or repeated apart.
+    /// Whether messages arrive in order, as over one connection, except for late and duplicated ones.
     pub ordered: bool,
     /// Messages lost, per thousand.
     pub lost: u64,
@@ -36,12 +35,12 @@ pub struct LinkQuality {
     pub doubled: u64,
     /// Messages that are very late, per thousand.
     pub late: u64,
-    /// How late at most, in microseconds.
+    /// The maximum delay of a late message, in microseconds.
     pub late_max: u64,
 }
 
 impl LinkQuality {
-    /// A local network on a good day.
+    /// A healthy local network.
     pub const CALM: Self = Self {
         delay_min: 50,
         delay_max: 400,
@@ -76,9 +75,9 @@ struct Link {
     usual: LinkQuality,
     quality: LinkQuality,
     cut: bool,
-    /// Nothing arrives before.
+    /// Nothing arrives before this time.
     clogged_until: u64,
-    /// When the last message sent in order arrives.
+    /// The arrival time of the last message sent in order.
     last_arrival: u64,
 }
 
@@ -88,7 +87,7 @@ pub struct Network {
     nodes: usize,
     /// By sender, then receiver.
     links: Vec<Link>,
-    /// The way between clients and nodes.
+    /// The link between clients and nodes.
     clients: LinkQuality,
     /// Messages handed to the network.
     pub sent: u64,
@@ -101,7 +100,7 @@ pub struct Network {
 }
 
 impl Network {
-    /// All links whole and alike.
+    /// Creates a network of identical, uncut links.
     #[must_use]
     pub fn new(nodes: usize, quality: LinkQuality) -> Self {
         let link = Link { usual: quality, quality, cut: false, clogged_until: 0, last_arrival: 0 };
@@ -109,19 +108,19 @@ impl Network {
         Self { nodes, links, clients: quality, sent: 0, lost: 0, doubled: 0, overtakings: 0 }
     }
 
-    /// How a link behaves from now on, and after the network has healed.
+    /// Sets the quality of a link permanently.
     pub fn set_usual(&mut self, from: usize, to: usize, quality: LinkQuality) {
         let link = &mut self.links[from * self.nodes + to];
         link.usual = quality;
         link.quality = quality;
     }
 
-    /// How a link behaves until the network heals.
+    /// Sets the quality of a link until the network heals.
     pub fn set_quality(&mut self, from: usize, to: usize, quality: LinkQuality) {
         self.links[from * self.nodes + to].quality = quality;
     }
 
-    /// How all links behave from now on, and the way to the clients.
+    /// Sets the quality of all links permanently, including the one to clients.
     pub fn set_all(&mut self, quality: LinkQuality) {
         self.clients = quality;
         for link in &mut self.links {
@@ -130,12 +129,12 @@ impl Network {
         }
     }
 
-    /// Cuts, or restores, the link from one node to another. The way back is another link.
+    /// Cuts or restores the link from one node to another, in that direction only.
     pub fn set_cut(&mut self, from: usize, to: usize, cut: bool) {
         self.links[from * self.nodes + to].cut = cut;
     }
 
-    /// A link keeps what it is given until a time, then delivers it all.
+    /// Makes a link buffer its messages until the given time.
     pub fn clog(&mut self, from: usize, to: usize, until: u64) {
         let link = &mut self.links[from * self.nodes + to];
         link.clogged_until = link.clogged_until.max(until);
@@ -152,7 +151,7 @@ impl Network {
         }
     }
 
-    /// Every link is whole and of its usual quality; what is clogged comes free.
+    /// Restores, unclogs and resets every link to its usual quality.
     pub fn heal(&mut self) {
         for link in &mut self.links {
             link.cut = false;
@@ -161,13 +160,13 @@ impl Network {
         }
     }
 
-    /// Whether messages from one node do not reach another.
+    /// Returns whether the link from one node to another is cut.
     #[must_use]
     pub fn is_cut(&self, from: usize, to: usize) -> bool {
         self.links[from * self.nodes + to].cut
     }
 
-    /// The delays of a message's copies: none if it is lost.
+    /// Returns the delay of each copy of a message, or none if it is lost.
     pub fn carry(&mut self, now: u64, from: usize, to: usize, random: &mut Random) -> Vec<u64> {
         self.sent += 1;
         let link = &mut self.links[from * self.nodes + to];
@@ -199,12 +198,12 @@ impl Network {
         delays
     }
 
-    /// The delay of a message between a client and a node.
+    /// Draws the delay of a message between a client and a node.
     pub fn client_delay(&self, random: &mut Random) -> u64 {
         self.clients.delay(random)
     }
 
-    /// Whether a message between a client and a node is lost.
+    /// Draws whether a message between a client and a node is lost.
     pub fn loses_for_client(&self, random: &mut Random) -> bool {
         random.chance(self.clients.lost)
     }

@@ -1,7 +1,7 @@
-//! A simulated node: a disk, a clock, and the machines of a replica while it is up.
+//! A simulated node: a disk, a clock and, while it runs, the components of a replica.
 //!
-//! The machines are the server's own; what stands in for threads are queues and "busy until": the log
-//! writer and the applier each do one job at a time, consensus handles its inbox when it is woken.
+//! The components are the server's own. Queues and latencies stand in for threads: the log writer and the applier each
+//! execute one job at a time, and consensus handles its inbox when it is woken.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -30,13 +30,13 @@ use super::snapshots::SnapshotWork;
 use super::wait_list::Watches;
 use super::world::Event;
 
-/// Where every node keeps its data, each on its own disk.
+/// The data directory of every node, each on its own disk.
 const DATA_DIR: &str = "/data";
 
-/// New entries are taken only while so much of a disk is free, in bytes: as in the server, several segments of a log.
+/// The free bytes that a disk needs to accept new entries: several log segments, as in the server.
 pub(super) const SPACE_RESERVE: u64 = 16 << 20;
 
-/// Names a caller who waits for a node.
+/// The identifier of a request that waits at a node.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Token(pub u64);
 
@@ -44,11 +44,11 @@ pub struct Token(pub u64);
 #[derive(Clone, Debug)]
 pub struct Clock {
     now: Pace,
-    /// How it ran before, since it was set.
+    /// The earlier segments, since the clock was created.
     before: Vec<Pace>,
 }
 
-/// It showed `local` at the true time `global`, and ran evenly from then on.
+/// A linear segment of a clock, which showed `local` at the true time `global`.
 #[derive(Clone, Copy, Debug)]
 struct Pace {
     rate_permille: u64,
@@ -63,19 +63,19 @@ impl Pace {
 }
 
 impl Clock {
-    /// A clock that shows `local` now and runs at `rate_permille` thousandths of true time.
+    /// Creates a clock that shows `local` now and runs at `rate_permille` thousandths of true time.
     #[must_use]
     pub const fn new(now: u64, local: u64, rate_permille: u64) -> Self {
         Self { now: Pace { rate_permille, global: now, local }, before: Vec::new() }
     }
 
-    /// What it shows.
+    /// Returns the local time.
     #[must_use]
     pub const fn read(&self, now: u64) -> Micros {
         Micros(self.now.read(now))
     }
 
-    /// The first true time at which it shows at least `local`.
+    /// Returns the first true time at which the clock shows at least `local`.
     #[must_use]
     pub fn when(&self, local: Micros) -> u64 {
         let Pace { rate_permille, global, local: shown } = self.now;
@@ -83,13 +83,13 @@ impl Clock {
         global.saturating_add(ahead.saturating_mul(1000).div_ceil(rate_permille))
     }
 
-    /// Its rate, in thousandths of true time.
+    /// Returns the rate, in thousandths of true time.
     #[must_use]
     pub const fn rate_permille(&self) -> u64 {
         self.now.rate_permille
     }
 
-    /// How much more it showed at one time than at an earlier one; what was before it was set does not count.
+    /// Returns the local time that elapsed between two true times. Time before the clock was created does not count.
     #[must_use]
     pub fn passed(&self, since: u64, upto: u64) -> u64 {
         let paces = || self.before.iter().chain([&self.now]);
@@ -105,18 +105,18 @@ impl Clock {
         self.now = Pace { rate_permille, global: now, local };
     }
 
-    /// Shows so much more from now on.
+    /// Moves the clock forward.
     pub fn jump(&mut self, now: u64, by: u64) {
         self.go_on(now, self.read(now).0 + by, self.now.rate_permille);
     }
 
-    /// Runs at another rate from now on.
+    /// Changes the rate from now on.
     pub fn set_rate(&mut self, now: u64, rate_permille: u64) {
         self.go_on(now, self.read(now).0, rate_permille);
     }
 }
 
-/// The machines of a node that is up.
+/// The components of a running node.
 #[derive(Debug)]
 pub(super) struct Machine {
     pub(super) consensus: Consensus<Token>,
@@ -127,26 +127,26 @@ pub(super) struct Machine {
     pub(super) snapshot_source: SnapshotSource,
     pub(super) snapshot_receiver: SnapshotReceiver,
     pub(super) space: SpaceWatch,
-    /// It is planned that a full disk is looked at again.
+    /// Whether another measurement of a full disk is scheduled.
     pub(super) looks_again: bool,
-    /// What was damaged, until the node has everything again.
+    /// The damaged files, kept until the node has recovered.
     pub(super) set_aside: SetAside,
     pub(super) damage: DamageHeard,
     pub(super) outputs: Outputs<Token>,
     pub(super) inbox: VecDeque<ConsensusInput<Token>>,
-    /// When consensus is to be woken next, if it is.
+    /// The time of the next wakeup of consensus.
     pub(super) wake_at: Option<u64>,
-    /// When the last report of each of its threads arrives: log writer, applier, log reader, snapshots.
+    /// The arrival time of the last report of each thread: log writer, applier, log reader, snapshots.
     pub(super) reported_at: [u64; 4],
     pub(super) log_queue: VecDeque<LogJob>,
     pub(super) log_busy: Vec<LogJob>,
-    /// Jobs reported as durable that are not: only with a sabotaged driver.
+    /// Jobs that a sabotaged driver has reported as durable but not written.
     pub(super) log_owed: Vec<LogJob>,
     pub(super) apply_queue: VecDeque<ApplyJob<Token>>,
     pub(super) apply_busy: Option<ApplyJob<Token>>,
     pub(super) snapshot_queue: VecDeque<SnapshotWork>,
     pub(super) snapshot_busy: bool,
-    /// Questions to others about their snapshots, and the last one that is over.
+    /// The number of snapshot requests sent, and the last one that has completed.
     pub(super) snapshot_questions: u64,
     pub(super) snapshot_answered: u64,
     /// Reads that wait for an index to be applied.
@@ -160,7 +160,7 @@ pub(super) struct Machine {
     pub(super) served: u64,
 }
 
-/// What an engine says of damaged files, until consensus is told.
+/// The engine's damage reports that consensus has yet to receive.
 #[derive(Clone, Debug, Default)]
 pub(super) struct DamageHeard(Arc<Mutex<Vec<String>>>);
 
@@ -179,33 +179,33 @@ impl Listener for DamageHeard {
     }
 }
 
-/// What a start found.
+/// The result of starting a node.
 #[derive(Debug)]
 pub(super) struct Opened {
     pub(super) machine: Machine,
-    /// The log, from where it begins.
+    /// The log, from its first retained entry.
     pub(super) entries: Vec<Entry>,
-    /// What was damaged and set aside.
+    /// The damage that was found and set aside.
     pub(super) mended: Vec<String>,
 }
 
-/// What became of a node, and of what it had synced.
+/// The condition of a node and of its synced data.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fate {
-    /// An empty disk and an id that was never used: for who joins later.
+    /// An empty disk and an unused id, for a node that joins later.
     Spare,
-    /// It is all there.
+    /// All synced data is present.
     Intact,
-    /// Something was changed on its disk: perhaps nothing has met it yet, perhaps the node gets it from others.
+    /// The disk was corrupted. The node may not have noticed yet, or may be repairing it from its peers.
     Damaged,
-    /// The node is out of service for good: what it had synced is lost, or not to be trusted.
+    /// Permanently out of service: the synced data is lost or untrustworthy.
     Gone,
-    /// It was told that it no longer belongs to the cluster.
+    /// Removed from the cluster, and aware of it.
     Removed,
 }
 
 impl Fate {
-    /// Whether the node runs, or may be started.
+    /// Returns whether the node runs or may be started.
     pub(super) const fn is_in_service(self) -> bool {
         matches!(self, Self::Intact | Self::Damaged)
     }
@@ -217,14 +217,14 @@ pub(super) struct Node {
     pub(super) id: NodeId,
     pub(super) disk: MemVfs,
     pub(super) clock: Clock,
-    /// Rises with every start: what was meant for an earlier one is dropped.
+    /// Incremented on every start and stop, so that events for an earlier process are dropped.
     pub(super) boot: u64,
     pub(super) machine: Option<Machine>,
-    /// While it is stopped: what came in meanwhile.
+    /// The events that are deferred while the node is paused.
     pub(super) paused: Option<Vec<Event>>,
-    /// Times the ordinary latency of the disk.
+    /// The factor on the latency of the disk.
     pub(super) disk_slowness: u64,
-    /// Nothing its disk is asked to do is finished before.
+    /// The disk completes nothing before this time.
     pub(super) disk_stalled_until: u64,
     /// Added to each sync of its log.
     pub(super) sync_delay: u64,
@@ -233,32 +233,32 @@ pub(super) struct Node {
     /// In bytes; 0 for none.
     pub(super) quota: u64,
     pub(super) fate: Fate,
-    /// The newest level that its program applies.
+    /// The newest feature level that its release supports.
     pub(super) program: Level,
-    /// The level of its state.
+    /// The feature level of its state.
     pub(super) level: Level,
-    /// Up to where its log was applied when that was seen first.
+    /// The applied index at which that level was first seen.
     pub(super) raised_at: LogIndex,
-    /// When its process started.
+    /// The start time of its process.
     pub(super) started_at: u64,
-    /// What files that were damaged hold since.
+    /// The contents of the files that were corrupted.
     pub(super) harmed: Vec<Vec<u8>>,
-    /// It has set something aside, and may not have everything again.
+    /// Whether it has set damaged files aside and may not have recovered yet.
     pub(super) is_mended: bool,
-    /// The start since which it has everything again.
+    /// The boot in which it recovered.
     pub(super) healed_in: u64,
-    /// Its disk is an older copy of itself, and it was not started since.
+    /// Whether its disk was replaced with an older copy since its last start.
     pub(super) is_old_copy: bool,
-    /// In which term it serves reads by lease, and until when by its own clock.
+    /// The term and the local expiry time of its read lease.
     pub(super) lease: Option<(Term, Micros)>,
-    /// Why it did not start, when that was for damage.
+    /// The damage for which it refused to start.
     pub(super) refusal: Option<String>,
-    /// Calls of its disk that were made to fail before it was started.
+    /// The number of disk faults injected before its last start.
     pub(super) faults_at_start: u64,
 }
 
 impl Node {
-    /// A node with an empty disk that was never started; `fate` says whether it founds the cluster.
+    /// Creates a node with an empty disk. `fate` determines whether it is a bootstrap member.
     #[must_use]
     pub(super) fn new(position: usize, fate: Fate, seed: u64) -> Self {
         Self {
@@ -300,7 +300,7 @@ impl Node {
         (self.disk_stalled_until, self.apply_stalled_until) = (0, 0);
     }
 
-    /// Whether no damaged file is left, under whatever name, but for what was set aside.
+    /// Returns whether no corrupted file is left under any name, except those set aside.
     pub(super) fn is_sound(&self) -> bool {
         let set_aside = Path::new(DATA_DIR).join("damaged");
         let is_harmed = |path: &PathBuf| {
@@ -310,13 +310,13 @@ impl Node {
         self.harmed.is_empty() || !self.disk.files().iter().any(is_harmed)
     }
 
-    /// Whether a call of its disk was made to fail since it was started, or its disk is or was damaged: it may stop
-    /// then, and say that it cannot read or write. A read of a damaged file may end after that file was replaced.
+    /// Returns whether the node may halt with a storage error: a disk fault was injected since its start, or its disk
+    /// is or was damaged. A read of a damaged file may complete after that file was replaced.
     pub(super) fn disk_has_failed(&self) -> bool {
         self.has_fired() || self.fate != Fate::Intact || self.healed_in == self.boot
     }
 
-    /// Whether a call of its disk was made to fail since it was started.
+    /// Returns whether a disk fault was injected since the node started.
     pub(super) fn has_fired(&self) -> bool {
         self.disk.faults_fired() > self.faults_at_start
     }
@@ -324,7 +324,7 @@ impl Node {
     /// Opens the replica on the node's disk.
     ///
     /// # Errors
-    /// Why it does not start.
+    /// Returns the reason why it cannot start.
     pub(super) fn open(&self, plan: &Plan, seed: u64, now: u64) -> Result<Opened, OpenError> {
         let vfs = Arc::new(self.disk.clone());
         let damage = DamageHeard::default();
@@ -335,7 +335,7 @@ impl Node {
         let Parts { consensus, log_writer, applier, log_reader, state_reader, .. } = parts;
         let Parts { snapshot_source, snapshot_receiver, space, set_aside, report, .. } = parts;
         if !report.mended.is_empty() {
-            // It was said of what is set aside.
+            // These reports concern the files that were set aside.
             damage.take();
         }
         let last = consensus.status().last_index;
@@ -377,7 +377,7 @@ impl Node {
     }
 }
 
-/// The id of the node at a position.
+/// Returns the id of the node at a position.
 ///
 /// # Panics
 /// Never: positions are counted from 0, ids from 1.
@@ -386,13 +386,13 @@ pub fn node_id(position: usize) -> NodeId {
     NodeId::new(position as u64 + 1).expect("a position plus one is not 0")
 }
 
-/// The position of a node.
+/// Returns the position of a node.
 #[must_use]
 pub fn position(id: NodeId) -> usize {
     usize::try_from(id.get() - 1).unwrap_or(usize::MAX)
 }
 
-/// Who does not found the cluster joins it, and knows nobody at first.
+/// Returns a node's configuration. A node that joins later starts without a membership.
 fn config(node_id: NodeId, plan: &Plan, program: Level, events: EventSink) -> ReplicaConfig {
     let founding = founding(plan.nodes);
     ReplicaConfig {
@@ -403,8 +403,8 @@ fn config(node_id: NodeId, plan: &Plan, program: Level, events: EventSink) -> Re
             true => founding,
             false => Membership::unknown(),
         },
-        // As the server has it: what is damaged comes again from the others, in tables if need be. The usual window is
-        // longer than any log here.
+        // As in the server, damaged data is restored from peers, by snapshot if necessary. The default compaction
+        // window is longer than any simulated log.
         raft: raft_core::Config {
             quarantine: true,
             compaction: plan.raft.compaction.or_else(|| Some(Compaction::default())),
@@ -426,7 +426,7 @@ fn config(node_id: NodeId, plan: &Plan, program: Level, events: EventSink) -> Re
     }
 }
 
-/// Where a node is reached; it may move.
+/// Returns the addresses of a node after `moves` address changes.
 pub(super) fn node_info(id: NodeId, moves: u64) -> NodeInfo {
     NodeInfo {
         peer_addr: format!("node-{id}-{moves}:4331"),
@@ -435,19 +435,19 @@ pub(super) fn node_info(id: NodeId, moves: u64) -> NodeInfo {
     }
 }
 
-/// The membership that a cluster of so many nodes begins with.
+/// Returns the bootstrap membership.
 pub(super) fn founding(nodes: usize) -> Membership {
     let founder = |position| (node_id(position), node_info(node_id(position), 0));
     Membership::of_voters((0..nodes).map(founder).collect()).expect("a plan has at least one node")
 }
 
-/// The whole log as it is on disk, for the checkers: from where it begins.
+/// Reads all retained entries from disk, for the checkers.
 fn read_log(reader: &LogReader, last: LogIndex) -> Vec<Entry> {
     let read = |lo: u64, max_bytes| {
         let (id, purpose, lo) = (FetchId(0), FetchFor::Apply, LogIndex(lo));
         reader.handle(FetchJob { id, purpose, lo, hi: last, max_bytes }).result
     };
-    // What is there has no gaps.
+    // The log has no gaps, so bisect for its first entry.
     let (mut next, mut first_known) = (1, last.0 + 1);
     while next < first_known {
         let middle = next.midpoint(first_known);

@@ -1,13 +1,11 @@
-//! Who operates the cluster: adds nodes, replaces lost ones, removes some, moves leadership.
+//! The operator, which adds, replaces and removes nodes and transfers leadership.
 //!
-//! An errand is a wish for how things shall be ([`Aim`]), not a request: again and again one looks at the
-//! members and asks some node for what is missing, until nothing is, or patience ends. So whatever is refused,
-//! lost or left open is asked for again, perhaps elsewhere, and perhaps while an earlier question is still
-//! under way.
+//! A task is a desired state ([`Aim`]), not a request: the operator repeatedly compares it with the membership and
+//! requests the difference from some node, until there is none or the task times out. Rejected, lost and indeterminate
+//! requests are thus retried, possibly at another node and while an earlier one is still in flight.
 //!
-//! The protocol promises to survive the loss of a minority, by every membership that may be in force. Nobody
-//! asks for one in which the nodes that are lost by then would be more than that, and no disk is destroyed that
-//! would make them so ([`World::is_survivable`]).
+//! The protocol tolerates the loss of a minority of every membership that may be in force. Neither a requested change
+//! nor a destroyed disk ever exceeds that ([`World::is_survivable`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -22,22 +20,22 @@ use super::plan::{ErrandKind, PlannedErrand, Span};
 use super::random::Random;
 use super::world::{Event, World};
 
-/// How long an errand is tried for, in microseconds.
+/// The timeout of a task, in microseconds.
 const PATIENCE: Span = Span { min: 500_000, max: 5_000_000 };
 
-/// How long one waits for an answer before one looks again.
+/// The timeout of one request.
 const ANSWER_PATIENCE: Span = Span { min: 300_000, max: 2_000_000 };
 
-/// Between an answer and the next question.
+/// The pause between a response and the next request.
 const PAUSE: Span = Span { min: 1_000, max: 200_000 };
 
-/// Questions under way at a time: beyond that one waits.
+/// The maximum number of requests in flight.
 const ORDERS_MAX: usize = 3;
 
-/// Of the answers so many in a thousand are lost on their way.
+/// Responses that are lost, per thousand.
 const ANSWERS_LOST: u64 = 50;
 
-/// The one who operates the cluster.
+/// The state of the operator.
 #[derive(Debug, Default)]
 pub(super) struct Operator {
     errands: BTreeMap<u64, Errand>,
@@ -46,12 +44,12 @@ pub(super) struct Operator {
 }
 
 impl Operator {
-    /// Takes back what was asked of a node that stops: nobody will answer.
+    /// Forgets the requests at a node that stops.
     pub(super) fn forget(&mut self, node: usize) {
         self.orders.retain(|_, order| order.node != node);
     }
 
-    /// What a node has not answered, if anything.
+    /// Describes a request that has no response, if there is one.
     pub(super) fn unanswered(&self) -> Option<String> {
         self.orders.first_key_value().map(|(token, order)| format!("{token:?}: {order:?}"))
     }
@@ -68,7 +66,7 @@ impl Operator {
     }
 }
 
-/// A question on its way to a node, or waiting there.
+/// An operator request in flight.
 #[derive(Debug)]
 struct Order {
     node: usize,
@@ -81,12 +79,12 @@ struct Order {
 struct Errand {
     aim: Aim,
     random: Random,
-    /// Rises with each answer: a look that was planned before is left out.
+    /// Incremented on each response, so that stale events are dropped.
     serial: u64,
     gives_up_at: u64,
 }
 
-/// How things shall be.
+/// The desired state of a task.
 #[derive(Debug)]
 enum Aim {
     Members(Members),
@@ -95,7 +93,7 @@ enum Aim {
     Level(u16),
 }
 
-/// What shall become of whom. Nobody is named twice.
+/// The desired change for each node. No node appears twice.
 #[derive(Clone, Debug, Default)]
 struct Members {
     vote: BTreeSet<NodeId>,
@@ -108,8 +106,8 @@ impl Members {
         [&self.vote, &self.learn, &self.leave].iter().any(|ids| ids.contains(&id))
     }
 
-    /// What is missing, as one change: new nodes are added first, the rest follows at once. `None` if nothing
-    /// is, or cannot be had any more.
+    /// Returns the next change: new nodes are added first, then the rest follows at once. Returns `None` if the goal is
+    /// reached or has become unreachable.
     fn next(&self, membership: &Membership, random: &mut Random) -> Option<MembershipChange> {
         let is_new = |id: &NodeId| !membership.contains(*id);
         let new: Vec<_> = self.vote.iter().chain(&self.learn).copied().filter(is_new).collect();
@@ -134,7 +132,7 @@ impl Members {
             promoted.pop();
             changes.push(NodeChange::Replace { remove, promote });
         }
-        // Who leaves for a new node stays until that can vote.
+        // A replaced member stays until its successor can vote.
         if new.iter().all(|id| !self.vote.contains(id)) {
             changes.extend(removed.into_iter().map(NodeChange::Remove));
         }
@@ -145,7 +143,7 @@ impl Members {
     }
 }
 
-/// Who votes, or will when the change under way is complete.
+/// Returns the voters after any change in progress.
 fn voters(membership: &Membership) -> &BTreeSet<NodeId> {
     match membership.voters() {
         Voters::Uniform(voters) | Voters::Joint { new: voters, .. } => voters,
@@ -153,7 +151,7 @@ fn voters(membership: &Membership) -> &BTreeSet<NodeId> {
 }
 
 impl World {
-    /// An errand of the plan begins.
+    /// Starts a task of the plan.
     pub(super) fn begin_errand(&mut self, planned: PlannedErrand) {
         if !self.faults_on {
             return;
@@ -219,7 +217,7 @@ impl World {
         (named && enough).then_some(Aim::Members(members))
     }
 
-    /// Adds what `kind` wants, as far as there is somebody for it.
+    /// Adds a change of this kind, if there is a suitable node.
     fn add_part(
         &mut self,
         kind: ErrandKind,
@@ -262,7 +260,7 @@ impl World {
         self.nodes.get(position(id)).is_none_or(|node| !node.fate.is_in_service())
     }
 
-    /// A new node starts with an empty disk, mostly before anybody knows it. Ids are given in rising order.
+    /// Starts a new node with an empty disk, usually before it is a member. Ids are assigned in ascending order.
     fn take_spare(&mut self, random: &mut Random) -> Option<NodeId> {
         let highest = self.checkers.membership().1.highest_id();
         let node = (position(highest) + 1..self.nodes.len())
@@ -276,7 +274,7 @@ impl World {
         Some(node_id(node))
     }
 
-    /// One looks at the cluster and asks for what is missing.
+    /// Compares the cluster with a task's goal, and sends the next request.
     pub(super) fn errand(&mut self, number: u64, serial: u64) {
         let Some(errand) = self.operator.errands.get_mut(&number) else { return };
         if errand.serial != serial {
@@ -331,7 +329,7 @@ impl World {
         self.schedule(delay, Event::Order { node, token });
     }
 
-    /// A question of the operator arrives at a node.
+    /// Handles an operator request at a node.
     pub(super) fn order(&mut self, node: usize, token: Token) {
         let Some(order) = self.operator.orders.get(&token) else { return };
         let programs = self.programs(node);
@@ -348,7 +346,7 @@ impl World {
         self.wake_soon(node);
     }
 
-    /// A node answers, if it is the operator who waits there; gives the answer back otherwise.
+    /// Consumes a response to the operator, and returns any other.
     pub(super) fn answer_operator(&mut self, token: Token, answer: Answer) -> Option<Answer> {
         let Some(order) = self.operator.orders.remove(&token) else { return Some(answer) };
         let checked = self.checkers.granted(token, &answer);
@@ -382,8 +380,8 @@ impl World {
         None
     }
 
-    /// Whether the cluster outlives it, by all that may ever be in force, if `change` is made and the disk of
-    /// `lost` destroyed: a majority has everything that it had synced.
+    /// Returns whether a majority of every possible membership keeps its synced data if `change` is made and the disk
+    /// of `lost` is destroyed.
     pub(super) fn is_survivable(
         &self,
         change: Option<&MembershipChange>,
@@ -391,7 +389,7 @@ impl World {
     ) -> bool {
         let mut possible = self.checkers.possible_memberships();
         let changes: Vec<_> = self.operator.changes().chain(change).collect();
-        // In any order, as far as they are made at all.
+        // Any subset of the changes may be applied, in any order.
         for _ in 0..=changes.len() {
             for at in 0..possible.len() {
                 let settled = possible[at].leave_joint().unwrap_or_else(|_| possible[at].clone());
@@ -411,7 +409,7 @@ impl World {
         possible.iter().all(|membership| decides(membership, is_whole))
     }
 
-    /// Every member that is lost is replaced by a new node, or leaves if there is none.
+    /// Replaces every lost member with a new node, or removes it if there is none.
     pub(super) fn begin_repairs(&mut self, patience: u64) {
         let membership = self.checkers.membership().1.clone();
         let lost: Vec<_> =

@@ -1,7 +1,7 @@
-//! What a run will be like: everything a seed decides beforehand.
+//! The plan of a run: everything that a seed decides in advance.
 //!
-//! Each run is drawn with some kinds of faults and not others, with its own sizes, speeds and workload
-//! (swarm testing, Groce and others 2012): a run with everything at once hides what needs quiet to show.
+//! Each run enables only some kinds of faults, and has its own sizes, latencies and workload (swarm testing, Groce et
+//! al. 2012): enabling everything at once hides the bugs that need calm periods.
 
 use std::time::Duration;
 
@@ -16,39 +16,39 @@ use super::storage::Drill;
 /// Kinds of faults.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum FaultKind {
-    /// A node loses power: what was not synced may be lost, torn or reordered.
+    /// A node loses power: unsynced data may be lost, torn or reordered.
     Crash,
-    /// A node loses power in the middle of a later write to its disk, whichever that is.
+    /// A node loses power in the middle of a later write to its disk.
     CrashInWrite,
     /// All nodes lose power at once.
     CrashAll,
     /// The leader loses power.
     CrashLeader,
-    /// A node is stopped for a while; its queues are kept, its clock goes on.
+    /// A node is paused for a while; its queues are kept and its clock keeps running.
     Pause,
-    /// The leader is stopped for a while.
+    /// The leader is paused for a while.
     PauseLeader,
-    /// Two groups that do not hear each other.
+    /// The nodes are split into two groups.
     Partition,
-    /// The leader is alone.
+    /// The leader is cut off from all other nodes.
     IsolateLeader,
-    /// One link, in one direction.
+    /// One link is cut in one direction.
     CutOneWay,
-    /// Nobody hears one node, or it hears nobody.
+    /// All links from one node, or to it, are cut.
     Deaf,
     /// Messages are lost and late for a while, on all links or on those of one node.
     BadNetwork,
-    /// Links hold what they are given for a while, then deliver all of it.
+    /// Links buffer their messages for a while, then deliver all of them.
     Clog,
-    /// A sync or a write fails; the node stops and comes back.
+    /// A sync or a write fails; the node halts and restarts.
     SyncFails,
     /// A disk is slow for a while.
     SlowDisk,
-    /// A disk has hardly any room for a while.
+    /// A disk is almost full for a while.
     FullDisk,
-    /// A disk finishes nothing for a while.
+    /// A disk completes nothing for a while.
     DiskStalls,
-    /// The leader's disk finishes nothing for a while.
+    /// The leader's disk completes nothing for a while.
     LeaderDiskStalls,
     /// A clock runs faster or slower.
     ClockRate,
@@ -56,17 +56,17 @@ pub enum FaultKind {
     ClockJump,
     /// All clocks jump ahead.
     AllClocksJump,
-    /// Bits flip in what a disk holds.
+    /// Bits flip in synced data.
     BitsFlip,
     /// A sector of one file is written over a sector of another.
     MisdirectedWrite,
     /// A disk is lost with everything on it.
     Wipe,
-    /// What the others answer the leader is under way for long; meanwhile they hear it no more.
+    /// Responses to the leader are delayed while its own messages are lost.
     AnswersHeld,
-    /// Nobody hears the leader any more, and its connections end.
+    /// The leader's messages are lost, and its connections close.
     LeaderUnheard,
-    /// A node hears from somebody who is no member.
+    /// A node receives a message from a non-member.
     Stranger,
     /// A node applies nothing for a while, but still writes its log.
     ApplyStalls,
@@ -81,7 +81,7 @@ pub enum FaultKind {
 }
 
 impl FaultKind {
-    /// Those after which every node comes back with everything that it had synced.
+    /// The faults that preserve synced data.
     pub const RECOVERABLE: [Self; 20] = [
         Self::Crash,
         Self::CrashInWrite,
@@ -105,48 +105,48 @@ impl FaultKind {
         Self::AllClocksJump,
     ];
 
-    /// Those that destroy what was synced: a run has a budget for them.
+    /// The faults that destroy synced data, for which a run has a budget.
     pub const DESTRUCTIVE: [Self; 3] = [Self::BitsFlip, Self::MisdirectedWrite, Self::Wipe];
 }
 
-/// A fault that will happen.
+/// A scheduled fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlannedFault {
-    /// When, in microseconds after faults begin.
+    /// The time in microseconds after faults begin.
     pub at: u64,
-    /// Of which kind.
+    /// The kind of fault.
     pub kind: FaultKind,
-    /// Where, how long and how exactly: the seed of its own generator.
+    /// The seed for its target, duration and other details.
     pub seed: u64,
 }
 
-/// What somebody who operates the cluster wants of it while it runs.
+/// The kind of an operator task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ErrandKind {
-    /// A learner gets a vote, or a new node if there is none.
+    /// A learner, or else a new node, is promoted to voter.
     Join,
-    /// A new node follows without a vote.
+    /// A new node joins as a learner.
     Learn,
     /// A voter becomes a learner.
     Demote,
     /// A member leaves.
     Leave,
-    /// A new node takes the place of a member, of a lost one first.
+    /// A new node replaces a member, preferably a lost one.
     Replace,
     /// Several of these at once.
     Several,
-    /// A member is reached elsewhere.
+    /// A member changes its address.
     Move,
-    /// Leadership goes to another node, or to any.
+    /// Leadership is transferred to a given node, or to any.
     Transfer,
-    /// The log and the state may hold more.
+    /// The feature level is raised.
     Raise,
     /// The cluster moves to the newest level of this release.
     Finish,
 }
 
 impl ErrandKind {
-    /// All that a run without other releases has; what changes who votes is there twice.
+    /// The kinds for single-release runs. Those that add voters appear twice, to make them more likely.
     pub const ALL: [Self; 11] = [
         Self::Join,
         Self::Join,
@@ -162,22 +162,22 @@ impl ErrandKind {
     ];
 }
 
-/// An errand that will be begun.
+/// A scheduled operator task.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct PlannedErrand {
-    /// When, in microseconds after faults begin.
+    /// The time in microseconds after faults begin.
     pub at: u64,
-    /// Of which kind.
+    /// The kind of task.
     pub kind: ErrandKind,
-    /// Whom it concerns, and how patient one is: the seed of its own generator.
+    /// The seed for its targets and its timeout.
     pub seed: u64,
 }
 
-/// Operations of all clients together, at least and at most.
+/// The bounds on the total number of client operations.
 const OPERATIONS_MIN: u64 = 650;
 const OPERATIONS_MAX: u64 = 1_100;
 
-/// How much history leaders may keep: all that a run makes, or little of it, by number or by time.
+/// The retention settings: the whole history of a run, or a short one by count or by time.
 const HISTORIES: [HistoryConfig; 4] = [
     HistoryConfig { revisions: 100_000, time: Duration::ZERO },
     HistoryConfig { revisions: 100_000, time: Duration::ZERO },
@@ -185,7 +185,7 @@ const HISTORIES: [HistoryConfig; 4] = [
     HistoryConfig { revisions: 30, time: Duration::from_secs(1) },
 ];
 
-/// How far the rate of a clock is off at most, per thousand.
+/// The maximum clock drift, per thousand.
 pub const CLOCK_DRIFT_MAX: u32 = 100;
 
 /// A span of durations in microseconds, both ends included.
@@ -198,13 +198,13 @@ pub struct Span {
 }
 
 impl Span {
-    /// A duration from the span.
+    /// Draws a duration from the span.
     pub fn draw(self, random: &mut Random) -> u64 {
         random.between(self.min, self.max)
     }
 }
 
-/// How often clients ask for what; weights.
+/// The weights of the kinds of client operations.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Mix {
     /// Plain puts.
@@ -239,44 +239,44 @@ pub struct Mix {
     pub chosen_leases: bool,
 }
 
-/// Everything a seed decides beforehand.
+/// Everything that a seed decides in advance.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Plan {
-    /// Nodes that found the cluster.
+    /// The number of bootstrap members.
     pub nodes: usize,
     /// Nodes that may join it later.
     pub spares: usize,
-    /// Nobody asks for a membership with fewer voters.
+    /// The operator never reduces the voters below this number.
     pub voters_min: usize,
     /// Clients.
     pub clients: usize,
-    /// Further clients, that want a lock.
+    /// Additional clients that take a lock.
     pub lockers: usize,
-    /// How many watch.
+    /// The number of watchers.
     pub watchers: usize,
-    /// Operations a client has under way at most.
+    /// The maximum number of operations in flight per client.
     pub lanes: usize,
     /// Operations of each client.
     pub operations: u64,
-    /// Keys; few, so that clients meet.
+    /// The number of keys, small so that clients conflict.
     pub keys: u64,
-    /// What clients ask for.
+    /// The mix of operations.
     pub mix: Mix,
-    /// Clients without a session, of a thousand.
+    /// Clients without a session, per thousand.
     pub without_session: u64,
-    /// Bytes of a value at most.
+    /// The maximum size of a value in bytes.
     pub value_bytes_max: u64,
-    /// Between the end of an operation and the next one of its lane.
+    /// The pause between two operations of a lane.
     pub think: Span,
-    /// How long a client waits for one answer.
+    /// The timeout of one attempt.
     pub attempt_timeout: Span,
-    /// How long a client tries.
+    /// The timeout of an operation, including retries.
     pub operation_timeout: Span,
-    /// The network on an ordinary day.
+    /// The quality of a link without a fault.
     pub network: LinkQuality,
-    /// Links that are unlike the others: from, to, how.
+    /// Links with their own quality: sender, receiver, quality.
     pub odd_links: Vec<(usize, usize, LinkQuality)>,
-    /// The network on a bad day.
+    /// The quality of a link during [`FaultKind::BadNetwork`].
     pub bad_network: LinkQuality,
     /// One append and sync of the log.
     pub log_latency: Span,
@@ -284,11 +284,11 @@ pub struct Plan {
     pub apply_latency: Span,
     /// One fetch of old entries.
     pub fetch_latency: Span,
-    /// Most bytes of a snapshot that are sent at once.
+    /// The maximum size of a snapshot chunk in bytes.
     pub snapshot_piece: u32,
-    /// From a job's end until consensus hears of it.
+    /// The delay from the end of a job to its report to consensus.
     pub report_latency: Span,
-    /// Consensus is called this long after something is in its inbox.
+    /// The delay from a new input to the wakeup of consensus.
     pub consensus_latency: Span,
     /// Consensus handles only a part of its inbox, per thousand.
     pub partial_inbox: u64,
@@ -296,17 +296,17 @@ pub struct Plan {
     pub flush_between: u64,
     /// The log writer takes only a part of its queue, per thousand.
     pub partial_log_batch: u64,
-    /// How long faults go on, in microseconds.
+    /// The length of the fault phase, in microseconds.
     pub fault_time: u64,
-    /// How long a fault lasts.
+    /// The duration of a fault.
     pub fault_length: Span,
-    /// Which faults, in the order of time.
+    /// The faults, in chronological order.
     pub faults: Vec<PlannedFault>,
-    /// What is wanted of the cluster, in the order of time.
+    /// The operator tasks, in chronological order.
     pub errands: Vec<PlannedErrand>,
-    /// The newest levels of the programs that nodes may get; none: all have today's.
+    /// The feature levels of the releases that nodes may run. If empty, all run the current release.
     pub releases: Vec<Level>,
-    /// Whether a user's rights come and go.
+    /// Whether a user's permissions are granted and revoked.
     pub has_guests: bool,
     /// Whether the commands of the divergence check are proposed.
     pub has_audits: bool,
@@ -314,22 +314,22 @@ pub struct Plan {
     pub has_etcd_clients: bool,
     /// The fault that is injected at the end of the quiet phase.
     pub drill: Option<Drill>,
-    /// How often a node learns that the connection to another has broken, per thousand.
+    /// How often a node notices a broken connection to a peer, per thousand.
     pub breaks_noticed: u64,
     /// Limits of consensus.
     pub raft: raft_core::Config,
-    /// How much history leaders keep.
+    /// The retention of history.
     pub history: HistoryConfig,
     /// Size of a segment of the log in bytes.
     pub log_segment_bytes: u64,
     /// Size of a memtable in bytes.
     pub memtable_bytes: usize,
-    /// The engine is flushed when the log above it has so many bytes.
+    /// The engine is flushed when the unflushed log reaches this many bytes.
     pub flush_log_bytes: u64,
 }
 
 impl Plan {
-    /// A run without faults, on a good network and ordinary disks.
+    /// Returns a plan without faults, with a good network and ordinary disks.
     #[must_use]
     pub fn calm(nodes: usize) -> Self {
         Self {
@@ -394,7 +394,7 @@ impl Plan {
         }
     }
 
-    /// Draws the plan of a seed, less what is withheld. `random` is the generator of that seed.
+    /// Draws the plan of a seed, without the withheld decisions. `random` is the generator of that seed.
     #[must_use]
     pub fn of_seed(seed: u64, random: &mut Random, withheld: &Withheld) -> Self {
         let mut plan = Self::draw(random, withheld);
@@ -430,7 +430,7 @@ impl Plan {
         let lockers = *random.pick(&[0, 0, 2, 3]);
         let lanes = *random.pick(&[1, 2, 4, 8]);
         let total = random.between(OPERATIONS_MIN, OPERATIONS_MAX);
-        // So that the work fills a part of the time, not a moment at its beginning.
+        // Spread the operations over the run instead of finishing them at its start.
         let busy = fault_time * *random.pick(&[2, 5, 8]) / 10;
         let think_max = 2 * busy * clients * lanes / total;
         let compaction = Self::draw_compaction(random);
@@ -507,7 +507,7 @@ impl Plan {
         plan
     }
 
-    /// The numbers of all faults and errands of this plan.
+    /// Returns the decision numbers of all faults and operator tasks.
     #[must_use]
     pub fn event_numbers(&self) -> Vec<u32> {
         let faults = (0..).zip(&self.faults).map(|(number, _)| fault_number(number));
@@ -578,7 +578,7 @@ impl Plan {
         }
     }
 
-    /// In half of the runs some links have a quality of their own.
+    /// Gives some links their own quality, in half of the runs.
     fn draw_odd_links(random: &mut Random, nodes: usize) -> Vec<(usize, usize, LinkQuality)> {
         let odd = *random.pick(&[0, 0, 200, 700]);
         let mut links = Vec::new();
@@ -613,7 +613,7 @@ impl Plan {
         faults
     }
 
-    /// Without spare nodes nothing is wanted but another leader.
+    /// Draws the operator tasks. Without spare nodes, there are only leadership transfers.
     fn draw_errands(random: &mut Random, fault_time: u64, spares: usize) -> Vec<PlannedErrand> {
         let mut random = random.branch();
         let mut kinds = random.subset(&ErrandKind::ALL);
@@ -633,7 +633,7 @@ impl Plan {
         errands
     }
 
-    /// In half of the runs logs are cut so early that who lags for a moment needs a snapshot.
+    /// In half of the runs, compacts logs so early that a briefly lagging node needs a snapshot.
     fn draw_compaction(random: &mut Random) -> Option<raft_core::Compaction> {
         random.chance(500).then(|| raft_core::Compaction {
             trailing_entries: *random.pick(&[1, 10, 50]),
@@ -642,7 +642,7 @@ impl Plan {
         })
     }
 
-    /// Timing as in the server; limits sometimes so small that they are reached.
+    /// Draws a configuration with the server's timing, and sometimes with limits small enough to be reached.
     fn draw_raft(random: &mut Random) -> raft_core::Config {
         let defaults = raft_core::Config::default();
         if random.chance(400) {

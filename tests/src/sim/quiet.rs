@@ -1,7 +1,7 @@
-//! The quiet phase: everything is well again, and the cluster has to come back (L1 to L13).
+//! The quiet phase: all faults are healed, and the cluster must recover (L1 to L13).
 //!
-//! Who has to come back are the members in force that have everything they had synced. Members that are lost
-//! are replaced, which has to succeed. Who was removed and may not know it has to hear of it.
+//! Every current member that still has its synced data must recover. Lost members must be replaced successfully, and
+//! removed nodes must learn of their removal.
 
 use bytes::Bytes;
 use raft_core::{RoleKind, Voters};
@@ -12,14 +12,13 @@ use super::node::{node_id, position};
 use super::world::World;
 use super::{get, put};
 
-/// After everything is well again, this long until something has to hold, in microseconds: many
-/// election timeouts.
+/// The time within which a liveness condition must hold, in microseconds: many election timeouts.
 const PATIENCE: u64 = 15_000_000;
 
-/// This long nothing may change in a quiet cluster, in microseconds.
+/// The time for which an idle cluster must stay unchanged, in microseconds.
 const QUIET: u64 = 3_000_000;
 
-/// The quiet phase: everything is well again, and the cluster has to come back (L1 to L13).
+/// Heals all faults and checks that the cluster recovers (L1 to L13).
 pub fn settle(world: &mut World) {
     world.install_newest();
     world.heal();
@@ -28,7 +27,7 @@ pub fn settle(world: &mut World) {
     converge(world);
 }
 
-/// What has to hold once everything is well.
+/// Checks the liveness conditions of a healed cluster.
 pub(super) fn converge(world: &mut World) {
     if !world.run_until(PATIENCE, is_led) {
         world.fail("L1: everything is well again, but there is no leader".to_owned());
@@ -38,8 +37,7 @@ pub(super) fn converge(world: &mut World) {
     }
     repair(world);
     for (place, node) in world.members().into_iter().enumerate() {
-        // A sync may have failed just before everything was well again: the node notices now, and starts
-        // once more.
+        // A sync may have failed just before the healing; the node notices now and restarts.
         let deadline = world.now() + PATIENCE;
         let mut written = None;
         // A removal that a former leader began may still take effect.
@@ -58,7 +56,7 @@ pub(super) fn converge(world: &mut World) {
         }
         let members = world.members();
         let read = world.execute(members[(place + 1) % members.len()], &get("fresh"), PATIENCE);
-        // What it finds is for the checkers to judge.
+        // The checkers verify the value.
         if read.is_none() {
             world.fail(format!("L2: no read is answered after the write at node {node}"));
             return;
@@ -79,7 +77,7 @@ pub(super) fn converge(world: &mut World) {
     world.check_fences();
 }
 
-/// L8: a lease that nobody keeps alive ends.
+/// L8: a lease that is not renewed expires.
 pub(super) fn check_leases(world: &mut World) {
     if !world.run_until(PATIENCE, |world| world.checkers.model.leases() == 0) {
         let left = world.checkers.model.leases();
@@ -88,7 +86,7 @@ pub(super) fn check_leases(world: &mut World) {
     }
 }
 
-/// L9: who watches is told everything; then it watches no longer.
+/// L9: every watcher receives all changes. Stops the watchers afterwards.
 pub(super) fn check_watchers(world: &mut World) {
     if !world.run_until(PATIENCE, World::watchers_are_at_the_end) {
         let what = "L9: everything is well again, but a watcher is not told everything";
@@ -104,7 +102,7 @@ pub(super) fn check_watchers(world: &mut World) {
     }
 }
 
-/// One member leads, and all are there.
+/// Returns whether all members are up and exactly one leads.
 fn is_led(world: &World) -> bool {
     let statuses = world.members().into_iter().map(|node| world.status(node));
     let leads = |status: Option<_>| {
@@ -114,7 +112,7 @@ fn is_led(world: &World) -> bool {
     leaders.is_some_and(|leaders| leaders.into_iter().filter(|leads| *leads).count() == 1)
 }
 
-/// What was wanted of the cluster is done or given up, and lost members are replaced.
+/// Waits for the operator's tasks to end, and replaces the lost members.
 fn repair(world: &mut World) {
     let is_idle = |world: &World| world.operator.is_idle();
     if !world.run_until(PATIENCE, is_idle) {
@@ -135,7 +133,7 @@ fn repair(world: &mut World) {
     world.counts.replaced += before;
 }
 
-/// L3: who has lost a part of its log or its state has everything again.
+/// L3: a node that has lost part of its log or state has recovered.
 fn check_whole(world: &mut World) {
     let are_whole = |world: &World| {
         let statuses = world.members().into_iter().map(|node| world.status(node));
@@ -146,7 +144,7 @@ fn check_whole(world: &mut World) {
     }
 }
 
-/// L10: who has everything again has its vote again too: a cluster that was repaired does without its leader.
+/// L10: a recovered node votes again, so a repaired cluster survives the loss of its leader.
 fn check_repaired(world: &mut World) {
     let Voters::Uniform(voters) = world.checkers.membership().1.voters().clone() else { return };
     let Some(leader) = world.leader().filter(|_| voters.len() > 2) else { return };
@@ -163,8 +161,7 @@ fn check_repaired(world: &mut World) {
     }
 }
 
-/// L4: who was removed and would ask for votes for ever hears that it was, if it knows anybody who still belongs to
-/// the cluster.
+/// L4: a removed node that would campaign forever learns of its removal, if it knows a current member.
 pub(super) fn check_removed(world: &mut World) {
     let untold = |world: &World| {
         let membership = world.checkers.membership().1;
@@ -186,7 +183,7 @@ pub(super) fn check_removed(world: &mut World) {
     }
 }
 
-/// L3, L4: all members become equal.
+/// L3, L4: all members converge.
 pub(super) fn check_equal(world: &mut World) {
     if !world.run_until(PATIENCE, members_agree) {
         let statuses = world.members().into_iter().map(|node| world.status(node));
@@ -196,7 +193,7 @@ pub(super) fn check_equal(world: &mut World) {
     }
 }
 
-/// L7: nothing changes by itself.
+/// L7: an idle cluster is stable.
 pub(super) fn check_steady(world: &mut World) {
     let before = elections(world);
     world.run_for(QUIET);
@@ -206,7 +203,7 @@ pub(super) fn check_steady(world: &mut World) {
             elections(world)
         ));
     }
-    // The leader may just have written down the time.
+    // The leader may just have logged a tick.
     if !world.run_until(PATIENCE, members_agree) {
         let statuses = world.members().into_iter().map(|node| world.status(node));
         let statuses: Vec<_> = statuses.collect();
@@ -214,8 +211,7 @@ pub(super) fn check_steady(world: &mut World) {
     }
 }
 
-/// All members are up, have applied everything that is committed, and have the same state and the same
-/// idea of who belongs to them.
+/// Returns whether all members are up, have applied all committed entries, and agree on state and membership.
 fn members_agree(world: &World) -> bool {
     let members = world.members();
     let statuses: Vec<_> = members.iter().filter_map(|&node| world.status(node)).collect();
@@ -242,7 +238,7 @@ fn elections(world: &World) -> Vec<u64> {
 }
 
 impl World {
-    /// The members in force that have everything they had synced: those that have to come back.
+    /// Returns the current members that have all their synced data, which are those that must recover.
     #[must_use]
     pub fn members(&self) -> Vec<usize> {
         let ids = self.checkers.membership().1.nodes().keys();
@@ -250,12 +246,12 @@ impl World {
         ids.map(|id| position(*id)).filter(is_there).collect()
     }
 
-    /// I26: after the quiet phase nobody waits any more.
+    /// I26: no request is still waiting after the quiet phase.
     pub(super) fn check_nobody_waits(&mut self) {
         if let Some(unanswered) = self.operator.unanswered() {
             self.fail(format!("I26: a change or transfer was never answered: {unanswered}"));
         }
-        // Nobody who was removed and did not hear of it gets any further; its callers give up.
+        // A node that is unaware of its removal makes no progress; its callers time out.
         let members = self.members();
         let mut waiting = self.waiting.iter().filter(|(_, it)| members.contains(&it.node));
         if let Some((token, waiting)) = waiting.next() {
@@ -269,7 +265,7 @@ impl World {
             );
             self.fail(what);
         }
-        // L6: nothing is kept for anyone, either.
+        // L6: all queues are empty, too.
         for node in members {
             let Some(machine) = &self.nodes[node].machine else { continue };
             let status = machine.consensus.status();

@@ -1,8 +1,7 @@
-//! All chance of a run comes from here: one generator, one seed.
+//! The source of all randomness in a run.
 //!
-//! The draws of a run depend on everything that happened before, so the same seed and the same program
-//! give the same run, and nothing else does. What shall stay as it is when something else is taken out of
-//! a run draws from a generator of its own ([`Random::branch`]).
+//! Each draw depends on all earlier ones, so a run is reproduced only by the same seed and the same program. Anything
+//! that must stay the same when another part of a run is withheld uses its own generator ([`Random::branch`]).
 
 use rand_pcg::Pcg64Mcg;
 use rand_pcg::rand_core::{Rng as _, SeedableRng as _};
@@ -12,24 +11,24 @@ use rand_pcg::rand_core::{Rng as _, SeedableRng as _};
 pub struct Random(Pcg64Mcg);
 
 impl Random {
-    /// The generator of this seed.
+    /// Creates the generator of a seed.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Pcg64Mcg::seed_from_u64(seed))
     }
 
-    /// A generator of its own for something that a run can do without.
+    /// Derives an independent generator, for an optional part of a run.
     #[must_use]
     pub fn branch(&mut self) -> Self {
         Self::new(self.any())
     }
 
-    /// Any number.
+    /// Returns any number.
     pub fn any(&mut self) -> u64 {
         self.0.next_u64()
     }
 
-    /// A number below `bound`.
+    /// Returns a number below `bound`.
     ///
     /// # Panics
     /// If `bound` is 0.
@@ -38,28 +37,28 @@ impl Random {
         self.0.next_u64() % bound
     }
 
-    /// A number from `low` to `high`, both included.
+    /// Returns a number from `low` to `high`, inclusive.
     pub fn between(&mut self, low: u64, high: u64) -> u64 {
         low + self.below(high - low + 1)
     }
 
-    /// True `permille` times in a thousand.
+    /// Returns true with a probability of `permille` in a thousand.
     pub fn chance(&mut self, permille: u64) -> bool {
         self.below(1000) < permille
     }
 
-    /// A position in something of this length.
+    /// Returns an index below `len`.
     pub fn index(&mut self, len: usize) -> usize {
         let drawn = self.below(len as u64);
         usize::try_from(drawn).unwrap_or(0)
     }
 
-    /// One of these.
+    /// Picks an element.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> &'a T {
         &from[self.index(from.len())]
     }
 
-    /// The position of one of these, drawn by weight.
+    /// Picks an index by weight.
     pub fn weighted(&mut self, weights: &[u64]) -> usize {
         let mut drawn = self.below(weights.iter().sum());
         for (position, &weight) in weights.iter().enumerate() {
@@ -71,7 +70,7 @@ impl Random {
         0
     }
 
-    /// Each of these with an even chance.
+    /// Returns a subset that includes each element with a probability of one half.
     pub fn subset<T: Copy>(&mut self, of: &[T]) -> Vec<T> {
         of.iter().copied().filter(|_| self.chance(500)).collect()
     }

@@ -1,30 +1,29 @@
-//! Makes a failing seed small: takes back decision after decision as long as the run still fails alike.
+//! Minimizes a failing seed by withholding decisions as long as the run fails in the same way.
 //!
-//! The method is delta debugging (Zeller and Hildebrandt 2002), over numbers of decisions: halves, then
-//! quarters, down to single ones. It does not try every subset, so what remains is small, not the
-//! smallest. A run without a decision may draw all that follows differently; that does not matter, since
-//! every set of withheld decisions is a run of its own that replays bit for bit.
+//! The method is delta debugging (Zeller and Hildebrandt 2002) over decision numbers: halves, then quarters, down to
+//! single ones. It does not try every subset, so the result is small but not minimal. Withholding a decision may change
+//! all later draws, which is harmless: every set of withheld decisions is a run of its own that replays exactly.
 
 use super::decisions::{Feature, feature_number, operation_number};
 use super::plan::Plan;
 use super::random::Random;
 use super::{Failure, Options, run};
 
-/// Runs at most: some tens of seconds.
+/// The limit on runs, which take some tens of seconds.
 const RUNS_MAX: u64 = 600;
 
-/// A failure that needs less than its seed decides.
+/// A minimized failure.
 #[derive(Clone, Debug)]
 pub struct Reduced {
-    /// How the smaller run fails.
+    /// The failure of the smaller run.
     pub failure: Failure,
-    /// Decisions that it still makes: faults and errands, operations, features.
+    /// The remaining decisions: faults and operator tasks, operations, features.
     pub left: [usize; 3],
     /// Runs that were tried.
     pub runs: u64,
 }
 
-/// Reduces a failure, running as `options` say.
+/// Minimizes a failure, running with `options`.
 #[must_use]
 pub fn reduce(failure: &Failure, options: &Options) -> Reduced {
     let mut search = Search {
@@ -40,7 +39,7 @@ pub fn reduce(failure: &Failure, options: &Options) -> Reduced {
         .flat_map(|number| (0..clients).map(move |client| operation_number(client, number)));
     let features = Feature::ALL.map(feature_number).to_vec();
     let faults = search.reduce_by(plan.event_numbers());
-    // What comes last is most often needed least.
+    // Later operations are the least likely to matter.
     let operations: Vec<_> = operations.rev().collect();
     let operations = search.reduce_by(operations);
     let features = search.reduce_by(features);
@@ -49,7 +48,7 @@ pub fn reduce(failure: &Failure, options: &Options) -> Reduced {
     Reduced { failure: search.best, left, runs: search.runs }
 }
 
-/// What kind of failure it is: the invariant, or the first words.
+/// Returns the kind of a failure: its invariant, or its first words.
 fn kind(what: &str) -> &str {
     let end = what.char_indices().filter(|(_, letter)| *letter == ' ').nth(1);
     let words = end.map_or(what, |(end, _)| &what[..end]);

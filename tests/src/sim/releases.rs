@@ -1,12 +1,11 @@
-//! Nodes that pretend to run different releases: in half of the runs a cluster is upgraded, and goes back, while
-//! everything else happens.
+//! Mixed releases: in half of the runs, nodes are upgraded and downgraded during all other faults.
 //!
-//! A program is known by the newest level it applies ([`Level`]): that of release 0.1.0, today's, and one of a later
-//! release. A node gets another program when it starts; in between somebody raises the level. What the handshake of
-//! real nodes sees to is done here: who does not know the level of another is not connected to it.
+//! A release is modelled by the newest feature level that it supports ([`Level`]): that of 0.1.0, the current one, or a
+//! future one. A node may change its release when it starts, and the operator raises the level in between. As after the
+//! handshake of real nodes, two nodes are connected only if each supports the other's level.
 //!
-//! * I29: the level of a node never falls as its log goes on, and no state is above what `IDENTITY` names.
-//! * I30: a node stops for a level only if it got its program after the leader had asked who knows that level.
+//! * I29: a node's level never decreases along its log, and its state is never above the level in `IDENTITY`.
+//! * I30: a node halts for an unsupported level only if it changed its release after the leader had checked support.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,15 +25,15 @@ use super::world::World;
 /// The newest level of a release that does not exist yet.
 pub(super) const NEXT: Level = Level::NEWEST.next();
 
-/// A start brings another program so often, per thousand.
+/// How often a start changes the release, per thousand.
 const EXCHANGED: u64 = 400;
 
-/// Where a node keeps whose directory it is.
+/// The path of a node's identity file.
 const IDENTITY: &str = "/data/IDENTITY";
 
 impl Plan {
-    /// In half of the runs the nodes have different programs, and the level is raised. Drawn by itself, so that the
-    /// other half is as if there was only one release.
+    /// Mixes releases and raises the level in half of the runs. Uses its own generator, so that other runs are
+    /// unaffected.
     pub(super) fn mix_releases(&mut self, seed: u64, withheld: &Withheld) {
         let mut random = Random::new(seed ^ 0x5245_4c45_4153_4553);
         if random.chance(500) || withheld.feature(Feature::Releases) {
@@ -57,7 +56,7 @@ impl Plan {
 }
 
 impl World {
-    /// The program that a node starts with next.
+    /// Chooses the release that a node starts with next.
     pub(super) fn install(&mut self, node: usize) {
         if !self.plan.releases.is_empty()
             && (self.nodes[node].boot == 0 || self.random.chance(EXCHANGED))
@@ -66,7 +65,7 @@ impl World {
         }
     }
 
-    /// Every node gets the newest program, as somebody does at last who upgrades a cluster.
+    /// Upgrades every node to the newest release, as the last step of a rolling upgrade.
     pub(super) fn install_newest(&mut self) {
         let Some(newest) = self.plan.releases.iter().copied().max() else { return };
         self.plan.releases = vec![newest];
@@ -81,8 +80,7 @@ impl World {
         }
     }
 
-    /// A node does not go on, or not even start, since the cluster is at a level that its program does not know: it
-    /// gets another one.
+    /// Replaces the release of a node that halts, or does not start, because it does not support the cluster's level.
     pub(super) fn replace_program(&mut self, node: usize) {
         self.counts.programs_too_old += 1;
         let level = self.checkers.model.level();
@@ -92,7 +90,7 @@ impl World {
         self.start_later(node);
     }
 
-    /// I30, for a node that stops since its program does not know the level.
+    /// Checks I30 for a node that halts because of an unsupported level.
     pub(super) fn check_stopped_for_level(&mut self, node: usize) {
         let unknown = self.nodes[node].program.next();
         let raised_at = self.raised_at.get(&unknown.get()).copied().unwrap_or(u64::MAX);
@@ -103,19 +101,19 @@ impl World {
         }
     }
 
-    /// Whether a node's program is older than what may be in its log.
+    /// Returns whether a node's log may contain a level that its release does not support.
     pub(super) fn is_outdated(&self, node: usize) -> bool {
         let logged = self.raised_at.last_key_value().map_or(1, |(level, _at)| *level);
         self.nodes[node].program.get() < logged.max(self.checkers.model.level())
     }
 
-    /// Whether two nodes admit each other: each knows the level of the other.
+    /// Returns whether each of two nodes supports the other's level.
     pub(super) fn admit_each_other(&self, one: usize, other: usize) -> bool {
         let (one, other) = (&self.nodes[one], &self.nodes[other]);
         one.program >= other.level && other.program >= one.level
     }
 
-    /// How long what `from` sends to `to` is on its way; nothing: it never arrives.
+    /// Returns the delay of each copy of a message from `from` to `to`, or none if it is lost.
     pub(super) fn carry(&mut self, from: usize, to: usize) -> Vec<u64> {
         if !self.admit_each_other(from, to) {
             self.counts.not_admitted += 1;
@@ -124,7 +122,7 @@ impl World {
         self.network.carry(self.now, from, to, &mut self.random)
     }
 
-    /// What `node` knows of the programs of those that it is connected to.
+    /// Returns the releases of the peers that `node` is connected to.
     pub(super) fn programs(&self, node: usize) -> BTreeMap<NodeId, PeerProgram> {
         let members = self.checkers.membership().1.nodes().keys();
         let is_connected = |other: usize| {
@@ -147,8 +145,8 @@ impl World {
             .collect()
     }
 
-    /// I29, for a node whose state is this. After a crash it may be from before the raise, until what followed is known to
-    /// be committed again.
+    /// Checks I29 for a node's applied state. After a crash the state may predate the raise, until the later entries
+    /// are known to be committed again.
     pub(super) fn check_level(&mut self, node: usize, applied: &Applied) {
         let (level, index) = (applied.level, applied.index);
         let (before, raised_at) = (self.nodes[node].level, self.nodes[node].raised_at);
@@ -159,7 +157,7 @@ impl World {
         if level < before && index >= raised_at {
             self.fail(format!("I29: the level of node {node} falls from {before} to {level}"));
         }
-        // What a damaged file says is another matter.
+        // A damaged file may contain anything.
         if level > Level::ONE && self.nodes[node].fate == Fate::Intact {
             let named = named_level(&self.nodes[node].disk);
             if named < level.get() {
@@ -170,7 +168,7 @@ impl World {
         }
     }
 
-    /// A sabotaged node writes `IDENTITY` after everything else: what it holds until then.
+    /// Returns the contents of `IDENTITY` that a sabotaged node keeps until everything else is written.
     pub(super) fn identity_before(&self, node: usize) -> Option<Vec<u8>> {
         let late = self.sabotage == Sabotage::IdentityLast;
         late.then(|| self.nodes[node].disk.content(Path::new(IDENTITY)).ok()).flatten()
@@ -185,7 +183,7 @@ impl World {
     }
 }
 
-/// The level that the `IDENTITY` of a disk names; 1 if none.
+/// Returns the level in a disk's `IDENTITY`, or 1 if there is none.
 fn named_level(disk: &MemVfs) -> u16 {
     let text = disk.content(Path::new(IDENTITY)).unwrap_or_default();
     let text = String::from_utf8_lossy(&text).into_owned();

@@ -1,13 +1,12 @@
-//! Snapshots between simulated nodes: the thread around the server's two machines, and what carries their
-//! questions.
+//! Snapshot transfers: the thread around the server's source and receiver, and the transport of their requests.
 //!
 //! ```text
 //!   jobs of consensus, answers, questions of others ──► queue ──(fetch latency)──► SnapshotReceiver, SnapshotSource
 //!   a question ──► link ──► the other's queue ──► link ──► the answer; or nothing, until patience ends
 //! ```
 //!
-//! As in the server, one question of a node is under way at a time, a snapshot is made in two steps, a flush
-//! of the engine first, and nobody waits for the thread but who fetches.
+//! As in the server, a node has one request in flight at a time, a snapshot is preceded by a flush of the engine, and
+//! only the fetching node waits for the thread.
 
 use kv_server::replica::{ApplyDone, ApplyJob, ConsensusInput, SnapshotJob, SnapshotNews};
 use kv_server::snapshot::{Received, SnapshotAnswer, SnapshotQuestion};
@@ -18,35 +17,35 @@ use super::node::{Token, position};
 use super::plan::Span;
 use super::world::{Event, World};
 
-/// How long an answer is waited for, in microseconds.
+/// The request timeout, in microseconds.
 const PATIENCE: Span = Span { min: 200_000, max: 2_000_000 };
 
-/// What the thread is woken for.
+/// An input of the snapshot thread.
 #[derive(Debug)]
 pub(super) enum SnapshotWork {
     /// From consensus.
     Job(SnapshotJob),
-    /// What came to a question of the receiver.
+    /// The result of a request of the receiver.
     Answer(SnapshotAnswer),
-    /// Another node asks.
+    /// A request from another node.
     Asked(SnapshotAsked),
 }
 
-/// A question on its way, or at the node that is asked.
+/// A snapshot request in flight.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct SnapshotAsked {
     from: usize,
     boot: u64,
-    /// The questions of a node are numbered since its start: what comes to an earlier one is dropped.
+    /// The number of the request since the node's start, so that stale responses are dropped.
     question: u64,
     id: FetchId,
     ask: SnapshotAsk,
-    /// What is applied was brought into tables for it.
+    /// Whether the engine has been flushed for it.
     flushed: bool,
 }
 
 impl World {
-    /// There is something to do for the thread of snapshots.
+    /// Queues an input for the snapshot thread.
     pub(super) fn snapshot_work(&mut self, node: usize, work: SnapshotWork) {
         let Some(machine) = &mut self.nodes[node].machine else { return };
         machine.snapshot_queue.push_back(work);
@@ -64,7 +63,7 @@ impl World {
         self.schedule(delay, Event::Snapshot { node, boot });
     }
 
-    /// The thread does one thing.
+    /// Handles the next input of the snapshot thread.
     pub(super) fn snapshot(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
         machine.snapshot_busy = false;
@@ -126,7 +125,7 @@ impl World {
         }
     }
 
-    /// An answer arrives, or patience ends.
+    /// Handles a response or a timeout.
     pub(super) fn snapshot_answer(
         &mut self,
         node: usize,
@@ -141,7 +140,7 @@ impl World {
         }
     }
 
-    /// The node answers a question of another. It may have to make a snapshot first.
+    /// Responds to another node's request, making a snapshot first if necessary.
     fn answer_snapshot(&mut self, node: usize, mut asked: SnapshotAsked) {
         let now = self.local(node);
         let Some(machine) = &mut self.nodes[node].machine else { return };
@@ -150,10 +149,10 @@ impl World {
         if source.has_to_make(now, &asked.ask) {
             if !asked.flushed {
                 asked.flushed = true;
-                // Whoever waits for a run is not concerned: it comes before or after.
+                // The flush falls between two apply jobs, so it has no waiters.
                 let (done, _nobody) = machine.applier.handle::<Token>(ApplyJob::Flush);
                 self.flushed(node, done);
-                // Consensus has to know what is applied, to say what belongs to a snapshot of it.
+                // Consensus needs the applied index to provide the snapshot's metadata.
                 let Some(machine) = &self.nodes[node].machine else { return };
                 let delay = machine.reported_at[1].saturating_sub(self.now);
                 let wake = 2 * self.plan.consensus_latency.max;

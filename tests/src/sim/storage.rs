@@ -1,4 +1,4 @@
-//! Storage that works, but not well: stalled apply, uniformly slow disks and an exceeded quota.
+//! Degraded storage: stalled apply, uniformly slow disks and an exceeded quota.
 //!
 //! In half of the runs these faults are mixed with all others, and the safety invariants have to hold:
 //! * I35: a leader over its quota logs no write that adds data, and no other write is refused for lack of space.
@@ -171,7 +171,7 @@ impl World {
         self.over_quota.len() > before
     }
 
-    /// I35, for a response that a node is about to send.
+    /// Checks I35 for a response that a node is about to send.
     pub(super) fn check_admission(&mut self, node: usize, token: Token, answer: &Answer) {
         let must_be_refused = self.over_quota.remove(&token);
         let Some(waiting) = self.waiting.get(&token) else { return };

@@ -1,9 +1,9 @@
-//! What ordinary faults hardly ever bring about, in a quarter of the runs: answers to a leader that arrive when another
-//! leads, and messages of somebody who is no member.
+//! Situations that ordinary faults rarely produce, in a quarter of the runs: responses that reach a deposed leader, and
+//! messages from non-members.
 //!
-//! A read is linearizable only if the leader is confirmed by answers to what was sent after the read began. To show
-//! that older ones confirm nothing, they have to come late, but before the old leader gives up: so they are held back,
-//! and meanwhile the others lose their leader at once, and elect another.
+//! A read is linearizable only if leadership is confirmed by responses to messages sent after the read began. To test
+//! that older responses confirm nothing, they must arrive late, but before the old leader steps down. So they are
+//! delayed while the followers lose their connections to the leader and elect another.
 
 use std::sync::Arc;
 
@@ -15,14 +15,14 @@ use super::plan::{FaultKind, Plan, PlannedFault};
 use super::random::Random;
 use super::world::{Event, World};
 
-/// Where a node would stand that does not exist.
+/// The position of a node that does not exist.
 pub(super) const STRANGER: usize = 998;
 
-/// A leader gives up when it has heard nothing for 300 ms: answers come before, in microseconds.
+/// The maximum delay in microseconds, just below the 300 ms of silence after which a leader steps down.
 const HELD_MAX: u64 = 290_000;
 
 impl Plan {
-    /// Drawn by itself, so that the other runs are as if there was none of this.
+    /// Adds these faults. Uses its own generator, so that other runs are unaffected.
     pub(super) fn add_strangers(&mut self, seed: u64) {
         if seed % 4 != 2 {
             return;
@@ -37,7 +37,7 @@ impl Plan {
 }
 
 impl World {
-    /// Answers to the leader are held back from now on; a little later nobody hears it.
+    /// Delays the responses to the leader, and cuts its outgoing links shortly afterwards.
     pub(super) fn hold_answers(&mut self, random: &mut Random) {
         let Some(leader) = self.leader() else { return };
         self.counts.answers_held += 1;
@@ -49,7 +49,7 @@ impl World {
         self.schedule(random.between(1_000, HELD_MAX / 4), Event::Fault { planned: parted });
     }
 
-    /// What the leader says is lost from now on, and the others see their connections to it end.
+    /// Drops the leader's messages, and closes its peers' connections to it.
     pub(super) fn part_from_leader(&mut self, length: u64) {
         let Some(leader) = self.leader() else { return };
         for other in (0..self.nodes.len()).filter(|&other| other != leader) {
@@ -61,11 +61,11 @@ impl World {
         self.schedule(length.max(HELD_MAX), Event::HealNetwork);
     }
 
-    /// Somebody with a made-up id says something to a node that would end elections, or the node, if it was believed.
+    /// Sends a node a message from an unknown id that would block elections, or halt the node, if it were accepted.
     pub(super) fn hear_stranger(&mut self, node: usize, random: &mut Random) {
         let Some(status) = self.status(node) else { return };
         if status.membership.nodes().is_empty() {
-            // It joins, and everybody is a stranger to it.
+            // A joining node knows no members yet.
             return;
         }
         self.counts.strangers += 1;

@@ -4,7 +4,7 @@ use kv_server::state_machine::command::{self, Command, Operation};
 use raft_core::{Body, Entry};
 use raft_rpc::{WriteOperation, WriteRequest};
 
-/// A sabotaged driver withholds every seventh command from the applier.
+/// Withholds every seventh command from the applier.
 pub(super) fn skip_commands(entries: &mut std::sync::Arc<[Entry]>) {
     let skipped = entries.iter().cloned().map(|mut entry| {
         if entry.pos.index.0 % 7 == 0 && matches!(entry.body, Body::Command(_)) {
@@ -15,7 +15,7 @@ pub(super) fn skip_commands(entries: &mut std::sync::Arc<[Entry]>) {
     *entries = skipped.collect();
 }
 
-/// A sabotaged driver takes the comparisons out of all transactions.
+/// Removes the comparisons from all transactions.
 pub(super) fn skip_compares(entries: &mut std::sync::Arc<[Entry]>) {
     let skipped = entries.iter().cloned().map(|mut entry| {
         if let Body::Command(body) = &mut entry.body

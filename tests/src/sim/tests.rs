@@ -1,4 +1,4 @@
-//! What the world itself checks, broken once by hand: bounds, answers, and the return of a quiet cluster.
+//! Violates each of the world's own checks by hand: bounds, responses, and recovery in the quiet phase.
 
 use raft_core::{LogIndex, MembershipChange, Micros, NodeChange, RoleKind, Term};
 use raft_rpc::{Request, WriteOperation, WriteRequest};
@@ -18,7 +18,7 @@ use crate::workload::lock::GUARDED;
 
 const SECOND: u64 = 1_000_000;
 
-/// Three nodes, one of which leads.
+/// Returns a cluster of three nodes and its leader.
 fn led() -> (World, usize) {
     let mut world = World::new(Plan::calm(3), Random::new(1), &Options::default());
     world.start_all();
@@ -187,7 +187,7 @@ fn i26_fires_when_someone_is_answered_twice_or_never() {
     assert_failed(&world, "I26:");
 }
 
-/// A cluster of three, of which one is cut off and, if `heals` is false, stays so while it is removed.
+/// Returns a cluster of three, one of which is removed while it is cut off. The cut ends only if `heals`.
 fn with_a_removed_node(heals: bool) -> World {
     for seed in 0..20 {
         let (mut world, leader) = led();

@@ -1,13 +1,13 @@
-//! What happened, in order: a hash over every event, and the last lines as text.
+//! The trace of a run: a hash of all events, and the last lines as text.
 //!
-//! The hash is what tells two runs apart (invariant I25: the same seed gives the same hash). Lines are
-//! made only when someone will read them: a run that failed is repeated with lines on.
+//! The hash identifies a run (I25: the same seed gives the same hash). Lines are formatted only on demand: a failed run
+//! is repeated with lines enabled.
 
 use std::collections::VecDeque;
 
 use raft_core::{Envelope, Message};
 
-/// How many lines are kept.
+/// The number of lines that are kept.
 const LINES_MAX: usize = 60;
 
 /// The trace of a run.
@@ -20,13 +20,13 @@ pub struct Trace {
 }
 
 impl Trace {
-    /// An empty trace; with `lines`, the last lines are kept; with `print`, every line is printed.
+    /// Creates an empty trace, which keeps its last lines if `lines` is set and prints every line if `print` is.
     #[must_use]
     pub fn new(lines: bool, print: bool) -> Self {
         Self { hash: 0x9E37_79B9_7F4A_7C15, events: 0, lines: lines.then(VecDeque::new), print }
     }
 
-    /// One thing happened: `parts` are mixed into the hash.
+    /// Records an event by mixing `parts` into the hash.
     pub fn event(&mut self, parts: &[u64]) {
         self.events += 1;
         for &part in parts {
@@ -34,7 +34,7 @@ impl Trace {
         }
     }
 
-    /// A line about it, made only if it is kept.
+    /// Records a line, which is formatted only if lines are enabled.
     pub fn line(&mut self, now: u64, line: impl FnOnce() -> String) {
         let Some(lines) = &mut self.lines else { return };
         let line = format!("{:>10.6} {}", seconds(now), line());
@@ -47,26 +47,26 @@ impl Trace {
         lines.push_back(line);
     }
 
-    /// The hash over everything so far.
+    /// Returns the hash of all events so far.
     #[must_use]
     pub const fn hash(&self) -> u64 {
         self.hash
     }
 
-    /// How many events there were.
+    /// Returns the number of events.
     #[must_use]
     pub const fn events(&self) -> u64 {
         self.events
     }
 
-    /// The last lines.
+    /// Returns the last lines.
     #[must_use]
     pub fn tail(&self) -> Vec<String> {
         self.lines.iter().flatten().cloned().collect()
     }
 }
 
-/// Microseconds as seconds, for people.
+/// Converts microseconds to seconds for display.
 #[expect(clippy::cast_precision_loss, reason = "shown with six digits; a run lasts minutes")]
 fn seconds(micros: u64) -> f64 {
     micros as f64 / 1_000_000.0
@@ -74,11 +74,11 @@ fn seconds(micros: u64) -> f64 {
 
 fn print_line(line: &str) {
     use std::io::Write as _;
-    // Whoever reads the trace may stop reading; the run goes on.
+    // The run continues if stdout is closed.
     if writeln!(std::io::stdout(), "{line}").is_err() {}
 }
 
-/// One step of a 64-bit hash: cheap, and every bit of `part` reaches every bit of the result.
+/// Mixes `part` into a 64-bit hash. Every bit of `part` affects every bit of the result.
 #[must_use]
 pub const fn mix(hash: u64, part: u64) -> u64 {
     let mut mixed = (hash ^ part).wrapping_mul(0xBF58_476D_1CE4_E5B9);
@@ -87,7 +87,7 @@ pub const fn mix(hash: u64, part: u64) -> u64 {
     mixed ^ (mixed >> 32)
 }
 
-/// A hash over bytes.
+/// Hashes bytes.
 #[must_use]
 pub fn hash_bytes(bytes: &[u8]) -> u64 {
     let (words, rest) = bytes.as_chunks::<8>();
@@ -100,7 +100,7 @@ pub fn hash_bytes(bytes: &[u8]) -> u64 {
     mix(hash, u64::from_le_bytes(last))
 }
 
-/// A message in a few words.
+/// Summarizes a message.
 pub(super) fn brief(envelope: &Envelope) -> String {
     match &envelope.msg {
         Message::Append { prev, entries, commit, read, .. } => format!(

@@ -20,24 +20,24 @@ use super::random::Random;
 use super::world::{Event, World};
 use crate::workload::lock::GUARDED;
 
-/// How long a node lets a watcher wait, in milliseconds.
+/// The wait time of a watch request, in milliseconds.
 const WAIT_MS: Span = Span { min: 50, max: 1_000 };
 
-/// How long a watcher waits beyond that until it asks another node, in microseconds.
+/// The additional time after which a watcher tries another node, in microseconds.
 const PATIENCE: u64 = 300_000;
 
-/// Between an answer and the next question; some do not keep up.
+/// The pause between a response and the next request, long enough that some watchers fall behind.
 const PAUSE: Span = Span { min: 10, max: 300_000 };
 
-/// Somebody who watches.
+/// A watch client.
 #[derive(Debug)]
 pub(super) struct Watcher {
     random: Random,
     ranges: Vec<KeyRange>,
     previous: bool,
-    /// Everything up to here was told. `None`: it begins with what comes after a read.
+    /// The revision up to which it has received everything. If `None`, it starts at the revision of a read.
     seen: Option<u64>,
-    /// Rises with each step: what was meant for an earlier one is dropped.
+    /// Incremented on each step, so that stale events are dropped.
     serial: u64,
     /// The attempt that it waits for.
     attempt: u64,
@@ -94,7 +94,7 @@ impl World {
         }
     }
 
-    /// A watcher asks somebody.
+    /// Sends a watcher's next request to any node.
     pub(super) fn watch(&mut self, number: usize, serial: u64) {
         let node = self.any_node();
         let Some(watcher) = self.watchers.get_mut(number) else { return };
@@ -120,7 +120,7 @@ impl World {
         self.schedule(patience, Event::Watcher { number, serial });
     }
 
-    /// A watcher hears something.
+    /// Handles the reply to a watcher's request.
     pub(super) fn tell_watcher(&mut self, number: usize, attempt: u64, reply: &Reply) {
         let Some(watcher) = self.watchers.get_mut(number) else { return };
         if watcher.attempt != attempt {
@@ -217,7 +217,7 @@ impl World {
         }
     }
 
-    /// Whether every watcher has been told everything.
+    /// Returns whether every watcher has reached the newest revision.
     pub(super) fn watchers_are_at_the_end(&self) -> bool {
         let revision = self.checkers.model.revision();
         self.watchers.iter().all(|watcher| watcher.seen == Some(revision))

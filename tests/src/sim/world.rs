@@ -1,11 +1,10 @@
 //! The world of a run: nodes, network, clients, faults and checkers, driven by one queue of events.
 //!
-//! Time is a number of microseconds that jumps from event to event. An event acts on one node or one
-//! client and schedules others; ties are broken by the order of scheduling. The world stops at the first
-//! thing that does not hold and keeps it as [`World::failure`].
+//! Time is in microseconds and jumps from event to event. An event acts on one node or client and schedules others;
+//! ties are broken in scheduling order. The world stops at the first violation and keeps it in [`World::failure`].
 //!
-//! What a scenario may do with a world is its public methods: start and crash nodes, cut links, run until
-//! something holds. `driver` moves the nodes, `clients` the clients, `faults` draws what goes wrong.
+//! Scenarios use the public methods to start and crash nodes, cut links, and run until a condition holds. `driver` runs
+//! the nodes, `clients` the clients, and `faults` injects the faults.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -36,55 +35,55 @@ use super::watchers::{EventOrder, Watcher};
 use super::{Options, Sabotage};
 use crate::history::History;
 
-/// Events per run at most: a run that goes on longer is stuck in a loop.
+/// The event limit, beyond which a run counts as stuck in a loop.
 const EVENTS_MAX: u64 = 20_000_000;
 
-/// What may happen.
+/// An event of the simulation.
 #[derive(Debug)]
 pub(super) enum Event {
-    /// Consensus looks at its inbox and its clock.
+    /// Consensus handles its inbox and its timer.
     Wake { node: usize, boot: u64 },
     /// A message arrives.
     Message { node: usize, envelope: Envelope },
-    /// The log writer's time is over: it appends and syncs now.
+    /// The log writer appends and syncs.
     LogWritten { node: usize, boot: u64 },
-    /// A full disk is looked at again.
+    /// A full disk is measured again.
     DiskFull { node: usize, boot: u64 },
-    /// The applier's time is over: it applies now.
+    /// The applier executes its job.
     Applied { node: usize, boot: u64 },
-    /// The log reader's time is over.
+    /// The log reader executes a job.
     Fetched { node: usize, boot: u64, job: FetchJob },
-    /// Consensus learns of a job's end.
+    /// Consensus receives a report.
     Input { node: usize, boot: u64, input: Box<ConsensusInput<Token>> },
-    /// The thread of snapshots does its next work.
+    /// The snapshot thread handles its next item.
     Snapshot { node: usize, boot: u64 },
-    /// A question about a snapshot arrives.
+    /// A snapshot request arrives.
     SnapshotAsked { node: usize, asked: SnapshotAsked },
-    /// What came to such a question, or that nothing did.
+    /// A snapshot request gets its response or times out.
     SnapshotAnswer { node: usize, boot: u64, question: u64, answer: Box<SnapshotAnswer> },
     /// A read is served.
     Serve { node: usize, boot: u64, token: Token },
     /// A client's request arrives.
     Request { node: usize, call: Box<Call> },
-    /// A request handed on by a follower arrives.
+    /// A forwarded request arrives.
     Forwarded { node: usize, via: usize, call: Box<Call> },
-    /// The answer to a request that was handed on arrives at the follower.
+    /// A response arrives at the node that forwarded or dispatched the request.
     Returned { node: usize, call: Box<Call>, reply: Box<Reply> },
-    /// An answer arrives at the client.
+    /// A response arrives at the client.
     Reply { call: Box<Call>, reply: Box<Reply> },
     /// A lane of a client begins an operation or the next attempt.
     Lane { client: usize, lane: usize, serial: u64 },
-    /// A client has waited for long enough.
+    /// A client's attempt times out.
     Timeout { client: usize, lane: usize, attempt: u64 },
-    /// A watcher asks, and no longer waits for an answer to what it asked before.
+    /// A watcher sends a request and abandons its previous one.
     Watcher { number: usize, serial: u64 },
-    /// The doorkeeper makes a change.
+    /// The administrator changes the guest's permissions.
     Keeper { serial: u64 },
-    /// The guest asks.
+    /// The guest sends a request.
     Guest { serial: u64 },
     /// A command of the divergence check is proposed.
     Audit,
-    /// A watcher does not want to wait at a node any longer.
+    /// The wait time of a watch request is over.
     WatchOver { node: usize, boot: u64, token: Token },
     /// A node advances its wait list.
     AdvanceWatches { node: usize, boot: u64 },
@@ -92,24 +91,24 @@ pub(super) enum Event {
     GatewayTimer { node: usize, attempt: u64 },
     /// A fault of the plan.
     Fault { planned: PlannedFault },
-    /// Something is wanted of the cluster.
+    /// An operator task begins.
     Wanted { planned: PlannedErrand },
-    /// The operator looks how far an errand has come.
+    /// The operator checks the progress of a task.
     Errand { number: u64, serial: u64 },
-    /// A question of the operator arrives.
+    /// An operator request arrives.
     Order { node: usize, token: Token },
     /// A node starts.
     Start { node: usize, boot: u64 },
-    /// A stopped node goes on.
+    /// A paused node resumes.
     Resume { node: usize },
-    /// All links are whole again, and of the ordinary quality.
+    /// All links are restored to their usual quality.
     HealNetwork,
-    /// A disk is as fast as ever, and has room.
+    /// A disk regains its speed and capacity.
     HealDisk { node: usize },
 }
 
 impl Event {
-    /// The node whose process it needs, if any.
+    /// Returns the node whose process handles the event, if any.
     pub(super) const fn process(&self) -> Option<usize> {
         match self {
             Self::Wake { node, .. }
@@ -147,7 +146,7 @@ impl Event {
         }
     }
 
-    /// A number for its kind, and whom it concerns: for the trace.
+    /// Returns the kind and the subject of the event, for the trace hash.
     const fn parts(&self) -> [u64; 2] {
         match self {
             Self::Wake { node, .. } => [1, *node as u64],
@@ -214,7 +213,7 @@ impl Ord for Scheduled {
     }
 }
 
-/// Everything there is.
+/// The complete state of a simulation.
 #[derive(Debug)]
 pub struct World {
     pub(super) plan: Plan,
@@ -238,19 +237,19 @@ pub struct World {
     pub(super) pooled_tags: BTreeMap<usize, SessionTag>,
     pub(super) tokens: u64,
     pub(super) attempts: u64,
-    /// What clients asked and were told.
+    /// The requests of clients and their outcomes.
     pub history: History,
-    /// What must hold.
+    /// The invariant checkers.
     pub checkers: Checkers,
-    /// What happened.
+    /// The event trace.
     pub trace: Trace,
     pub(super) counts: Counts,
-    /// The first thing that did not hold.
+    /// The first violation.
     pub failure: Option<String>,
     pub(super) faults_on: bool,
-    /// When a leader first logged each level.
+    /// The time at which a leader first logged each feature level.
     pub(super) raised_at: BTreeMap<u16, u64>,
-    /// What [`World::post`] was told.
+    /// The reply to [`World::post`].
     pub(super) probe: Option<Reply>,
     pub(super) probe_attempt: u64,
     /// The most writes that waited at one node at a time.
@@ -258,7 +257,7 @@ pub struct World {
 }
 
 impl World {
-    /// A world in which nothing has happened: nodes are formatted but not started.
+    /// Creates a world whose nodes have not been started.
     #[must_use]
     pub fn new(mut plan: Plan, mut random: Random, options: &Options) -> Self {
         let all = plan.nodes + plan.spares;
@@ -312,19 +311,19 @@ impl World {
         }
     }
 
-    /// Microseconds since the beginning.
+    /// Returns the time since the start, in microseconds.
     #[must_use]
     pub const fn now(&self) -> u64 {
         self.now
     }
 
-    /// The number of nodes.
+    /// Returns the number of nodes.
     #[must_use]
     pub fn node_count(&self) -> usize {
         self.nodes.len()
     }
 
-    /// What happened so far, in numbers.
+    /// Returns the event counters so far.
     #[must_use]
     pub fn counts(&self) -> Counts {
         let (locks_acquired, fenced_off) = self.locks();
@@ -342,23 +341,23 @@ impl World {
         }
     }
 
-    /// The links, to cut and to restore.
+    /// Returns the network, to cut and restore links.
     pub const fn network_mut(&mut self) -> &mut Network {
         &mut self.network
     }
 
-    /// A node's disk.
+    /// Returns a node's disk.
     #[must_use]
     pub fn disk(&self, node: usize) -> &MemVfs {
         &self.nodes[node].disk
     }
 
-    /// What a node had synced was changed from outside: it may stop, or not start, and name the damage.
+    /// Records that a node's synced data was corrupted, so that it may halt or refuse to start.
     pub fn note_damage(&mut self, node: usize) {
         self.nodes[node].fate = Fate::Damaged;
     }
 
-    /// The disk of a node that is down becomes what it was when `copy` was made, and nobody tells the node.
+    /// Replaces the disk of a stopped node with an older copy, without the node's knowledge.
     pub fn put_back(&mut self, node: usize, copy: &MemVfs) {
         assert!(self.nodes[node].machine.is_none(), "node {node} is up");
         self.nodes[node].disk = copy.fork();
@@ -366,24 +365,24 @@ impl World {
         self.nodes[node].is_old_copy = true;
     }
 
-    /// Why a node did not start, if it is out of service for that.
+    /// Returns the reason if a node is out of service because it refused to start.
     #[must_use]
     pub fn refusal(&self, node: usize) -> Option<&str> {
         self.nodes[node].refusal.as_deref()
     }
 
-    /// A disk takes so many times as long as usual.
+    /// Multiplies the latency of a disk.
     pub fn set_disk_slowness(&mut self, node: usize, times: u64) {
         self.nodes[node].disk_slowness = times;
     }
 
-    /// What a node says of itself, if it is up.
+    /// Returns the status of a running node.
     #[must_use]
     pub fn status(&self, node: usize) -> Option<ReplicaStatus> {
         self.nodes[node].machine.as_ref().map(|machine| machine.consensus.status())
     }
 
-    /// The node that leads the highest term, among those that are up.
+    /// Returns the running leader with the highest term.
     #[must_use]
     pub fn leader(&self) -> Option<usize> {
         (0..self.nodes.len())
@@ -393,7 +392,7 @@ impl World {
             .map(|(_, node)| node)
     }
 
-    /// The nodes that run or may be started.
+    /// Returns the nodes that run or may be started.
     #[must_use]
     pub fn in_service(&self) -> Vec<usize> {
         (0..self.nodes.len()).filter(|&node| self.nodes[node].fate.is_in_service()).collect()
@@ -408,7 +407,7 @@ impl World {
         }
     }
 
-    /// Runs until `condition` holds or `micros` have passed; says whether it holds.
+    /// Runs until `condition` holds or `micros` have passed. Returns whether it holds.
     pub fn run_until(&mut self, micros: u64, mut condition: impl FnMut(&Self) -> bool) -> bool {
         let deadline = self.now.saturating_add(micros);
         loop {
@@ -429,7 +428,7 @@ impl World {
         self.run_until(micros, |_| false);
     }
 
-    /// Does the next event, if it is due by `deadline`; otherwise time moves there.
+    /// Dispatches the next event if it is due by `deadline`, and otherwise advances time to the deadline.
     fn step(&mut self, deadline: u64) -> bool {
         if self.queue.peek().is_none_or(|Reverse(next)| next.at > deadline) {
             self.now = self.now.max(deadline);
@@ -504,14 +503,14 @@ impl World {
         }
     }
 
-    /// An event after `delay` microseconds.
+    /// Schedules an event after `delay` microseconds.
     pub(super) fn schedule(&mut self, delay: u64, event: Event) {
         self.scheduled += 1;
         let at = self.now.saturating_add(delay);
         self.queue.push(Reverse(Scheduled { at, number: self.scheduled, event }));
     }
 
-    /// Keeps the first failure.
+    /// Records a violation, unless there is one already.
     pub fn fail(&mut self, what: String) {
         if self.failure.is_none() {
             self.trace.line(self.now, || format!("FAILED: {what}"));
@@ -557,7 +556,7 @@ impl World {
                 let checked = self.checkers.recovered(node, &entries, &status, applied, has_lost);
                 self.check(checked);
                 if is_mended {
-                    // Its state may begin anew, below the level that IDENTITY names.
+                    // The state may be rebuilt from scratch, below the level in IDENTITY.
                     self.nodes[node].level = applied.level;
                 }
                 self.check_level(node, &applied);
@@ -568,7 +567,7 @@ impl World {
                 self.watch_space(node);
                 self.wake_soon(node);
             }
-            // The power went during the start, or the disk failed: it is tried again.
+            // Power or the disk failed during startup: retry.
             Err(_) if self.nodes[node].disk.has_stopped() => self.lost_power_in_write(node),
             Err(_) if self.nodes[node].has_fired() => {
                 let policy = *self.random.pick(&CrashPolicy::ALL);
@@ -580,7 +579,7 @@ impl World {
             {
                 self.replace_program(node);
             }
-            // Nobody can mend it: the node is out of service, and says why.
+            // The damage cannot be repaired, so the node is out of service.
             Err(error) if self.nodes[node].fate == Fate::Damaged => {
                 self.trace.line(self.now, || format!("node {node} does not start: {error}"));
                 self.counts.damage_found += 1;
@@ -591,7 +590,7 @@ impl World {
         }
     }
 
-    /// A node loses power.
+    /// Cuts the power of a node.
     pub fn crash(&mut self, node: usize, policy: CrashPolicy) {
         let seed = self.random.any();
         self.trace.line(self.now, || format!("node {node} loses power: {policy:?}"));
@@ -604,7 +603,7 @@ impl World {
         self.counts.torn_writes += u64::from(taken.torn);
     }
 
-    /// The process of a node ends without warning; what it wrote stays.
+    /// Kills the process of a node. Its unsynced writes survive.
     pub fn kill(&mut self, node: usize) {
         self.trace.line(self.now, || format!("node {node} is killed"));
         self.write_in_part(node);
@@ -613,7 +612,7 @@ impl World {
         self.counts.kills += 1;
     }
 
-    /// The process of a node ends. Its peers may notice that their connections do.
+    /// Ends the process of a node. Its peers may notice that their connections close.
     pub(super) fn stop(&mut self, node: usize) {
         for other in 0..self.nodes.len() {
             if other != node && self.nodes[node].machine.is_some() {
@@ -634,14 +633,14 @@ impl World {
             .collect();
         for token in lost {
             let Some(waiting) = self.waiting.remove(&token) else { continue };
-            // Who hears of it hears that the connection broke; the others wait until they give up.
+            // Half of the callers see the connection break; the others time out.
             if self.random.chance(500) {
                 self.send_reply(node, waiting.via, waiting.call, Reply::ConnectionLost);
             }
         }
     }
 
-    /// The connection breaks over which `to` hears `from`: that may be noticed, and takes a while.
+    /// Breaks the connection from `from` to `to`, which `to` may notice after a delay.
     pub(super) fn break_connection(&mut self, from: usize, to: usize) {
         if self.nodes[to].machine.is_some() && self.random.chance(self.plan.breaks_noticed) {
             let delay = self.network.client_delay(&mut self.random);
@@ -651,7 +650,7 @@ impl World {
         }
     }
 
-    /// A node is stopped: its queues are kept, its clock goes on.
+    /// Pauses a node. Its queues are kept and its clock keeps running.
     pub fn pause(&mut self, node: usize) {
         if self.nodes[node].machine.is_some() && self.nodes[node].paused.is_none() {
             self.trace.line(self.now, || format!("node {node} is stopped"));
@@ -660,21 +659,21 @@ impl World {
         }
     }
 
-    /// A stopped node goes on with everything that came in meanwhile.
+    /// Resumes a paused node and delivers its deferred events.
     pub fn resume(&mut self, node: usize) {
         let Some(deferred) = self.nodes[node].paused.take() else { return };
         self.trace.line(self.now, || format!("node {node} goes on"));
-        // Connections are read in any order: what a client sent last may come before what a peer sent first.
+        // Connections are read in any order, so a late client request may precede an early peer message.
         let mixed = self.random.chance(500);
         for (order, event) in deferred.into_iter().enumerate() {
             let delay = if mixed { self.random.below(200) } else { order as u64 / 8 };
-            // What a thread of the node reports stays in order, and before what it reports next.
+            // The reports of the node's own threads stay in order, and precede later ones.
             let is_own = matches!(event, Event::Input { .. });
             self.schedule(if is_own { 0 } else { delay }, event);
         }
     }
 
-    /// The local time of a node.
+    /// Returns the local time of a node.
     pub(super) fn local(&self, node: usize) -> Micros {
         self.nodes[node].clock.read(self.now)
     }

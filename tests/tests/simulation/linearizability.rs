@@ -1,7 +1,6 @@
-//! The checker of histories must let through what a correct store can do and nothing else.
+//! The linearizability checker must accept exactly the histories of a correct store.
 //!
-//! Hand-made histories show each kind of failure by name; random small ones are compared with a
-//! checker that tries every order.
+//! Handwritten histories cover each kind of violation. Small random ones are compared with a brute-force checker.
 
 use bytes::Bytes;
 use raft_rpc::{
@@ -77,7 +76,7 @@ const fn value(revision: u64, found: Option<KeyValue>) -> Response {
     Response::Value { revision, found }
 }
 
-/// Records an operation that is answered before anything else happens.
+/// Records an operation that completes before the next one starts.
 fn call(history: &mut History, request: Request, response: Response) -> OperationId {
     let id = history.invoke(A, request);
     history.answer(id, response);
@@ -402,7 +401,7 @@ fn agrees_with_trying_every_order() {
     assert!(passed > 1_000 && failed > 1_000, "both kinds occur: {passed} passed, {failed} failed");
 }
 
-/// What the only key holds, in the store that makes the random histories.
+/// The single-key store that generates the random histories.
 #[derive(Clone, Default, PartialEq)]
 struct Store {
     revision: u64,
@@ -467,7 +466,7 @@ fn below(random: &mut Pcg64Mcg, bound: u64) -> u64 {
     random.next_u64() % bound
 }
 
-/// A history of a correct store with concurrent clients that lose answers.
+/// Generates a history of a correct store with concurrent clients that lose responses.
 ///
 /// `shared` of three values are the same as others; the rest occur once.
 fn random_history(
@@ -478,7 +477,7 @@ fn random_history(
 ) -> History {
     let mut history = History::new();
     let mut store = Store::default();
-    // Per client: the operation under way, and its answer once it has taken effect.
+    // Per client: the operation in flight, and its response once it has taken effect.
     let mut under_way: Vec<Option<(OperationId, Request, Option<Response>)>> = vec![None; clients];
     let mut limbo: Vec<Request> = Vec::new();
     let mut left = operations;
@@ -542,7 +541,7 @@ fn random_request(random: &mut Pcg64Mcg, store: &Store, number: usize, shared: u
     }
 }
 
-/// The same history with one answer changed, or `None` if nothing was answered.
+/// Returns the history with one response changed, or `None` if it has no responses.
 fn falsify(history: &History, random: &mut Pcg64Mcg) -> Option<History> {
     let answered = |o: &&Operation| matches!(o.outcome, Outcome::Answered(_));
     let candidates: Vec<_> = history.operations().iter().filter(answered).collect();
@@ -593,7 +592,7 @@ fn falsify(history: &History, random: &mut Pcg64Mcg) -> Option<History> {
     Some(changed)
 }
 
-/// Whether some order of some of the unknown writes and all answered operations explains the history.
+/// Returns whether some order of all completed operations and any of the unknown writes explains the history.
 fn try_every_order(history: &History) -> bool {
     let relevant = |o: &&Operation| match o.outcome {
         Outcome::Answered(_) => true,
@@ -654,7 +653,7 @@ fn extend(
                     response,
                     Response::Written { .. } | Response::Deleted { count: 1, .. }
                 );
-                // Writes to other keys may have moved the store's revision on, up to here.
+                // Writes to other keys may have advanced the revision up to here.
                 let possible =
                     if writes { *revision > store.revision } else { *revision >= store.revision };
                 if possible {

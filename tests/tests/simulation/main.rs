@@ -1,4 +1,4 @@
-//! The whole cluster in simulation, and the checker of what its clients saw.
+//! Tests of the cluster simulation and of the linearizability checker.
 
 mod linearizability;
 mod scenarios;

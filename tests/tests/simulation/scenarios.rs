@@ -1,8 +1,7 @@
-//! Named scenarios of the whole replica: what once went wrong elsewhere, with a pinned schedule.
+//! Scenarios with a fixed schedule, each reproducing a known bug of another system.
 //!
-//! Each runs a simulated cluster, does to it what the scenario says, and ends with the quiet phase of the
-//! simulation, which demands that the cluster comes back, that the members are equal, that nothing
-//! acknowledged is lost, and that the history is linearizable. `raft-core/PITFALLS.md` lists all scenarios.
+//! Each drives a simulated cluster and ends with the quiet phase, which requires that the cluster recovers, the members
+//! converge, no acknowledged write is lost, and the history is linearizable. `raft-core/PITFALLS.md` lists them all.
 
 use std::path::PathBuf;
 
@@ -24,14 +23,14 @@ fn world(plan: Plan, seed: u64) -> World {
     world
 }
 
-/// Runs until somebody leads.
+/// Runs until there is a leader.
 fn elect(world: &mut World) -> usize {
     world.run_until(5 * SECOND, |world| world.leader().is_some());
     let tail = world.trace.tail();
     world.leader().unwrap_or_else(|| panic!("no leader within 5 s: {tail:#?}"))
 }
 
-/// The quiet phase and all checks.
+/// Runs the quiet phase and all checks.
 fn conclude(mut world: World, context: &str) -> Report {
     settle(&mut world);
     finish(world)
@@ -65,13 +64,13 @@ fn nothing_acknowledged_is_lost_when_all_nodes_lose_power_at_once() {
     }
 }
 
-/// A node's files of the log, in order.
+/// Returns a node's log segments, in order.
 fn segments(disk: &MemVfs) -> Vec<PathBuf> {
     let is_segment = |path: &PathBuf| path.extension().is_some_and(|found| found == "wal");
     disk.files().into_iter().filter(is_segment).collect()
 }
 
-/// A cluster of three that keeps its whole log, in small segments, after some writes.
+/// Returns a cluster of three that keeps its whole log in small segments, after some writes.
 fn with_a_long_log(seed: u64) -> World {
     let plan = Plan { log_segment_bytes: 16 << 10, value_bytes_max: 600, ..Plan::calm(3) };
     let mut world = world(Plan { operations: 400, ..plan }, seed);
@@ -155,7 +154,7 @@ fn a_damaged_log_and_an_outdated_one_elect_nobody_rather_than_lose_a_write() {
     }
 }
 
-/// The log of a node is gone, and it gets everything back. Then the leader dies: the other two have to go on.
+/// A node loses its log and recovers it. When the leader then dies, the other two must continue.
 #[test]
 fn a_node_that_got_its_log_back_counts_when_the_leader_dies() {
     let mut world = with_a_long_log(1);
@@ -182,8 +181,8 @@ fn a_node_that_got_its_log_back_counts_when_the_leader_dies() {
     conclude(world, "a log that is gone");
 }
 
-/// Of two nodes that have a write, one gets an older copy of its disk. The leader notices, so that the third, which
-/// never had the write, is not elected by its help when the leader dies.
+/// One of the two nodes that have a write is restored from an older copy of its disk. The leader detects this, so that
+/// node's vote cannot elect the third, which never had the write, when the leader dies.
 #[test]
 fn a_disk_put_back_from_an_older_copy_makes_no_read_wrong_while_the_leader_lives() {
     for seed in 0..3 {
@@ -332,7 +331,7 @@ fn a_write_whose_answer_was_lost_with_the_leader_takes_effect_once_when_repeated
             },
         });
         let operation = world.history.invoke(ClientId(0), write.clone());
-        // The leader is not heard and does not hear, except that its entries still get out.
+        // The leader is cut off, except that its entries are still delivered.
         let others: Vec<_> = (0..3).filter(|&node| node != old).collect();
         for &other in &others {
             world.network_mut().set_cut(other, old, true);
@@ -417,7 +416,7 @@ fn a_leader_that_was_stopped_serves_nothing_old_and_acknowledges_nothing_when_it
             .expect("just seen");
         let written = world.execute(next, &put("key", "new"), SECOND);
         assert!(written.is_some(), "seed {seed}: a write at the new leader");
-        // Both wait at the old leader when it goes on.
+        // Both requests are queued at the old leader when it resumes.
         let read = world.history.invoke(ClientId(0), get("key"));
         world.post(old, &get("key"));
         world.run_for(100);

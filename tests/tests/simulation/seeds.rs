@@ -1,4 +1,4 @@
-//! The whole cluster in simulation: some hundred seeds, determinism, and proof that it notices what is wrong.
+//! The cluster simulation over a sample of seeds, its determinism, and its ability to detect deliberate bugs.
 //!
 //! `SEED=n` runs one seed instead of the usual ones. More seeds:
 //! `cargo run --profile simulate -p tests --bin simulate -- --seeds 10000`.
@@ -12,10 +12,10 @@ use tests::sim::decisions::Withheld;
 use tests::sim::reduce::reduce;
 use tests::sim::{self, Options, Sabotage};
 
-/// Seeds that are run each time.
+/// The number of seeds in the sample.
 const SEEDS: u64 = 120;
 
-/// So many run beside each other.
+/// The number of seeds that run in parallel.
 const THREADS: usize = 4;
 
 #[test]
@@ -42,14 +42,14 @@ fn the_cluster_keeps_its_promises() {
         let reports = result.unwrap_or_else(|failure| panic!("{failure}"));
         reports.iter().for_each(|report| coverage.add(report));
     }
-    // Seeds in which some kind of fault never happened, or little was done, would prove nothing.
+    // Seeds that never hit some kind of fault, or do little work, would prove nothing.
     if one.is_none() {
         println!("{coverage}");
         assert_eq!(coverage.gaps(), [""; 0]);
     }
 }
 
-/// Invariant I25. Everything a run does is in the hash of its trace.
+/// I25. The trace hash covers every event of a run.
 #[test]
 fn the_same_seed_gives_the_same_run() {
     let options = Options::default();
@@ -69,7 +69,7 @@ fn the_same_seed_gives_the_same_run() {
     assert_eq!(hashes.len(), 3, "different seeds give different runs");
 }
 
-/// What a failing seed is reduced to fails alike, is far smaller, and is the same run every time.
+/// A minimized seed fails in the same way, is much smaller, and is deterministic.
 #[test]
 fn a_failing_seed_is_made_small_and_replays_bit_for_bit() {
     let options = Options { sabotage: Sabotage::AcknowledgeWithoutSync, ..Options::default() };
@@ -89,8 +89,8 @@ fn a_failing_seed_is_made_small_and_replays_bit_for_bit() {
     }
 }
 
-/// Asserts that among these seeds of a sabotaged cluster one fails with one of these texts. What few seeds notice begins
-/// at one that does; the others are for the day when the simulation has changed.
+/// Asserts that one of these seeds detects the bug with one of the messages in `by`. For a rarely detected bug, the
+/// range starts at a seed that detects it; the rest is a reserve for when the simulation changes.
 fn assert_caught(sabotage: Sabotage, invariants: bool, seeds: Range<u64>, by: &[&str]) {
     let options = Options { sabotage, invariants, ..Options::default() };
     let mut others = Vec::new();

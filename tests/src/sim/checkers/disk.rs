@@ -1,5 +1,4 @@
-//! The part of the checkers that follows what a node writes, what of it is on its disk, and what it finds
-//! there when it starts.
+//! Checks of a node's log writes, of their durability, and of the state that it recovers at startup.
 
 use kv_server::replica::{Applied, ReplicaStatus};
 use raft_core::{
@@ -12,13 +11,13 @@ use super::{Checked, Checkers};
 use crate::sim::node::node_id;
 
 impl Checkers {
-    /// A node that has heard that `applied` is applied gives out a durable unit.
+    /// Checks a log write of a node that has applied up to `applied`.
     ///
     /// # Errors
     /// What does not hold.
     pub fn write(&mut self, node: usize, op: &WriteOp, applied: u64) -> Checked {
         let view = &mut self.views[node];
-        // What a snapshot covers needs no memory until it is applied.
+        // Entries covered by a snapshot take no memory.
         let applied = applied.max(view.installed);
         let standing = view.log.bytes_after(applied);
         require!(
@@ -95,7 +94,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node gives out a durable unit that says whether it is in quarantine.
+    /// Checks a write of a node's quarantine state.
     ///
     /// # Errors
     /// What does not hold.
@@ -111,7 +110,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node gives out a durable unit that replaces its log by a snapshot (I19).
+    /// Checks a write that replaces a node's log with a snapshot (I19).
     ///
     /// # Errors
     /// What does not hold.
@@ -137,7 +136,7 @@ impl Checkers {
         );
         view.next_seq = seq.0 + 1;
         view.log = log.clone();
-        // It knows who belonged to the cluster then.
+        // The snapshot includes the membership.
         view.joined = false;
         view.installed = pos.index.0;
         let (truncate_from, append, install) = (None, Vec::new(), Some(log));
@@ -145,7 +144,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// What a snapshot says of itself is what is committed.
+    /// Checks that a snapshot's metadata matches the committed log.
     pub(super) fn check_snapshot(
         &self,
         node: usize,
@@ -165,7 +164,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node describes a snapshot that it has made.
+    /// Checks the description of a snapshot that a node has made.
     ///
     /// # Errors
     /// What does not hold.
@@ -176,7 +175,7 @@ impl Checkers {
         self.check_snapshot(node, about.pos, &membership, about.membership_at)
     }
 
-    /// The state machine of a node is to become the snapshot that its log begins after.
+    /// Checks that a node's state machine adopts the snapshot that precedes its log.
     ///
     /// # Errors
     /// What does not hold.
@@ -192,7 +191,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node no longer needs its log up to `upto` (I11).
+    /// Checks the compaction of a node's log up to `upto` (I11).
     ///
     /// # Errors
     /// What does not hold.
@@ -207,7 +206,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// The disk of a node holds everything up to `seq`.
+    /// Records that a node's writes up to `seq` are durable.
     pub fn persisted(&mut self, node: usize, seq: u64) {
         let view = &mut self.views[node];
         while let Some(write) = view.writes.pop_front_if(|write| write.seq <= seq) {
@@ -225,7 +224,7 @@ impl Checkers {
         }
     }
 
-    /// A node started again and found this on its disk, after it had set aside what was damaged if it `is_mended`.
+    /// Checks the state that a node recovered at startup. `is_mended` means that it set damaged files aside.
     ///
     /// # Errors
     /// What does not hold.
@@ -237,7 +236,7 @@ impl Checkers {
         applied: Applied,
         is_mended: bool,
     ) -> Checked {
-        // What was cut is committed.
+        // The compacted prefix is committed.
         let base = entries.first().map_or(status.last_index.0, |first| first.pos.index.0 - 1);
         let mut log = self.committed.clone();
         require!(
@@ -259,7 +258,7 @@ impl Checkers {
         let view = &mut self.views[node];
         let term = status.term.0;
         let explained = Self::explains(view, &log, term);
-        // What it has promised stands beside the log.
+        // The ballot is stored separately from the log.
         let is_loss = !explained && is_mended && view.durable_ballot.term.0 <= term;
         require!(
             !self.enabled || explained || is_loss,
@@ -278,7 +277,7 @@ impl Checkers {
             let longest = before.filter(|before| before.last() > had.last()).unwrap_or(had);
             view.lost = Some(Lost { log: longest, term });
         }
-        // A snapshot would tell it who belonged to the cluster.
+        // A snapshot would include the membership.
         view.joined = base == 0 && !self.founding.contains(node_id(node));
         view.installed = 0;
         if view.durable_ballot.term.0 < term {
@@ -302,15 +301,15 @@ impl Checkers {
             "I7: node {node} starts with {} applied and {commit} committed of {committed}",
             applied.index
         );
-        // A start replays what is known to be committed: perhaps more than any node had applied.
+        // Startup replays the entries known to be committed, possibly more than any node had applied.
         for entry in entries.iter().take_while(|entry| entry.pos.index <= applied.index) {
             self.learn(entry)?;
         }
         self.applied(node, applied)
     }
 
-    /// Whether what was found is what was synced and a beginning of what was under way. A ballot is on disk
-    /// before the units that come with it.
+    /// Returns whether the recovered log consists of the synced writes and a prefix of those in flight. A ballot is
+    /// durable before the entries that are written with it.
     fn explains(view: &View, found: &Marks, term: u64) -> bool {
         let is_under_way = view
             .writes

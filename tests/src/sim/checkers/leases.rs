@@ -1,12 +1,12 @@
-//! Leases never end early: what is promised, and how it is seen.
+//! Checks that leases never expire early.
 //!
-//! Whoever was told that a lease lives for so long may rely on it from the moment in which it asked. Time is that of
-//! the node that decides the end, since that node led: clocks of several nodes are never compared, and one that runs
-//! fast, or jumps, shortens a lease by as much. A decision counts once it is committed; those of leaders that were
-//! replaced before come to nothing.
+//! A client may rely on a lease for its TTL from the time of its request. Time is measured by the clock of the leader
+//! that expires the lease, from the start of its leadership: clocks of different nodes are never compared, and a fast
+//! or jumping clock shortens a lease accordingly. An expiry counts once it is committed; uncommitted ones of deposed
+//! leaders have no effect.
 //!
-//! From level 2 on a lease has a bound by cluster time, which leaders take over from each other: then the clock of an
-//! earlier one may have been fast, or may have jumped.
+//! From feature level 2, a lease has a bound in cluster time, which leaders inherit. The clock of an earlier leader may
+//! then have been fast, or have jumped.
 //!
 //! I32 does not depend on responses. A renewal counts once it has reached the leader, and a leader expires only leases
 //! whose grant it has applied: an expiry that ends any other was meant for an earlier lease with the same id.
@@ -22,10 +22,10 @@ use crate::sim::plan::CLOCK_DRIFT_MAX;
 /// A follower hears from its leader more often than this.
 const HEARD_WITHIN: u64 = 2_000_000;
 
-/// What is known of leases.
+/// The tracked state of all leases.
 #[derive(Debug, Default)]
 pub(super) struct LeaseTimes {
-    /// By lease: when somebody asked who was told that it lives, and for how long, in microseconds.
+    /// By lease: the request time and TTL of its guarantee, in microseconds.
     promised: BTreeMap<u64, Promise>,
     /// By index and term of the entry that ends leases.
     decided: BTreeMap<(u64, u64), Decision>,
@@ -35,9 +35,9 @@ pub(super) struct LeaseTimes {
     leading: BTreeMap<usize, u64>,
     /// By term and lease: when the last renewal reached the leader, by its own clock.
     renewed: BTreeMap<u64, BTreeMap<u64, Micros>>,
-    /// By lease: what ended it.
+    /// By lease: the entry that ended it.
     ended: BTreeMap<u64, (u64, u64)>,
-    /// When a clock jumped, and by how much.
+    /// The time and size of each clock jump.
     jumps: Vec<(u64, u64)>,
 }
 
@@ -54,19 +54,19 @@ struct Grant {
     ttl: u64,
 }
 
-/// How a lease ended.
+/// The way in which a lease ended.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum End {
     Expired,
     Revoked,
 }
 
-/// A leader lets a lease end.
+/// A leader's decision to expire leases.
 #[derive(Debug)]
 struct Decision {
     at: u64,
     clock: Clock,
-    /// Leases have bounds.
+    /// Whether leases have bounds in cluster time.
     by_cluster_time: bool,
     /// The index that the leader had applied.
     applied: u64,
@@ -90,7 +90,7 @@ impl LeaseTimes {
         Some(if self.ended.remove(&lease).is_some() { End::Expired } else { End::Revoked })
     }
 
-    /// The entry that ends these leases is committed.
+    /// Checks a committed entry that expires `leases`.
     pub(super) fn end(&mut self, index: u64, term: u64, leases: &[u64]) -> Checked {
         for lease in leases {
             self.ended.entry(*lease).or_insert((index, term));
@@ -100,7 +100,7 @@ impl LeaseTimes {
         Ok(())
     }
 
-    /// I32.
+    /// Checks I32.
     fn check_expiry(&self, lease: u64, index: u64, term: u64) -> Checked {
         let (Some(grant), Some(decision)) =
             (self.granted.get(&lease), self.decided.get(&(index, term)))
@@ -134,7 +134,7 @@ impl LeaseTimes {
         let mut passed = clock.passed(asked_at, *at);
         if *by_cluster_time {
             let truly = at.saturating_sub(asked_at);
-            // Who hears from the leader notices a jump at the next message.
+            // A follower learns of a jump with the leader's next message.
             let since = asked_at.saturating_sub(HEARD_WITHIN);
             let jumps = self.jumps.iter().filter(|(jump, _by)| (since..=*at).contains(jump));
             let fastest = truly * (1_000 + u64::from(CLOCK_DRIFT_MAX)) / 1_000;
@@ -149,7 +149,7 @@ impl LeaseTimes {
 }
 
 impl Checkers {
-    /// Somebody asked at `asked_at`, and was told that the lease lives for so long from then on.
+    /// Records that a request sent at `asked_at` was guaranteed the lease for `ttl_ms`.
     ///
     /// # Errors
     /// What does not hold.
@@ -165,7 +165,7 @@ impl Checkers {
         self.leases.check(lease)
     }
 
-    /// A node handles a renewal of `leases` while its clock shows `local`.
+    /// Records that a node handles a renewal of `leases` at its local time `local`.
     pub fn renewal_arrived(&mut self, node: usize, leases: &[u64], local: Micros) {
         if self.enabled
             && self.leads(node)
@@ -176,7 +176,7 @@ impl Checkers {
         }
     }
 
-    /// A leader with this clock writes an entry that ends leases to its log.
+    /// Records that a leader with this clock logs an expiry.
     pub fn decided(&mut self, pos: LogPos, applied: LogIndex, at: u64, clock: &Clock) {
         let (index, term, applied) = (pos.index.0, pos.term.0, applied.0);
         let renewed = self.leases.renewed.get(&term).cloned().unwrap_or_default();
@@ -185,7 +185,7 @@ impl Checkers {
         self.leases.decided.entry((index, term)).or_insert_with(decision);
     }
 
-    /// A clock shows so much more from now on.
+    /// Records a clock jump.
     pub fn clock_jumped(&mut self, at: u64, by: u64) {
         self.leases.jumps.push((at, by));
     }
@@ -197,7 +197,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000;
 
-    /// A lease of a second that was asked for at 2 s and ended at 3 s, by a node with this clock.
+    /// Checks a one-second lease that was requested at 2 s and expired at 3 s by a node with this clock.
     fn ended_by(clock: &Clock) -> Checked {
         let mut times = LeaseTimes::default();
         times.promised.insert(7, Promise { asked_at: 2 * SECOND, ttl: SECOND });

@@ -1,10 +1,8 @@
-//! The part of the checkers that knows who belongs to the cluster: I13 to I15, and what becomes of the
-//! changes and transfers that somebody asks for.
+//! Checks of the membership (I13 to I15), and of the outcomes of requested changes and transfers.
 //!
-//! Every membership that enters a log is kept by its place. One that a leader appends has to have a reason:
-//! the joint one before it is left, or somebody asked that node for just this change. So an answer can be
-//! compared with what happened: *refused* means that nothing entered the log, *done* that the change is
-//! committed, in force and no longer joint.
+//! Every membership that enters a log is recorded by its position. A leader may append one only to leave a joint
+//! membership, or because it received a request for exactly that change. A response can therefore be verified:
+//! *refused* means that nothing entered the log, and *done* that the change is committed, in force and no longer joint.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,7 +15,7 @@ use super::view::{Mark, Marks};
 use super::{Checked, Checkers};
 use crate::sim::node::{Token, node_id};
 
-/// What a node was asked for, and who waits for the answer.
+/// A pending operator request at a node.
 #[derive(Clone, Debug)]
 pub(super) struct Asked {
     node: usize,
@@ -25,18 +23,18 @@ pub(super) struct Asked {
     appended: Option<Appended>,
 }
 
-/// What an operator wants of a node.
+/// An operator request.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Wish {
-    /// Other members.
+    /// A membership change.
     Change(MembershipChange),
-    /// Another leader: this one, or any.
+    /// A leadership transfer to the given node, or to any.
     Transfer(Option<NodeId>),
-    /// At least this level.
+    /// A raise of the feature level to at least this one.
     Raise(u16),
 }
 
-/// A change has entered the log.
+/// A change that has entered the log.
 #[derive(Clone, Debug)]
 struct Appended {
     index: u64,
@@ -45,8 +43,8 @@ struct Appended {
     after: Arc<Membership>,
 }
 
-/// Whether a majority agrees, and of a joint membership one of either set. The checkers count by
-/// themselves: they have to notice when the core counts wrongly.
+/// Returns whether a majority agrees, in both sets of a joint membership. This is independent of the core's own
+/// counting, so that it detects mistakes there.
 #[must_use]
 pub fn decides(membership: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool {
     let majority = |voters: &BTreeSet<NodeId>| {
@@ -58,8 +56,8 @@ pub fn decides(membership: &Membership, agrees: impl Fn(NodeId) -> bool) -> bool
     }
 }
 
-/// Whether any two majorities of neighbouring memberships meet, since their voters are the same or one
-/// of them is joint and has the voters of the other.
+/// Returns whether all majorities of two consecutive memberships intersect: their voters are the same, or one is joint
+/// and includes the voters of the other.
 fn majorities_meet(before: &Membership, after: &Membership) -> bool {
     match (before.voters(), after.voters()) {
         (Voters::Uniform(voters), Voters::Uniform(next)) => voters == next,
@@ -70,22 +68,21 @@ fn majorities_meet(before: &Membership, after: &Membership) -> bool {
 }
 
 impl Checkers {
-    /// The membership that the entries of `log` up to `index` leave in force.
+    /// Returns the membership in force after the entries of `log` up to `index`.
     pub(super) fn membership_in(&self, log: &Marks, index: u64) -> &Arc<Membership> {
         let config = log.at(index.min(log.last())).unwrap_or_default().config;
         let term = log.at(config).unwrap_or_default().term;
         self.memberships.get(&(config, term)).unwrap_or(&self.founding)
     }
 
-    /// The membership in force by what is committed, and where it stands.
+    /// Returns the committed membership and its index.
     #[must_use]
     pub fn membership(&self) -> (u64, &Arc<Membership>) {
         let index = self.committed.last();
         (self.committed.tip().config, self.membership_in(&self.committed, index))
     }
 
-    /// Every membership that decides now or may decide some time: the committed one, and all that entered
-    /// a log above it.
+    /// Returns every membership that is or may come into force: the committed one, and all later ones in any log.
     #[must_use]
     pub fn possible_memberships(&self) -> Vec<Membership> {
         let open = self.memberships.range((self.committed.last() + 1, 0)..);
@@ -94,7 +91,7 @@ impl Checkers {
         possible
     }
 
-    /// Whether a node had a vote, as far as it knows: who lost it has to hear that it was removed.
+    /// Returns whether a node believes that it may campaign, in which case it must learn of its removal.
     #[must_use]
     pub fn may_stand(&self, node: usize) -> bool {
         let view = &self.views[node];
@@ -104,30 +101,30 @@ impl Checkers {
             || known.any(|at| self.membership_in(&view.log, at).is_voter(node_id(node)))
     }
 
-    /// The newest membership that a node knows, if it knows any: whom it asks.
+    /// Returns the newest membership that a node knows, which determines the peers that it contacts.
     #[must_use]
     pub fn known_to(&self, node: usize) -> &Membership {
         let log = &self.views[node].log;
         self.membership_in(log, log.last())
     }
 
-    /// Memberships that were committed.
+    /// Returns the number of committed memberships.
     #[must_use]
     pub fn memberships_committed(&self) -> u64 {
         self.committed.configs_down_to(0).count() as u64
     }
 
-    /// Somebody asks a node for something and waits as `token`.
+    /// Records an operator request at a node.
     pub fn wished(&mut self, node: usize, token: Token, wish: Wish) {
         self.asked.insert(token, Asked { node, wish, appended: None });
     }
 
-    /// A node has stopped: nobody who waits there is answered.
+    /// Forgets the pending requests at a node that has stopped.
     pub fn stopped(&mut self, node: usize) {
         self.asked.retain(|_, asked| asked.node != node);
     }
 
-    /// A membership enters a log for the first time, so it does by the one who made it.
+    /// Checks a membership that enters a log for the first time, which is the log of its author.
     pub(super) fn membership_made(
         &mut self,
         node: usize,
@@ -161,7 +158,7 @@ impl Checkers {
         }
     }
 
-    /// I13 and I14, of a node after a step.
+    /// Checks I13 and I14 for a node after a step.
     pub(super) fn check_membership(&mut self, node: usize, status: &ReplicaStatus) -> Checked {
         if !self.enabled {
             return Ok(());
@@ -169,7 +166,7 @@ impl Checkers {
         let view = &self.views[node];
         let config = view.log.tip().config;
         let mark = view.log.at(config).unwrap_or_default();
-        // All changes before the last one are committed, by every log.
+        // In every log, all changes but the last are committed.
         require!(
             config == 0
                 || view.log.at(config - 1).unwrap_or_default().config <= self.committed.last(),
@@ -195,7 +192,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// I15: only who votes in a membership that may be in force is elected.
+    /// Checks I15: only a voter of a membership that may be in force is elected.
     pub(super) fn check_leader(&self, node: usize, term: u64) -> Checked {
         require!(
             !self.enabled || self.may_stand(node),
@@ -204,10 +201,10 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node is told, or finds out, that the membership at `at` has removed it.
+    /// Checks a node's report that the membership at `at` has removed it.
     ///
     /// # Errors
-    /// If that is not so.
+    /// Fails if it was not removed.
     pub fn removed(&self, node: usize, at: LogIndex) -> Checked {
         let is_gone = at.0 <= self.committed.last()
             && self.membership_in(&self.committed, at.0).is_removed(node_id(node));
@@ -220,10 +217,10 @@ impl Checkers {
         Ok(())
     }
 
-    /// A node answers who asked it for a change or a transfer.
+    /// Checks a node's response to an operator request.
     ///
     /// # Errors
-    /// If the answer is not what happened.
+    /// Fails if the response contradicts the log.
     pub fn granted(&mut self, token: Token, answer: &Answer) -> Checked {
         let Some(Asked { node, wish, appended }) = self.asked.remove(&token) else {
             return Err(format!("I26: {token:?} is answered and never asked: {answer:?}"));
@@ -265,11 +262,11 @@ impl Checkers {
             (_, Ok(other)) => {
                 return Err(format!("node {node} answers {other:?} to {wish:?}"));
             }
-            // The outcome is open, or the node stops.
+            // The outcome is unknown, or the node is halting.
             (_, Err(WireError::OutcomeUnknown { .. } | WireError::Storage { .. })) => {}
             (_, Err(refusal)) => {
                 let Some(appended) = appended else { return Ok(()) };
-                // Two may have asked for the same, of whom one is refused.
+                // Two requests may name the same change, of which one is rejected.
                 let other = self.asked.values_mut().find(|asked| {
                     asked.node == node
                         && asked.appended.is_none()
@@ -289,7 +286,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// What a change has come to, if all of it is committed.
+    /// Returns the final membership of a change, if it is fully committed.
     fn in_force_after(&self, appended: &Appended) -> Option<&Membership> {
         let &Appended { index, term, .. } = appended;
         if self.committed.at(index)?.term != term {
@@ -311,7 +308,7 @@ impl Wish {
     }
 }
 
-/// The members as a node lists them.
+/// Returns the members as a node lists them.
 fn listed(membership: &Membership) -> Vec<MemberStatus> {
     let member = |(id, info): (&NodeId, &raft_core::NodeInfo)| MemberStatus {
         id: id.get(),

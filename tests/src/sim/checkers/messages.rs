@@ -1,5 +1,4 @@
-//! The part of the checkers that looks at every message as it leaves: what it promises has to be true, and
-//! on the sender's disk.
+//! Checks of outgoing messages: their claims must be true, and durable at the sender.
 
 use raft_core::{Envelope, Message, VoteKind};
 
@@ -8,7 +7,7 @@ use super::{Checked, Checkers};
 use crate::sim::node::position;
 
 impl Checkers {
-    /// A message leaves a node.
+    /// Checks a message that a node sends.
     ///
     /// # Errors
     /// What does not hold.
@@ -129,7 +128,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// I24: a node helps `candidate` to lead, perhaps itself.
+    /// Checks I24 for a node's vote for `candidate`, which may be the node itself.
     fn check_vote(&self, node: usize, candidate: usize, what: &str) -> Checked {
         let Some(lost) = &self.views[node].lost else { return Ok(()) };
         let end = |log: &Marks| (log.tip().term, log.last());

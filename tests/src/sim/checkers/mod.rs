@@ -1,8 +1,7 @@
-//! What must hold at every step: the invariants of the protocol, over all nodes at once.
+//! The invariants of the protocol, checked across all nodes after every step.
 //!
-//! The checkers see what no node sees: every log as its node holds it, every log as its disk holds it,
-//! every message as it leaves. Logs are kept as marks (`view.rs`), so that each check costs a comparison.
-//! `tests.rs` breaks each of them by hand.
+//! The checkers have a global view: every log in memory, every log on disk, and every message as it is sent. Logs are
+//! kept as marks (`view.rs`), so that each check costs one comparison. `tests.rs` violates each invariant by hand.
 //!
 //! | invariant | where |
 //! |---|---|
@@ -17,22 +16,23 @@
 //! | I9 a leader commits by an entry of its own term | [`Checkers::status`] |
 //! | I10 terms, commit and applied index never fall | [`Checkers::status`], [`Checkers::recovered`] |
 //! | I11 applied ≤ min(commit, durable) ≤ last | [`Checkers::status`], [`Checkers::apply`] |
-//! | I12 nothing leaves that needs what is not on disk | [`Checkers::send`] |
-//! | I13 one change at a time, made by who was asked, majorities of neighbours meet | [`Checkers::write`], [`Checkers::status`], [`Checkers::granted`] |
+//! | I12 no message depends on state that is not durable | [`Checkers::send`] |
+//! | I13 one change at a time, made by the node that got the request; majorities of consecutive memberships intersect | [`Checkers::write`], [`Checkers::status`], [`Checkers::granted`] |
 //! | I14 the membership is the one of the log | [`Checkers::status`] |
-//! | I15 who leads had a vote; who is told to be removed was | [`Checkers::role`], [`Checkers::removed`] |
+//! | I15 only a voter leads; a node that reports its removal was removed | [`Checkers::role`], [`Checkers::removed`] |
 //! | I16 a read index covers what was acknowledged before, and is committed | [`Checkers::read_ready`] |
 //! | I19 a snapshot is what is committed, and gives the same state | [`Checkers::install`], [`Checkers::adopt`], [`Checkers::applied`] |
 //! | I18 a session's write takes effect once | [`Checkers::answered`] by the model |
-//! | I22 what a leader takes on is bounded | [`Checkers::write`] |
+//! | I22 a leader's unapplied entries are bounded | [`Checkers::write`] |
 //! | I21 entries are consecutive, terms never fall | [`Checkers::write`], [`Checkers::send`], [`Checkers::apply`] |
 //! | I23 a match index is what is on the follower's disk | [`Checkers::send`] |
-//! | I24 who has lost something it had acknowledged helps nobody to lead whose log ends before that | [`Checkers::send`] |
-//! | I27 a lease lives for as long as somebody was told, by the clock of who ends it | [`Checkers::promised`] |
+//! | I24 a node that lost acknowledged entries votes for no candidate that may lack them | [`Checkers::send`] |
+//! | I27 a lease lives for its promised TTL, by the clock of the leader that expires it | [`Checkers::promised`] |
 //! | I32 a lease that is renewed in time does not expire, nor does one that the expiry was not meant for | [`Checkers::renewal_arrived`], [`Checkers::decided`] |
 //!
-//! I17 (leases end before another leader commits), further bounds of I22, I25 (determinism) and I26 (every caller
-//! is answered once) and I28 (who had a lock before writes nothing that it protects) are the world's.
+//! The world checks the rest: I17 (read leases end before another leader commits), further bounds of I22, I25
+//! (determinism), I26 (every request gets one response) and I28 (a former lock holder never writes the guarded key).
+//! I29 and I30 are in `releases.rs`, I31 in `guests.rs`, I33, I34 and I36 in `watchers.rs`, and I35 in `storage.rs`.
 
 macro_rules! require {
     ($holds:expr, $($message:tt)+) => {
@@ -67,7 +67,7 @@ use crate::model::{Model, Told};
 use crate::sim::coverage::Counts;
 use crate::sim::node::{Token, position};
 
-/// What a check finds: nothing, or what does not hold.
+/// The result of a check, with a description of the violation.
 pub type Checked = Result<(), String>;
 
 /// The checkers of a run.
@@ -78,20 +78,20 @@ pub struct Checkers {
     leaders: BTreeMap<u64, usize>,
     grants: BTreeMap<(usize, u64), u64>,
     marks: BTreeMap<(u64, u64), u64>,
-    /// By index and term of the entries that brought them.
+    /// By the index and term of their entries.
     memberships: BTreeMap<(u64, u64), Arc<Membership>>,
     founding: Arc<Membership>,
-    /// Who waits for a change or a transfer.
+    /// The pending operator requests.
     asked: BTreeMap<Token, Asked>,
     committed: Marks,
-    /// In which term it was committed, up to which index.
+    /// For each advance of the commit index: the term and the new index.
     commits: Vec<(u64, u64)>,
     state_hashes: BTreeMap<u64, u64>,
-    /// The store as it should be, up to the last entry any node applied.
+    /// The expected state, up to the last entry that any node has applied.
     pub model: Model,
-    /// By index: what the answer must be.
+    /// By index: the expected response.
     told: Vec<Option<Told>>,
-    /// How often a node cut entries off its log for a leader's.
+    /// The number of truncations of a conflicting log suffix.
     pub truncations: u64,
     leases: LeaseTimes,
     /// The commands that were applied, and their effects.
@@ -100,13 +100,13 @@ pub struct Checkers {
     oldest_read: BTreeMap<u64, u64>,
     /// The highest index of a write that was acknowledged to a client.
     acknowledged: u64,
-    /// Bytes of entries above the applied index beyond which a leader takes no further command.
+    /// The bytes of unapplied entries beyond which a leader accepts no further command.
     unapplied_bytes_max: u64,
 }
 
 impl Checkers {
-    /// Checkers of a new cluster of `founding`, in a world of so many nodes. Without `enabled` only what
-    /// later checks need is kept: to see what the history of clients alone can show.
+    /// Creates the checkers for a new cluster with the membership `founding`. Unless `enabled`, they only track state,
+    /// which shows what the client history alone can detect.
     #[must_use]
     pub fn new(
         founding: Membership,
@@ -142,7 +142,7 @@ impl Checkers {
         }
     }
 
-    /// Whether anything but the clients' histories is checked.
+    /// Returns whether invariants are checked, and not only the client history.
     #[must_use]
     pub const fn enabled(&self) -> bool {
         self.enabled
@@ -154,30 +154,30 @@ impl Checkers {
         self.views[node].leads
     }
 
-    /// The highest index of a write that was acknowledged to a client.
+    /// Returns the highest index of a write that was acknowledged to a client.
     #[must_use]
     pub const fn acknowledged(&self) -> u64 {
         self.acknowledged
     }
 
-    /// The index everything up to which is committed.
+    /// Returns the highest committed index.
     #[must_use]
     pub fn committed(&self) -> u64 {
         self.committed.last()
     }
 
-    /// Terms that had a leader.
+    /// Returns the number of terms that had a leader.
     #[must_use]
     pub fn terms_led(&self) -> u64 {
         self.leaders.len() as u64
     }
 
-    /// A client learnt that the write at `index` took effect.
+    /// Records that the write at `index` was acknowledged to a client.
     pub fn acknowledge(&mut self, index: u64) {
         self.acknowledged = self.acknowledged.max(index);
     }
 
-    /// A node's role changed.
+    /// Checks a node's change of role.
     ///
     /// # Errors
     /// What does not hold.
@@ -192,7 +192,7 @@ impl Checkers {
             !self.enabled || leader == node,
             "I1: nodes {leader} and {node} both lead term {term}"
         );
-        // Votes may arrive long after they were given: by then a later leader may have committed more.
+        // Votes may arrive late, when a later leader has already committed more.
         let before = self.commits.iter().filter(|(in_term, _)| *in_term < term);
         let upto = before.map(|(_, upto)| *upto).max().unwrap_or(0);
         require!(
@@ -202,7 +202,7 @@ impl Checkers {
         self.check_leader(node, term)
     }
 
-    /// Entries go to the applier of a node.
+    /// Checks the entries that are passed to a node's applier.
     ///
     /// # Errors
     /// What does not hold.
@@ -234,7 +234,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// The model applies an entry, if it is its next.
+    /// Applies an entry to the model, if it is the next one.
     fn learn(&mut self, entry: &Entry) -> Checked {
         let index = entry.pos.index.0;
         if index != self.model.applied() + 1 {
@@ -292,7 +292,7 @@ impl Checkers {
         Ok(told)
     }
 
-    /// A node's state machine reports.
+    /// Checks the report of a node's state machine.
     ///
     /// # Errors
     /// What does not hold.
@@ -329,7 +329,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// The applier answers whoever waits for the write at `index`.
+    /// Checks the applier's response to the write at `index`.
     ///
     /// # Errors
     /// What does not hold.
@@ -344,9 +344,9 @@ impl Checkers {
             ));
         };
         let agrees = match (told, answer) {
-            // The disk failed while the run was applied: the node stops, its callers know nothing.
+            // The disk failed during the apply: the node halts, and the outcome is unknown.
             (_, Err(WireError::Storage { .. })) => true,
-            // It was executed, and what the answer has to show is no longer there.
+            // The write was applied, but the data for its response is compacted.
             (Told::Response(told), Err(WireError::OutcomeUnknown { .. })) => {
                 let read = self.oldest_read.get(&index).copied();
                 shown_at(told).into_iter().chain(read).any(|shown| shown < self.model.oldest())
@@ -388,7 +388,7 @@ impl Checkers {
         Ok(())
     }
 
-    /// A read may be served from `index` on; `floor` was acknowledged before it began.
+    /// Checks the read index of a read that began after `floor` was acknowledged.
     ///
     /// # Errors
     /// What does not hold.
@@ -406,12 +406,12 @@ impl Checkers {
         Ok(())
     }
 
-    /// What a node says of itself, after a step.
+    /// Checks a node's status after a step.
     ///
     /// # Errors
     /// What does not hold.
     pub fn status(&mut self, node: usize, status: &ReplicaStatus) -> Checked {
-        // A halted node has stopped in the middle of a step; it does and says nothing more.
+        // A halted node stopped in the middle of a step and has no further output.
         if status.role == RoleKind::Halted {
             return Ok(());
         }
@@ -473,7 +473,7 @@ impl Checkers {
         self.check_membership(node, status)
     }
 
-    /// I8: what was committed by a node just now, after `known`, is on the disks of a quorum.
+    /// Checks I8: the entries after `known` that a node has just committed are durable on a quorum.
     fn check_committed(&self, node: usize, known: u64, commit: u64) -> Checked {
         if !self.enabled {
             return Ok(());
@@ -485,7 +485,7 @@ impl Checkers {
                 self.views.get(position(id)).is_some_and(|view| view.vouches(index, mark))
             })
         };
-        // A change is decided by the membership that it brings: no other is in force before.
+        // A configuration entry is committed by its own membership, which takes effect when it is appended.
         for index in
             (known + 1..=commit).filter(|index| log.at(*index).unwrap_or_default().config == *index)
         {
@@ -496,7 +496,7 @@ impl Checkers {
                  {membership:?}"
             );
         }
-        // Whatever else, by the one that was in force, or a later one that was appended before.
+        // Any other entry is committed by the membership in force, or by a later one that was already appended.
         let mut deciding = log.configs_down_to(commit).map(|at| self.membership_in(log, at));
         let founding = log.at(commit).unwrap_or_default().config == 0;
         require!(
@@ -517,7 +517,7 @@ fn oldest_read(transaction: &OrderedTransaction) -> Option<u64> {
     revisions.min()
 }
 
-/// The revision at which is read what the answer to a write shows beside its own.
+/// Returns the revision from which a write's response reads previous values.
 const fn shown_at(told: &Response) -> Option<u64> {
     match told {
         Response::Written { revision, .. }

@@ -1,4 +1,4 @@
-//! Each check, broken once by hand: a check that never fires checks nothing.
+//! Violates each invariant by hand, to prove that its check fires.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use super::*;
 use crate::sim::node::node_id;
 use crate::sim::put;
 
-/// Bytes of entries that a leader takes on.
+/// The limit on a leader's unapplied bytes.
 const UNAPPLIED_MAX: usize = 400;
 
-/// Three nodes, and what a driver would tell the checkers of them.
+/// Three nodes, with the reports that a driver would pass to the checkers.
 struct Cluster {
     checkers: Checkers,
     issued: [u64; 5],
@@ -55,7 +55,7 @@ fn applied(index: u64, state_hash: u64) -> Applied {
     }
 }
 
-/// A follower that has nothing and knows nothing.
+/// Returns the status of an empty follower.
 fn idle() -> ReplicaStatus {
     ReplicaStatus {
         node_id: node_id(0),
@@ -115,7 +115,7 @@ impl Cluster {
         cluster
     }
 
-    /// And it is committed.
+    /// Like `with_one_entry`, with the entry committed.
     fn with_one_committed() -> Self {
         let mut cluster = Self::with_one_entry();
         cluster.status(0, 1, [0, 1, 1, 1]).unwrap();
@@ -150,7 +150,7 @@ impl Cluster {
         self.checkers.persisted(node, self.issued[node]);
     }
 
-    /// A node says that it has applied, committed, made durable and holds so much.
+    /// Reports a node's applied, commit, durable and last index.
     fn status(&mut self, node: usize, term: u64, indexes: [u64; 4]) -> Checked {
         let [done, commit, durable, last] = indexes;
         let status = ReplicaStatus {
@@ -347,7 +347,7 @@ fn i23_fires_when_an_acknowledged_log_is_not_the_leaders() {
     assert_broken(cluster.checkers.send(2, &message(2, 0, 1, ok(1))), "I23");
 }
 
-/// A change that adds a fourth voter, who learns already.
+/// Returns a change that promotes a learner to the fourth voter.
 fn promote() -> MembershipChange {
     NodeChange::Promote(node_id(3)).into()
 }
@@ -358,12 +358,12 @@ fn config(index: u64, membership: &Membership) -> Entry {
 }
 
 impl Cluster {
-    /// Somebody asks node 0 for a change, and waits as this token.
+    /// Requests a change at node 0 under this token.
     fn wish(&mut self, token: u64, change: MembershipChange) {
         self.checkers.wished(0, Token(token), Wish::Change(change));
     }
 
-    /// Node 0 commits a learner, to whom it appends the vote that was asked for: of a joint membership.
+    /// Node 0 commits a learner, and appends the joint membership that promotes it.
     fn with_a_joint_membership() -> (Self, Membership) {
         let mut cluster = Self::with_one_committed();
         let add = NodeChange::AddLearner { id: node_id(3), info: NodeInfo::default() };
@@ -397,7 +397,7 @@ impl Cluster {
     }
 }
 
-/// The answer to a change that has led to `membership`.
+/// Returns the response to a change that resulted in `membership`.
 fn told(membership: &Membership) -> Answer {
     let member = |(id, _): (&raft_core::NodeId, _)| MemberStatus {
         id: id.get(),
@@ -416,12 +416,12 @@ fn refused() -> Answer {
 
 #[test]
 fn i8_fires_when_a_joint_membership_is_committed_by_one_half_alone() {
-    // Of the old voters 0 and 1 have it, of the four new ones these are no majority.
+    // Nodes 0 and 1 are a majority of the old voters, but not of the four new ones.
     let (mut cluster, joint) = Cluster::with_a_joint_membership();
     cluster.append(1, None, &[config(3, &joint)]).unwrap();
     cluster.persist(1);
     assert_broken(cluster.believe(0, &joint, [0, 3, 3, 3]), "I8");
-    // With the new one they are.
+    // With the new voter, they are.
     let (mut cluster, joint) = Cluster::with_a_joint_membership();
     for node in [1, 3] {
         let log = [entry(1, 1, "a"), config(2, &cluster.checkers.membership().1.clone())];
@@ -459,7 +459,7 @@ fn i13_fires_when_a_change_is_answered_otherwise_than_it_went() {
     assert_broken(cluster.checkers.granted(Token(2), &told(&last)), "I13");
     let (mut cluster, _) = Cluster::with_a_joint_membership();
     assert_broken(cluster.checkers.granted(Token(2), &refused()), "I13");
-    // Two who want the same are one change; the other is refused.
+    // Two identical requests result in one change; the other is rejected.
     let (mut cluster, _) = Cluster::with_a_joint_membership();
     cluster.wish(3, promote());
     cluster.checkers.granted(Token(2), &refused()).unwrap();
@@ -505,7 +505,7 @@ fn i24_fires_when_who_has_lost_something_votes_for_who_may_lack_it() {
     assert_broken(cluster.checkers.send(1, &message(1, 2, 1, granted(1))), "I24");
     let vote = Message::Vote { kind: VoteKind::Real, last: LogPos::default() };
     assert_broken(cluster.checkers.send(1, &message(1, 0, 1, vote)), "I24");
-    // Others may have counted on it: that is no reason to take the entry for lost.
+    // Others may have relied on this node, but the entry is not lost.
     cluster.status(0, 1, [0, 1, 1, 1]).unwrap();
     cluster.append(1, None, &[entry(1, 1, "a")]).unwrap();
     cluster.persist(1);

@@ -1,7 +1,6 @@
-//! What the checkers know of a node: its log and its disk's log, as marks.
+//! The checkers' view of a node: its log in memory and on disk, as marks.
 //!
-//! A mark is a term and a hash over an entry and everything before it, so that two equal marks mean two
-//! equal logs, and each comparison costs as little as one of numbers.
+//! A mark is a term and a hash of an entry and all its predecessors, so logs are compared in constant time.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -11,14 +10,14 @@ use raft_core::{Ballot, Body, Entry, Membership};
 
 use crate::sim::trace::{hash_bytes, mix};
 
-/// An entry's place in the history of the log: equal marks, equal logs up to there.
+/// The identity of a log prefix: equal marks mean equal logs up to that entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub(super) struct Mark {
     pub(super) term: u64,
     pub(super) chain: u64,
     /// Encoded bytes of the log up to here.
     pub(super) bytes: u64,
-    /// The index of the last entry up to here that brought a membership; 0: the founding one is in force.
+    /// The index of the last configuration entry so far, or 0 for the bootstrap membership.
     pub(super) config: u64,
 }
 
@@ -48,7 +47,7 @@ impl Marks {
         self.0.len() as u64
     }
 
-    /// The mark at an index; the one before the first entry is the default.
+    /// Returns the mark at an index. Index 0 has the default mark.
     pub(super) fn at(&self, index: u64) -> Option<Mark> {
         match index.checked_sub(1) {
             None => Some(Mark::default()),
@@ -60,7 +59,7 @@ impl Marks {
         self.0.last().copied().unwrap_or_default()
     }
 
-    /// Encoded bytes of the entries after an index.
+    /// Returns the encoded bytes of the entries after an index.
     pub(super) fn bytes_after(&self, index: u64) -> u64 {
         self.tip().bytes - self.at(index.min(self.last())).unwrap_or_default().bytes
     }
@@ -69,13 +68,13 @@ impl Marks {
         self.0.truncate(usize::try_from(index.saturating_sub(1)).unwrap_or(usize::MAX));
     }
 
-    /// Where memberships stand, from the last entry down to the one in force at `index`; without the
-    /// founding one.
+    /// Returns the indexes of the configuration entries, from the last one down to the one in force at `index`.
+    /// Excludes the bootstrap membership.
     pub(super) fn configs_down_to(&self, index: u64) -> impl Iterator<Item = u64> + '_ {
         let mut next = self.tip().config;
         std::iter::from_fn(move || {
             let config = next;
-            // The one in force at `index` stands there or before, and is the last.
+            // The one in force at `index` is at or before it, and ends the iteration.
             next = match self.at(config.saturating_sub(1)) {
                 Some(before) if config > index => before.config,
                 Some(_) | None => 0,
@@ -85,18 +84,18 @@ impl Marks {
     }
 }
 
-/// A durable unit that was given out and is not known to be on disk.
+/// A log write that was issued and is not known to be durable.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Write {
     pub(super) seq: u64,
     pub(super) ballot: Option<Ballot>,
     pub(super) truncate_from: Option<u64>,
     pub(super) append: Vec<Mark>,
-    /// The log becomes that of a snapshot, before the rest.
+    /// The log of a snapshot, which replaces the log before the rest of the write.
     pub(super) install: Option<Marks>,
 }
 
-/// What was on a node's disk and is lost. Others may still count on it.
+/// Durable state that a node has lost, and on which others may still rely.
 #[derive(Clone, Debug)]
 pub(super) struct Lost {
     pub(super) log: Marks,
@@ -104,44 +103,44 @@ pub(super) struct Lost {
     pub(super) term: u64,
 }
 
-/// What is known of a node.
+/// The tracked state of a node.
 #[derive(Clone, Debug, Default)]
 pub(super) struct View {
-    /// The log as the node holds it.
+    /// The log in memory.
     pub(super) log: Marks,
-    /// The log as its disk holds it, at least.
+    /// The log that is known to be on disk.
     pub(super) durable: Marks,
     pub(super) durable_ballot: Ballot,
-    /// Until it has everything again.
+    /// Set until the node has recovered.
     pub(super) lost: Option<Lost>,
     pub(super) writes: VecDeque<Write>,
     pub(super) next_seq: u64,
     pub(super) leads: bool,
     pub(super) term: u64,
     pub(super) commit: u64,
-    /// Handed to the applier up to here.
+    /// The last index passed to the applier.
     pub(super) applying: u64,
     pub(super) applied: u64,
-    /// Its state machine keeps everything up to here over a crash.
+    /// The last index that its state machine retains across a crash.
     pub(super) kept: u64,
-    /// It came later, and knows no membership before its log says one.
+    /// Whether it joined later, and so has no membership until its log contains one.
     pub(super) joined: bool,
-    /// It has installed a snapshot of everything up to here.
+    /// The index of the last snapshot that it installed.
     pub(super) installed: u64,
-    /// The last membership it named, with the mark it was compared by.
+    /// The last membership that it reported, with the mark that it was checked against.
     pub(super) compared: Option<(Mark, Arc<Membership>)>,
 }
 
 impl View {
-    /// What was lost is here again if the log on disk is as long as it was, or if an entry of a later term is
-    /// committed in it: its leader had everything.
+    /// Clears the loss once the durable log is as long as before, or has a committed entry of a later term, whose
+    /// leader had all committed entries.
     pub(super) fn settle_loss(&mut self) {
         let known = self.commit.min(self.durable.last());
         let known_term = self.durable.at(known).unwrap_or_default().term;
         self.lost.take_if(|lost| self.durable.last() >= lost.log.last() || known_term > lost.term);
     }
 
-    /// Whether others may count on this node for an entry: it has it, or had it and knows that it lost something.
+    /// Returns whether the node counts towards the quorum of an entry: it has the entry, or had it and knows of a loss.
     pub(super) fn vouches(&self, index: u64, mark: Option<Mark>) -> bool {
         self.durable.at(index) == mark
             || self.lost.as_ref().is_some_and(|lost| lost.log.at(index) == mark)
