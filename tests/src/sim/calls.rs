@@ -13,7 +13,7 @@ use super::node::{Token, position};
 use super::world::{Event, World};
 
 /// How often a client learns that its connection was refused, per thousand.
-const REFUSAL_HEARD: u64 = 500;
+const REFUSAL_NOTICED: u64 = 500;
 
 /// The sender of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -27,7 +27,7 @@ pub(super) enum Caller {
     /// A watcher.
     Watcher(usize),
     /// The administrator who grants and revokes the guest's permissions.
-    Keeper,
+    Admin,
     /// The user with these permissions.
     Guest,
     /// The divergence check, which ignores responses.
@@ -91,7 +91,7 @@ impl World {
     pub(super) fn serve(&mut self, node: usize, boot: u64, token: Token) {
         let Some(waiting) = self.waiting.get(&token) else { return };
         let request = waiting.call.request.clone();
-        let permitted = self.check_pass(&waiting.call);
+        let permitted = self.reauthorize_read(&waiting.call);
         let Some(machine) = self.machine(node, boot) else { return };
         let answer = match &request {
             Request::Get(get) => machine.state_reader.get(get),
@@ -101,7 +101,7 @@ impl World {
         };
         match &answer {
             Ok(response) => {
-                self.check_never_back(node, &request, response);
+                self.check_monotonic(node, &request, response);
                 self.check_read(&request, response);
             }
             Err(WireError::Compacted { requested, .. }) => self.check_compacted(node, *requested),
@@ -121,7 +121,7 @@ impl World {
     }
 
     /// Checks that the revisions that a node serves never decrease, even for stale reads.
-    fn check_never_back(&mut self, node: usize, request: &Request, response: &Response) {
+    fn check_monotonic(&mut self, node: usize, request: &Request, response: &Response) {
         let revision = match (request, response) {
             (Request::Get(get), Response::Value { revision, .. }) if get.revision.is_none() => {
                 *revision
@@ -145,7 +145,7 @@ impl World {
     pub(super) fn request(&mut self, node: usize, via: Option<usize>, mut call: Call) {
         let (boot, id) = (self.nodes[node].boot, self.nodes[node].id);
         let Some(machine) = &self.nodes[node].machine else {
-            if self.random.chance(REFUSAL_HEARD) {
+            if self.random.chance(REFUSAL_NOTICED) {
                 self.send_reply(node, via, call, Reply::ConnectionRefused);
             }
             return;
@@ -158,7 +158,7 @@ impl World {
         let checked = Limits::default().check(id.get(), &call.request);
         let checked =
             checked.and_then(|()| level::check(id.get(), level::needed(&call.request), level));
-        if let Err(error) = checked.and_then(|()| self.let_in(node, &mut call)) {
+        if let Err(error) = checked.and_then(|()| self.authorize_guest(node, &mut call)) {
             self.send_reply(node, via, call, Reply::Answered(Err(error), None));
             return;
         }
@@ -179,7 +179,7 @@ impl World {
         });
         let join = self.random.chance(500);
         let serve_at_once =
-            Self::may_be_old(&call.request) || self.sabotage == Sabotage::UnconfirmedReads;
+            Self::allows_stale(&call.request) || self.sabotage == Sabotage::UnconfirmedReads;
         let Some(machine) = &mut self.nodes[node].machine else { return };
         match &call.request {
             Request::Write(write) => {

@@ -77,8 +77,8 @@ struct Running {
     uncertain: bool,
     begun_at: u64,
     /// The start time of the last attempt.
-    asked_at: u64,
-    gives_up_at: u64,
+    sent_at: u64,
+    deadline: u64,
     floor: u64,
 }
 
@@ -110,7 +110,7 @@ const fn is_uncertain(error: &WireError, repeated: bool) -> bool {
 }
 
 /// Returns whether a retry may succeed.
-const fn is_worth_repeating(error: &WireError) -> bool {
+const fn is_retryable(error: &WireError) -> bool {
     match error {
         WireError::NotLeader { .. }
         | WireError::NoLeader { .. }
@@ -136,7 +136,7 @@ const fn is_worth_repeating(error: &WireError) -> bool {
 }
 
 /// Normalizes an update to a put, so that the linearizability checker needs only one form.
-fn in_short(request: Request) -> Request {
+fn normalize(request: Request) -> Request {
     let Request::Write(WriteRequest { tag, operation: WriteOperation::Update(put) }) = request
     else {
         return request;
@@ -257,7 +257,7 @@ impl World {
         if let (Request::Write(write), Some(session)) = (&mut request, &mut client.session) {
             write.tag = Some(session.tag());
         }
-        let operation = self.history.invoke(client.id, in_short(request.clone()));
+        let operation = self.history.invoke(client.id, normalize(request.clone()));
         self.run(number, lane, Some(operation), request);
         true
     }
@@ -269,7 +269,7 @@ impl World {
         operation: Option<OperationId>,
         request: Request,
     ) {
-        let gives_up_at = self.now + self.plan.operation_timeout.draw(&mut self.random);
+        let deadline = self.now + self.plan.operation_timeout.draw(&mut self.random);
         let floor = self.checkers.acknowledged();
         self.clients[client].lanes[lane].running = Some(Running {
             operation,
@@ -278,8 +278,8 @@ impl World {
             attempts: 0,
             uncertain: false,
             begun_at: self.now,
-            asked_at: self.now,
-            gives_up_at,
+            sent_at: self.now,
+            deadline,
             floor,
         });
     }
@@ -292,7 +292,7 @@ impl World {
         let Some(running) = &mut client.lanes[lane].running else { return };
         running.attempt = attempt;
         running.attempts += 1;
-        running.asked_at = self.now;
+        running.sent_at = self.now;
         if running.attempts > 1 {
             self.counts.retries += 1;
             if let Request::Write(write) = &mut running.request
@@ -353,9 +353,9 @@ impl World {
     pub(super) fn reply(&mut self, call: &Call, reply: Reply) {
         let (number, lane) = match call.caller {
             Caller::Lane { client, lane } | Caller::Etcd { client, lane, .. } => (client, lane),
-            Caller::Watcher(number) => return self.tell_watcher(number, call.attempt, &reply),
-            Caller::Keeper => return self.tell_keeper(call.attempt, &reply),
-            Caller::Guest => return self.tell_guest(call.attempt, &reply),
+            Caller::Watcher(number) => return self.watcher_reply(number, call.attempt, &reply),
+            Caller::Admin => return self.admin_reply(call.attempt, &reply),
+            Caller::Guest => return self.guest_reply(call.attempt, &reply),
             Caller::Probe if call.attempt == self.probe_attempt => {
                 self.probe = Some(reply);
                 return;
@@ -382,7 +382,7 @@ impl World {
                     self.counts.sessions_expired += 1;
                 }
                 let uncertain = is_uncertain(&error, running.uncertain);
-                self.failed(number, lane, uncertain, is_worth_repeating(&error));
+                self.failed(number, lane, uncertain, is_retryable(&error));
             }
             Reply::ConnectionRefused => {
                 self.clients[number].leader = None;
@@ -437,7 +437,7 @@ impl World {
             ) => {
                 for (lease, ttl_ms) in leases.iter().zip(ttls_ms).filter(|(_, ttl)| **ttl > 0) {
                     self.counts.leases_kept += 1;
-                    let checked = self.checkers.promised(*lease, running.asked_at, *ttl_ms);
+                    let checked = self.checkers.promised(*lease, running.sent_at, *ttl_ms);
                     self.check(checked);
                 }
             }
@@ -446,7 +446,7 @@ impl World {
     }
 
     /// Retries or fails an operation after a failed attempt.
-    fn failed(&mut self, number: usize, lane: usize, uncertain: bool, worth_repeating: bool) {
+    fn failed(&mut self, number: usize, lane: usize, uncertain: bool, is_retryable: bool) {
         let client = &mut self.clients[number];
         let Some(running) = &mut client.lanes[lane].running else { return };
         let writes = matches!(running.request, Request::Write(_));
@@ -456,8 +456,7 @@ impl World {
             Request::Get(_) | Request::Range(_) | Request::Admin(_) | Request::Watch(_) => true,
         };
         // Without a tag, a retry might take effect twice.
-        let repeats =
-            worth_repeating && self.now < running.gives_up_at && (tagged || !running.uncertain);
+        let repeats = is_retryable && self.now < running.deadline && (tagged || !running.uncertain);
         if repeats {
             let delay = self.random.between(1_000, 60_000);
             let lane_state = &mut client.lanes[lane];
@@ -563,7 +562,7 @@ impl World {
     }
 
     /// Returns whether a read accepts stale data.
-    pub(super) const fn may_be_old(request: &Request) -> bool {
+    pub(super) const fn allows_stale(request: &Request) -> bool {
         match request {
             Request::Get(get) => !matches!(get.consistency, Consistency::Linearizable),
             Request::Range(range) => !matches!(range.consistency, Consistency::Linearizable),

@@ -56,9 +56,9 @@ counts! {
     /// Responses that could not be built because their data was compacted.
     answers_compacted: "answers lost to compaction",
     /// Watch responses.
-    watch_answers: "answers to watchers",
+    watch_answers: "watch responses",
     /// Changes in watch responses.
-    changes_told: "changes told to watchers",
+    watch_events: "watch events",
     /// Watches cancelled by compaction.
     watches_compacted: "watchers behind compacted history",
     /// Leases that clients were granted.
@@ -66,7 +66,7 @@ counts! {
     /// Lease renewals.
     leases_kept: "leases kept alive",
     /// Leases that expired.
-    leases_expired: "leases ended by time",
+    leases_expired: "leases expired",
     /// Leases whose bound was extended by a renewal.
     leases_extended: "leases extended",
     /// Lock acquisitions.
@@ -76,9 +76,9 @@ counts! {
     /// Requests of the guest that succeeded.
     guests_served: "requests of a user answered",
     /// Requests of the guest that were denied.
-    guests_denied: "… refused for want of rights",
+    guests_denied: "… denied",
     /// Retries by clients.
-    retries: "attempts repeated",
+    retries: "retries by a client",
     /// Requests forwarded by followers.
     forwarded: "requests forwarded",
     /// Requests refused for overload.
@@ -102,21 +102,21 @@ counts! {
     /// Nodes that started with an empty disk to join.
     joined: "new nodes",
     /// Nodes that learned of their removal.
-    removed: "nodes told that they were removed",
+    removed: "nodes notified of their removal",
     /// Requested leadership transfers that succeeded.
-    handed_over: "leaders that handed over",
+    handed_over: "leadership transfers",
     /// Requested leadership transfers that failed.
-    handovers_refused: "… that could not",
+    handovers_refused: "… failed",
     /// Truncations of a conflicting log suffix.
-    truncations: "logs cut for a leader's",
+    truncations: "log truncations",
     /// Log compactions.
-    compactions: "logs cut at their beginning",
+    compactions: "log compactions",
     /// Snapshots that a node made for others.
     snapshots_made: "snapshots made",
     /// Snapshots received completely.
     snapshots_received: "snapshots received",
     /// Snapshot transfers that were aborted.
-    snapshots_broken: "… broken off",
+    snapshots_broken: "… aborted",
     /// Snapshots that replaced a log.
     snapshots_installed: "snapshots installed",
     /// Jobs of the log reader.
@@ -146,7 +146,7 @@ counts! {
     /// Periods in which responses to a leader were delayed until after an election.
     answers_held: "answers to a leader held back",
     /// Messages from non-members.
-    strangers: "messages of strangers",
+    strangers: "messages from non-members",
     /// Messages lost.
     messages_lost: "messages lost",
     /// Messages delivered twice.
@@ -182,7 +182,7 @@ counts! {
     /// Releases that did not support the feature level and were replaced.
     programs_too_old: "programs too old for the level",
     /// Messages dropped because one side did not support the other's feature level.
-    not_admitted: "messages between strangers by level",
+    not_admitted: "messages dropped for feature level",
     /// Lost members that were replaced or removed in the quiet phase.
     replaced: "lost members replaced at the end",
     /// Applied commands: register session.

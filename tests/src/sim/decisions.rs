@@ -230,7 +230,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_withheld_reads_back_as_it_prints() {
+    fn withheld_round_trips() {
         for text in ["", "0", "3,7,100-140", "0-2,200000,200002-200009"] {
             let withheld: Withheld = text.parse().unwrap();
             assert_eq!(withheld.to_string(), text);

@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_crash_says_whether_something_unsynced_was_lost_or_torn() {
+    fn crash_reports_lost_and_torn_data() {
         let new = vec![7; 5_000];
         let (disk, _) = disk_with("/a", &new, &[]);
         assert_eq!(crash(&disk, CrashPolicy::LOSE_UNSYNCED, 1), Taken::default(), "all was synced");
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn damage_hits_what_is_complete_and_never_the_segment_that_is_written() {
+    fn corruption_spares_the_active_segment() {
         let mut random = Random::new(1);
         let (disk, path) = disk_with("/1.wal", &[3; 2_000], &[]);
         assert_eq!(flip_bits(&disk, &mut random), None, "the only segment is the newest");

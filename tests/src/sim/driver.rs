@@ -313,13 +313,13 @@ impl World {
         if it.fate == Fate::Damaged && it.is_sound() {
             it.fate = Fate::Intact;
             it.healed_in = it.boot;
-            it.harmed.clear();
+            it.corrupted.clear();
             self.counts.repairs += u64::from(std::mem::take(&mut it.is_mended));
         }
     }
 
     /// Passes the engine's damage reports to consensus.
-    pub(super) fn hear_engine(&mut self, node: usize) {
+    pub(super) fn report_damage(&mut self, node: usize) {
         let Some(machine) = &self.nodes[node].machine else { return };
         for reason in machine.damage.take() {
             self.report(node, ConsensusInput::Damaged(reason));
@@ -497,7 +497,7 @@ impl World {
         let Some(machine) = &mut self.nodes[node].machine else { return };
         let news = machine.space.measure();
         let waits = machine.space.is_full() || machine.log_writer.lacks_room();
-        if waits && !std::mem::replace(&mut machine.looks_again, true) {
+        if waits && !std::mem::replace(&mut machine.is_recheck_scheduled, true) {
             self.schedule(FULL_DISK, Event::DiskFull { node, boot });
         }
         if let Some(space) = news {
@@ -505,9 +505,9 @@ impl World {
         }
     }
 
-    pub(super) fn look_again(&mut self, node: usize, boot: u64) {
+    pub(super) fn recheck_space(&mut self, node: usize, boot: u64) {
         let Some(machine) = self.machine(node, boot) else { return };
-        machine.looks_again = false;
+        machine.is_recheck_scheduled = false;
         self.log_written(node, boot);
     }
 
@@ -600,7 +600,7 @@ impl World {
             let known = self
                 .waiting
                 .get(&token)
-                .filter(|waiting| !matches!(waiting.call.caller, Caller::Keeper | Caller::Guest));
+                .filter(|waiting| !matches!(waiting.call.caller, Caller::Admin | Caller::Guest));
             if let Some((index, return_previous)) = known.and_then(|waiting| waiting.applying) {
                 let checked = self.checkers.answered(index, return_previous, &answer);
                 self.check(checked);

@@ -158,8 +158,8 @@ impl World {
                 self.destroy(kind, node, &mut random);
             }
             FaultKind::AnswersHeld => self.hold_answers(&mut random),
-            FaultKind::LeaderUnheard => self.part_from_leader(length),
-            FaultKind::Stranger => self.hear_stranger(node, &mut random),
+            FaultKind::LeaderUnheard => self.disconnect_leader(length),
+            FaultKind::Stranger => self.send_from_non_member(node, &mut random),
             FaultKind::ApplyStalls => self.stall_apply(&[node], &mut random),
             FaultKind::LeaderApplyStalls => self.stall_apply(leader.as_slice(), &mut random),
             FaultKind::AllAppliesStall => self.stall_apply(&nodes, &mut random),
@@ -266,7 +266,7 @@ impl World {
         let Some(path) = place else { return };
         self.trace.line(self.now, || format!("node {node} is damaged: {}", path.display()));
         let content = disk.content(&path).unwrap_or_default();
-        self.nodes[node].harmed.push(content);
+        self.nodes[node].corrupted.push(content);
         self.nodes[node].fate = Fate::Damaged;
         match kind {
             FaultKind::BitsFlip => self.counts.bit_flips += 1,

@@ -24,7 +24,7 @@ const ROLE: &str = "door";
 const KEY: &str = "k0";
 
 /// The request timeout, in microseconds.
-const PATIENCE: u64 = 400_000;
+const TIMEOUT: u64 = 400_000;
 /// The pause between a response and the next request.
 const PAUSE: Span = Span { min: 1_000, max: 200_000 };
 
@@ -40,9 +40,9 @@ pub(super) struct Guests {
     /// Whether the guest is known to have no permissions.
     is_closed: bool,
     /// The number of attempts to grant it some.
-    openings: u64,
+    grants: u64,
     /// That number at the guest's last request, if it had no permissions then.
-    asked_in_vain: Option<u64>,
+    grants_at_request: Option<u64>,
 }
 
 /// A request in flight.
@@ -103,15 +103,15 @@ impl World {
             keeper: Wait::default(),
             guest: Wait::default(),
             is_closed: false,
-            openings: 0,
-            asked_in_vain: None,
+            grants: 0,
+            grants_at_request: None,
         });
-        self.schedule(0, Event::Keeper { serial: 0 });
+        self.schedule(0, Event::Admin { serial: 0 });
         self.schedule(0, Event::Guest { serial: 0 });
     }
 
     /// Sends the administrator's next change, or retries the current one.
-    pub(super) fn keep_door(&mut self, serial: u64) {
+    pub(super) fn send_admin_change(&mut self, serial: u64) {
         let (node, is_over) = (self.any_node(), self.now > self.plan.fault_time);
         let Some(guests) = &mut self.guests else { return };
         if guests.keeper.serial != serial || is_over {
@@ -125,7 +125,7 @@ impl World {
                     && user == GUEST
                 {
                     guests.is_closed = false;
-                    guests.openings += 1;
+                    guests.grants += 1;
                 }
                 let sequence = guests.step as u64 + 1;
                 let tag = SessionTag { session, sequence, lowest_unacknowledged: sequence };
@@ -134,12 +134,12 @@ impl World {
         };
         self.attempts += 1;
         guests.keeper = Wait { attempt: self.attempts, serial: serial + 1 };
-        let call = Call::new(Caller::Keeper, self.attempts, Request::Write(write), 0);
+        let call = Call::new(Caller::Admin, self.attempts, Request::Write(write), 0);
         self.send_call(node, call);
-        self.schedule(PATIENCE, Event::Keeper { serial: serial + 1 });
+        self.schedule(TIMEOUT, Event::Admin { serial: serial + 1 });
     }
 
-    pub(super) fn tell_keeper(&mut self, attempt: u64, reply: &Reply) {
+    pub(super) fn admin_reply(&mut self, attempt: u64, reply: &Reply) {
         let Some(guests) = &mut self.guests else { return };
         if guests.keeper.attempt != attempt {
             return;
@@ -157,11 +157,11 @@ impl World {
             _ => {}
         }
         let (pause, serial) = (PAUSE.draw(&mut guests.random), guests.keeper.serial);
-        self.schedule(pause, Event::Keeper { serial });
+        self.schedule(pause, Event::Admin { serial });
     }
 
     /// Sends the guest's next request.
-    pub(super) fn ask_as_guest(&mut self, serial: u64) {
+    pub(super) fn send_guest_request(&mut self, serial: u64) {
         let node = self.any_node();
         let Some(guests) = &mut self.guests else { return };
         if guests.guest.serial != serial {
@@ -177,23 +177,23 @@ impl World {
         };
         self.attempts += 1;
         guests.guest = Wait { attempt: self.attempts, serial: serial + 1 };
-        guests.asked_in_vain = guests.is_closed.then_some(guests.openings);
+        guests.grants_at_request = guests.is_closed.then_some(guests.grants);
         self.send_call(node, Call::new(Caller::Guest, self.attempts, request, 0));
-        self.schedule(PATIENCE, Event::Guest { serial: serial + 1 });
+        self.schedule(TIMEOUT, Event::Guest { serial: serial + 1 });
     }
 
-    pub(super) fn tell_guest(&mut self, attempt: u64, reply: &Reply) {
+    pub(super) fn guest_reply(&mut self, attempt: u64, reply: &Reply) {
         let Some(guests) = &mut self.guests else { return };
         if guests.guest.attempt != attempt {
             return;
         }
         guests.guest = Wait { attempt: 0, serial: guests.guest.serial + 1 };
         let (pause, serial) = (PAUSE.draw(&mut guests.random), guests.guest.serial);
-        let was_closed = guests.asked_in_vain == Some(guests.openings);
+        let was_closed = guests.grants_at_request == Some(guests.grants);
         self.trace.line(self.now, || format!("guest: {reply:?}"));
         match reply {
             Reply::Answered(Ok(answer), _) if was_closed => {
-                let what = format!("I31: a user without rights is answered {answer:?}");
+                let what = format!("I31: a user without permission receives {answer:?}");
                 self.fail(what);
             }
             Reply::Answered(Ok(_), _) => self.counts.guests_served += 1,
@@ -207,7 +207,7 @@ impl World {
     ///
     /// # Errors
     /// The user does not exist or lacks the permission.
-    pub(super) fn let_in(&self, node: usize, call: &mut Call) -> Result<(), WireError> {
+    pub(super) fn authorize_guest(&self, node: usize, call: &mut Call) -> Result<(), WireError> {
         let Some(machine) = self.nodes[node].machine.as_ref() else { return Ok(()) };
         if call.caller != Caller::Guest || call.command.is_some() {
             return Ok(());
@@ -229,9 +229,9 @@ impl World {
     }
 
     /// Authorizes a read again before its response is sent.
-    pub(super) fn check_pass(&self, call: &Call) -> Result<(), WireError> {
+    pub(super) fn reauthorize_read(&self, call: &Call) -> Result<(), WireError> {
         match (&call.pass, &call.request) {
-            (Some(pass), Request::Get(get)) if self.sabotage != Sabotage::RightsRemembered => {
+            (Some(pass), Request::Get(get)) if self.sabotage != Sabotage::PermissionsCached => {
                 pass.check_answer(get)
             }
             _ => Ok(()),

@@ -35,8 +35,8 @@
 //! plan ── drawn from the seed ──► world ── events ──► driver    nodes: kv_server::replica on MemVfs
 //!                                   │                 clients   requests, retries
 //!                                   │                 watchers  changes, from any node
-//!                                   │                 operator  members and leaders that are wanted
-//!                                   │                 faults    what goes wrong
+//!                                   │                 operator  membership changes, transfers
+//!                                   │                 faults    crashes, partitions, damage
 //!                                   └── every step ─► checkers, model, trace, coverage
 //! ```
 //!
@@ -108,9 +108,9 @@ pub enum Sabotage {
     /// Transactions always take their success branch.
     SkipCompares,
     /// The last change of a watch response is dropped.
-    ChangeLeftOut,
+    ChangeDropped,
     /// A watch response reports a position before its last change.
-    ChangeToldTwice,
+    ChangeDuplicated,
     /// Compaction cancels watches that are waiting for changes.
     CompactionCancelsWatch,
     /// One node reverses the changes within each revision.
@@ -132,7 +132,7 @@ pub enum Sabotage {
     /// The feature level is written to `IDENTITY` last.
     IdentityLast,
     /// Nodes check permissions only at the start of a read.
-    RightsRemembered,
+    PermissionsCached,
     /// A node that retries for an etcd client forgets that an earlier attempt may have committed.
     RetriesForgotten,
     /// A woken watch resumes one revision too late.

@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_lost_doubled_and_late_as_often_as_said() {
+    fn fault_rates_match_the_link_quality() {
         let mut random = Random::new(1);
         let quality = LinkQuality { lost: 100, doubled: 50, late: 20, ..LinkQuality::CALM };
         let late_max = 1_000_000;
@@ -248,7 +248,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_keeps_order_is_never_overtaken_and_another_is() {
+    fn only_unordered_links_reorder() {
         let mut random = Random::new(1);
         for ordered in [true, false] {
             let quality = LinkQuality { ordered, ..LinkQuality::CALM };
@@ -266,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clogged_link_delivers_nothing_before_it_is_free_and_then_everything() {
+    fn clogged_link_delays_all_messages() {
         let mut random = Random::new(1);
         let mut network = Network::new(2, LinkQuality::CALM);
         network.clog(0, 1, 5_000);
@@ -279,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn delays_are_spread_as_said() {
+    fn delays_match_their_distribution() {
         let mut random = Random::new(1);
         let mut mean = |spread| {
             let quality =

@@ -43,20 +43,20 @@ pub struct Token(pub u64);
 /// A clock that runs at its own rate.
 #[derive(Clone, Debug)]
 pub struct Clock {
-    now: Pace,
+    now: Segment,
     /// The earlier segments, since the clock was created.
-    before: Vec<Pace>,
+    before: Vec<Segment>,
 }
 
 /// A linear segment of a clock, which showed `local` at the true time `global`.
 #[derive(Clone, Copy, Debug)]
-struct Pace {
+struct Segment {
     rate_permille: u64,
     global: u64,
     local: u64,
 }
 
-impl Pace {
+impl Segment {
     const fn read(&self, now: u64) -> u64 {
         self.local + now.saturating_sub(self.global) * self.rate_permille / 1000
     }
@@ -66,7 +66,7 @@ impl Clock {
     /// Creates a clock that shows `local` now and runs at `rate_permille` thousandths of true time.
     #[must_use]
     pub const fn new(now: u64, local: u64, rate_permille: u64) -> Self {
-        Self { now: Pace { rate_permille, global: now, local }, before: Vec::new() }
+        Self { now: Segment { rate_permille, global: now, local }, before: Vec::new() }
     }
 
     /// Returns the local time.
@@ -78,7 +78,7 @@ impl Clock {
     /// Returns the first true time at which the clock shows at least `local`.
     #[must_use]
     pub fn when(&self, local: Micros) -> u64 {
-        let Pace { rate_permille, global, local: shown } = self.now;
+        let Segment { rate_permille, global, local: shown } = self.now;
         let ahead = local.0.saturating_sub(shown);
         global.saturating_add(ahead.saturating_mul(1000).div_ceil(rate_permille))
     }
@@ -92,27 +92,27 @@ impl Clock {
     /// Returns the local time that elapsed between two true times. Time before the clock was created does not count.
     #[must_use]
     pub fn passed(&self, since: u64, upto: u64) -> u64 {
-        let paces = || self.before.iter().chain([&self.now]);
+        let segments = || self.before.iter().chain([&self.now]);
         let read = |at: u64| {
-            let pace = paces().rev().find(|pace| pace.global <= at).or(paces().next());
+            let pace = segments().rev().find(|pace| pace.global <= at).or(segments().next());
             pace.map_or(0, |pace| pace.read(at))
         };
         read(upto).saturating_sub(read(since))
     }
 
-    fn go_on(&mut self, now: u64, local: u64, rate_permille: u64) {
+    fn start_segment(&mut self, now: u64, local: u64, rate_permille: u64) {
         self.before.push(self.now);
-        self.now = Pace { rate_permille, global: now, local };
+        self.now = Segment { rate_permille, global: now, local };
     }
 
     /// Moves the clock forward.
     pub fn jump(&mut self, now: u64, by: u64) {
-        self.go_on(now, self.read(now).0 + by, self.now.rate_permille);
+        self.start_segment(now, self.read(now).0 + by, self.now.rate_permille);
     }
 
     /// Changes the rate from now on.
     pub fn set_rate(&mut self, now: u64, rate_permille: u64) {
-        self.go_on(now, self.read(now).0, rate_permille);
+        self.start_segment(now, self.read(now).0, rate_permille);
     }
 }
 
@@ -128,10 +128,10 @@ pub(super) struct Machine {
     pub(super) snapshot_receiver: SnapshotReceiver,
     pub(super) space: SpaceWatch,
     /// Whether another measurement of a full disk is scheduled.
-    pub(super) looks_again: bool,
+    pub(super) is_recheck_scheduled: bool,
     /// The damaged files, kept until the node has recovered.
     pub(super) set_aside: SetAside,
-    pub(super) damage: DamageHeard,
+    pub(super) damage: DamageReports,
     pub(super) outputs: Outputs<Token>,
     pub(super) inbox: VecDeque<ConsensusInput<Token>>,
     /// The time of the next wakeup of consensus.
@@ -147,7 +147,7 @@ pub(super) struct Machine {
     pub(super) snapshot_queue: VecDeque<SnapshotWork>,
     pub(super) snapshot_busy: bool,
     /// The number of snapshot requests sent, and the last one that has completed.
-    pub(super) snapshot_questions: u64,
+    pub(super) snapshot_requests: u64,
     pub(super) snapshot_answered: u64,
     /// Reads that wait for an index to be applied.
     pub(super) reads: Vec<(LogIndex, Token)>,
@@ -162,15 +162,15 @@ pub(super) struct Machine {
 
 /// The engine's damage reports that consensus has yet to receive.
 #[derive(Clone, Debug, Default)]
-pub(super) struct DamageHeard(Arc<Mutex<Vec<String>>>);
+pub(super) struct DamageReports(Arc<Mutex<Vec<String>>>);
 
-impl DamageHeard {
+impl DamageReports {
     pub(super) fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock())
     }
 }
 
-impl Listener for DamageHeard {
+impl Listener for DamageReports {
     fn on_event(&self, event: &EngineEvent) {
         if let EngineEvent::Damaged { file, offset, detail } = event {
             let reason = format!("{} is damaged at byte {offset}: {detail}", file.display());
@@ -242,7 +242,7 @@ pub(super) struct Node {
     /// The start time of its process.
     pub(super) started_at: u64,
     /// The contents of the files that were corrupted.
-    pub(super) harmed: Vec<Vec<u8>>,
+    pub(super) corrupted: Vec<Vec<u8>>,
     /// Whether it has set damaged files aside and may not have recovered yet.
     pub(super) is_mended: bool,
     /// The boot in which it recovered.
@@ -278,7 +278,7 @@ impl Node {
             level: Level::ONE,
             raised_at: LogIndex(0),
             started_at: 0,
-            harmed: Vec::new(),
+            corrupted: Vec::new(),
             is_mended: false,
             healed_in: 0,
             is_old_copy: false,
@@ -303,11 +303,11 @@ impl Node {
     /// Returns whether no corrupted file is left under any name, except those set aside.
     pub(super) fn is_sound(&self) -> bool {
         let set_aside = Path::new(DATA_DIR).join("damaged");
-        let is_harmed = |path: &PathBuf| {
+        let is_corrupted = |path: &PathBuf| {
             !path.starts_with(&set_aside)
-                && self.disk.content(path).is_ok_and(|there| self.harmed.contains(&there))
+                && self.disk.content(path).is_ok_and(|there| self.corrupted.contains(&there))
         };
-        self.harmed.is_empty() || !self.disk.files().iter().any(is_harmed)
+        self.corrupted.is_empty() || !self.disk.files().iter().any(is_corrupted)
     }
 
     /// Returns whether the node may halt with a storage error: a disk fault was injected since its start, or its disk
@@ -327,7 +327,7 @@ impl Node {
     /// Returns the reason why it cannot start.
     pub(super) fn open(&self, plan: &Plan, seed: u64, now: u64) -> Result<Opened, OpenError> {
         let vfs = Arc::new(self.disk.clone());
-        let damage = DamageHeard::default();
+        let damage = DamageReports::default();
         let events = EventSink::new(Arc::new(damage.clone()));
         let config = config(self.id, plan, self.program, events);
         let (dir, inline) = (Path::new(DATA_DIR), Executor::Inline);
@@ -350,7 +350,7 @@ impl Node {
             snapshot_source,
             snapshot_receiver,
             space,
-            looks_again: false,
+            is_recheck_scheduled: false,
             set_aside,
             damage,
             outputs: Outputs::new(),
@@ -364,7 +364,7 @@ impl Node {
             apply_busy: None,
             snapshot_queue: VecDeque::new(),
             snapshot_busy: false,
-            snapshot_questions: 0,
+            snapshot_requests: 0,
             snapshot_answered: 0,
             reads: Vec::new(),
             watches,

@@ -21,10 +21,10 @@ use super::random::Random;
 use super::world::{Event, World};
 
 /// The timeout of a task, in microseconds.
-const PATIENCE: Span = Span { min: 500_000, max: 5_000_000 };
+const TIMEOUT: Span = Span { min: 500_000, max: 5_000_000 };
 
 /// The timeout of one request.
-const ANSWER_PATIENCE: Span = Span { min: 300_000, max: 2_000_000 };
+const REQUEST_TIMEOUT: Span = Span { min: 300_000, max: 2_000_000 };
 
 /// The pause between a response and the next request.
 const PAUSE: Span = Span { min: 1_000, max: 200_000 };
@@ -81,7 +81,7 @@ struct Errand {
     random: Random,
     /// Incremented on each response, so that stale events are dropped.
     serial: u64,
-    gives_up_at: u64,
+    deadline: u64,
 }
 
 /// The desired state of a task.
@@ -158,16 +158,16 @@ impl World {
         }
         let PlannedErrand { kind, seed, .. } = planned;
         let mut random = Random::new(seed);
-        let gives_up_at = self.now + PATIENCE.draw(&mut random);
+        let deadline = self.now + TIMEOUT.draw(&mut random);
         let Some(aim) = self.draw_aim(kind, &mut random) else { return };
-        self.set_out(aim, random, gives_up_at);
+        self.set_out(aim, random, deadline);
     }
 
-    fn set_out(&mut self, aim: Aim, random: Random, gives_up_at: u64) {
+    fn set_out(&mut self, aim: Aim, random: Random, deadline: u64) {
         self.trace.line(self.now, || format!("errand: {aim:?}"));
         self.operator.begun += 1;
         let (number, serial) = (self.operator.begun, 0);
-        self.operator.errands.insert(number, Errand { aim, random, serial, gives_up_at });
+        self.operator.errands.insert(number, Errand { aim, random, serial, deadline });
         self.schedule(0, Event::Errand { number, serial });
     }
 
@@ -282,7 +282,7 @@ impl World {
         }
         errand.serial += 1;
         let serial = errand.serial;
-        if self.now >= errand.gives_up_at {
+        if self.now >= errand.deadline {
             self.operator.errands.remove(&number);
             return;
         }
@@ -302,7 +302,7 @@ impl World {
             self.operator.errands.remove(&number);
             return;
         };
-        let wait = ANSWER_PATIENCE.draw(random);
+        let wait = REQUEST_TIMEOUT.draw(random);
         let ask_leader = random.chance(850);
         let drawn = random.any();
         self.schedule(wait, Event::Errand { number, serial });
@@ -410,7 +410,7 @@ impl World {
     }
 
     /// Replaces every lost member with a new node, or removes it if there is none.
-    pub(super) fn begin_repairs(&mut self, patience: u64) {
+    pub(super) fn begin_repairs(&mut self, timeout: u64) {
         let membership = self.checkers.membership().1.clone();
         let lost: Vec<_> =
             membership.nodes().keys().copied().filter(|id| self.is_lost(*id)).collect();
@@ -424,7 +424,7 @@ impl World {
         }
         if !members.leave.is_empty() {
             let random = self.random.branch();
-            self.set_out(Aim::Members(members), random, self.now + patience);
+            self.set_out(Aim::Members(members), random, self.now + timeout);
         }
     }
 }

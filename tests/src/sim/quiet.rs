@@ -13,7 +13,7 @@ use super::world::World;
 use super::{get, put};
 
 /// The time within which a liveness condition must hold, in microseconds: many election timeouts.
-const PATIENCE: u64 = 15_000_000;
+const TIMEOUT: u64 = 15_000_000;
 
 /// The time for which an idle cluster must stay unchanged, in microseconds.
 const QUIET: u64 = 3_000_000;
@@ -29,16 +29,16 @@ pub fn settle(world: &mut World) {
 
 /// Checks the liveness conditions of a healed cluster.
 pub(super) fn converge(world: &mut World) {
-    if !world.run_until(PATIENCE, is_led) {
-        world.fail("L1: everything is well again, but there is no leader".to_owned());
+    if !world.run_until(TIMEOUT, is_led) {
+        world.fail("L1: after healing, there is no leader".to_owned());
     }
-    if !world.run_until(PATIENCE, World::clients_are_idle) {
-        world.fail("L2: everything is well again, but clients get no answer".to_owned());
+    if !world.run_until(TIMEOUT, World::clients_are_idle) {
+        world.fail("L2: after healing, clients get no answer".to_owned());
     }
     repair(world);
     for (place, node) in world.members().into_iter().enumerate() {
         // A sync may have failed just before the healing; the node notices now and restarts.
-        let deadline = world.now() + PATIENCE;
+        let deadline = world.now() + TIMEOUT;
         let mut written = None;
         // A removal that a former leader began may still take effect.
         let is_member = |world: &World| world.members().contains(&node);
@@ -48,14 +48,14 @@ pub(super) fn converge(world: &mut World) {
                 break;
             }
             let request = put("fresh", &format!("fresh-{node}-{attempt}"));
-            written = world.execute(node, &request, PATIENCE);
+            written = world.execute(node, &request, TIMEOUT);
         }
         if written.is_none() && is_member(world) {
-            world.fail(format!("L2: everything is well again, but node {node} takes no write"));
+            world.fail(format!("L2: after healing, node {node} takes no write"));
             return;
         }
         let members = world.members();
-        let read = world.execute(members[(place + 1) % members.len()], &get("fresh"), PATIENCE);
+        let read = world.execute(members[(place + 1) % members.len()], &get("fresh"), TIMEOUT);
         // The checkers verify the value.
         if read.is_none() {
             world.fail(format!("L2: no read is answered after the write at node {node}"));
@@ -71,7 +71,7 @@ pub(super) fn converge(world: &mut World) {
     check_steady(world);
     world.run_drill();
     check_equal(world);
-    world.check_nobody_waits();
+    world.check_no_pending_requests();
     world.check_contents();
     world.check_claims();
     world.check_fences();
@@ -79,17 +79,17 @@ pub(super) fn converge(world: &mut World) {
 
 /// L8: a lease that is not renewed expires.
 pub(super) fn check_leases(world: &mut World) {
-    if !world.run_until(PATIENCE, |world| world.checkers.model.leases() == 0) {
+    if !world.run_until(TIMEOUT, |world| world.checkers.model.leases() == 0) {
         let left = world.checkers.model.leases();
-        let what = "L8: everything is well again, but leases that nobody keeps do not end";
+        let what = "L8: after healing, abandoned leases do not expire";
         world.fail(format!("{what}: {left} are left"));
     }
 }
 
 /// L9: every watcher receives all changes. Stops the watchers afterwards.
 pub(super) fn check_watchers(world: &mut World) {
-    if !world.run_until(PATIENCE, World::watchers_are_at_the_end) {
-        let what = "L9: everything is well again, but a watcher is not told everything";
+    if !world.run_until(TIMEOUT, World::watchers_are_caught_up) {
+        let what = "L9: after healing, a watcher does not catch up";
         world.fail(what.to_owned());
     }
     world.replay_history();
@@ -97,8 +97,8 @@ pub(super) fn check_watchers(world: &mut World) {
     let waits = |world: &World| {
         world.waiting.values().any(|it| matches!(it.call.caller, Caller::Watcher(_)))
     };
-    if !world.run_until(PATIENCE, |world| !waits(world)) {
-        world.fail("L9: a watcher waits longer than it wanted".to_owned());
+    if !world.run_until(TIMEOUT, |world| !waits(world)) {
+        world.fail("L9: a watch outlasts its wait time".to_owned());
     }
 }
 
@@ -115,8 +115,8 @@ fn is_led(world: &World) -> bool {
 /// Waits for the operator's tasks to end, and replaces the lost members.
 fn repair(world: &mut World) {
     let is_idle = |world: &World| world.operator.is_idle();
-    if !world.run_until(PATIENCE, is_idle) {
-        world.fail("L2: everything is well again, but a change is never answered".to_owned());
+    if !world.run_until(TIMEOUT, is_idle) {
+        world.fail("L2: after healing, a change is never answered".to_owned());
         return;
     }
     let lost = |world: &World| {
@@ -124,10 +124,10 @@ fn repair(world: &mut World) {
         nodes - world.members().len()
     };
     let before = lost(world) as u64;
-    world.begin_repairs(PATIENCE);
-    if !world.run_until(2 * PATIENCE, is_idle) || lost(world) > 0 {
+    world.begin_repairs(TIMEOUT);
+    if !world.run_until(2 * TIMEOUT, is_idle) || lost(world) > 0 {
         let membership = world.checkers.membership().1;
-        let what = format!("L4: everything is well again, but lost members stay: {membership:?}");
+        let what = format!("L4: after healing, lost members stay: {membership:?}");
         world.fail(what);
     }
     world.counts.replaced += before;
@@ -139,8 +139,8 @@ fn check_whole(world: &mut World) {
         let statuses = world.members().into_iter().map(|node| world.status(node));
         statuses.flatten().all(|status| status.is_whole)
     };
-    if !world.run_until(PATIENCE, are_whole) {
-        world.fail("L3: everything is well again, but a damaged node does not recover".to_owned());
+    if !world.run_until(TIMEOUT, are_whole) {
+        world.fail("L3: after healing, a damaged node does not recover".to_owned());
     }
 }
 
@@ -152,12 +152,12 @@ fn check_repaired(world: &mut World) {
         return;
     }
     world.kill(leader);
-    if !world.run_until(PATIENCE, |world| world.leader().is_some()) {
+    if !world.run_until(TIMEOUT, |world| world.leader().is_some()) {
         world.fail("L10: a damaged node has everything again, but does not vote".to_owned());
     }
     world.start(leader);
-    if !world.run_until(PATIENCE, is_led) {
-        world.fail("L1: a leader came back, and nobody leads".to_owned());
+    if !world.run_until(TIMEOUT, is_led) {
+        world.fail("L1: a leader came back, and there is no leader".to_owned());
     }
 }
 
@@ -177,18 +177,18 @@ pub(super) fn check_removed(world: &mut World) {
                 && knows_any(node)
         })
     };
-    if !world.run_until(PATIENCE, |world| untold(world).is_none()) {
+    if !world.run_until(TIMEOUT, |world| untold(world).is_none()) {
         let node = untold(world).unwrap_or_default();
-        world.fail(format!("L4: node {node} was removed and is not told"));
+        world.fail(format!("L4: node {node} was removed and is not notified"));
     }
 }
 
 /// L3, L4: all members converge.
 pub(super) fn check_equal(world: &mut World) {
-    if !world.run_until(PATIENCE, members_agree) {
+    if !world.run_until(TIMEOUT, members_agree) {
         let statuses = world.members().into_iter().map(|node| world.status(node));
         let statuses: Vec<_> = statuses.collect();
-        let what = "L3: everything is well again, but the members stay different";
+        let what = "L3: after healing, the members stay different";
         world.fail(format!("{what}: {statuses:?}"));
     }
 }
@@ -204,7 +204,7 @@ pub(super) fn check_steady(world: &mut World) {
         ));
     }
     // The leader may just have logged a tick.
-    if !world.run_until(PATIENCE, members_agree) {
+    if !world.run_until(TIMEOUT, members_agree) {
         let statuses = world.members().into_iter().map(|node| world.status(node));
         let statuses: Vec<_> = statuses.collect();
         world.fail(format!("L3: the members of a quiet cluster became different: {statuses:?}"));
@@ -247,7 +247,7 @@ impl World {
     }
 
     /// I26: no request is still waiting after the quiet phase.
-    pub(super) fn check_nobody_waits(&mut self) {
+    pub(super) fn check_no_pending_requests(&mut self) {
         if let Some(unanswered) = self.operator.unanswered() {
             self.fail(format!("I26: a change or transfer was never answered: {unanswered}"));
         }

@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_failure_is_known_by_its_invariant_or_its_first_words() {
+    fn failure_kind_is_its_invariant_or_first_words() {
         assert_eq!(kind("I12: node 1 votes"), "I12");
         assert_eq!(kind("not linearizable: the second"), "not linearizable");
         assert_eq!(kind("L2"), "L2");

@@ -1,8 +1,8 @@
 //! Snapshot transfers: the thread around the server's source and receiver, and the transport of their requests.
 //!
 //! ```text
-//!   jobs of consensus, answers, questions of others ──► queue ──(fetch latency)──► SnapshotReceiver, SnapshotSource
-//!   a question ──► link ──► the other's queue ──► link ──► the answer; or nothing, until patience ends
+//!   jobs of consensus, responses, requests of peers ──► queue ──(fetch latency)──► SnapshotReceiver, SnapshotSource
+//!   a request ──► link ──► the peer's queue ──► link ──► the response, or a timeout
 //! ```
 //!
 //! As in the server, a node has one request in flight at a time, a snapshot is preceded by a flush of the engine, and
@@ -18,7 +18,7 @@ use super::plan::Span;
 use super::world::{Event, World};
 
 /// The request timeout, in microseconds.
-const PATIENCE: Span = Span { min: 200_000, max: 2_000_000 };
+const TIMEOUT: Span = Span { min: 200_000, max: 2_000_000 };
 
 /// An input of the snapshot thread.
 #[derive(Debug)]
@@ -37,7 +37,7 @@ pub(super) struct SnapshotAsked {
     from: usize,
     boot: u64,
     /// The number of the request since the node's start, so that stale responses are dropped.
-    question: u64,
+    request_id: u64,
     id: FetchId,
     ask: SnapshotAsk,
     /// Whether the engine has been flushed for it.
@@ -71,11 +71,11 @@ impl World {
         match work {
             SnapshotWork::Job(job) => {
                 let received = machine.snapshot_receiver.handle(job);
-                self.hand_on(node, received);
+                self.forward_received(node, received);
             }
             SnapshotWork::Answer(answer) => {
                 let received = machine.snapshot_receiver.answer(answer);
-                self.hand_on(node, received);
+                self.forward_received(node, received);
             }
             SnapshotWork::Asked(asked) => self.answer_snapshot(node, asked),
         }
@@ -86,12 +86,12 @@ impl World {
         self.start_snapshot(node);
     }
 
-    fn hand_on(&mut self, node: usize, received: Received) {
+    fn forward_received(&mut self, node: usize, received: Received) {
         if self.nodes[node].disk.has_stopped() {
             return;
         }
-        if let Some(question) = received.question {
-            self.ask_for_snapshot(node, question);
+        if let Some(request) = received.question {
+            self.request_snapshot(node, request);
         }
         let Some(news) = received.news else { return };
         self.trace.line(self.now, || format!("node {node} receives a snapshot: {news:?}"));
@@ -103,22 +103,22 @@ impl World {
         self.report(node, ConsensusInput::Snapshot(news));
     }
 
-    fn ask_for_snapshot(&mut self, node: usize, question: SnapshotQuestion) {
-        let SnapshotQuestion { id, to, mut ask } = question;
+    fn request_snapshot(&mut self, node: usize, request: SnapshotQuestion) {
+        let SnapshotQuestion { id, to, mut ask } = request;
         if let SnapshotAsk::Read { max_bytes, .. } = &mut ask {
             *max_bytes = (*max_bytes).min(self.plan.snapshot_piece);
         }
         let boot = self.nodes[node].boot;
-        let patience = PATIENCE.draw(&mut self.random);
+        let timeout = TIMEOUT.draw(&mut self.random);
         let Some(machine) = &mut self.nodes[node].machine else { return };
-        machine.snapshot_questions += 1;
-        let question = machine.snapshot_questions;
-        let result = Err("nothing came".to_owned());
+        machine.snapshot_requests += 1;
+        let request_id = machine.snapshot_requests;
+        let result = Err("timed out".to_owned());
         let answer = Box::new(SnapshotAnswer { id, result });
-        self.schedule(patience, Event::SnapshotAnswer { node, boot, question, answer });
+        self.schedule(timeout, Event::SnapshotAnswer { node, boot, request_id, answer });
         self.trace
             .line(self.now, || format!("node {node} asks {to} for a snapshot: {id:?} {ask:?}"));
-        let asked = SnapshotAsked { from: node, boot, question, id, ask, flushed: false };
+        let asked = SnapshotAsked { from: node, boot, request_id, id, ask, flushed: false };
         let delays = self.carry(node, position(to));
         if let Some(&delay) = delays.first() {
             self.schedule(delay, Event::SnapshotAsked { node: position(to), asked });
@@ -130,12 +130,12 @@ impl World {
         &mut self,
         node: usize,
         boot: u64,
-        question: u64,
+        request_id: u64,
         answer: SnapshotAnswer,
     ) {
         let Some(machine) = self.machine(node, boot) else { return };
-        if machine.snapshot_questions == question && machine.snapshot_answered < question {
-            machine.snapshot_answered = question;
+        if machine.snapshot_requests == request_id && machine.snapshot_answered < request_id {
+            machine.snapshot_answered = request_id;
             self.snapshot_work(node, SnapshotWork::Answer(answer));
         }
     }
@@ -183,11 +183,11 @@ impl World {
             let checked = self.checkers.snapshot_described(node, about);
             self.check(checked);
         }
-        let SnapshotAsked { from, boot, question, id, .. } = asked;
+        let SnapshotAsked { from, boot, request_id, id, .. } = asked;
         let delays = self.carry(node, from);
         if let Some(&delay) = delays.first() {
             let answer = Box::new(SnapshotAnswer { id, result });
-            self.schedule(delay, Event::SnapshotAnswer { node: from, boot, question, answer });
+            self.schedule(delay, Event::SnapshotAnswer { node: from, boot, request_id, answer });
         }
     }
 

@@ -31,7 +31,7 @@ use crate::history::{ClientId, may_put};
 const SECOND: u64 = 1_000_000;
 
 /// The time that a drill waits for a response or a new leader.
-const PATIENCE: u64 = 15 * SECOND;
+const TIMEOUT: u64 = 15 * SECOND;
 
 /// A fault that is injected into a cluster that has recovered from all others.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -226,7 +226,7 @@ impl World {
         self.history.invoke(ClientId(u32::MAX), blocked.clone());
         self.post(leader, &blocked);
         let successor = |world: &Self| world.leader().filter(|next| *next != leader);
-        self.run_until(PATIENCE, |world| successor(world).is_some());
+        self.run_until(TIMEOUT, |world| successor(world).is_some());
         let Some(next) = successor(self) else {
             return Err(format!("L12: node {leader} cannot apply and has no successor"));
         };
@@ -276,7 +276,7 @@ impl World {
     /// Sends a write once, and records it in the history.
     fn drill_write(&mut self, node: usize, request: Request) -> Option<Answer> {
         let id = self.history.invoke(ClientId(u32::MAX), request.clone());
-        let answer = self.ask(node, &request, PATIENCE);
+        let answer = self.ask(node, &request, TIMEOUT);
         match &answer {
             Some(Ok(response)) => self.history.answer(id, response.clone()),
             Some(Err(WireError::NoSpace { .. })) => self.history.no_effect(id),

@@ -50,7 +50,7 @@ impl World {
     }
 
     /// Drops the leader's messages, and closes its peers' connections to it.
-    pub(super) fn part_from_leader(&mut self, length: u64) {
+    pub(super) fn disconnect_leader(&mut self, length: u64) {
         let Some(leader) = self.leader() else { return };
         for other in (0..self.nodes.len()).filter(|&other| other != leader) {
             self.network.set_cut(leader, other, true);
@@ -62,7 +62,7 @@ impl World {
     }
 
     /// Sends a node a message from an unknown id that would block elections, or halt the node, if it were accepted.
-    pub(super) fn hear_stranger(&mut self, node: usize, random: &mut Random) {
+    pub(super) fn send_from_non_member(&mut self, node: usize, random: &mut Random) {
         let Some(status) = self.status(node) else { return };
         if status.membership.nodes().is_empty() {
             // A joining node knows no members yet.
@@ -91,7 +91,8 @@ impl World {
         };
         let envelope =
             Envelope { from: node_id(STRANGER), to: node_id(node), term: Term(term), msg };
-        self.trace.line(self.now, || format!("node {node} hears a stranger: {envelope:?}"));
+        self.trace
+            .line(self.now, || format!("node {node} receives from a non-member: {envelope:?}"));
         let (boot, input) = (self.nodes[node].boot, Box::new(ConsensusInput::Message(envelope)));
         self.schedule(1, Event::Input { node, boot, input });
     }

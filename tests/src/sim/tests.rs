@@ -22,7 +22,7 @@ const SECOND: u64 = 1_000_000;
 fn led() -> (World, usize) {
     let mut world = World::new(Plan::calm(3), Random::new(1), &Options::default());
     world.start_all();
-    assert!(world.run_until(5 * SECOND, |world| world.leader().is_some()), "nobody leads");
+    assert!(world.run_until(5 * SECOND, |world| world.leader().is_some()), "no leader");
     let leader = world.leader().unwrap();
     world.run_for(SECOND);
     (world, leader)
@@ -35,7 +35,7 @@ fn assert_failed(world: &World, by: &str) {
 }
 
 #[test]
-fn nothing_fires_in_a_cluster_that_is_well() {
+fn healthy_cluster_passes_all_checks() {
     let (mut world, _) = led();
     converge(&mut world);
     assert_eq!(world.failure, None);
@@ -86,7 +86,7 @@ fn l6_fires_when_an_idle_node_keeps_something() {
     let (mut world, leader) = led();
     let machine = world.nodes[leader].machine.as_mut().unwrap();
     machine.reads.push((LogIndex(1 << 40), Token(1 << 40)));
-    world.check_nobody_waits();
+    world.check_no_pending_requests();
     assert_failed(&world, "L6:");
 }
 
@@ -110,7 +110,7 @@ fn l8_fires_when_a_lease_does_not_end() {
 }
 
 #[test]
-fn l9_fires_when_a_watcher_is_not_told_everything() {
+fn l9_fires_when_a_watcher_stays_behind() {
     let (mut world, leader) = led();
     world.add_watchers();
     assert!(world.execute(leader, &put("k0", "value"), SECOND).is_some());
@@ -150,7 +150,7 @@ fn l13_fires_when_a_put_succeeds_over_the_quota() {
 }
 
 #[test]
-fn i28_fires_when_who_had_a_lock_before_writes_after_who_has_it() {
+fn i28_fires_when_a_former_lock_holder_writes() {
     for (fences, is_right) in [(["7-a", "9-a", "9-b"], true), (["7-a", "9-a", "7-b"], false)] {
         let (mut world, leader) = led();
         for fence in fences {
@@ -162,7 +162,7 @@ fn i28_fires_when_who_had_a_lock_before_writes_after_who_has_it() {
 }
 
 #[test]
-fn i17_fires_when_somebody_commits_while_another_has_a_lease_of_an_earlier_term() {
+fn i17_fires_on_a_commit_during_an_older_read_lease() {
     let (mut world, leader) = led();
     let other = (leader + 1) % 3;
     world.pause(other);
@@ -172,13 +172,13 @@ fn i17_fires_when_somebody_commits_while_another_has_a_lease_of_an_earlier_term(
 }
 
 #[test]
-fn i26_fires_when_someone_is_answered_twice_or_never() {
+fn i26_fires_on_a_duplicate_or_missing_response() {
     let (mut world, leader) = led();
     let caller = Caller::Lane { client: 0, lane: 0 };
     let call = Call::new(caller, 1, get("key"), 0);
     let waiting = Waiting { node: leader, call, via: None, applying: None };
     world.waiting.insert(Token(77), waiting);
-    world.check_nobody_waits();
+    world.check_no_pending_requests();
     assert_failed(&world, "I26:");
 
     let (mut world, leader) = led();
@@ -205,22 +205,22 @@ fn with_a_removed_node(heals: bool) -> World {
             return world;
         }
     }
-    panic!("nobody asks for the removal of the node that is cut off");
+    panic!("no seed removes the node that is cut off");
 }
 
 #[test]
-fn l4_fires_when_who_was_removed_does_not_hear_of_it() {
+fn l4_fires_when_a_removed_node_is_not_notified() {
     let mut world = with_a_removed_node(false);
     check_removed(&mut world);
     assert_failed(&world, "L4:");
     let mut world = with_a_removed_node(true);
     converge(&mut world);
     assert_eq!(world.failure, None);
-    assert_eq!(world.counts().removed, 1, "it is told, and stops");
+    assert_eq!(world.counts().removed, 1, "it is notified, and halts");
 }
 
 #[test]
-fn a_disk_is_destroyed_and_a_change_asked_for_only_if_a_majority_keeps_everything() {
+fn data_loss_budget_keeps_a_majority_intact() {
     let (mut world, _) = led();
     let survives = |world: &World, change: Option<NodeChange>, lost| {
         world.is_survivable(change.map(MembershipChange::from).as_ref(), lost)

@@ -131,8 +131,8 @@ impl World {
             && !changes.is_empty()
         {
             match self.sabotage {
-                Sabotage::ChangeLeftOut => drop(changes.pop()),
-                Sabotage::ChangeToldTwice => *revision -= 1,
+                Sabotage::ChangeDropped => drop(changes.pop()),
+                Sabotage::ChangeDuplicated => *revision -= 1,
                 Sabotage::ChangesReordered if node == 0 => {
                     changes.chunk_by_mut(|a, b| a.revision == b.revision).for_each(<[_]>::reverse);
                 }

@@ -24,7 +24,7 @@ use crate::workload::lock::GUARDED;
 const WAIT_MS: Span = Span { min: 50, max: 1_000 };
 
 /// The additional time after which a watcher tries another node, in microseconds.
-const PATIENCE: u64 = 300_000;
+const TIMEOUT: u64 = 300_000;
 
 /// The pause between a response and the next request, long enough that some watchers fall behind.
 const PAUSE: Span = Span { min: 10, max: 300_000 };
@@ -116,12 +116,12 @@ impl World {
             (self.attempts, watcher.serial, self.checkers.acknowledged());
         let call = Call::new(Caller::Watcher(number), attempt, request, floor);
         self.send_call(node, call);
-        let patience = u64::from(wait_ms) * 1_000 + PATIENCE;
-        self.schedule(patience, Event::Watcher { number, serial });
+        let timeout = u64::from(wait_ms) * 1_000 + TIMEOUT;
+        self.schedule(timeout, Event::Watcher { number, serial });
     }
 
     /// Handles the reply to a watcher's request.
-    pub(super) fn tell_watcher(&mut self, number: usize, attempt: u64, reply: &Reply) {
+    pub(super) fn watcher_reply(&mut self, number: usize, attempt: u64, reply: &Reply) {
         let Some(watcher) = self.watchers.get_mut(number) else { return };
         if watcher.attempt != attempt {
             return;
@@ -144,7 +144,7 @@ impl World {
         match answer {
             Ok(Response::Changes { revision, changes }) => {
                 self.counts.watch_answers += 1;
-                self.counts.changes_told += changes.len() as u64;
+                self.counts.watch_events += changes.len() as u64;
                 let Watcher { ranges, previous, .. } = &self.watchers[number];
                 let (ranges, previous) = (ranges.clone(), *previous);
                 let request = WatchRequest { ranges, after, previous, wait_ms: 0 };
@@ -156,7 +156,7 @@ impl World {
                 if after + 1 >= oldest && self.checkers.enabled() {
                     let what =
                         format!("changes after {after} are compacted, but {oldest} is there");
-                    self.fail(format!("I33: watcher {number} is told that {what}"));
+                    self.fail(format!("I33: watcher {number} gets an error: {what}"));
                 }
             }
             _ => {}
@@ -210,7 +210,7 @@ impl World {
                     self.check_changes(&name, &request, revision, &changes);
                 }
                 answer if self.checkers.enabled() => {
-                    self.fail(format!("I33: {name} after {after} is told {answer:?}"));
+                    self.fail(format!("I33: {name} after {after} receives {answer:?}"));
                 }
                 _ => {}
             }
@@ -218,7 +218,7 @@ impl World {
     }
 
     /// Returns whether every watcher has reached the newest revision.
-    pub(super) fn watchers_are_at_the_end(&self) -> bool {
+    pub(super) fn watchers_are_caught_up(&self) -> bool {
         let revision = self.checkers.model.revision();
         self.watchers.iter().all(|watcher| watcher.seen == Some(revision))
     }

@@ -60,7 +60,7 @@ pub(super) enum Event {
     /// A snapshot request arrives.
     SnapshotAsked { node: usize, asked: SnapshotAsked },
     /// A snapshot request gets its response or times out.
-    SnapshotAnswer { node: usize, boot: u64, question: u64, answer: Box<SnapshotAnswer> },
+    SnapshotAnswer { node: usize, boot: u64, request_id: u64, answer: Box<SnapshotAnswer> },
     /// A read is served.
     Serve { node: usize, boot: u64, token: Token },
     /// A client's request arrives.
@@ -78,7 +78,7 @@ pub(super) enum Event {
     /// A watcher sends a request and abandons its previous one.
     Watcher { number: usize, serial: u64 },
     /// The administrator changes the guest's permissions.
-    Keeper { serial: u64 },
+    Admin { serial: u64 },
     /// The guest sends a request.
     Guest { serial: u64 },
     /// A command of the divergence check is proposed.
@@ -133,7 +133,7 @@ impl Event {
             | Self::Lane { .. }
             | Self::Timeout { .. }
             | Self::Watcher { .. }
-            | Self::Keeper { .. }
+            | Self::Admin { .. }
             | Self::Guest { .. }
             | Self::Audit
             | Self::Fault { .. }
@@ -172,11 +172,11 @@ impl Event {
             Self::Order { node, .. } => [25, *node as u64],
             Self::Snapshot { node, .. } => [26, *node as u64],
             Self::SnapshotAsked { node, .. } => [27, *node as u64],
-            Self::SnapshotAnswer { node, question, .. } => [28, *node as u64 + 100 * *question],
+            Self::SnapshotAnswer { node, request_id, .. } => [28, *node as u64 + 100 * *request_id],
             Self::DiskFull { node, .. } => [29, *node as u64],
             Self::Watcher { number, .. } => [30, *number as u64],
             Self::WatchOver { node, .. } => [31, *node as u64],
-            Self::Keeper { serial } => [32, *serial],
+            Self::Admin { serial } => [32, *serial],
             Self::Guest { serial } => [33, *serial],
             Self::Audit => [34, 0],
             Self::AdvanceWatches { node, .. } => [35, *node as u64],
@@ -445,7 +445,7 @@ impl World {
         }
         self.dispatch(event);
         if let Some(node) = process {
-            self.hear_engine(node);
+            self.report_damage(node);
         }
         true
     }
@@ -461,7 +461,7 @@ impl World {
             Event::Wake { node, boot } => self.wake(node, boot),
             Event::Message { node, envelope } => self.receive(node, envelope),
             Event::LogWritten { node, boot } => self.log_written(node, boot),
-            Event::DiskFull { node, boot } => self.look_again(node, boot),
+            Event::DiskFull { node, boot } => self.recheck_space(node, boot),
             Event::Applied { node, boot } => self.applied(node, boot),
             Event::Fetched { node, boot, job } => self.fetched(node, boot, job),
             Event::Input { node, boot, input } => self.input(node, boot, *input),
@@ -473,8 +473,8 @@ impl World {
             Event::Lane { client, lane, serial } => self.lane(client, lane, serial),
             Event::Timeout { client, lane, attempt } => self.timeout(client, lane, attempt),
             Event::Watcher { number, serial } => self.watch(number, serial),
-            Event::Keeper { serial } => self.keep_door(serial),
-            Event::Guest { serial } => self.ask_as_guest(serial),
+            Event::Admin { serial } => self.send_admin_change(serial),
+            Event::Guest { serial } => self.send_guest_request(serial),
             Event::Audit => self.audit(),
             Event::WatchOver { node, boot, token } => self.watch_over(node, boot, token),
             Event::AdvanceWatches { node, boot } => self.advance_watches(node, boot),
@@ -487,8 +487,8 @@ impl World {
             Event::SnapshotAsked { node, asked } => {
                 self.snapshot_work(node, SnapshotWork::Asked(asked));
             }
-            Event::SnapshotAnswer { node, boot, question, answer } => {
-                self.snapshot_answer(node, boot, question, *answer);
+            Event::SnapshotAnswer { node, boot, request_id, answer } => {
+                self.snapshot_answer(node, boot, request_id, *answer);
             }
             Event::Start { node, boot } => {
                 let Node { fate, machine, .. } = &self.nodes[node];
@@ -653,7 +653,7 @@ impl World {
     /// Pauses a node. Its queues are kept and its clock keeps running.
     pub fn pause(&mut self, node: usize) {
         if self.nodes[node].machine.is_some() && self.nodes[node].paused.is_none() {
-            self.trace.line(self.now, || format!("node {node} is stopped"));
+            self.trace.line(self.now, || format!("node {node} is paused"));
             self.nodes[node].paused = Some(Vec::new());
             self.counts.pauses += 1;
         }
@@ -662,7 +662,7 @@ impl World {
     /// Resumes a paused node and delivers its deferred events.
     pub fn resume(&mut self, node: usize) {
         let Some(deferred) = self.nodes[node].paused.take() else { return };
-        self.trace.line(self.now, || format!("node {node} goes on"));
+        self.trace.line(self.now, || format!("node {node} resumes"));
         // Connections are read in any order, so a late client request may precede an early peer message.
         let mixed = self.random.chance(500);
         for (order, event) in deferred.into_iter().enumerate() {

@@ -478,10 +478,10 @@ fn random_history(
     let mut history = History::new();
     let mut store = Store::default();
     // Per client: the operation in flight, and its response once it has taken effect.
-    let mut under_way: Vec<Option<(OperationId, Request, Option<Response>)>> = vec![None; clients];
+    let mut in_flight: Vec<Option<(OperationId, Request, Option<Response>)>> = vec![None; clients];
     let mut limbo: Vec<Request> = Vec::new();
     let mut left = operations;
-    while left > 0 || under_way.iter().any(Option::is_some) {
+    while left > 0 || in_flight.iter().any(Option::is_some) {
         if !limbo.is_empty() && below(random, 4) == 0 {
             let late = usize::try_from(below(random, limbo.len() as u64)).unwrap();
             let request = limbo.swap_remove(late);
@@ -489,12 +489,12 @@ fn random_history(
             store.execute(&request, revision);
         }
         let client = usize::try_from(below(random, clients as u64)).unwrap();
-        match under_way[client].take() {
+        match in_flight[client].take() {
             None if left > 0 => {
                 left -= 1;
                 let request = random_request(random, &store, left, shared);
                 let id = history.invoke(ClientId(u32::try_from(client).unwrap()), request.clone());
-                under_way[client] = Some((id, request, None));
+                in_flight[client] = Some((id, request, None));
             }
             None => {}
             Some((id, request, None)) => match below(random, 12) {
@@ -503,14 +503,14 @@ fn random_history(
                 2..8 => {
                     let revision = store.revision + 20;
                     let response = store.execute(&request, revision);
-                    under_way[client] = Some((id, request, Some(response)));
+                    in_flight[client] = Some((id, request, Some(response)));
                 }
-                _ => under_way[client] = Some((id, request, None)),
+                _ => in_flight[client] = Some((id, request, None)),
             },
             Some((id, request, Some(response))) => match below(random, 8) {
                 0 => {}
                 1..6 => history.answer(id, response),
-                _ => under_way[client] = Some((id, request, Some(response))),
+                _ => in_flight[client] = Some((id, request, Some(response))),
             },
         }
     }

@@ -46,7 +46,7 @@ fn assert_value(response: Option<Response>, value: &str) {
 
 /// 28 `kill_all_lossy_fs` (etcd#14143).
 #[test]
-fn nothing_acknowledged_is_lost_when_all_nodes_lose_power_at_once() {
+fn acknowledged_writes_survive_total_power_loss() {
     for (seed, policy) in (0..).zip(CrashPolicy::ALL) {
         let mut world = world(Plan { operations: 200, ..Plan::calm(3) }, seed);
         world.add_clients();
@@ -93,7 +93,7 @@ fn damage_first_segment(world: &mut World, node: usize) {
 
 /// 29 `torn_tail`.
 #[test]
-fn a_torn_end_of_the_log_is_cut_off_and_the_node_comes_back() {
+fn torn_log_tail_is_truncated() {
     let mut torn = 0;
     for (seed, policy) in (0..).zip(CrashPolicy::ALL.into_iter().cycle().take(40)) {
         let mut world = world(Plan { operations: 100, ..Plan::calm(3) }, seed);
@@ -110,7 +110,7 @@ fn a_torn_end_of_the_log_is_cut_off_and_the_node_comes_back() {
 
 /// 29 `mid_corruption`.
 #[test]
-fn damage_in_the_middle_of_the_log_is_mended_from_the_others_while_they_go_on() {
+fn corrupt_log_is_repaired_from_peers() {
     for seed in 0..3 {
         let mut world = with_a_long_log(seed);
         let leader = world.leader().expect("nothing disturbs it");
@@ -129,7 +129,7 @@ fn damage_in_the_middle_of_the_log_is_mended_from_the_others_while_they_go_on() 
 
 /// 30 `lost_suffix_election_guard`.
 #[test]
-fn a_damaged_log_and_an_outdated_one_elect_nobody_rather_than_lose_a_write() {
+fn damaged_and_outdated_nodes_elect_no_leader() {
     for seed in 0..3 {
         let mut world = with_a_long_log(seed);
         let leader = world.leader().expect("nothing disturbs it");
@@ -156,7 +156,7 @@ fn a_damaged_log_and_an_outdated_one_elect_nobody_rather_than_lose_a_write() {
 
 /// A node loses its log and recovers it. When the leader then dies, the other two must continue.
 #[test]
-fn a_node_that_got_its_log_back_counts_when_the_leader_dies() {
+fn repaired_node_votes_again() {
     let mut world = with_a_long_log(1);
     let leader = world.leader().expect("nothing disturbs it");
     let follower = (leader + 1) % 3;
@@ -172,7 +172,7 @@ fn a_node_that_got_its_log_back_counts_when_the_leader_dies() {
     assert!(matches!(status.quarantine, Some(Quarantine::After(_))), "{:?}", status.quarantine);
     let is_whole = |world: &World| world.status(follower).is_some_and(|status| status.is_whole);
     assert!(world.run_until(5 * SECOND, is_whole), "it does not know that it has everything");
-    assert_eq!(world.leader(), Some(leader), "nobody was disturbed for that");
+    assert_eq!(world.leader(), Some(leader), "the leader is unchanged");
     world.crash(leader, CrashPolicy::LOSE_UNSYNCED);
     let next = elect(&mut world);
     let written = world.execute(next, &put("key", "after"), SECOND);
@@ -184,7 +184,7 @@ fn a_node_that_got_its_log_back_counts_when_the_leader_dies() {
 /// One of the two nodes that have a write is restored from an older copy of its disk. The leader detects this, so that
 /// node's vote cannot elect the third, which never had the write, when the leader dies.
 #[test]
-fn a_disk_put_back_from_an_older_copy_makes_no_read_wrong_while_the_leader_lives() {
+fn leader_detects_a_rolled_back_disk() {
     for seed in 0..3 {
         let mut world = with_a_long_log(seed);
         let leader = world.leader().expect("nothing disturbs it");
@@ -213,7 +213,7 @@ fn a_disk_put_back_from_an_older_copy_makes_no_read_wrong_while_the_leader_lives
 
 /// 31 `ballot_slots_lost`: the ballot is in the log.
 #[test]
-fn a_node_whose_log_is_gone_does_not_start_as_if_it_had_never_voted() {
+fn lost_log_does_not_reset_the_vote() {
     for loses_ballot in [false, true] {
         let mut world = with_a_long_log(1);
         let leader = world.leader().expect("nothing disturbs it");
@@ -242,7 +242,7 @@ fn a_node_whose_log_is_gone_does_not_start_as_if_it_had_never_voted() {
 
 /// 32 `fsync_error`.
 #[test]
-fn a_node_whose_sync_fails_stops_and_comes_back_consistent() {
+fn node_halts_and_recovers_after_a_failed_sync() {
     for seed in 0..5 {
         let mut world = world(Plan { operations: 300, ..Plan::calm(3) }, seed);
         world.add_clients();
@@ -260,14 +260,14 @@ fn a_node_whose_sync_fails_stops_and_comes_back_consistent() {
         assert_eq!(world.disk(leader).faults_fired(), 1, "a failed sync is never tried again");
         let moved =
             world.run_until(3 * SECOND, |world| world.leader().is_some_and(|next| next != leader));
-        assert!(moved, "seed {seed}: nobody took over");
+        assert!(moved, "seed {seed}: no new leader");
         conclude(world, &format!("seed {seed}"));
     }
 }
 
 /// 33 `apply_crash_replay`.
 #[test]
-fn a_crash_at_any_write_of_a_single_node_doubles_and_loses_nothing() {
+fn single_node_survives_a_crash_at_any_write() {
     let mut crashed = 0;
     for call in 0..120 {
         let plan = Plan {
@@ -293,7 +293,7 @@ fn a_crash_at_any_write_of_a_single_node_doubles_and_loses_nothing() {
 
 /// 57 `read_single_node_restart` (raft#105).
 #[test]
-fn a_single_node_reads_everything_acknowledged_right_after_its_restart() {
+fn single_node_reads_are_fresh_after_restart() {
     for (seed, policy) in (0..).zip(CrashPolicy::ALL) {
         let mut world = world(Plan::calm(1), seed);
         elect(&mut world);
@@ -311,7 +311,7 @@ fn a_single_node_reads_everything_acknowledged_right_after_its_restart() {
 
 /// 64 `ambiguous_commit_retry`.
 #[test]
-fn a_write_whose_answer_was_lost_with_the_leader_takes_effect_once_when_repeated() {
+fn retry_after_leader_loss_applies_once() {
     for seed in 0..5 {
         let mut world = world(Plan::calm(3), seed);
         let old = elect(&mut world);
@@ -340,7 +340,7 @@ fn a_write_whose_answer_was_lost_with_the_leader_takes_effect_once_when_repeated
         assert!(lost.is_none(), "seed {seed}: the leader answers without a quorum: {lost:?}");
         world.run_until(5 * SECOND, |world| world.leader().is_some_and(|next| next != old));
         let next = world.leader().expect("one of the others leads");
-        assert_ne!(next, old, "seed {seed}: the others elected nobody");
+        assert_ne!(next, old, "seed {seed}: the others elected no leader");
         let first = loop {
             match world.ask(next, &write, SECOND) {
                 Some(Ok(response)) => break response,
@@ -362,7 +362,7 @@ fn a_write_whose_answer_was_lost_with_the_leader_takes_effect_once_when_repeated
 
 /// 66 `overload`.
 #[test]
-fn ten_times_the_load_is_refused_in_part_and_changes_no_leader() {
+fn overload_is_shed_without_an_election() {
     let plan = Plan {
         clients: 8,
         lanes: 24,
@@ -380,7 +380,7 @@ fn ten_times_the_load_is_refused_in_part_and_changes_no_leader() {
     let term = world.status(leader).expect("it leads").term;
     world.add_clients();
     world.run_for(5 * SECOND);
-    let status = world.status(leader).expect("nobody crashed");
+    let status = world.status(leader).expect("the leader is running");
     assert_eq!((status.role, status.term), (RoleKind::Leader, term), "the leader stays");
     // Eight kilobytes of entries are a few dozen; the callers of a batch or two wait beside them.
     let most = world.waiting_writes_max;
@@ -394,7 +394,7 @@ fn ten_times_the_load_is_refused_in_part_and_changes_no_leader() {
 
 /// 12 `pause_resume_leader`.
 #[test]
-fn a_leader_that_was_stopped_serves_nothing_old_and_acknowledges_nothing_when_it_goes_on() {
+fn resumed_leader_serves_no_stale_requests() {
     for seed in 0..10 {
         let mut world = world(Plan::calm(3), seed);
         let old = elect(&mut world);
@@ -407,7 +407,7 @@ fn a_leader_that_was_stopped_serves_nothing_old_and_acknowledges_nothing_when_it
                     && world.status(node).is_some_and(|status| status.role == RoleKind::Leader)
             })
         });
-        assert!(moved, "seed {seed}: nobody took over");
+        assert!(moved, "seed {seed}: no new leader");
         let next = (0..3)
             .find(|&node| {
                 node != old
@@ -443,7 +443,7 @@ fn a_leader_that_was_stopped_serves_nothing_old_and_acknowledges_nothing_when_it
 
 /// 13 `vm_pause_all`.
 #[test]
-fn an_hour_in_which_every_node_stood_still_costs_one_election_at_most() {
+fn cluster_pause_causes_at_most_one_election() {
     for seed in 0..5 {
         let mut world = world(Plan::calm(4), seed);
         elect(&mut world);
@@ -461,7 +461,7 @@ fn an_hour_in_which_every_node_stood_still_costs_one_election_at_most() {
 
 /// 35 `leader_disk_stall`, 36 `follower_disk_stall`.
 #[test]
-fn a_disk_that_stalls_costs_its_leader_the_lead_and_a_follower_nothing() {
+fn disk_stall_deposes_only_a_leader() {
     for seed in 0..5 {
         let mut world = world(Plan::calm(3), seed);
         let leader = elect(&mut world);

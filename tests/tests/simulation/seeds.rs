@@ -19,7 +19,7 @@ const SEEDS: u64 = 120;
 const THREADS: usize = 4;
 
 #[test]
-fn the_cluster_keeps_its_promises() {
+fn invariants_hold_with_full_coverage() {
     let one = std::env::var("SEED").ok().map(|seed| seed.parse().expect("SEED is a number"));
     let seeds = one.map_or(0..SEEDS, |seed: u64| seed..seed + 1);
     let next = AtomicU64::new(seeds.start);
@@ -71,7 +71,7 @@ fn the_same_seed_gives_the_same_run() {
 
 /// A minimized seed fails in the same way, is much smaller, and is deterministic.
 #[test]
-fn a_failing_seed_is_made_small_and_replays_bit_for_bit() {
+fn failing_seed_is_minimized_and_replays() {
     let options = Options { sabotage: Sabotage::AcknowledgeWithoutSync, ..Options::default() };
     let failure = sim::run(3, &options).expect_err("the log is acknowledged before it is synced");
     let reduced = reduce(&failure, &options);
@@ -110,59 +110,59 @@ fn assert_caught(sabotage: Sabotage, invariants: bool, seeds: Range<u64>, by: &[
 }
 
 #[test]
-fn acknowledging_without_a_sync_is_noticed_at_once() {
+fn detects_ack_without_sync() {
     assert_caught(Sabotage::AcknowledgeWithoutSync, true, 0..5, &["I8:", "I11:", "I12:"]);
 }
 
 #[test]
-fn acknowledging_without_a_sync_is_noticed_by_what_clients_see() {
+fn history_detects_ack_without_sync() {
     assert_caught(Sabotage::AcknowledgeWithoutSync, false, 93..293, &["not linearizable"]);
 }
 
 #[test]
-fn unconfirmed_reads_are_noticed_by_the_checker_of_histories() {
+fn history_detects_unconfirmed_reads() {
     assert_caught(Sabotage::UnconfirmedReads, true, 0..50, &["not linearizable"]);
 }
 
 #[test]
-fn repeating_a_write_under_another_number_is_noticed() {
+fn detects_retry_with_a_new_tag() {
     let by = ["in the log 2 times", "several revisions"];
     assert_caught(Sabotage::RetryWithNewTag, true, 0..100, &by);
 }
 
 #[test]
-fn denying_an_effect_that_happened_is_noticed() {
+fn detects_denied_effect() {
     let by = ["in the log 1 times", "an effect was denied"];
     assert_caught(Sabotage::DenyUnknown, true, 0..50, &by);
 }
 
 #[test]
-fn denying_an_effect_that_happened_is_noticed_by_the_checker_of_histories() {
+fn history_detects_denied_effect() {
     assert_caught(Sabotage::DenyUnknown, false, 0..100, &["no operation wrote"]);
 }
 
 #[test]
-fn a_change_that_a_watcher_is_not_told_is_noticed() {
-    assert_caught(Sabotage::ChangeLeftOut, true, 0..10, &["I36:"]);
+fn detects_missing_watch_event() {
+    assert_caught(Sabotage::ChangeDropped, true, 0..10, &["I36:"]);
 }
 
 #[test]
-fn a_change_that_a_watcher_is_told_twice_is_noticed() {
-    assert_caught(Sabotage::ChangeToldTwice, true, 0..10, &["I36:"]);
+fn detects_duplicate_watch_event() {
+    assert_caught(Sabotage::ChangeDuplicated, true, 0..10, &["I36:"]);
 }
 
 #[test]
-fn a_waiting_watch_that_compaction_cancels_is_noticed() {
+fn detects_waiting_watch_cancelled_by_compaction() {
     assert_caught(Sabotage::CompactionCancelsWatch, true, 20..220, &["I33:"]);
 }
 
 #[test]
-fn changes_whose_order_depends_on_the_node_are_noticed() {
+fn detects_node_dependent_event_order() {
     assert_caught(Sabotage::ChangesReordered, true, 0..50, &["I34:"]);
 }
 
 #[test]
-fn a_write_that_is_logged_over_the_quota_is_noticed() {
+fn detects_write_over_the_quota() {
     assert_caught(Sabotage::QuotaIgnored, true, 0..100, &["I35:"]);
 }
 
@@ -183,47 +183,47 @@ fn detects_held_write_that_is_never_released() {
 }
 
 #[test]
-fn a_lease_that_ends_early_is_noticed() {
+fn detects_early_lease_expiry() {
     assert_caught(Sabotage::KeepAliveForgotten, true, 0..50, &["I27:"]);
 }
 
 #[test]
-fn a_lock_with_two_holders_is_noticed() {
+fn detects_two_lock_holders() {
     assert_caught(Sabotage::UnfencedWrites, true, 0..100, &["I28:"]);
 }
 
 #[test]
-fn a_read_of_whoever_has_lost_the_right_to_it_is_noticed() {
-    assert_caught(Sabotage::RightsRemembered, true, 325..525, &["I31:"]);
+fn detects_read_with_a_revoked_permission() {
+    assert_caught(Sabotage::PermissionsCached, true, 325..525, &["I31:"]);
 }
 
 #[test]
-fn leases_that_trust_clocks_too_much_are_noticed() {
+fn detects_lease_reads_beyond_the_drift_bound() {
     assert_caught(Sabotage::ClocksBeyondDrift, true, 98..298, &["I17:"]);
 }
 
 #[test]
-fn transactions_that_do_not_compare_are_noticed() {
+fn detects_skipped_comparisons() {
     assert_caught(Sabotage::SkipCompares, true, 0..10, &["I18:", "the model at"]);
 }
 
 #[test]
-fn transactions_that_do_not_compare_are_noticed_by_what_clients_see() {
+fn history_detects_skipped_comparisons() {
     assert_caught(Sabotage::SkipCompares, false, 0..50, &["not linearizable"]);
 }
 
 #[test]
-fn a_state_machine_that_skips_a_command_is_noticed() {
+fn detects_skipped_command() {
     assert_caught(Sabotage::SkipOneApply, true, 0..5, &["I18:", "I20:"]);
 }
 
 #[test]
-fn a_state_machine_that_skips_a_command_is_noticed_by_what_clients_see() {
+fn history_detects_skipped_command() {
     assert_caught(Sabotage::SkipOneApply, false, 33..233, &["not linearizable"]);
 }
 
 #[test]
-fn what_breaks_an_upgrade_is_noticed() {
+fn detects_upgrade_bugs() {
     assert_caught(Sabotage::CommandAboveLevel, true, 6..56, &["halts without a fault"]);
     assert_caught(Sabotage::BranchWithoutLevel, true, 0..50, &["I18:", "I20:", "the model at"]);
     assert_caught(Sabotage::IdentityLast, true, 0..100, &["I29:"]);

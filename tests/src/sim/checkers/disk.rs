@@ -14,7 +14,7 @@ impl Checkers {
     /// Checks a log write of a node that has applied up to `applied`.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn write(&mut self, node: usize, op: &WriteOp, applied: u64) -> Checked {
         let view = &mut self.views[node];
         // Entries covered by a snapshot take no memory.
@@ -97,7 +97,7 @@ impl Checkers {
     /// Checks a write of a node's quarantine state.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn quarantine(&mut self, node: usize, seq: PersistSeq) -> Checked {
         let view = &mut self.views[node];
         require!(
@@ -113,7 +113,7 @@ impl Checkers {
     /// Checks a write that replaces a node's log with a snapshot (I19).
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn install(
         &mut self,
         node: usize,
@@ -167,7 +167,7 @@ impl Checkers {
     /// Checks the description of a snapshot that a node has made.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn snapshot_described(&self, node: usize, about: &SnapshotDescription) -> Checked {
         let membership = codec::decode_membership(about.membership.clone()).map_err(|error| {
             format!("I19: node {node} sends a membership that is none: {error}")
@@ -178,7 +178,7 @@ impl Checkers {
     /// Checks that a node's state machine adopts the snapshot that precedes its log.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn adopt(&mut self, node: usize, at: LogPos) -> Checked {
         let view = &mut self.views[node];
         require!(
@@ -194,7 +194,7 @@ impl Checkers {
     /// Checks the compaction of a node's log up to `upto` (I11).
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn compact(&self, node: usize, upto: LogPos) -> Checked {
         let view = &self.views[node];
         let committed = self.committed.at(upto.index.0).is_some_and(|it| it.term == upto.term.0);
@@ -227,7 +227,7 @@ impl Checkers {
     /// Checks the state that a node recovered at startup. `is_mended` means that it set damaged files aside.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn recovered(
         &mut self,
         node: usize,

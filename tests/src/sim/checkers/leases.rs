@@ -43,7 +43,7 @@ pub(super) struct LeaseTimes {
 
 #[derive(Clone, Copy, Debug)]
 struct Promise {
-    asked_at: u64,
+    sent_at: u64,
     ttl: u64,
 }
 
@@ -129,37 +129,37 @@ impl LeaseTimes {
             return Ok(());
         };
         let Some(decision) = self.decided.get(entry) else { return Ok(()) };
-        let Promise { asked_at, ttl } = *promise;
+        let Promise { sent_at, ttl } = *promise;
         let Decision { at, clock, by_cluster_time, .. } = decision;
-        let mut passed = clock.passed(asked_at, *at);
+        let mut passed = clock.passed(sent_at, *at);
         if *by_cluster_time {
-            let truly = at.saturating_sub(asked_at);
+            let truly = at.saturating_sub(sent_at);
             // A follower learns of a jump with the leader's next message.
-            let since = asked_at.saturating_sub(HEARD_WITHIN);
+            let since = sent_at.saturating_sub(HEARD_WITHIN);
             let jumps = self.jumps.iter().filter(|(jump, _by)| (since..=*at).contains(jump));
             let fastest = truly * (1_000 + u64::from(CLOCK_DRIFT_MAX)) / 1_000;
             passed = passed.max(fastest) + jumps.map(|(_at, by)| by).sum::<u64>();
         }
         require!(
             passed >= ttl,
-            "I27: lease {lease} ends {passed} µs after somebody asked who was told that it lives for {ttl} µs"
+            "I27: lease {lease} expires {passed} µs after a request that was promised {ttl} µs"
         );
         Ok(())
     }
 }
 
 impl Checkers {
-    /// Records that a request sent at `asked_at` was guaranteed the lease for `ttl_ms`.
+    /// Records that a request sent at `sent_at` was guaranteed the lease for `ttl_ms`.
     ///
     /// # Errors
-    /// What does not hold.
-    pub fn promised(&mut self, lease: u64, asked_at: u64, ttl_ms: u64) -> Checked {
+    /// Returns the violation.
+    pub fn promised(&mut self, lease: u64, sent_at: u64, ttl_ms: u64) -> Checked {
         if !self.enabled {
             return Ok(());
         }
-        let promise = Promise { asked_at, ttl: ttl_ms * 1_000 };
+        let promise = Promise { sent_at, ttl: ttl_ms * 1_000 };
         let newest = self.leases.promised.entry(lease).or_insert(promise);
-        if newest.asked_at < asked_at {
+        if newest.sent_at < sent_at {
             *newest = promise;
         }
         self.leases.check(lease)
@@ -200,7 +200,7 @@ mod tests {
     /// Checks a one-second lease that was requested at 2 s and expired at 3 s by a node with this clock.
     fn ended_by(clock: &Clock) -> Checked {
         let mut times = LeaseTimes::default();
-        times.promised.insert(7, Promise { asked_at: 2 * SECOND, ttl: SECOND });
+        times.promised.insert(7, Promise { sent_at: 2 * SECOND, ttl: SECOND });
         times.decided.insert((5, 1), decision(clock));
         times.end(5, 1, &[7])
     }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn i27_fires_when_a_lease_ends_before_its_time_by_the_clock_of_who_ends_it() {
+    fn i27_fires_when_a_lease_expires_early() {
         let exact = Clock::new(0, 77, 1_000);
         assert_eq!(ended_by(&exact), Ok(()));
         let slow = Clock::new(0, 77, 999);

@@ -153,7 +153,7 @@ impl Checkers {
             }
             None if !self.enabled => Ok(()),
             None => Err(format!(
-                "I13: nobody asked node {node} for the membership at {index}: from {before:?} to {after:?}"
+                "I13: node {node} had no request for the membership at {index}: from {before:?} to {after:?}"
             )),
         }
     }
@@ -185,7 +185,7 @@ impl Checkers {
         };
         require!(
             status.membership.as_ref() == expected,
-            "I14: node {node} believes in {:?}, its log says {expected:?}",
+            "I14: node {node} reports {:?}, but its log has {expected:?}",
             status.membership
         );
         self.views[node].compared = Some((mark, Arc::clone(&status.membership)));
@@ -223,7 +223,7 @@ impl Checkers {
     /// Fails if the response contradicts the log.
     pub fn granted(&mut self, token: Token, answer: &Answer) -> Checked {
         let Some(Asked { node, wish, appended }) = self.asked.remove(&token) else {
-            return Err(format!("I26: {token:?} is answered and never asked: {answer:?}"));
+            return Err(format!("I26: {token:?} gets a response without a request: {answer:?}"));
         };
         if !self.enabled {
             return Ok(());
@@ -247,7 +247,7 @@ impl Checkers {
                 });
                 require!(
                     known && (kept || !self.views[node].leads),
-                    "node {node} says that it handed over to {leader:?} in term {term}, asked for {to:?}; \
+                    "node {node} reports a transfer to {leader:?} in term {term}, asked for {to:?}; \
                      leaders were {:?}",
                     self.leaders
                 );

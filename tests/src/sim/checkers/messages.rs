@@ -10,7 +10,7 @@ impl Checkers {
     /// Checks a message that a node sends.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn send(&mut self, node: usize, envelope: &Envelope) -> Checked {
         if !self.enabled {
             return Ok(());

@@ -180,7 +180,7 @@ impl Checkers {
     /// Checks a node's change of role.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn role(&mut self, node: usize, role: RoleKind, term: u64) -> Checked {
         self.views[node].leads = role == RoleKind::Leader;
         self.leases.note_role(node, role, term);
@@ -205,7 +205,7 @@ impl Checkers {
     /// Checks the entries that are passed to a node's applier.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn apply(&mut self, node: usize, entries: &[Entry]) -> Checked {
         for entry in entries {
             let index = entry.pos.index.0;
@@ -295,7 +295,7 @@ impl Checkers {
     /// Checks the report of a node's state machine.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn applied(&mut self, node: usize, applied: Applied) -> Checked {
         let hash = *self.state_hashes.entry(applied.index.0).or_insert(applied.state_hash);
         require!(
@@ -332,7 +332,7 @@ impl Checkers {
     /// Checks the applier's response to the write at `index`.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn answered(&mut self, index: u64, return_previous: bool, answer: &Answer) -> Checked {
         if !self.enabled {
             return Ok(());
@@ -384,14 +384,14 @@ impl Checkers {
                 Ok(_),
             ) => false,
         };
-        require!(agrees, "I18: the write at {index} is answered {answer:?}, must be {told:?}");
+        require!(agrees, "I18: the write at {index} returns {answer:?}, expected {told:?}");
         Ok(())
     }
 
     /// Checks the read index of a read that began after `floor` was acknowledged.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn read_ready(&self, node: usize, index: u64, floor: u64) -> Checked {
         require!(
             !self.enabled || index >= floor,
@@ -409,7 +409,7 @@ impl Checkers {
     /// Checks a node's status after a step.
     ///
     /// # Errors
-    /// What does not hold.
+    /// Returns the violation.
     pub fn status(&mut self, node: usize, status: &ReplicaStatus) -> Checked {
         // A halted node stopped in the middle of a step and has no further output.
         if status.role == RoleKind::Halted {

@@ -267,7 +267,7 @@ fn i11_fires_when_applied_committed_durable_and_last_are_out_of_order() {
 }
 
 #[test]
-fn i12_fires_when_something_leaves_that_is_not_on_disk() {
+fn i12_fires_when_a_message_precedes_its_sync() {
     let mut cluster = Cluster::with_one_entry();
     assert_broken(cluster.checkers.send(1, &message(1, 0, 2, granted(2))), "I12");
     let last = LogPos::default();
@@ -280,7 +280,7 @@ fn i12_fires_when_something_leaves_that_is_not_on_disk() {
 }
 
 #[test]
-fn i14_fires_when_a_node_believes_in_other_members() {
+fn i14_fires_when_the_membership_differs_from_the_log() {
     let mut cluster = Cluster::new();
     let status = ReplicaStatus { membership: members(2), ..idle() };
     assert_broken(cluster.checkers.status(0, &status), "I14");
@@ -295,7 +295,7 @@ fn i16_fires_when_a_read_may_miss_what_was_acknowledged_or_wait_for_ever() {
 }
 
 #[test]
-fn i18_fires_when_a_write_is_answered_otherwise_than_it_was_executed() {
+fn i18_fires_when_a_response_differs_from_the_model() {
     let mut cluster = Cluster::with_one_committed();
     cluster.checkers.apply(0, &[entry(1, 1, "a")]).unwrap();
     let written = |revision| Ok(Response::Written { revision, previous: None });
@@ -435,7 +435,7 @@ fn i8_fires_when_a_joint_membership_is_committed_by_one_half_alone() {
 }
 
 #[test]
-fn i13_fires_when_a_change_overtakes_another_or_nobody_asked_for_it() {
+fn i13_fires_on_an_overlapping_or_unrequested_change() {
     let (mut cluster, joint) = Cluster::with_a_joint_membership();
     let last = joint.leave_joint().unwrap();
     cluster.append(0, None, &[config(4, &last)]).unwrap();
@@ -453,7 +453,7 @@ fn i13_fires_when_a_change_overtakes_another_or_nobody_asked_for_it() {
 }
 
 #[test]
-fn i13_fires_when_a_change_is_answered_otherwise_than_it_went() {
+fn i13_fires_when_a_response_contradicts_the_log() {
     let (mut cluster, joint) = Cluster::with_a_joint_membership();
     let last = joint.leave_joint().unwrap();
     assert_broken(cluster.checkers.granted(Token(2), &told(&last)), "I13");
@@ -468,7 +468,7 @@ fn i13_fires_when_a_change_is_answered_otherwise_than_it_went() {
 }
 
 #[test]
-fn i15_fires_when_a_learner_leads_or_a_member_is_told_that_it_was_removed() {
+fn i15_fires_on_a_leading_learner_or_a_false_removal() {
     let mut cluster = Cluster::new();
     assert_broken(cluster.checkers.role(3, RoleKind::Leader, 2), "I15");
     let mut cluster = Cluster::with_one_committed();
@@ -498,7 +498,7 @@ fn i19_fires_when_a_snapshot_is_not_what_is_committed() {
 }
 
 #[test]
-fn i24_fires_when_who_has_lost_something_votes_for_who_may_lack_it() {
+fn i24_fires_on_an_unsafe_vote_after_data_loss() {
     let mut cluster = Cluster::with_one_entry();
     cluster.checkers.recovered(1, &[], &idle(), applied(0, 0), true).unwrap();
     cluster.issued[1] = 0;
@@ -513,7 +513,7 @@ fn i24_fires_when_who_has_lost_something_votes_for_who_may_lack_it() {
 }
 
 #[test]
-fn i11_fires_when_a_log_is_cut_that_is_still_needed_or_a_snapshot_is_adopted_too_early() {
+fn i11_fires_on_early_compaction_or_snapshot_adoption() {
     let mut cluster = Cluster::with_one_committed();
     let at = LogPos { term: Term(1), index: LogIndex(1) };
     assert_broken(cluster.checkers.compact(0, at), "I11");
