@@ -130,6 +130,7 @@ const fn claims_no_effect(error: &WireError) -> bool {
             | WireError::Overloaded { .. }
             | WireError::NoSpace { .. }
             | WireError::Timeout { .. }
+            | WireError::ShuttingDown { .. }
             | WireError::TooLarge { .. }
             | WireError::BadInput { .. }
             | WireError::Unsupported { .. }
@@ -198,9 +199,11 @@ mod tests {
         let command = write(Some(TAG));
         let last = Attempt { has_time: false, ..attempt(&command) };
         assert_eq!(first(&attempt(&command), EXPIRED), Decision::NewSession);
-        for (attempt, error) in
-            [(last, WireError::NoLeader { node: 1 }), (attempt(&command), EXPIRED)]
-        {
+        for (attempt, error) in [
+            (last, WireError::NoLeader { node: 1 }),
+            (attempt(&command), EXPIRED),
+            (attempt(&command), WireError::ShuttingDown { node: 2 }),
+        ] {
             let mut retries = Retries::default();
             assert_eq!(
                 retries.decide(&Attempt { has_time: true, ..attempt }, Some(Err(UNKNOWN))),
