@@ -337,6 +337,12 @@ impl Error {
                 "`kvctl members list` shows the members, `kvctl status` which of them are up",
                 None,
             ),
+            // No disk space is needed if the limit is the quota.
+            WireError::NoSpace { needed: 0, .. } => (
+                ErrorKind::NoSpace,
+                "delete keys and compact their history (`kvctl del`, `kvctl compact`), or raise `quota.size`",
+                None,
+            ),
             WireError::NoSpace { .. } => (
                 ErrorKind::NoSpace,
                 "free some disk space; writes then resume by themselves, reads still work",
@@ -353,6 +359,9 @@ impl Error {
                     bytes_text(*size),
                     bytes_text(*limit)
                 )
+            }
+            WireError::NoSpace { node, needed: 0, .. } => {
+                format!("the store is full: node {node} has reached its quota (`quota.size`)")
             }
             WireError::NoSpace { node, free, needed } => {
                 format!(

@@ -84,9 +84,39 @@ impl Neighbours {
         if meta.min_sequence > bound || !may_have_garbage {
             return Ok(0);
         }
+        self.estimate(samples, bound, |key, sequence, kind| {
+            let is_shadowed = meta.superseded > 0
+                && self
+                    .table
+                    .get(key, key_hash(key), bound)?
+                    .is_some_and(|newest| newest.sequence > sequence);
+            Ok(is_shadowed || self.fate(key, sequence, kind, rule)? != Fate::Keep)
+        })
+    }
+
+    /// Estimates how many of the table's bytes are tombstones with the sequence number `at`.
+    pub(crate) fn estimate_deletes(&self, at: u64, samples: u64) -> Result<u64> {
+        let meta = self.table.meta();
+        if meta.superseded == 0 || !(meta.min_sequence..=meta.max_sequence).contains(&at) {
+            return Ok(0);
+        }
+        self.estimate(
+            samples,
+            at,
+            |_key, sequence, kind| Ok(kind == Kind::Delete && sequence == at),
+        )
+    }
+
+    /// Estimates the bytes of the entries that `matches` selects by key, sequence number and kind.
+    fn estimate(
+        &self,
+        samples: u64,
+        seed: u64,
+        matches: impl Fn(&[u8], u64, Kind) -> Result<bool>,
+    ) -> Result<u64> {
         // Sampling by offset weights a block by its size. The jitter keeps periodic data from hiding between samples.
         let offset = |sample: u64| {
-            let jitter = hash_pair(&sample.to_le_bytes(), &bound.to_le_bytes());
+            let jitter = hash_pair(&sample.to_le_bytes(), &seed.to_le_bytes());
             let end = self.table.data_end().max(1);
             (sample * end + jitter % end) / samples
         };
@@ -98,32 +128,31 @@ impl Neighbours {
                 let within = || offsets.next_if(|offset| Some(*offset) < block.end());
                 let hits = std::iter::from_fn(within).count() as u64;
                 if hits > 0 {
-                    permille += hits * self.garbage_permille(block, rule)?;
+                    permille += hits * self.permille(block, &matches)?;
                 }
             }
         }
-        Ok(meta.len * (permille / samples) / 1000)
+        Ok(self.table.meta().len * (permille / samples) / 1000)
     }
 
-    fn garbage_permille(&self, block: Handle, rule: KeyFate) -> Result<u64> {
+    fn permille(
+        &self,
+        block: Handle,
+        matches: impl Fn(&[u8], u64, Kind) -> Result<bool>,
+    ) -> Result<u64> {
         let mut entries = BlockIter::new(self.table.block(block, BlockKind::Data)?);
-        let (mut total, mut garbage) = (0, 0);
+        let (mut total, mut matching) = (0, 0);
         entries.seek_to_first()?;
         while entries.valid() {
             let (key, sequence) = (entries.key(), entries.sequence());
             let bytes = (key.len() + entries.value().len()) as u64;
-            let is_shadowed = self.table.meta().superseded > 0
-                && self
-                    .table
-                    .get(key, key_hash(key), rule.bound())?
-                    .is_some_and(|newest| newest.sequence > sequence);
             total += bytes;
-            if is_shadowed || self.fate(key, sequence, entries.kind(), rule)? != Fate::Keep {
-                garbage += bytes;
+            if matches(key, sequence, entries.kind())? {
+                matching += bytes;
             }
             entries.next()?;
         }
-        Ok(garbage * 1000 / total.max(1))
+        Ok(matching * 1000 / total.max(1))
     }
 }
 

@@ -1,5 +1,7 @@
 //! `Store::reclaim` frees the space of discarded history wherever it is, and changes no read.
 
+#![expect(clippy::unwrap_used, reason = "helpers of tests fail by panicking")]
+
 use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
@@ -112,7 +114,7 @@ fn needs_space_for_only_one_table() {
 fn preserves_reads_at_or_above_the_floor() {
     const KEYS: u64 = 60;
     for seed in 0..8_u64 {
-        let executor = if seed % 2 == 0 { Executor::Inline } else { Executor::Threads };
+        let executor = if seed.is_multiple_of(2) { Executor::Inline } else { Executor::Threads };
         let small = || Options {
             memtable_bytes: 6_000,
             block_bytes: 256,
@@ -149,7 +151,7 @@ fn preserves_reads_at_or_above_the_floor() {
                 }
                 for step in round * 40..(round + 1) * 40 {
                     let random = hash_pair(&seed.to_le_bytes(), &step.to_le_bytes());
-                    let (key, is_value) = (random % KEYS, (random >> 32) % 3 > 0);
+                    let (key, is_value) = (random % KEYS, !(random >> 32).is_multiple_of(3));
                     let sequence = write(&store, key, is_value.then_some(&[7; 100]));
                     model.insert((key, sequence), is_value);
                 }
@@ -193,4 +195,9 @@ fn frees_the_value_of_a_kept_delete() {
     store.flush().unwrap();
     store.reclaim(1, || false).unwrap();
     assert!((1..1_000).contains(&store.size().tables), "only the tombstone: {:?}", store.size());
+    assert_eq!(store.kept_deletes_bytes(DATA).unwrap(), store.size().tables);
+    fill(&store, 1..2, 20_000);
+    assert!(store.kept_deletes_bytes(DATA).unwrap() < 1_000, "values do not count");
+    discard_history(&store);
+    assert_eq!(store.kept_deletes_bytes(DATA).unwrap(), 0);
 }

@@ -27,7 +27,10 @@ use tests::{
 };
 use xxhash_rust::xxh3::xxh3_128_with_seed;
 
-use crate::tls::{arguments, certificates};
+use crate::{
+    backup::{assert_contains, shell},
+    tls::{arguments, certificates},
+};
 
 const QUOTA: i64 = 4 << 20;
 const VALUE: i64 = 128 << 10;
@@ -257,4 +260,41 @@ async fn compaction_frees_space_without_a_quota() {
         if size < VALUE { Ok(()) } else { Err(format!("{size} bytes")) }
     });
     shrunk.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_names_of_deleted_keys_do_not_keep_an_empty_store_full() {
+    let mut cluster = Cluster::new(programs!(), 1).await;
+    cluster.set_extra_arguments(&["--quota-size", "1MiB"]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let line = |n: u64| {
+        let parts = (0..32_u8).map(|at| format!("{:032x}", xxh3_128_with_seed(&[at], n)));
+        format!("{{\"key\":\"k/{}\",\"value\":\"\"}}\n", parts.collect::<String>())
+    };
+    std::fs::write(cluster.root().join("keys"), (0..6_000).map(line).collect::<String>()).unwrap();
+    let refused = shell(&cluster, "kvctl import keys", 4);
+    assert_contains(&refused, "node 1 has reached its quota");
+    assert_contains(&refused, "`kvctl compact`), or raise `quota.size`");
+
+    // With a lower quota, the names exceed it however well they compress.
+    cluster.kill(node(1));
+    cluster.set_extra_arguments(&["--quota-size", "256KiB"]);
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let kv = cluster.client().await;
+    let deleted = kv.delete(prefix("k/")).await.unwrap();
+    assert!(deleted.count > 600, "{deleted:?}");
+    kv.compact(deleted.revision).await.unwrap();
+    kv.put("a", "1").await.unwrap();
+
+    cluster.kill(node(1));
+    cluster.start_all();
+    cluster.wait_for_agreement().await;
+    let kv = cluster.client().await;
+    for _ in 0..2 {
+        kv.put("blob", value()).await.unwrap();
+    }
+    let refused = kv.put("a", "2").await.unwrap_err();
+    assert_eq!(refused.kind(), ErrorKind::NoSpace, "the quota still applies");
 }

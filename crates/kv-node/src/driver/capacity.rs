@@ -48,6 +48,9 @@ pub(crate) struct Capacity {
     /// The last significant measurement of the disk.
     pub(crate) disk: watch::Sender<Option<Space>>,
     reclaimed: Mutex<Reclaimed>,
+    /// The size of the tombstones at the compaction revision, as of the last pass. They are exempt from the quota: only a
+    /// compaction at a later revision frees them, and a store that rejects writes may never reach one.
+    kept_deletes: AtomicU64,
     /// The number of defragmentations requested since the start.
     requests: AtomicU64,
     defragmented: watch::Sender<Defragmented>,
@@ -101,6 +104,7 @@ impl Capacity {
             operations,
             disk: watch::Sender::default(),
             reclaimed: Mutex::new(Reclaimed { revision: FIRST_REVISION, at: None }),
+            kept_deletes: AtomicU64::new(0),
             requests: AtomicU64::new(0),
             defragmented: watch::Sender::default(),
         }
@@ -108,7 +112,9 @@ impl Capacity {
 
     /// Measures the data. Takes no lock and does no I/O.
     pub(crate) fn usage(&self) -> Usage {
-        Usage::new(self.state.engine().size().total(), self.operations.load().quota_bytes)
+        let exempt = self.kept_deletes.load(Ordering::Acquire);
+        let used = self.state.engine().size().total().saturating_sub(exempt);
+        Usage::new(used, self.operations.load().quota_bytes)
     }
 
     /// Measures the data only if there is a quota: consensus calls this in every iteration.
@@ -203,6 +209,7 @@ impl<'a> Reclaimer<'a> {
             return;
         }
 
+        let size = store.size().total();
         let flushed =
             if is_requested || is_wanted || is_bloated { self.flush(&store) } else { Ok(()) };
         let flushed_at = Instant::now();
@@ -217,7 +224,11 @@ impl<'a> Reclaimer<'a> {
             self.urgency = urgency;
             return;
         }
-        self.log(&result, usage.used.saturating_sub(store.size().total()), urgency);
+        let measured = store
+            .kept_deletes_bytes(DATA)
+            .map(|bytes| capacity.kept_deletes.store(bytes, Ordering::Release));
+        let result = result.and(measured.map_err(ReclaimError::Engine));
+        self.log(&result, size.saturating_sub(store.size().total()), urgency);
         (self.urgency, self.has_failed) = (urgency, result.is_err());
         self.must_retry = is_pinned || self.has_failed;
         self.rests_until = Instant::now() + REST_MIN.max(flushed_at.elapsed() * REST_FACTOR);

@@ -89,11 +89,11 @@ impl<W> Consensus<W> {
             (Some(DiskReport { node, free, needed }), _) => {
                 WireError::NoSpace { node: node.get(), free, needed }
             }
-            (None, Some(Usage { used, quota })) => WireError::NoSpace {
-                node: self.node_id.get(),
-                free: 0,
-                needed: used - quota / 20 * 19,
-            },
+            // A full disk always needs some space, so clients recognize the quota by `needed: 0`. A new variant would
+            // break programs that match on the error exhaustively.
+            (None, Some(_usage)) => {
+                WireError::NoSpace { node: self.node_id.get(), free: 0, needed: 0 }
+            }
             (None, None) if self.quota.may_be_exhausted() => return Admission::BookedUp,
             (None, None) => return Admission::Open,
         };

@@ -266,6 +266,8 @@ impl Run {
                 if is_the_lines_fault {
                     let reason = error.to_string();
                     self.bad_line(line.number, &reason, Some(error))
+                } else if error.kind() == ErrorKind::NoSpace {
+                    Err(Failure::Write(error))
                 } else {
                     Err(Failure::Import(error))
                 }

@@ -13,10 +13,13 @@ use crate::options::Executor;
 use crate::store::Store;
 use crate::store::background::compaction::Compaction;
 use crate::store::inner::Inner;
-use crate::types::FileNumber;
+use crate::types::{FileNumber, PartitionId};
 
 /// The number of samples expected to hit garbage in a table that is exactly at the threshold.
 const SAMPLES_AT_THRESHOLD: u64 = 8;
+
+/// The number of blocks per table from which the size of the kept tombstones is estimated.
+const KEPT_DELETES_SAMPLES: u64 = 64;
 
 /// A pass is repeated if a compaction replaced one of its tables or space ran short. The limit guarantees termination
 /// under a steady write load.
@@ -61,6 +64,25 @@ impl Store {
             tables: current.version.partitions.iter().flat_map(|levels| levels.sizes()).sum(),
             memtables: memtables.map(|set| set.bytes() as u64).sum(),
         }
+    }
+
+    /// Estimates the bytes in tables that hold the tombstones retained by
+    /// [`set_floor_keeping_deletes`](Store::set_floor_keeping_deletes). Only a higher floor frees them.
+    ///
+    /// # Errors
+    /// `Io`, `Corruption`.
+    pub fn kept_deletes_bytes(&self, partition: PartitionId) -> Result<u64> {
+        let (inner, slot) = (self.inner(), usize::from(partition.0));
+        let kept = inner.retention.lock().kept_deletes(slot);
+        let version = Arc::clone(&inner.state.lock().version);
+        let Some((kept, levels)) = kept.zip(version.partitions.get(slot)) else { return Ok(0) };
+        newest_first(levels)
+            .flat_map(|tables| tables.iter())
+            .map(|table| table.meta().number)
+            .filter(|number| !inner.is_quarantined(*number))
+            .filter_map(|number| Neighbours::of(levels, number))
+            .map(|table| table.estimate_deletes(kept, KEPT_DELETES_SAMPLES))
+            .sum()
     }
 
     /// Rewrites every table of which about `garbage_percent` (1 to 100) or more is invisible to all views and to all
