@@ -76,7 +76,8 @@ impl AddressMonitor {
             let client = suggest(listen, client_addr, None);
             let peer = if is_alone { &suggest(self.peer_addr, peer_addr, None) } else { peer_addr };
             format!(
-                "it listens for clients on {listen}, but is registered at {client_addr}: unless that address is forwarded, \
+                "it listens for clients on {listen}, but is registered at {client_addr}: if it is being moved there, restart it \
+                 with the new `listen-client` and `listen-peer`; otherwise, unless that address is forwarded, \
                  run `kvctl members move {id} {peer}/{client}`"
             )
         });

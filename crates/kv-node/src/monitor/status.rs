@@ -110,7 +110,8 @@ impl Monitor {
         ];
         let active = self.telemetry.alarms.lock();
         let active = active.all().filter(|alarm| {
-            let is_reported = alarm.kind == Kind::DiskSlow && replica.is_stalled;
+            let is_reported = alarm.kind == Kind::DiskSlow && replica.is_stalled
+                || alarm.kind == Kind::DiskLow && replica.space.is_some();
             let is_quota = alarm.kind == Kind::QuotaLow && nears_quota;
             is_quota || sampled_kinds.contains(&alarm.kind) && !is_reported
         });
@@ -182,8 +183,9 @@ fn storage_alarms(replica: &ReplicaStatus) -> Vec<String> {
     }
     if let Some(space) = replica.space {
         alarms.push(format!(
-            "the disk is full: {} bytes are free, {} must be free before writes are accepted again",
-            space.free, space.needed
+            "the disk is full, with {:.1} MiB free; writes are refused until {:.1} MiB are free (`storage.reserve` plus a margin): \
+             free disk space, delete keys and discard their history (`kvctl compact`), or lower the reserve",
+            space.free as f64 / f64::from(1 << 20), space.needed as f64 / f64::from(1 << 20)
         ));
     }
     if replica.is_stalled {

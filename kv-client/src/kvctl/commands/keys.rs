@@ -25,6 +25,7 @@ const PREFIX_TIMEOUT: Duration = Duration::from_secs(300);
 pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let key = bytes(put.key);
+    let mut keep_lease = put.keep_lease;
     let value = match (put.value, put.file) {
         (Some(value), _) if value == "-" => {
             let value = read_value("standard input", io::stdin().lock())?;
@@ -41,14 +42,20 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
             read_value(&name, file.map_err(|error| Failure::io(name.clone(), error))?)?
         }
         (None, None) => match put.from_revision {
-            Some(revision) => value_at(global, &key, revision).await?,
+            Some(revision) => {
+                let old = item_at(global, &key, revision).await?;
+                if put.ttl.is_none() && put.lease.is_none() {
+                    keep_lease = has_lease_to_keep(global, &old).await?;
+                }
+                old.value
+            }
             None => return Err(Failure::usage("no value was given", "kvctl put --help")),
         },
     };
     let kv = client(global)?;
     let operation = kv.put(key, value);
     let operation = match (put.ttl, put.lease) {
-        _ if put.keep_lease => operation.keep_lease(),
+        _ if keep_lease => operation.keep_lease(),
         (Some(ttl), _) => operation.ttl(ttl),
         (None, Some(lease)) => operation.lease_id(lease),
         (None, None) => operation,
@@ -66,13 +73,25 @@ pub(crate) async fn put(global: &Global, put: Put) -> Result<(), Failure> {
     print_conditional(&mut output, conditional.await.map_err(Failure::Write)?, put.prev)
 }
 
-/// Returns the value that a key had at `revision`.
-async fn value_at(global: &Global, key: &Bytes, revision: u64) -> Result<Bytes, Failure> {
+/// Returns a key as it was at `revision`.
+async fn item_at(global: &Global, key: &Bytes, revision: u64) -> Result<KeyValue, Failure> {
     let Some(found) = client(global)?.get(key).at(revision).await.map_err(Failure::Read)? else {
         narrate(&format!("the key did not exist at revision {revision}; nothing was changed"));
         return Err(Failure::No);
     };
-    Ok(found.value)
+    Ok(found)
+}
+
+/// Returns whether the key has a lease now, and warns if only its `old` version had one.
+async fn has_lease_to_keep(global: &Global, old: &KeyValue) -> Result<bool, Failure> {
+    let current = client(global)?.get(&old.key).await.map_err(Failure::Read)?;
+    let has_lease = current.is_some_and(|current| current.lease != 0);
+    if !has_lease && old.lease != 0 {
+        narrate(
+            "warning: the key had a lease then but has none now, so it will not expire; --ttl or --lease sets one",
+        );
+    }
+    Ok(has_lease)
 }
 
 /// Reads a value to its end. If it is larger than any node can accept, only its size is determined, up to a limit, as the input

@@ -50,6 +50,10 @@ impl AccessRestore {
         }
         let mut restore = Self { kv: kv.clone(), backup, had_required_tls: false };
         restore.send(RestoreMode::DryRun).await.map_err(|error| {
+            // A full store would reject the keys as well.
+            if error.kind() == ErrorKind::NoSpace {
+                return Failure::Write(error);
+            }
             let message = format!("cannot restore users and roles: {error}");
             let hint = format!("{}; or leave them out with --skip-users", error.hint());
             Failure::Write(Error::new(error.kind(), Effect::None, message, hint))
