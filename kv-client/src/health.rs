@@ -19,7 +19,7 @@ pub(crate) enum Health {
     Stalled,
     /// The nodes hold different data.
     Diverged,
-    /// A snapshot restore is incomplete.
+    /// A snapshot restore or an import from etcd is incomplete.
     Restoring,
     /// Only reads and requests that free space succeed.
     Full,

@@ -28,6 +28,8 @@ use tests::{
 };
 use tokio::task::JoinHandle;
 
+use crate::backup::{assert_contains, shell, wipe};
+
 const INVALID_ARGUMENT: i32 = 3;
 
 /// Starts a single-member etcd on `port` and `port + 1`. Returns the process, its address and a connection.
@@ -266,4 +268,53 @@ async fn snapshot_restores_into_etcd() {
     let copy: Vec<raft_rpc::KeyValue> =
         other.client().await.range(kv_client::all()).stream().try_collect().await.unwrap();
     assert!(copy == in_store, "the copy differs");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_interrupted_import_is_reported_and_resumes() {
+    if require::program("etcd", "etcd-server").is_none()
+        || require::program("etcdctl", "etcd-client").is_none()
+    {
+        return;
+    }
+    let mut cluster = Cluster::started(programs!(), 1).await;
+    let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
+    let etcdctl = format!("etcdctl --endpoints {old}");
+    shell(&cluster, &format!("{etcdctl} put other 1; {etcdctl} snapshot save other.db"), 0);
+    grant(&channel, 77, 600).await;
+    let mut revision = 0;
+    for key in 0..8 {
+        let part = |at: u32| {
+            format!("{:032x}", xxhash_rust::xxh3::xxh3_128_with_seed(&at.to_le_bytes(), key))
+        };
+        revision =
+            put(&channel, &format!("k{}", key % 7), (0..12_000).map(part).collect(), 77).await;
+    }
+    let protect = "user add root:secret; e user grant-role root root; e auth enable; \
+                   e --user root:secret snapshot save etcd.db; e --user root:secret auth disable";
+    shell(&cluster, &format!("e() {{ {etcdctl} \"$@\"; }}; e {protect}"), 0);
+    let live = format!("--from-etcd {old}");
+    let follow = format!("{live} --follow --idle 100ms");
+    for (source, anonymous_code) in
+        [("--from-etcd-snapshot etcd.db", 4), (live.as_str(), 0), (follow.as_str(), 0)]
+    {
+        wipe(&mut cluster, &["--quota-size", "256KiB"]).await;
+        let import = format!("kvctl import {source}");
+        assert_contains(&shell(&cluster, &import, 4), "the import is incomplete: run the same");
+        cluster.kill(node(1));
+        cluster.set_extra_arguments(&[]);
+        cluster.start_all();
+        cluster.wait_for_agreement().await;
+        assert_contains(&shell(&cluster, "kvctl snapshot save x.zst", 4), "incomplete");
+        assert_contains(&shell(&cluster, "kvctl status -o json", 6), "restoring");
+        let other = shell(&cluster, "kvctl import --from-etcd-snapshot other.db", 4);
+        assert_contains(&other, "cannot resume");
+
+        let resumed = shell(&cluster, &import, 0);
+        assert_contains(&resumed, "resuming an interrupted import");
+        assert_contains(&resumed, &format!("revision {revision}"));
+        assert_eq!(shell(&cluster, "admin range --count", 0).trim(), "8");
+        shell(&cluster, "admin status; admin snapshot save x.zst", 0);
+        shell(&cluster, "kvctl get other", anonymous_code);
+    }
 }

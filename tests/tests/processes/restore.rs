@@ -6,12 +6,14 @@ use futures::StreamExt as _;
 use kv_client::{
     Client, Conditional, ErrorKind, KeyValue, WatchEvent, all, prefix, transaction::put,
 };
-use kv_server::cli::probe::wait_until;
+use kv_server::{cli::probe::wait_until, require};
 use serde_json::Value;
 use tests::{
-    cluster::{Cluster, WAIT_LIMIT},
+    cluster::{Cluster, WAIT_LIMIT, node},
     programs,
 };
+
+use crate::backup::{assert_contains, shell};
 
 /// The number of ordinary keys, enough for several batches.
 const MANY: u64 = 2_500;
@@ -142,4 +144,42 @@ async fn assert_old_revisions_rejected(client: &Client, before: &[KeyValue], lat
     let known = before.iter().find(|it| it.key == "changed").unwrap();
     let put = client.put("changed", "4").if_revision(known.mod_revision).await.unwrap();
     assert!(matches!(put, Conditional::Refused { .. }), "{put:?}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_incomplete_restore_is_visible_to_etcdctl_and_in_the_metrics() {
+    if require::program("etcdctl", "etcd-client").is_none()
+        || require::program("curl", "curl").is_none()
+    {
+        return;
+    }
+    let cluster = Cluster::started(programs!(), 1).await;
+    let etcdctl = format!("etcdctl --endpoints {}", cluster.endpoint(node(1)));
+    let (save, status) =
+        (format!("{etcdctl} snapshot save x.db"), format!("{etcdctl} endpoint status"));
+    let metrics = "curl -fsS $KVCTL_ENDPOINTS/{readyz,health,metrics}";
+    let kv = cluster.client().await;
+    kv.put(raft_rpc::RESTORE_MARKER, "").await.unwrap();
+    assert_contains(&shell(&cluster, &format!("! {save}"), 0), "is incomplete");
+    assert_contains(&shell(&cluster, &status, 0), "is incomplete");
+    assert_contains(&shell(&cluster, metrics, 0), "\nkv_restoring 1");
+    kv.delete(raft_rpc::RESTORE_MARKER).await.unwrap();
+    shell(&cluster, &save, 0);
+    assert!(!shell(&cluster, &status, 0).contains("is incomplete"));
+    assert_contains(&shell(&cluster, metrics, 0), "\nkv_restoring 0");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rollback_keeps_the_lease() {
+    let cluster = Cluster::started(programs!(), 1).await;
+    let kv = cluster.client().await;
+    let old = kv.put("key", "old").ttl(Duration::from_secs(600)).await.unwrap().revision;
+    kv.put("key", "new").keep_lease().await.unwrap();
+    let lease = kv.get("key").await.unwrap().unwrap().lease;
+    let rollback = format!("kvctl put key --from-revision {old}");
+    shell(&cluster, &rollback, 0);
+    let found = kv.get("key").await.unwrap().unwrap();
+    assert_eq!((&*found.value, found.lease), (&b"old"[..], lease));
+    kv.revoke_lease(lease).await.unwrap();
+    assert_contains(&shell(&cluster, &rollback, 0), "it will not expire");
 }

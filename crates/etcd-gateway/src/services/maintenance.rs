@@ -21,7 +21,8 @@ use crate::{
 impl Caller {
     pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<StatusResponse> {
         self.authorize(Need::Something)?;
-        let status = self.service().status(&self.ctx).await;
+        let mut status = self.service().status(&self.ctx).await;
+        status.alarms.extend(self.service().restore_warning().await);
         let usage = self.view().usage();
         let size = signed(usage.used);
         Ok(StatusResponse {

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use kv_state::level::RELEASE;
 use raft_rpc::{
     Consistency, GetRequest, Growing, Inspection, NodeDescription, NodeStatus, RESTORE_MARKER,
-    Response, SelfReport,
+    Response, SelfReport, WireError,
 };
 
 use crate::{base::read_request::ReadRequest, monitor::Monitor, telemetry::divergence::Verdict};
@@ -42,14 +42,26 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
     }
 }
 
-async fn is_restoring(monitor: &Monitor) -> bool {
+/// Returns whether a restore or an import from etcd is known to be incomplete.
+pub(crate) async fn is_restoring(monitor: &Monitor) -> bool {
+    read_restoring(monitor, READ_TIMEOUT).await.unwrap_or(false)
+}
+
+/// Like [`is_restoring`], but fails if the local state cannot be read in time.
+pub(crate) async fn read_restoring(
+    monitor: &Monitor,
+    timeout: Duration,
+) -> Result<bool, WireError> {
+    if monitor.state.access().now().is_importing() {
+        return Ok(true);
+    }
     let request = ReadRequest::Get(GetRequest {
         key: Bytes::from_static(RESTORE_MARKER.as_bytes()),
         revision: None,
         consistency: Consistency::Stale { max_age_ms: None },
     });
-    let response = monitor.dispatcher.read_internal(request, Instant::now() + READ_TIMEOUT).await;
-    matches!(response, Ok(Response::Value { found: Some(_), .. }))
+    let response = monitor.dispatcher.read_internal(request, Instant::now() + timeout).await?;
+    Ok(matches!(response, Response::Value { found: Some(_), .. }))
 }
 
 /// A report with details that only operators may see.

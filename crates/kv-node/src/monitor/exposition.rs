@@ -12,7 +12,7 @@ use raft_core::{NodeId, RoleKind};
 use crate::{
     base::process::Process,
     handle::work::Replica,
-    monitor::Monitor,
+    monitor::{Monitor, description::is_restoring},
     telemetry::metrics::{
         Counts,
         families::{Each, Families, Format, label},
@@ -33,17 +33,24 @@ impl Exposition {
     /// Collects and encodes all metrics. Returns `None` if the node is shutting down.
     pub(crate) async fn text(self, format: Format) -> Option<String> {
         let replica = self.monitor.replica_status().await;
-        let text = tokio::task::spawn_blocking(move || self.families(&replica).text(format));
+        let is_restoring = is_restoring(&self.monitor).await;
+        let text =
+            tokio::task::spawn_blocking(move || self.families(&replica, is_restoring).text(format));
         text.await.ok()
     }
 
-    fn families(&self, replica: &Replica) -> Families {
+    fn families(&self, replica: &Replica, is_restoring: bool) -> Families {
         let mut families = Families::default();
         self.requests(&mut families);
         self.connections(&mut families);
         self.consensus(&mut families, replica);
         self.disk(&mut families);
         self.engine(&mut families);
+        sheet.gauge(
+            "kv_restoring",
+            "1 while a snapshot restore or an import from etcd is incomplete.",
+            u64::from(is_restoring),
+        );
         self.etcd_metrics(&mut families, &replica.status);
         if let Some(process) = Process::now() {
             process_metrics(&mut families, process);

@@ -14,7 +14,7 @@ use super::{Format, NodeSummary, Operation, RequestContext, Service};
 use crate::{
     base::read_request::ReadRequest,
     monitor::{
-        description::{Redact, describe},
+        description::{Redact, describe, is_restoring, read_restoring},
         exposition::Exposition,
         inspection::inspect,
     },
@@ -24,6 +24,8 @@ use crate::{
 /// How long a description waits for the first feature level of a new cluster.
 const FIRST_LEVEL_TIMEOUT: Duration = Duration::from_secs(1);
 const BARRIER_PAUSE: Duration = Duration::from_millis(20);
+const INCOMPLETE: &str =
+    "a restore or an import is incomplete, so keys may be missing: wait for it, or run it again";
 
 impl Service {
     /// Returns the status of this node, redacted unless the principal is an operator.
@@ -45,6 +47,11 @@ impl Service {
     /// Returns a report on any member, redacted unless the principal is an operator.
     pub async fn inspect(&self, ctx: &RequestContext, node: u64) -> Inspection {
         self.disclose(ctx, inspect(&self.monitor, node).await)
+    }
+
+    /// Returns a warning while a restore or an import from etcd is incomplete.
+    pub async fn restore_warning(&self) -> Option<String> {
+        is_restoring(&self.monitor).await.then(|| INCOMPLETE.to_owned())
     }
 
     fn disclose<T: Redact>(&self, ctx: &RequestContext, report: T) -> T {
@@ -102,13 +109,17 @@ impl Service {
     /// Gives an administrator the whole state, with password hashes, for a backup.
     ///
     /// # Errors
-    /// The principal is not an administrator, or there is no leader.
+    /// The principal is not an administrator, there is no leader, or a restore is incomplete.
     pub async fn export(
         &self,
         ctx: &RequestContext,
         timeout: Duration,
     ) -> Result<(StateReader, AccessBackup), WireError> {
         self.maintain(ctx, "snapshot", self.barrier(timeout)).await?;
+        if read_restoring(&self.monitor, timeout).await? {
+            let (node, reason) = (self.local.node(), INCOMPLETE.to_owned());
+            return Err(WireError::ChangeRefused { node, reason, retry_after_ms: 0 });
+        }
         Ok((self.monitor.state.clone(), self.auth.live.now().backup()))
     }
 

@@ -251,7 +251,7 @@ pub(crate) enum Command {
     /// skipped. Keys that have a lease in this cluster keep it.
     ///
     /// An import from etcd preserves revisions, versions, lease ids and history. The cluster must be new, and must have
-    /// no other writers. An interrupted import with --follow resumes when it is run again. Exit code 6 if the stores
+    /// no other writers. An interrupted import resumes when it is run again. Exit code 6 if the stores
     /// differ at the end.
     Import(Import),
     /// Export keys as {"key":…,"value":…} lines, in key order, as of one revision.
@@ -336,7 +336,7 @@ pub(crate) struct Put {
     /// Read the value from a file.
     #[arg(long, value_name = "F")]
     pub(crate) file: Option<PathBuf>,
-    /// Roll back: store the value that the key had at revision R; exit code 1 if it had none.
+    /// Roll back: store the value that the key had at revision R; exit code 1 if it had none. The key keeps its current lease.
     #[arg(long, value_name = "R", conflicts_with_all = ["value", "file"])]
     pub(crate) from_revision: Option<u64>,
     /// Write only if the key does not exist; otherwise exit code 1.

@@ -137,7 +137,9 @@ fn examine_health(status: &ClusterStatus) -> Option<Finding> {
         ),
         Health::NoLeader => outage("check the disks of the voters, and the network between them"),
         Health::Stalled => impaired("check the disks of the stalled nodes, or restart those nodes"),
-        Health::Restoring => impaired("wait for it, or run `kvctl snapshot restore` again"),
+        Health::Restoring => {
+            impaired("wait for it, or run `kvctl snapshot restore` or `kvctl import` again")
+        }
         Health::Full => impaired(
             "free space with `kvctl del` and `kvctl compact REVISION`, or enlarge the quota or the disk",
         ),

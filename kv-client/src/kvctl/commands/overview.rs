@@ -66,8 +66,10 @@ pub(super) fn impairment(status: &ClusterStatus) -> Option<&'static str> {
     match status.health() {
         Health::Stalled => Some("the cluster is stalled, so writes do not complete"),
         Health::Diverged => Some("the nodes have diverged, so reads may be wrong"),
-        Health::Restoring => Some("a snapshot restore is incomplete, so keys may be missing"),
-        Health::Full => Some("the store is full, so only reads, deletes and compaction succeed"),
+        Health::Restoring => {
+            Some("a snapshot restore or an import from etcd is incomplete, so keys may be missing")
+        }
+        Health::Full => Some("the store is full, so puts, new leases and imports are refused"),
         Health::Unknown | Health::NoQuorum | Health::NoLeader | Health::Ok => None,
     }
 }

@@ -5,7 +5,15 @@ use kv_types::{ANONYMOUS, AccessBackup, AccessChange, Secret, UserBackup};
 use super::{Access, PERMISSIONS_MAX, Rejection};
 use crate::model::partitions::MetaRow;
 
+/// The role that `kvctl` creates for the duration of an import from etcd. A marker key would take up one of etcd's revisions.
+const IMPORT_MARKER: &str = "incomplete-import";
+
 impl Access {
+    /// Returns whether an import from etcd is running or was interrupted.
+    pub fn is_importing(&self) -> bool {
+        self.roles.contains_key(IMPORT_MARKER)
+    }
+
     /// Returns everything except the token signing key, so that a backup cannot be used to forge tokens.
     pub fn backup(&self) -> AccessBackup {
         let users = self.users.iter().filter(|(name, _user)| self.is_configured(name));
@@ -48,6 +56,10 @@ impl Access {
                 self.change(&AccessChange::Grant { user: name.clone(), role: role.clone() })?;
             }
             rows.push(self.user_row(name));
+        }
+        // This is the last step of an import, and the client may not be permitted another one afterwards.
+        if self.is_importing() {
+            rows.extend(self.change(&AccessChange::RemoveRole { role: IMPORT_MARKER.to_owned() })?);
         }
         self.settings.enabled |= backup.enabled;
         self.settings.requires_tls |= backup.requires_tls;

@@ -79,6 +79,10 @@ impl Copy {
         self.stored
     }
 
+    pub(super) const fn client(&self) -> &Client {
+        &self.kv
+    }
+
     pub(super) const fn set_oldest(&mut self, oldest: u64) {
         self.oldest = oldest;
     }

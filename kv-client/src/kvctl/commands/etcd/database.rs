@@ -1,19 +1,26 @@
 //! Verifies and copies etcd's database file.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::fs::File;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use raft_rpc::Change;
+use futures::StreamExt as _;
 use raft_rpc::etcd::auth::Converted;
 use raft_rpc::etcd::bolt::Database;
 use raft_rpc::etcd::records::{self, Lease};
+use raft_rpc::{Change, KeyValue};
 use tokio::sync::mpsc;
 
+use super::FIRST_REVISION;
 use super::copy::{Copy, bytes};
+use super::marker::Marker;
+use crate::all;
 use crate::kvctl::failure::Failure;
+use crate::kvctl::output::narrate;
 use crate::kvctl::progress::Progress;
 
 /// The number of revisions to read ahead.
@@ -123,12 +130,70 @@ pub(super) async fn verify(file: File, name: &str) -> Result<Verified, Failure> 
     verified.await.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))
 }
 
-/// Copies the leases and keys.
-pub(super) async fn copy(verified: Verified, copy: &mut Copy) -> Result<(), Failure> {
+fn hash(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+fn item_hash(it: &KeyValue) -> u64 {
+    hash((&it.value, it.create_revision, it.mod_revision, it.version, it.lease))
+}
+
+/// Returns the hashes of the keys and items that a copy holds at `revision`. The items themselves may not fit in memory.
+fn hashes_at(database: &Database, revision: u64) -> io::Result<HashMap<u64, u64>> {
+    let mut items = HashMap::new();
+    read(database, |changes| {
+        for Change { key, now, .. } in changes.iter().filter(|it| it.revision <= revision) {
+            match now {
+                Some(now) => items.insert(hash(key), item_hash(now)),
+                None => items.remove(&hash(key)),
+            };
+        }
+        Ok(())
+    })?;
+    Ok(items)
+}
+
+/// Checks that the cluster holds exactly what an import of `database` has written up to the cluster's revision.
+async fn check_resumable(name: &str, database: Arc<Database>, copy: &Copy) -> Result<(), Failure> {
+    let revision = copy.revision();
+    let expected = tokio::task::spawn_blocking(move || hashes_at(&database, revision)).await;
+    let mut expected =
+        expected.map_err(io::Error::other).flatten().map_err(|error| unreadable(name, error))?;
+    let mut items = copy.client().range(all()).at(revision).stream();
+    let mut is_equal = true;
+    while is_equal && let Some(item) = items.next().await {
+        let item = item.map_err(Failure::Read)?;
+        is_equal = expected.remove(&hash(&item.key)) == Some(item_hash(&item));
+    }
+    if is_equal && expected.is_empty() {
+        return Ok(());
+    }
+    Err(Failure::refused(
+        format!(
+            "cannot resume the import: this cluster differs from {name} at revision {revision}"
+        ),
+        "use the same source as before; if a client has written or a lease has expired since, import into a new cluster",
+    ))
+}
+
+/// Sets the marker, and copies the leases and the changes that the cluster does not have yet.
+pub(super) async fn copy(
+    verified: Verified,
+    copy: &mut Copy,
+    marker: &mut Marker,
+) -> Result<(), Failure> {
     let Verified { name, database, meta, extremes, .. } = verified;
+    let (database, stored) = (Arc::new(database), copy.revision());
+    if stored != FIRST_REVISION {
+        check_resumable(&name, Arc::clone(&database), copy).await?;
+        narrate(&format!("resuming an interrupted import after revision {stored}"));
+    }
     for changes in extremes {
         copy.check(changes).await?;
     }
+    marker.set().await?;
     for lease in &meta.leases {
         let ttl = Duration::from_secs(lease.ttl.unsigned_abs());
         copy.add_lease(lease.id.cast_unsigned(), ttl).await?;
@@ -137,6 +202,9 @@ pub(super) async fn copy(verified: Verified, copy: &mut Copy) -> Result<(), Fail
     let (sender, mut revisions) = mpsc::channel(READ_AHEAD);
     let reading = tokio::task::spawn_blocking(move || {
         read(&database, |changes| {
+            if changes.first().is_some_and(|it| it.revision <= stored) {
+                return Ok(());
+            }
             sender.blocking_send(changes).map_err(|_gone| io::ErrorKind::BrokenPipe.into())
         })
     });

@@ -6,20 +6,22 @@
 //! ```
 //!
 //! Every command specifies the revision that the store must be at. So a write by another client aborts the import
-//! instead of mixing two histories, and an interrupted import can resume.
+//! instead of mixing two histories, and an interrupted import can resume. A [`Marker`] is set until the import is complete.
 
 mod compare;
 mod copy;
 mod database;
 mod follow;
+mod marker;
 mod source;
 
 use std::time::Duration;
 
-use raft_rpc::RestoreMode;
 use raft_rpc::etcd::auth::Converted;
 
 use self::copy::Copy;
+pub(super) use self::marker::IMPORT_MARKER;
+use self::marker::Marker;
 use self::source::Source;
 use super::snapshot::{AccessRestore, Input, SavedAccess, warn_if_exposed};
 use super::{builder, connect};
@@ -41,46 +43,66 @@ pub(crate) async fn import(
     let settings = builder(global).timeout(patience).attempt_timeout(global.timeout);
     let kv = connect(settings).map_err(Failure::Write)?;
     let initial_revision = kv.revision().await.map_err(Failure::Read)?;
+    let mut marker = Marker::find(&kv).await?;
+    let imported = run(global, &args, &kv, initial_revision, &mut marker).await;
+    let (revision, keys) = imported.inspect_err(|failure| marker.explain(failure))?;
+    print_result(&mut output, revision, keys)
+}
+
+/// Returns the final revision, and the number of keys if the stores were compared.
+async fn run(
+    global: &Global,
+    args: &FromEtcd,
+    kv: &Client,
+    initial_revision: u64,
+    marker: &mut Marker,
+) -> Result<(u64, Option<u64>), Failure> {
     let mut copy = Copy::new(kv.clone(), initial_revision);
     if let Some(path) = &args.from_etcd_snapshot {
-        check_new(initial_revision)?;
+        check_new(initial_revision, marker)?;
         let input = Input::open(path.clone()).await?;
         let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
         let verified = database::verify(file, &input.name).await?;
-        let access = plan_access(global, &kv, &args, &verified.access).await?;
-        database::copy(verified, &mut copy).await?;
-        import_access(access).await?;
-        return print_result(&mut output, copy.revision(), None);
+        let access = plan_access(global, kv, args, &verified.access).await?;
+        database::copy(verified, &mut copy, marker).await?;
+        marker.finish(access).await?;
+        return Ok((copy.revision(), None));
     }
-    let mut source = Source::new(&args, global.timeout, global.allow_plaintext_secrets)?;
+    let mut source = Source::new(args, global.timeout, global.allow_plaintext_secrets)?;
+    // Whether an import that was complete is to follow etcd again.
     let resumes = initial_revision != FIRST_REVISION
+        && !marker.is_set()
         && args.follow
-        && compare::compare(&mut source, &kv, initial_revision).await?.is_ok();
+        && compare::compare(&mut source, kv, initial_revision).await?.is_ok();
     if resumes {
         narrate(&format!("going on after revision {initial_revision}"));
-        copy.adopt_leases().await?;
     } else {
-        check_new(initial_revision)?;
+        check_new(initial_revision, marker)?;
+    }
+    if resumes || marker.is_set() {
+        copy.adopt_leases().await?;
     }
     // A resumed import needs the database too: nothing else has the password hashes.
     let file = source.database(&args.temp.clone().unwrap_or_else(std::env::temp_dir)).await?;
     let verified = database::verify(file, "the database of the etcd").await?;
-    let access = plan_access(global, &kv, &args, &verified.access).await?;
-    if !resumes {
-        database::copy(verified, &mut copy).await?;
+    let access = plan_access(global, kv, args, &verified.access).await?;
+    if resumes {
+        marker.set().await?;
+    } else {
+        database::copy(verified, &mut copy, marker).await?;
     }
     if !args.follow {
-        import_access(access).await?;
-        return print_result(&mut output, copy.revision(), None);
+        marker.finish(access).await?;
+        return Ok((copy.revision(), None));
     }
     narrate(&format!("copied up to revision {}; following", copy.revision()));
     follow::follow(&mut source, &mut copy, args.idle).await?;
     let revision = copy.revision();
-    match compare::compare(&mut source, &kv, revision).await? {
+    match compare::compare(&mut source, kv, revision).await? {
         Ok(keys) => {
             follow::match_leases(&mut source, &copy).await?;
-            import_access(access).await?;
-            print_result(&mut output, revision, Some(keys))
+            marker.finish(access).await?;
+            Ok((revision, Some(keys)))
         }
         Err(key) => {
             narrate(&format!("the stores differ at revision {revision}: key {key}"));
@@ -119,15 +141,9 @@ async fn plan_access(
     }
 }
 
-async fn import_access(access: Option<AccessRestore>) -> Result<(), Failure> {
-    if let Some(access) = access {
-        access.apply(RestoreMode::Apply).await.map_err(Failure::Write)?;
-    }
-    Ok(())
-}
-
-fn check_new(revision: u64) -> Result<(), Failure> {
-    if revision == FIRST_REVISION {
+/// Refuses a cluster that has been written to, except by an interrupted import.
+fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
+    if revision == FIRST_REVISION || marker.is_set() {
         return Ok(());
     }
     Err(Failure::refused(

@@ -17,8 +17,10 @@ use tempfile::NamedTempFile;
 
 use super::format::{Head, Record, Totals, Writer};
 use super::{Done, SavedAccess, blocking};
+use crate::health::Health;
 use crate::kvctl::args::Global;
 use crate::kvctl::ask;
+use crate::kvctl::commands::etcd::IMPORT_MARKER;
 use crate::kvctl::commands::{builder, connect};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::lines::is_standard;
@@ -101,6 +103,23 @@ async fn may_replace(file: &Path) -> Result<(), Failure> {
     ask::confirm(&format!("overwrite {}?", file.display()), "nothing was saved").await
 }
 
+/// Refuses to save the partial data of an import from etcd.
+async fn check_not_importing(kv: &Client, access: &SavedAccess) -> Result<(), Failure> {
+    let is_incomplete = if let SavedAccess::Complete(backup) = access {
+        backup.roles.iter().any(|role| role.name == IMPORT_MARKER)
+    } else {
+        // Only administrators can list roles.
+        kv.cluster().report().await.health() == Health::Restoring
+    };
+    if is_incomplete {
+        return Err(Failure::refused(
+            "data is being imported or restored into this cluster, so it is incomplete",
+            "wait until `kvctl import` or `kvctl snapshot restore` is done, or run it again if it was interrupted",
+        ));
+    }
+    Ok(())
+}
+
 /// Writes the snapshot to `out`.
 async fn copy<W: Write>(
     kv: &Client,
@@ -110,6 +129,7 @@ async fn copy<W: Write>(
     let revision = kv.revision().await.map_err(Failure::Read)?;
     let leases = kv.leases().await.map_err(Failure::Read)?;
     let access = SavedAccess::fetch(kv).await?;
+    check_not_importing(kv, &access).await?;
     let cluster_id = kv.directory().cluster_id().map(|id| id.to_string()).unwrap_or_default();
     let created = humantime::format_rfc3339_seconds(SystemTime::now()).to_string();
     let head = Head { cluster_id, revision, created, access };
