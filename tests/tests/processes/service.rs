@@ -166,7 +166,7 @@ async fn node_over_quota_accepts_only_writes_that_free_space() {
 
     kv.delete(kv_client::prefix("key/")).await.unwrap();
     let revision = kv.put("key/end", "").await.expect_err("still too much").to_string();
-    assert!(revision.contains("needed"), "{revision}");
+    assert!(revision.contains("`quota.size`"), "{revision}");
     let now = kv.cluster().status().await.unwrap().revision;
     kv.compact(now).await.unwrap();
     let accepted = wait_until(WAIT_LIMIT, async || {
