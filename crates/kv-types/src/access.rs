@@ -21,6 +21,9 @@ pub const READER: &str = "reader";
 /// The key that marks a store whose restore from a snapshot is incomplete.
 pub const RESTORE_MARKER: &str = "__restore";
 
+/// The name of an empty role that exists while an import from etcd is incomplete. A key would use up one of etcd's revisions.
+pub const IMPORT_MARKER: &str = "incomplete-import";
+
 /// The highest bcrypt cost that nodes verify. It takes about a second of a core, and each further step doubles that.
 pub const BCRYPT_COST_MAX: u32 = 14;
 

@@ -137,14 +137,14 @@ pub enum WireError {
         /// The delay before a retry in milliseconds, or 0 if the condition is not temporary.
         retry_after_ms: u32,
     },
-    /// The leader's disk is nearly full, so it rejects writes. No effect.
-    #[error("the disk of node {node} is full: {free} bytes free, {needed} needed")]
+    /// The leader's disk is nearly full, or the store is over its quota, so it rejects writes. No effect.
+    #[error("{}", no_space(*node, *free, *needed))]
     NoSpace {
         /// The node that reports the error.
         node: u64,
         /// The bytes available to the node.
         free: u64,
-        /// The free bytes at which writes are accepted again.
+        /// The free bytes at which writes are accepted again, or 0 if the cause is the quota.
         needed: u64,
     },
     /// The lease does not exist, or has expired. No effect.
@@ -222,6 +222,13 @@ impl WireError {
             | Self::NoSpace { .. }
             | Self::LeaseNotFound { .. }) => known,
         }
+    }
+}
+
+fn no_space(node: u64, free: u64, needed: u64) -> String {
+    match needed {
+        0 => format!("the store is full: node {node} has reached its quota (`quota.size`)"),
+        _ => format!("the disk of node {node} is full: {free} bytes free, {needed} needed"),
     }
 }
 

@@ -163,7 +163,7 @@ async fn admin_socket_is_never_locked_out() {
         let all = has("alice", "login", "ok")
             && has("alice", "login", "the user or the password is wrong")
             && has("alice", "put", "ok")
-            && has("root", "Enable", "ok");
+            && has("root", "enable_auth", "ok");
         if all { Ok(()) } else { Err(text) }
     });
     audited.await.unwrap();

@@ -101,12 +101,13 @@ async fn finishing_the_upgrade_rotates_the_signing_key() {
             let new = authenticate(&first, "alice", "alice's").await.map_err(|it| it.message)?;
             list_users(&new).await.map_err(|it| it.message)?;
             let audit = fs::read_to_string(cluster.root().join(format!("audit-{id}"))).unwrap();
-            let is_recorded = audit.contains("InitTokenKey { token_key: <redacted> }");
+            let is_recorded = audit.contains("rotate_token_key");
             // The killed node may have lost its last lines.
             if is_recorded || id == leader { Ok(audit) } else { Err(audit) }
         });
         let audit = rotated.await.unwrap();
-        assert!(!audit.contains(['[', '$']), "bytes or a hash: {audit}");
+        let has_bytes = audit.replace(r#""ranges":["#, "").contains('[');
+        assert!(!has_bytes && !audit.contains('$'), "bytes or a hash: {audit}");
         assert_eq!(list_users(&old).await.unwrap_err().message, "etcdserver: invalid auth token");
     }
 }

@@ -200,7 +200,10 @@ impl Caller {
         self.change_access(AccessChange::Grant { user, role }).await
     }
 
-    pub(crate) async fn revoke_role(&self, request: UserRevokeRequest) -> GrpcResult<HeaderResponse> {
+    pub(crate) async fn revoke_role(
+        &self,
+        request: UserRevokeRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let report = self.lookup(Need::Admin).await?;
         if !user(&report, &request.name)?.roles.contains(&request.role) {
             return Err(refused("role is not granted to the user"));
@@ -261,7 +264,10 @@ impl Caller {
         Ok(HeaderResponse { header: self.header(self.revision()) })
     }
 
-    pub(crate) async fn grant_permission(&self, request: RoleGrantRequest) -> GrpcResult<HeaderResponse> {
+    pub(crate) async fn grant_permission(
+        &self,
+        request: RoleGrantRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let report = self.lookup(Need::Admin).await?;
         let before = &role(&report, &request.name)?.permissions;
         let perm = request.perm.ok_or_else(|| errors::bad_input("permission not given"))?;
@@ -286,7 +292,10 @@ impl Caller {
         Ok(response)
     }
 
-    pub(crate) async fn revoke_permission(&self, request: RoleRevokeRequest) -> GrpcResult<HeaderResponse> {
+    pub(crate) async fn revoke_permission(
+        &self,
+        request: RoleRevokeRequest,
+    ) -> GrpcResult<HeaderResponse> {
         let report = self.lookup(Need::Admin).await?;
         let role = role(&report, &request.role)?;
         let keys = keys(&request.key, &request.range_end);

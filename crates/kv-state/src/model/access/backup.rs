@@ -1,12 +1,9 @@
 //! Backup and restore of users, roles and the auth state.
 
-use kv_types::{ANONYMOUS, AccessBackup, AccessChange, Secret, UserBackup};
+use kv_types::{ANONYMOUS, AccessBackup, AccessChange, IMPORT_MARKER, Secret, UserBackup};
 
 use super::{Access, PERMISSIONS_MAX, Rejection};
 use crate::model::partitions::MetaRow;
-
-/// The role that `kvctl` creates for the duration of an import from etcd. A marker key would take up one of etcd's revisions.
-const IMPORT_MARKER: &str = "incomplete-import";
 
 impl Access {
     /// Returns whether an import from etcd is running or was interrupted.

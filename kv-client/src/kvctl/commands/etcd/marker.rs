@@ -2,15 +2,12 @@
 //!
 //! The marker is an empty role. Unlike the key that marks a restore, it takes up no revision and leaves no trace in the history.
 
-use raft_rpc::RestoreMode;
+use raft_rpc::{IMPORT_MARKER, RestoreMode};
 
-use crate::kvctl::commands::snapshot::AccessRestore;
-use crate::kvctl::failure::Failure;
-use crate::kvctl::output::narrate;
-use crate::{Client, ErrorKind};
-
-/// Nodes report the condition `restoring` while this role exists.
-pub(crate) const IMPORT_MARKER: &str = "incomplete-import";
+use crate::{
+    Client, ErrorKind,
+    kvctl::{commands::snapshot::AccessRestore, failure::Failure, output::narrate},
+};
 
 pub(super) struct Marker {
     kv: Client,

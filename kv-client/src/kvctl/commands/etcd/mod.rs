@@ -20,7 +20,6 @@ use std::time::Duration;
 use raft_rpc::etcd::auth::Converted;
 
 use self::copy::Copy;
-pub(super) use self::marker::IMPORT_MARKER;
 use self::marker::Marker;
 use self::source::Source;
 use super::snapshot::{AccessRestore, Input, SavedAccess, warn_if_exposed};

@@ -3,30 +3,39 @@
 //! Leases have no history, so they are listed right after the revision is chosen. A lease that expires in between is
 //! omitted, and so are its keys.
 
-use std::collections::BTreeSet;
-use std::fs::{File, Metadata};
-use std::io::{self, IsTerminal as _, Write};
-use std::os::fd::AsFd as _;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
-use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant, SystemTime};
+use std::{
+    collections::BTreeSet,
+    fs::{File, Metadata},
+    io::{self, IsTerminal as _, Write},
+    os::{
+        fd::AsFd as _,
+        unix::fs::{FileTypeExt as _, MetadataExt as _},
+    },
+    path::{Path, PathBuf},
+    time::{Duration, Instant, SystemTime},
+};
 
 use futures::StreamExt as _;
-use raft_rpc::RESTORE_MARKER;
+use raft_rpc::{IMPORT_MARKER, RESTORE_MARKER};
 use tempfile::NamedTempFile;
 
-use super::format::{Head, Record, Totals, Writer};
-use super::{Done, SavedAccess, blocking};
-use crate::health::Health;
-use crate::kvctl::args::Global;
-use crate::kvctl::ask;
-use crate::kvctl::commands::etcd::IMPORT_MARKER;
-use crate::kvctl::commands::{builder, connect};
-use crate::kvctl::failure::Failure;
-use crate::kvctl::lines::is_standard;
-use crate::kvctl::output::{Output, narrate};
-use crate::kvctl::progress::{Progress, SHOWN_EVERY};
-use crate::{Client, all};
+use super::{
+    Done, SavedAccess, blocking,
+    format::{Head, Record, Totals, Writer},
+};
+use crate::{
+    Client, all,
+    health::Health,
+    kvctl::{
+        args::Global,
+        ask,
+        commands::{builder, connect},
+        failure::Failure,
+        lines::is_standard,
+        output::{Output, narrate},
+        progress::{Progress, SHOWN_EVERY},
+    },
+};
 
 pub(super) async fn save(
     global: &Global,

@@ -218,7 +218,7 @@ fn problem(nodes: &[Member]) -> Option<&'static str> {
     } else if leader.is_some_and(|it| it.is_full)
         || !has_quorum_without(nodes, |it| it.is_full && !it.is_sound)
     {
-        Some("full: only reads, deletes and compaction succeed")
+        Some("full: puts, new leases and imports are refused")
     } else {
         None
     }
