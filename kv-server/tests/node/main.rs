@@ -1,5 +1,7 @@
 //! Black-box tests of complete nodes, in one binary so that they are linked only once.
 
+#![expect(clippy::unwrap_used, reason = "helpers fail their test")]
+
 mod bad_connections;
 mod clients;
 mod cluster;

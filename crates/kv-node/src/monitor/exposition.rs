@@ -46,7 +46,7 @@ impl Exposition {
         self.consensus(&mut families, replica);
         self.disk(&mut families);
         self.engine(&mut families);
-        sheet.gauge(
+        families.gauge(
             "kv_restoring",
             "1 while a snapshot restore or an import from etcd is incomplete.",
             u64::from(is_restoring),
