@@ -1,15 +1,13 @@
-//! The store as it should be: the state machine in its plainest form, for comparison.
+//! The reference model: a minimal state machine that the real one is compared with.
 //!
-//! [`Model::apply`] takes the committed entries in order and says what the answer to each must be;
-//! [`Model::read`] says what a read at a revision must give. Everything is kept: all versions of all
-//! keys, all replies of all sessions. Nothing here is shared with the real state machine but the
-//! command's decoder.
+//! [`Model::apply`] applies committed entries in order and returns the expected response to each; [`Model::read`]
+//! returns the expected result of a read at a revision. The model keeps every version of every key and the response to
+//! every executed write. It shares only the command decoder with the real state machine.
 //!
-//! Rules (`kv-server`'s state machine states them too; this is the second, independent writing):
-//! 1. The empty store is at revision 1. The revision rises by one with each command that changes
-//!    something, however much.
-//! 2. A delete of nothing and a write whose condition fails change nothing.
-//! 3. A write of a session takes effect at most once; a repetition gets the first answer.
+//! It implements the rules of `kv-server`'s state machine independently:
+//! 1. The empty store is at revision 1. A write increments the revision once, however many keys it changes.
+//! 2. A delete that matches no key and a write whose condition fails change nothing.
+//! 3. A write in a session takes effect at most once; a retry gets the original response.
 
 mod ordered;
 #[cfg(test)]
@@ -28,62 +26,62 @@ use raft_rpc::{
 
 pub(crate) use self::ordered::range_request;
 
-/// A session idle for longer than this ends with the next tick, in milliseconds of cluster time.
+/// The idle time after which the next tick expires a session, in milliseconds of cluster time.
 const SESSION_IDLE_MAX_MS: u64 = 60 * 60 * 1_000;
 
-/// Writes of one session that may be unanswered at a time.
+/// The maximum number of unacknowledged writes per session.
 pub const SESSION_WINDOW: u64 = 1024;
 
-/// What the answer to a write must be.
+/// The expected outcome of a write.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Told {
-    /// This, with what was there before filled in whether it was asked for or not.
+    /// A response. Outside transactions, it includes the previous value even if the client did not request it.
     Response(Response),
     /// The session does not exist.
     SessionExpired,
-    /// The write's number is below what the client acknowledged, or too far ahead.
+    /// The sequence number is already acknowledged or beyond the session window.
     BadSequence,
-    /// There is no such lease.
+    /// The lease does not exist.
     LeaseNotFound,
-    /// That revision is still to come.
+    /// The requested revision is newer than the store's.
     FutureRevision,
-    /// That revision is compacted.
+    /// The requested revision has been compacted.
     Compacted,
 }
 
-/// The writes of a session.
+/// The deduplication state of a session.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 struct Session {
-    /// Cluster time of its last write.
+    /// The cluster time of the last write, or of the registration.
     last_active_ms: u64,
     lowest_unacknowledged: u64,
     replies: BTreeMap<u64, Told>,
 }
 
-/// The store.
+/// The reference model of the store.
 #[derive(Clone, Debug)]
 pub struct Model {
     applied: u64,
     revision: u64,
-    /// Every version of every key, by rising revision; `None` where it was deleted.
+    /// Every version of every key, in ascending revision order; `None` is a tombstone.
     versions: BTreeMap<Bytes, Vec<(u64, Option<KeyValue>)>>,
     sessions: BTreeMap<u64, Session>,
-    /// Leases that were granted and have not ended.
+    /// The ids of the live leases.
     leases: BTreeSet<u64>,
-    /// The level in force.
+    /// The active feature level.
     level: u16,
-    /// Everything older than this revision was let go of.
+    /// The compaction revision: older revisions are no longer readable.
     compacted: u64,
     cluster_time_ms: u64,
-    /// Every write of a session that took effect or was refused, with its answer.
+    /// The outcome of every executed write in a session, including refused ones, by session and sequence number.
     executed: BTreeMap<(u64, u64), Told>,
-    /// Every write without a session, with its answer.
+    /// Every write without a session, with its outcome.
     untagged: Vec<(Operation, Told)>,
-    /// How often each value was put.
+    /// The number of times each value was put.
     puts: BTreeMap<Bytes, u64>,
 }
 
-/// What a put does, whichever command it is logged as. What it answers is no part of that.
+/// Normalizes either log encoding of a put to an `Update`. Clears `return_previous`, which affects only the response.
 fn as_update(operation: &Operation) -> Option<Update> {
     match operation {
         Operation::Put { key, value, condition } => Some(Update {
@@ -116,37 +114,37 @@ impl Default for Model {
 }
 
 impl Model {
-    /// An empty store.
+    /// Creates an empty store.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The index of the last entry applied.
+    /// Returns the index of the last applied entry.
     #[must_use]
     pub const fn applied(&self) -> u64 {
         self.applied
     }
 
-    /// The store's revision.
+    /// Returns the current revision.
     #[must_use]
     pub const fn revision(&self) -> u64 {
         self.revision
     }
 
-    /// The oldest revision that can be read.
+    /// Returns the oldest readable revision.
     #[must_use]
     pub const fn oldest(&self) -> u64 {
         self.compacted
     }
 
-    /// Whether there is such a lease.
+    /// Returns whether the lease exists.
     #[must_use]
     pub fn has_lease(&self, lease: u64) -> bool {
         self.leases.contains(&lease)
     }
 
-    /// How many leases there are.
+    /// Returns the number of live leases.
     #[must_use]
     pub fn leases(&self) -> usize {
         self.leases.len()
@@ -159,12 +157,12 @@ impl Model {
         newest.filter(|(at, _)| *at == self.revision).count()
     }
 
-    /// Everything that a key ever held, by rising revision.
+    /// Returns all versions of a key except tombstones, in ascending revision order.
     pub fn versions(&self, key: &[u8]) -> impl Iterator<Item = &KeyValue> {
         self.versions.get(key).into_iter().flatten().filter_map(|(_, found)| found.as_ref())
     }
 
-    /// What has changed in some ranges after a revision, up to another one: by revision, then by key.
+    /// Returns the changes to `ranges` in the revisions `(after, upto]`, ordered by revision, then by key.
     #[must_use]
     pub fn changes(
         &self,
@@ -192,20 +190,20 @@ impl Model {
         changes
     }
 
-    /// The answer of the first execution of a session's write, if it was executed.
+    /// Returns the original outcome of a write in a session, if it was executed.
     #[must_use]
     pub fn executed(&self, tag: SessionTag) -> Option<&Told> {
         self.executed.get(&(tag.session, tag.sequence))
     }
 
-    /// How often a value was put.
+    /// Returns the number of times a value was put.
     #[must_use]
     pub fn times_put(&self, value: &[u8]) -> u64 {
         self.puts.get(value).copied().unwrap_or(0)
     }
 
-    /// The answer to a write without a session, if it was executed: the first of several that are equal. A put is logged
-    /// in one of two forms, as the level allows.
+    /// Returns the outcome of the first executed write without a session that equals `operation`. A put matches both
+    /// of its log encodings, since the feature level determines which one is used.
     #[must_use]
     pub fn executed_untagged(&self, operation: &Operation) -> Option<&Told> {
         let put = as_update(operation);
@@ -216,16 +214,16 @@ impl Model {
         self.untagged.iter().find(|(executed, _)| is_it(executed)).map(|(_, told)| told)
     }
 
-    /// The next entry carries this cluster time. It never goes back.
+    /// Advances cluster time to the timestamp of the next entry. Cluster time never decreases.
     pub fn stamp(&mut self, cluster_time_ms: u64) {
         self.cluster_time_ms = self.cluster_time_ms.max(cluster_time_ms);
     }
 
-    /// Applies the entry at `index`; `None` is one without a command (a no-op, a membership).
-    /// Returns what the answer must be, if anyone waits.
+    /// Applies the entry at `index`; `command` is `None` for a no-op or a membership change.
+    /// Returns the expected outcome, or `None` if the entry has no response.
     ///
     /// # Panics
-    /// If an index is left out.
+    /// Panics if `index` does not directly follow the last applied index.
     pub fn apply(&mut self, index: u64, command: Option<&Command>) -> Option<Told> {
         assert!(index == self.applied + 1, "index {index} after {}", self.applied);
         self.applied = index;
@@ -253,7 +251,7 @@ impl Model {
                 }
                 Operation::ExtendLeases { .. } => None,
                 Operation::RaiseLevel { level, .. } => {
-                    // No level is left out, and none comes again.
+                    // The feature level rises one step at a time; any other request has no effect.
                     self.level += u16::from(*level == self.level + 1);
                     let level = self.level;
                     Some(Told::Response(Response::Admin(AdminResponse::LevelRaised { level })))
@@ -287,7 +285,7 @@ impl Model {
         Some(told)
     }
 
-    /// The level in force.
+    /// Returns the active feature level.
     #[must_use]
     pub const fn level(&self) -> u16 {
         self.level
@@ -324,7 +322,7 @@ impl Model {
             Operation::Compact { revision } if *revision > self.revision => {
                 return Told::FutureRevision;
             }
-            // The model forgets nothing.
+            // The model only records the compaction revision and keeps all versions.
             Operation::Compact { revision } => {
                 self.compacted = self.compacted.max(*revision);
                 Response::Compacted { oldest: self.compacted }
@@ -421,7 +419,7 @@ impl Model {
         Response::Written { revision: self.revision, previous: None }
     }
 
-    /// The newest revision stores a value.
+    /// Stores a value at the current revision.
     fn store(&mut self, key: &Bytes, value: &Bytes, lease: u64, previous: Option<&KeyValue>) {
         let revision = self.revision;
         *self.puts.entry(value.clone()).or_default() += 1;
@@ -438,7 +436,7 @@ impl Model {
         self.versions.entry(key.clone()).or_default().push((revision, Some(now)));
     }
 
-    /// Removes a lease and its keys, if it is there. Returns how many keys.
+    /// Removes a lease and its keys. Returns the number of deleted keys, or `None` if the lease does not exist.
     fn end_lease(&mut self, lease: u64) -> Option<u64> {
         if !self.leases.remove(&lease) {
             return None;
@@ -453,7 +451,7 @@ impl Model {
         Some(keys.len() as u64)
     }
 
-    /// Decides by the revision before, then does all of it at once.
+    /// Evaluates a transaction against the current revision, then applies its writes atomically.
     fn transact(&mut self, transaction: &Transaction) -> Told {
         let before = self.revision;
         let mut writes = BTreeMap::new();
@@ -479,7 +477,7 @@ impl Model {
         Told::Response(Response::Transaction { revision: self.revision, result })
     }
 
-    /// What is to be written under which key, and the answers; those of writes still without their revision.
+    /// Evaluates a transaction at revision `at` and buffers its writes. Write responses have revision 0 until `dated`.
     fn decide(
         &self,
         transaction: &Transaction,
@@ -548,13 +546,13 @@ impl Model {
         })
     }
 
-    /// What a key holds.
+    /// Returns the current version of a key.
     #[must_use]
     pub fn current(&self, key: &[u8]) -> Option<KeyValue> {
         self.at(key, self.revision)
     }
 
-    /// What a key held at a revision.
+    /// Returns the version of a key at a revision.
     #[must_use]
     pub fn at(&self, key: &[u8], revision: u64) -> Option<KeyValue> {
         let versions = self.versions.get(key)?;
@@ -562,7 +560,7 @@ impl Model {
         versions[..upto].last().and_then(|(_, found)| found.clone())
     }
 
-    /// What the keys of a range held at a revision, in order.
+    /// Returns the key-value pairs in a range at a revision, in key order.
     #[must_use]
     pub fn range_at(&self, range: &KeyRange, revision: u64) -> Vec<KeyValue> {
         if range.end.as_ref().is_some_and(|end| *end <= range.start) {
@@ -575,13 +573,13 @@ impl Model {
             .collect()
     }
 
-    /// What a read of a key made at `revision` must find.
+    /// Returns the expected result of a get served at `revision`.
     #[must_use]
     pub fn read(&self, request: &GetRequest, revision: u64) -> Option<KeyValue> {
         self.at(&request.key, request.revision.unwrap_or(revision))
     }
 
-    /// What a read of a range made at `revision` must give.
+    /// Returns the expected response to a range request served at `revision`.
     #[must_use]
     pub fn read_range(&self, request: &RangeRequest, revision: u64) -> Response {
         let at = request.revision.unwrap_or(revision);
@@ -605,7 +603,7 @@ impl Model {
     }
 }
 
-/// The answers of writes, with their revision.
+/// Sets the revision of all write responses and nested transactions to `at`.
 fn dated(result: TransactionResult, at: u64) -> TransactionResult {
     let TransactionResult { succeeded, mut results } = result;
     for response in &mut results {
@@ -638,7 +636,7 @@ fn satisfies(check: &Check, found: Option<&KeyValue>) -> bool {
     }
 }
 
-/// Whether a condition holds for what a key holds.
+/// Returns whether a condition holds for the current version of a key.
 fn holds(condition: &Condition, current: Option<&KeyValue>) -> bool {
     match condition {
         Condition::Always => true,

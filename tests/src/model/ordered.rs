@@ -13,7 +13,7 @@ struct Execution<'a> {
     model: &'a mut Model,
     /// The revision before the transaction.
     before: u64,
-    /// The values that it has put.
+    /// The values put so far, which are counted only if the transaction commits.
     values: Vec<Bytes>,
 }
 

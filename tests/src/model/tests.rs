@@ -1,4 +1,4 @@
-//! Tests of the model.
+//! Unit tests of the reference model.
 
 use super::*;
 
@@ -19,7 +19,7 @@ fn put(sequence: Option<(u64, u64)>, value: &str) -> Command {
 }
 
 #[test]
-fn a_repeated_write_of_a_session_takes_effect_once_and_gets_the_first_answer() {
+fn retried_write_applies_once_and_returns_original_response() {
     let mut model = Model::new();
     let register = Command { author: None, tag: None, operation: Operation::RegisterSession };
     let session = Told::Response(Response::Session { id: 1 });
@@ -48,7 +48,7 @@ fn old_revisions_stay_readable() {
 }
 
 #[test]
-fn an_unknown_session_executes_nothing() {
+fn unknown_session_is_rejected() {
     let mut model = Model::new();
     assert_eq!(model.apply(1, Some(&put(Some((7, 1)), "a"))), Some(Told::SessionExpired));
     assert_eq!(model.revision(), 1);

@@ -1,18 +1,18 @@
-//! Clients of leases with chosen ids, as etcd allows them.
+//! Clients that use leases with client-chosen ids, as etcd allows.
 //!
-//! Renewals come from a client of their own, so that they continue while writes are blocked. The other client grants the
-//! same few ids again and again, so that a grant often follows right after an expiry or a revocation.
+//! Renewals come from a separate client, so that they continue while writes are blocked. The other client grants the
+//! same few ids repeatedly, so that a grant often directly follows an expiry or a revocation.
 
 use raft_rpc::{AdminRequest, Request, WriteOperation, WriteRequest};
 
 use crate::sim::random::Random;
 
-/// The ids and their TTLs in milliseconds. No log index is that high. An id always has the same TTL, so a promise for one
-/// lease also holds for any later lease with that id.
+/// The lease ids and their TTLs in milliseconds. The ids exceed any log index, so they never collide with assigned ids.
+/// An id always has the same TTL, so the lifetime guaranteed for one lease also holds for any later lease with that id.
 pub const CHOSEN_LEASES: [(u64, u64); 3] =
     [(1 << 32, 600), ((1 << 32) + 1, 1_000), ((1 << 32) + 2, 1_800)];
 
-/// Grants and revokes the leases.
+/// A client that grants and revokes the leases.
 #[derive(Clone, Debug, Default)]
 pub struct Granter {
     /// The lease of the last request, if that was a revocation.
@@ -34,7 +34,7 @@ impl Granter {
     }
 }
 
-/// Renews each lease for a while, then lets it expire.
+/// A client that renews each lease for a while, then lets it expire.
 #[derive(Clone, Debug, Default)]
 pub struct Renewer {
     is_neglected: [bool; CHOSEN_LEASES.len()],

@@ -1,8 +1,8 @@
-//! A client that takes a lock, writes what it protects, and lets go of it, again and again: as `kv-client` does it.
+//! A client that repeatedly acquires a lock, writes the guarded key and releases the lock, as `kv-client` does.
 //!
-//! Who wants the lock stands in line with a key that hangs on a lease; the revision that created the key is the fence. Who
-//! sees nobody before it holds the lock, and each of its writes compares the fence. Such a client keeps its lease
-//! alive now and then, and is not careful: it goes on to write when the lease may be over. Only the fence stops it.
+//! A contender joins the queue by creating a key attached to a lease; the key's create revision is its fencing token.
+//! The contender with the lowest token holds the lock, and each of its writes checks the token. The client renews its
+//! lease only at random and deliberately keeps writing when the lease may have expired, so only fencing stops it.
 
 use bytes::Bytes;
 use raft_rpc::{
@@ -12,27 +12,27 @@ use raft_rpc::{
 
 use crate::sim::random::Random;
 
-/// What the lock protects.
+/// The key that the lock protects.
 pub const GUARDED: &str = "out";
 
-/// What stands before all places in line, and behind them.
+/// The start and the exclusive end of the lock queue's key range.
 const LINE: [&str; 2] = ["__lock/out/", "__lock/out0"];
 
-/// Draws the requests of one client.
+/// A request generator for one lock contender.
 #[derive(Clone, Debug)]
 pub struct Locker {
     client: u32,
-    /// Whether writes compare the fence; they always do, unless somebody wants to see what happens otherwise.
+    /// True if writes check the fencing token. Disabled only to show what happens without fencing.
     is_fenced: bool,
     values: u64,
     step: Step,
-    /// How often it had the lock.
+    /// The number of times the client acquired the lock.
     pub acquired: u64,
-    /// How many of its writes were refused, since it had lost the lock.
+    /// The number of writes refused because the client had lost the lock.
     pub refused: u64,
 }
 
-/// How far it is.
+/// The client's state in the lock protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Step {
     Outside,
@@ -42,13 +42,13 @@ enum Step {
 }
 
 impl Locker {
-    /// A client that is outside.
+    /// Creates a client that has no lease and is not yet queued.
     #[must_use]
     pub const fn new(client: u32, is_fenced: bool) -> Self {
         Self { client, is_fenced, values: 0, step: Step::Outside, acquired: 0, refused: 0 }
     }
 
-    /// The next request; writes without a tag.
+    /// Returns the next request. Writes have no session tag.
     pub fn next(&mut self, random: &mut Random) -> Request {
         let write = |operation| Request::Write(WriteRequest { tag: None, operation });
         match self.step {
@@ -90,7 +90,7 @@ impl Locker {
         }
     }
 
-    /// The client was told this.
+    /// Advances the lock protocol with a response.
     pub fn learn(&mut self, response: &Response) {
         self.step = match (self.step, response) {
             (Step::Outside, Response::Lease { lease, .. }) => Step::Leased { lease: *lease },
@@ -124,14 +124,14 @@ impl Locker {
         };
     }
 
-    /// An operation failed, or nobody knows what became of it.
+    /// Handles a failed or indeterminate operation: starts over if the client was joining the queue.
     pub const fn give_up(&mut self) {
         if let Step::Leased { .. } = self.step {
             self.step = Step::Outside;
         }
     }
 
-    /// Values occur once, and begin with what they are about.
+    /// Returns a put of a unique value that starts with `about`.
     fn put(&mut self, key: Bytes, lease: u64, about: String) -> TransactionOperation {
         self.values += 1;
         let value = format!("{about}-c{}-{}", self.client, self.values).into();
@@ -139,7 +139,7 @@ impl Locker {
     }
 }
 
-/// The fence that a value was written with.
+/// Returns the fencing token that a value was written with.
 #[must_use]
 pub fn fence_of(value: &[u8]) -> Option<u64> {
     let digits = value.split(|byte| *byte == b'-').next()?;

@@ -1,7 +1,7 @@
-//! What clients ask: drawn requests that meet on few keys and whose values occur once.
+//! Client workloads: random requests that contend for a few keys and write unique values.
 //!
-//! Unique values are what lets the checker of histories attribute what was seen to who wrote it.
-//! Conditions and comparisons refer to what the client last saw, so that some hold and some do not.
+//! Unique values let the history checker attribute each observed value to its write. Conditions and comparisons use
+//! the state that the client last observed, so that some succeed and some fail.
 
 mod etcd;
 pub mod lease;
@@ -21,28 +21,28 @@ use self::lock::Locker;
 use crate::sim::plan::Mix;
 use crate::sim::random::Random;
 
-/// What a read of a range asks for: mostly everything.
+/// The projections that range reads pick from, weighted towards keys with values.
 const PROJECTIONS: [Projection; 4] =
     [Projection::KeyValues, Projection::KeyValues, Projection::KeysOnly, Projection::Count];
 
-/// Leases that a client remembers.
+/// The maximum number of leases that a client tracks.
 const LEASES_MAX: usize = 4;
 
-/// What a client does.
+/// The behavior of a simulated client.
 #[derive(Clone, Debug)]
 pub enum Repertoire {
-    /// A bit of everything.
+    /// A mix of all request types.
     Everything(Workload),
-    /// It wants a lock.
+    /// Contends for a lock.
     Lock(Locker),
-    /// It grants and revokes leases with chosen ids.
+    /// Grants and revokes leases with client-chosen ids.
     Grants(Granter),
-    /// It renews those leases.
+    /// Renews the leases with client-chosen ids.
     Renewals(Renewer),
 }
 
 impl Repertoire {
-    /// The next request; writes without a tag.
+    /// Returns the next request. Writes have no session tag.
     pub fn next(&mut self, random: &mut Random) -> Request {
         match self {
             Self::Everything(workload) => workload.next(random),
@@ -52,7 +52,7 @@ impl Repertoire {
         }
     }
 
-    /// The client was told this; what it asks for next depends on it.
+    /// Records a response, on which later requests depend.
     pub fn learn(&mut self, response: &Response) {
         match self {
             Self::Everything(workload) => workload.learn(response),
@@ -61,7 +61,7 @@ impl Repertoire {
         }
     }
 
-    /// An operation ended without an answer.
+    /// Records that an operation ended without a response.
     pub const fn give_up(&mut self) {
         if let Self::Lock(locker) = self {
             locker.give_up();
@@ -69,7 +69,7 @@ impl Repertoire {
     }
 }
 
-/// Draws the requests of one client.
+/// A generator of random requests for one client.
 #[derive(Clone, Debug)]
 pub struct Workload {
     client: u32,
@@ -79,13 +79,13 @@ pub struct Workload {
     values: u64,
     seen: BTreeMap<Bytes, KeyValue>,
     revision: u64,
-    /// Leases that it was granted, the newest first; some have ended since.
+    /// The leases granted to this client, newest first. Some may have expired or been revoked.
     leases: Vec<u64>,
 }
 
 impl Workload {
-    /// The requests of a client over `keys` keys, with values of at most `value_bytes_max` bytes (a
-    /// little more if that is too short to be unique).
+    /// Creates a workload over `keys` keys. Values have at most `value_bytes_max` bytes, unless they need more to be
+    /// unique.
     #[must_use]
     pub const fn new(client: u32, keys: u64, value_bytes_max: u64, mix: Mix) -> Self {
         Self {
@@ -100,7 +100,7 @@ impl Workload {
         }
     }
 
-    /// The client was told this; later conditions refer to it.
+    /// Records the revision, key-value pairs and leases in a response for use in later requests.
     pub fn learn(&mut self, response: &Response) {
         let (revision, seen): (u64, &[KeyValue]) = match response {
             Response::Value { revision, found } => (*revision, found.as_slice()),
@@ -126,7 +126,7 @@ impl Workload {
         }
     }
 
-    /// The next request; writes without a tag.
+    /// Returns the next request. Writes have no session tag.
     pub fn next(&mut self, random: &mut Random) -> Request {
         let Mix { put, put_if, delete, delete_range, get, get_stale, get_old, range, .. } =
             self.mix;
@@ -193,7 +193,7 @@ impl Workload {
         }
     }
 
-    /// Leases are granted, kept alive and revoked, or left to die.
+    /// Returns a lease grant, keep-alive or revocation. Leases that are not picked in time expire.
     fn about_leases(&self, random: &mut Random) -> Request {
         let write = |operation| Request::Write(WriteRequest { tag: None, operation });
         match random.weighted(&[3, 5, 1]) {
@@ -228,7 +228,7 @@ impl Workload {
         value.into()
     }
 
-    /// What a key hangs on: mostly nothing.
+    /// Picks the lease to attach a key to, most often 0 (no lease).
     fn lease(&self, random: &mut Random) -> u64 {
         if self.mix.chosen_leases && random.chance(150) {
             return random.pick(&CHOSEN_LEASES).0;

@@ -1,7 +1,7 @@
-//! Drawn transactions: comparisons of every kind, of which some hold, and operations on either side.
+//! Random transactions with comparisons of every kind, some of which hold, and operations in both branches.
 //!
-//! No key is written twice by what may happen together: each list takes the keys it writes from those that are still
-//! free, and what either side of a transaction writes is free for nobody around it.
+//! No execution path writes a key twice: each branch takes the keys that it writes from a list of free keys, and a key
+//! written by either branch of a nested transaction is no longer free in the enclosing one.
 
 use bytes::Bytes;
 use raft_rpc::{
@@ -11,7 +11,7 @@ use raft_rpc::{
 use super::{PROJECTIONS, Workload};
 use crate::sim::random::Random;
 
-/// Transactions stand at most so deep within one another.
+/// The maximum nesting depth of transactions.
 const DEPTH_MAX: u32 = 3;
 
 impl Workload {
@@ -32,7 +32,7 @@ impl Workload {
         Transaction { when, then, otherwise }
     }
 
-    /// Something that was so when the client last looked, mostly.
+    /// Returns a random comparison, usually against the state that the client last observed.
     fn compare(&self, random: &mut Random) -> Compare {
         let key = self.key(random);
         let seen = self.seen.get(&key);
@@ -104,7 +104,7 @@ impl Workload {
         }
     }
 
-    /// Takes some free keys that follow each other, with nothing between them that is taken.
+    /// Removes a contiguous run of keys from `free` and returns a range that covers no other workload key.
     fn free_range(&self, free: &mut Vec<Bytes>, random: &mut Random) -> KeyRange {
         let mut all: Vec<Bytes> =
             (0..self.keys).map(|number| format!("k{number}").into()).collect();
@@ -118,7 +118,7 @@ impl Workload {
             free.remove(at);
             end = behind.next();
         }
-        // Past the last key there are others, which are not this client's.
+        // Bound the range: keys after the last `k` key belong to other workloads.
         KeyRange { start, end: Some(end.unwrap_or_else(|| "l".into())) }
     }
 }
@@ -132,7 +132,7 @@ mod tests {
     use crate::sim::plan::Plan;
 
     #[test]
-    fn a_drawn_transaction_is_one_that_a_node_takes() {
+    fn generated_transactions_pass_validation() {
         let mut random = Random::new(1);
         for keys in 1..13 {
             let mut workload = Workload::new(1, keys, 16, Plan::calm(3).mix);
