@@ -10,7 +10,7 @@
 //! * [`units`]: durations and sizes as text. A duration always has a unit.
 //! * [`cluster`]: the member list, `1=PEER/CLIENT,2=…`.
 //! * [`setting`]: the settings table, from which flags, variables and file keys are derived.
-//! * [`file`]: the TOML file. An unknown key is an error that suggests the nearest known one.
+//! * [`file`](mod@file): the TOML file. An unknown key is an error that suggests the nearest known one.
 //! * [`variables`]: the environment. Only an exact name is a setting.
 //! * `given`: raw values and their origins.
 //! * `resolve`: precedence, and constraints between settings.
