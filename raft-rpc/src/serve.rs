@@ -1,20 +1,22 @@
-//! The answering side: the request loop of one connection.
+//! The server side: the request loop of one connection.
 //!
-//! Differs from tarpc's own loop in what `deliver` and a store need:
+//! Differs from tarpc's own loop to meet the needs of `deliver` and of a store:
 //!
-//! 1. Handlers run on the connection's task, never spawned: a hand-over costs no wake-up, and the first,
+//! 1. Handlers run on the connection's task, never spawned: dispatching costs no wake-up, and the first,
 //!    synchronous part of the handlers runs in the order of the requests.
-//! 2. No deadline aborts a handler: whoever waits inside keeps its own. A cancelled request is answered
-//!    like any other, because what a handler handed over cannot be taken back.
-//! 3. Requests under way are bounded; beyond that each gets the answer of `overloaded`, or fails if that has none.
-//! 4. While the other side does not read its answers, no more requests are read.
-//! 5. An answer that does not fit a frame, or that the other side does not know, becomes a failure of that request, not of the connection.
+//! 2. No deadline aborts a handler: a handler that waits enforces its own. A cancelled request still gets
+//!    a response, because work that its handler has dispatched cannot be undone.
+//! 3. Requests in flight are bounded. An excess request gets the response from `overloaded`, or fails if
+//!    that returns none.
+//! 4. While the client does not read its responses, no more requests are read.
+//! 5. A response that does not fit a frame, or that the client does not support, fails that request,
+//!    not the connection.
+//! 6. Responses that are not urgent may be delayed ([`AnswerDelay`]), so that several share a packet:
+//!    the response to `deliver` only means "queued".
+//! 7. A partly received request has a timeout that depends on its length, so that a stalled client
+//!    cannot hold memory.
 //!
-//! 6. Answers that nobody needs at once may be held back a little ([`AnswerDelay`]), so that several
-//!    share a packet: the answer to `deliver` says only "queued".
-//! 7. A request that was begun has to arrive within a time by its length: memory is not held for who sends no more.
-//!
-//! When the connection ends, waiting handlers are dropped; nothing they handed over is cancelled by that.
+//! When the connection closes, pending handlers are dropped; work they dispatched is not cancelled.
 
 use std::{
     future::{Future, poll_fn},
@@ -30,29 +32,29 @@ use tarpc::{ClientMessage, RequestName, Response as RpcResponse, ServerError, se
 
 use crate::{FrameError, ServerTransport, Since};
 
-/// How long answers may be held back. The dialler's window has to be larger than `count`, and its
-/// patience longer than `time`.
+/// The limits on delaying responses. The client's window must be larger than `count`, and its
+/// timeout longer than `time`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct AnswerDelay {
-    /// So many answers leave at once.
+    /// The number of buffered responses that triggers a flush.
     pub count: usize,
-    /// The first of them waits no longer than this.
+    /// The maximum delay of the oldest buffered response.
     pub time: Duration,
 }
 
-/// For `deliver`: a third of a link's window, and a fifth of its patience. Without it every batch of
-/// messages would cost a packet and a wake-up on the way back: most of what idle nodes do.
+/// The delay for `deliver`: a third of a link's window, and a fifth of its timeout. Without it, every
+/// batch of messages would cost a response packet and a wake-up, which is most of an idle node's work.
 pub const DELIVER_ANSWER_DELAY: AnswerDelay =
     AnswerDelay { count: 12, time: Duration::from_millis(400) };
 
-/// Serves one connection until the other side closes it, or until `stop` is done and every request
-/// under way is answered.
+/// Serves one connection until the client closes it, or until `stop` completes and every request
+/// in flight has its response.
 ///
-/// At most `in_flight_max` requests wait at once; what is beyond gets the answer of `overloaded`, which
-/// must be of the request's own kind, or fails.
+/// At most `in_flight_max` requests are in flight. An excess request gets the response from
+/// `overloaded`, which must match the request's kind, or fails.
 ///
 /// # Errors
-/// What broke the connection.
+/// Returns the error that broke the connection.
 pub async fn serve<Req, Resp, S>(
     transport: ServerTransport<Req, Resp>,
     handler: S,
@@ -68,10 +70,10 @@ where
     serve_with_delay(transport, handler, in_flight_max, overloaded, None, stop).await
 }
 
-/// As [`serve`], holding answers back as `delay` says.
+/// Serves a connection like [`serve`], delaying responses according to `delay`.
 ///
 /// # Errors
-/// What broke the connection.
+/// Returns the error that broke the connection.
 pub async fn serve_with_delay<Req, Resp, S>(
     transport: ServerTransport<Req, Resp>,
     handler: S,
@@ -128,7 +130,7 @@ where
                             });
                         }
                     }
-                    // A cancel: see rule 2.
+                    // A cancellation: see rule 2.
                     Poll::Ready(Some(Ok(_))) => progressed = true,
                     Poll::Ready(Some(Err(error))) => return Poll::Ready(Err(error)),
                     Poll::Ready(None) => return Poll::Ready(Ok(())),
@@ -165,19 +167,19 @@ where
     .await
 }
 
-/// What a request that was begun may take to arrive, and what each MiB of it adds.
+/// The timeout for receiving a request from its first byte, and the extra time per MiB.
 const ARRIVAL: Duration = Duration::from_secs(30);
 const ARRIVAL_OF_MIB: Duration = Duration::from_secs(4);
 
-/// The request that is arriving.
+/// A partly received request.
 #[derive(Default)]
 struct Unfinished {
-    /// Runs since its first byte was seen.
+    /// Started when the first byte arrives.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
 impl Unfinished {
-    /// Whether it should be here by now; `read` is what has come of it.
+    /// Returns whether the request has timed out; `read` holds the bytes received so far.
     fn is_over(&mut self, read: &[u8], cx: &mut Context<'_>) -> bool {
         if read.is_empty() {
             self.timer = None;
@@ -191,11 +193,11 @@ impl Unfinished {
     }
 }
 
-/// Answers that are encoded but have not left.
+/// Responses that are encoded but not yet flushed.
 struct Unflushed {
     count: usize,
     delay: Option<AnswerDelay>,
-    /// Runs since the first of them.
+    /// Started by the first buffered response.
     timer: Option<Pin<Box<tokio::time::Sleep>>>,
 }
 
@@ -204,7 +206,7 @@ impl Unflushed {
         Self { count: 0, delay, timer: None }
     }
 
-    /// Whether they have to leave now; if not, the task is woken when they have to.
+    /// Returns whether a flush is due; if not, wakes the task when it is.
     fn is_due(&mut self, stopping: bool, cx: &mut Context<'_>) -> bool {
         match self.delay {
             _ if self.count == 0 => false,
@@ -223,7 +225,7 @@ impl Unflushed {
     }
 }
 
-/// Encodes an answer; if that is impossible, a failure in its place.
+/// Encodes a response, or an error in its place if encoding fails.
 fn send<Req, Resp>(
     mut transport: Pin<&mut ServerTransport<Req, Resp>>,
     response: RpcResponse<Resp>,
