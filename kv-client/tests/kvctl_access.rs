@@ -78,6 +78,24 @@ fn doctor_fails_without_permission() {
 }
 
 #[test]
+fn refused_login_is_not_reported_as_a_dead_cluster() {
+    run_on(1, async |cluster| {
+        let shell = Shell::new(&cluster.endpoints());
+        shell.enable_auth().await;
+        for command in ["status", "doctor"] {
+            shell
+                .expect(
+                    &format!("echo wrong > password; {AS_ALICE} {command}"),
+                    4,
+                    "password is wrong",
+                )
+                .await;
+        }
+        Ok(())
+    });
+}
+
+#[test]
 fn tls_require_does_not_guess_from_a_redacted_status() {
     run_on(1, async |cluster| {
         let shell = Shell::new(&cluster.endpoints());

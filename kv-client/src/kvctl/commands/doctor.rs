@@ -42,7 +42,7 @@ impl Finding {
 pub(crate) async fn doctor(global: &Global) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let kv = builder(global).discover(true).connect_lazily().map_err(Failure::Read)?;
-    let mut status = kv.cluster().report().await;
+    let mut status = super::status::report(&kv).await?;
     if status.anyone_answered() && matches!(status.health(), Health::Unknown | Health::NoLeader) {
         tokio::time::sleep(SETTLE_TIME).await;
         status = kv.cluster().report().await;

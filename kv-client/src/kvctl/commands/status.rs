@@ -28,7 +28,7 @@ pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure>
     let until = args.wait.map(|wait| Instant::now() + wait);
     let progress = Progress::new(None);
     let status = loop {
-        let status = kv.cluster().report().await;
+        let status = report(&kv).await?;
         if status.healthy || until.is_none_or(|until| Instant::now() + POLL >= until) {
             break status;
         }
@@ -58,6 +58,17 @@ pub(crate) async fn status(global: &Global, args: Status) -> Result<(), Failure>
         return Err(Failure::NoResponse);
     }
     if status.healthy { Ok(()) } else { Err(Failure::Problem) }
+}
+
+/// Returns the cluster's status. If the nodes have refused the login, that is the error: they are not down.
+pub(super) async fn report(kv: &crate::Client) -> Result<ClusterStatus, Failure> {
+    let status = kv.cluster().report().await;
+    match kv.directory().incompatible() {
+        Some(error) if error.kind() == crate::ErrorKind::Denied && !status.anyone_answered() => {
+            Err(Failure::Read(error))
+        }
+        Some(_) | None => Ok(status),
+    }
 }
 
 fn document(status: &ClusterStatus) -> Object {
