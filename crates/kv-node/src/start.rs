@@ -162,7 +162,7 @@ impl Node {
             &replica_config,
             options,
         )?;
-        // After the data directory, which may be where the file goes.
+        // The audit file may be inside the data directory, which exists only now.
         audit
             .write_to(settings.audit_file.as_deref(), settings.audit_writes)
             .map_err(NodeError::Audit)?;
@@ -235,7 +235,7 @@ impl Node {
                 Batch::new(local.node(), 1),
                 AdminRequest::TransferLeader { from: None, to: None },
             );
-            // Pushed, so that a queue full of client requests cannot reject it.
+            // Bypasses the queue limit, which client requests may have exhausted.
             consensus.queue.push(Work::Administer { request, slot: batch.slot(0), deadline });
             match batch.wait_until(deadline).await.pop().flatten() {
                 Some(Ok(_)) => tracing::info!(target: LOG_TARGET, "leadership transferred"),

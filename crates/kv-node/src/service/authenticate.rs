@@ -98,8 +98,7 @@ struct LoginAttempt<'a> {
 impl Drop for LoginAttempt<'_> {
     fn drop(&mut self) {
         if !self.is_decided {
-            let error = WireError::Timeout { node: self.service.local.node() };
-            self.service.record_login(self.ctx, &self.user, Some(&error));
+            self.service.record_abandoned_login(self.ctx, &self.user);
         }
     }
 }

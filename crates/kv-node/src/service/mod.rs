@@ -114,7 +114,7 @@ impl Service {
 
     /// Executes a batch of requests concurrently, and returns their responses in the same order.
     ///
-    /// A watch or an inspection waits on purpose, so it must come alone.
+    /// A watch or an inspection blocks, so it must be the only request in its batch.
     pub async fn execute(&self, ctx: &RequestContext, mut batch: Vec<TimedRequest>) -> Vec<Answer> {
         if let [TimedRequest { request: Request::Watch(_), .. }] = &*batch
             && let Some(Op { request: Request::Watch(request), timeout, .. }) =

@@ -40,6 +40,13 @@ impl Service {
         self.audit(ctx, user, || Record::action("login"), error);
     }
 
+    /// Not counted as refused: a client may log in at several nodes, and leave once the first has responded.
+    pub(super) fn record_abandoned_login(&self, ctx: &RequestContext, user: &str) {
+        let reason = "the client has disconnected".to_owned();
+        let error = WireError::OutcomeUnknown { node: self.local.node(), reason };
+        self.audit(ctx, user, || Record::action("login_abandoned"), Some(&error));
+    }
+
     /// Records a request that was dispatched. `batch` is its last attempt.
     pub(super) fn record_response(
         &self,
