@@ -1,13 +1,17 @@
-//! The memory that this process may use: the machine's, or less inside a cgroup.
+//! The memory that this process may use: the machine's, or less under a cgroup or `RLIMIT_DATA`.
 
 use std::{
     fs,
     path::{Path, PathBuf},
 };
 
+use rustix::process::{Resource, getrlimit};
+
 /// Returns the limit in bytes, or `None` where it is unknown.
 pub(crate) fn memory_limit() -> Option<u64> {
-    limit_from(|path| fs::read_to_string(path).ok())
+    let limits =
+        [limit_from(|path| fs::read_to_string(path).ok()), getrlimit(Resource::Data).current];
+    limits.into_iter().flatten().min()
 }
 
 fn limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
