@@ -17,6 +17,8 @@ pub struct OperationsConfig {
     pub http: bool,
     /// Whether the client port serves etcd clients over HTTP/2.
     pub etcd: bool,
+    /// Whether the node follows etcd where etcd's behavior conflicts with this store's own.
+    pub etcd_strict: bool,
     /// The maximum number of operations, and of comparisons, in an etcd transaction.
     pub etcd_operations: usize,
     /// The maximum size of an etcd write request, in bytes.
@@ -85,6 +87,7 @@ impl Default for OperationsConfig {
         Self {
             http: true,
             etcd: true,
+            etcd_strict: false,
             etcd_operations: 128,
             etcd_request_bytes: 1_536 << 10,
             etcd_progress: Duration::from_secs(10 * 60),

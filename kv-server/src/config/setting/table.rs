@@ -117,6 +117,16 @@ macro_rules! count {
     };
 }
 
+/// Defines a boolean setting.
+macro_rules! switch {
+    ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $help:literal) => {
+        Setting { name: $name, flag: $flag, variable: $variable, value_name: "", help: $help,
+            set: |draft, text| { draft.$($field).+ = switch(text)?; Ok(()) },
+            show: |draft| Some(draft.$($field).+.to_string()),
+            check: |_draft| None }
+    };
+}
+
 /// Defines a TLS file setting.
 macro_rules! tls_file {
     ($name:literal, $flag:literal, $variable:literal, $field:ident, $help:literal) => {
@@ -170,11 +180,8 @@ pub static SETTINGS: &[Setting] = &[
         set: |draft, text| { draft.cluster = Some(cluster::parse(text)?); Ok(()) },
         show: |draft| draft.cluster.as_ref().map(cluster::show),
         check: |_draft| None },
-    Setting { name: "node.join", flag: "join", variable: "KV_JOIN", value_name: "",
-        help: "Join an existing cluster, which has added this node, instead of starting a new one",
-        set: |draft, text| { draft.join = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.join.to_string()),
-        check: |_draft| None },
+    switch!("node.join", "join", "KV_JOIN", join,
+        "Join an existing cluster, which has added this node, instead of starting a new one"),
     Setting { name: "node.cluster-id", flag: "cluster-id", variable: "KV_CLUSTER_ID", value_name: "ID",
         help: "Id of the cluster to join; `kvctl members add` prints it",
         set: |draft, text| { draft.cluster_id = Some(cluster_id(text.trim())?); Ok(()) },
@@ -205,11 +212,8 @@ pub static SETTINGS: &[Setting] = &[
         "Maximum random time added to `election`"),
     duration!("raft.disk-stall", "raft-disk-stall", "KV_RAFT_DISK_STALL", raft.disk_stall, Duration::ZERO..=HOUR,
         "Time that writing or applying the log may take before a leader transfers leadership to a faster node"),
-    Setting { name: "raft.lease-reads", flag: "raft-lease-reads", variable: "KV_RAFT_LEASE_READS", value_name: "",
-        help: "Let the leader serve reads without contacting other nodes, assuming that clocks drift by less than 0.05 %",
-        set: |draft, text| { draft.raft.lease_reads = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.raft.lease_reads.to_string()),
-        check: |_draft| None },
+    switch!("raft.lease-reads", "raft-lease-reads", "KV_RAFT_LEASE_READS", raft.lease_reads,
+        "Let the leader serve reads without contacting other nodes, assuming that clocks drift by less than 0.05 %"),
     size!("raft.append", "raft-append", "KV_RAFT_APPEND", raft.append_bytes_max, 4 * KIB..=3 * MIB,
         "Maximum bytes of entries per message"),
     count!("raft.inflight-messages", "raft-inflight-messages", "KV_RAFT_INFLIGHT_MESSAGES", raft.inflight_messages_max, 1..=65_536,
@@ -271,11 +275,8 @@ pub static SETTINGS: &[Setting] = &[
     file_size!("quota.size", "quota-size", "KV_QUOTA_SIZE", operations.quota_bytes, 0..=u64::MAX,
         "Maximum size of the data and its history; beyond it, puts are refused; 0 for no limit"),
 
-    Setting { name: "http.enabled", flag: "http-enabled", variable: "KV_HTTP_ENABLED", value_name: "",
-        help: "Serve HTTP on the client port: the web console, health checks and metrics",
-        set: |draft, text| { draft.operations.http = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.operations.http.to_string()),
-        check: |_draft| None },
+    switch!("http.enabled", "http-enabled", "KV_HTTP_ENABLED", operations.http,
+        "Serve HTTP on the client port: the web console, health checks and metrics"),
     Setting { name: "http.listen", flag: "http-listen", variable: "KV_HTTP_LISTEN", value_name: "ADDR",
         help: "Additional address that serves only health checks and metrics, without TLS, IP:PORT",
         set: |draft, text| {
@@ -294,17 +295,13 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| Some(draft.operations.http_hosts.join(",")),
         check: |_draft| None },
 
-    Setting { name: "http.open-metrics", flag: "http-open-metrics", variable: "KV_HTTP_OPEN_METRICS", value_name: "",
-        help: "Serve metrics without authentication, even if the cluster has users",
-        set: |draft, text| { draft.operations.open_metrics = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.operations.open_metrics.to_string()),
-        check: |_draft| None },
+    switch!("http.open-metrics", "http-open-metrics", "KV_HTTP_OPEN_METRICS", operations.open_metrics,
+        "Serve metrics without authentication, even if the cluster has users"),
 
-    Setting { name: "etcd.enabled", flag: "etcd-enabled", variable: "KV_ETCD_ENABLED", value_name: "",
-        help: "Serve the etcd API on the client port; requires `http.enabled`",
-        set: |draft, text| { draft.operations.etcd = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.operations.etcd.to_string()),
-        check: |_draft| None },
+    switch!("etcd.enabled", "etcd-enabled", "KV_ETCD_ENABLED", operations.etcd,
+        "Serve the etcd API on the client port; requires `http.enabled`"),
+    switch!("etcd.strict", "etcd-strict", "KV_ETCD_STRICT", operations.etcd_strict,
+        "Follow etcd where its behavior differs from this store's; `kv-server etcd` sets it"),
     count!("etcd.max-txn-ops", "etcd-max-txn-ops", "KV_ETCD_MAX_TXN_OPS", operations.etcd_operations, 1..=10_000,
         "Maximum number of operations in an etcd transaction"),
     size!("etcd.max-request-bytes", "etcd-max-request-bytes", "KV_ETCD_MAX_REQUEST_BYTES", operations.etcd_request_bytes, 1..=VALUE_BYTES_MAX as u64,
@@ -317,11 +314,8 @@ pub static SETTINGS: &[Setting] = &[
         set: |draft, text| { draft.operations.audit_file = optional_file(text); Ok(()) },
         show: |draft| Some(show_file(draft.operations.audit_file.as_ref())),
         check: |_draft| None },
-    Setting { name: "audit.writes", flag: "audit-writes", variable: "KV_AUDIT_WRITES", value_name: "",
-        help: "Record every write in the audit log, without its value",
-        set: |draft, text| { draft.operations.audit_writes = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.operations.audit_writes.to_string()),
-        check: |_draft| None },
+    switch!("audit.writes", "audit-writes", "KV_AUDIT_WRITES", operations.audit_writes,
+        "Record every write in the audit log, without its value"),
 
     tls_file!("tls.cert", "tls-cert", "KV_TLS_CERT", cert,
         "Certificate of the node, in PEM format; `kvctl tls` creates one"),
@@ -329,16 +323,10 @@ pub static SETTINGS: &[Setting] = &[
         "Private key of the certificate"),
     tls_file!("tls.ca", "tls-ca", "KV_TLS_CA", ca,
         "Certificate of the CA that signs all node and client certificates"),
-    Setting { name: "tls.required", flag: "tls-required", variable: "KV_TLS_REQUIRED", value_name: "",
-        help: "Refuse connections without TLS; enable it once all nodes and clients use TLS",
-        set: |draft, text| { draft.tls.required = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.tls.required.to_string()),
-        check: |_draft| None },
-    Setting { name: "tls.client-cert", flag: "tls-client-cert", variable: "KV_TLS_CLIENT_CERT", value_name: "",
-        help: "Refuse clients without a certificate",
-        set: |draft, text| { draft.tls.client_cert = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.tls.client_cert.to_string()),
-        check: |_draft| None },
+    switch!("tls.required", "tls-required", "KV_TLS_REQUIRED", tls.required,
+        "Refuse connections without TLS; enable it once all nodes and clients use TLS"),
+    switch!("tls.client-cert", "tls-client-cert", "KV_TLS_CLIENT_CERT", tls.client_cert,
+        "Refuse clients without a certificate"),
     duration!("tls.grace", "tls-grace", "KV_TLS_GRACE", tls.grace, Duration::ZERO..=Duration::MAX,
         "Grace period during which expired peer certificates are accepted"),
 
@@ -354,9 +342,6 @@ pub static SETTINGS: &[Setting] = &[
         check: |_draft| None },
     duration!("log.slow", "log-slow", "KV_LOG_SLOW", operations.slow, Duration::ZERO..=HOUR,
         "Log requests that take longer than this; `0s` to disable"),
-    Setting { name: "log.keys", flag: "log-keys", variable: "KV_LOG_KEYS", value_name: "",
-        help: "Include keys in log messages",
-        set: |draft, text| { draft.operations.log_keys = switch(text)?; Ok(()) },
-        show: |draft| Some(draft.operations.log_keys.to_string()),
-        check: |_draft| None },
+    switch!("log.keys", "log-keys", "KV_LOG_KEYS", operations.log_keys,
+        "Include keys in log messages"),
 ];
