@@ -10,6 +10,7 @@ use tonic::{Status, body::Body};
 use crate::{
     caller::Caller,
     errors::GrpcResult,
+    kv::range_stream::range_stream,
     services::{lease, lock, snapshot, watch},
     transport::{
         grpc, json,
@@ -21,7 +22,7 @@ use crate::{
 pub(crate) fn operation(path: &str) -> Operation {
     match path.rsplit('/').next().unwrap_or_default() {
         "Put" | "put" => Operation::Put,
-        "Range" | "range" => Operation::Range,
+        "Range" | "range" | "RangeStream" => Operation::Range,
         "Txn" | "txn" => Operation::Transaction,
         "DeleteRange" | "deleterange" => Operation::DeleteRange,
         "Watch" | "watch" => Operation::Watch,
@@ -34,7 +35,7 @@ pub(crate) fn operation(path: &str) -> Operation {
 pub(crate) fn kind(path: &str) -> CallKind {
     match path.rsplit('/').next().unwrap_or_default() {
         "Watch" | "watch" | "LeaseKeepAlive" | "keepalive" | "Observe" | "observe" | "Snapshot"
-        | "snapshot" => CallKind::Stream,
+        | "snapshot" | "RangeStream" => CallKind::Stream,
         _ => CallKind::Unary,
     }
 }
@@ -85,6 +86,10 @@ async fn grpc_stream(
         "etcdserverpb.Lease/LeaseKeepAlive" => {
             let requests = grpc::read_all(caller.clone(), body, &permit);
             grpc::respond_all(caller.clone(), permit, lease::keep_alive(caller, requests))
+        }
+        "etcdserverpb.KV/RangeStream" => {
+            let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;
+            grpc::respond_all(caller.clone(), permit, range_stream(caller, request))
         }
         "v3electionpb.Election/Observe" => {
             let (request, _memory) = grpc::read_one(&caller, body, &permit).await?;

@@ -147,6 +147,7 @@ names! {
     event: "PUT" "DELETE";
     action: "GET" "ACTIVATE" "DEACTIVATE";
     alarm: "NONE" "NOSPACE" "CORRUPT";
+    downgrade: "VALIDATE" "ENABLE" "CANCEL";
     permission: "READ" "WRITE" "READWRITE";
     health: "UNKNOWN" "SERVING" "NOT_SERVING" "SERVICE_UNKNOWN";
 }

@@ -56,7 +56,7 @@ fn routes_methods_and_paths() {
     let (status, body) = get(client_addr, "/nothing");
     assert!(status == 404 && body.contains("/metrics"), "{status} {body}");
     let (status, body) = get(client_addr, "/version");
-    let versions = r#"{"etcdcluster":"3.6.0","etcdserver":"3.6.14"}"#;
+    let versions = r#"{"etcdcluster":"3.7.0","etcdserver":"3.7.4","storage":"3.7.0"}"#;
     assert_eq!((status, &*body), (200, versions), "some clients reject additional fields");
     let (status, _head, body) = send(client_addr, "HEAD /livez HTTP/1.1\r\n");
     assert_eq!((status, &*body), (200, ""), "no body");

@@ -119,10 +119,7 @@ impl Caller {
     ) -> GrpcResult<Option<RangeResult>> {
         let (limit, projection) = (order.limit(request), projection(request, order));
         let revision = Some(unsigned(request.revision)).filter(|revision| *revision > 0);
-        let consistency = match request.serializable {
-            true => Consistency::Stale { max_age_ms: None },
-            false => Consistency::Linearizable,
-        };
+        let consistency = consistency(request);
         if let Keys::One(key) = keys {
             let get = GetRequest { key: key.clone(), revision, consistency };
             return match self.call(Request::Get(get)).await? {
@@ -194,6 +191,21 @@ fn items_max(request: &messages::RangeRequest) -> usize {
     usize::try_from(request.limit).ok().filter(|limit| *limit > 0).unwrap_or(usize::MAX)
 }
 
+pub(crate) const fn consistency(request: &messages::RangeRequest) -> Consistency {
+    match request.serializable {
+        true => Consistency::Stale { max_age_ms: None },
+        false => Consistency::Linearizable,
+    }
+}
+
+/// Returns whether a request has bounds on the revisions of its keys.
+const fn has_filters(request: &messages::RangeRequest) -> bool {
+    request.min_mod_revision != 0
+        || request.max_mod_revision != 0
+        || request.min_create_revision != 0
+        || request.max_create_revision != 0
+}
+
 /// Returns whether the revisions of a key are within the bounds of a request.
 fn matches_filters(request: &messages::RangeRequest, item: &KeyValue) -> bool {
     let is_within = |revision: u64, min: i64, max: i64| {
@@ -208,6 +220,8 @@ fn matches_filters(request: &messages::RangeRequest, item: &KeyValue) -> bool {
 pub(crate) struct Order {
     target: SortTarget,
     is_descending: bool,
+    /// True if the request has no sort order, or asks for the order in which keys are stored.
+    pub(crate) is_default: bool,
     /// True if sorting or filtering requires reading the whole range.
     pub(crate) needs_all: bool,
 }
@@ -220,15 +234,9 @@ impl Order {
             return Err(errors::bad_input("invalid sort option"));
         };
         let is_descending = order == SortOrder::Descend;
-        let bounds = [
-            request.min_mod_revision,
-            request.max_mod_revision,
-            request.min_create_revision,
-            request.max_create_revision,
-        ];
-        let is_sorted = order == SortOrder::None || !is_descending && target == SortTarget::Key;
-        let needs_all = !is_sorted || bounds.iter().any(|it| *it != 0);
-        Ok(Self { target, is_descending, needs_all })
+        let is_default = order == SortOrder::None || !is_descending && target == SortTarget::Key;
+        let needs_all = !is_default || has_filters(request);
+        Ok(Self { target, is_descending, is_default, needs_all })
     }
 
     /// Returns the number of keys to read, or `None` for all.

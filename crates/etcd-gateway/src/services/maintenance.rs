@@ -1,11 +1,11 @@
 //! etcd's Maintenance service and the gRPC health check.
 
 use etcd_wire::messages::{
-    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse,
-    HeaderResponse, HealthRequest, HealthResponse, MoveLeaderRequest, Nothing, ServingStatus,
-    StatusResponse,
+    AlarmMember, AlarmRequest, AlarmResponse, AlarmType, DowngradeInfo, FullStatusResponse,
+    HashKvRequest, HashKvResponse, HeaderResponse, HealthRequest, HealthResponse,
+    MoveLeaderRequest, Nothing, ServingStatus,
 };
-use kv_node::service::ETCD_VERSION;
+use kv_node::service::{ETCD_CLUSTER_VERSION, ETCD_VERSION};
 use kv_state::{access::Need, successor};
 use raft_rpc::{
     AdminRequest, AdminResponse, KeyRange, Projection, Request, Response, StorageState, WireError,
@@ -19,13 +19,13 @@ use crate::{
 };
 
 impl Caller {
-    pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<StatusResponse> {
+    pub(crate) async fn node_status(&self, _request: Nothing) -> GrpcResult<FullStatusResponse> {
         self.authorize(Need::Something)?;
         let mut status = self.service().status(&self.ctx).await;
         status.alarms.extend(self.service().restore_warning().await);
         let usage = self.view().usage();
-        let size = signed(usage.used);
-        Ok(StatusResponse {
+        let size = signed(usage.used.max(1));
+        Ok(FullStatusResponse {
             header: self.header(status.revision),
             version: ETCD_VERSION.to_owned(),
             db_size: size,
@@ -36,8 +36,9 @@ impl Caller {
             errors: status.alarms,
             db_size_in_use: size,
             is_learner: !status.voter,
-            storage_version: String::new(),
+            storage_version: ETCD_CLUSTER_VERSION.to_owned(),
             db_size_quota: signed(usage.quota),
+            downgrade_info: Some(DowngradeInfo::default()),
         })
     }
 

@@ -100,6 +100,19 @@ impl RangeReply {
         self.memory.bytes() == 0 || self.response.kvs.is_empty()
     }
 
+    /// Returns the chunks of a range stream. The last one has all fields besides the items.
+    pub(crate) fn into_chunks(self) -> impl Iterator<Item = RangeResponse> {
+        let (head, chunks, tail) = self.split();
+        let (mut chunks, mut last) =
+            (chunks.peekable(), Some(RangeResponse { header: head.header, ..tail }));
+        iter::from_fn(move || {
+            let kvs = chunks.next().unwrap_or_default();
+            let rest =
+                if chunks.peek().is_some() { RangeResponse::default() } else { last.take()? };
+            Some(RangeResponse { kvs, ..rest })
+        })
+    }
+
     /// Splits the response into the fields before the items, the items in chunks, and the fields after them.
     fn split(self) -> (RangeResponse, impl Iterator<Item = Vec<KeyValue>>, RangeResponse) {
         let Self { response: RangeResponse { header, kvs, more, count }, memory } = self;

@@ -78,6 +78,15 @@ pub enum AlarmType {
     Corrupt = 2,
 }
 
+/// A value of [`DowngradeRequest::action`](super::DowngradeRequest::action).
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, prost::Enumeration)]
+#[repr(i32)]
+pub enum DowngradeAction {
+    Validate = 0,
+    Enable = 1,
+    Cancel = 2,
+}
+
 /// A value of [`Permission::perm_type`](super::Permission::perm_type).
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, prost::Enumeration)]
 #[repr(i32)]
@@ -126,6 +135,7 @@ mod tests {
         check::<SortTarget>(json::sort_target::serialize);
         check::<AlarmAction>(json::action::serialize);
         check::<AlarmType>(json::alarm::serialize);
+        check::<DowngradeAction>(json::downgrade::serialize);
         check::<PermissionType>(json::permission::serialize);
         check::<ServingStatus>(json::health::serialize);
         let filters = json::filters::deserialize(serde_json::json!(["NOPUT", "NODELETE"])).unwrap();

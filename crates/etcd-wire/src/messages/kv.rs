@@ -136,6 +136,14 @@ pub struct RangeResponse {
 
 #[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
 #[serde(default)]
+pub struct RangeStreamResponse {
+    #[prost(message, tag = "1")]
+    #[serde(alias = "rangeResponse", skip_serializing_if = "json::is_default")]
+    pub range_response: Option<RangeResponse>,
+}
+
+#[derive(Clone, PartialEq, prost::Message, Serialize, Deserialize)]
+#[serde(default)]
 pub struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
     #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]

@@ -8,6 +8,7 @@ mod cluster;
 mod enums;
 mod kv;
 mod lease;
+mod status;
 mod watch;
 
 pub use auth::*;
@@ -15,4 +16,5 @@ pub use cluster::*;
 pub use enums::*;
 pub use kv::*;
 pub use lease::*;
+pub use status::*;
 pub use watch::*;

@@ -53,7 +53,9 @@ pub use crate::{
 };
 
 /// The version of etcd that a node reports, because clients select features by it.
-pub const ETCD_VERSION: &str = "3.6.14";
+pub const ETCD_VERSION: &str = "3.7.4";
+/// The cluster version and the storage version that go with [`ETCD_VERSION`].
+pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 
 /// A request and its execution options.
 #[derive(Debug)]

@@ -20,7 +20,7 @@ use hyper::{
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
 use kv_node::{
-    service::{ConnInfo, ETCD_VERSION, Format, Service, Transport, Verdict},
+    service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service, Transport, Verdict},
     start::Node,
     telemetry::plaintext::{Plain, PlainText, Who},
 };
@@ -41,8 +41,6 @@ use etcd_gateway::{Body, Connection, Gateway};
 
 /// The time within which a probe must send its request head, which also bounds the idle time of its connection.
 pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
-
-const ETCD_CLUSTER: &str = "3.6.0";
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
@@ -317,7 +315,7 @@ pub(crate) fn etcd_health(verdict: &Verdict) -> HttpResponse {
 
 /// Returns the response to `/version`. Some of etcd's clients reject additional fields.
 pub(crate) fn version() -> HttpResponse {
-    let body = serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER });
+    let body = serde_json::json!({ "etcdserver": ETCD_VERSION, "etcdcluster": ETCD_CLUSTER_VERSION, "storage": ETCD_CLUSTER_VERSION });
     reply(StatusCode::OK, JSON, body.to_string())
 }
 

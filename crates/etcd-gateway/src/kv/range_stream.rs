@@ -1,0 +1,130 @@
+//! The `RangeStream` method: a range in chunks, all at one revision.
+//!
+//! A chunk is read only when the connection has taken the previous one, so a stream holds one native page at a time.
+//! Only the last chunk has the header, the count and `more`.
+
+use etcd_wire::messages::{self, RangeResponse, RangeStreamResponse, SortTarget};
+use futures::{Stream, StreamExt as _, TryStreamExt as _, stream};
+use kv_state::successor;
+use raft_rpc::{Consistency, Projection, RangeRequest, Request, Response};
+use tonic::Status;
+
+use crate::{
+    caller::{Caller, signed, unsigned},
+    errors::{GrpcResult, mismatch},
+    kv::range::{Keys, Order, consistency, projection},
+};
+
+/// The keys in the first chunk. As in etcd, the number doubles with each chunk, up to the size of a page.
+const FIRST_CHUNK_KEYS: u64 = 10;
+
+pub(crate) fn range_stream(
+    caller: Caller,
+    request: messages::RangeRequest,
+) -> impl Stream<Item = GrpcResult<RangeStreamResponse>> + Send + 'static {
+    let chunks = stream::once(begin(caller.clone(), request)).try_flatten();
+    caller.until_interrupted(chunks.map_ok(|it| RangeStreamResponse { range_response: Some(it) }))
+}
+
+async fn begin(
+    caller: Caller,
+    request: messages::RangeRequest,
+) -> GrpcResult<impl Stream<Item = GrpcResult<RangeResponse>> + Send + 'static> {
+    let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
+    if order.needs_all {
+        let feature = if order.is_default { "revision filters" } else { "custom sort orders" };
+        return Err(Status::unimplemented(format!("RangeStream does not support {feature}")));
+    }
+    let range = match keys {
+        Keys::Range(range)
+            if !request.count_only && request.sort_target == i32::from(SortTarget::Key) =>
+        {
+            range
+        }
+        // These results are small, or sorted by a target that was given without an order.
+        _ => {
+            let chunks = caller.range(request).await?.into_chunks();
+            return Ok(stream::iter(chunks.map(Ok)).left_stream());
+        }
+    };
+    if request.serializable {
+        caller.wait_for_reported().await;
+    }
+    let cursor = Cursor {
+        next: RangeRequest {
+            range,
+            limit: None,
+            reverse: false,
+            projection: projection(&request, order),
+            revision: Some(unsigned(request.revision)).filter(|revision| *revision > 0),
+            consistency: consistency(&request),
+        },
+        limit: Some(unsigned(request.limit)).filter(|limit| *limit > 0).unwrap_or(u64::MAX),
+        chunk_keys: FIRST_CHUNK_KEYS,
+        sent: 0,
+        header_revision: None,
+        caller,
+    };
+    let chunks = stream::try_unfold(Some(cursor), |cursor| async {
+        let Some(mut cursor) = cursor else { return Ok(None) };
+        let chunk = cursor.read_chunk().await?;
+        let rest = chunk.header.is_none().then_some(cursor);
+        Ok(Some((chunk, rest)))
+    });
+    Ok(chunks.right_stream())
+}
+
+/// The position of a stream in its range.
+struct Cursor {
+    caller: Caller,
+    /// The request for the keys that have not been sent.
+    next: RangeRequest,
+    limit: u64,
+    chunk_keys: u64,
+    sent: u64,
+    /// The store's revision when the first chunk was read.
+    header_revision: Option<u64>,
+}
+
+impl Cursor {
+    async fn read_chunk(&mut self) -> GrpcResult<RangeResponse> {
+        let limit = Some(self.chunk_keys.min(self.limit - self.sent));
+        let request = Request::Range(RangeRequest { limit, ..self.next.clone() });
+        let response = self.caller.call(request).await?;
+        let Response::Page { revision, items, more } = response else {
+            return Err(mismatch(&response));
+        };
+        let header_revision = *self.header_revision.get_or_insert(match self.next.revision {
+            Some(_) => revision.max(self.caller.revision()),
+            None => revision,
+        });
+        (self.next.revision, self.next.consistency) =
+            (Some(revision), Consistency::AtLeast(revision));
+        self.sent += items.len() as u64;
+        self.chunk_keys = self.chunk_keys.saturating_mul(2);
+        let rest = items.last().filter(|_| more).map(|last| successor(&last.key));
+        let kvs = items.into_iter().map(Into::into).collect();
+        let mut remaining = 0;
+        if let Some(start) = rest {
+            self.next.range.start = start;
+            if self.sent < self.limit {
+                return Ok(RangeResponse { kvs, ..RangeResponse::default() });
+            }
+            remaining = self.count_remaining().await?;
+        }
+        Ok(RangeResponse {
+            header: self.caller.header(header_revision),
+            kvs,
+            more: remaining > 0,
+            count: signed(self.sent + remaining),
+        })
+    }
+
+    async fn count_remaining(&self) -> GrpcResult<u64> {
+        let request = RangeRequest { projection: Projection::Count, ..self.next.clone() };
+        match self.caller.call(Request::Range(request)).await? {
+            Response::Count { count, .. } => Ok(count),
+            other => Err(mismatch(&other)),
+        }
+    }
+}
