@@ -11,29 +11,30 @@
 //! The *epoch* is the log index of the last change. An authorization stays valid for as long as the epoch is unchanged.
 
 mod backup;
+mod change;
+mod live;
 mod needs;
+mod rejection;
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::collections::BTreeMap;
 
-use arc_swap::ArcSwap;
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessChange, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted,
-    RoleReport, Secret, UserReport, WireError,
+    ANONYMOUS, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted, RoleReport,
+    UserReport, WireError,
 };
 use lsm_store::coding::{DecodeError, Reader};
-use parking_lot::RwLock;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use self::needs::{covers, furthest};
 use crate::{
     command::Operation,
-    level::Level,
     model::{partitions::MetaRow, row::take_format},
-    user::subjects,
 };
 
+pub use self::live::LiveAccess;
 pub use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
+pub(crate) use self::rejection::Rejection;
 pub use crate::command::access_change::check_change;
 pub use crate::level::level_of;
 pub use crate::user::{Author, NOBODY, SUPERUSER, UserId};
@@ -86,73 +87,6 @@ pub struct User {
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 struct Role {
     permissions: Vec<Permission>,
-}
-
-/// The reason why a change was rejected. Sessions store the numbers, so they must never change.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Rejection {
-    UserExists = 1,
-    NoUser = 2,
-    RoleExists = 3,
-    NoRole = 4,
-    LastRoot = 5,
-    TooMany = 6,
-    BuiltIn = 7,
-    NotRestoring = 8,
-    RoleNotGranted = 9,
-    PermissionNotGranted = 10,
-    EmptyRange = 11,
-}
-
-impl Rejection {
-    pub(crate) const fn from_number(number: u64) -> Option<Self> {
-        Some(match number {
-            1 => Self::UserExists,
-            2 => Self::NoUser,
-            3 => Self::RoleExists,
-            4 => Self::NoRole,
-            5 => Self::LastRoot,
-            6 => Self::TooMany,
-            7 => Self::BuiltIn,
-            8 => Self::NotRestoring,
-            9 => Self::RoleNotGranted,
-            10 => Self::PermissionNotGranted,
-            11 => Self::EmptyRange,
-            _ => return None,
-        })
-    }
-
-    /// Returns the error message for `change`.
-    pub(crate) fn reason(self, change: &AccessChange) -> String {
-        let (user, role) = subjects(change);
-        match self {
-            Self::UserExists => format!("there is a user {user} already"),
-            Self::NoUser => format!("there is no user {user}"),
-            Self::RoleExists => format!("there is a role {role} already"),
-            Self::NoRole if matches!(change, AccessChange::Restore { .. }) => {
-                "a user in the backup has a role that does not exist".to_owned()
-            }
-            Self::NoRole => format!("there is no role {role}"),
-            Self::LastRoot => {
-                "nobody would have the role root: give it to another user first".to_owned()
-            }
-            Self::TooMany => format!(
-                "too many: at most {USERS_MAX} users with {ROLES_OF_USER_MAX} roles each, and {ROLES_MAX} roles with {PERMISSIONS_MAX} permissions each"
-            ),
-            Self::BuiltIn => format!("{user}{role} is always there and cannot be changed so"),
-            Self::NotRestoring => "this restore was taken over by another one".to_owned(),
-            Self::RoleNotGranted => format!(
-                "user {user} does not have the role {role}: `kvctl user list` shows its roles"
-            ),
-            Self::PermissionNotGranted => format!(
-                "role {role} does not have exactly this permission: remove one as `kvctl role list` shows it; \
-                 to narrow a range, allow the parts to keep and then remove the whole"
-            ),
-            Self::EmptyRange => {
-                "the range has no keys: its end must come after its start".to_owned()
-            }
-        }
-    }
 }
 
 impl Default for Access {
@@ -335,199 +269,6 @@ impl Access {
         report
     }
 
-    /// Returns the state after a change at log index `index`, and the rows to write.
-    pub(crate) fn changed(
-        &self,
-        index: u64,
-        change: &AccessChange,
-        level: Level,
-    ) -> Result<(Self, Vec<MetaRow>), Rejection> {
-        let mut next = self.clone();
-        let mut rows = next.change(change)?;
-        if level >= Level::FOUR {
-            self.check_effective(change)?;
-            // Enabling authentication again must not invalidate all tokens.
-            if matches!(change, AccessChange::Enable { .. })
-                && self.is_enabled()
-                && !self.needs_token_key()
-            {
-                next.settings.token_key.clone_from(&self.settings.token_key);
-            }
-        }
-        let has_root = next
-            .users
-            .iter()
-            .any(|(name, user)| name != ANONYMOUS && user.roles.iter().any(|role| role == ROOT));
-        if next.settings.enabled && !has_root {
-            return Err(Rejection::LastRoot);
-        }
-        rows.push(next.begin_epoch(index));
-        Ok((next, rows))
-    }
-
-    /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
-    #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
-    fn check_effective(&self, change: &AccessChange) -> Result<(), Rejection> {
-        let has_role = |user, role| self.user(user).is_some_and(|it| it.roles.contains(role));
-        let has_permission = |role, permission| {
-            self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
-        };
-        Err(match change {
-            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Rejection::NoRole,
-            AccessChange::Revoke { user, role } if !has_role(user, role) => {
-                Rejection::RoleNotGranted
-            }
-            AccessChange::Deny { role, permission } if !has_permission(role, permission) => {
-                Rejection::PermissionNotGranted
-            }
-            AccessChange::Allow {
-                permission: Permission::Read(range) | Permission::Write(range),
-                ..
-            } if range.is_empty() => Rejection::EmptyRange,
-            AccessChange::SignOut { user } if user == ANONYMOUS => Rejection::BuiltIn,
-            _ => return Ok(()),
-        })
-    }
-
-    fn role_exists(&self, role: &str) -> bool {
-        built_in(role).is_some() || self.roles.contains_key(role)
-    }
-
-    /// Discards the token signing key, and returns the settings row to write.
-    pub(crate) fn discard_token_key(&mut self, index: u64) -> MetaRow {
-        self.settings.token_key = Redacted::default();
-        self.begin_epoch(index)
-    }
-
-    /// Advances the epoch, and returns the settings row to write.
-    fn begin_epoch(&mut self, index: u64) -> MetaRow {
-        self.settings.epoch = index;
-        (vec![ACCESS_PREFIX], Some(encode(&self.settings)))
-    }
-
-    fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Rejection> {
-        match change {
-            AccessChange::AddUser { user, secret } => {
-                if self.users.contains_key(user) {
-                    return Err(Rejection::UserExists);
-                }
-                if self.users.len() >= USERS_MAX {
-                    return Err(Rejection::TooMany);
-                }
-                self.settings.last_user += 1;
-                let id = self.settings.last_user;
-                let added = User { id, secret: stored(secret), ..User::default() };
-                self.users.insert(user.clone(), added);
-                self.names.insert(id, user.clone());
-                Ok(vec![self.user_row(user)])
-            }
-            AccessChange::RemoveUser { user } if user == ANONYMOUS => Err(Rejection::BuiltIn),
-            AccessChange::RemoveUser { user } => {
-                let removed = self.users.remove(user).ok_or(Rejection::NoUser)?;
-                self.names.remove(&removed.id);
-                Ok(vec![self.user_row(user)])
-            }
-            AccessChange::SetSecret { user, .. } if user == ANONYMOUS => Err(Rejection::BuiltIn),
-            AccessChange::SetSecret { user, secret } => {
-                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
-                changed.secret = stored(secret);
-                changed.generation = changed.generation.wrapping_add(1);
-                Ok(vec![self.user_row(user)])
-            }
-            AccessChange::SignOut { user } => {
-                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
-                changed.generation = changed.generation.wrapping_add(1);
-                Ok(vec![self.user_row(user)])
-            }
-            AccessChange::Grant { user, role } => {
-                if !self.role_exists(role) {
-                    return Err(Rejection::NoRole);
-                }
-                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
-                if !changed.roles.contains(role) {
-                    if changed.roles.len() >= ROLES_OF_USER_MAX {
-                        return Err(Rejection::TooMany);
-                    }
-                    changed.roles.push(role.clone());
-                }
-                Ok(vec![self.user_row(user)])
-            }
-            AccessChange::Revoke { user, role } => {
-                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
-                changed.roles.retain(|own| own != role);
-                Ok(vec![self.user_row(user)])
-            }
-            AccessChange::AddRole { role } => {
-                if self.role_exists(role) {
-                    return Err(Rejection::RoleExists);
-                }
-                if self.roles.len() >= ROLES_MAX {
-                    return Err(Rejection::TooMany);
-                }
-                self.roles.insert(role.clone(), Role::default());
-                Ok(vec![self.role_row(role)])
-            }
-            AccessChange::RemoveRole { role } => {
-                self.custom_role(role)?;
-                self.roles.remove(role);
-                let mut rows = vec![self.role_row(role)];
-                for (name, user) in &mut self.users {
-                    if user.roles.contains(role) {
-                        user.roles.retain(|own| own != role);
-                        rows.push((user_key(name), Some(encode(user))));
-                    }
-                }
-                Ok(rows)
-            }
-            AccessChange::Allow { role, permission } => {
-                let permissions = &mut self.custom_role(role)?.permissions;
-                if !permissions.contains(permission) {
-                    if permissions.len() >= PERMISSIONS_MAX {
-                        return Err(Rejection::TooMany);
-                    }
-                    permissions.push(permission.clone());
-                }
-                Ok(vec![self.role_row(role)])
-            }
-            AccessChange::Deny { role, permission } => {
-                self.custom_role(role)?.permissions.retain(|own| own != permission);
-                Ok(vec![self.role_row(role)])
-            }
-            AccessChange::Enable { token_key } => {
-                self.settings.enabled = true;
-                self.settings.token_key = Redacted::new(token_key.clone());
-                Ok(Vec::new())
-            }
-            AccessChange::InitTokenKey { token_key } => {
-                if self.token_key().is_empty() {
-                    self.settings.token_key.clone_from(token_key);
-                }
-                Ok(Vec::new())
-            }
-            AccessChange::RotateTokenKey { token_key } => {
-                self.settings.token_key.clone_from(token_key);
-                Ok(Vec::new())
-            }
-            AccessChange::Restore { backup, .. } => self.restore(backup),
-            AccessChange::Disable => {
-                self.settings.enabled = false;
-                Ok(Vec::new())
-            }
-            AccessChange::RequireTls(requires_tls) => {
-                self.settings.requires_tls = *requires_tls;
-                Ok(Vec::new())
-            }
-        }
-    }
-
-    /// Returns a role that is not built in.
-    fn custom_role(&mut self, role: &str) -> Result<&mut Role, Rejection> {
-        if built_in(role).is_some() {
-            return Err(Rejection::BuiltIn);
-        }
-        self.roles.get_mut(role).ok_or(Rejection::NoRole)
-    }
-
     fn user_row(&self, name: &str) -> MetaRow {
         (user_key(name), self.users.get(name).map(encode))
     }
@@ -575,14 +316,6 @@ fn decode<T: DeserializeOwned>(row: &[u8]) -> Result<T, DecodeError> {
         .map_err(|_malformed| reader.error("a malformed row of users and roles"))
 }
 
-/// Returns the hash to store. [`check_change`] ensures that no plaintext secret is logged.
-fn stored(secret: &Secret) -> Redacted<String> {
-    match secret {
-        Secret::Hash(hash) => Redacted::new(hash.clone()),
-        Secret::None | Secret::Password(_) | Secret::Key(_) => Redacted::default(),
-    }
-}
-
 /// Returns the permissions of a built-in role.
 fn built_in(role: &str) -> Option<&'static [Permission]> {
     const ALL: KeyRange = KeyRange { start: Bytes::new(), end: None };
@@ -595,57 +328,6 @@ fn built_in(role: &str) -> Option<&'static [Permission]> {
         OPERATOR => Some(&OPERATOR_PERMISSIONS),
         READER => Some(&READER_PERMISSIONS),
         _ => None,
-    }
-}
-
-/// A shared handle to the applied users, roles and lease owners.
-#[derive(Clone, Debug, Default)]
-pub struct LiveAccess(Arc<Live>);
-
-#[derive(Debug, Default)]
-struct Live {
-    now: ArcSwap<Access>,
-    /// The owners of leases that have one.
-    lease_owners: RwLock<BTreeMap<u64, UserId>>,
-}
-
-impl LiveAccess {
-    /// Returns the current users and roles.
-    #[inline]
-    pub fn now(&self) -> Arc<Access> {
-        self.0.now.load_full()
-    }
-
-    /// Returns the current [`Access::epoch`].
-    #[inline]
-    pub fn epoch(&self) -> u64 {
-        self.0.now.load().epoch()
-    }
-
-    /// Returns the owner of a lease, or [`NOBODY`] if it has none or this node has not applied its grant.
-    pub fn lease_owner(&self, lease: u64) -> UserId {
-        self.0.lease_owners.read().get(&lease).copied().unwrap_or(NOBODY)
-    }
-
-    pub(crate) fn publish(&self, access: Arc<Access>) {
-        self.0.now.store(access);
-    }
-
-    pub(crate) fn insert_lease(&self, lease: u64, owner: UserId) {
-        if owner != NOBODY {
-            self.0.lease_owners.write().insert(lease, owner);
-        }
-    }
-
-    pub(crate) fn remove_lease(&self, lease: u64) {
-        let has_owners = !self.0.lease_owners.read().is_empty();
-        if has_owners {
-            self.0.lease_owners.write().remove(&lease);
-        }
-    }
-
-    pub(crate) fn replace_leases(&self, owners: BTreeMap<u64, UserId>) {
-        *self.0.lease_owners.write() = owners;
     }
 }
 

@@ -1,6 +1,9 @@
 //! Permission checks, changes to users and roles, and their persistence.
 
+use kv_types::{AccessChange, Secret};
+
 use super::*;
+use crate::level::Level;
 
 fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
     let bytes = |text: &'static str| Bytes::from_static(text.as_bytes());

@@ -1,0 +1,212 @@
+//! The effect of each change to users, roles and the auth state.
+
+use kv_types::{ANONYMOUS, AccessChange, Permission, ROOT, Redacted, Secret};
+
+use super::{
+    ACCESS_PREFIX, Access, PERMISSIONS_MAX, ROLES_MAX, ROLES_OF_USER_MAX, Rejection, Role,
+    USERS_MAX, User, built_in, encode, user_key,
+};
+use crate::{level::Level, model::partitions::MetaRow};
+
+impl Access {
+    /// Returns the state after a change at log index `index`, and the rows to write.
+    pub(crate) fn changed(
+        &self,
+        index: u64,
+        change: &AccessChange,
+        level: Level,
+    ) -> Result<(Self, Vec<MetaRow>), Rejection> {
+        let mut next = self.clone();
+        let mut rows = next.change(change)?;
+        if level >= Level::FOUR {
+            self.check_effective(change)?;
+            // Enabling authentication again must not invalidate all tokens.
+            if matches!(change, AccessChange::Enable { .. })
+                && self.is_enabled()
+                && !self.needs_token_key()
+            {
+                next.settings.token_key.clone_from(&self.settings.token_key);
+            }
+        }
+        let has_root = next
+            .users
+            .iter()
+            .any(|(name, user)| name != ANONYMOUS && user.roles.iter().any(|role| role == ROOT));
+        if next.settings.enabled && !has_root {
+            return Err(Rejection::LastRoot);
+        }
+        rows.push(next.begin_epoch(index));
+        Ok((next, rows))
+    }
+
+    /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
+    #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
+    fn check_effective(&self, change: &AccessChange) -> Result<(), Rejection> {
+        let has_role = |user, role| self.user(user).is_some_and(|it| it.roles.contains(role));
+        let has_permission = |role, permission| {
+            self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
+        };
+        Err(match change {
+            AccessChange::Revoke { role, .. } if !self.role_exists(role) => Rejection::NoRole,
+            AccessChange::Revoke { user, role } if !has_role(user, role) => {
+                Rejection::RoleNotGranted
+            }
+            AccessChange::Deny { role, permission } if !has_permission(role, permission) => {
+                Rejection::PermissionNotGranted
+            }
+            AccessChange::Allow {
+                permission: Permission::Read(range) | Permission::Write(range),
+                ..
+            } if range.is_empty() => Rejection::EmptyRange,
+            AccessChange::SignOut { user } if user == ANONYMOUS => Rejection::BuiltIn,
+            _ => return Ok(()),
+        })
+    }
+
+    fn role_exists(&self, role: &str) -> bool {
+        built_in(role).is_some() || self.roles.contains_key(role)
+    }
+
+    /// Discards the token signing key, and returns the settings row to write.
+    pub(crate) fn discard_token_key(&mut self, index: u64) -> MetaRow {
+        self.settings.token_key = Redacted::default();
+        self.begin_epoch(index)
+    }
+
+    /// Advances the epoch, and returns the settings row to write.
+    fn begin_epoch(&mut self, index: u64) -> MetaRow {
+        self.settings.epoch = index;
+        (vec![ACCESS_PREFIX], Some(encode(&self.settings)))
+    }
+
+    pub(super) fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Rejection> {
+        match change {
+            AccessChange::AddUser { user, secret } => {
+                if self.users.contains_key(user) {
+                    return Err(Rejection::UserExists);
+                }
+                if self.users.len() >= USERS_MAX {
+                    return Err(Rejection::TooMany);
+                }
+                self.settings.last_user += 1;
+                let id = self.settings.last_user;
+                let added = User { id, secret: stored(secret), ..User::default() };
+                self.users.insert(user.clone(), added);
+                self.names.insert(id, user.clone());
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::RemoveUser { user } if user == ANONYMOUS => Err(Rejection::BuiltIn),
+            AccessChange::RemoveUser { user } => {
+                let removed = self.users.remove(user).ok_or(Rejection::NoUser)?;
+                self.names.remove(&removed.id);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::SetSecret { user, .. } if user == ANONYMOUS => Err(Rejection::BuiltIn),
+            AccessChange::SetSecret { user, secret } => {
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
+                changed.secret = stored(secret);
+                changed.generation = changed.generation.wrapping_add(1);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::SignOut { user } => {
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
+                changed.generation = changed.generation.wrapping_add(1);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::Grant { user, role } => {
+                if !self.role_exists(role) {
+                    return Err(Rejection::NoRole);
+                }
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
+                if !changed.roles.contains(role) {
+                    if changed.roles.len() >= ROLES_OF_USER_MAX {
+                        return Err(Rejection::TooMany);
+                    }
+                    changed.roles.push(role.clone());
+                }
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::Revoke { user, role } => {
+                let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
+                changed.roles.retain(|own| own != role);
+                Ok(vec![self.user_row(user)])
+            }
+            AccessChange::AddRole { role } => {
+                if self.role_exists(role) {
+                    return Err(Rejection::RoleExists);
+                }
+                if self.roles.len() >= ROLES_MAX {
+                    return Err(Rejection::TooMany);
+                }
+                self.roles.insert(role.clone(), Role::default());
+                Ok(vec![self.role_row(role)])
+            }
+            AccessChange::RemoveRole { role } => {
+                self.custom_role(role)?;
+                self.roles.remove(role);
+                let mut rows = vec![self.role_row(role)];
+                for (name, user) in &mut self.users {
+                    if user.roles.contains(role) {
+                        user.roles.retain(|own| own != role);
+                        rows.push((user_key(name), Some(encode(user))));
+                    }
+                }
+                Ok(rows)
+            }
+            AccessChange::Allow { role, permission } => {
+                let permissions = &mut self.custom_role(role)?.permissions;
+                if !permissions.contains(permission) {
+                    if permissions.len() >= PERMISSIONS_MAX {
+                        return Err(Rejection::TooMany);
+                    }
+                    permissions.push(permission.clone());
+                }
+                Ok(vec![self.role_row(role)])
+            }
+            AccessChange::Deny { role, permission } => {
+                self.custom_role(role)?.permissions.retain(|own| own != permission);
+                Ok(vec![self.role_row(role)])
+            }
+            AccessChange::Enable { token_key } => {
+                self.settings.enabled = true;
+                self.settings.token_key = Redacted::new(token_key.clone());
+                Ok(Vec::new())
+            }
+            AccessChange::InitTokenKey { token_key } => {
+                if self.token_key().is_empty() {
+                    self.settings.token_key.clone_from(token_key);
+                }
+                Ok(Vec::new())
+            }
+            AccessChange::RotateTokenKey { token_key } => {
+                self.settings.token_key.clone_from(token_key);
+                Ok(Vec::new())
+            }
+            AccessChange::Restore { backup, .. } => self.restore(backup),
+            AccessChange::Disable => {
+                self.settings.enabled = false;
+                Ok(Vec::new())
+            }
+            AccessChange::RequireTls(requires_tls) => {
+                self.settings.requires_tls = *requires_tls;
+                Ok(Vec::new())
+            }
+        }
+    }
+
+    /// Returns a role that is not built in.
+    pub(super) fn custom_role(&mut self, role: &str) -> Result<&mut Role, Rejection> {
+        if built_in(role).is_some() {
+            return Err(Rejection::BuiltIn);
+        }
+        self.roles.get_mut(role).ok_or(Rejection::NoRole)
+    }
+}
+
+/// Returns the hash to store. [`check_change`](super::check_change) ensures that no plaintext secret is logged.
+fn stored(secret: &Secret) -> Redacted<String> {
+    match secret {
+        Secret::Hash(hash) => Redacted::new(hash.clone()),
+        Secret::None | Secret::Password(_) | Secret::Key(_) => Redacted::default(),
+    }
+}
