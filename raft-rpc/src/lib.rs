@@ -87,6 +87,7 @@ pub use kv_types::{
     ValueError, Versions, WatchRequest, WireError, WriteOperation, WriteRequest, bcrypt_cost,
     first_release, is_valid_name, only,
 };
+pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
 pub use link::*;
 pub use peer::*;
 pub use raft_core::NodeId;

@@ -4,12 +4,15 @@
 //! bcrypt hashes. A database written here therefore also holds the native backup, under a key that etcd ignores. That
 //! copy is valid until etcd changes a user or role, which advances its auth revision.
 
-use std::{collections::BTreeMap, fmt, io};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fmt, io,
+};
 
 use bytes::Bytes;
 use kv_types::{
-    ANONYMOUS, AccessBackup, BCRYPT_COST_MAX, KeyRange, OPERATOR, Permission, READER, ROOT,
-    Redacted, RoleReport, UserBackup, bcrypt_cost, is_valid_name,
+    ANONYMOUS, AccessBackup, BCRYPT_COST_MAX, KeyRange, LOCKED_HASH, OPERATOR, Permission, READER,
+    ROOT, Redacted, RoleReport, UserBackup, bcrypt_cost, is_valid_name,
 };
 use prost::Message;
 
@@ -100,7 +103,7 @@ pub fn permissions(role: &RoleReport) -> Vec<messages::Permission> {
         let key = if keys.start.is_empty() { "\0".into() } else { keys.start.clone() };
         let range_end = match &keys.end {
             None => "\0".into(),
-            Some(end) if *end == successor(&keys.start) => Bytes::new(),
+            Some(end) if *end == successor(&key) => Bytes::new(),
             Some(end) => end.clone(),
         };
         messages::Permission { perm_type, key, range_end }
@@ -122,7 +125,7 @@ pub fn root_can_log_in(backup: &AccessBackup) -> bool {
 /// Fails if the backup cannot be serialized.
 pub fn buckets(backup: &AccessBackup) -> io::Result<BTreeMap<&'static str, Rows>> {
     let mut users = Rows::new();
-    for user in backup.users.iter().filter(|user| user.name != ANONYMOUS) {
+    for user in backup.users.iter().filter(|user| !user.is_anonymous()) {
         let (name, hash) = (user.name.clone(), user.hash.expose().clone().into_bytes());
         let options = Some(messages::UserAddOptions { no_password: hash.is_empty() });
         // etcd looks up a user's roles by binary search.
@@ -188,25 +191,12 @@ impl Converted {
         Ok(converted)
     }
 
-    /// Adds the roles, and returns their new names by their names in etcd.
-    fn add_roles(&mut self, rows: &Rows) -> io::Result<BTreeMap<String, String>> {
-        let mut names = BTreeMap::from([(ROOT.to_owned(), ROOT.to_owned())]);
+    /// Adds the roles, and returns the names of those that users can have.
+    fn add_roles(&mut self, rows: &Rows) -> io::Result<BTreeSet<String>> {
+        let mut names = BTreeSet::from([ROOT.to_owned()]);
         for row in rows.values() {
             let role = Role::decode(&**row)?;
-            let mut name = role.name.clone();
-            if name == ROOT {
-                continue;
-            }
-            // Its users must not gain the permissions of the built-in role.
-            if [READER, OPERATOR].contains(&&*name) {
-                while rows.contains_key(name.as_bytes()) {
-                    name.insert_str(0, "etcd-");
-                }
-                self.warnings.push(format!(
-                    "renamed role {:?} to {name:?}: a built-in role has its name",
-                    role.name
-                ));
-            }
+            let name = role.name;
             if !is_valid_name(&name) {
                 self.warnings.push(format!("skipped role {name:?}: its name is not allowed here"));
                 continue;
@@ -221,27 +211,31 @@ impl Converted {
                     permissions.push(Permission::Write(keys));
                 }
             }
-            names.insert(role.name, name.clone());
+            names.insert(name.clone());
             self.backup.roles.push(RoleReport { name, permissions });
         }
         self.backup.roles.sort_unstable_by(|a, b| a.name.cmp(&b.name));
         Ok(names)
     }
 
-    fn add_user(&mut self, user: User, role_names: &BTreeMap<String, String>) {
+    fn add_user(&mut self, user: User, role_names: &BTreeSet<String>) {
         let name = user.name;
-        if name == ANONYMOUS || !is_valid_name(&name) {
+        if !is_valid_name(&name) {
             return self
                 .warnings
                 .push(format!("skipped user {name:?}: its name is not allowed here"));
         }
-        let hash = String::from_utf8(user.hash).unwrap_or_default();
+        let mut hash = String::from_utf8(user.hash).unwrap_or_default();
+        // Without a hash, its roles would go to unauthenticated clients.
+        if name == ANONYMOUS && hash.is_empty() {
+            LOCKED_HASH.clone_into(&mut hash);
+        }
         if bcrypt_cost(&hash).is_some_and(|cost| cost > BCRYPT_COST_MAX) {
             self.warnings.push(format!(
                 "user {name:?} needs a new password: its bcrypt cost is above {BCRYPT_COST_MAX}"
             ));
         }
-        let roles = user.roles.iter().filter_map(|role| role_names.get(role).cloned()).collect();
+        let roles = user.roles.into_iter().filter(|role| role_names.contains(role)).collect();
         self.backup.users.push(UserBackup { name, hash: Redacted::new(hash), roles });
     }
 }

@@ -5,7 +5,7 @@
 //! | 1 | 0.1.0 | everything that release 0.1.0 wrote |
 //! | 2 | 0.2.0 | command version 4: puts that keep a value or lease, leases that expire despite leader changes |
 //! | 3 | 0.3.0 | command version 5: users and roles, divergence checks, ordered transactions, imports |
-//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation; stricter access checks |
+//! | 4 | 0.4.0 | command version 6: row scans, origins, restores of users, key rotation, token extensions, etcd's auth rules; stricter access checks |
 //!
 //! The level is part of the replicated state. Once every member supports the next one, an operator raises it with a command
 //! in the log, which takes effect from the next entry on. It can never be lowered.
@@ -160,12 +160,14 @@ pub const fn needed(request: &Request) -> Level {
 pub const fn level_of(change: &AccessChange) -> Level {
     let (user, role) = subjects(change);
     // Older nodes reject such names.
-    if has_colon(user.as_bytes()) || has_colon(role.as_bytes()) {
+    if !is_simple_name(user.as_bytes()) || !is_simple_name(role.as_bytes()) {
         return Level::FOUR;
     }
     match change {
         AccessChange::InitTokenKey { .. }
         | AccessChange::RotateTokenKey { .. }
+        | AccessChange::SetPermission { .. }
+        | AccessChange::ExtendTokens { .. }
         | AccessChange::Restore { .. } => Level::FOUR,
         // Older nodes would store a bcrypt hash, but could not verify it.
         AccessChange::AddUser { secret: Secret::Hash(hash), .. }
@@ -190,14 +192,16 @@ pub const fn level_of(change: &AccessChange) -> Level {
     }
 }
 
-const fn has_colon(mut name: &[u8]) -> bool {
+/// Returns whether level 3 allows the length and the characters of a name.
+const fn is_simple_name(mut name: &[u8]) -> bool {
+    let is_short = name.len() <= 64;
     while let [first, rest @ ..] = name {
-        if *first == b':' {
-            return true;
+        if !first.is_ascii_alphanumeric() && !matches!(first, b'.' | b'-' | b'_' | b'@' | b'+') {
+            return false;
         }
         name = rest;
     }
-    false
+    is_short
 }
 
 /// Checks that a cluster at level `in_force` accepts a write that requires `needed`.

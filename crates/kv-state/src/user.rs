@@ -19,6 +19,17 @@ pub struct Author {
     pub epoch: u64,
 }
 
+/// The rules by which a request is authorized and applied. They are part of its command, so nodes with different settings
+/// apply it alike.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Rules {
+    /// This store's own.
+    Native,
+    /// etcd's: leases have no owner, a user needs no permission to use the cluster, only administrators change passwords,
+    /// and no name is reserved for a built-in user or role.
+    Etcd,
+}
+
 /// Returns the user and the role that a change names. Either is empty if there is none.
 pub(crate) const fn subjects(change: &AccessChange) -> (&str, &str) {
     match change {
@@ -32,12 +43,14 @@ pub(crate) const fn subjects(change: &AccessChange) -> (&str, &str) {
         AccessChange::AddRole { role }
         | AccessChange::RemoveRole { role }
         | AccessChange::Allow { role, .. }
+        | AccessChange::SetPermission { role, .. }
         | AccessChange::Deny { role, .. } => ("", role.as_str()),
         AccessChange::Enable { .. }
         | AccessChange::Disable
         | AccessChange::RequireTls(_)
         | AccessChange::InitTokenKey { .. }
         | AccessChange::RotateTokenKey { .. }
+        | AccessChange::ExtendTokens { .. }
         | AccessChange::Restore { .. } => ("", ""),
     }
 }

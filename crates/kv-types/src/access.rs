@@ -3,7 +3,7 @@
 //! A user has roles, and a role has permissions. An unauthenticated client is the user [`ANONYMOUS`]. The roles [`ROOT`],
 //! [`OPERATOR`] and [`READER`] are built in.
 
-use std::fmt;
+use std::{borrow::Cow, fmt};
 
 use serde::{Deserialize, Serialize};
 
@@ -27,11 +27,25 @@ pub const IMPORT_MARKER: &str = "incomplete-import";
 /// The highest bcrypt cost that nodes verify. It takes about a second of a core, and each further step doubles that.
 pub const BCRYPT_COST_MAX: u32 = 14;
 
-/// Returns whether a user or role can have this name. A colon requires feature level 4.
+/// A hash that no password matches. Unlike a user without a secret, its user can be given a password through etcd's API.
+pub const LOCKED_HASH: &str = "!";
+
+/// The maximum length of the name of a user or role.
+pub const NAME_BYTES_MAX: usize = 1_024;
+
+/// Returns whether a user or role can have this name. Below feature level 4, a name has at most 64 letters, digits and
+/// characters of `.-_@+`.
 #[must_use]
 pub fn is_valid_name(name: &str) -> bool {
-    (1..=64).contains(&name.len())
-        && name.bytes().all(|it| it.is_ascii_alphanumeric() || b".-_@+:".contains(&it))
+    (1..=NAME_BYTES_MAX).contains(&name.len())
+}
+
+/// Formats the name of a user or role for a message or a list. It is quoted and escaped if it could be mistaken for a
+/// separator, or could control a terminal.
+#[must_use]
+pub fn show_name(name: &str) -> Cow<'_, str> {
+    let is_plain = |it: char| it != ',' && !it.is_whitespace() && it.escape_debug().len() == 1;
+    if name.chars().all(is_plain) { name.into() } else { format!("{name:?}").into() }
 }
 
 /// Returns the cost of a bcrypt hash, or `None` if it is not a well-formed one.
@@ -216,6 +230,34 @@ pub enum AccessChange {
         /// The new key; the node that receives the request fills it in.
         token_key: Redacted<Vec<u8>>,
     },
+    /// Atomically sets what a role may do with exactly this range. With neither flag, it fails unless the role had a
+    /// permission on the range.
+    SetPermission {
+        /// The role.
+        role: String,
+        /// The keys.
+        range: KeyRange,
+        /// Whether the role may read them.
+        read: bool,
+        /// Whether the role may write them.
+        write: bool,
+    },
+    /// Extends tokens that have been used. The node that has seen them proposes it.
+    ExtendTokens {
+        /// The time on that node, in milliseconds since the Unix epoch. Extensions that ended before it are discarded.
+        now_ms: u64,
+        /// The tokens, each with its new expiry in milliseconds since the Unix epoch.
+        tokens: Vec<(TokenId, u64)>,
+    },
+}
+
+/// Identifies a token without revealing it.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+pub struct TokenId {
+    /// The id of its user.
+    pub user: u32,
+    /// The expiry that it was issued with, in seconds since the Unix epoch.
+    pub expires: u64,
 }
 
 /// Hides secrets. It is not derived because the key in `Enable` is a plain `Vec` in the public API.
@@ -256,6 +298,18 @@ impl fmt::Debug for AccessChange {
             Self::Enable { token_key } => {
                 f.debug_struct("Enable").field("token_key", &Redacted::new(token_key)).finish()
             }
+            Self::SetPermission { role, range, read, write } => f
+                .debug_struct("SetPermission")
+                .field("role", role)
+                .field("range", range)
+                .field("read", read)
+                .field("write", write)
+                .finish(),
+            Self::ExtendTokens { now_ms, tokens } => f
+                .debug_struct("ExtendTokens")
+                .field("now_ms", now_ms)
+                .field("tokens", tokens)
+                .finish(),
             Self::Disable => f.write_str("Disable"),
             Self::RequireTls(required) => f.debug_tuple("RequireTls").field(required).finish(),
         }
@@ -286,7 +340,8 @@ pub struct AccessBackup {
     pub requires_tls: bool,
     /// The users, sorted by name. [`ANONYMOUS`] is included only if it has a role.
     pub users: Vec<UserBackup>,
-    /// The roles, sorted by name, except the built-in ones.
+    /// The roles that were added, sorted by name. One named [`OPERATOR`] or [`READER`] replaces the built-in role, while
+    /// [`ROOT`] always has all permissions.
     pub roles: Vec<RoleReport>,
 }
 
@@ -309,6 +364,14 @@ pub struct UserBackup {
     pub roles: Vec<String>,
 }
 
+impl UserBackup {
+    /// Returns whether this is the built-in user [`ANONYMOUS`]. A user of etcd with that name always has a hash.
+    #[must_use]
+    pub fn is_anonymous(&self) -> bool {
+        self.name == ANONYMOUS && self.hash.expose().is_empty()
+    }
+}
+
 /// All users and roles.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[non_exhaustive]
@@ -319,7 +382,8 @@ pub struct AccessReport {
     pub requires_tls: bool,
     /// The users, sorted by name, always including [`ANONYMOUS`].
     pub users: Vec<UserReport>,
-    /// The roles, sorted by name, except the built-in ones.
+    /// The roles that were added, sorted by name. One named [`OPERATOR`] or [`READER`] replaces the built-in role, while
+    /// [`ROOT`] always has all permissions.
     pub roles: Vec<RoleReport>,
 }
 
@@ -332,6 +396,14 @@ pub struct UserReport {
     pub roles: Vec<String>,
     /// Whether the user has a password or a key. Any user can also have a certificate.
     pub has_secret: bool,
+}
+
+impl UserReport {
+    /// Returns whether this is the built-in user [`ANONYMOUS`]. A user of etcd with that name always has a secret.
+    #[must_use]
+    pub fn is_anonymous(&self) -> bool {
+        self.name == ANONYMOUS && !self.has_secret
+    }
 }
 
 /// A role.
@@ -401,6 +473,23 @@ mod tests {
             (keys(b"\xff", Some(b"")), "read keys from \\xff to before "),
         ] {
             assert_eq!(Permission::Read(range).to_string(), text);
+        }
+    }
+
+    #[test]
+    fn unusual_names_are_quoted() {
+        for plain in ["ci", "system:masters", "a/b", "Zoë", "管理者"] {
+            assert_eq!(show_name(plain), plain);
+        }
+        for (name, shown) in [
+            ("a b", r#""a b""#),
+            ("a,b", r#""a,b""#),
+            ("a\nb", r#""a\nb""#),
+            ("\x1b[2J", r#""\u{1b}[2J""#),
+            ("a\u{202e}", r#""a\u{202e}""#),
+            ("\"", r#""\"""#),
+        ] {
+            assert_eq!(show_name(name), shown);
         }
     }
 

@@ -195,7 +195,10 @@ impl Since for AccessChange {
             | Self::Enable { .. }
             | Self::Disable
             | Self::RequireTls(_) => 8,
-            Self::InitTokenKey { .. } | Self::RotateTokenKey { .. } => 9,
+            Self::InitTokenKey { .. }
+            | Self::RotateTokenKey { .. }
+            | Self::SetPermission { .. }
+            | Self::ExtendTokens { .. } => 9,
             Self::Restore { backup, mode } => match mode {
                 RestoreMode::DryRun | RestoreMode::Apply | RestoreMode::Finish { .. } => {
                     backup.since()

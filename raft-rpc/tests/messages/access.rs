@@ -51,5 +51,10 @@ pub(super) fn changes() -> Vec<AccessChange> {
         restore(RestoreMode::Apply),
         restore(RestoreMode::Finish { claim: "claim".to_owned() }),
         AccessChange::RotateTokenKey { token_key: Redacted::new(vec![1, 2, 3]) },
+        AccessChange::SetPermission { role: role.clone(), range: keys(), read: true, write: false },
+        AccessChange::ExtendTokens {
+            now_ms: 1,
+            tokens: vec![(TokenId { user: 2, expires: 3 }, 4)],
+        },
     ]
 }

@@ -38,11 +38,13 @@ impl Principal {
     }
 
     pub(super) fn named(name: &str, access: &Access) -> Self {
-        access.user(name).map_or(Self::Anonymous, |user| Self::User {
-            id: user.id,
-            generation: user.generation,
-            name: name.into(),
-            token_key: None,
+        access.user(name).filter(|user| user.id != NOBODY).map_or(Self::Anonymous, |user| {
+            Self::User {
+                id: user.id,
+                generation: user.generation,
+                name: name.into(),
+                token_key: None,
+            }
         })
     }
 
@@ -79,7 +81,7 @@ impl Principal {
 
 impl fmt::Display for Principal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(self.name())
+        f.write_str(&raft_rpc::show_name(self.name()))
     }
 }
 

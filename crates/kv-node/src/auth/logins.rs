@@ -196,6 +196,8 @@ impl Auth {
             | AccessChange::RemoveRole { .. }
             | AccessChange::Allow { .. }
             | AccessChange::Deny { .. }
+            | AccessChange::SetPermission { .. }
+            | AccessChange::ExtendTokens { .. }
             | AccessChange::Restore { .. }
             | AccessChange::Disable
             | AccessChange::RequireTls(_) => return Ok(()),

@@ -2,13 +2,10 @@
 
 use std::sync::Arc;
 
-use raft_rpc::{LoggedIn, Login, WireError};
+use raft_rpc::{LoggedIn, Login, NAME_BYTES_MAX, WireError};
 
 use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
 use crate::auth::Principal;
-
-/// No user has a longer name, so the rest of one is not worth memory or space in the audit log.
-const NAME_BYTES_MAX: usize = 256;
 
 impl Service {
     /// Returns the context that a connection has without credentials. A certificate is looked up again on each call.
@@ -66,7 +63,8 @@ impl Service {
 
     /// Verifies credentials, and records a failure.
     async fn verify(&self, ctx: &RequestContext, mut login: Login) -> Result<Principal, WireError> {
-        let user = login.user[..login.user.floor_char_boundary(NAME_BYTES_MAX)].to_owned();
+        // A longer name is not worth memory or space in the audit log. What remains of it is still too long for a user.
+        let user = login.user[..login.user.ceil_char_boundary(NAME_BYTES_MAX + 1)].to_owned();
         login.user = user.clone();
         let mut attempt = LoginAttempt { service: self, ctx, user, is_decided: false };
         let verified = self.auth.verify(login, &ctx.conn.address, ctx.conn.is_secure()).await;

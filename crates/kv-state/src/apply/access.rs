@@ -8,14 +8,14 @@ use lsm_store::Run;
 use crate::{
     apply::{
         applier::{Applier, Effect, outcome},
-        chunk::Slots,
+        chunk::{LoggedCommand, Slots},
     },
     apply_error::ApplyError,
-    command::Operation,
+    command::{Operation, STAMP_BYTES, rules_of},
     keys::successor,
     level::Level,
     model::{
-        access::{Keys, Need, Rejection, leases_used},
+        access::{Keys, Need, Rejection, Rules, leases_used},
         lease::{ATTACHMENT_BYTES, attachment, attachments_end},
         partitions::{META, write_rows},
         session::Reply,
@@ -24,15 +24,26 @@ use crate::{
     txn::compare,
 };
 
+impl LoggedCommand {
+    pub(crate) fn rules(&self) -> Rules {
+        rules_of(self.body.get(STAMP_BYTES..).unwrap_or_default())
+    }
+}
+
 impl Applier {
     pub(crate) fn change_access(
         &mut self,
         run: &mut Run,
         slots: &mut Slots,
-        index: u64,
+        logged: &LoggedCommand,
         change: &AccessChange,
     ) -> Result<Effect, ApplyError> {
-        let (access, rows) = match self.access.changed(index, change, self.state.level) {
+        if let AccessChange::ExtendTokens { now_ms, tokens } = change {
+            write_rows(run, &self.live_access.extend_tokens(*now_ms, tokens))?;
+            return Ok(accepted(self.state.revision));
+        }
+        let (index, level) = (logged.index.0, self.state.level);
+        let (access, rows) = match self.access.changed(index, change, level, logged.rules()) {
             Ok(changed) => changed,
             Err(why) => return Ok(rejected(why)),
         };

@@ -37,7 +37,7 @@ use crate::{
     level::Level,
     limits::Limits,
     model::{
-        access::{Access, Keys, LiveAccess, Need, leases_used},
+        access::{Access, Keys, LiveAccess, Need, Rules, leases_used},
         lease::{LeaseNews, LeaseTable},
         live_store::LiveStore,
         loaded::LoadedState,
@@ -143,10 +143,12 @@ impl Applier {
         identity: IdentityFile,
     ) -> Result<Self, ApplyError> {
         let store = Store::clone(&live.now());
-        let LoadedState { state, sessions, leases, access } = LoadedState::from(&store)?;
+        let LoadedState { state, sessions, leases, access, extensions } =
+            LoadedState::from(&store)?;
         let live_access = LiveAccess::default();
         live_access.publish(Arc::clone(&access));
         live_access.replace_leases(leases.owners());
+        live_access.replace_extensions(extensions);
         let event_cache = EventCache::default();
         event_cache.reset(state.revision);
         let reader =
@@ -301,6 +303,7 @@ impl Applier {
         self.access = loaded.access;
         self.live_access.publish(Arc::clone(&self.access));
         self.live_access.replace_leases(self.leases.owners());
+        self.live_access.replace_extensions(loaded.extensions);
         self.floor = store.floor(DATA).0;
         self.formats = store.formats();
         self.store = store.clone();
@@ -424,7 +427,7 @@ impl Applier {
         self.state.cluster_time_ms = now_ms;
         let Command { author, tag, operation } = &logged.command;
         self.user = author.map_or(NOBODY, |author| author.user);
-        let unauthorized = self.authorize(*author, operation);
+        let unauthorized = self.authorize(*author, operation, logged);
         let wants_previous =
             wants_previous.map(|it| it && self.may_read_previous(*author, operation));
         let state = &mut self.state;
@@ -524,7 +527,7 @@ impl Applier {
             Operation::RaiseRevision { revision } => self.raise(run, *revision)?,
             Operation::RaiseLevel { level, .. } => self.raise_level(run, logged.index.0, *level)?,
             Operation::Update(update) => self.update(run, slots, slots.slot(at), update)?,
-            Operation::Access(change) => self.change_access(run, slots, logged.index.0, change)?,
+            Operation::Access(change) => self.change_access(run, slots, logged, change)?,
             Operation::Check(_) | Operation::ScanRows(_) => Effect::of(
                 StateChange { outcome: outcome::CHECKED, ..StateChange::default() },
                 None,
@@ -567,21 +570,27 @@ impl Applier {
 
     /// Returns the error if the operation is denied. The receiving node has checked the permissions already, so they are
     /// checked again only if the epoch has changed since.
-    fn authorize(&self, author: Option<Author>, operation: &Operation) -> Option<WireError> {
+    fn authorize(
+        &self,
+        author: Option<Author>,
+        operation: &Operation,
+        logged: &LoggedCommand,
+    ) -> Option<WireError> {
         if !self.access.is_enabled() {
             return None;
         }
+        let rules = logged.rules();
         let is_checked = match author {
             Some(author) => author.epoch == self.access.epoch(),
             // The leader compacts without an author.
             None => matches!(operation, Operation::Compact { .. }),
         };
-        if !is_checked && let Some(need) = self.access.missing(self.user, operation) {
+        if !is_checked && let Some(need) = self.access.missing(self.user, operation, rules) {
             return Some(self.access.denied(self.node, self.user, need));
         }
         let is_foreign = |lease: &u64| ![NOBODY, self.user].contains(&self.leases.owner(*lease));
         let foreign = leases_used(operation).into_iter().find(is_foreign)?;
-        if self.access.permits(self.user, Need::Operate) {
+        if rules == Rules::Etcd || self.access.permits(self.user, Need::Operate) {
             return None;
         }
         Some(self.access.denied(self.node, self.user, Need::Lease(foreign)))

@@ -1,7 +1,7 @@
 //! [`Auditor`]: collects the audit records while commands are applied.
 
 use bytes::Bytes;
-use kv_types::{AccessChange, Condition, KeyRange, ROOT, RestoreMode, Update};
+use kv_types::{ANONYMOUS, AccessChange, Condition, KeyRange, ROOT, RestoreMode, Update};
 
 use crate::{
     apply::{
@@ -36,6 +36,7 @@ impl Auditor {
             return;
         }
         let user = match logged.command.author.map_or(NOBODY, |author| author.user) {
+            NOBODY => ANONYMOUS.to_owned(),
             SUPERUSER => ROOT.to_owned(),
             id => access.user_by_id(id).map_or_else(|| format!("#{id}"), |it| it.0.to_owned()),
         };
@@ -117,7 +118,10 @@ impl Applier {
 /// Returns the action to record, or `None` if the operation is out of scope.
 fn action_of(operation: &Operation, scope: AuditScope) -> Option<Action> {
     let (kind, lease) = match operation {
-        Operation::Access(AccessChange::Restore { mode: RestoreMode::DryRun, .. })
+        Operation::Access(
+            AccessChange::Restore { mode: RestoreMode::DryRun, .. }
+            | AccessChange::ExtendTokens { .. },
+        )
         | Operation::RegisterSession
         | Operation::Tick
         | Operation::EndLeases { .. }

@@ -6,8 +6,7 @@ use kv_types::{AccessBackup, AccessChange, KeyRange, Permission, Secret, is_vali
 use crate::{limits::KEY_BYTES_MAX, user::subjects};
 
 const HASH_BYTES_MAX: usize = 256;
-const BAD_NAME: &str =
-    "a name of a user or role has 1 to 64 letters, digits and characters of .-_@+";
+const BAD_NAME: &str = "a name of a user or role has 1 to 1024 bytes";
 const NOT_HASHED: &str = "a secret that is not hashed";
 
 /// Checks that a change can be logged: its names are valid and its secrets are hashed.
@@ -26,12 +25,15 @@ pub fn check_change(change: &AccessChange) -> Result<(), &'static str> {
         AccessChange::Allow { permission, .. } | AccessChange::Deny { permission, .. } => {
             check_permission(permission)?;
         }
+        AccessChange::SetPermission { range, .. } => check_range(range)?,
         AccessChange::Enable { token_key } => return check_token_key(token_key),
         AccessChange::InitTokenKey { token_key } | AccessChange::RotateTokenKey { token_key } => {
             return check_token_key(token_key.expose());
         }
         AccessChange::Restore { backup, .. } => return check_backup(backup),
-        AccessChange::Disable | AccessChange::RequireTls(_) => return Ok(()),
+        AccessChange::Disable | AccessChange::RequireTls(_) | AccessChange::ExtendTokens { .. } => {
+            return Ok(());
+        }
         AccessChange::RemoveUser { .. }
         | AccessChange::SignOut { .. }
         | AccessChange::Grant { .. }
@@ -49,10 +51,14 @@ fn check_token_key(key: &[u8]) -> Result<(), &'static str> {
 }
 
 fn check_permission(permission: &Permission) -> Result<(), &'static str> {
-    if let Permission::Read(KeyRange { start, end }) | Permission::Write(KeyRange { start, end }) =
-        permission
-        && start.len().max(end.as_ref().map_or(0, Bytes::len)) > KEY_BYTES_MAX + 1
-    {
+    match permission {
+        Permission::Read(range) | Permission::Write(range) => check_range(range),
+        Permission::Operate | Permission::Admin => Ok(()),
+    }
+}
+
+fn check_range(KeyRange { start, end }: &KeyRange) -> Result<(), &'static str> {
+    if start.len().max(end.as_ref().map_or(0, Bytes::len)) > KEY_BYTES_MAX + 1 {
         return Err("a range of keys that are longer than any can be");
     }
     Ok(())

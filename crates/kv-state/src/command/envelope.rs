@@ -3,10 +3,12 @@
 use bytes::{Buf as _, BufMut as _, Bytes, BytesMut};
 use kv_types::SessionTag;
 
-use super::{CommandError, HEADER_BYTES, KIND_ORIGIN, KIND_SIGNED, TAG_BYTES, version_of};
+use super::{
+    CommandError, HEADER_BYTES, KIND_ORIGIN, KIND_SIGNED, KIND_SIGNED_ETCD, TAG_BYTES, version_of,
+};
 use crate::{
     command::fields::{get_u8, get_u64},
-    user::Author,
+    user::{Author, Rules},
 };
 
 /// The size of the wrapper that names the user.
@@ -28,7 +30,17 @@ pub struct Origin {
 /// Attaches the user who issued a command. No cryptography is involved: nodes trust each other.
 #[must_use]
 pub fn sign(command: &[u8], author: Author) -> Bytes {
-    let mut out = wrapper(KIND_SIGNED, SIGNATURE_BYTES, command);
+    sign_under(Rules::Native, command, author)
+}
+
+/// Like [`sign`], and selects the rules that apply. [`Rules::Etcd`] requires feature level 4.
+#[must_use]
+pub fn sign_under(rules: Rules, command: &[u8], author: Author) -> Bytes {
+    let kind = match rules {
+        Rules::Native => KIND_SIGNED,
+        Rules::Etcd => KIND_SIGNED_ETCD,
+    };
+    let mut out = wrapper(kind, SIGNATURE_BYTES, command);
     out.put_u32_le(author.user);
     out.put_u64_le(author.epoch);
     out.put_slice(command);
@@ -111,11 +123,21 @@ pub(crate) fn origin_of(command: &[u8]) -> Option<Origin> {
     Some(Origin { node, protocol: text(protocol), address: text(address) })
 }
 
+/// Returns the rules that apply to an encoded command.
+pub(crate) fn rules_of(command: &[u8]) -> Rules {
+    match RawOrigin::parse(command).map_or(command, |origin| origin.command) {
+        [_, KIND_SIGNED_ETCD, ..] => Rules::Etcd,
+        _ => Rules::Native,
+    }
+}
+
 /// Returns an encoded command without its wrappers.
 #[inline]
 pub(super) fn unwrapped(command: &[u8]) -> &[u8] {
     match RawOrigin::parse(command).map_or(command, |origin| origin.command) {
-        signed @ [_, KIND_SIGNED, ..] => signed.get(SIGNATURE_BYTES..).unwrap_or_default(),
+        signed @ [_, KIND_SIGNED | KIND_SIGNED_ETCD, ..] => {
+            signed.get(SIGNATURE_BYTES..).unwrap_or_default()
+        }
         unsigned => unsigned,
     }
 }
@@ -129,14 +151,16 @@ pub(super) fn open(input: &mut Bytes) -> Result<(Option<Author>, u8), CommandErr
         input.advance(size - 2);
         kind = get_kind(input)?;
     }
-    if kind != KIND_SIGNED {
+    if !matches!(kind, KIND_SIGNED | KIND_SIGNED_ETCD) {
         return Ok((None, kind));
     }
     let user =
         input.try_get_u32_le().map_err(|_short| CommandError::Malformed { field: "user" })?;
     let epoch = get_u64(input, "epoch")?;
     match get_kind(input)? {
-        KIND_SIGNED => Err(CommandError::Malformed { field: "signature: there are two" }),
+        KIND_SIGNED | KIND_SIGNED_ETCD => {
+            Err(CommandError::Malformed { field: "signature: there are two" })
+        }
         kind => Ok((Some(Author { user, epoch }), kind)),
     }
 }

@@ -27,7 +27,7 @@
 //! access, ordered, import    an `AccessChange`, `OrderedTransaction` or `Import`, encoded as on the wire
 //! check         node u64 | log index u64 | state hash u64
 //! scan rows     node u64 | start
-//! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain command
+//! signed        version u8 | 16 u8 | user u32 | epoch u64 | a plain command; from version 6, 32 instead of 16 selects etcd's rules
 //! origin        version u8 | 26 u8 | node u64 | length u8 | protocol | length u8 | address | a signed or plain command
 //! key, value, start, end, bytes    length u32 | that many bytes
 //! ```
@@ -72,8 +72,8 @@ pub use self::classify::stamp_of;
 pub use self::classify::{
     changes_leases, is_retry_safe, is_tick, may_delete_ranges, version_of_body,
 };
-pub(crate) use self::envelope::origin_of;
-pub use self::envelope::{Origin, set_tag, sign, with_origin};
+pub use self::envelope::{Origin, set_tag, sign, sign_under, with_origin};
+pub(crate) use self::envelope::{origin_of, rules_of};
 pub use self::validate::validate;
 
 /// The newest command version that this release applies.
@@ -106,6 +106,7 @@ const KIND_UPDATE: u8 = 13;
 const KIND_EXTEND_LEASES: u8 = 14;
 const KIND_ACCESS: u8 = 15;
 const KIND_SIGNED: u8 = 16;
+const KIND_SIGNED_ETCD: u8 = 32;
 const KIND_CHECK: u8 = 17;
 const KIND_ORDERED: u8 = 18;
 const KIND_GRANT_LEASE_AS: u8 = 19;

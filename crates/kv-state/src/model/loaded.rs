@@ -7,7 +7,7 @@ use lsm_store::Store;
 use crate::{
     apply_error::ApplyError,
     model::{
-        access::{ACCESS_PREFIX, Access},
+        access::{ACCESS_PREFIX, Access, Extensions},
         lease::{LEASE_PREFIX, LeaseTable},
         partitions::{DATA, META},
         session::SessionTable,
@@ -21,6 +21,7 @@ pub(crate) struct LoadedState {
     pub(crate) sessions: SessionTable,
     pub(crate) leases: LeaseTable,
     pub(crate) access: Arc<Access>,
+    pub(crate) extensions: Extensions,
 }
 
 impl LoadedState {
@@ -29,14 +30,19 @@ impl LoadedState {
             .map_err(|source| ApplyError::Row { what: "the position", source })?;
         let (mut sessions, mut leases) = (SessionTable::default(), LeaseTable::default());
         let view = store.view();
-        let mut access = Access::default();
+        let (mut access, mut extensions) = (Access::default(), Extensions::default());
         let (first, beyond) = ([ACCESS_PREFIX], [ACCESS_PREFIX + 1]);
         let mut iter = view.iter(META, Bound::Included(&first), Bound::Excluded(&beyond))?;
         let mut is_valid = iter.seek_to_first()?;
         while is_valid {
-            access
+            let is_extension = extensions
                 .load_row(iter.key(), iter.value())
-                .map_err(|source| ApplyError::Row { what: "a user or a role", source })?;
+                .map_err(|source| ApplyError::Row { what: "a token", source })?;
+            if !is_extension {
+                access
+                    .load_row(iter.key(), iter.value())
+                    .map_err(|source| ApplyError::Row { what: "a user or a role", source })?;
+            }
             is_valid = iter.next()?;
         }
         // Attachments sort before leases and sessions. They are not loaded, but read on demand.
@@ -62,6 +68,6 @@ impl LoadedState {
             });
         }
         state.sessions = sessions.len();
-        Ok(Self { state, sessions, leases, access: Arc::new(access) })
+        Ok(Self { state, sessions, leases, access: Arc::new(access), extensions })
     }
 }

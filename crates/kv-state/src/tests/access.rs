@@ -5,7 +5,7 @@ use kv_types::{AccessChange, Permission, RESTORE_MARKER, ROOT, Redacted, Restore
 use super::*;
 use crate::{
     level::Level,
-    user::{Author, NOBODY, SUPERUSER, UserId},
+    user::{Author, NOBODY, Rules, SUPERUSER, UserId},
 };
 
 /// Applies commands, each signed by its author.
@@ -240,4 +240,19 @@ fn using_a_lease_requires_write_permission_on_its_keys_from_level_four() {
             );
         }
     }
+}
+
+#[test]
+fn leases_have_no_owner_under_etcd_rules() {
+    let mut store = Signed::enabled();
+    let ci = Some(Author { user: CI, epoch: store.epoch() });
+    store.write(ci, WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 500 }).unwrap();
+    store.change(AccessChange::AddUser { user: "bob".to_owned(), secret: Secret::None });
+    let operation = WriteOperation::RevokeLease { lease: 7 };
+    let revoke = command::encode(&WriteRequest { tag: None, operation });
+    let signed = |rules, user| command::sign_under(rules, &revoke, Author { user, epoch: 0 });
+    assert_eq!(command::validate(signed(Rules::Etcd, 3)).unwrap(), Level::FOUR);
+    assert!(is_denied(&store.apply(&signed(Rules::Native, 3), false)));
+    assert!(is_denied(&store.apply(&signed(Rules::Etcd, NOBODY), false)));
+    store.apply(&signed(Rules::Etcd, 3), false).unwrap();
 }

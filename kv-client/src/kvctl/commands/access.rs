@@ -6,7 +6,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD as BASE64;
-use raft_rpc::{OPERATOR, READER, ROOT};
+use raft_rpc::{OPERATOR, READER, ROOT, show_name};
 use rustix::rand::{GetRandomFlags, getrandom};
 
 use super::{builder, client, connect};
@@ -37,7 +37,7 @@ pub(crate) async fn log_in(global: &Global, user: Option<String>) -> Result<(), 
     match credentials.latest_token() {
         Some(token) => {
             login::remember(global, Some(token))?;
-            narrate(&format!("logged in as {user}"));
+            narrate(&format!("logged in as {}", show_name(&user)));
         }
         None => narrate("the password is right; nobody needs a login before `kvctl auth enable`"),
     }
@@ -122,6 +122,10 @@ fn print_key(output: &mut Output, key: Option<String>) -> Result<(), Failure> {
     Ok(())
 }
 
+fn show_roles(user: &UserReport, separator: &str) -> String {
+    user.roles.iter().map(|role| show_name(role)).collect::<Vec<_>>().join(separator)
+}
+
 fn list_users(mut output: Output, report: &AccessReport) -> Result<(), Failure> {
     let login = |user: &UserReport| if user.has_secret { "password" } else { "certificate" };
     match output.format() {
@@ -136,17 +140,16 @@ fn list_users(mut output: Output, report: &AccessReport) -> Result<(), Failure> 
             for user in &report.users {
                 output.line(&format!(
                     "{}\t{}\t{}",
-                    user.name,
-                    user.roles.join(","),
+                    show_name(&user.name),
+                    show_roles(user, ","),
                     login(user)
                 ))?;
             }
         }
         Format::Table => {
-            let rows = report
-                .users
-                .iter()
-                .map(|user| vec![user.name.clone(), user.roles.join(", "), login(user).to_owned()]);
+            let rows = report.users.iter().map(|user| {
+                vec![show_name(&user.name).into(), show_roles(user, ", "), login(user).to_owned()]
+            });
             output.table(&["user", "roles", "login"], rows.collect())?;
         }
     }
@@ -250,7 +253,7 @@ fn permission(args: PermissionArgs) -> Result<Permission, Failure> {
     })
 }
 
-/// Returns all roles, including the built-in ones.
+/// Returns all roles, including the built-in ones that no added role replaces.
 fn roles(report: &AccessReport) -> Vec<(&str, Vec<Permission>)> {
     let built_in = [
         (OPERATOR, vec![Permission::Operate]),
@@ -265,26 +268,30 @@ fn roles(report: &AccessReport) -> Vec<(&str, Vec<Permission>)> {
             ],
         ),
     ];
-    let own = report.roles.iter().map(|role| (role.name.as_str(), role.permissions.clone()));
-    own.chain(built_in).collect()
+    let own = || report.roles.iter().filter(|role| role.name != ROOT);
+    let built_in = built_in.into_iter().filter(|(name, _)| own().all(|role| role.name != *name));
+    own().map(|role| (role.name.as_str(), role.permissions.clone())).chain(built_in).collect()
 }
 
 fn list_roles(mut output: Output, report: &AccessReport) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for (name, permissions) in roles(report) {
         let texts: Vec<String> = permissions.iter().map(ToString::to_string).collect();
+        let shown = show_name(name);
         match output.format() {
             Format::Json => {
                 let line = Object::new().with("role", name).with("permits", texts);
                 output.line(&line.to_line())?;
             }
-            Format::Plain | Format::Raw if texts.is_empty() => output.line(&format!("{name}\t"))?,
+            Format::Plain | Format::Raw if texts.is_empty() => {
+                output.line(&format!("{shown}\t"))?
+            }
             Format::Plain | Format::Raw => {
                 for text in texts {
-                    output.line(&format!("{name}\t{text}"))?;
+                    output.line(&format!("{shown}\t{text}"))?;
                 }
             }
-            Format::Table => rows.push(vec![name.to_owned(), texts.join(", ")]),
+            Format::Table => rows.push(vec![shown.into(), texts.join(", ")]),
         }
     }
     if output.format() == Format::Table {
@@ -379,12 +386,14 @@ fn explain(
         own.clone().find_map(|(role, permissions)| Some((role, permissions.iter().find(permits)?)));
     let is_allowed = reason.is_some() || !report.enabled;
     let written = match reason {
-        Some((role, permission)) => write!(text, "yes: role {role} permits to {permission}"),
+        Some((role, permission)) => {
+            write!(text, "yes: role {} permits to {permission}", show_name(role))
+        }
         None if is_allowed => {
             write!(text, "yes: everybody may do everything until `kvctl auth enable`")
         }
-        None if user.roles.is_empty() => write!(text, "no: {} has no role", user.name),
-        None => write!(text, "no: none of its roles permits that: {}", user.roles.join(", ")),
+        None if user.roles.is_empty() => write!(text, "no: {} has no role", show_name(&user.name)),
+        None => write!(text, "no: none of its roles permits that: {}", show_roles(user, ", ")),
     };
     written.expect("a string grows");
     (is_allowed, text)

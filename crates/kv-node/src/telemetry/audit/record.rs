@@ -100,6 +100,16 @@ impl Record {
                 of_role("allow", role).permission(permission)
             }
             AccessChange::Deny { role, permission } => of_role("deny", role).permission(permission),
+            AccessChange::SetPermission { role, range: keys, read, write } => {
+                let (action, permission) = match (read, write) {
+                    (true, true) => ("allow", "readwrite"),
+                    (true, false) => ("allow", "read"),
+                    (false, true) => ("allow", "write"),
+                    (false, false) => ("deny", "readwrite"),
+                };
+                of_role(action, role).with("permission", permission).with("ranges", [range(keys)])
+            }
+            AccessChange::ExtendTokens { .. } => Self::action("extend_tokens"),
             AccessChange::Enable { .. } => Self::action("enable_auth"),
             AccessChange::Disable => Self::action("disable_auth"),
             AccessChange::RequireTls(is_required) => {

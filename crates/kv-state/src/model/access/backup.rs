@@ -1,8 +1,8 @@
 //! Backup and restore of users, roles and the auth state.
 
-use kv_types::{ANONYMOUS, AccessBackup, AccessChange, IMPORT_MARKER, Secret, UserBackup};
+use kv_types::{AccessBackup, AccessChange, IMPORT_MARKER, Secret, UserBackup};
 
-use super::{Access, PERMISSIONS_MAX, Rejection};
+use super::{Access, PERMISSIONS_MAX, Rejection, Rules};
 use crate::model::partitions::MetaRow;
 
 impl Access {
@@ -37,26 +37,32 @@ impl Access {
             if role.permissions.len() > PERMISSIONS_MAX {
                 return Err(Rejection::TooMany);
             }
-            self.change(&AccessChange::AddRole { role: role.name.clone() })?;
-            self.custom_role(&role.name)?.permissions.clone_from(&role.permissions);
+            self.change(&AccessChange::AddRole { role: role.name.clone() }, Rules::Etcd)?;
+            self.custom_role(&role.name, Rules::Etcd)?.permissions.clone_from(&role.permissions);
             rows.push(self.role_row(&role.name));
         }
-        for UserBackup { name, hash, roles } in &backup.users {
-            if self.is_configured(name) || name == ANONYMOUS && roles.is_empty() {
+        for user @ UserBackup { name, hash, roles } in &backup.users {
+            if self.is_configured(name) || user.is_anonymous() && roles.is_empty() {
                 continue;
             }
-            if name != ANONYMOUS {
+            if !user.is_anonymous() {
                 let secret = Secret::Hash(hash.expose().clone());
-                self.change(&AccessChange::AddUser { user: name.clone(), secret })?;
+                self.change(&AccessChange::AddUser { user: name.clone(), secret }, Rules::Etcd)?;
             }
             for role in roles {
-                self.change(&AccessChange::Grant { user: name.clone(), role: role.clone() })?;
+                self.change(
+                    &AccessChange::Grant { user: name.clone(), role: role.clone() },
+                    Rules::Native,
+                )?;
             }
             rows.push(self.user_row(name));
         }
         // This is the last step of an import, and the client may not be permitted another one afterwards.
         if self.is_importing() {
-            rows.extend(self.change(&AccessChange::RemoveRole { role: IMPORT_MARKER.to_owned() })?);
+            rows.extend(self.change(
+                &AccessChange::RemoveRole { role: IMPORT_MARKER.to_owned() },
+                Rules::Native,
+            )?);
         }
         self.settings.enabled |= backup.enabled;
         self.settings.requires_tls |= backup.requires_tls;
@@ -65,6 +71,6 @@ impl Access {
 
     /// Returns whether a user exists. The anonymous user always does, so it counts only once it has a role.
     fn is_configured(&self, name: &str) -> bool {
-        self.user(name).is_some_and(|user| name != ANONYMOUS || !user.roles.is_empty())
+        self.user(name).is_some_and(|user| !self.is_anonymous(name) || !user.roles.is_empty())
     }
 }

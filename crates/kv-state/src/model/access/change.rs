@@ -1,10 +1,10 @@
 //! The effect of each change to users, roles and the auth state.
 
-use kv_types::{ANONYMOUS, AccessChange, Permission, ROOT, Redacted, Secret};
+use kv_types::{ANONYMOUS, AccessChange, LOCKED_HASH, Permission, ROOT, Redacted, Secret};
 
 use super::{
-    ACCESS_PREFIX, Access, PERMISSIONS_MAX, ROLES_MAX, ROLES_OF_USER_MAX, Rejection, Role,
-    USERS_MAX, User, built_in, encode, user_key,
+    ACCESS_PREFIX, Access, NOBODY, PERMISSIONS_MAX, REVISION, ROLES_MAX, ROLES_OF_USER_MAX,
+    Rejection, Role, Rules, USERS_MAX, User, built_in, encode, user_key,
 };
 use crate::{level::Level, model::partitions::MetaRow};
 
@@ -15,11 +15,15 @@ impl Access {
         index: u64,
         change: &AccessChange,
         level: Level,
+        rules: Rules,
     ) -> Result<(Self, Vec<MetaRow>), Rejection> {
         let mut next = self.clone();
-        let mut rows = next.change(change)?;
+        let mut rows = next.change(change, rules)?;
         if level >= Level::FOUR {
             self.check_effective(change)?;
+            let revision = self.revision() + u64::from(self.advances_revision(change));
+            next.revision = Some(revision);
+            rows.push((vec![ACCESS_PREFIX, REVISION], Some(encode(&revision))));
             // Enabling authentication again must not invalidate all tokens.
             if matches!(change, AccessChange::Enable { .. })
                 && self.is_enabled()
@@ -30,8 +34,8 @@ impl Access {
         }
         let has_root = next
             .users
-            .iter()
-            .any(|(name, user)| name != ANONYMOUS && user.roles.iter().any(|role| role == ROOT));
+            .values()
+            .any(|user| user.id != NOBODY && user.roles.iter().any(|role| role == ROOT));
         if next.settings.enabled && !has_root {
             return Err(Rejection::LastRoot);
         }
@@ -39,16 +43,43 @@ impl Access {
         Ok((next, rows))
     }
 
+    /// Returns whether etcd counts a change. Issuers of JWTs rely on its count, for example across `auth enable`.
+    fn advances_revision(&self, change: &AccessChange) -> bool {
+        match change {
+            AccessChange::Grant { user, role } => !self.has_role(user, role),
+            AccessChange::Disable => self.is_enabled(),
+            AccessChange::Enable { .. }
+            | AccessChange::RequireTls(_)
+            | AccessChange::InitTokenKey { .. }
+            | AccessChange::ExtendTokens { .. } => false,
+            AccessChange::AddUser { .. }
+            | AccessChange::RemoveUser { .. }
+            | AccessChange::SetSecret { .. }
+            | AccessChange::SignOut { .. }
+            | AccessChange::Revoke { .. }
+            | AccessChange::AddRole { .. }
+            | AccessChange::RemoveRole { .. }
+            | AccessChange::Allow { .. }
+            | AccessChange::Deny { .. }
+            | AccessChange::SetPermission { .. }
+            | AccessChange::Restore { .. }
+            | AccessChange::RotateTokenKey { .. } => true,
+        }
+    }
+
+    fn has_role(&self, user: &str, role: &str) -> bool {
+        self.user(user).is_some_and(|user| user.roles.iter().any(|own| own == role))
+    }
+
     /// Rejects a change that would succeed without doing what the operator meant. Repeating a grant is not such a change.
     #[expect(clippy::wildcard_enum_match_arm, reason = "other changes take effect or fail")]
     fn check_effective(&self, change: &AccessChange) -> Result<(), Rejection> {
-        let has_role = |user, role| self.user(user).is_some_and(|it| it.roles.contains(role));
         let has_permission = |role, permission| {
             self.roles.get(role).is_some_and(|it| it.permissions.contains(permission))
         };
         Err(match change {
             AccessChange::Revoke { role, .. } if !self.role_exists(role) => Rejection::NoRole,
-            AccessChange::Revoke { user, role } if !has_role(user, role) => {
+            AccessChange::Revoke { user, role } if !self.has_role(user, role) => {
                 Rejection::RoleNotGranted
             }
             AccessChange::Deny { role, permission } if !has_permission(role, permission) => {
@@ -58,7 +89,12 @@ impl Access {
                 permission: Permission::Read(range) | Permission::Write(range),
                 ..
             } if range.is_empty() => Rejection::EmptyRange,
-            AccessChange::SignOut { user } if user == ANONYMOUS => Rejection::BuiltIn,
+            AccessChange::SetPermission { range, read, write, .. }
+                if (*read || *write) && range.is_empty() =>
+            {
+                Rejection::EmptyRange
+            }
+            AccessChange::SignOut { user } if self.is_anonymous(user) => Rejection::BuiltIn,
             _ => return Ok(()),
         })
     }
@@ -79,10 +115,16 @@ impl Access {
         (vec![ACCESS_PREFIX], Some(encode(&self.settings)))
     }
 
-    pub(super) fn change(&mut self, change: &AccessChange) -> Result<Vec<MetaRow>, Rejection> {
+    pub(super) fn change(
+        &mut self,
+        change: &AccessChange,
+        rules: Rules,
+    ) -> Result<Vec<MetaRow>, Rejection> {
         match change {
             AccessChange::AddUser { user, secret } => {
-                if self.users.contains_key(user) {
+                let is_free =
+                    |it: &User| rules == Rules::Etcd && it.id == NOBODY && it.roles.is_empty();
+                if !self.user(user).is_none_or(is_free) {
                     return Err(Rejection::UserExists);
                 }
                 if self.users.len() >= USERS_MAX {
@@ -90,21 +132,25 @@ impl Access {
                 }
                 self.settings.last_user += 1;
                 let id = self.settings.last_user;
-                let added = User { id, secret: stored(secret), ..User::default() };
-                self.users.insert(user.clone(), added);
-                self.names.insert(id, user.clone());
+                let added = User { id, secret: stored(user, secret), ..User::default() };
+                self.insert_user(user.clone(), added);
                 Ok(vec![self.user_row(user)])
             }
-            AccessChange::RemoveUser { user } if user == ANONYMOUS => Err(Rejection::BuiltIn),
+            AccessChange::RemoveUser { user } if self.is_anonymous(user) => Err(Rejection::BuiltIn),
             AccessChange::RemoveUser { user } => {
                 let removed = self.users.remove(user).ok_or(Rejection::NoUser)?;
                 self.names.remove(&removed.id);
+                if user == ANONYMOUS {
+                    self.insert_user(user.clone(), User::default());
+                }
                 Ok(vec![self.user_row(user)])
             }
-            AccessChange::SetSecret { user, .. } if user == ANONYMOUS => Err(Rejection::BuiltIn),
+            AccessChange::SetSecret { user, .. } if self.is_anonymous(user) => {
+                Err(Rejection::BuiltIn)
+            }
             AccessChange::SetSecret { user, secret } => {
                 let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
-                changed.secret = stored(secret);
+                changed.secret = stored(user, secret);
                 changed.generation = changed.generation.wrapping_add(1);
                 Ok(vec![self.user_row(user)])
             }
@@ -114,7 +160,13 @@ impl Access {
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::Grant { user, role } => {
-                if !self.role_exists(role) {
+                // An etcd client does not know the built-in names, and must not open keys by using one.
+                let is_known = match rules {
+                    Rules::Native => self.role_exists(role),
+                    Rules::Etcd if self.is_anonymous(user) => return Err(Rejection::NoUser),
+                    Rules::Etcd => role == ROOT || self.roles.contains_key(role),
+                };
+                if !is_known {
                     return Err(Rejection::NoRole);
                 }
                 let changed = self.users.get_mut(user).ok_or(Rejection::NoUser)?;
@@ -132,7 +184,10 @@ impl Access {
                 Ok(vec![self.user_row(user)])
             }
             AccessChange::AddRole { role } => {
-                if self.role_exists(role) {
+                // Replacing a built-in role must not change what its users may do.
+                let is_granted = || self.users.values().any(|user| user.roles.contains(role));
+                let is_free = rules == Rules::Etcd && (role == ROOT || !is_granted());
+                if self.roles.contains_key(role) || built_in(role).is_some() && !is_free {
                     return Err(Rejection::RoleExists);
                 }
                 if self.roles.len() >= ROLES_MAX {
@@ -142,7 +197,7 @@ impl Access {
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::RemoveRole { role } => {
-                self.custom_role(role)?;
+                self.custom_role(role, rules)?;
                 self.roles.remove(role);
                 let mut rows = vec![self.role_row(role)];
                 for (name, user) in &mut self.users {
@@ -154,7 +209,7 @@ impl Access {
                 Ok(rows)
             }
             AccessChange::Allow { role, permission } => {
-                let permissions = &mut self.custom_role(role)?.permissions;
+                let permissions = &mut self.custom_role(role, rules)?.permissions;
                 if !permissions.contains(permission) {
                     if permissions.len() >= PERMISSIONS_MAX {
                         return Err(Rejection::TooMany);
@@ -164,9 +219,29 @@ impl Access {
                 Ok(vec![self.role_row(role)])
             }
             AccessChange::Deny { role, permission } => {
-                self.custom_role(role)?.permissions.retain(|own| own != permission);
+                self.custom_role(role, rules)?.permissions.retain(|own| own != permission);
                 Ok(vec![self.role_row(role)])
             }
+            AccessChange::SetPermission { role, range, read, write } => {
+                let permissions = &mut self.custom_role(role, rules)?.permissions;
+                let both = [
+                    (Permission::Read(range.clone()), *read),
+                    (Permission::Write(range.clone()), *write),
+                ];
+                if both.iter().all(|(it, is_wanted)| !is_wanted && !permissions.contains(it)) {
+                    return Err(Rejection::PermissionNotGranted);
+                }
+                for (permission, is_wanted) in both {
+                    permissions.retain(|own| *own != permission);
+                    permissions.extend(is_wanted.then_some(permission));
+                }
+                if permissions.len() > PERMISSIONS_MAX {
+                    return Err(Rejection::TooMany);
+                }
+                Ok(vec![self.role_row(role)])
+            }
+            // The applier keeps extensions apart, so that they do not begin an epoch.
+            AccessChange::ExtendTokens { .. } => Ok(Vec::new()),
             AccessChange::Enable { token_key } => {
                 self.settings.enabled = true;
                 self.settings.token_key = Redacted::new(token_key.clone());
@@ -194,9 +269,11 @@ impl Access {
         }
     }
 
-    /// Returns a role that is not built in.
-    pub(super) fn custom_role(&mut self, role: &str) -> Result<&mut Role, Rejection> {
-        if built_in(role).is_some() {
+    /// Returns a role that was added. etcd lets its clients edit `root`, without any effect.
+    pub(super) fn custom_role(&mut self, role: &str, rules: Rules) -> Result<&mut Role, Rejection> {
+        let is_built_in =
+            role == ROOT || built_in(role).is_some() && !self.roles.contains_key(role);
+        if is_built_in && rules == Rules::Native {
             return Err(Rejection::BuiltIn);
         }
         self.roles.get_mut(role).ok_or(Rejection::NoRole)
@@ -204,9 +281,11 @@ impl Access {
 }
 
 /// Returns the hash to store. [`check_change`](super::check_change) ensures that no plaintext secret is logged.
-fn stored(secret: &Secret) -> Redacted<String> {
+fn stored(user: &str, secret: &Secret) -> Redacted<String> {
     match secret {
         Secret::Hash(hash) => Redacted::new(hash.clone()),
+        // Reports and backups tell such a user from the built-in one by its hash.
+        Secret::None if user == ANONYMOUS => Redacted::new(LOCKED_HASH.to_owned()),
         Secret::None | Secret::Password(_) | Secret::Key(_) => Redacted::default(),
     }
 }

@@ -3,11 +3,13 @@
 use std::{collections::BTreeMap, sync::Arc};
 
 use arc_swap::ArcSwap;
+use kv_types::TokenId;
 use parking_lot::RwLock;
 
-use super::{Access, NOBODY, UserId};
+use super::{Access, Extensions, NOBODY, UserId};
+use crate::model::partitions::MetaRow;
 
-/// A shared handle to the applied users, roles and lease owners.
+/// A shared handle to the applied users, roles, lease owners and token extensions.
 #[derive(Clone, Debug, Default)]
 pub struct LiveAccess(Arc<Live>);
 
@@ -16,6 +18,7 @@ struct Live {
     now: ArcSwap<Access>,
     /// The owners of leases that have one.
     lease_owners: RwLock<BTreeMap<u64, UserId>>,
+    extensions: RwLock<Extensions>,
 }
 
 impl LiveAccess {
@@ -34,6 +37,20 @@ impl LiveAccess {
     /// Returns the owner of a lease, or [`NOBODY`] if it has none or this node has not applied its grant.
     pub fn lease_owner(&self, lease: u64) -> UserId {
         self.0.lease_owners.read().get(&lease).copied().unwrap_or(NOBODY)
+    }
+
+    /// Returns the expiry that a token has been extended to, in milliseconds since the Unix epoch.
+    pub fn token_expiry_ms(&self, token: TokenId) -> Option<u64> {
+        self.0.extensions.read().expiry_ms(token)
+    }
+
+    /// Applies an `ExtendTokens`, and returns the rows to write.
+    pub(crate) fn extend_tokens(&self, now_ms: u64, tokens: &[(TokenId, u64)]) -> Vec<MetaRow> {
+        self.0.extensions.write().extend(now_ms, tokens)
+    }
+
+    pub(crate) fn replace_extensions(&self, extensions: Extensions) {
+        *self.0.extensions.write() = extensions;
     }
 
     pub(crate) fn publish(&self, access: Arc<Access>) {

@@ -5,23 +5,27 @@
 //! ```text
 //! "a"           settings
 //! "ar" | name   a role
+//! "at" | token  the extension of a token, from level 4
 //! "au" | name   a user
+//! "av"          the auth revision, from level 4
 //! ```
 //!
 //! The *epoch* is the log index of the last change. An authorization stays valid for as long as the epoch is unchanged.
+//! The *auth revision* counts changes as etcd does.
 
 mod backup;
 mod change;
 mod live;
 mod needs;
 mod rejection;
+mod tokens;
 
-use std::collections::BTreeMap;
+use std::{borrow::Cow, collections::BTreeMap};
 
 use bytes::Bytes;
 use kv_types::{
     ANONYMOUS, AccessReport, KeyRange, OPERATOR, Permission, READER, ROOT, Redacted, RoleReport,
-    UserReport, WireError,
+    UserReport, WireError, show_name,
 };
 use lsm_store::coding::{DecodeError, Reader};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
@@ -34,10 +38,11 @@ use crate::{
 
 pub use self::live::LiveAccess;
 pub use self::needs::{Keys, Need, leases_used, needs, needs_of_ordered};
-pub(crate) use self::rejection::Rejection;
+pub use self::tokens::EXTENSIONS_MAX;
+pub(crate) use self::{rejection::Rejection, tokens::Extensions};
 pub use crate::command::access_change::check_change;
 pub use crate::level::level_of;
-pub use crate::user::{Author, NOBODY, SUPERUSER, UserId};
+pub use crate::user::{Author, NOBODY, Rules, SUPERUSER, UserId};
 
 /// The row format that this release writes, and the newest that it reads.
 const FORMAT: u8 = 1;
@@ -45,7 +50,9 @@ const FORMAT: u8 = 1;
 /// The first byte of the keys of these rows.
 pub(crate) const ACCESS_PREFIX: u8 = b'a';
 const ROLE: u8 = b'r';
+const TOKEN: u8 = b't';
 const USER: u8 = b'u';
+const REVISION: u8 = b'v';
 
 const USERS_MAX: usize = 10_000;
 const ROLES_MAX: usize = 1_000;
@@ -58,6 +65,8 @@ const PERMISSIONS_SHOWN: usize = 5;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Access {
     settings: Settings,
+    /// The auth revision, once a change at level 4 has stored it.
+    revision: Option<u64>,
     users: BTreeMap<String, User>,
     roles: BTreeMap<String, Role>,
     names: BTreeMap<UserId, String>,
@@ -93,7 +102,7 @@ impl Default for Access {
     fn default() -> Self {
         let users = BTreeMap::from([(ANONYMOUS.to_owned(), User::default())]);
         let names = BTreeMap::from([(NOBODY, ANONYMOUS.to_owned())]);
-        Self { settings: Settings::default(), users, roles: BTreeMap::new(), names }
+        Self { settings: Settings::default(), revision: None, users, roles: BTreeMap::new(), names }
     }
 }
 
@@ -102,6 +111,11 @@ impl Access {
     #[inline]
     pub const fn epoch(&self) -> u64 {
         self.settings.epoch
+    }
+
+    /// Returns the auth revision. It continues from the epoch, which release 0.3.0 reported in its place.
+    pub fn revision(&self) -> u64 {
+        self.revision.unwrap_or(self.settings.epoch.max(1))
     }
 
     /// Returns whether authentication is enabled, so that permissions are enforced.
@@ -141,10 +155,19 @@ impl Access {
     /// Returns the permissions of all roles of a user.
     pub(crate) fn permissions(&self, user: UserId) -> impl Iterator<Item = &Permission> + Clone {
         let roles = self.user_by_id(user).into_iter().flat_map(|(_name, user)| &user.roles);
-        roles.flat_map(|role| match built_in(role) {
-            Some(permissions) => permissions,
-            None => self.roles.get(role).map_or(&[][..], |role| &role.permissions),
+        roles.flat_map(|role| match self.roles.get(role) {
+            Some(added) if role != ROOT => &added.permissions[..],
+            Some(_) | None => built_in(role).unwrap_or_default(),
         })
+    }
+
+    /// Returns the name of a user for a message.
+    fn shown_name(&self, user: UserId) -> Cow<'_, str> {
+        match self.user_by_id(user) {
+            Some((name, _user)) => show_name(name),
+            None if user == NOBODY => ANONYMOUS.into(),
+            None => "a user that was removed".into(),
+        }
     }
 
     /// Returns whether a user has the required permission.
@@ -155,6 +178,10 @@ impl Access {
         let permissions = self.permissions(user);
         match need {
             Need::Something => permissions.clone().next().is_some(),
+            Need::Login => {
+                user != NOBODY && self.names.contains_key(&user)
+                    || self.permits(user, Need::Something)
+            }
             Need::Read(keys) => covers(
                 permissions.filter_map(|permission| match permission {
                     Permission::Read(range) => Some(range),
@@ -191,7 +218,7 @@ impl Access {
 
     /// Returns the error for a lease with keys that a user may not write. It names no key, since the user may not know them.
     pub fn lease_denied(&self, node: u64, user: UserId, lease: u64) -> WireError {
-        let name = self.user_by_id(user).map_or("a user that was removed", |(name, _user)| name);
+        let name = self.shown_name(user);
         WireError::Denied {
             node,
             reason: format!(
@@ -202,13 +229,21 @@ impl Access {
     }
 
     /// Returns the first permission that an operation requires and the user lacks.
-    pub(crate) fn missing<'a>(&self, user: UserId, operation: &'a Operation) -> Option<Need<'a>> {
-        needs(operation).into_iter().find(|need| !self.permits(user, *need))
+    pub(crate) fn missing<'a>(
+        &self,
+        user: UserId,
+        operation: &'a Operation,
+        rules: Rules,
+    ) -> Option<Need<'a>> {
+        needs(operation)
+            .into_iter()
+            .map(|need| need.under(rules))
+            .find(|need| !self.permits(user, *need))
     }
 
     /// Returns the error for a user who lacks a permission.
     pub fn denied(&self, node: u64, user: UserId, need: Need<'_>) -> WireError {
-        let name = self.user_by_id(user).map_or("a user that was removed", |(name, _user)| name);
+        let name = self.shown_name(user);
         let range = |keys: Keys<'_>| match keys {
             Keys::One(key) => KeyRange {
                 start: Bytes::copy_from_slice(key),
@@ -217,7 +252,7 @@ impl Access {
             Keys::Range(range) => range.clone(),
         };
         let (what, of_kind): (String, fn(&Permission) -> bool) = match need {
-            Need::Something => ("use this cluster".to_owned(), |_| true),
+            Need::Something | Need::Login => ("use this cluster".to_owned(), |_| true),
             Need::Read(keys) => {
                 let what = Permission::Read(range(keys)).to_string();
                 (what, |it| matches!(it, Permission::Read(_)))
@@ -228,7 +263,9 @@ impl Access {
             }
             Need::Operate => (Permission::Operate.to_string(), |_| false),
             Need::Admin => (Permission::Admin.to_string(), |_| false),
-            Need::Identity(other) => (format!("change the secret of {other}"), |_| false),
+            Need::Identity(other) => {
+                (format!("change the secret of {}", show_name(other)), |_| false)
+            }
             Need::Lease(lease) => {
                 (format!("use lease {lease}, which belongs to another user"), |_| false)
             }
@@ -269,6 +306,20 @@ impl Access {
         report
     }
 
+    /// Inserts a user, in place of any with the same name.
+    fn insert_user(&mut self, name: String, user: User) {
+        let id = user.id;
+        if let Some(replaced) = self.users.insert(name.clone(), user) {
+            self.names.remove(&replaced.id);
+        }
+        self.names.insert(id, name);
+    }
+
+    /// Returns whether a name is that of the built-in anonymous user, which an etcd client can replace.
+    fn is_anonymous(&self, name: &str) -> bool {
+        self.user(name).is_some_and(|user| user.id == NOBODY)
+    }
+
     fn user_row(&self, name: &str) -> MetaRow {
         (user_key(name), self.users.get(name).map(encode))
     }
@@ -286,13 +337,12 @@ impl Access {
         };
         match key {
             [ACCESS_PREFIX] => self.settings = decode(row)?,
+            [ACCESS_PREFIX, REVISION] => self.revision = Some(decode(row)?),
             [ACCESS_PREFIX, ROLE, role @ ..] => {
                 self.roles.insert(name(role)?, decode(row)?);
             }
             [ACCESS_PREFIX, USER, user @ ..] => {
-                let (name, user): (_, User) = (name(user)?, decode(row)?);
-                self.names.insert(user.id, name.clone());
-                self.users.insert(name, user);
+                self.insert_user(name(user)?, decode(row)?);
             }
             _ => return Err(reader.error("an unknown key in the meta partition")),
         }

@@ -2,9 +2,12 @@
 
 use kv_types::{AccessChange, CompareKeys, Condition, KeyRange, OrderedTransaction, Update};
 
-use crate::command::{
-    Operation,
-    txn_view::{Part, PutOp, Txn, TxnOp},
+use crate::{
+    command::{
+        Operation,
+        txn_view::{Part, PutOp, Txn, TxnOp},
+    },
+    user::Rules,
 };
 
 /// The keys that a request reads or writes.
@@ -21,6 +24,8 @@ pub enum Keys<'a> {
 pub enum Need<'a> {
     /// Any permission at all.
     Something,
+    /// Being authenticated, or [`Need::Something`].
+    Login,
     /// Read access to these keys.
     Read(Keys<'a>),
     /// Write access to these keys.
@@ -33,6 +38,18 @@ pub enum Need<'a> {
     Identity(&'a str),
     /// Owning this lease, or [`Need::Operate`].
     Lease(u64),
+}
+
+impl Need<'_> {
+    /// Returns what is required in its place under `rules`.
+    #[must_use]
+    pub const fn under(self, rules: Rules) -> Self {
+        match (rules, self) {
+            (Rules::Etcd, Self::Something | Self::Lease(_)) => Self::Login,
+            (Rules::Etcd, Self::Identity(_)) => Self::Admin,
+            (Rules::Etcd | Rules::Native, need) => need,
+        }
+    }
 }
 
 /// Returns whether the union of `ranges` contains all of `keys`.

@@ -1,6 +1,6 @@
 //! [`Rejection`]: why a change to users or roles failed.
 
-use kv_types::AccessChange;
+use kv_types::{AccessChange, show_name};
 
 use super::{PERMISSIONS_MAX, ROLES_MAX, ROLES_OF_USER_MAX, USERS_MAX};
 use crate::user::subjects;
@@ -42,9 +42,13 @@ impl Rejection {
     /// Returns the error message for `change`.
     pub(crate) fn reason(self, change: &AccessChange) -> String {
         let (user, role) = subjects(change);
+        let (user, role) = (show_name(user), show_name(role));
         match self {
             Self::UserExists => format!("there is a user {user} already"),
             Self::NoUser => format!("there is no user {user}"),
+            Self::RoleExists if matches!(change, AccessChange::Restore { .. }) => {
+                "the backup defines a role `reader` or `operator`, and a user has the built-in one: revoke it first".to_owned()
+            }
             Self::RoleExists => format!("there is a role {role} already"),
             Self::NoRole if matches!(change, AccessChange::Restore { .. }) => {
                 "a user in the backup has a role that does not exist".to_owned()

@@ -13,7 +13,7 @@ fn keys(start: &'static str, end: Option<&'static str>) -> KeyRange {
 /// Applies `changes` to a store without users.
 fn access(changes: &[AccessChange]) -> Access {
     (1..).zip(changes).fold(Access::default(), |access, (index, change)| {
-        access.changed(index, change, Level::FOUR).expect("the change is valid").0
+        access.changed(index, change, Level::FOUR, Rules::Native).expect("the change is valid").0
     })
 }
 
@@ -82,10 +82,11 @@ fn unauthenticated_clients_act_as_anonymous() {
     let before = access(&[add_user("alice"), grant("alice", ROOT)]);
     let need = Need::Read(Keys::One(b"a"));
     assert!(before.permits(NOBODY, need), "authentication is disabled at first");
-    let (closed, _) = before.changed(9, &enable(), Level::FOUR).unwrap();
+    let (closed, _) = before.changed(9, &enable(), Level::FOUR, Rules::Native).unwrap();
     assert!(!closed.permits(NOBODY, need) && !closed.permits(NOBODY, Need::Something));
     assert!(closed.permits(SUPERUSER, Need::Admin));
-    let (open, _) = closed.changed(10, &grant(ANONYMOUS, READER), Level::FOUR).unwrap();
+    let (open, _) =
+        closed.changed(10, &grant(ANONYMOUS, READER), Level::FOUR, Rules::Native).unwrap();
     assert!(open.permits(NOBODY, need) && !open.permits(NOBODY, Need::Write(Keys::One(b"a"))));
     assert!(!open.permits(NOBODY, Need::Identity(ANONYMOUS)), "no client has that identity");
 }
@@ -107,7 +108,7 @@ fn users_and_roles_round_trip() {
         AccessChange::RequireTls(true),
     ];
     for (index, change) in (1..).zip(changes) {
-        let (next, changed) = current.changed(index, &change, Level::FOUR).unwrap();
+        let (next, changed) = current.changed(index, &change, Level::FOUR, Rules::Native).unwrap();
         current = next;
         for (key, row) in changed {
             match row {
@@ -131,21 +132,25 @@ fn users_and_roles_round_trip() {
 #[test]
 fn last_root_cannot_be_removed() {
     let access = example();
-    let refused = |change: AccessChange| access.changed(99, &change, Level::FOUR).unwrap_err();
+    let refused =
+        |change: AccessChange| access.changed(99, &change, Level::FOUR, Rules::Native).unwrap_err();
     let (alice, root) = ("alice".to_owned(), ROOT.to_owned());
     let last = AccessChange::Revoke { user: alice.clone(), role: root.clone() };
     assert_eq!(refused(last), Rejection::LastRoot);
     assert_eq!(refused(AccessChange::RemoveUser { user: alice }), Rejection::LastRoot);
     assert_eq!(refused(AccessChange::RemoveRole { role: root }), Rejection::BuiltIn);
     let without_root = self::access(&[add_user("ci"), grant(ANONYMOUS, ROOT)]);
-    assert_eq!(without_root.changed(9, &enable(), Level::FOUR).unwrap_err(), Rejection::LastRoot);
+    assert_eq!(
+        without_root.changed(9, &enable(), Level::FOUR, Rules::Native).unwrap_err(),
+        Rejection::LastRoot
+    );
 }
 
 #[test]
 fn rejected_change_names_its_subject() {
     let access = example();
     let reason = |change: AccessChange| {
-        access.changed(99, &change, Level::FOUR).unwrap_err().reason(&change)
+        access.changed(99, &change, Level::FOUR, Rules::Native).unwrap_err().reason(&change)
     };
     assert_eq!(reason(add_user("ci")), "there is a user ci already");
     assert_eq!(reason(grant("bob", ROOT)), "there is no user bob");
@@ -198,7 +203,7 @@ fn validation_rejects_plaintext_secrets_and_bad_names() {
     {
         assert!(check_change(&with(secret)).is_err());
     }
-    for name in ["", "a b", "a/b", "é", "a\n", &"a".repeat(65)] {
+    for name in ["", &"a".repeat(kv_types::NAME_BYTES_MAX + 1)] {
         assert!(check_change(&add_user(name)).is_err(), "{name:?}");
         assert!(check_change(&grant("ci", name)).is_err() || name.is_empty(), "{name:?}");
     }
@@ -223,31 +228,135 @@ fn ineffective_changes_fail_from_level_four() {
         (grant("ci", "builds"), None),
         (allow("builds", Permission::Read(keys("a", Some("c")))), None),
     ] {
-        assert_eq!(example().changed(99, &change, Level::FOUR).err(), expected, "{change:?}");
-        assert_eq!(example().changed(99, &change, Level::THREE).err(), None, "{change:?}");
+        assert_eq!(
+            example().changed(99, &change, Level::FOUR, Rules::Native).err(),
+            expected,
+            "{change:?}"
+        );
+        assert_eq!(
+            example().changed(99, &change, Level::THREE, Rules::Native).err(),
+            None,
+            "{change:?}"
+        );
     }
 }
 
 #[test]
 fn only_rotation_replaces_the_token_key_of_an_enabled_cluster() {
     let key_after = |access: &Access, change, level| {
-        access.changed(99, change, level).unwrap().0.token_key()[0]
+        access.changed(99, change, level, Rules::Native).unwrap().0.token_key()[0]
     };
     let again = AccessChange::Enable { token_key: vec![8; 32] };
     let rotate = AccessChange::RotateTokenKey { token_key: Redacted::new(vec![9; 32]) };
     assert_eq!(key_after(&example(), &again, Level::THREE), 8);
     assert_eq!(key_after(&example(), &again, Level::FOUR), 7);
     assert_eq!(key_after(&example(), &rotate, Level::FOUR), 9);
-    let (disabled, _) = example().changed(98, &AccessChange::Disable, Level::FOUR).unwrap();
+    let (disabled, _) =
+        example().changed(98, &AccessChange::Disable, Level::FOUR, Rules::Native).unwrap();
     assert_eq!(key_after(&disabled, &again, Level::FOUR), 8);
     assert_eq!(level_of(&rotate), Level::FOUR);
-    assert!(example().missing(id(&example(), "ci"), &Operation::Access(rotate)).is_some());
+    assert!(
+        example()
+            .missing(id(&example(), "ci"), &Operation::Access(rotate), Rules::Native)
+            .is_some()
+    );
 }
 
 #[test]
-fn a_colon_in_a_name_requires_level_four() {
-    for change in [add_user("system:apiserver"), grant("ci", "system:masters")] {
+fn an_unusual_name_requires_level_four() {
+    let names = ["system:masters", "a b", "a/b", "é", "a\n", &"a".repeat(65)];
+    for change in names.into_iter().flat_map(|name| [add_user(name), grant("ci", name)]) {
         assert_eq!((check_change(&change), level_of(&change)), (Ok(()), Level::FOUR));
     }
     assert_eq!(level_of(&add_user("apiserver")), Level::THREE);
+}
+
+fn add_role(role: &str) -> AccessChange {
+    AccessChange::AddRole { role: role.to_owned() }
+}
+
+fn set_permission(role: &str, read: bool, write: bool) -> AccessChange {
+    AccessChange::SetPermission { role: role.to_owned(), range: keys("x", Some("y")), read, write }
+}
+
+/// Applies `changes` under etcd's rules.
+fn as_etcd(access: Access, changes: &[AccessChange]) -> Result<Access, Rejection> {
+    changes.iter().try_fold(access, |access, change| {
+        Ok(access.changed(access.epoch() + 10, change, Level::FOUR, Rules::Etcd)?.0)
+    })
+}
+
+/// Returns the state that a restore of its backup into a new cluster gives.
+fn restored(original: &Access) -> Access {
+    let (backup, mode) = (original.backup(), kv_types::RestoreMode::Apply);
+    let restored = access(&[AccessChange::Restore { backup, mode }]);
+    assert_eq!(restored.backup(), original.backup());
+    restored
+}
+
+#[test]
+fn the_revision_counts_as_in_etcd() {
+    let mut access = Access::default();
+    assert_eq!(access.revision(), 1);
+    for (change, revision) in [
+        (add_user(ROOT), 2),
+        (add_role(ROOT), 3),
+        (grant(ROOT, ROOT), 4),
+        (grant(ROOT, ROOT), 4),
+        (AccessChange::Disable, 4),
+        (enable(), 4),
+        (set_permission(ROOT, true, true), 5),
+        (AccessChange::Disable, 6),
+    ] {
+        access = as_etcd(access, std::slice::from_ref(&change)).unwrap();
+        assert_eq!(access.revision(), revision, "{change:?}");
+    }
+    let (old, rows) =
+        Access::default().changed(70, &add_user("a"), Level::THREE, Rules::Native).unwrap();
+    assert_eq!((old.revision(), rows.len()), (70, 2), "level 3 has no row for it");
+    assert_eq!(as_etcd(old, &[add_user("b")]).unwrap().revision(), 71);
+}
+
+#[test]
+fn etcd_clients_can_replace_unused_built_in_roles() {
+    assert_eq!(as_etcd(example(), &[grant("ci", READER)]), Err(Rejection::NoRole));
+    let changes = [
+        add_role(READER),
+        set_permission(READER, true, false),
+        grant("ci", READER),
+        add_role(ROOT),
+    ];
+    let replaced = as_etcd(example(), &changes).unwrap();
+    for access in [restored(&replaced), replaced] {
+        let may_read = |key| access.permits(id(&access, "ci"), Need::Read(Keys::One(key)));
+        assert!(may_read(b"x") && !may_read(b"z"));
+        assert!(access.permits(id(&access, "alice"), Need::Admin), "root keeps its permissions");
+    }
+    let in_use = access(&[add_user("ci"), grant("ci", OPERATOR)]);
+    assert_eq!(as_etcd(in_use, &[add_role(OPERATOR)]), Err(Rejection::RoleExists));
+}
+
+#[test]
+fn an_etcd_user_named_anonymous_is_an_ordinary_user() {
+    assert_eq!(as_etcd(example(), &[grant(ANONYMOUS, "builds")]), Err(Rejection::NoUser));
+    let add = AccessChange::AddUser { user: ANONYMOUS.to_owned(), secret: Secret::None };
+    let added = as_etcd(example(), &[add, grant(ANONYMOUS, "builds")]).unwrap();
+    let need = Need::Read(Keys::One(b"a"));
+    for access in [&restored(&added), &added] {
+        assert!(access.permits(id(access, ANONYMOUS), need) && !access.permits(NOBODY, need));
+    }
+    let removed = as_etcd(added, &[AccessChange::RemoveUser { user: ANONYMOUS.to_owned() }]);
+    assert_eq!(removed.unwrap().report(), example().report());
+}
+
+#[test]
+fn setting_a_permission_replaces_the_previous_one() {
+    let changes = [set_permission("builds", true, true), set_permission("builds", false, true)];
+    let access = as_etcd(example(), &changes).unwrap();
+    let (ci, key) = (id(&access, "ci"), Keys::One(b"x"));
+    assert!(access.permits(ci, Need::Write(key)) && !access.permits(ci, Need::Read(key)));
+    let revoke = [set_permission("builds", false, false)];
+    let revoked = as_etcd(access, &revoke).unwrap();
+    assert_eq!(revoked.report(), example().report());
+    assert_eq!(as_etcd(revoked, &revoke), Err(Rejection::PermissionNotGranted));
 }

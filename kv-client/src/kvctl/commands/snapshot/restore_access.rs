@@ -90,6 +90,7 @@ impl AccessRestore {
 
     fn warn_of_conflicts(&self, existing: &AccessBackup) {
         let warn = |what, name| {
+            let name = raft_rpc::show_name(name);
             narrate(&format!(
                 "warning: keeping the existing {what} {name}, which differs from the saved one"
             ))

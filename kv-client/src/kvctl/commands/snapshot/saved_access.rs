@@ -84,7 +84,7 @@ impl SavedAccess {
         let backup = if let Self::Complete(backup) = self { Some(backup) } else { None };
         Object::new()
             .with("users", backup.map(|it| it.users.len()))
-            .with("roles", backup.map(|it| it.roles.len()))
+            .with("roles", backup.map(role_count))
             .with("auth_enabled", (*self != Self::Unknown).then(|| self.was_enabled()))
     }
 
@@ -118,8 +118,13 @@ impl SavedAccess {
     }
 }
 
+/// Returns the number of roles without `root`, which is built in even if an etcd client has added it.
+fn role_count(backup: &AccessBackup) -> usize {
+    backup.roles.iter().filter(|role| role.name != raft_rpc::ROOT).count()
+}
+
 pub(super) fn counts(backup: &AccessBackup) -> String {
-    let (users, roles) = (backup.users.len() as u64, backup.roles.len() as u64);
+    let (users, roles) = (backup.users.len() as u64, role_count(backup) as u64);
     format!("{} and {}", counted(users, "user"), counted(roles, "role"))
 }
 
