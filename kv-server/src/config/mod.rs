@@ -23,6 +23,7 @@
 pub mod cluster;
 pub mod file;
 mod given;
+mod listeners;
 mod log;
 #[cfg(test)]
 mod release_0_1;
@@ -32,6 +33,7 @@ pub mod units;
 pub mod variables;
 
 pub use given::{ConfigError, Given, Origin};
+pub use kv_node::config::listen::{ListenAddress, ListenConfig, ListenSocket, Scheme};
 pub(crate) use kv_node::config::operations::LiveOperations;
 pub use kv_node::config::operations::{OperationsConfig, TlsConfig};
 pub use kv_node::config::server::{RaftSettings, ServerConfig};

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    ConfigError, Given, LogConfig, OperationsConfig, Origin, ServerConfig,
+    ConfigError, Given, LogConfig, OperationsConfig, Origin, ServerConfig, listeners,
     setting::{Draft, SETTINGS, Setting},
     units::{show_duration, show_size},
     variables,
@@ -105,6 +105,7 @@ pub fn resolve_all(
     let tls = has_tls.then(|| draft.tls.clone());
     let mut operations = draft.operations.clone();
     operations.tls = tls;
+    listeners::simplify(&mut operations);
     Ok((Resolved { server: finish(draft), log, missing: absent }, operations))
 }
 
@@ -140,6 +141,7 @@ pub fn from_variables(
 fn problems(draft: &Draft) -> Vec<(&'static str, String)> {
     let mut found = Vec::new();
     check_members(draft, &mut found);
+    listeners::check(&draft.operations.listen, &mut found);
     let outside =
         SETTINGS.iter().filter_map(|setting| Some((setting.name, (setting.check)(draft)?)));
     found.extend(outside.map(|(name, message)| (name, format!("{name} {message}"))));
@@ -169,15 +171,6 @@ fn check_members(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
         found.push((
             "node.cluster",
             format!("node.id is {id}, but node.cluster only has {}", ids.join(", ")),
-        ));
-    }
-    if let (Some(client), Some(peer)) = (draft.listen_client, draft.listen_peer)
-        && client == peer
-        && client.port() != 0
-    {
-        found.push((
-            "node.listen-peer",
-            format!("node.listen-client and node.listen-peer are both {client}, but must differ"),
         ));
     }
 }
@@ -235,8 +228,8 @@ fn finish(draft: Draft) -> Option<ServerConfig> {
     Some(ServerConfig {
         node_id: draft.node_id?,
         data_dir: draft.data_dir?,
-        listen_client: draft.listen_client?,
-        listen_peer: draft.listen_peer?,
+        listen_client: listeners::primary(&draft.operations.listen.client)?,
+        listen_peer: listeners::primary(&draft.operations.listen.peer)?,
         initial_cluster,
         join,
         raft: draft.raft,

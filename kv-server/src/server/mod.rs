@@ -24,8 +24,11 @@ use lsm_store::vfs::{RealVfs, Vfs};
 use raft_rpc::{Connector, InProcessConnector, TcpConnector};
 use tokio::{runtime::Runtime, sync::watch, task::JoinHandle};
 
+use self::listen::sockets::Sockets;
 use crate::config::{OperationsConfig, ServerConfig};
 
+#[cfg(feature = "cli")]
+pub(crate) use self::net::http_connection::HEADER_TARGET;
 pub(crate) use self::start::keep_private;
 pub use self::{listen::sockets::Listeners, start::StartError};
 pub(crate) use kv_node::control::Control;
@@ -90,13 +93,13 @@ impl Server {
         operations: &OperationsConfig,
         progress: Arc<Progress>,
     ) -> Result<Self, StartError> {
-        let listeners = Listeners::bind(config)?;
+        let sockets = Sockets::bind(config, operations)?;
         if let Err(error) = keep_private(&config.data_dir) {
             let dir = config.data_dir.display();
             tracing::warn!(%dir, %error, "cannot restrict the permissions of the data directory; other users may be able to read it");
         }
         let (connector, vfs) = (Arc::new(TcpConnector), Arc::new(RealVfs));
-        start::start(config, listeners, connector, vfs, operations, progress)
+        start::start(config, sockets, connector, vfs, operations, progress)
     }
 
     /// Starts a node on bound sockets. It dials peers through `connector` and stores its data on `vfs`. Intended for
@@ -124,7 +127,8 @@ impl Server {
         connector: Arc<dyn Connector>,
         vfs: Arc<dyn Vfs>,
     ) -> Result<Self, StartError> {
-        start::start(config, listeners, connector, vfs, operations, Arc::default())
+        let sockets = Sockets::adopt(listeners, config, operations)?;
+        start::start(config, sockets, connector, vfs, operations, Arc::default())
     }
 
     /// Returns a connector for in-process clients, which bypasses the network. Dial [`Server::client_addr`] with it.

@@ -10,6 +10,7 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::Path,
     sync::Arc,
+    time::Duration,
 };
 
 use arc_swap::ArcSwap;
@@ -24,7 +25,7 @@ use kv_replica::{
 };
 use lsm_store::vfs::{RealVfs, Vfs, create_dir_durable};
 use raft_core::NodeId;
-use raft_rpc::{Connector, InProcessConnector, Port};
+use raft_rpc::{Connector, InProcessConnector};
 use tokio::runtime::{self, Runtime};
 
 use crate::{
@@ -36,14 +37,14 @@ use crate::{
         Server,
         http::HttpService,
         listen::{
-            accept::Acceptor,
-            accept_http::HTTP_IDLE_MIN,
-            sockets::{Listeners, bind, prepare},
+            accept::Acceptor, accept_http::HTTP_IDLE_MIN, socket::Socket, sockets::Sockets,
             starting::StartupResponder,
         },
         net::connection_limit::ConnectionLimit,
     },
 };
+
+const READY_POLL: Duration = Duration::from_millis(20);
 
 /// An error that prevents a node from starting. Each message is one line with advice; the program exits with code 1.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +86,7 @@ pub enum StartError {
 /// Starts a node on bound sockets.
 pub(crate) fn start(
     config: &ServerConfig,
-    listeners: Listeners,
+    sockets: Sockets,
     connector: Arc<dyn Connector>,
     vfs: Arc<dyn Vfs>,
     operations: &OperationsConfig,
@@ -94,29 +95,22 @@ pub(crate) fn start(
     if config.join.is_none() && !config.initial_cluster.contains_key(&config.node_id) {
         return Err(StartError::NotAMember { node: config.node_id });
     }
-    let (client_listener, client_addr) =
-        prepare(listeners.client, "clients", config.listen_client)?;
-    let (peer_listener, peer_addr) = prepare(listeners.peer, "peers", config.listen_peer)?;
-    let probes = operations.http_listen.map(|address| {
-        let (listener, _address) = prepare(bind("HTTP", address)?, "HTTP", address)?;
-        Ok::<_, StartError>((listener, address))
-    });
-    let probes = probes.transpose()?;
+    let client_addr = Socket::first_address(&sockets.client);
+    let peer_addr = Socket::first_address(&sockets.peer);
 
     let live: LiveOperations = Arc::new(ArcSwap::from_pointee(operations.clone()));
     let tls = operations.tls.clone();
     let tls = tls.map(|files| NodeTls::new(files, Arc::clone(&live), config.node_id)).transpose();
     let tls = tls.map_err(|source| cannot_serve(config, source))?;
     let runtime = network_runtime(config)?;
-    let for_clients = operations.http.then_some((&client_listener, tls.clone()));
-    let for_probes = probes.as_ref().map(|(listener, _address)| (listener, None));
-    let responders = for_clients.into_iter().chain(for_probes);
-    let responders = responders
-        .map(|(listener, tls)| {
-            StartupResponder::spawn(&runtime, listener, tls, Arc::clone(&progress))
+    let for_clients = operations.http.then_some(&sockets.client);
+    let responders = for_clients
+        .into_iter()
+        .chain([&sockets.probes])
+        .map(|sockets| {
+            StartupResponder::spawn(&runtime, sockets, tls.clone(), Arc::clone(&progress))
         })
-        .collect::<io::Result<Vec<StartupResponder>>>();
-    let responders = responders.map_err(|source| cannot_serve(config, source))?;
+        .collect::<Result<Vec<_>, _>>()?;
     let env = Environment {
         runtime: runtime.handle().clone(),
         vfs,
@@ -147,16 +141,14 @@ pub(crate) fn start(
         client_addr,
         peer_addr,
     };
-    server.accept_tcp(&acceptor, client_listener, Port::Client, config.listen_client)?;
-    server.accept_tcp(&acceptor, peer_listener, Port::Peer, config.listen_peer)?;
-    server.accept_in_process(&acceptor);
-    if let Some((listener, address)) = probes {
-        server.accept_probes(http, listener, address)?;
-    }
+    server.accept(sockets, &acceptor, http)?;
     if let Some(socket) = &operations.admin_socket {
         server.accept_admin(&acceptor, &config.data_dir.join(socket));
     }
     server.log_start();
+    if operations.etcd_strict {
+        server.log_when_ready();
+    }
     Ok(server)
 }
 
@@ -216,6 +208,20 @@ fn acceptor(
 }
 
 impl Server {
+    /// Logs the line that supervisors and test harnesses wait for after starting etcd.
+    fn log_when_ready(&self) {
+        let Some(runtime) = &self.runtime else { return };
+        let service = Arc::clone(&self.node.service);
+        drop(runtime.spawn(async move {
+            // Without a leader the check would fail, and its result is cached.
+            drop(service.view().roles().wait_for(|role| role.leader.is_some()).await);
+            while service.health().is_ready().await.is_err() {
+                tokio::time::sleep(READY_POLL).await;
+            }
+            tracing::info!("ready to serve client requests");
+        }));
+    }
+
     fn log_start(&self) {
         let (view, report) = (self.node.service.view(), &self.node.report);
         let node = view.id().get();

@@ -1,4 +1,5 @@
 //! The settings of a node.
 
+pub mod listen;
 pub mod operations;
 pub mod server;

@@ -5,6 +5,8 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use kv_state::level::Level;
 
+use super::listen::ListenConfig;
+
 /// The settings of a running node, some of which can be reloaded.
 pub type LiveOperations = Arc<ArcSwap<OperationsConfig>>;
 
@@ -29,6 +31,8 @@ pub struct OperationsConfig {
     pub http_hosts: Vec<String>,
     /// An additional address that serves health checks and metrics without TLS.
     pub http_listen: Option<SocketAddr>,
+    /// Lists of listeners, and the limits of their HTTP/2 connections.
+    pub listen: ListenConfig,
     /// The TLS settings. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<TlsConfig>,
     /// The threshold of the slow request log. Zero disables it.
@@ -93,6 +97,7 @@ impl Default for OperationsConfig {
             etcd_progress: Duration::from_secs(10 * 60),
             http_hosts: Vec::new(),
             http_listen: None,
+            listen: ListenConfig::default(),
             tls: None,
             slow: Duration::from_millis(500),
             log_keys: true,

@@ -6,7 +6,7 @@
 
 mod table;
 
-use std::{collections::BTreeMap, net::SocketAddr, path::PathBuf};
+use std::{collections::BTreeMap, path::PathBuf};
 
 use kv_node::config::server::NETWORK_THREADS;
 use kv_state::limits::Limits;
@@ -20,8 +20,6 @@ use super::{HistoryConfig, LogConfig, OperationsConfig, RaftSettings, StorageSet
 pub(super) struct Draft {
     pub(super) node_id: Option<NodeId>,
     pub(super) data_dir: Option<PathBuf>,
-    pub(super) listen_client: Option<SocketAddr>,
-    pub(super) listen_peer: Option<SocketAddr>,
     pub(super) cluster: Option<BTreeMap<NodeId, NodeInfo>>,
     pub(super) join: bool,
     pub(super) cluster_id: Option<u128>,
@@ -44,8 +42,6 @@ impl Default for Draft {
         Self {
             node_id: None,
             data_dir: None,
-            listen_client: None,
-            listen_peer: None,
             cluster: None,
             join: false,
             cluster_id: None,

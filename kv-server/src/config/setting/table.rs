@@ -1,6 +1,6 @@
 //! The rows of the settings table, and the parsers of their values.
 
-use std::{net::SocketAddr, ops::RangeInclusive, path::PathBuf, time::Duration};
+use std::{ops::RangeInclusive, path::PathBuf, time::Duration};
 
 use kv_state::{
     OPERATIONS_MAX,
@@ -10,7 +10,7 @@ use kv_state::{
 
 use super::Setting;
 use crate::config::{
-    LogFormat, cluster,
+    ListenAddress, LogFormat, cluster,
     units::{parse_duration, parse_size, show_duration, show_size},
 };
 
@@ -20,6 +20,7 @@ const GIB: u64 = 1 << 30;
 const TIB: u64 = 1 << 40;
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR: Duration = Duration::from_secs(60 * 60);
+const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
 /// Returns an error message if `value` is outside `range`.
 fn outside<T: PartialOrd + Copy>(
@@ -45,10 +46,12 @@ fn size(text: &str) -> Result<usize, String> {
         .map_err(|error| format!("`{text}` is more than this machine can address: {error}"))
 }
 
-fn listen(text: &str) -> Result<SocketAddr, String> {
-    text.trim().parse().map_err(|error| {
-        format!("invalid address `{text}`: expected IP:PORT, such as 0.0.0.0:3331 ({error})")
-    })
+fn optional_listeners(text: &str) -> Result<Vec<ListenAddress>, String> {
+    if text.is_empty() { Ok(Vec::new()) } else { ListenAddress::parse_list(text) }
+}
+
+fn show_required(listeners: &[ListenAddress]) -> Option<String> {
+    (!listeners.is_empty()).then(|| ListenAddress::show_list(listeners))
 }
 
 fn show_usize(bytes: usize) -> String {
@@ -166,14 +169,14 @@ pub static SETTINGS: &[Setting] = &[
         show: |draft| draft.data_dir.as_ref().map(|dir| dir.display().to_string()),
         check: |_draft| None },
     Setting { name: "node.listen-client", flag: "listen-client", variable: "KV_LISTEN_CLIENT", value_name: "ADDR",
-        help: "Address to listen on for clients, IP:PORT",
-        set: |draft, text| { draft.listen_client = Some(listen(text)?); Ok(()) },
-        show: |draft| draft.listen_client.map(|address| address.to_string()),
+        help: "Addresses to listen on for clients: HOST:PORT, or URLs whose scheme (http, https, unix, unixs) decides on TLS",
+        set: |draft, text| { draft.operations.listen.client = ListenAddress::parse_list(text)?; Ok(()) },
+        show: |draft| show_required(&draft.operations.listen.client),
         check: |_draft| None },
     Setting { name: "node.listen-peer", flag: "listen-peer", variable: "KV_LISTEN_PEER", value_name: "ADDR",
-        help: "Address to listen on for other nodes, IP:PORT",
-        set: |draft, text| { draft.listen_peer = Some(listen(text)?); Ok(()) },
-        show: |draft| draft.listen_peer.map(|address| address.to_string()),
+        help: "Addresses to listen on for other nodes: HOST:PORT, or http and https URLs",
+        set: |draft, text| { draft.operations.listen.peer = ListenAddress::parse_list(text)?; Ok(()) },
+        show: |draft| show_required(&draft.operations.listen.peer),
         check: |_draft| None },
     Setting { name: "node.cluster", flag: "cluster", variable: "KV_CLUSTER", value_name: "LIST",
         help: "Initial members of a new cluster, the same list on every node: `1=PEER_ADDR/CLIENT_ADDR,2=…`",
@@ -278,13 +281,21 @@ pub static SETTINGS: &[Setting] = &[
     switch!("http.enabled", "http-enabled", "KV_HTTP_ENABLED", operations.http,
         "Serve HTTP on the client port: the web console, health checks and metrics"),
     Setting { name: "http.listen", flag: "http-listen", variable: "KV_HTTP_LISTEN", value_name: "ADDR",
-        help: "Additional address that serves only health checks and metrics, without TLS, IP:PORT",
-        set: |draft, text| {
-            draft.operations.http_listen = if text.is_empty() { None } else { Some(listen(text)?) };
-            Ok(())
-        },
-        show: |draft| Some(draft.operations.http_listen.map(|it| it.to_string()).unwrap_or_default()),
+        help: "Additional addresses that serve only health checks and metrics, without TLS unless they are https URLs",
+        set: |draft, text| { draft.operations.listen.probes = optional_listeners(text)?; Ok(()) },
+        show: |draft| Some(ListenAddress::show_list(&draft.operations.listen.probes)),
         check: |_draft| None },
+    Setting { name: "http.separate", flag: "http-separate", variable: "KV_HTTP_SEPARATE", value_name: "ADDR",
+        help: "Addresses that serve HTTP without gRPC; the client listeners then serve no HTTP but gRPC",
+        set: |draft, text| { draft.operations.listen.http = optional_listeners(text)?; Ok(()) },
+        show: |draft| Some(ListenAddress::show_list(&draft.operations.listen.http)),
+        check: |_draft| None },
+    duration!("http.ping-interval", "http-ping-interval", "KV_HTTP_PING_INTERVAL", operations.listen.ping_interval, Duration::ZERO..=YEAR,
+        "Idle time after which a gRPC client is pinged; `0s` to disable"),
+    duration!("http.ping-timeout", "http-ping-timeout", "KV_HTTP_PING_TIMEOUT", operations.listen.ping_timeout, Duration::from_millis(1)..=YEAR,
+        "Time within which a gRPC client must respond to a ping"),
+    count!("http.streams", "http-streams", "KV_HTTP_STREAMS", operations.listen.streams, 1..=100_000,
+        "Maximum concurrent streams per gRPC connection"),
     Setting { name: "http.hosts", flag: "http-hosts", variable: "KV_HTTP_HOSTS", value_name: "LIST",
         help: "Host names allowed for the web console, in addition to those of the members",
         set: |draft, text| {
@@ -306,7 +317,7 @@ pub static SETTINGS: &[Setting] = &[
         "Maximum number of operations in an etcd transaction"),
     size!("etcd.max-request-bytes", "etcd-max-request-bytes", "KV_ETCD_MAX_REQUEST_BYTES", operations.etcd_request_bytes, 1..=VALUE_BYTES_MAX as u64,
         "Maximum size of an etcd write request, used instead of limits.value; up to 16MiB"),
-    duration!("etcd.progress", "etcd-progress", "KV_ETCD_PROGRESS", operations.etcd_progress, SECOND..=HOUR,
+    duration!("etcd.progress", "etcd-progress", "KV_ETCD_PROGRESS", operations.etcd_progress, Duration::from_millis(100)..=YEAR,
         "Interval between progress notifications for etcd watches that request them"),
 
     Setting { name: "audit.file", flag: "audit-file", variable: "KV_AUDIT_FILE", value_name: "FILE",

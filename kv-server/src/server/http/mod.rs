@@ -8,7 +8,6 @@ mod credentials;
 use std::{
     collections::BTreeMap,
     sync::{Arc, OnceLock},
-    time::Duration,
 };
 
 use bytes::Bytes;
@@ -20,7 +19,7 @@ use hyper::{
     header::{ACCEPT, ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TYPE_OPTIONS},
 };
 use kv_node::{
-    service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service, Transport, Verdict},
+    service::{ConnInfo, ETCD_CLUSTER_VERSION, ETCD_VERSION, Format, Service, Verdict},
     start::Node,
     telemetry::plaintext::{Plain, PlainText, Who},
 };
@@ -33,14 +32,11 @@ use crate::server::{
         console::Console,
         credentials::{authenticate, error_response},
     },
-    net::http_connection,
+    net::http_connection::{self, HttpOptions},
 };
 
 #[cfg(feature = "etcd")]
 use etcd_gateway::{Body, Connection, Gateway};
-
-/// The time within which a probe must send its request head, which also bounds the idle time of its connection.
-pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(crate) const TEXT: &str = "text/plain; charset=utf-8";
 pub(crate) const JSON: &str = "application/json";
@@ -66,6 +62,7 @@ pub(crate) struct HttpService {
 pub(crate) struct HttpClient {
     conn: Arc<ConnInfo>,
     trust: Trust,
+    protocols: Protocols,
     /// The address, if the connection would be refused once TLS is required.
     plaintext_from: Option<Arc<str>>,
     /// Set by the first request that is not a probe. Probes are exempt from TLS.
@@ -77,20 +74,17 @@ pub(crate) struct HttpClient {
 
 impl HttpClient {
     pub(crate) fn new(
-        service: &Service,
-        address: Arc<str>,
-        transport: Transport,
+        conn: Arc<ConnInfo>,
         trust: Trust,
+        protocols: Protocols,
+        plaintext_from: Option<Arc<str>>,
     ) -> Self {
-        let lacks_tls = matches!(transport, Transport::Loopback | Transport::Plaintext);
-        let plaintext_from =
-            (lacks_tls && trust == Trust::Sufficient).then(|| Arc::clone(&address));
-        let conn = service.connect(address, transport);
         Self {
             #[cfg(feature = "etcd")]
             etcd: Connection::new(Arc::clone(&conn)),
             conn,
             trust,
+            protocols,
             plaintext_from,
             plaintext: OnceLock::new(),
             called_etcd: Notify::new(),
@@ -100,6 +94,32 @@ impl HttpClient {
     /// Completes when the client has called etcd's API.
     pub(crate) async fn called_etcd(&self) {
         self.called_etcd.notified().await;
+    }
+}
+
+/// The protocols that a client listener serves.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Protocols {
+    All,
+    /// gRPC and the native protocol.
+    Rpc,
+    /// HTTP without gRPC.
+    Http,
+}
+
+impl Protocols {
+    /// Returns the response to a request that belongs on another listener.
+    fn refuse(self, request: &Request<Incoming>) -> Option<HttpResponse> {
+        let is_grpc = || {
+            let content_type = request.headers().get(CONTENT_TYPE);
+            content_type.is_some_and(|it| it.as_bytes().starts_with(b"application/grpc"))
+        };
+        let reason = match self {
+            Self::Rpc if !is_grpc() => "this listener serves gRPC, and HTTP has its own\n",
+            Self::Http if is_grpc() => "this listener serves HTTP, and gRPC has its own\n",
+            Self::All | Self::Rpc | Self::Http => return None,
+        };
+        Some(reply(StatusCode::NOT_FOUND, TEXT, reason))
     }
 }
 
@@ -148,7 +168,13 @@ impl HttpService {
         client: Arc<HttpClient>,
         stop: impl Future<Output = ()>,
     ) -> hyper::Result<()> {
+        let options = HttpOptions::for_clients(&self.service.view().settings().listen);
         let handle = move |request: Request<Incoming>| {
+            if let Some(response) = client.protocols.refuse(&request) {
+                #[cfg(feature = "etcd")]
+                let response = response.map(Body::new);
+                return std::future::ready(response).boxed();
+            }
             if let Some(from) = client.plaintext_from.as_ref().filter(|_| !is_probe(&request)) {
                 client
                     .plaintext
@@ -171,8 +197,7 @@ impl HttpService {
             let response = response.map(|response| response.map(Body::new));
             response.boxed()
         };
-        // No timeout for the request head, since etcd's clients may be idle between requests.
-        http_connection::serve(first, io, None, stop, handle).await
+        http_connection::serve(first, io, options, stop, handle).await
     }
 
     async fn handle(&self, request: Request<Incoming>, client: &HttpClient) -> HttpResponse {

@@ -1,26 +1,27 @@
 //! The accept loop of both ports: TLS, protocol detection and the native handshake.
 
-use std::{io, net::SocketAddr, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
+use futures::StreamExt as _;
 use kv_node::{
     cluster::tls::NodeTls,
+    config::listen::Scheme,
     peer::PeerPort,
     service::{MemoryUse, Service, Transport},
     telemetry::{Telemetry, plaintext::Who},
 };
 use raft_rpc::{
-    FrameError, HandshakeError, Hello, InProcessListener, Io, Kv as _, Port, Purpose, Refusal,
-    Refused, handshake, kv_transport_within, serve, tcp_io, tls::Holder,
+    FrameError, HandshakeError, Hello, Io, Kv as _, Port, Purpose, Refusal, Refused, handshake,
+    kv_transport_within, serve, tls::Holder,
 };
-use tokio::{
-    net::{TcpListener, UnixListener},
-    task::JoinSet,
-    time::sleep,
-};
+use tokio::{task::JoinSet, time::sleep};
 
 use crate::server::{
-    http::{self, HttpService, Trust},
-    listen::error::ConnectionError,
+    http::{self, HttpService, Protocols, Trust},
+    listen::{
+        error::ConnectionError,
+        socket::{Incoming, Remote},
+    },
     native::NativeConnection,
     net::{
         connection_limit::ConnectionLimit,
@@ -35,52 +36,6 @@ const LOG_TARGET: &str = "kv_server::server::accept";
 const IDLE_MIN: Duration = Duration::from_secs(60);
 /// The pause after `accept` has failed, most likely for lack of file descriptors.
 pub(crate) const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
-
-/// A source of connections.
-pub(crate) enum Listener {
-    Tcp(TcpListener),
-    InProcess(InProcessListener),
-    /// The Unix socket in the data directory.
-    Admin(UnixListener),
-}
-
-impl Listener {
-    async fn accept(&mut self) -> io::Result<(Io, Remote)> {
-        let local = |address: &str| Remote { address: address.into(), transport: Transport::Local };
-        match self {
-            Self::Tcp(listener) => {
-                let (stream, from) = listener.accept().await?;
-                Ok((tcp_io(stream)?, Remote::tcp(from)))
-            }
-            Self::Admin(listener) => {
-                Ok((Box::new(listener.accept().await?.0), local("the admin socket")))
-            }
-            Self::InProcess(listener) => match listener.accept().await {
-                Some(io) => Ok((io, local("this process"))),
-                None => std::future::pending().await,
-            },
-        }
-    }
-}
-
-/// The other end of a connection.
-pub(crate) struct Remote {
-    pub(crate) address: Arc<str>,
-    pub(crate) transport: Transport,
-}
-
-impl Remote {
-    pub(crate) fn tcp(from: SocketAddr) -> Self {
-        // A listener on `[::]` sees IPv4 clients at mapped addresses.
-        let ip = from.ip().to_canonical();
-        let transport = if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
-        Self { address: ip.to_string().into(), transport }
-    }
-
-    pub(crate) const fn lacks_tls(&self) -> bool {
-        matches!(self.transport, Transport::Loopback | Transport::Plaintext)
-    }
-}
 
 /// The first message of a connection.
 enum Greeting {
@@ -110,7 +65,7 @@ pub(crate) struct Acceptor {
 
 impl Acceptor {
     /// Accepts connections until the node shuts down, then waits for them to finish.
-    pub(crate) async fn run(self: Arc<Self>, mut listener: Listener, port: Port) {
+    pub(crate) async fn run(self: Arc<Self>, mut incoming: Incoming, port: Port) {
         let max = match port {
             Port::Client => self.client_connections_max,
             Port::Peer => self.peer_connections_max,
@@ -124,7 +79,7 @@ impl Acceptor {
                 biased;
                 () = self.service.view().stopping() => break,
                 Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
-                accepted = listener.accept() => accepted,
+                Some(accepted) = incoming.next() => accepted,
             };
             match accepted {
                 Ok((io, remote)) => {
@@ -152,7 +107,7 @@ impl Acceptor {
                 }
             }
         }
-        drop(listener);
+        drop(incoming);
         while connections.join_next().await.is_some() {}
     }
 
@@ -208,37 +163,55 @@ impl Acceptor {
         }?)
     }
 
-    /// Performs the TLS handshake if the client starts one, and detects the protocol.
-    async fn greet(
+    /// Performs the TLS handshake if the client starts one. Returns the connection and its first bytes.
+    pub(super) async fn secure(
         &self,
         mut io: Io,
         remote: &mut Remote,
-        ours: &Hello,
         port: Port,
-    ) -> Result<(Io, Greeting), ConnectionError> {
+    ) -> Result<(Io, [u8; 4]), ConnectionError> {
         let mut first = handshake::first_bytes(&mut io).await?;
         if let Some(tls) =
-            self.tls.as_ref().filter(|_| remote.lacks_tls() && NodeTls::begins(first))
+            self.tls.as_ref().filter(|_| remote.may_start_tls() && NodeTls::begins(first))
         {
             let holder;
             (io, holder) = tls.accept(replay(first, io), port).await?;
             remote.transport = Transport::Tls(holder);
             first = handshake::first_bytes(&mut io).await?;
         }
-        if port == Port::Client && self.http.is_some() && http::is_http(first) {
+        Ok((io, first))
+    }
+
+    /// Secures the connection and detects its protocol.
+    async fn greet(
+        &self,
+        io: Io,
+        remote: &mut Remote,
+        ours: &Hello,
+        port: Port,
+    ) -> Result<(Io, Greeting), ConnectionError> {
+        let (mut io, first) = self.secure(io, remote, port).await?;
+        let is_http = remote.protocols == Protocols::Http || http::is_http(first);
+        if port == Port::Client && self.http.is_some() && is_http {
             return Ok((io, Greeting::Http(first)));
         }
         let (theirs, version) = handshake::receive_after(first, &mut io, ours, port).await?;
         Ok((io, Greeting::Native(Box::new(theirs), version)))
     }
 
-    fn trust(&self, remote: &Remote, port: Port) -> Trust {
+    pub(super) fn trust(&self, remote: &Remote, port: Port) -> Trust {
         let wants_certificate =
             port == Port::Client && self.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
         match remote.transport {
             Transport::Local | Transport::Tls(Some(_)) => Trust::Sufficient,
-            Transport::Loopback | Transport::Plaintext if self.service.view().requires_tls() => {
+            Transport::Loopback | Transport::Plaintext
+                if remote.scheme == Scheme::Tls || self.service.view().requires_tls() =>
+            {
                 Trust::NoTls
+            }
+            // As in etcd, an `http://` listener is exempt from client certificates.
+            Transport::Loopback | Transport::Plaintext if remote.scheme != Scheme::Unspecified => {
+                Trust::Sufficient
             }
             Transport::Loopback | Transport::Plaintext | Transport::Tls(None)
                 if wants_certificate =>

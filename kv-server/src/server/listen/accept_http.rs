@@ -7,10 +7,7 @@ use tokio::time::sleep;
 
 use crate::server::{
     http::{HttpClient, Trust},
-    listen::{
-        accept::{Acceptor, Remote},
-        error::ConnectionError,
-    },
+    listen::{accept::Acceptor, error::ConnectionError, socket::Remote},
     net::{
         connection_limit::ConnectionLimit, handshake_limit::HandshakePermit, http_connection::HTTP2,
     },
@@ -32,8 +29,9 @@ impl Acceptor {
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
         let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
-        let client =
-            Arc::new(HttpClient::new(&self.service, remote.address, remote.transport, trust));
+        let plaintext_from = may_lose_trust.then(|| Arc::clone(&remote.address));
+        let conn = self.service.connect(remote.address, remote.transport);
+        let client = Arc::new(HttpClient::new(conn, trust, remote.protocols, plaintext_from));
         let served = async {
             // Only gRPC uses HTTP/2.
             match connection.0 == HTTP2 {

@@ -2,7 +2,9 @@
 
 pub(crate) mod accept;
 pub(crate) mod accept_http;
+mod brief;
 mod error;
 mod probe_port;
+pub(crate) mod socket;
 pub(crate) mod sockets;
 pub(crate) mod starting;

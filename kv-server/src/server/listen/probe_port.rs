@@ -1,66 +1,52 @@
-//! `http.listen`: a separate plaintext port for health checks and metrics, for clients without TLS.
+//! `http.listen`: separate listeners for health checks and metrics, in plaintext unless their scheme is `https`.
 
 use std::{sync::Arc, time::Duration};
 
-use raft_rpc::{handshake, tcp_io};
-use tokio::{
-    net::{TcpListener, TcpStream},
-    task::JoinSet,
-    time::{sleep, timeout},
-};
+use kv_node::config::listen::Scheme;
+use raft_rpc::{Io, Port};
+use tokio::time::timeout;
 
 use crate::server::{
-    http::{self, HttpService},
-    listen::accept::{ACCEPT_BACKOFF, Remote},
-    net::{handshake_limit::HandshakeLimit, http_connection},
+    http::{self, HttpService, Trust},
+    listen::{
+        accept::Acceptor,
+        brief,
+        socket::{Incoming, Remote},
+    },
+    net::http_connection::{self, HttpOptions},
 };
 
-/// Beyond this many connections, a new one displaces the oldest.
-const CONNECTIONS_MAX: usize = 64;
 const LIFETIME: Duration = Duration::from_secs(10);
 
 /// Serves probes until the node shuts down.
-pub(crate) async fn run(listener: TcpListener, http: Arc<HttpService>) {
-    let (slots, mut connections) = (HandshakeLimit::new(CONNECTIONS_MAX), JoinSet::new());
-    loop {
-        let accepted = tokio::select! {
-            biased;
-            () = http.service.view().stopping() => break,
-            Some(_ended) = connections.join_next(), if !connections.is_empty() => continue,
-            accepted = listener.accept() => accepted,
-        };
-        let Ok((stream, from)) = accepted else {
-            sleep(ACCEPT_BACKOFF).await;
-            continue;
-        };
-        let (slot, http) = (slots.admit().await, Arc::clone(&http));
-        connections.spawn(async move {
-            tokio::select! {
-                () = slot.evicted() => {}
-                // Connection errors are not worth logging here.
-                _served = timeout(LIFETIME, serve(stream, Remote::tcp(from), &http)) => {}
-            }
-        });
-    }
-    drop(listener);
+pub(crate) async fn run(incoming: Incoming, acceptor: Arc<Acceptor>, http: Arc<HttpService>) {
+    let serve =
+        |io, remote| timeout(LIFETIME, serve(io, remote, Arc::clone(&acceptor), Arc::clone(&http)));
+    let mut connections = brief::accept(incoming, http.service.view().stopping(), serve).await;
     while connections.join_next().await.is_some() {}
 }
 
-async fn serve(stream: TcpStream, remote: Remote, http: &Arc<HttpService>) -> Option<()> {
-    let mut io = tcp_io(stream).ok()?;
-    let first = handshake::first_bytes(&mut io).await.ok().filter(|first| http::is_http(*first))?;
+async fn serve(
+    io: Io,
+    mut remote: Remote,
+    acceptor: Arc<Acceptor>,
+    http: Arc<HttpService>,
+) -> Option<()> {
+    if remote.scheme == Scheme::Unspecified {
+        remote.scheme = Scheme::Plaintext;
+    }
+    let (io, first) = acceptor.secure(io, &mut remote, Port::Client).await.ok()?;
+    let is_exempt = remote.lacks_tls() && remote.scheme != Scheme::Tls;
+    if !http::is_http(first)
+        || !is_exempt && acceptor.trust(&remote, Port::Client) != Trust::Sufficient
+    {
+        return None;
+    }
     let conn = http.service.connect(remote.address, remote.transport);
     let handle = |request| {
-        let (http, conn) = (Arc::clone(http), Arc::clone(&conn));
+        let (http, conn) = (Arc::clone(&http), Arc::clone(&conn));
         async move { http.handle_probe(&request, &conn).await }
     };
-    http_connection::serve(
-        first,
-        io,
-        Some(http::HEADER_TIMEOUT),
-        http.service.view().stopping(),
-        handle,
-    )
-    .await
-    .ok()
+    let stop = http.service.view().stopping();
+    http_connection::serve(first, io, HttpOptions::for_probes(), stop, handle).await.ok()
 }

@@ -9,17 +9,18 @@ use std::{
     sync::Arc,
 };
 
-use raft_rpc::{Port, widen_backlog};
-use tokio::runtime::Runtime;
+use futures::{StreamExt as _, stream};
+use raft_rpc::{Io, Port};
 
 use crate::{
-    config::ServerConfig,
+    config::{ListenAddress, OperationsConfig, ServerConfig},
     server::{
         Server, StartError,
-        http::HttpService,
+        http::{HttpService, Protocols},
         listen::{
-            accept::{Acceptor, Listener},
+            accept::Acceptor,
             probe_port,
+            socket::{Remote, Socket, bind_tcp},
         },
     },
 };
@@ -42,60 +43,93 @@ impl Listeners {
     /// Returns [`StartError::Listen`] if an address cannot be bound.
     pub fn bind(config: &ServerConfig) -> Result<Self, StartError> {
         Ok(Self {
-            client: bind("clients", config.listen_client)?,
-            peer: bind("peers", config.listen_peer)?,
+            client: bind_tcp("clients", config.listen_client)?,
+            peer: bind_tcp("peers", config.listen_peer)?,
         })
     }
 }
 
-/// Binds one address. `what` names the listener in errors.
-pub(crate) fn bind(what: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
-    TcpListener::bind(address).map_err(|source| {
-        let hint = if source.kind() == io::ErrorKind::AddrInUse {
-            "; stop what uses the port, or choose another"
-        } else {
-            ""
-        };
-        StartError::Listen { what, address, source, hint }
-    })
+/// All sockets of a node.
+#[derive(Debug)]
+pub(crate) struct Sockets {
+    pub(crate) client: Vec<Socket>,
+    pub(crate) peer: Vec<Socket>,
+    pub(crate) probes: Vec<Socket>,
 }
 
-/// Prepares a bound socket for the runtime, and returns it with its local address.
-pub(crate) fn prepare(
-    listener: TcpListener,
+impl Sockets {
+    /// Binds every configured listener.
+    pub(crate) fn bind(
+        config: &ServerConfig,
+        operations: &OperationsConfig,
+    ) -> Result<Self, StartError> {
+        let client = bind_all("clients", &operations.listen.client, Some(config.listen_client))?;
+        let peer = bind_all("peers", &operations.listen.peer, Some(config.listen_peer))?;
+        Self::complete(client, peer, operations)
+    }
+
+    /// Takes over `listeners` for clients and peers, and binds the others.
+    pub(crate) fn adopt(
+        listeners: Listeners,
+        config: &ServerConfig,
+        operations: &OperationsConfig,
+    ) -> Result<Self, StartError> {
+        let client = Socket::of_tcp("clients", listeners.client, config.listen_client)?;
+        let peer = Socket::of_tcp("peers", listeners.peer, config.listen_peer)?;
+        Self::complete(vec![client], vec![peer], operations)
+    }
+
+    fn complete(
+        mut client: Vec<Socket>,
+        peer: Vec<Socket>,
+        operations: &OperationsConfig,
+    ) -> Result<Self, StartError> {
+        let mut http = bind_all("HTTP", &operations.listen.http, None)?;
+        if !http.is_empty() {
+            client.iter_mut().for_each(|socket| socket.protocols = Protocols::Rpc);
+            http.iter_mut().for_each(|socket| socket.protocols = Protocols::Http);
+            client.append(&mut http);
+        }
+        let probes = bind_all("HTTP", &operations.listen.probes, operations.http_listen)?;
+        Ok(Self { client, peer, probes })
+    }
+}
+
+/// Binds `list`, or `single` if the list is empty.
+fn bind_all(
     what: &'static str,
-    address: SocketAddr,
-) -> Result<(TcpListener, SocketAddr), StartError> {
-    let failed = |source| StartError::Listen { what, address, source, hint: "" };
-    listener.set_nonblocking(true).map_err(failed)?;
-    widen_backlog(&listener).map_err(failed)?;
-    let local = listener.local_addr().map_err(failed)?;
-    Ok((listener, local))
+    list: &[ListenAddress],
+    single: Option<SocketAddr>,
+) -> Result<Vec<Socket>, StartError> {
+    let single = single.filter(|_| list.is_empty()).map(ListenAddress::from);
+    list.iter().chain(&single).map(|address| Socket::bind(what, address)).collect()
 }
 
 impl Server {
-    pub(crate) fn accept_tcp(
+    /// Spawns an accept loop for each kind of socket. The listeners of a kind share its connection limits.
+    pub(crate) fn accept(
         &mut self,
+        sockets: Sockets,
         acceptor: &Arc<Acceptor>,
-        listener: TcpListener,
-        port: Port,
-        address: SocketAddr,
+        http: Arc<HttpService>,
     ) -> Result<(), StartError> {
         let Some(runtime) = &self.runtime else { return Ok(()) };
-        let what = match port {
-            Port::Client => "clients",
-            Port::Peer => "peers",
-        };
-        let listener = Listener::Tcp(listen_in(runtime, listener, what, address)?);
-        self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(listener, port)));
-        Ok(())
-    }
+        let Sockets { client, peer, probes } = sockets;
+        for (sockets, port) in [(client, Port::Client), (peer, Port::Peer)] {
+            let incoming = Socket::incoming(&sockets, runtime.handle())?;
+            self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(incoming, port)));
+        }
+        let probes = Socket::incoming(&probes, runtime.handle())?;
+        self.acceptors.push(runtime.spawn(probe_port::run(probes, Arc::clone(acceptor), http)));
 
-    pub(crate) fn accept_in_process(&mut self, acceptor: &Arc<Acceptor>) {
-        let Some(runtime) = &self.runtime else { return };
-        let address = self.client_addr.to_string();
-        let listener = Listener::InProcess(runtime.block_on(self.in_process.listen(&address)));
-        self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(listener, Port::Client)));
+        let listener = runtime.block_on(self.in_process.listen(&self.client_addr.to_string()));
+        let in_process = stream::unfold(listener, |mut listener| async {
+            let io = listener.accept().await?;
+            Some((Ok((io, Remote::local("this process"))), listener))
+        });
+        let in_process = in_process.chain(stream::pending()).boxed();
+        self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(in_process, Port::Client)));
+        Ok(())
     }
 
     /// Serves the admin socket. It grants all permissions, since a user who can open it can read the data anyway.
@@ -104,8 +138,13 @@ impl Server {
         let _entered = runtime.enter();
         match admin_socket(path) {
             Ok(listener) => {
-                let accepts = Arc::clone(acceptor).run(Listener::Admin(listener), Port::Client);
-                self.acceptors.push(runtime.spawn(accepts));
+                let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
+                let incoming = accepted.map(|accepted| {
+                    let io: Io = Box::new(accepted?.0);
+                    Ok((io, Remote::local("the admin socket")))
+                });
+                self.acceptors
+                    .push(runtime.spawn(Arc::clone(acceptor).run(incoming.boxed(), Port::Client)));
             }
             Err(error) => {
                 let path = path.display();
@@ -113,30 +152,6 @@ impl Server {
             }
         }
     }
-
-    /// Serves health checks and metrics on a separate port.
-    pub(crate) fn accept_probes(
-        &mut self,
-        service: Arc<HttpService>,
-        listener: TcpListener,
-        address: SocketAddr,
-    ) -> Result<(), StartError> {
-        let Some(runtime) = &self.runtime else { return Ok(()) };
-        let listener = listen_in(runtime, listener, "HTTP", address)?;
-        self.acceptors.push(runtime.spawn(probe_port::run(listener, service)));
-        Ok(())
-    }
-}
-
-fn listen_in(
-    runtime: &Runtime,
-    listener: TcpListener,
-    what: &'static str,
-    address: SocketAddr,
-) -> Result<tokio::net::TcpListener, StartError> {
-    let _entered = runtime.enter();
-    let listener = tokio::net::TcpListener::from_std(listener);
-    listener.map_err(|source| StartError::Listen { what, address, source, hint: "" })
 }
 
 /// Binds a Unix socket that only its owner can open, replacing a stale one from an earlier process.

@@ -3,27 +3,31 @@
 //!
 //! Peers wait in the listen backlog of their port, since they have no alternative.
 
-use std::{io, net::TcpListener, sync::Arc};
+use std::sync::Arc;
 
 use hyper::{Method, StatusCode};
 use kv_node::cluster::tls::NodeTls;
 use kv_replica::Progress;
-use raft_rpc::{Hello, Port, Refusal, Refused, handshake, tcp_io};
+use raft_rpc::{Hello, Io, Port, Refusal, Refused, handshake};
 use tokio::{
     runtime::{Handle, Runtime},
     sync::{Notify, watch},
-    task::{JoinHandle, JoinSet},
-    time::{sleep, timeout},
+    task::JoinHandle,
+    time::timeout,
 };
 
 use crate::server::{
+    StartError,
     http::{self, etcd_health, refuse_method, reply, version},
-    listen::accept::ACCEPT_BACKOFF,
-    net::{handshake_limit::HandshakeLimit, http_connection, prefixed_io::replay},
+    listen::{
+        brief,
+        socket::{Remote, Socket},
+    },
+    net::{
+        http_connection::{self, HEADER_TIMEOUT, HttpOptions},
+        prefixed_io::replay,
+    },
 };
-
-/// Beyond this many connections, a new one displaces the oldest, so that probes get through.
-const CONNECTIONS_MAX: usize = 64;
 
 /// A temporary accept loop that runs until it is dropped. Connections accepted by then still get a response.
 #[derive(Debug)]
@@ -34,20 +38,27 @@ pub(crate) struct StartupResponder {
 }
 
 impl StartupResponder {
-    /// Starts accepting on `listener`, which the regular accept loop takes over later.
+    /// Starts accepting on `sockets`, which the regular accept loop takes over later.
     ///
     /// # Errors
     /// Fails if the socket cannot be cloned or registered with the runtime.
     pub(crate) fn spawn(
         runtime: &Runtime,
-        listener: &TcpListener,
+        sockets: &[Socket],
         tls: Option<Arc<NodeTls>>,
         progress: Arc<Progress>,
-    ) -> io::Result<Self> {
-        let _entered = runtime.enter();
-        let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
+    ) -> Result<Self, StartError> {
+        let incoming = Socket::incoming(sockets, runtime.handle())?;
         let open = watch::Sender::new(false);
-        let accepting = Some(runtime.spawn(run(listener, tls, progress, open.subscribe())));
+        let is_open = open.subscribe();
+        let accepting = Some(runtime.spawn(async move {
+            let opened = || wait_until_open(is_open.clone());
+            let serve = |io, remote: Remote| {
+                let tls = tls.clone().filter(|_| remote.may_start_tls());
+                serve(io, tls, Arc::clone(&progress), opened())
+            };
+            brief::accept(incoming, opened(), serve).await.detach_all();
+        }));
         Ok(Self { runtime: runtime.handle().clone(), accepting, open })
     }
 }
@@ -67,45 +78,12 @@ async fn wait_until_open(mut open: watch::Receiver<bool>) {
     drop(open.wait_for(|open| *open).await);
 }
 
-async fn run(
-    listener: tokio::net::TcpListener,
-    tls: Option<Arc<NodeTls>>,
-    progress: Arc<Progress>,
-    open: watch::Receiver<bool>,
-) {
-    let (slots, mut connections) = (HandshakeLimit::new(CONNECTIONS_MAX), JoinSet::new());
-    loop {
-        tokio::select! {
-            () = wait_until_open(open.clone()) => break,
-            Some(_ended) = connections.join_next(), if !connections.is_empty() => {}
-            accepted = listener.accept() => {
-                let Ok((stream, _from)) = accepted else {
-                    sleep(ACCEPT_BACKOFF).await;
-                    continue;
-                };
-                let slot = slots.admit().await;
-                let (tls, progress) = (tls.clone(), Arc::clone(&progress));
-                let opened = wait_until_open(open.clone());
-                connections.spawn(async move {
-                    tokio::select! {
-                        () = slot.evicted() => {}
-                        // A client that has disconnected needs no response.
-                        _served = serve(stream, tls, progress, opened) => {}
-                    }
-                });
-            }
-        }
-    }
-    connections.detach_all();
-}
-
 async fn serve(
-    stream: tokio::net::TcpStream,
+    mut io: Io,
     tls: Option<Arc<NodeTls>>,
     progress: Arc<Progress>,
     opened: impl Future<Output = ()>,
 ) -> Result<(), handshake::HandshakeError> {
-    let mut io = tcp_io(stream)?;
     let mut first = handshake::first_bytes(&mut io).await?;
     if let Some(tls) = tls.filter(|_| NodeTls::begins(first)) {
         (io, _) = tls.accept(replay(first, io), Port::Client).await?;
@@ -116,7 +94,7 @@ async fn serve(
         let opened = async {
             opened.await;
             // Until its request has been read, a connection counts as idle and would be closed without a response.
-            drop(timeout(http::HEADER_TIMEOUT, request_seen.notified()).await);
+            drop(timeout(HEADER_TIMEOUT, request_seen.notified()).await);
         };
         let handler = |request: hyper::Request<_>| {
             request_seen.notify_one();
@@ -131,7 +109,7 @@ async fn serve(
                 _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, format!("{progress}\n")),
             })
         };
-        let served = http_connection::serve(first, io, Some(http::HEADER_TIMEOUT), opened, handler);
+        let served = http_connection::serve(first, io, HttpOptions::for_probes(), opened, handler);
         // A client that has disconnected needs no response.
         drop(served.await);
         return Ok(());
@@ -156,10 +134,9 @@ mod tests {
     #[test]
     fn accepted_connections_are_served_after_startup() {
         let runtime = Runtime::new().unwrap();
-        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        listener.set_nonblocking(true).unwrap();
-        let responder = StartupResponder::spawn(&runtime, &listener, None, Arc::default()).unwrap();
-        let connect = || TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let sockets = [Socket::bind("clients", &"127.0.0.1:0".parse().unwrap()).unwrap()];
+        let responder = StartupResponder::spawn(&runtime, &sockets, None, Arc::default()).unwrap();
+        let connect = || TcpStream::connect(Socket::first_address(&sockets)).unwrap();
         // Use several, because the shutdown signal races with each request.
         let (slow, mut quick) = ([(); 16].map(|()| connect()), connect());
         quick.write_all(b"GET /livez HTTP/1.1\r\nconnection: close\r\n\r\n").unwrap();

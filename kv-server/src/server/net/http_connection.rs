@@ -16,13 +16,14 @@ use std::{
 
 use futures::{FutureExt as _, StreamExt as _, future::BoxFuture, stream::FuturesUnordered};
 use hyper::{
-    Request, Response,
+    Request, Response, Uri,
     body::{Body, Incoming},
     rt::Executor,
     server::conn::{http1, http2},
     service::service_fn,
 };
 use hyper_util::rt::{TokioIo, TokioTimer};
+use kv_node::config::listen::ListenConfig;
 use parking_lot::Mutex;
 use raft_rpc::{Io, Turns, gather};
 use tokio::{task::unconstrained, time::timeout};
@@ -37,23 +38,49 @@ const BATCH_MAX: usize = 128;
 /// The number of queued requests above which the connection is no longer polled.
 const BACKLOG_MAX: usize = 8 * BATCH_MAX;
 const HEAD_BYTES_MAX: u16 = 16 << 10;
-/// The maximum number of concurrent HTTP/2 streams. etcd's clients may open one for each watch.
-const STREAMS_MAX: u32 = 100_000;
 /// The maximum number of streams reset before they are accepted. etcd's clients cancel calls frequently.
 const RESETS_MAX: usize = 1_024;
 const STREAM_WINDOW: u32 = 1 << 20;
 const CONNECTION_WINDOW: u32 = 4 << 20;
-/// The interval of the pings that detect dead HTTP/2 clients.
-const PING_INTERVAL: Duration = Duration::from_secs(10);
-const PING_TIMEOUT: Duration = Duration::from_secs(20);
+/// The time within which a probe must send its request head, which also bounds the idle time of its connection.
+pub(crate) const HEADER_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time that a closing connection gets to finish its requests in flight.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(8);
 
-/// Serves a connection with `handler`. Over HTTP/1, the head of each request must arrive within `header_timeout`.
+/// The log target of the headers of HTTP/2 requests.
+pub(crate) const HEADER_TARGET: &str = "http2";
+
+/// The limits of a connection.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct HttpOptions {
+    /// The time within which the head of each HTTP/1 request must arrive.
+    header_timeout: Option<Duration>,
+    ping_interval: Duration,
+    ping_timeout: Duration,
+    streams: u32,
+}
+
+impl HttpOptions {
+    /// There is no header timeout, since etcd's clients may be idle between requests.
+    pub(crate) fn for_clients(config: &ListenConfig) -> Self {
+        Self {
+            header_timeout: None,
+            ping_interval: config.ping_interval,
+            ping_timeout: config.ping_timeout,
+            streams: config.streams.try_into().unwrap_or(u32::MAX),
+        }
+    }
+
+    pub(crate) fn for_probes() -> Self {
+        Self { header_timeout: Some(HEADER_TIMEOUT), ..Self::for_clients(&ListenConfig::default()) }
+    }
+}
+
+/// Serves a connection with `handler`.
 pub(crate) async fn serve<F, B>(
     first: [u8; 4],
     io: Io,
-    header_timeout: Option<Duration>,
+    options: HttpOptions,
     stop: impl Future<Output = ()>,
     handler: impl Fn(Request<Incoming>) -> F,
 ) -> hyper::Result<()>
@@ -63,27 +90,40 @@ where
 {
     let (io, turns) = gather(replay(first, io));
     let (io, streams) = (TokioIo::new(io), Streams::default());
-    let service = service_fn(|request| handler(request).map(Ok::<_, Infallible>));
+    let service = service_fn(|request| {
+        if first == HTTP2 {
+            log_target(request.uri());
+        }
+        handler(request).map(Ok::<_, Infallible>)
+    });
     if first == HTTP2 {
         let connection = http2::Builder::new(streams.queued.clone())
             .timer(TokioTimer::new())
             .auto_date_header(false)
-            .max_concurrent_streams(STREAMS_MAX)
+            .max_concurrent_streams(options.streams)
             .max_pending_accept_reset_streams(RESETS_MAX)
             .initial_stream_window_size(STREAM_WINDOW)
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_header_list_size(HEAD_BYTES_MAX.into())
-            .keep_alive_interval(PING_INTERVAL)
-            .keep_alive_timeout(PING_TIMEOUT)
+            .keep_alive_interval(Some(options.ping_interval).filter(|interval| !interval.is_zero()))
+            .keep_alive_timeout(options.ping_timeout)
             .serve_connection(io, service);
         return until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await;
     }
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())
-        .header_read_timeout(header_timeout)
+        .header_read_timeout(options.header_timeout)
         .max_buf_size(HEAD_BYTES_MAX.into())
         .serve_connection(io, service);
     until_stopped(connection, turns, streams, stop, |it| it.graceful_shutdown()).await
+}
+
+/// Logs the target of a request, in the words of Go's `GODEBUG=http2debug=2`. Other headers may hold credentials.
+fn log_target(uri: &Uri) {
+    let authority = uri.authority().map_or("", |authority| authority.as_str());
+    for (name, value) in [(":authority", authority), (":path", uri.path())] {
+        tracing::trace!(target: HEADER_TARGET, "http2: decoded hpack field header field {name:?} = {value:?}");
+    }
 }
 
 /// Drives a connection until the client closes it, or until `stop` completes and the requests have drained.

@@ -1,0 +1,231 @@
+//! [`Socket`]: a bound TCP or Unix socket, and the stream of its connections.
+
+use std::{
+    fs, io,
+    net::{Ipv4Addr, Ipv6Addr, SocketAddr, TcpListener, ToSocketAddrs as _},
+    os::unix::{
+        fs::FileTypeExt as _,
+        net::{UnixListener, UnixStream},
+    },
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use futures::{
+    StreamExt as _,
+    stream::{self, BoxStream},
+};
+use kv_node::{
+    config::listen::{ListenAddress, ListenSocket, Scheme},
+    service::Transport,
+};
+use raft_rpc::{Io, tcp_io, widen_backlog};
+use socket2::{Domain, Type};
+
+use crate::server::{StartError, http::Protocols};
+
+/// The connections that one or more listeners accept. It never ends.
+pub(crate) type Incoming = BoxStream<'static, io::Result<(Io, Remote)>>;
+
+/// The other end of a connection, and the listener that accepted it.
+pub(crate) struct Remote {
+    pub(crate) address: Arc<str>,
+    pub(crate) transport: Transport,
+    pub(crate) scheme: Scheme,
+    pub(crate) protocols: Protocols,
+}
+
+impl Remote {
+    /// Returns a client that has all permissions.
+    pub(crate) fn local(address: &str) -> Self {
+        Self {
+            address: address.into(),
+            transport: Transport::Local,
+            scheme: Scheme::Unspecified,
+            protocols: Protocols::All,
+        }
+    }
+
+    pub(crate) const fn lacks_tls(&self) -> bool {
+        matches!(self.transport, Transport::Loopback | Transport::Plaintext)
+    }
+
+    /// Returns whether the client may start a TLS handshake.
+    pub(crate) fn may_start_tls(&self) -> bool {
+        self.lacks_tls() && self.scheme != Scheme::Plaintext
+    }
+}
+
+/// A bound socket.
+#[derive(Debug)]
+pub(crate) struct Socket {
+    listener: Listener,
+    /// The name of the listener in errors.
+    what: &'static str,
+    scheme: Scheme,
+    pub(crate) protocols: Protocols,
+}
+
+#[derive(Debug)]
+enum Listener {
+    Tcp(TcpListener, SocketAddr),
+    Unix(UnixListener, Arc<SocketFile>),
+}
+
+/// Removes the file of a Unix socket when dropped.
+#[derive(Debug)]
+struct SocketFile(PathBuf);
+
+impl Drop for SocketFile {
+    fn drop(&mut self) {
+        // The next start removes a file that is left behind.
+        drop(fs::remove_file(&self.0));
+    }
+}
+
+impl Socket {
+    /// Binds `address`. `what` names the listener in errors.
+    pub(crate) fn bind(what: &'static str, address: &ListenAddress) -> Result<Self, StartError> {
+        let named = |source: io::Error| {
+            let stand_in = address.stand_in().unwrap_or(NO_ADDRESS);
+            listen_error(what, stand_in, io::Error::other(format!("{address}: {source}")))
+        };
+        let ip = match &address.socket {
+            ListenSocket::Ip(ip) => *ip,
+            ListenSocket::Host(name, port) => resolve(name, *port).map_err(named)?,
+            ListenSocket::Unix(path) => {
+                let listener = bind_unix(path).map_err(named)?;
+                return Ok(Self {
+                    listener,
+                    what,
+                    scheme: address.scheme,
+                    protocols: Protocols::All,
+                });
+            }
+        };
+        // In etcd, as in all Go programs, a URL with 0.0.0.0 also accepts IPv6 connections where IPv6 is available.
+        let is_dual_stack =
+            ip.ip() == Ipv4Addr::UNSPECIFIED && address.scheme != Scheme::Unspecified;
+        let listener = match is_dual_stack.then(|| bind_dual_stack(ip.port())) {
+            Some(Ok(listener)) => listener,
+            Some(Err(_)) | None => bind_tcp(what, ip)?,
+        };
+        Ok(Self { scheme: address.scheme, ..Self::of_tcp(what, listener, ip)? })
+    }
+
+    /// Takes over a socket that was bound to `address`.
+    pub(crate) fn of_tcp(
+        what: &'static str,
+        listener: TcpListener,
+        address: SocketAddr,
+    ) -> Result<Self, StartError> {
+        let failed = |source| listen_error(what, address, source);
+        listener.set_nonblocking(true).map_err(failed)?;
+        widen_backlog(&listener).map_err(failed)?;
+        let local = listener.local_addr().map_err(failed)?;
+        let listener = Listener::Tcp(listener, local);
+        Ok(Self { listener, what, scheme: Scheme::Unspecified, protocols: Protocols::All })
+    }
+
+    /// Returns the address of the first TCP socket, or an unspecified one if there is none.
+    pub(crate) fn first_address(sockets: &[Self]) -> SocketAddr {
+        let tcp = sockets.iter().find_map(|socket| match socket.listener {
+            Listener::Tcp(_, address) => Some(address),
+            Listener::Unix(..) => None,
+        });
+        tcp.unwrap_or(NO_ADDRESS)
+    }
+
+    /// Returns the connections of all `sockets`, which stay open as long as either they or the stream exist.
+    pub(crate) fn incoming(
+        sockets: &[Self],
+        runtime: &tokio::runtime::Handle,
+    ) -> Result<Incoming, StartError> {
+        let _entered = runtime.enter();
+        let mut streams = vec![stream::pending().boxed()];
+        for socket in sockets {
+            let address = Self::first_address(std::slice::from_ref(socket));
+            streams
+                .push(socket.accept().map_err(|error| listen_error(socket.what, address, error))?);
+        }
+        Ok(stream::select_all(streams).boxed())
+    }
+
+    fn accept(&self) -> io::Result<Incoming> {
+        let Self { scheme, protocols, .. } = *self;
+        let remote = move |address: &str, transport| Remote {
+            address: address.into(),
+            transport,
+            scheme,
+            protocols,
+        };
+        Ok(match &self.listener {
+            Listener::Tcp(listener, _address) => {
+                let listener = tokio::net::TcpListener::from_std(listener.try_clone()?)?;
+                let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
+                let connection = move |(stream, from): (_, SocketAddr)| {
+                    // A listener on `[::]` sees IPv4 clients at mapped addresses.
+                    let ip = from.ip().to_canonical();
+                    let transport =
+                        if ip.is_loopback() { Transport::Loopback } else { Transport::Plaintext };
+                    Ok((tcp_io(stream)?, remote(&ip.to_string(), transport)))
+                };
+                accepted.map(move |accepted| accepted.and_then(connection)).boxed()
+            }
+            Listener::Unix(listener, file) => {
+                let listener = tokio::net::UnixListener::from_std(listener.try_clone()?)?;
+                let file = Arc::clone(file);
+                let accepted = stream::poll_fn(move |cx| listener.poll_accept(cx).map(Some));
+                let connections = accepted.map(move |accepted| {
+                    let io: Io = Box::new(accepted?.0);
+                    Ok((io, remote(&file.0.to_string_lossy(), Transport::Loopback)))
+                });
+                connections.boxed()
+            }
+        })
+    }
+}
+
+/// Stands for the address of a Unix socket where an IP address is required.
+pub(crate) const NO_ADDRESS: SocketAddr =
+    SocketAddr::new(std::net::IpAddr::V4(Ipv4Addr::UNSPECIFIED), 0);
+
+fn listen_error(what: &'static str, address: SocketAddr, source: io::Error) -> StartError {
+    let hint = match source.kind() == io::ErrorKind::AddrInUse {
+        true => "; stop what uses the port, or choose another",
+        false => "",
+    };
+    StartError::Listen { what, address, source, hint }
+}
+
+pub(crate) fn bind_tcp(what: &'static str, address: SocketAddr) -> Result<TcpListener, StartError> {
+    TcpListener::bind(address).map_err(|source| listen_error(what, address, source))
+}
+
+fn bind_dual_stack(port: u16) -> io::Result<TcpListener> {
+    let socket = socket2::Socket::new(Domain::IPV6, Type::STREAM, None)?;
+    socket.set_only_v6(false)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&SocketAddr::from((Ipv6Addr::UNSPECIFIED, port)).into())?;
+    socket.listen(1)?;
+    Ok(socket.into())
+}
+
+/// Resolves a host name, preferring IPv4.
+fn resolve(name: &str, port: u16) -> io::Result<SocketAddr> {
+    let address = (name, port).to_socket_addrs()?.min_by_key(SocketAddr::is_ipv6);
+    address.ok_or_else(|| io::Error::other("the name has no address"))
+}
+
+/// Binds a Unix socket, replacing one that no process listens on.
+fn bind_unix(path: &Path) -> io::Result<Listener> {
+    let is_socket = fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
+    let is_refused = |error: io::Error| error.kind() == io::ErrorKind::ConnectionRefused;
+    if is_socket && UnixStream::connect(path).is_err_and(is_refused) {
+        fs::remove_file(path)?;
+    }
+    let listener = UnixListener::bind(path)?;
+    let file = Arc::new(SocketFile(path.to_owned()));
+    listener.set_nonblocking(true)?;
+    Ok(Listener::Unix(listener, file))
+}
