@@ -21,6 +21,10 @@ pub(super) fn command() -> Command {
         .subcommand_required(true)
         .arg_required_else_help(true)
         .subcommand(run_command())
+        .subcommand(
+            Command::new("etcd")
+                .about("Run one node with etcd's flags, as the program does if it is named `etcd`"),
+        )
         .subcommand(dev_command())
         .subcommand(recover_command())
         .subcommand(

@@ -1,4 +1,4 @@
-//! The commands of `kv-server`: `run`, `dev`, `recover` and `check-config`.
+//! The commands of `kv-server`: `run`, `etcd`, `dev`, `recover` and `check-config`.
 //!
 //! All process-wide concerns live here: arguments, the environment, signals, the logger, the panic hook and exit
 //! codes. [`main`] is the entire binary. The integration tests call it from a binary of their own, so they never run
@@ -6,6 +6,7 @@
 //!
 //! * `args`: the command line, generated from the settings table
 //! * `run`: runs one node until it is stopped
+//! * `etcd`: translates etcd's flags for `run`
 //! * `recover`: creates a new cluster from one node's data after the majority is lost
 //! * `check_config`: validates a configuration file
 //! * `dev`: runs a local cluster as child processes
@@ -19,6 +20,7 @@ mod args;
 mod check_config;
 mod configure;
 mod dev;
+mod etcd;
 pub mod exit;
 mod line_queue;
 mod logging;
@@ -31,13 +33,17 @@ pub mod scenario;
 mod signals;
 mod supervisor;
 
-use std::process::ExitCode;
+use std::{io, process::ExitCode};
 
 /// Runs the program with the arguments and environment of the process.
 ///
 /// Call it at most once per process: it installs a logger, a panic hook and signal handlers.
 #[must_use]
 pub fn main() -> ExitCode {
+    // clap cannot parse Go's flag syntax.
+    if let Some(arguments) = etcd::arguments() {
+        return etcd::run(arguments).into();
+    }
     let matches = match args::command().try_get_matches() {
         Ok(matches) => matches,
         Err(error) => {
@@ -50,8 +56,8 @@ pub fn main() -> ExitCode {
         }
     };
     let code = match matches.subcommand() {
-        Some(("run", matches)) => with_detached_output(|| run::run(matches)),
-        Some(("dev", matches)) => with_detached_output(|| dev::run(matches)),
+        Some(("run", matches)) => with_detached_output(io::stderr(), || run::run(matches)),
+        Some(("dev", matches)) => with_detached_output(io::stderr(), || dev::run(matches)),
         Some(("recover", matches)) => recover::run(matches),
         Some(("check-config", matches)) => check_config::run(matches),
         Some(("man-pages", matches)) => write_man_pages(matches),
@@ -60,9 +66,12 @@ pub fn main() -> ExitCode {
     code.into()
 }
 
-/// Runs a long-lived command, which the reader of its output must not be able to block.
-fn with_detached_output(command: impl FnOnce() -> exit::Code) -> exit::Code {
-    if let Err(error) = output::detach() {
+/// Runs a long-lived command, which the reader of its output must not be able to block. Messages and the log go to `log`.
+fn with_detached_output(
+    log: impl io::Write + Send + 'static,
+    command: impl FnOnce() -> exit::Code,
+) -> exit::Code {
+    if let Err(error) = output::detach(log) {
         output::narrate(&format!("error: cannot start a thread: {error}"));
         return exit::REFUSED;
     }

@@ -20,10 +20,10 @@ const EXIT_TIMEOUT: Duration = Duration::from_secs(2);
 static STDOUT: OnceLock<Arc<LineQueue>> = OnceLock::new();
 static STDERR: OnceLock<Arc<LineQueue>> = OnceLock::new();
 
-/// Moves all further writing to background threads. The process must call [`flush`] before it exits.
-pub(super) fn detach() -> io::Result<()> {
+/// Moves all further writing to background threads, with `log` in place of standard error. The process must call [`flush`] before it exits.
+pub(super) fn detach(log: impl Write + Send + 'static) -> io::Result<()> {
     let stdout = LineQueue::spawn(io::stdout(), |total| report_loss("standard output", total))?;
-    let stderr = LineQueue::spawn(io::stderr(), |total| report_loss("standard error", total))?;
+    let stderr = LineQueue::spawn(log, |total| report_loss("standard error", total))?;
     STDOUT.get_or_init(|| stdout);
     STDERR.get_or_init(|| stderr);
     Ok(())

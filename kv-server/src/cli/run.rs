@@ -21,14 +21,16 @@ use tokio::{runtime, sync::oneshot};
 use super::{
     args::settings_from_flags,
     configure::{Configured, configure, report},
-    exit, logging, output,
+    exit,
+    logging::{self, ChangeFilter},
+    output,
     reload::Reload,
     signals::{StopSignals, stdin_closed},
     supervisor::Supervisor,
 };
 use crate::{
     config::{
-        Missing, OperationsConfig, ServerConfig, TlsConfig,
+        Given, Missing, OperationsConfig, ServerConfig, TlsConfig,
         variables::{self, UnknownVariable},
     },
     server::{Control, Server},
@@ -40,37 +42,61 @@ pub(super) fn run(matches: &ArgMatches) -> exit::Code {
     let file = file.or_else(|| env::var_os("KV_CONFIG").map(PathBuf::from));
     let (variables, flags) = (variables::read(env::vars_os()), settings_from_flags(matches));
     let configured = configure(file.as_deref(), variables, flags.clone(), Missing::Refused);
-    let Configured { resolved, operations, given, unknown } = match configured {
-        Ok(configured) => configured,
-        Err(errors) => {
-            report(&errors);
-            return exit::USAGE;
+    let process = configured.map_err(|errors| {
+        report(&errors);
+        exit::USAGE
+    });
+    match process.and_then(Process::prepare) {
+        Ok(process) => {
+            // Outside a service, SIGHUP means that the terminal was closed.
+            let reloaded = file.filter(|_| Supervisor::is_present()).map(|file| (file, flags));
+            process.serve(reloaded, matches.get_flag("exit-on-stdin-close"))
         }
-    };
-    let Some(server) = resolved.server else { return exit::USAGE };
-    let change_filter = match logging::install(&resolved.log) {
-        Ok(change_filter) => change_filter,
-        Err(message) => {
+        Err(code) => code,
+    }
+}
+
+/// A process that is ready to start its node.
+pub(super) struct Process {
+    settings: (ServerConfig, OperationsConfig),
+    given: Vec<Given>,
+    change_filter: ChangeFilter,
+}
+
+impl Process {
+    /// Installs the logger and the panic hook, and logs the warnings about the configuration.
+    pub(super) fn prepare(configured: Configured) -> Result<Self, exit::Code> {
+        let Configured { resolved, operations, given, unknown } = configured;
+        let server = resolved.server.ok_or(exit::USAGE)?;
+        let change_filter = logging::install(&resolved.log).map_err(|message| {
             output::narrate(&format!("error: {message}"));
-            return exit::USAGE;
+            exit::USAGE
+        })?;
+        logging::abort_on_panic();
+        if let Err(error) = fd_budget::raise_limit() {
+            tracing::warn!(%error, "cannot raise the limit on open files");
         }
-    };
-    logging::abort_on_panic();
-    if let Err(error) = fd_budget::raise_limit() {
-        tracing::warn!(%error, "cannot raise the limit on open files");
+        for UnknownVariable { name, nearest, .. } in unknown {
+            tracing::warn!(
+                variable = name,
+                nearest,
+                "unknown environment variable with the prefix of settings"
+            );
+        }
+        warn_if_exposed(&server, operations.tls.as_ref());
+        Ok(Self { settings: (server, operations), given, change_filter })
     }
-    for UnknownVariable { name, nearest, .. } in unknown {
-        tracing::warn!(
-            variable = name,
-            nearest,
-            "unknown environment variable with the prefix of settings"
-        );
+
+    /// Runs the node. `reloaded` is the file that SIGHUP reloads, with the flags that override it.
+    pub(super) fn serve(
+        self,
+        reloaded: Option<(PathBuf, Vec<Given>)>,
+        exit_on_stdin_close: bool,
+    ) -> exit::Code {
+        let Self { settings, given, change_filter } = self;
+        let reload = reloaded.map(|(file, flags)| Reload { file, flags, given, change_filter });
+        serve(settings, reload, exit_on_stdin_close)
     }
-    warn_if_exposed(&server, operations.tls.as_ref());
-    // Outside a service, SIGHUP means that the terminal was closed.
-    let reload = file.filter(|_| Supervisor::is_present());
-    let reload = reload.map(|file| Reload { file, flags, given, change_filter });
-    serve((server, operations), reload, matches.get_flag("exit-on-stdin-close"))
 }
 
 /// Logs a warning if the node listens beyond loopback without authenticating connections.

@@ -1,0 +1,122 @@
+//! `kv-server etcd`: runs a node from etcd's flags, variables or configuration file.
+//!
+//! This is only a translation: the result is a list of ordinary settings, and `run` starts the node from them. A flag
+//! that no translation reads is refused unless the table lists it as harmless, so no restriction is ever ignored.
+
+mod file;
+mod flags;
+mod help;
+mod log_outputs;
+mod members;
+mod node;
+mod table;
+#[cfg(test)]
+mod tests;
+mod translation;
+
+use std::{env, ffi::OsString, path::Path};
+
+use self::{
+    flags::{Flags, Invocation},
+    log_outputs::LogOutputs,
+    translation::{Translated, Translation},
+};
+use super::{
+    configure::{Configured, configure, report},
+    exit, output, run,
+};
+use crate::config::{ConfigError, Missing, variables};
+
+type Environment = [(OsString, OsString)];
+
+/// A validated configuration, and the flags that are not settings.
+struct Plan {
+    configured: Configured,
+    log_outputs: String,
+    ignored: Vec<&'static str>,
+    warnings: Vec<String>,
+}
+
+/// Returns the arguments for this command, if the program is named `etcd` or its first argument is.
+pub(super) fn arguments() -> Option<Vec<OsString>> {
+    let mut arguments = env::args_os();
+    let is_named = Path::new(&arguments.next()?).file_name()? == "etcd";
+    (is_named || arguments.next()? == "etcd").then(|| arguments.collect())
+}
+
+/// Runs the node. As with etcd, the exit code is 2 for a malformed command line and 1 for an invalid configuration.
+pub(super) fn run(arguments: Vec<OsString>) -> exit::Code {
+    let print = |text: String| {
+        output::out(&text);
+        exit::DONE
+    };
+    let flags = match Flags::parse(arguments) {
+        Ok(Invocation::Help) => return print(help::help()),
+        Ok(Invocation::Version) => return print(help::version()),
+        Ok(Invocation::Run(flags)) => flags,
+        Err(error) => {
+            report(&[error]);
+            return exit::USAGE;
+        }
+    };
+    let plan = plan(flags, &env::vars_os().collect::<Vec<_>>()).and_then(|plan| {
+        let outputs = LogOutputs::open(&plan.log_outputs);
+        Ok((outputs.map_err(|message| vec![ConfigError { origin: None, message }])?, plan))
+    });
+    match plan {
+        Ok((outputs, plan)) => super::with_detached_output(outputs, || start(plan)),
+        Err(errors) => {
+            report(&errors);
+            exit::REFUSED
+        }
+    }
+}
+
+fn start(Plan { configured, ignored, warnings, .. }: Plan) -> exit::Code {
+    let process = match run::Process::prepare(configured) {
+        Ok(process) => process,
+        Err(code) => return code,
+    };
+    if !ignored.is_empty() {
+        tracing::info!(flags = ignored.join(", "), "these flags of etcd have no effect here");
+    }
+    for warning in warnings {
+        tracing::warn!("{warning}");
+    }
+    process.serve(None, false)
+}
+
+/// Merges etcd's sources, translates them, and validates the result.
+fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError>> {
+    let mut to = Translation::new(merge(flags, environment).map_err(|error| vec![error])?);
+    node::translate(&mut to);
+    node::translate_log(&mut to, variable(environment, "GODEBUG").unwrap_or_default());
+    members::translate(&mut to);
+    let log_outputs = to.text("log-outputs");
+    let Translated { defaults, given, ignored, warnings, errors } = to.finish();
+    if !errors.is_empty() {
+        return Err(errors);
+    }
+    let mut variables = variables::read(environment.iter().cloned());
+    variables.given.splice(..0, defaults);
+    let configured = configure(None, variables, given, Missing::Refused)?;
+    Ok(Plan { configured, log_outputs, ignored, warnings })
+}
+
+/// Returns the flags and variables, or the configuration file, which replaces both.
+fn merge(mut flags: Flags, environment: &Environment) -> Result<Flags, ConfigError> {
+    let given = flags.values.get("config-file").map(|value| value.text.as_str());
+    let path =
+        given.filter(|path| !path.is_empty()).or_else(|| variable(environment, "ETCD_CONFIG_FILE"));
+    let Some(path) = path.filter(|path| !path.is_empty()) else {
+        flags.add_variables(environment)?;
+        return Ok(flags);
+    };
+    let mut file = file::read(Path::new(path))?;
+    file.replaced = flags.values.into_keys().filter(|name| *name != "config-file").collect();
+    Ok(file)
+}
+
+fn variable<'a>(environment: &'a Environment, name: &str) -> Option<&'a str> {
+    environment.iter().find(|(key, _value)| key == name)?.1.to_str()
+}

@@ -1,0 +1,168 @@
+//! Tests of the translation, from etcd's sources to a node's configuration.
+
+use std::time::Duration;
+
+use super::{
+    table::{FLAGS, Kind, Treatment},
+    *,
+};
+use crate::config::{ListenAddress, OperationsConfig, ServerConfig};
+
+fn try_plan(arguments: &str, variables: &[(&str, &str)]) -> Result<Plan, String> {
+    let arguments = arguments.split_whitespace().map(OsString::from);
+    let Invocation::Run(flags) = Flags::parse(arguments).map_err(|error| error.to_string())? else {
+        return Err("does not run".to_owned());
+    };
+    let environment: Vec<_> =
+        variables.iter().map(|(name, text)| (name.into(), text.into())).collect();
+    plan(flags, &environment)
+        .map_err(|errors| errors.iter().map(|error| format!("{error}\n")).collect())
+}
+
+fn configs(arguments: &str, variables: &[(&str, &str)]) -> (ServerConfig, OperationsConfig) {
+    let configured = try_plan(arguments, variables).unwrap().configured;
+    (configured.resolved.server.unwrap(), configured.operations)
+}
+
+#[track_caller]
+fn assert_refused(arguments: &str, variables: &[(&str, &str)], expected: &str) {
+    let error = try_plan(arguments, variables).err().unwrap_or_default();
+    assert!(error.contains(expected), "{arguments}: {error:?}");
+}
+
+fn with_file(text: &str) -> Result<Plan, String> {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&file, text).unwrap();
+    try_plan(
+        &format!("--name flag --config-file {}", file.path().display()),
+        &[("ETCD_DATA_DIR", "variable")],
+    )
+}
+
+#[test]
+fn defaults_are_those_of_etcd() {
+    let (server, operations) = configs("", &[]);
+    assert_eq!(server.data_dir, Path::new("default.etcd"));
+    assert_eq!(ListenAddress::show_list(&operations.listen.client), "http://127.0.0.1:2379");
+    assert_eq!((server.raft.heartbeat.as_millis(), server.raft.election.as_millis()), (100, 1_000));
+    assert_eq!((operations.quota_bytes, server.history.revisions), (2 << 30, 1_000_000_000_000));
+    assert_eq!(operations.listen.ping_interval, Duration::from_secs(7_200));
+    assert!(operations.etcd_strict && operations.open_metrics);
+}
+
+#[test]
+fn accepts_go_syntax() {
+    let arguments = "-data-dir=a --data-dir b -max-txn-ops 500 --pre-vote -debug=F \
+        --experimental-watch-progress-notify-interval=1.5s";
+    let (server, operations) = configs(arguments, &[]);
+    assert_eq!((server.data_dir.to_str(), operations.etcd_operations), (Some("b"), 500));
+    assert_eq!(operations.etcd_progress, Duration::from_millis(1_500));
+    assert_eq!(try_plan(arguments, &[]).unwrap().ignored, ["debug", "pre-vote"]);
+}
+
+#[test]
+fn errors_name_their_source() {
+    assert_refused("--data-dri d", &[], "did you mean --data-dir?");
+    assert_refused("--name", &[], "flag needs an argument");
+    assert_refused("--client-cert-auth true", &[], "\"true\" is not a valid flag");
+    assert_refused("--client-cert-auth=yes", &[], "--client-cert-auth: invalid boolean");
+    assert_refused("--name a", &[("ETCD_NAME", "a")], "ETCD_NAME: conflicting");
+    assert_refused(
+        "",
+        &[("ETCD_LISTEN_PEER_URLS", "tcp://a")],
+        "ETCD_LISTEN_PEER_URLS: invalid address",
+    );
+    assert_refused("--election-timeout 1s", &[], "--election-timeout: invalid number");
+    assert_refused("--discovery-srv example.com", &[], "--initial-cluster");
+}
+
+#[test]
+fn translates_compaction_and_quota() {
+    for (mode, retention, revisions, seconds) in [
+        ("periodic", "1", 1_000, 3_600),
+        ("periodic", "5m", 1_000, 300),
+        ("periodic", "0s", 1_000_000_000_000, 0),
+        ("revision", "5000", 5_000, 0),
+    ] {
+        let variables =
+            [("ETCD_AUTO_COMPACTION_MODE", mode), ("ETCD_AUTO_COMPACTION_RETENTION", retention)];
+        let history = configs("", &variables).0.history;
+        assert_eq!(
+            (history.revisions, history.time.as_secs()),
+            (revisions, seconds),
+            "{retention}"
+        );
+    }
+    assert_eq!(configs("--quota-backend-bytes -1", &[]).1.quota_bytes, 0);
+}
+
+#[test]
+fn own_variables_override_defaults_but_not_flags() {
+    let variables =
+        [("KV_QUOTA_SIZE", "1GiB"), ("ETCD_NAME", ""), ("ETCD_ROOT_PASSWORD", "secret")];
+    assert_eq!(configs("", &variables).1.quota_bytes, 1 << 30);
+    assert_eq!(configs("--quota-backend-bytes=7", &variables).1.quota_bytes, 7);
+    let warnings = try_plan("", &variables).unwrap().warnings;
+    assert_eq!(warnings, ["ETCD_ROOT_PASSWORD is not an option of etcd, and is ignored"]);
+}
+
+#[test]
+fn file_replaces_flags_and_variables() {
+    let yaml = "\u{feff}# comment\r\nname: 'file'\r\nwal-dir:\r\nproxy: 'off'\r\nlog-outputs: [stderr, stdout]\r\n\
+        watch-progress-notify-interval: 5000000000\r\nclient-transport-security:\r\n  auto-tls: no\r\n";
+    let json = r#"{"name": "file", "log-outputs": ["stderr", "stdout"], "watch-progress-notify-interval": "5s"}"#;
+    for text in [yaml, json] {
+        let Plan { configured, log_outputs, warnings, .. } = with_file(text).unwrap();
+        assert_eq!(configured.resolved.server.unwrap().data_dir, Path::new("file.etcd"));
+        assert_eq!(
+            (configured.operations.etcd_progress.as_secs(), log_outputs.as_str()),
+            (5, "stderr,stdout")
+        );
+        assert_eq!(warnings, ["--config-file replaces these flags: name"]);
+    }
+    assert!(with_file("").is_ok());
+}
+
+#[test]
+fn file_errors_name_the_line() {
+    for (text, expected) in [
+        ("name: a\nmax-txn-ops: many\n", ":2: invalid number"),
+        ("peer-transport-security:\n  client-cert-auht: true\n", ":2: unknown TLS option"),
+        ("a: &a x\nname: *a\n", ":2: YAML aliases"),
+        ("name = a\n", ":1: expected `key: value`"),
+    ] {
+        let error = with_file(text).err().unwrap_or_default();
+        assert!(error.contains(expected), "{text}: {error}");
+    }
+}
+
+/// Cuts a file at every position, and inserts each character that has a meaning in YAML.
+#[test]
+fn damaged_files_do_not_panic() {
+    let text = "name: 'a'\nlog-outputs: [b, c]\npeer-transport-security:\n  allowed-cn:\n  - d\n";
+    for at in 0..text.len() {
+        for inserted in "[]{}:-'\"&*!|>?#\t\n".chars() {
+            for tail in [&text[at..], ""] {
+                if let Err(error) =
+                    file::parse(Path::new("f"), &format!("{}{inserted}{tail}", &text[..at]))
+                {
+                    assert!(error.origin.is_some(), "{error}");
+                }
+            }
+        }
+    }
+}
+
+#[test]
+#[ignore = "until all flags are translated"]
+fn every_listed_flag_is_translated() {
+    for flag in FLAGS.iter().filter(|flag| flag.treatment == Treatment::Translated) {
+        let value = match (flag.kind, flag.default) {
+            (Kind::Switch, "true") => "false",
+            (Kind::Switch, _) => "true",
+            (Kind::Text | Kind::Duration, _) => "5",
+        };
+        let error = try_plan(&format!("--{}={value}", flag.name), &[]).err().unwrap_or_default();
+        assert!(!error.contains("is not supported") && !error.contains("no setting"), "{error}");
+    }
+}
