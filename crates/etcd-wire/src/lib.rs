@@ -13,4 +13,4 @@ mod json;
 pub mod messages;
 pub mod records;
 
-pub use frame::{PREFIX_BYTES, framed};
+pub use frame::{PREFIX_BYTES, Prefix, append_frame, framed};

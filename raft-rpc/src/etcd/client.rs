@@ -292,11 +292,12 @@ impl<A: Message + Default> Answers<A> {
 
     /// Removes a complete message from the read buffer, if there is one.
     fn take(&mut self) -> Result<Option<Bytes>, CallError> {
-        let Some([compressed, length @ ..]) = self.read.first_chunk::<PREFIX_BYTES>() else {
+        let Some(etcd_wire::Prefix { is_compressed, length }) =
+            etcd_wire::Prefix::decode(&self.read)
+        else {
             return Ok(None);
         };
-        let length = u32::from_be_bytes(*length) as usize;
-        if *compressed != 0 || length > MESSAGE_BYTES_MAX {
+        if is_compressed || length > MESSAGE_BYTES_MAX {
             return Err(CallError::broken("a message that cannot be read"));
         }
         if self.read.len() < PREFIX_BYTES + length {

@@ -12,7 +12,7 @@ use std::{
 };
 
 use bytes::Bytes;
-use etcd_wire::PREFIX_BYTES;
+use etcd_wire::{PREFIX_BYTES, Prefix, append_frame};
 use futures::{FutureExt as _, Stream, StreamExt as _, stream};
 use http_body_util::StreamBody;
 use hyper::{
@@ -85,12 +85,13 @@ async fn read<Q: Message + Default>(
 ) -> GrpcResult<Option<(Q, Reservation)>> {
     let truncated = || Status::internal("the request ends within a message");
     let prefix = body.fill(caller, PREFIX_BYTES, Some(deadline)).await?;
-    let length = match *prefix {
-        [] => return Ok(None),
-        [0, a, b, c, d, ..] => u32::from_be_bytes([a, b, c, d]) as usize,
-        [0, ..] => return Err(truncated()),
-        [..] => return Err(Status::unimplemented("compressed messages are not supported")),
-    };
+    if prefix.is_empty() {
+        return Ok(None);
+    }
+    let Prefix { is_compressed, length } = Prefix::decode(prefix).ok_or_else(truncated)?;
+    if is_compressed {
+        return Err(Status::unimplemented("compressed messages are not supported"));
+    }
     let limit = message_bytes_max(caller);
     if length > limit {
         drop(caller.reject_size(length, limit, "etcd.max-request-bytes"));
@@ -143,7 +144,7 @@ pub(crate) fn respond_all<A: Message + 'static>(
         };
         let (mut data, mut memory) = (Vec::new(), Reservation::default());
         while let Some((message, reserved)) = next.take() {
-            append(&mut data, &message);
+            append_frame(&mut data, &message);
             memory.merge(reserved);
             if data.len() < FRAME_BYTES {
                 next = responses
@@ -157,15 +158,6 @@ pub(crate) fn respond_all<A: Message + 'static>(
         Some((Frame::data(charged(data, memory)), Some(responses)))
     });
     response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
-}
-
-fn append(data: &mut Vec<u8>, message: &impl Message) {
-    let length = message.encoded_len();
-    data.reserve(PREFIX_BYTES + length);
-    data.push(0);
-    data.extend(u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
-    // Encoding only fails for lack of capacity, and a vector grows.
-    message.encode(data).unwrap_or_default();
 }
 
 fn trailers(status: &Status) -> HeaderMap {

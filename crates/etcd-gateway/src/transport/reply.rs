@@ -4,7 +4,7 @@ use std::{iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use etcd_wire::{
-    PREFIX_BYTES, framed,
+    Prefix, framed,
     messages::{KeyValue, RangeResponse},
 };
 use kv_node::service::MemoryBudget;
@@ -140,10 +140,7 @@ impl Reply for RangeReply {
         if self.is_small() {
             return self.response.into_grpc(memory);
         }
-        let mut prefix = [0; PREFIX_BYTES];
-        prefix[1..].copy_from_slice(
-            &u32::try_from(self.response.encoded_len()).unwrap_or(u32::MAX).to_be_bytes(),
-        );
+        let prefix = Prefix::of(&self.response).encode();
         let (head, chunks, tail) = self.split();
         // In protobuf, concatenated messages are merged.
         let parts = iter::once(head)
