@@ -70,7 +70,9 @@ impl Gateway {
                 .context(&connection.info, if is_grpc { Protocol::Grpc } else { Protocol::Json }),
             operation: routes::operation(path),
             timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
-            needs_leader: request.headers().get("hasleader").is_some_and(|it| it == "true"),
+            needs_leader: ["hasleader", "grpc-metadata-hasleader"]
+                .into_iter()
+                .any(|name| request.headers().get(name).is_some_and(|it| it == "true")),
         };
         // Admission comes first, because the next two steps may wait.
         let permit = match connection.admit(&caller, routes::kind(path)) {

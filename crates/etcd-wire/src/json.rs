@@ -1,8 +1,11 @@
 //! etcd's JSON mapping: bytes as base64, 64-bit integers as strings, and enums by name. Default values are omitted.
+//!
+//! Input is as tolerant as protojson: `null` stands for the default, and unknown fields are ignored. An unknown enum name
+//! is an error, though, since a default in its place would change the meaning of a comparison.
 
 #![expect(clippy::wildcard_enum_match_arm, reason = "only one JSON type is expected")]
 
-use std::{fmt::Display, str::FromStr};
+use std::fmt::{self, Display};
 
 use ::base64::{
     Engine as _, alphabet,
@@ -11,18 +14,54 @@ use ::base64::{
 use bytes::Bytes;
 use serde::{
     Deserialize, Deserializer, Serialize as _, Serializer,
-    de::{DeserializeOwned, Error},
+    de::{DeserializeOwned, Error, value::StrDeserializer},
 };
 use serde_json::{Map, Value};
 
 /// Clients may omit the padding.
 const BASE64: GeneralPurpose = GeneralPurpose::new(
     &alphabet::STANDARD,
-    GeneralPurposeConfig::new().with_decode_padding_mode(DecodePaddingMode::Indifferent),
+    GeneralPurposeConfig::new()
+        .with_decode_allow_trailing_bits(true)
+        .with_decode_padding_mode(DecodePaddingMode::Indifferent),
 );
 
 pub(crate) fn is_default<T: Default + PartialEq>(field: &T) -> bool {
     *field == T::default()
+}
+
+/// Deserializes a field for which `null` stands for the default.
+pub(crate) fn nullable<'de, T, D>(from: D) -> Result<T, D::Error>
+where
+    T: Deserialize<'de> + Default,
+    D: Deserializer<'de>,
+{
+    Ok(Option::deserialize(from)?.unwrap_or_default())
+}
+
+/// Returns whether `name` is the name, or an alias, of a variant of the enum `T`.
+fn is_variant<T: DeserializeOwned>(name: &str) -> bool {
+    #[derive(Debug)]
+    struct Failure {
+        is_unknown: bool,
+    }
+    impl Display for Failure {
+        fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            write!(f, "{self:?}")
+        }
+    }
+    impl std::error::Error for Failure {}
+    impl Error for Failure {
+        fn custom<M: Display>(_message: M) -> Self {
+            Self { is_unknown: false }
+        }
+
+        fn unknown_variant(_name: &str, _expected: &'static [&'static str]) -> Self {
+            Self { is_unknown: true }
+        }
+    }
+    // A known variant fails too, but only because its value is missing.
+    !T::deserialize(StrDeserializer::<Failure>::new(name)).is_err_and(|it| it.is_unknown)
 }
 
 /// Deserializes an optional `oneof`. Unlike serde's `flatten`, this propagates errors within the field.
@@ -32,7 +71,8 @@ where
     D: Deserializer<'de>,
 {
     let fields = Map::deserialize(fields)?;
-    let mut fields = fields.into_iter().filter(|(_name, value)| !value.is_null());
+    let mut fields =
+        fields.into_iter().filter(|(name, value)| !value.is_null() && is_variant::<T>(name));
     let Some(field) = fields.next() else { return Ok(None) };
     if let Some((name, _value)) = fields.next() {
         return Err(D::Error::custom(format!("the field {name} does not go with {}", field.0)));
@@ -67,7 +107,7 @@ pub(crate) mod keys {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<Bytes>, D::Error> {
-        Vec::<String>::deserialize(from)?.iter().map(|it| decode(it)).collect()
+        nullable::<Vec<String>, D>(from)?.iter().map(|it| decode(it)).collect()
     }
 }
 
@@ -84,15 +124,40 @@ pub(crate) mod number {
 
     pub(crate) fn deserialize<'de, T, D>(from: D) -> Result<T, D::Error>
     where
-        T: FromStr<Err: Display> + Default,
+        T: TryFrom<i128>,
         D: Deserializer<'de>,
     {
-        let text = match Value::deserialize(from)? {
-            Value::Null => return Ok(T::default()),
-            Value::String(text) => text,
-            other => other.to_string(),
-        };
-        text.parse().map_err(|error| D::Error::custom(format!("{text} is no number: {error}")))
+        let value = Value::deserialize(from)?;
+        let number = if value.is_null() { Some(0) } else { integer(&value) };
+        number.and_then(|number| T::try_from(number).ok()).ok_or_else(|| {
+            D::Error::custom(format!("{value} is not an integer in the range of its field"))
+        })
+    }
+}
+
+/// Reads an integer in any notation, quoted or not: `30`, `30.0` or `3e1`.
+fn integer(value: &Value) -> Option<i128> {
+    /// Larger floating-point numbers may have been rounded while they were parsed.
+    const EXACT_MAX: f64 = (1_u64 << 53) as f64;
+    let text = match value {
+        Value::String(text) => text.clone(),
+        Value::Number(number) if !number.is_f64() || number.as_f64()?.abs() < EXACT_MAX => {
+            number.to_string()
+        }
+        _ => return None,
+    };
+    let (mantissa, exponent) = text.split_once(['e', 'E']).unwrap_or((&text, "0"));
+    let (whole, fraction) = mantissa.split_once('.').unwrap_or((mantissa, ""));
+    let fraction = fraction.trim_end_matches('0');
+    // On its own, so that a sign in the fraction is rejected.
+    whole.parse::<i128>().ok()?;
+    let digits: i128 = format!("{whole}{fraction}").parse().ok()?;
+    let exponent = exponent.parse::<i32>().ok()?.checked_sub(fraction.len().try_into().ok()?)?;
+    let scale = 10_i128.checked_pow(exponent.unsigned_abs())?;
+    if exponent < 0 {
+        (digits % scale == 0).then(|| digits / scale)
+    } else {
+        digits.checked_mul(scale)
     }
 }
 
@@ -109,7 +174,7 @@ fn read_name<E: Error>(names: &[&str], value: &Value) -> Result<i32, E> {
         Value::String(name) => {
             (0..).zip(names).find(|(_, it)| *it == name).map(|(number, _)| number)
         }
-        other => other.as_i64(),
+        other => integer(other),
     };
     let number = number.and_then(|number| i32::try_from(number).ok());
     number.ok_or_else(|| E::custom(format!("{value} is none of {}", names.join(", "))))
@@ -163,7 +228,7 @@ pub(crate) mod filters {
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<i32>, D::Error> {
-        Vec::<Value>::deserialize(from)?.iter().map(|it| read_name(NAMES, it)).collect()
+        nullable::<Vec<Value>, D>(from)?.iter().map(|it| read_name(NAMES, it)).collect()
     }
 }
 
@@ -188,7 +253,7 @@ mod tests {
         assert_eq!(serde_json::to_string(&expected).unwrap(), one);
         for (wrong, reason) in [
             (r#"{"key":"?"}"#, "no base64"),
-            (r#"{"limit":"x"}"#, "x is no number"),
+            (r#"{"limit":"x"}"#, "\"x\" is not an integer"),
             (r#"{"sort_order":"UP"}"#, "\"UP\" is none of NONE, ASCEND, DESCEND"),
         ] {
             let error = read(wrong).unwrap_err().to_string();
@@ -197,12 +262,48 @@ mod tests {
     }
 
     #[test]
+    fn integers_accept_any_exact_notation() {
+        let read = |number: &str| {
+            let request = serde_json::from_str::<LeaseRequest>(&format!(r#"{{"ID":{number}}}"#));
+            request.ok().map(|it| it.id)
+        };
+        for number in ["30", "30.0", "3e1", "0.3E+2", "300e-1"] {
+            assert_eq!(
+                (read(number), read(&format!("\"{number}\""))),
+                (Some(30), Some(30)),
+                "{number}"
+            );
+        }
+        assert_eq!(read(r#""-9.007199254740993e15""#), Some(-9_007_199_254_740_993));
+        assert_eq!(read("9223372036854775807"), Some(i64::MAX));
+        let quoted = [r#""""#, r#"" 3""#, r#"".-5e2""#, r#""1e99""#, r#""1e-2147483648""#];
+        let plain = ["30.5", "true", "[]", "9223372036854775808", "9.007199254740993e15"];
+        for wrong in quoted.into_iter().chain(plain) {
+            assert_eq!(read(wrong), None, "{wrong}");
+        }
+    }
+
+    #[test]
+    fn null_and_unknown_fields_are_ignored() {
+        let read = |text| serde_json::from_str::<TxnRequest>(text).unwrap();
+        let sloppy = r#"{"compare":[{"note":1,"modRevision":2.0,"value":null,"target":2.0}],"failure":null,
+            "success":[{"note":{},"requestPut":{"prevKv":null,"value":null,"note":[]}}]}"#;
+        let exact =
+            r#"{"compare":[{"mod_revision":"2","target":"MOD"}],"success":[{"request_put":{}}]}"#;
+        assert_eq!(read(sloppy), read(exact));
+        let user = serde_json::from_str::<UserAddRequest>(r#"{"name":null,"options":null}"#);
+        assert_eq!(user.unwrap(), UserAddRequest::default());
+        let watch = serde_json::from_str::<WatchCreateRequest>(r#"{"filters":null}"#);
+        assert_eq!(watch.unwrap(), WatchCreateRequest::default());
+    }
+
+    #[test]
     fn oneof_errors_are_reported() {
         let read = serde_json::from_str::<Compare>;
         let compare = read(r#"{"key":"YQ==","target":"VERSION","version":"2"}"#).unwrap();
         assert_eq!(compare.operand, Some(Operand::Version(2)));
         assert_eq!(read(r#"{"key":"YQ=="}"#).unwrap().operand, None);
-        for wrong in [r#"{"version":"x"}"#, r#"{"versoin":1}"#, r#"{"version":1,"lease":2}"#] {
+        for wrong in [r#"{"version":"x"}"#, r#"{"version":1,"lease":2}"#] {
             assert!(read(wrong).is_err(), "{wrong}");
         }
     }

@@ -63,7 +63,9 @@ pub(crate) async fn read_one<Q: DeserializeOwned + Default>(
     let (body, mut memory) = read_body(caller, request, permit).await?;
     // Each list item but the first follows a comma.
     memory.merge(reserve_items(caller, body.iter().filter(|byte| **byte == b',').count())?);
-    let object = if body.is_empty() { Ok(Q::default()) } else { serde_json::from_slice(&body) };
+    // As in etcd, anything after the first object is ignored.
+    let object =
+        Deserializer::from_slice(&body).into_iter().next().unwrap_or_else(|| Ok(Q::default()));
     Ok((object.map_err(|error| malformed(&error))?, memory))
 }
 

@@ -13,10 +13,10 @@ use crate::json;
 #[serde(default)]
 pub struct AuthenticateRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub password: String,
 }
 
@@ -28,7 +28,7 @@ pub struct AuthenticateResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub token: String,
 }
 
@@ -39,7 +39,7 @@ pub struct AuthStatusResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub enabled: bool,
     #[prost(uint64, tag = "3")]
     #[serde(
@@ -54,7 +54,11 @@ pub struct AuthStatusResponse {
 #[serde(default)]
 pub struct UserAddOptions {
     #[prost(bool, tag = "1")]
-    #[serde(alias = "noPassword", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "noPassword",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub no_password: bool,
 }
 
@@ -63,16 +67,20 @@ pub struct UserAddOptions {
 #[serde(default)]
 pub struct UserAddRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub password: String,
     #[prost(message, tag = "3")]
     #[serde(skip_serializing_if = "json::is_default")]
     pub options: Option<UserAddOptions>,
     #[prost(string, tag = "4")]
-    #[serde(rename = "hashedPassword", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "hashedPassword",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub hashed_password: String,
 }
 
@@ -80,7 +88,7 @@ pub struct UserAddRequest {
 #[serde(default)]
 pub struct UserRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
 }
 
@@ -89,13 +97,17 @@ pub struct UserRequest {
 #[serde(default)]
 pub struct UserPasswordRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub password: String,
     #[prost(string, tag = "3")]
-    #[serde(rename = "hashedPassword", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "hashedPassword",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub hashed_password: String,
 }
 
@@ -103,10 +115,10 @@ pub struct UserPasswordRequest {
 #[serde(default)]
 pub struct UserGrantRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub user: String,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub role: String,
 }
 
@@ -114,10 +126,10 @@ pub struct UserGrantRequest {
 #[serde(default)]
 pub struct UserRevokeRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub role: String,
 }
 
@@ -128,7 +140,7 @@ pub struct UserResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub roles: Vec<String>,
 }
 
@@ -139,7 +151,7 @@ pub struct UsersResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub users: Vec<String>,
 }
 
@@ -147,7 +159,7 @@ pub struct UsersResponse {
 #[serde(default)]
 pub struct RoleAddRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
 }
 
@@ -155,7 +167,7 @@ pub struct RoleAddRequest {
 #[serde(default)]
 pub struct RoleRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub role: String,
 }
 
@@ -184,7 +196,7 @@ pub struct RoleResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub perm: Vec<Permission>,
 }
 
@@ -195,7 +207,7 @@ pub struct RolesResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub roles: Vec<String>,
 }
 
@@ -203,7 +215,7 @@ pub struct RolesResponse {
 #[serde(default)]
 pub struct RoleGrantRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
     #[prost(message, tag = "2")]
     #[serde(skip_serializing_if = "json::is_default")]
@@ -214,7 +226,7 @@ pub struct RoleGrantRequest {
 #[serde(default)]
 pub struct RoleRevokeRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub role: String,
     #[prost(bytes = "bytes", tag = "2")]
     #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]

@@ -13,16 +13,28 @@ pub struct Member {
     #[serde(rename = "ID", with = "json::number", skip_serializing_if = "json::is_default")]
     pub id: u64,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub name: String,
     #[prost(string, repeated, tag = "3")]
-    #[serde(rename = "peerURLs", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "peerURLs",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub peer_urls: Vec<String>,
     #[prost(string, repeated, tag = "4")]
-    #[serde(rename = "clientURLs", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "clientURLs",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub client_urls: Vec<String>,
     #[prost(bool, tag = "5")]
-    #[serde(rename = "isLearner", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "isLearner",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub is_learner: bool,
 }
 
@@ -30,7 +42,7 @@ pub struct Member {
 #[serde(default)]
 pub struct MemberListRequest {
     #[prost(bool, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub linearizable: bool,
 }
 
@@ -41,7 +53,11 @@ pub struct MemberRequest {
     #[serde(rename = "ID", with = "json::number", skip_serializing_if = "json::is_default")]
     pub id: u64,
     #[prost(string, repeated, tag = "2")]
-    #[serde(rename = "peerURLs", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "peerURLs",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub peer_urls: Vec<String>,
 }
 
@@ -52,7 +68,7 @@ pub struct MembersResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub members: Vec<Member>,
 }
 
@@ -60,10 +76,18 @@ pub struct MembersResponse {
 #[serde(default)]
 pub struct MemberAddRequest {
     #[prost(string, repeated, tag = "1")]
-    #[serde(rename = "peerURLs", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "peerURLs",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub peer_urls: Vec<String>,
     #[prost(bool, tag = "2")]
-    #[serde(rename = "isLearner", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "isLearner",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub is_learner: bool,
 }
 
@@ -77,7 +101,7 @@ pub struct MemberAddResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub member: Option<Member>,
     #[prost(message, repeated, tag = "3")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub members: Vec<Member>,
 }
 
@@ -113,7 +137,7 @@ pub struct AlarmResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub alarms: Vec<AlarmMember>,
 }
 
@@ -124,7 +148,7 @@ pub struct StatusResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub version: String,
     #[prost(int64, tag = "3")]
     #[serde(rename = "dbSize", with = "json::number", skip_serializing_if = "json::is_default")]
@@ -146,7 +170,7 @@ pub struct StatusResponse {
     )]
     pub raft_applied_index: u64,
     #[prost(string, repeated, tag = "8")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub errors: Vec<String>,
     #[prost(int64, tag = "9")]
     #[serde(
@@ -156,10 +180,18 @@ pub struct StatusResponse {
     )]
     pub db_size_in_use: i64,
     #[prost(bool, tag = "10")]
-    #[serde(rename = "isLearner", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "isLearner",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub is_learner: bool,
     #[prost(string, tag = "11")]
-    #[serde(rename = "storageVersion", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "storageVersion",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub storage_version: String,
     #[prost(int64, tag = "12")]
     #[serde(
@@ -228,7 +260,7 @@ pub struct SnapshotResponse {
     #[serde(with = "json::base64", skip_serializing_if = "json::is_default")]
     pub blob: Bytes,
     #[prost(string, tag = "4")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub version: String,
 }
 
@@ -236,7 +268,7 @@ pub struct SnapshotResponse {
 #[serde(default)]
 pub struct HealthRequest {
     #[prost(string, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub service: String,
 }
 

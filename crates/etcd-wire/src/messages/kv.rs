@@ -79,13 +79,21 @@ pub struct RangeRequest {
     )]
     pub sort_target: i32,
     #[prost(bool, tag = "7")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub serializable: bool,
     #[prost(bool, tag = "8")]
-    #[serde(alias = "keysOnly", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "keysOnly",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub keys_only: bool,
     #[prost(bool, tag = "9")]
-    #[serde(alias = "countOnly", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "countOnly",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub count_only: bool,
     #[prost(int64, tag = "10")]
     #[serde(
@@ -124,10 +132,10 @@ pub struct RangeResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub kvs: Vec<KeyValue>,
     #[prost(bool, tag = "3")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub more: bool,
     #[prost(int64, tag = "4")]
     #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
@@ -155,13 +163,25 @@ pub struct PutRequest {
     #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
     pub lease: i64,
     #[prost(bool, tag = "4")]
-    #[serde(alias = "prevKv", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "prevKv",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub prev_kv: bool,
     #[prost(bool, tag = "5")]
-    #[serde(alias = "ignoreValue", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "ignoreValue",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub ignore_value: bool,
     #[prost(bool, tag = "6")]
-    #[serde(alias = "ignoreLease", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "ignoreLease",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub ignore_lease: bool,
 }
 
@@ -186,7 +206,11 @@ pub struct DeleteRangeRequest {
     #[serde(alias = "rangeEnd", with = "json::base64", skip_serializing_if = "json::is_default")]
     pub range_end: Bytes,
     #[prost(bool, tag = "3")]
-    #[serde(alias = "prevKv", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "prevKv",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub prev_kv: bool,
 }
 
@@ -200,7 +224,11 @@ pub struct DeleteRangeResponse {
     #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
     pub deleted: i64,
     #[prost(message, repeated, tag = "3")]
-    #[serde(alias = "prevKvs", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "prevKvs",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub prev_kvs: Vec<KeyValue>,
 }
 
@@ -295,13 +323,13 @@ pub enum Operand {
 #[serde(default)]
 pub struct TxnRequest {
     #[prost(message, repeated, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub compare: Vec<Compare>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub success: Vec<RequestOp>,
     #[prost(message, repeated, tag = "3")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub failure: Vec<RequestOp>,
 }
 
@@ -312,10 +340,10 @@ pub struct TxnResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(bool, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub succeeded: bool,
     #[prost(message, repeated, tag = "3")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub responses: Vec<ResponseOp>,
 }
 
@@ -326,7 +354,7 @@ pub struct CompactionRequest {
     #[serde(with = "json::number", skip_serializing_if = "json::is_default")]
     pub revision: i64,
     #[prost(bool, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub physical: bool,
 }
 

@@ -30,7 +30,7 @@ pub struct LeaseGrantResponse {
     #[serde(rename = "TTL", with = "json::number", skip_serializing_if = "json::is_default")]
     pub ttl: i64,
     #[prost(string, tag = "4")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub error: String,
 }
 
@@ -63,7 +63,7 @@ pub struct LeaseTimeToLiveRequest {
     #[serde(rename = "ID", with = "json::number", skip_serializing_if = "json::is_default")]
     pub id: i64,
     #[prost(bool, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub keys: bool,
 }
 
@@ -98,7 +98,7 @@ pub struct LeaseLeasesResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(message, repeated, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub leases: Vec<LeaseRequest>,
 }
 

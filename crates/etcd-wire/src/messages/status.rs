@@ -14,7 +14,7 @@ pub struct FullStatusResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub version: String,
     #[prost(int64, tag = "3")]
     #[serde(rename = "dbSize", with = "json::number", skip_serializing_if = "json::is_default")]
@@ -36,7 +36,7 @@ pub struct FullStatusResponse {
     )]
     pub raft_applied_index: u64,
     #[prost(string, repeated, tag = "8")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub errors: Vec<String>,
     #[prost(int64, tag = "9")]
     #[serde(
@@ -46,10 +46,18 @@ pub struct FullStatusResponse {
     )]
     pub db_size_in_use: i64,
     #[prost(bool, tag = "10")]
-    #[serde(rename = "isLearner", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "isLearner",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub is_learner: bool,
     #[prost(string, tag = "11")]
-    #[serde(rename = "storageVersion", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "storageVersion",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub storage_version: String,
     #[prost(int64, tag = "12")]
     #[serde(
@@ -67,10 +75,14 @@ pub struct FullStatusResponse {
 #[serde(default)]
 pub struct DowngradeInfo {
     #[prost(bool, tag = "1")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub enabled: bool,
     #[prost(string, tag = "2")]
-    #[serde(rename = "targetVersion", skip_serializing_if = "json::is_default")]
+    #[serde(
+        rename = "targetVersion",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub target_version: String,
 }
 
@@ -81,7 +93,7 @@ pub struct DowngradeRequest {
     #[serde(with = "json::downgrade", skip_serializing_if = "json::is_default")]
     pub action: i32,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub version: String,
 }
 
@@ -92,7 +104,7 @@ pub struct DowngradeResponse {
     #[serde(skip_serializing_if = "json::is_default")]
     pub header: Option<ResponseHeader>,
     #[prost(string, tag = "2")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub version: String,
 }
 

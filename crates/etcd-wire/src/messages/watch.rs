@@ -58,19 +58,27 @@ pub struct WatchCreateRequest {
     )]
     pub start_revision: i64,
     #[prost(bool, tag = "4")]
-    #[serde(alias = "progressNotify", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "progressNotify",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub progress_notify: bool,
     #[prost(int32, repeated, tag = "5")]
     #[serde(with = "json::filters", skip_serializing_if = "json::is_default")]
     pub filters: Vec<i32>,
     #[prost(bool, tag = "6")]
-    #[serde(alias = "prevKv", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "prevKv",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub prev_kv: bool,
     #[prost(int64, tag = "7")]
     #[serde(alias = "watchId", with = "json::number", skip_serializing_if = "json::is_default")]
     pub watch_id: i64,
     #[prost(bool, tag = "8")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub fragment: bool,
 }
 
@@ -92,10 +100,10 @@ pub struct WatchResponse {
     #[serde(alias = "watchId", with = "json::number", skip_serializing_if = "json::is_default")]
     pub watch_id: i64,
     #[prost(bool, tag = "3")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub created: bool,
     #[prost(bool, tag = "4")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub canceled: bool,
     #[prost(int64, tag = "5")]
     #[serde(
@@ -105,12 +113,16 @@ pub struct WatchResponse {
     )]
     pub compact_revision: i64,
     #[prost(string, tag = "6")]
-    #[serde(alias = "cancelReason", skip_serializing_if = "json::is_default")]
+    #[serde(
+        alias = "cancelReason",
+        deserialize_with = "json::nullable",
+        skip_serializing_if = "json::is_default"
+    )]
     pub cancel_reason: String,
     #[prost(bool, tag = "7")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub fragment: bool,
     #[prost(message, repeated, tag = "11")]
-    #[serde(skip_serializing_if = "json::is_default")]
+    #[serde(deserialize_with = "json::nullable", skip_serializing_if = "json::is_default")]
     pub events: Vec<Event>,
 }

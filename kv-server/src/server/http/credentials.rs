@@ -80,7 +80,9 @@ fn set_cookie(conn: &ConnInfo, token: &str, seconds: u64) -> HttpResponse {
 /// Returns the credentials in the headers of a request.
 pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
     let token = |token: &str| Login { token: token.to_owned(), ..Login::default() };
-    if let Some(header) = headers.get(AUTHORIZATION) {
+    if let Some(header) =
+        headers.get(AUTHORIZATION).or_else(|| headers.get("grpc-metadata-authorization"))
+    {
         // A header that is not ASCII counts as no credentials.
         let header = header.to_str().ok()?.trim();
         // etcd's clients send a bare token, without a scheme.
@@ -97,7 +99,7 @@ pub(crate) fn from_headers(headers: &HeaderMap) -> Option<Login> {
             ..Login::default()
         });
     }
-    if let Some(value) = headers.get("token") {
+    if let Some(value) = headers.get("token").or_else(|| headers.get("grpc-metadata-token")) {
         return value.to_str().ok().map(token);
     }
     let cookies = headers.get_all(COOKIE).iter().filter_map(|cookies| cookies.to_str().ok());
