@@ -81,7 +81,8 @@ async fn grpc_stream(
     Ok(match head.uri.path().strip_prefix('/').unwrap_or_default() {
         "etcdserverpb.Watch/Watch" => {
             let requests = grpc::read_all(caller.clone(), body, &permit);
-            grpc::respond_all(caller.clone(), permit, watch::watch(caller, requests))
+            let responses = watch::watch(caller.clone(), permit.holdings().clone(), requests);
+            grpc::respond_all(caller, permit, responses)
         }
         "etcdserverpb.Lease/LeaseKeepAlive" => {
             let requests = grpc::read_all(caller.clone(), body, &permit);
@@ -111,7 +112,8 @@ async fn json_stream(
     Ok(match json::method(request.uri().path()).unwrap_or_default() {
         "watch" => {
             let requests = json::read_all(&caller, request, &permit).await?;
-            json::respond_all(caller.clone(), permit, watch::watch(caller, requests))
+            let responses = watch::watch(caller.clone(), permit.holdings().clone(), requests);
+            json::respond_all(caller, permit, responses)
         }
         "lease/keepalive" => {
             let requests = json::read_all(&caller, request, &permit).await?;

@@ -134,7 +134,7 @@ pub(crate) fn respond_all<A: Message + 'static>(
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
-    let responses = Box::pin(meter(caller, permit, responses).peekable());
+    let responses = Box::pin(meter(caller, permit, responses, A::encoded_len).peekable());
     let frames = stream::unfold(Some(responses), |responses| async {
         let mut responses = responses?;
         let mut next = match responses.next().await {
@@ -142,10 +142,11 @@ pub(crate) fn respond_all<A: Message + 'static>(
             Some(Err(status)) => return Some((Frame::trailers(trailers(&status)), None)),
             None => return Some((Frame::trailers(OK.clone()), None)),
         };
-        let (mut data, mut memory) = (Vec::new(), Reservation::default());
+        let (mut data, mut memory) = (Vec::new(), None);
         while let Some((message, reserved)) = next.take() {
             append_frame(&mut data, &message);
-            memory.merge(reserved);
+            // Only a large message has a reservation, and it is the last one of its frame.
+            memory = reserved;
             if data.len() < FRAME_BYTES {
                 next = responses
                     .as_mut()

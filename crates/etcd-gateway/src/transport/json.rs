@@ -1,6 +1,6 @@
 //! etcd's JSON mapping, for clients without gRPC: `POST /v3/…`.
 
-use std::{convert::Infallible, sync::Arc};
+use std::{io, sync::Arc};
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
@@ -10,7 +10,6 @@ use hyper::{
     body::{Frame, Incoming},
     header::{CONTENT_TYPE, HeaderValue, ORIGIN},
 };
-use prost::Message;
 use raft_rpc::Reservation;
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::{Deserializer, json};
@@ -103,24 +102,47 @@ pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> GrpcResult<Response
 }
 
 /// Returns the response to a streaming call: one object per line, up to the first error.
-pub(crate) fn respond_all<A: Message + Serialize + 'static>(
+pub(crate) fn respond_all<A: Serialize + Send + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
-    let lines = stream::unfold(Some(meter(caller, permit, responses)), |responses| async {
-        let mut responses = responses?;
-        let next = responses.next().await?;
-        let (object, memory, rest) = match next {
-            Ok((result, memory)) => (json!({ "result": result }), memory, Some(responses)),
-            Err(status) => (json!({ "error": describe(&status) }), Reservation::default(), None),
+    let lines = meter(caller, permit, responses, encoded_len).map(|next| {
+        let (line, memory) = match next {
+            Ok((result, memory)) => (serde_json::to_vec(&Line { result }), memory),
+            Err(status) => (serde_json::to_vec(&json!({ "error": describe(&status) })), None),
         };
-        Some((
-            Ok::<_, Infallible>(Frame::data(charged(format!("{object}\n").into_bytes(), memory))),
-            rest,
-        ))
+        let mut line = line?;
+        line.push(b'\n');
+        line.shrink_to_fit();
+        serde_json::Result::Ok(Frame::data(charged(line, memory)))
     });
     response(StatusCode::OK, Body::new(StreamBody::new(lines)))
+}
+
+/// A successful response in a stream.
+#[derive(Serialize)]
+struct Line<A> {
+    result: A,
+}
+
+/// Measures a response without storing it. JSON takes up to ten times the size of protobuf.
+fn encoded_len(response: &impl Serialize) -> usize {
+    struct Counter(usize);
+    impl io::Write for Counter {
+        fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+            self.0 += bytes.len();
+            Ok(bytes.len())
+        }
+
+        fn flush(&mut self) -> io::Result<()> {
+            Ok(())
+        }
+    }
+    let mut counter = Counter(0);
+    // The actual encoding reports the error.
+    drop(serde_json::to_writer(&mut counter, response));
+    counter.0
 }
 
 fn malformed(error: &serde_json::Error) -> Status {

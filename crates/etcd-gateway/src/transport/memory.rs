@@ -1,15 +1,15 @@
 //! Memory accounting for open calls and for responses that have not been sent yet.
 
 use std::sync::{
-    Arc,
+    Arc, OnceLock, Weak,
     atomic::{AtomicUsize, Ordering},
 };
 
 use bytes::Bytes;
-use futures::{Stream, StreamExt as _, TryStreamExt as _};
+use futures::{Stream, StreamExt as _, stream};
 use kv_node::service::{ConnInfo, MemoryBudget, MemoryUse};
-use prost::Message;
-use raft_rpc::Reservation;
+use raft_rpc::{RequestMemory, Reservation};
+use tokio::{sync::watch, time::timeout};
 
 use crate::{
     caller::{Caller, TIMEOUT_MAX},
@@ -43,6 +43,45 @@ pub(crate) struct CallPermit {
     connection: Arc<Connection>,
     kind: CallKind,
     memory: Reservation,
+    holdings: OnceLock<Holdings>,
+}
+
+/// The reservations of the responses that a stream has queued.
+///
+/// They are released only as the stream advances. If it waited for more memory to encode the first response, streams
+/// could exhaust the budget and wait for each other. It borrows one of these reservations instead.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Holdings(watch::Sender<Vec<Weak<Reservation>>>);
+
+/// The memory that an encoded response of a stream is charged to, unless it is small.
+pub(crate) type Charge = Option<Arc<Reservation>>;
+
+impl Holdings {
+    /// Registers a reservation for as long as the result is held.
+    pub(crate) fn hold(&self, memory: Reservation) -> Charge {
+        let memory = (memory.bytes() > 0).then(|| Arc::new(memory))?;
+        self.0.send_modify(|held| {
+            held.retain(|it| it.strong_count() > 0);
+            held.push(Arc::downgrade(&memory));
+        });
+        Some(memory)
+    }
+
+    /// Reserves `bytes`, or borrows a reservation as soon as the stream holds one.
+    async fn reserve(&self, share: &RequestMemory, bytes: usize) -> Charge {
+        let (mut held, mut borrowed) = (self.0.subscribe(), None);
+        let holds_any = held.wait_for(|held| {
+            borrowed = held.iter().filter_map(Weak::upgrade).max_by_key(|it| it.bytes());
+            borrowed.is_some()
+        });
+        tokio::select! {
+            biased;
+            memory = share.reserve(bytes) => return Some(Arc::new(memory)),
+            // `self` has the sender, so the wait cannot fail.
+            () = async { drop(holds_any.await) } => {}
+        }
+        borrowed
+    }
 }
 
 impl Connection {
@@ -58,7 +97,12 @@ impl Connection {
         kind: CallKind,
     ) -> GrpcResult<CallPermit> {
         let open = self.open[kind as usize].fetch_add(1, Ordering::Relaxed);
-        let mut permit = CallPermit { connection: self, kind, memory: Reservation::default() };
+        let mut permit = CallPermit {
+            connection: self,
+            kind,
+            memory: Reservation::default(),
+            holdings: OnceLock::new(),
+        };
         if open >= FREE_CALLS {
             permit.memory = match kind {
                 CallKind::Unary => try_reserve(caller, MemoryUse::Bodies, UNARY_BYTES)?,
@@ -70,6 +114,10 @@ impl Connection {
 }
 
 impl CallPermit {
+    pub(crate) fn holdings(&self) -> &Holdings {
+        self.holdings.get_or_init(Holdings::default)
+    }
+
     /// Returns the size up to which a message of this call needs no reservation.
     pub(crate) fn free_bytes(&self) -> usize {
         if self.memory.bytes() == 0 { MemoryBudget::SMALL } else { UNARY_BYTES / 4 }
@@ -91,40 +139,77 @@ pub(crate) fn try_reserve(
 }
 
 /// Returns `data` as bytes that hold a reservation until the connection has sent them.
-pub(crate) fn charged(data: Vec<u8>, memory: Reservation) -> Bytes {
+pub(crate) fn charged(data: Vec<u8>, memory: Charge) -> Bytes {
     struct Charged {
         data: Vec<u8>,
-        _memory: Reservation,
+        _memory: Arc<Reservation>,
     }
     impl AsRef<[u8]> for Charged {
         fn as_ref(&self) -> &[u8] {
             &self.data
         }
     }
-    if memory.bytes() == 0 {
-        data.into()
-    } else {
-        Bytes::from_owner(Charged { data, _memory: memory })
+    match memory {
+        Some(memory) => Bytes::from_owner(Charged { data, _memory: memory }),
+        None => data.into(),
     }
 }
 
-/// Pairs each response of a stream with the memory for its encoding, and keeps the call's permit until the stream ends.
+/// Pairs each response of a stream with the memory for its encoding, which `encoded_len` measures. Keeps the call's permit
+/// until the stream ends, which it does after the first error.
 ///
 /// If the memory does not become free, the stream ends with `Unavailable`, which makes clients resume it.
-pub(crate) fn meter<A: Message + 'static>(
+pub(crate) fn meter<A: Send + 'static>(
     caller: Caller,
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
-) -> impl Stream<Item = GrpcResult<(A, Reservation)>> + Send + Unpin + 'static {
-    let metered = responses.and_then(move |response| {
-        let (_permit, bytes) = (&permit, response.encoded_len());
-        let share = (bytes > MemoryBudget::SMALL)
-            .then(|| caller.service().memory().share(MemoryUse::Responses).clone());
-        async move {
-            let Some(share) = share else { return Ok((response, Reservation::default())) };
-            let memory = Box::pin(tokio::time::timeout(TIMEOUT_MAX, share.reserve(bytes))).await;
-            Ok((response, memory.map_err(|_elapsed| errors::timed_out())?))
-        }
-    });
+    encoded_len: fn(&A) -> usize,
+) -> impl Stream<Item = GrpcResult<(A, Charge)>> + Send + Unpin + 'static {
+    let metered =
+        stream::unfold(Some((caller, permit, Box::pin(responses))), move |open| async move {
+            let (caller, permit, mut responses) = open?;
+            let Some(response) = responses.next().await else {
+                return None;
+            };
+            let metered = async {
+                let response = response?;
+                let bytes = encoded_len(&response);
+                if bytes <= MemoryBudget::SMALL {
+                    return Ok((response, None));
+                }
+                let share = caller.service().memory().share(MemoryUse::Responses);
+                let memory =
+                    Box::pin(timeout(TIMEOUT_MAX, permit.holdings().reserve(share, bytes))).await;
+                Ok((response, memory.map_err(|_elapsed| errors::timed_out())?))
+            };
+            let metered: GrpcResult<_> = metered.await;
+            let open = metered.is_ok().then_some((caller, permit, responses));
+            Some((metered, open))
+        });
     metered.boxed()
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+
+    use super::*;
+
+    const MIB: usize = 1 << 20;
+
+    #[tokio::test]
+    async fn stream_never_waits_while_it_holds_memory() {
+        let (share, holdings) = (RequestMemory::new(3 * MIB), Holdings::default());
+        let reserved = holdings.reserve(&share, MIB).await;
+        let page = share.try_reserve(2 * MIB).unwrap();
+        let mut waiting = Box::pin(holdings.reserve(&share, MIB));
+        assert!((&mut waiting).now_or_never().is_none(), "it holds nothing, so it may wait");
+
+        let queued = holdings.hold(page);
+        let borrowed = waiting.now_or_never().expect("its own page would never be released");
+        drop((queued, reserved));
+        assert_eq!(share.used(), 2 * MIB as u64, "the response keeps what it has borrowed");
+        drop(borrowed);
+        assert_eq!(share.used(), 0);
+    }
 }

@@ -54,7 +54,7 @@ impl<A: Message + Serialize> Reply for A {
 /// request may have been a write. Reads go through admission earlier.
 fn whole(data: Bytes, memory: &MemoryBudget) -> Encoded {
     Encoded::Whole(match memory.try_reserve_response(data.len()) {
-        Ok(memory) if memory.bytes() > 0 => charged(data.into(), memory),
+        Ok(memory) if memory.bytes() > 0 => charged(data.into(), Some(Arc::new(memory))),
         Ok(_) | Err(_) => data,
     })
 }

@@ -14,8 +14,11 @@ use prost::Message as _;
 use raft_rpc::{Change, KeyRange, Reservation, Response, WireError};
 use tokio::sync::watch;
 
-use crate::services::watch::{
-    Caller, Disconnected, Outbox, Outgoing, compacted, errors, progress::Target, signed,
+use crate::{
+    services::watch::{
+        Caller, Disconnected, Outbox, Outgoing, compacted, errors, progress::Target, signed,
+    },
+    transport::memory::{Charge, Holdings},
 };
 
 /// The delay before retrying a poll that failed with a transient error.
@@ -83,6 +86,7 @@ impl Member {
 pub(crate) struct Group {
     caller: Caller,
     outbox: Outbox,
+    holdings: Holdings,
     pub(crate) key: GroupKey,
     members: Mutex<Members>,
     /// The revision up to which all events have been queued for the client.
@@ -102,7 +106,7 @@ impl Group {
     /// Creates a group with one watch that starts after revision `after`. Even if that is a future revision, the group
     /// starts no later than `now`, because watches that join start at the group's revision.
     pub(crate) fn new(
-        (caller, outbox): (Caller, Outbox),
+        (caller, outbox, holdings): (Caller, Outbox, Holdings),
         key: GroupKey,
         member: Member,
         (after, now): (u64, u64),
@@ -110,7 +114,7 @@ impl Group {
         let list = BTreeMap::from([(member.id, Member { after, ..member })]);
         let after = after.min(now);
         let members = Mutex::new(Members { after, list, has_ended: false });
-        Arc::new(Self { caller, outbox, key, members, sent: watch::Sender::new(after) })
+        Arc::new(Self { caller, outbox, holdings, key, members, sent: watch::Sender::new(after) })
     }
 
     /// Adds a watch that starts after `after`, or else after `now`. Returns `false` if the group has ended or passed
@@ -270,6 +274,7 @@ impl Group {
         target: &watch::Receiver<Target>,
         progress_interval: Duration,
     ) -> Result<u64, Disconnected> {
+        let memory = self.holdings.hold(memory);
         // Reserve first, so that selecting the recipients and queuing their events is atomic.
         let permit = self.outbox.reserve().await.map_err(|_closed| Disconnected)?;
         // Hold the borrow until the header is built, so that no later limit is below its revision.
@@ -323,7 +328,7 @@ pub(crate) struct EventBatch {
     header: Option<ResponseHeader>,
     events: Vec<Event>,
     recipients: Vec<Member>,
-    memory: Reservation,
+    memory: Charge,
 }
 
 impl EventBatch {
@@ -390,7 +395,7 @@ mod tests {
         let deletes = WatchCreateRequest { filters: vec![0], ..WatchCreateRequest::default() };
         let batch = EventBatch {
             header: None,
-            memory: Reservation::default(),
+            memory: None,
             events: vec![put(5, 1 << 20), put(6, 900 << 10), put(7, 1 << 20), put(8, 3 << 20)],
             recipients: vec![member(1, 6, all), member(2, 4, parts), member(3, 4, deletes)],
         };

@@ -31,6 +31,7 @@ use crate::{
         group::{EventBatch, Group, Member},
         progress::Progress,
     },
+    transport::memory::Holdings,
 };
 
 /// The capacity of the channel to the client. Each item holds up to a page of changes, for any number of watches.
@@ -61,12 +62,14 @@ async fn send(outbox: &Outbox, item: Outgoing) -> Result<(), Disconnected> {
 
 pub(crate) fn watch(
     caller: Caller,
+    holdings: Holdings,
     requests: impl Stream<Item = GrpcResult<WatchRequest>> + Unpin + Send + 'static,
 ) -> impl Stream<Item = GrpcResult<WatchResponse>> + Send + 'static {
     let (outbox, receiver) = mpsc::channel(OUTBOX_CAPACITY);
     let watches = Watches {
         caller,
         outbox,
+        holdings,
         tasks: JoinSet::new(),
         running: BTreeMap::new(),
         live: HashMap::new(),
@@ -90,6 +93,7 @@ pub(crate) fn watch(
 struct Watches {
     caller: Caller,
     outbox: Outbox,
+    holdings: Holdings,
     /// The tasks of the groups. Each returns the ids of the watches that it canceled.
     tasks: JoinSet<Vec<i64>>,
     running: BTreeMap<i64, Running>,
@@ -219,7 +223,7 @@ impl Watches {
                     return send(&self.outbox, Outgoing::One(compacted(id, oldest))).await;
                 }
                 let after = after.unwrap_or(now);
-                let parts = (self.caller.clone(), self.outbox.clone());
+                let parts = (self.caller.clone(), self.outbox.clone(), self.holdings.clone());
                 let group = Group::new(parts, group_key.clone(), member, (after, now));
                 let target = self.progress.target.subscribe();
                 let task = self.tasks.spawn(Arc::clone(&group).run(target, group_memory));
