@@ -53,6 +53,8 @@ pub(crate) struct Caller {
     pub(crate) timeout: Duration,
     /// True if the call must fail on a node without a leader.
     pub(crate) needs_leader: bool,
+    /// True if the messages of the call may be compressed.
+    pub(crate) uses_gzip: bool,
 }
 
 impl Caller {

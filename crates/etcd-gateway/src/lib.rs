@@ -26,7 +26,7 @@ use tonic::Status;
 
 use self::{
     caller::{Caller, GatewayState, TIMEOUT_MAX},
-    transport::{grpc, json},
+    transport::{grpc, gzip, json},
 };
 
 pub use tonic::body::Body;
@@ -64,7 +64,12 @@ impl Gateway {
         credentials: Option<Login>,
     ) -> Response<Body> {
         let (service, is_grpc, path) = (&self.0.service, is_grpc(&request), request.uri().path());
+        let uses_gzip = match gzip::is_requested(request.headers()) {
+            Ok(uses_gzip) => uses_gzip,
+            Err(status) => return error_response(is_grpc, status),
+        };
         let mut caller = Caller {
+            uses_gzip,
             gateway: Arc::clone(&self.0),
             ctx: service
                 .context(&connection.info, if is_grpc { Protocol::Grpc } else { Protocol::Json }),

@@ -30,9 +30,10 @@ use crate::{
     caller::Caller,
     errors::{GrpcResult, internal},
     transport::{
+        gzip,
         memory::{CallPermit, charged, meter},
         reply::{Encoded, Reply},
-        request_body::{RequestBody, deadline, message_bytes_max, reserve_items},
+        request_body::{RequestBody, deadline, message_bytes_max, reserve_body, reserve_items},
         txn_items::{count_fields, count_txn_items},
     },
 };
@@ -89,22 +90,22 @@ async fn read<Q: Message + Default>(
         return Ok(None);
     }
     let Prefix { is_compressed, length } = Prefix::decode(prefix).ok_or_else(truncated)?;
-    if is_compressed {
-        return Err(Status::unimplemented("compressed messages are not supported"));
+    if is_compressed && !caller.uses_gzip {
+        return Err(Status::internal("grpc: compressed flag set with identity or empty encoding"));
     }
-    let limit = message_bytes_max(caller);
-    if length > limit {
-        drop(caller.reject_size(length, limit, "etcd.max-request-bytes"));
-        return Err(Status::resource_exhausted(format!(
-            "grpc: received message larger than max ({limit} bytes)"
-        )));
-    }
+    check_length(caller, length)?;
     if body.fill(caller, PREFIX_BYTES + length, Some(deadline)).await?.len() < PREFIX_BYTES + length
     {
         return Err(truncated());
     }
     let (frame, mut memory) = body.take(PREFIX_BYTES + length);
-    let message = frame.slice(PREFIX_BYTES..);
+    let mut message = frame.slice(PREFIX_BYTES..);
+    if is_compressed {
+        message = gzip::decompress(&message, |size| {
+            check_length(caller, size)?;
+            reserve_body(caller, body.permit(), &mut memory, length + size)
+        })?;
+    }
     let items = if caller.operation == Operation::Transaction {
         count_txn_items(&message)
     } else {
@@ -114,16 +115,28 @@ async fn read<Q: Message + Default>(
     Ok(Some((Q::decode(message).map_err(internal)?, memory)))
 }
 
+fn check_length(caller: &Caller, length: usize) -> GrpcResult<()> {
+    let limit = message_bytes_max(caller);
+    if length <= limit {
+        return Ok(());
+    }
+    drop(caller.reject_size(length, limit, "etcd.max-request-bytes"));
+    Err(Status::resource_exhausted(format!(
+        "grpc: received message larger than max ({limit} bytes)"
+    )))
+}
+
 /// Returns the response to a unary call.
 pub(crate) fn respond(caller: &Caller, reply: impl Reply) -> Response<Body> {
-    match reply.into_grpc(caller.service().memory()) {
-        Encoded::Whole(data) => {
-            response(Body::new(Unary { data: Some(data), trailers: Some(OK.clone()) }))
-        }
+    match reply.into_grpc(caller.service().memory(), caller.uses_gzip) {
+        Encoded::Whole(data) => response(
+            Body::new(Unary { data: Some(data), trailers: Some(OK.clone()) }),
+            caller.uses_gzip,
+        ),
         Encoded::Chunks(chunks) => {
             let frames =
                 chunks.map(|chunk| chunk.map(Frame::data)).chain([Ok(Frame::trailers(OK.clone()))]);
-            response(Body::new(StreamBody::new(stream::iter(frames))))
+            response(Body::new(StreamBody::new(stream::iter(frames))), caller.uses_gzip)
         }
     }
 }
@@ -134,8 +147,9 @@ pub(crate) fn respond_all<A: Message + 'static>(
     permit: Arc<CallPermit>,
     responses: impl Stream<Item = GrpcResult<A>> + Send + 'static,
 ) -> Response<Body> {
+    let uses_gzip = caller.uses_gzip;
     let responses = Box::pin(meter(caller, permit, responses, A::encoded_len).peekable());
-    let frames = stream::unfold(Some(responses), |responses| async {
+    let frames = stream::unfold(Some(responses), move |responses| async move {
         let mut responses = responses?;
         let mut next = match responses.next().await {
             Some(Ok(first)) => Some(first),
@@ -144,10 +158,14 @@ pub(crate) fn respond_all<A: Message + 'static>(
         };
         let (mut data, mut memory) = (Vec::new(), None);
         while let Some((message, reserved)) = next.take() {
+            let start = data.len();
             append_frame(&mut data, &message);
+            if uses_gzip {
+                gzip::compress_frame(&mut data, start);
+            }
             // Only a large message has a reservation, and it is the last one of its frame.
             memory = reserved;
-            if data.len() < FRAME_BYTES {
+            if memory.is_none() && data.len() < FRAME_BYTES {
                 next = responses
                     .as_mut()
                     .next_if(Result::is_ok)
@@ -158,7 +176,7 @@ pub(crate) fn respond_all<A: Message + 'static>(
         }
         Some((Frame::data(charged(data, memory)), Some(responses)))
     });
-    response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))))
+    response(Body::new(StreamBody::new(frames.map(Ok::<_, Infallible>))), uses_gzip)
 }
 
 fn trailers(status: &Status) -> HeaderMap {
@@ -168,9 +186,12 @@ fn trailers(status: &Status) -> HeaderMap {
     trailers
 }
 
-fn response(body: Body) -> Response<Body> {
+fn response(body: Body, uses_gzip: bool) -> Response<Body> {
     let mut response = Response::new(body);
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/grpc"));
+    if uses_gzip {
+        response.headers_mut().insert(gzip::ENCODING, HeaderValue::from_static("gzip"));
+    }
     response
 }
 
@@ -178,8 +199,10 @@ pub(crate) fn error_response(status: Status) -> Response<Body> {
     let is_unimplemented = status.code() == Code::Unimplemented;
     let mut response = status.into_http();
     if is_unimplemented {
-        // Tells a client that compresses its messages to stop doing so.
-        response.headers_mut().insert("grpc-accept-encoding", HeaderValue::from_static("identity"));
+        // The cause may be an unknown encoding.
+        response
+            .headers_mut()
+            .insert("grpc-accept-encoding", HeaderValue::from_static("gzip,identity"));
     }
     response
 }

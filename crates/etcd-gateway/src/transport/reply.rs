@@ -4,7 +4,7 @@ use std::{iter, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use etcd_wire::{
-    Prefix, framed,
+    Prefix, append_frame,
     messages::{KeyValue, RangeResponse},
 };
 use kv_node::service::MemoryBudget;
@@ -15,7 +15,7 @@ use serde::Serialize;
 
 use crate::{
     errors::{GrpcResult, internal, timed_out},
-    transport::memory::charged,
+    transport::{gzip, memory::charged},
 };
 
 /// The size of the chunks in which a large range is encoded.
@@ -33,16 +33,21 @@ pub(crate) enum Encoded {
 
 /// The response to a unary call.
 pub(crate) trait Reply {
-    /// Encodes the response as a gRPC message.
-    fn into_grpc(self, memory: &MemoryBudget) -> Encoded;
+    /// Encodes the response as a gRPC message. One that is encoded in chunks is never compressed, since its length comes first.
+    fn into_grpc(self, memory: &MemoryBudget, uses_gzip: bool) -> Encoded;
 
     /// Encodes the response as a JSON object.
     fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded>;
 }
 
 impl<A: Message + Serialize> Reply for A {
-    fn into_grpc(self, memory: &MemoryBudget) -> Encoded {
-        whole(framed(&self), memory)
+    fn into_grpc(self, memory: &MemoryBudget, uses_gzip: bool) -> Encoded {
+        let mut frame = Vec::new();
+        append_frame(&mut frame, &self);
+        if uses_gzip {
+            gzip::compress_frame(&mut frame, 0);
+        }
+        whole(frame.into(), memory)
     }
 
     fn into_json(self, memory: &MemoryBudget) -> GrpcResult<Encoded> {
@@ -136,9 +141,9 @@ impl RangeReply {
 }
 
 impl Reply for RangeReply {
-    fn into_grpc(self, memory: &MemoryBudget) -> Encoded {
+    fn into_grpc(self, memory: &MemoryBudget, uses_gzip: bool) -> Encoded {
         if self.is_small() {
-            return self.response.into_grpc(memory);
+            return self.response.into_grpc(memory, uses_gzip);
         }
         let prefix = Prefix::of(&self.response).encode();
         let (head, chunks, tail) = self.split();
@@ -173,7 +178,7 @@ impl Reply for RangeReply {
 
 #[cfg(test)]
 mod tests {
-    use etcd_wire::messages::ResponseHeader;
+    use etcd_wire::{framed, messages::ResponseHeader};
 
     use super::*;
 
@@ -197,11 +202,11 @@ mod tests {
             assert_eq!(budget.total().used(), 1 << 20);
             chunks.flat_map(Result::unwrap).collect::<Vec<u8>>()
         };
-        assert!(join(reply().into_grpc(&budget)) == framed(&response));
+        assert!(join(reply().into_grpc(&budget, false)) == framed(&response));
         assert!(join(reply().into_json(&budget).unwrap()) == json(&response).unwrap());
         assert_eq!(budget.total().used(), 0);
 
-        let Encoded::Chunks(mut stalled) = reply().into_grpc(&budget) else {
+        let Encoded::Chunks(mut stalled) = reply().into_grpc(&budget, false) else {
             panic!("not chunked")
         };
         tokio::time::sleep(3 * STALL_TIMEOUT).await;

@@ -49,6 +49,10 @@ impl RequestBody {
         Self { body, permit, buffer: Bytes::new(), memory: Reservation::default() }
     }
 
+    pub(crate) fn permit(&self) -> &CallPermit {
+        &self.permit
+    }
+
     /// Reads until at least `wanted` bytes are buffered or the body ends, and returns the buffer.
     pub(crate) async fn fill(
         &mut self,
@@ -70,17 +74,7 @@ impl RequestBody {
                 break;
             };
             let Ok(data) = frame.into_data() else { continue };
-            // Both the buffer and the command that is built from it hold the bytes.
-            let needed =
-                2 * (self.buffer.len() + data.len()).saturating_sub(self.permit.free_bytes());
-            let needed = needed.min(caller.service().memory().share(MemoryUse::Bodies).capacity());
-            if needed > self.memory.bytes() {
-                self.memory.merge(try_reserve(
-                    caller,
-                    MemoryUse::Bodies,
-                    needed - self.memory.bytes(),
-                )?);
-            }
+            reserve_body(caller, &self.permit, &mut self.memory, self.buffer.len() + data.len())?;
             self.buffer = match std::mem::take(&mut self.buffer) {
                 buffer if buffer.is_empty() => data,
                 buffer => {
@@ -97,6 +91,22 @@ impl RequestBody {
     pub(crate) fn take(&mut self, bytes: usize) -> (Bytes, Reservation) {
         (self.buffer.split_to(bytes.min(self.buffer.len())), std::mem::take(&mut self.memory))
     }
+}
+
+/// Grows `memory` to cover a message of `bytes`.
+pub(crate) fn reserve_body(
+    caller: &Caller,
+    permit: &CallPermit,
+    memory: &mut Reservation,
+    bytes: usize,
+) -> GrpcResult<()> {
+    // Both the buffer and the command that is built from it hold the bytes.
+    let needed = 2 * bytes.saturating_sub(permit.free_bytes());
+    let needed = needed.min(caller.service().memory().share(MemoryUse::Bodies).capacity());
+    if needed > memory.bytes() {
+        memory.merge(try_reserve(caller, MemoryUse::Bodies, needed - memory.bytes())?);
+    }
+    Ok(())
 }
 
 /// Reserves the memory needed to decode a message with `items` list items.
