@@ -1,6 +1,10 @@
 //! Errors with etcd's codes and messages. Clients compare the messages, so they must match exactly.
 
-use std::fmt::Display;
+use std::{
+    error::Error,
+    fmt::{self, Display},
+    sync::Arc,
+};
 
 use kv_state::{is_response_lost, response_size::RESPONSE};
 use raft_rpc::{Response, WireError};
@@ -19,6 +23,35 @@ pub(crate) fn error(code: Code, text: &str) -> Status {
 
 pub(crate) fn bad_input(text: &str) -> Status {
     error(Code::InvalidArgument, text)
+}
+
+/// The source of an error that the node has not counted, because the request never reached it.
+#[derive(Debug)]
+struct Unrecorded;
+
+impl Display for Unrecorded {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("rejected by the gateway")
+    }
+}
+
+impl Error for Unrecorded {}
+
+/// Marks the rejection of a request that is not passed on to the node. It is counted when the call ends.
+pub(crate) fn rejected(mut status: Status) -> Status {
+    status.set_source(Arc::new(Unrecorded));
+    status
+}
+
+/// Rejects a request that fails the gateway's validation.
+pub(crate) fn invalid(text: &str) -> Status {
+    rejected(bad_input(text))
+}
+
+/// Returns the error to record for a [`rejected`] request.
+pub(crate) fn unrecorded(status: &Status) -> Option<WireError> {
+    let is_unrecorded = status.source()?.is::<Unrecorded>();
+    is_unrecorded.then(|| WireError::BadInput { reason: status.message().to_owned() })
 }
 
 /// Returns an internal error, such as a failure to encode or decode a message.
@@ -40,7 +73,7 @@ pub(crate) fn too_large() -> Status {
 }
 
 pub(crate) fn no_key() -> Status {
-    bad_input("key is not provided")
+    invalid("key is not provided")
 }
 
 pub(crate) fn key_not_found() -> Status {
@@ -78,7 +111,7 @@ pub(crate) fn stopped() -> Status {
 }
 
 pub(crate) fn duplicate_key() -> Status {
-    bad_input("duplicate key given in txn request")
+    invalid("duplicate key given in txn request")
 }
 
 /// Formats the cancel reason of a watch in the form that etcd's clients compare.

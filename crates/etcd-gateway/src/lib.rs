@@ -20,13 +20,18 @@ mod transport;
 use std::sync::Arc;
 
 use hyper::{Request, Response, body::Incoming, header::CONTENT_TYPE};
-use kv_node::service::{Protocol, Service};
+use kv_node::service::{Protocol, RpcMetrics, Service};
 use raft_rpc::Login;
-use tonic::Status;
+use tonic::{Code, Status};
 
 use self::{
     caller::{Caller, GatewayState, TIMEOUT_MAX},
-    transport::{grpc, gzip, json},
+    errors::GrpcResult,
+    routes::Method,
+    transport::{
+        grpc, gzip, json,
+        memory::{CallKind, CallPermit},
+    },
 };
 
 pub use tonic::body::Body;
@@ -35,13 +40,18 @@ pub use self::transport::memory::Connection;
 
 /// The etcd gateway of one node.
 #[derive(Debug)]
-pub struct Gateway(Arc<GatewayState>);
+pub struct Gateway {
+    state: Arc<GatewayState>,
+    methods: Vec<(&'static Method, Arc<RpcMetrics>)>,
+}
 
 impl Gateway {
     /// Creates a gateway in front of a service.
     #[must_use]
     pub fn new(service: Arc<Service>) -> Arc<Self> {
-        Arc::new(Self(Arc::new(GatewayState::new(service))))
+        let methods =
+            Method::all().map(|it| (it, service.rpc_metrics(it.name, it.grpc_type))).collect();
+        Arc::new(Self { state: Arc::new(GatewayState::new(service)), methods })
     }
 
     /// Returns whether a request is for etcd's API.
@@ -63,27 +73,58 @@ impl Gateway {
         connection: Arc<Connection>,
         credentials: Option<Login>,
     ) -> Response<Body> {
-        let (service, is_grpc, path) = (&self.0.service, is_grpc(&request), request.uri().path());
+        let (service, is_grpc, path) =
+            (&self.state.service, is_grpc(&request), request.uri().path());
         let uses_gzip = match gzip::is_requested(request.headers()) {
             Ok(uses_gzip) => uses_gzip,
             Err(status) => return error_response(is_grpc, status),
         };
-        let mut caller = Caller {
+        let protocol = if is_grpc { Protocol::Grpc } else { Protocol::Json };
+        let caller = Caller {
             uses_gzip,
-            gateway: Arc::clone(&self.0),
-            ctx: service
-                .context(&connection.info, if is_grpc { Protocol::Grpc } else { Protocol::Json }),
+            gateway: Arc::clone(&self.state),
+            ctx: service.context(&connection.info, protocol),
             operation: routes::operation(path),
             timeout: grpc::timeout(request.headers()).unwrap_or(TIMEOUT_MAX).min(TIMEOUT_MAX),
             needs_leader: ["hasleader", "grpc-metadata-hasleader"]
                 .into_iter()
                 .any(|name| request.headers().get(name).is_some_and(|it| it == "true")),
         };
-        // Admission comes first, because the next two steps may wait.
-        let permit = match connection.admit(&caller, routes::kind(path)) {
+        let method = self.methods.iter().find(|(method, _metrics)| method.serves(path, is_grpc));
+        let kind = method.map_or(CallKind::Unary, |(method, _metrics)| method.kind());
+        let (operation, call) =
+            (caller.operation, method.map(|(_method, metrics)| metrics.start()));
+        // Admission comes first, because the next steps may wait.
+        let permit = match connection.admit(&caller, kind, call) {
             Ok(permit) => Arc::new(permit),
             Err(status) => return error_response(is_grpc, status),
         };
+        match self.serve(caller, Arc::clone(&permit), request, credentials).await {
+            Ok(response) => {
+                if matches!(kind, CallKind::Unary) {
+                    permit.finish(Code::Ok);
+                }
+                response
+            }
+            Err(status) => {
+                permit.finish(status.code());
+                if let Some(error) = errors::unrecorded(&status) {
+                    service.reject(&service.context(permit.conn(), protocol), operation, &error);
+                }
+                error_response(is_grpc, status)
+            }
+        }
+    }
+
+    /// Authenticates and routes an admitted call.
+    async fn serve(
+        &self,
+        mut caller: Caller,
+        permit: Arc<CallPermit>,
+        request: Request<Incoming>,
+        credentials: Option<Login>,
+    ) -> GrpcResult<Response<Body>> {
+        let (service, path) = (&self.state.service, request.uri().path());
         // A client that logs in again may still send its expired token.
         if credentials.is_some()
             && !path.ends_with("/Authenticate")
@@ -91,18 +132,17 @@ impl Gateway {
         {
             caller.ctx = match Box::pin(service.authenticate(caller.ctx, credentials)).await {
                 Ok(ctx) => ctx,
-                Err(error) => return error_response(is_grpc, errors::status_of(&error)),
+                Err(error) => return Err(errors::status_of(&error)),
             };
         }
         if caller.needs_leader && !caller.has_leader().await {
-            return error_response(is_grpc, errors::no_leader());
+            return Err(errors::no_leader());
         }
-        let response = match is_grpc {
+        match is_grpc(&request) {
             true => routes::grpc(caller, permit, request).await,
             // Boxed, to keep the future of the hot gRPC path small.
             false => Box::pin(routes::json(caller, permit, request)).await,
-        };
-        response.unwrap_or_else(|status| error_response(is_grpc, status))
+        }
     }
 }
 

@@ -31,18 +31,60 @@ pub(crate) fn operation(path: &str) -> Operation {
     }
 }
 
-/// Returns whether a method is unary or streaming.
-pub(crate) fn kind(path: &str) -> CallKind {
-    match path.rsplit('/').next().unwrap_or_default() {
-        "Watch" | "watch" | "LeaseKeepAlive" | "keepalive" | "Observe" | "observe" | "Snapshot"
-        | "snapshot" | "RangeStream" => CallKind::Stream,
-        _ => CallKind::Unary,
+/// A method of the API.
+#[derive(Debug)]
+pub(crate) struct Method {
+    /// The gRPC service and method.
+    pub(crate) name: &'static str,
+    json_paths: &'static [&'static str],
+    /// The `grpc_type` label of its metrics.
+    pub(crate) grpc_type: &'static str,
+}
+
+const STREAMS: &[Method] = &[
+    Method { name: "etcdserverpb.Watch/Watch", json_paths: &["watch"], grpc_type: "bidi_stream" },
+    Method {
+        name: "etcdserverpb.Lease/LeaseKeepAlive",
+        json_paths: &["lease/keepalive"],
+        grpc_type: "bidi_stream",
+    },
+    Method { name: "etcdserverpb.KV/RangeStream", json_paths: &[], grpc_type: "server_stream" },
+    Method {
+        name: "v3electionpb.Election/Observe",
+        json_paths: &["election/observe"],
+        grpc_type: "server_stream",
+    },
+    Method {
+        name: "etcdserverpb.Maintenance/Snapshot",
+        json_paths: &["maintenance/snapshot"],
+        grpc_type: "server_stream",
+    },
+];
+
+impl Method {
+    /// Returns all methods, the most frequent ones first.
+    pub(crate) fn all() -> impl Iterator<Item = &'static Self> {
+        UNARY.iter().chain(STREAMS)
+    }
+
+    /// Returns whether this is the method that a request path names.
+    pub(crate) fn serves(&self, path: &str, is_grpc: bool) -> bool {
+        match is_grpc {
+            true => path.strip_prefix('/') == Some(self.name),
+            false => json::method(path).is_some_and(|path| self.json_paths.contains(&path)),
+        }
+    }
+
+    pub(crate) fn kind(&self) -> CallKind {
+        if self.grpc_type == "unary" { CallKind::Unary } else { CallKind::Stream }
     }
 }
 
 /// Defines the functions `grpc` and `json` from a list of the unary methods.
 macro_rules! methods {
     ($($name:literal $($path:literal)|+ => $method:ident;)+) => {
+        const UNARY: &[Method] = &[$(Method { name: $name, json_paths: &[$($path),+], grpc_type: "unary" }),+];
+
         /// Handles a gRPC call. Each method gets its own boxed future, since a common one would be as large as the largest.
         pub(crate) fn grpc(
             caller: Caller,

@@ -231,7 +231,7 @@ impl Order {
         let (Ok(target), Ok(order)) =
             (SortTarget::try_from(request.sort_target), SortOrder::try_from(request.sort_order))
         else {
-            return Err(errors::bad_input("invalid sort option"));
+            return Err(errors::invalid("invalid sort option"));
         };
         let is_descending = order == SortOrder::Descend;
         let is_default = order == SortOrder::None || !is_descending && target == SortTarget::Key;

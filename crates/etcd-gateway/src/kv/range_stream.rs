@@ -11,7 +11,7 @@ use tonic::Status;
 
 use crate::{
     caller::{Caller, signed, unsigned},
-    errors::{GrpcResult, mismatch},
+    errors::{GrpcResult, mismatch, rejected},
     kv::range::{Keys, Order, consistency, projection},
 };
 
@@ -33,7 +33,9 @@ async fn begin(
     let (keys, order) = (Keys::new(&request.key, &request.range_end)?, Order::of(&request)?);
     if order.needs_all {
         let feature = if order.is_default { "revision filters" } else { "custom sort orders" };
-        return Err(Status::unimplemented(format!("RangeStream does not support {feature}")));
+        return Err(rejected(Status::unimplemented(format!(
+            "RangeStream does not support {feature}"
+        ))));
     }
     let range = match keys {
         Keys::Range(range)

@@ -110,7 +110,7 @@ fn check(caller: &Caller, request: &TxnRequest, left: usize) -> GrpcResult<()> {
         Some(Operation::Put(put)) => check_put(put),
         Some(Operation::DeleteRange(delete)) => Keys::new(&delete.key, &delete.range_end).map(drop),
         Some(Operation::Txn(nested)) => check(caller, nested, left),
-        None => Err(errors::key_not_found()),
+        None => Err(errors::rejected(errors::key_not_found())),
     })
 }
 
@@ -275,7 +275,7 @@ fn comparison(compare: &messages::Compare) -> GrpcResult<Compare> {
     let (Ok(result), Ok(target)) =
         (CompareResult::try_from(compare.result), CompareTarget::try_from(compare.target))
     else {
-        return Err(errors::bad_input("invalid comparison"));
+        return Err(errors::invalid("invalid comparison"));
     };
     let relation = match result {
         CompareResult::Equal => Relation::Equal,

@@ -19,10 +19,10 @@ pub(crate) fn check_put(request: &PutRequest) -> GrpcResult<()> {
         return Err(errors::no_key());
     }
     if request.ignore_value && !request.value.is_empty() {
-        return Err(errors::bad_input("value is provided"));
+        return Err(errors::invalid("value is provided"));
     }
     if request.ignore_lease && request.lease != 0 {
-        return Err(errors::bad_input("lease is provided"));
+        return Err(errors::invalid("lease is provided"));
     }
     Ok(())
 }

@@ -24,7 +24,7 @@ impl Caller {
         let mut status = self.service().status(&self.ctx).await;
         status.alarms.extend(self.service().restore_warning().await);
         let usage = self.view().usage();
-        let size = signed(usage.used.max(1));
+        let size = signed(self.view().db_size());
         Ok(FullStatusResponse {
             header: self.header(status.revision),
             version: ETCD_VERSION.to_owned(),

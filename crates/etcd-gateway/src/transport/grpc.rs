@@ -28,7 +28,7 @@ use tonic::{Code, Status, body::Body};
 
 use crate::{
     caller::Caller,
-    errors::{GrpcResult, internal},
+    errors::{GrpcResult, internal, rejected},
     transport::{
         gzip,
         memory::{CallPermit, charged, meter},
@@ -57,7 +57,7 @@ pub(crate) async fn read_one<Q: Message + Default>(
     let rest = body.fill(caller, 1, Some(deadline)).await?;
     match (message, rest) {
         (Some(message), []) => Ok(message),
-        _ => Err(Status::internal("expected exactly one message")),
+        _ => Err(rejected(Status::internal("expected exactly one message"))),
     }
 }
 
@@ -84,7 +84,7 @@ async fn read<Q: Message + Default>(
     body: &mut RequestBody,
     deadline: Instant,
 ) -> GrpcResult<Option<(Q, Reservation)>> {
-    let truncated = || Status::internal("the request ends within a message");
+    let truncated = || rejected(Status::internal("the request ends within a message"));
     let prefix = body.fill(caller, PREFIX_BYTES, Some(deadline)).await?;
     if prefix.is_empty() {
         return Ok(None);
@@ -112,7 +112,7 @@ async fn read<Q: Message + Default>(
         count_fields(&message)
     };
     memory.merge(reserve_items(caller, items)?);
-    Ok(Some((Q::decode(message).map_err(internal)?, memory)))
+    Ok(Some((Q::decode(message).map_err(|error| rejected(internal(error)))?, memory)))
 }
 
 fn check_length(caller: &Caller, length: usize) -> GrpcResult<()> {

@@ -17,7 +17,7 @@ use tonic::{Code, Status, body::Body};
 
 use crate::{
     caller::Caller,
-    errors::GrpcResult,
+    errors::{GrpcResult, rejected},
     transport::{
         memory::{CallPermit, charged, meter},
         reply::{Encoded, Reply},
@@ -146,7 +146,7 @@ fn encoded_len(response: &impl Serialize) -> usize {
 }
 
 fn malformed(error: &serde_json::Error) -> Status {
-    Status::invalid_argument(error.to_string())
+    rejected(Status::invalid_argument(error.to_string()))
 }
 
 fn describe(status: &Status) -> serde_json::Value {

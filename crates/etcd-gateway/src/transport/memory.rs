@@ -7,9 +7,10 @@ use std::sync::{
 
 use bytes::Bytes;
 use futures::{Stream, StreamExt as _, stream};
-use kv_node::service::{ConnInfo, MemoryBudget, MemoryUse};
+use kv_node::service::{ConnInfo, MemoryBudget, MemoryUse, RpcCall};
 use raft_rpc::{RequestMemory, Reservation};
 use tokio::{sync::watch, time::timeout};
+use tonic::Code;
 
 use crate::{
     caller::{Caller, TIMEOUT_MAX},
@@ -44,6 +45,8 @@ pub(crate) struct CallPermit {
     kind: CallKind,
     memory: Reservation,
     holdings: OnceLock<Holdings>,
+    /// `None` for an unknown method.
+    call: Option<RpcCall>,
 }
 
 /// The reservations of the responses that a stream has queued.
@@ -95,6 +98,7 @@ impl Connection {
         self: Arc<Self>,
         caller: &Caller,
         kind: CallKind,
+        call: Option<RpcCall>,
     ) -> GrpcResult<CallPermit> {
         let open = self.open[kind as usize].fetch_add(1, Ordering::Relaxed);
         let mut permit = CallPermit {
@@ -102,18 +106,31 @@ impl Connection {
             kind,
             memory: Reservation::default(),
             holdings: OnceLock::new(),
+            call,
         };
         if open >= FREE_CALLS {
-            permit.memory = match kind {
-                CallKind::Unary => try_reserve(caller, MemoryUse::Bodies, UNARY_BYTES)?,
-                CallKind::Stream => try_reserve(caller, MemoryUse::Streams, STREAM_BYTES)?,
+            let reserved = match kind {
+                CallKind::Unary => try_reserve(caller, MemoryUse::Bodies, UNARY_BYTES),
+                CallKind::Stream => try_reserve(caller, MemoryUse::Streams, STREAM_BYTES),
             };
+            permit.memory = reserved.inspect_err(|status| permit.finish(status.code()))?;
         }
         Ok(permit)
     }
 }
 
 impl CallPermit {
+    /// Sets the status under which the call is counted.
+    pub(crate) fn finish(&self, code: Code) {
+        if let Some(call) = &self.call {
+            call.finish(code as usize);
+        }
+    }
+
+    pub(crate) fn conn(&self) -> &Arc<ConnInfo> {
+        &self.connection.info
+    }
+
     pub(crate) fn holdings(&self) -> &Holdings {
         self.holdings.get_or_init(Holdings::default)
     }
@@ -169,6 +186,7 @@ pub(crate) fn meter<A: Send + 'static>(
         stream::unfold(Some((caller, permit, Box::pin(responses))), move |open| async move {
             let (caller, permit, mut responses) = open?;
             let Some(response) = responses.next().await else {
+                permit.finish(Code::Ok);
                 return None;
             };
             let metered = async {
@@ -183,6 +201,12 @@ pub(crate) fn meter<A: Send + 'static>(
                 Ok((response, memory.map_err(|_elapsed| errors::timed_out())?))
             };
             let metered: GrpcResult<_> = metered.await;
+            if let Err(status) = &metered {
+                permit.finish(status.code());
+                if let Some(error) = errors::unrecorded(status) {
+                    drop(caller.reject(&error));
+                }
+            }
             let open = metered.is_ok().then_some((caller, permit, responses));
             Some((metered, open))
         });

@@ -359,6 +359,9 @@ impl ConsensusDriver {
             self.downstream.snapshots.push_all(out.snapshot.drain(..).map(SnapshotWork::Job));
         }
         for event in out.events.drain(..) {
+            if event.leader.is_some() && event.leader != self.handle.role().leader {
+                self.telemetry.metrics.leader_changes.add(1);
+            }
             roles::publish(self.local.node(), &self.handle, event);
         }
         for (waiter, answer) in out.answers.drain(..) {
@@ -405,7 +408,10 @@ impl ConsensusDriver {
             }
         }
         for (peer, batch) in peers.iter().zip(&mut self.outgoing) {
-            if !batch.is_empty() && peer.link.send(std::mem::take(batch)).is_err() {
+            let messages = batch.len() as u64;
+            if messages > 0 && peer.link.send(std::mem::take(batch)).is_err() {
+                *self.telemetry.metrics.send_failures.lock().entry(peer.id).or_default() +=
+                    messages;
                 self.consensus.handle(now, ConsensusInput::PeerUnreachable(peer.id));
             }
         }

@@ -4,7 +4,7 @@
 
 use std::{fs, sync::Arc};
 
-use kv_replica::{LOG_DIR, ReplicaStatus};
+use kv_replica::LOG_DIR;
 use kv_state::level::RELEASE;
 use lsm_store::{Work, events::StallCause};
 use raft_core::{NodeId, RoleKind};
@@ -12,16 +12,13 @@ use raft_core::{NodeId, RoleKind};
 use crate::{
     base::process::Process,
     handle::work::Replica,
-    monitor::{Monitor, description::is_restoring},
+    monitor::{Monitor, description::is_restoring, etcd_metrics},
     telemetry::metrics::{
         Counts,
         families::{Each, Families, Format, label},
         histogram::{BOUNDS, seconds},
     },
 };
-
-/// The help text of etcd-compatible metrics.
-const ETCD_HELP: &str = "As etcd's metric of this name.";
 
 /// The collector of a node's metrics.
 #[derive(Debug)]
@@ -51,7 +48,7 @@ impl Exposition {
             "1 while a snapshot restore or an import from etcd is incomplete.",
             u64::from(is_restoring),
         );
-        self.etcd_metrics(&mut families, &replica.status);
+        etcd_metrics::export(&self.monitor, &replica.status, &mut families);
         if let Some(process) = Process::now() {
             process_metrics(&mut families, process);
         }
@@ -360,12 +357,9 @@ impl Exposition {
             "Size of the data that `quota.size` limits: tables and memtables.",
             usage.used,
         );
-        families.gauge("etcd_mvcc_db_total_size_in_bytes", ETCD_HELP, usage.used);
-        families.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", ETCD_HELP, usage.used);
         // Absent without a quota: alerts divide by it.
         if usage.quota > 0 {
             families.gauge("kv_quota_bytes", "The setting `quota.size`.", usage.quota);
-            families.gauge("etcd_server_quota_backend_bytes", ETCD_HELP, usage.quota);
         }
         let memtables = metrics.active_memtable_bytes + metrics.frozen_memtable_bytes;
         families.gauge(
@@ -429,45 +423,6 @@ impl Exposition {
             "Flushes and compactions that failed and were retried.",
             metrics.job_failures,
         );
-    }
-
-    /// Adds the metrics that etcd dashboards and alerts use.
-    fn etcd_metrics(&self, families: &mut Families, status: &ReplicaStatus) {
-        let metrics = &self.monitor.telemetry.metrics;
-        families.gauge("etcd_server_has_leader", ETCD_HELP, status.leader.is_some());
-        families.gauge("etcd_server_is_leader", ETCD_HELP, status.role == RoleKind::Leader);
-        families.counter("etcd_server_leader_changes_seen", ETCD_HELP, status.role_changes);
-        families.counter("etcd_server_proposals_committed", ETCD_HELP, status.commit_index.0);
-        families.counter("etcd_server_proposals_applied", ETCD_HELP, status.applied.index.0);
-        families.counter(
-            "etcd_server_proposals_failed",
-            ETCD_HELP,
-            metrics.requests.failed_writes(),
-        );
-        families.gauge("etcd_server_proposals_pending", ETCD_HELP, status.waiting_proposals);
-        families.histogram(
-            "etcd_disk_wal_fsync_duration_seconds",
-            ETCD_HELP,
-            metrics.log_write.counts(),
-        );
-        families.histogram(
-            "etcd_disk_backend_commit_duration_seconds",
-            ETCD_HELP,
-            metrics.apply.counts(),
-        );
-        let (clients, peers) =
-            (&metrics.connections.client_traffic, &metrics.connections.peer_traffic);
-        families.counter(
-            "etcd_network_client_grpc_received_bytes",
-            ETCD_HELP,
-            clients.received.get(),
-        );
-        families.counter("etcd_network_client_grpc_sent_bytes", ETCD_HELP, clients.sent.get());
-        families.counter("etcd_network_peer_received_bytes", ETCD_HELP, peers.received.get());
-        families.counter("etcd_network_peer_sent_bytes", ETCD_HELP, peers.sent.get());
-        let round_trips = metrics.round_trips();
-        let times = round_trips.into_iter().map(|(id, counts)| (vec![label("To", id)], counts));
-        families.histogram("etcd_network_peer_round_trip_time_seconds", ETCD_HELP, Each(times));
     }
 }
 

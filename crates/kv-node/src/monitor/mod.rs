@@ -3,6 +3,7 @@
 pub(crate) mod addresses;
 pub(crate) mod description;
 pub(crate) mod divergence;
+pub(crate) mod etcd_metrics;
 pub(crate) mod exposition;
 pub(crate) mod health;
 pub(crate) mod inspection;

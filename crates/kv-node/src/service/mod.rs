@@ -46,16 +46,16 @@ pub use crate::{
         memory::{MemoryBudget, MemoryUse, overloaded},
     },
     monitor::{
+        etcd_metrics::{ETCD_CLUSTER_VERSION, ETCD_VERSION},
         health::{Health, Verdict},
         summary::{AlarmView, NodeSummary},
     },
-    telemetry::metrics::{Operation, families::Format},
+    telemetry::metrics::{
+        Operation,
+        families::Format,
+        rpc::{RpcCall, RpcMetrics},
+    },
 };
-
-/// The version of etcd that a node reports, because clients select features by it.
-pub const ETCD_VERSION: &str = "3.7.4";
-/// The cluster version and the storage version that go with [`ETCD_VERSION`].
-pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
 
 /// A request and its execution options.
 #[derive(Debug)]

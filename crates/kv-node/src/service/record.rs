@@ -1,10 +1,10 @@
 //! The last stage: metrics, the audit log and the slow request log.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use raft_rpc::WireError;
 
-use super::{Operation, RequestContext, Service, admit::Pending};
+use super::{Operation, RequestContext, RpcMetrics, Service, admit::Pending};
 use crate::{
     handle::pending::{Batch, Stage},
     telemetry::{audit::Record, slow_requests::CompletedRequest},
@@ -14,6 +14,12 @@ impl Service {
     /// Records a request that a front end has rejected while decoding it.
     pub fn reject(&self, ctx: &RequestContext, operation: Operation, error: &WireError) {
         self.record(ctx, operation, None, Some(error), Duration::ZERO);
+    }
+
+    /// Returns the counters of a gRPC method, given its name as `SERVICE/METHOD` and its `grpc_type` label.
+    #[must_use]
+    pub fn rpc_metrics(&self, name: &'static str, kind: &'static str) -> Arc<RpcMetrics> {
+        self.telemetry.metrics.rpcs.register(name, kind)
     }
 
     /// Counts a request, and audits it if it was denied or has a `record` of its own. Writes are audited when they are applied.

@@ -8,7 +8,10 @@ use raft_core::{Membership, NodeId, RoleChange};
 use raft_rpc::ClusterId;
 use tokio::sync::watch;
 
-use crate::{config::operations::OperationsConfig, monitor::Monitor};
+use crate::{
+    config::operations::OperationsConfig,
+    monitor::{Monitor, etcd_metrics::db_size},
+};
 
 /// An election normally takes fewer timeouts than this.
 const LEADERLESS_ELECTIONS: u32 = 3;
@@ -50,6 +53,12 @@ impl NodeView {
     #[must_use]
     pub fn usage(&self) -> Usage {
         self.0.capacity.usage()
+    }
+
+    /// Returns the size of the data for etcd's tools, which is never 0.
+    #[must_use]
+    pub fn db_size(&self) -> u64 {
+        db_size(self.usage())
     }
 
     /// Returns the members as far as this node knows them.

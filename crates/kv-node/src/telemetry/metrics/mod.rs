@@ -2,6 +2,7 @@
 
 pub(crate) mod families;
 pub(crate) mod histogram;
+pub(crate) mod rpc;
 pub mod traffic;
 
 use std::{
@@ -67,6 +68,7 @@ impl Drop for Held {
 #[derive(Debug, Default)]
 pub struct Metrics {
     pub(crate) requests: Requests,
+    pub(crate) rpcs: rpc::Rpcs,
     /// The metrics that listeners update.
     pub connections: Connections,
     pub(crate) clients: Clients,
@@ -89,6 +91,10 @@ pub struct Metrics {
     pub(crate) snapshots_received: Counter,
     pub(crate) snapshot_bytes_sent: Counter,
     pub(crate) snapshot_bytes_received: Counter,
+    /// The number of times that this node has learned of a new leader.
+    pub(crate) leader_changes: Counter,
+    /// The Raft messages that could not be sent to each peer.
+    pub(crate) send_failures: Mutex<BTreeMap<NodeId, u64>>,
     /// The round-trip time to each peer, measured while this node is the leader.
     round_trips: Mutex<BTreeMap<NodeId, Histogram>>,
 }

@@ -1,0 +1,86 @@
+//! The metrics that etcd's alert rules and dashboards use, under etcd's names and labels.
+
+use kv_replica::{ReplicaStatus, Usage};
+use raft_core::{NodeId, RoleKind};
+
+use crate::{
+    monitor::Monitor,
+    telemetry::metrics::families::{Each, Families, label},
+};
+
+/// The version of etcd that a node reports, because clients select features by it.
+pub const ETCD_VERSION: &str = "3.7.4";
+/// The cluster version and the storage version that go with [`ETCD_VERSION`].
+pub const ETCD_CLUSTER_VERSION: &str = "3.7.0";
+
+const ETCD_HELP: &str = "As etcd's metric of this name.";
+/// The reported size of an empty store. etcd's is never 0, and its tools divide by it.
+const SIZE_MIN: u64 = 4 << 10;
+
+/// Returns the size of the data as etcd's tools expect it.
+pub(crate) fn db_size(usage: Usage) -> u64 {
+    usage.used.max(SIZE_MIN)
+}
+
+pub(super) fn export(monitor: &Monitor, status: &ReplicaStatus, families: &mut Families) {
+    let metrics = &monitor.telemetry.metrics;
+    let hex = |id: NodeId| format!("{:x}", id.get());
+    for (name, key, value) in [
+        ("etcd_server_id", "server_id", hex(monitor.local.id)),
+        ("etcd_server_version", "server_version", ETCD_VERSION.to_owned()),
+        (
+            "etcd_cluster_version",
+            "cluster_version",
+            ETCD_CLUSTER_VERSION.trim_end_matches(".0").to_owned(),
+        ),
+    ] {
+        families.gauge(name, ETCD_HELP, Each([(vec![(key, value)], 1_u64)]));
+    }
+    let usage = monitor.capacity.usage();
+    families.gauge("etcd_mvcc_db_total_size_in_bytes", ETCD_HELP, db_size(usage));
+    // The engine frees space by itself, so there is no fragmentation for an operator to remove.
+    families.gauge("etcd_mvcc_db_total_size_in_use_in_bytes", ETCD_HELP, db_size(usage));
+    // Absent without a quota: alerts divide by it.
+    if usage.quota > 0 {
+        families.gauge("etcd_server_quota_backend_bytes", ETCD_HELP, usage.quota);
+    }
+    families.gauge(
+        "etcd_server_is_learner",
+        ETCD_HELP,
+        !status.membership.is_voter(monitor.local.id),
+    );
+    families.gauge("etcd_server_has_leader", ETCD_HELP, status.leader.is_some());
+    families.gauge("etcd_server_is_leader", ETCD_HELP, status.role == RoleKind::Leader);
+    families.counter("etcd_server_leader_changes_seen", ETCD_HELP, metrics.leader_changes.get());
+    families.counter("etcd_server_proposals_committed", ETCD_HELP, status.commit_index.0);
+    families.counter("etcd_server_proposals_applied", ETCD_HELP, status.applied.index.0);
+    families.counter("etcd_server_proposals_failed", ETCD_HELP, metrics.requests.failed_writes());
+    families.gauge("etcd_server_proposals_pending", ETCD_HELP, status.waiting_proposals);
+    families.histogram(
+        "etcd_disk_wal_fsync_duration_seconds",
+        ETCD_HELP,
+        metrics.log_write.counts(),
+    );
+    families.histogram(
+        "etcd_disk_backend_commit_duration_seconds",
+        ETCD_HELP,
+        metrics.apply.counts(),
+    );
+    let (clients, peers) = (&metrics.connections.client_traffic, &metrics.connections.peer_traffic);
+    families.counter("etcd_network_client_grpc_received_bytes", ETCD_HELP, clients.received.get());
+    families.counter("etcd_network_client_grpc_sent_bytes", ETCD_HELP, clients.sent.get());
+    families.counter("etcd_network_peer_received_bytes", ETCD_HELP, peers.received.get());
+    families.counter("etcd_network_peer_sent_bytes", ETCD_HELP, peers.sent.get());
+    // Only current peers, so that a removed member does not keep an alert firing.
+    let cluster = monitor.cluster.current();
+    let to = |id| vec![label("To", hex(id))];
+    let round_trips =
+        metrics.round_trips().into_iter().filter(|(id, _)| cluster.peer(*id).is_some());
+    let times = round_trips.map(|(id, counts)| (to(id), counts));
+    families.histogram("etcd_network_peer_round_trip_time_seconds", ETCD_HELP, Each(times));
+    let failures = metrics.send_failures.lock().clone();
+    let failures =
+        cluster.peers().iter().map(|it| (to(it.id), failures.get(&it.id).copied().unwrap_or(0)));
+    families.counter("etcd_network_peer_sent_failures", ETCD_HELP, Each(failures));
+    metrics.rpcs.export(families);
+}
