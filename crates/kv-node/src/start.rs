@@ -357,7 +357,7 @@ fn secure(env: &Environment, monitor: &Monitor) -> Arc<dyn Connector> {
     Arc::new(PeerConnector {
         tls,
         connector,
-        access: monitor.auth.live.clone(),
+        access: Some(monitor.auth.live.clone()),
         secured: Arc::default(),
     })
 }
@@ -396,7 +396,8 @@ fn spawn_tasks(
     );
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
     if let Some(tls) = env.tls.clone() {
-        drop(runtime.spawn(tls.watch_files(Arc::clone(&monitor.local.lifecycle))));
+        let lifecycle = Arc::clone(&monitor.local.lifecycle);
+        drop(runtime.spawn(tls.watch_files(Arc::clone(&monitor.cluster), lifecycle)));
     }
 }
 

@@ -1,13 +1,18 @@
 //! `kv-server check-config FILE`: reads a file as `run` would and reports every error.
 
-use std::path::{Path, PathBuf};
+use std::{
+    path::{Path, PathBuf},
+    sync::Arc,
+};
 
+use arc_swap::ArcSwap;
 use clap::ArgMatches;
+use kv_node::cluster::tls::NodeTls;
 use kv_replica::refuse_etcd_directory;
 use lsm_store::vfs::RealVfs;
 
 use super::{
-    configure::{configure, report},
+    configure::{Configured, configure, report},
     exit, output,
 };
 use crate::config::{ConfigError, Missing, Origin, Resolved, variables::Variables};
@@ -53,7 +58,43 @@ fn check(path: &Path) -> Result<Resolved, Vec<ConfigError>> {
             message: error.to_string(),
         }]);
     }
-    Ok(configured.resolved)
+    let errors: Vec<_> =
+        [check_tls(&configured), check_audit(&configured)].into_iter().flatten().collect();
+    if errors.is_empty() { Ok(configured.resolved) } else { Err(by_line(errors)) }
+}
+
+/// Loads the TLS files as a start would, and prints its warnings.
+fn check_tls(Configured { operations, given, .. }: &Configured) -> Option<ConfigError> {
+    let node = given.iter().find(|it| it.setting.name == "node.id");
+    let node = node.and_then(|it| raft_core::NodeId::new(it.text.parse().ok()?));
+    let live = Arc::new(ArcSwap::from_pointee(operations.clone()));
+    match NodeTls::load(operations.tls.clone()?, live, node) {
+        Ok(tls) => {
+            tls.warnings().iter().for_each(|text| output::narrate(&format!("warning: {text}")));
+            None
+        }
+        Err(error) => {
+            // Each message starts with the path of the file.
+            let message = error.to_string();
+            let files = given.iter().filter(|it| it.setting.name.starts_with("tls."));
+            let named =
+                files.filter(|it| message.starts_with(&it.text)).max_by_key(|it| it.text.len());
+            Some(ConfigError { origin: named.map(|it| it.origin.clone()), message })
+        }
+    }
+}
+
+/// Checks that the audit log has a directory. The data directory is created at the first start.
+fn check_audit(Configured { operations, given, .. }: &Configured) -> Option<ConfigError> {
+    let find = |name| given.iter().find(|it| it.setting.name == name);
+    let file = operations.audit_file.as_deref()?;
+    let directory = file.parent().filter(|it| !it.as_os_str().is_empty())?;
+    let is_created =
+        find("node.data-dir").is_some_and(|it| Path::new(&it.text).starts_with(directory));
+    (!is_created && !directory.is_dir()).then(|| ConfigError {
+        origin: find("audit.file").map(|it| it.origin.clone()),
+        message: format!("the directory of {} does not exist: create it", file.display()),
+    })
 }
 
 /// Sorts errors by line. Errors without a line come last.
@@ -95,6 +136,14 @@ mod tests {
         .unwrap_err();
         let lines: Vec<&str> = errors.iter().map(|error| &error[..10]).collect();
         assert_eq!(lines, ["kv.toml:2:", "kv.toml:5:", "kv.toml:7:", "kv.toml:8:"], "{errors:#?}");
+    }
+
+    #[test]
+    fn reports_missing_certificate_and_audit_directory() {
+        let text = "[tls]\ncert = 'no/a.pem'\nkey = 'no/a.key'\n[audit]\nfile = 'no/audit.log'\n";
+        let errors = check_text(text).unwrap_err();
+        assert!(errors[0].starts_with("kv.toml:2: no/a.pem: No such file"), "{errors:?}");
+        assert!(errors[1].starts_with("kv.toml:5: the directory of no/audit.log"), "{errors:?}");
     }
 
     #[test]

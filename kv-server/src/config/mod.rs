@@ -29,6 +29,7 @@ mod log;
 mod release_0_1;
 mod resolve;
 pub mod setting;
+mod tls;
 pub mod units;
 pub mod variables;
 
@@ -37,6 +38,7 @@ pub use kv_node::config::listen::{ListenAddress, ListenConfig, ListenSocket, Sch
 pub(crate) use kv_node::config::operations::LiveOperations;
 pub use kv_node::config::operations::{OperationsConfig, TlsConfig};
 pub use kv_node::config::server::{RaftSettings, ServerConfig};
+pub use kv_node::config::tls::PeerVerify;
 pub use kv_replica::{HistoryConfig, StorageSettings};
 pub use log::{DEFAULT_LOG_FILTER, LogConfig, LogFormat};
 pub(crate) use resolve::needing_restart;

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     ConfigError, Given, LogConfig, OperationsConfig, Origin, ServerConfig, listeners,
     setting::{Draft, SETTINGS, Setting},
+    tls,
     units::{show_duration, show_size},
     variables,
 };
@@ -101,10 +102,8 @@ pub fn resolve_all(
         return Err(errors);
     }
     let log = LogConfig { filter_origin: origins.remove("log.filter"), ..draft.log.clone() };
-    let has_tls = !draft.tls.cert.as_os_str().is_empty();
-    let tls = has_tls.then(|| draft.tls.clone());
     let mut operations = draft.operations.clone();
-    operations.tls = tls;
+    operations.tls = tls::finish(&draft.tls);
     listeners::simplify(&mut operations);
     Ok((Resolved { server: finish(draft), log, missing: absent }, operations))
 }
@@ -146,7 +145,7 @@ fn problems(draft: &Draft) -> Vec<(&'static str, String)> {
         SETTINGS.iter().filter_map(|setting| Some((setting.name, (setting.check)(draft)?)));
     found.extend(outside.map(|(name, message)| (name, format!("{name} {message}"))));
     check_pairs(draft, &mut found);
-    check_tls(draft, &mut found);
+    tls::check(draft, &mut found);
     found
 }
 
@@ -172,21 +171,6 @@ fn check_members(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
             "node.cluster",
             format!("node.id is {id}, but node.cluster only has {}", ids.join(", ")),
         ));
-    }
-}
-
-/// Checks that TLS has all three files if it is used.
-fn check_tls(draft: &Draft, found: &mut Vec<(&'static str, String)>) {
-    let tls = &draft.tls;
-    let files = [("tls.cert", &tls.cert), ("tls.key", &tls.key), ("tls.ca", &tls.ca)];
-    let (given, missing): (Vec<_>, Vec<_>) =
-        files.into_iter().partition(|(_name, file)| !file.as_os_str().is_empty());
-    let wants = if tls.required { Some("tls.required") } else { None };
-    let wants = wants.or(tls.client_cert.then_some("tls.client-cert"));
-    let Some(first) = given.first().map(|(name, _)| *name).or(wants) else { return };
-    let missing: Vec<&str> = missing.into_iter().map(|(name, _)| name).collect();
-    if !missing.is_empty() {
-        found.push((first, format!("{first} needs {} as well", missing.join(" and "))));
     }
 }
 

@@ -4,21 +4,19 @@ use std::{io, path::Path, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use raft_core::NodeId;
-use rustls::{
-    ClientConfig,
-    pki_types::ServerName,
-    version::{TLS12, TLS13},
-};
+use rustls::{ClientConfig, client::Resumption, pki_types::ServerName};
 
 use super::{
-    Holder, Identity, TlsError, explain,
-    files::{read_roots, unusable},
-    provider,
-    verifier::NodeVerifier,
+    Holder, Identity, Protocols, TlsError, Verifier, explain,
+    files::unusable,
+    host_of,
+    verifier::{ServerVerifier, established},
 };
 use crate::{Connector, Io, TcpConnector};
 
-/// A connector that uses TLS and trusts one CA.
+/// A connector that uses TLS.
+///
+/// It accepts a `kv://node` certificate at any address, and any other only if it is valid for the host that was dialled.
 ///
 /// ```no_run
 /// # fn run() -> Result<(), raft_rpc::tls::TlsError> {
@@ -28,6 +26,7 @@ use crate::{Connector, Io, TcpConnector};
 #[derive(Clone, Debug)]
 pub struct TlsConnector {
     config: Arc<ClientConfig>,
+    verifier: Option<Verifier>,
     connector: Arc<dyn Connector>,
 }
 
@@ -37,7 +36,9 @@ impl TlsConnector {
     /// # Errors
     /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
-        Self::with_grace(ca, identity, Duration::ZERO)
+        let verifier =
+            ServerVerifier { verifier: Some(Verifier::new(ca)?), accepts_any_node: true };
+        Self::build(verifier, identity, &Protocols::default()).map_err(|error| unusable(ca, &error))
     }
 
     /// Creates a connector for peer connections, which accepts certificates for `grace` after their expiry.
@@ -45,7 +46,23 @@ impl TlsConnector {
     /// # Errors
     /// See [`TlsConnector::new`].
     pub fn of_node(ca: &Path, identity: &Identity, grace: Duration) -> Result<Self, TlsError> {
-        Self::with_grace(ca, Some(identity), grace)
+        let mut verifier = Verifier::new(ca)?;
+        verifier.grace = grace;
+        Self::to_peers(identity, Some(&verifier), &Protocols::default())
+    }
+
+    /// Creates a connector for peer connections. Without a `verifier`, they are encrypted but not authenticated.
+    ///
+    /// # Errors
+    /// Fails if `protocols` permits no handshake.
+    pub fn to_peers(
+        identity: &Identity,
+        verifier: Option<&Verifier>,
+        protocols: &Protocols,
+    ) -> Result<Self, TlsError> {
+        let verifier = ServerVerifier { verifier: verifier.cloned(), accepts_any_node: true };
+        Self::build(verifier, Some(identity), protocols)
+            .map_err(|it| unusable(identity.file(), &it))
     }
 
     /// Creates a connector for etcd servers, whose certificates must match their host names.
@@ -53,39 +70,32 @@ impl TlsConnector {
     /// # Errors
     /// See [`TlsConnector::new`].
     pub fn to_etcd(ca: &Path, identity: Option<&Identity>) -> Result<Self, TlsError> {
-        let config = ClientConfig::builder_with_provider(provider())
-            .with_protocol_versions(&[&TLS13, &TLS12])
-            .map_err(|error| unusable(ca, &error))?
-            .with_root_certificates(read_roots(ca)?);
-        let mut config = match identity {
-            Some(own) => config
-                .with_client_auth_cert(own.chain.clone(), own.key.clone_key())
-                .map_err(|error| unusable(ca, &error))?,
-            None => config.with_no_client_auth(),
-        };
-        config.alpn_protocols = vec![b"h2".to_vec()];
-        Ok(Self { config: Arc::new(config), connector: Arc::new(TcpConnector) })
+        let verifier =
+            ServerVerifier { verifier: Some(Verifier::new(ca)?), accepts_any_node: false };
+        let built = Self::build(verifier, identity, &Protocols::default());
+        let mut this = built.map_err(|error| unusable(ca, &error))?;
+        Arc::make_mut(&mut this.config).alpn_protocols = vec![b"h2".to_vec()];
+        Ok(this)
     }
 
-    fn with_grace(
-        ca: &Path,
+    fn build(
+        server: ServerVerifier,
         identity: Option<&Identity>,
-        grace: Duration,
-    ) -> Result<Self, TlsError> {
-        let (roots, provider) = (read_roots(ca)?, provider());
-        let verifier = NodeVerifier { roots, provider: Arc::clone(&provider), grace };
+        protocols: &Protocols,
+    ) -> Result<Self, String> {
+        let ((provider, versions), verifier) = (protocols.select()?, server.verifier.clone());
         let config = ClientConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&TLS13, &TLS12])
-            .map_err(|error| unusable(ca, &error))?
+            .with_protocol_versions(&versions)
+            .map_err(|error| error.to_string())?
             .dangerous()
-            .with_custom_certificate_verifier(Arc::new(verifier));
-        let config = match identity {
-            Some(own) => config
-                .with_client_auth_cert(own.chain.clone(), own.key.clone_key())
-                .map_err(|error| unusable(ca, &error))?,
+            .with_custom_certificate_verifier(Arc::new(server));
+        let mut config = match identity {
+            Some(own) => config.with_client_cert_resolver(own.resolver()),
             None => config.with_no_client_auth(),
         };
-        Ok(Self { config: Arc::new(config), connector: Arc::new(TcpConnector) })
+        // A resumed session would skip the checks for expiry and revocation.
+        config.resumption = Resumption::disabled();
+        Ok(Self { config: Arc::new(config), verifier, connector: Arc::new(TcpConnector) })
     }
 
     /// Uses `connector` instead of TCP for the underlying connections.
@@ -99,14 +109,12 @@ impl TlsConnector {
     /// # Errors
     /// Returns a readable description of a failed handshake.
     pub async fn secure(&self, address: &str, io: Io) -> io::Result<(Io, Option<Holder>)> {
-        let host = address.rsplit_once(':').map_or(address, |(host, _port)| host);
-        let host = host.trim_matches(['[', ']']).to_owned();
-        let name = ServerName::try_from(host).map_err(io::Error::other)?;
+        let name = ServerName::try_from(host_of(address).to_owned()).map_err(io::Error::other)?;
         let connector = tokio_rustls::TlsConnector::from(Arc::clone(&self.config));
         let stream = connector.connect(name, io).await.map_err(explain)?;
-        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let holder = presented.and_then(Holder::of);
-        Ok((Box::new(stream), holder))
+        let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+        let (io, certificate) = established(Box::new(stream), chain, self.verifier.as_ref())?;
+        Ok((io, certificate.and_then(|it| it.holder.clone())))
     }
 }
 
@@ -139,21 +147,12 @@ impl Connector for TlsConnector {
     }
 }
 
-/// Checks that the certificate belongs to the expected node.
-///
-/// # Errors
-/// Returns an error that names the actual holder.
-pub(crate) fn check_node(expected: Option<NodeId>, holder: Option<&Holder>) -> io::Result<()> {
-    match (expected, holder) {
-        (None, _) => Ok(()),
-        (Some(expected), Some(Holder::Node(found))) if *found == expected => Ok(()),
-        (Some(expected), Some(found)) => Err(io::Error::other(format!(
-            "its certificate is that of {found}, expected {}",
-            Holder::Node(expected)
+/// Checks that a certificate with a `kv://` URI belongs to the expected node. One without was verified by its host.
+fn check_node(expected: Option<NodeId>, holder: Option<&Holder>) -> io::Result<()> {
+    match expected.map(Holder::Node).zip(holder) {
+        Some((expected, found)) if expected != *found => Err(io::Error::other(format!(
+            "its certificate is that of {found}, expected {expected}"
         ))),
-        (Some(expected), None) => Err(io::Error::other(format!(
-            "its certificate names no node, expected {}",
-            Holder::Node(expected)
-        ))),
+        Some(_) | None => Ok(()),
     }
 }

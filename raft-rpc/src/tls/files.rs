@@ -5,21 +5,19 @@ use std::{
     os::unix::fs::PermissionsExt as _,
     path::{Path, PathBuf},
     sync::Arc,
-    time::Duration,
 };
 
 use rustls::{
-    RootCertStore,
-    pki_types::{CertificateDer, PrivateKeyDer, UnixTime, pem::PemObject as _},
-    sign::CertifiedKey,
+    pki_types::{CertificateDer, PrivateKeyDer, pem::PemObject as _},
+    sign::{CertifiedKey, SigningKey, SingleCertAndKey},
 };
 
-use super::{Holder, provider};
+use super::{Certificate, Holder, Validity, certificate::parse, provider};
 
 const UNSUPPORTED_KEY: &str = "the key is malformed or of an unsupported type, such as ECDSA P-521: reissue the \
     certificate with an ECDSA P-256 or P-384, Ed25519, or RSA key of 2048 to 4096 bits";
-const UNSUPPORTED_VERSION: &str = "only X.509 v3 certificates are supported: reissue this one with a subjectAltName \
-    extension, which makes it v3";
+const ENCRYPTED_KEY: &str = "the key is encrypted: remove its passphrase with `openssl pkey`";
+const BOM: &str = "\u{feff}";
 
 /// An error in a certificate or key file. Each message is a single line that names the file.
 #[derive(Debug, thiserror::Error)]
@@ -70,8 +68,9 @@ pub enum TlsError {
 /// A certificate chain and its private key.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    pub(super) chain: Vec<CertificateDer<'static>>,
-    pub(super) key: Arc<PrivateKeyDer<'static>>,
+    file: PathBuf,
+    certificate: Certificate,
+    key: Arc<CertifiedKey>,
     /// The node or user that the certificate identifies.
     pub holder: Option<Holder>,
 }
@@ -82,77 +81,82 @@ impl Identity {
     /// # Errors
     /// Returns a [`TlsError`] if either file is unreadable or unusable, or if the key is world-readable.
     pub fn read(cert: &Path, key: &Path) -> Result<Self, TlsError> {
+        let (identity, exposed) = Self::read_any_mode(cert, key)?;
+        exposed.map_or(Ok(identity), Err)
+    }
+
+    /// Like [`Identity::read`], but returns [`TlsError::Exposed`] as a warning. Kubernetes mounts a Secret with mode 0644.
+    ///
+    /// # Errors
+    /// Returns a [`TlsError`] if either file is unreadable or unusable.
+    pub fn read_any_mode(cert: &Path, key: &Path) -> Result<(Self, Option<TlsError>), TlsError> {
         let chain = certificates(cert)?;
+        let malformed = |_error| unusable(cert, &"cannot parse the certificate");
+        let certificate = Certificate::new(&chain).map_err(malformed)?;
+        let private = private_key(key)?;
+        if !chain.first().is_some_and(|leaf| certifies(leaf, &*private)) {
+            return Err(TlsError::Mismatch { key: key.to_owned(), cert: cert.to_owned() });
+        }
         let mode = fs::metadata(key).map_err(failed(key))?.permissions().mode();
-        if mode & 0o007 > 0 {
-            return Err(TlsError::Exposed { file: key.to_owned() });
-        }
-        let pem = fs::read(key).map_err(failed(key))?;
-        let missing = |_none| TlsError::Missing { file: key.to_owned(), what: "private key" };
-        let private = PrivateKeyDer::from_pem_slice(&pem).map_err(missing)?;
-        if let Some(leaf) = chain.first() {
-            check_certificate(cert, leaf)?;
-        }
-        CertifiedKey::from_der(chain.clone(), private.clone_key(), &provider()).map_err(
-            |error| {
-                // The certificate parses, so any other error is about the key alone.
-                if matches!(error, rustls::Error::InconsistentKeys(_)) {
-                    TlsError::Mismatch { key: key.to_owned(), cert: cert.to_owned() }
-                } else {
-                    unusable(key, &UNSUPPORTED_KEY)
-                }
-            },
-        )?;
-        let holder = chain.first().and_then(Holder::of);
-        Ok(Self { chain, key: Arc::new(private), holder })
+        let exposed = (mode & 0o007 > 0).then(|| TlsError::Exposed { file: key.to_owned() });
+        let (key, holder) =
+            (Arc::new(CertifiedKey::new(chain, private)), certificate.holder.clone());
+        Ok((Self { file: cert.to_owned(), certificate, key, holder }, exposed))
+    }
+
+    /// Returns the path of the certificate.
+    #[must_use]
+    pub fn file(&self) -> &Path {
+        &self.file
+    }
+
+    /// Returns the certificate.
+    #[must_use]
+    pub const fn certificate(&self) -> &Certificate {
+        &self.certificate
+    }
+
+    /// Returns the validities of the certificates in the file.
+    #[must_use]
+    pub fn validities(&self) -> Vec<Validity> {
+        let parsed = self.certificate.chain().iter().filter_map(|der| parse(der).ok());
+        parsed.map(|it| Validity::of(&it)).collect()
+    }
+
+    pub(super) fn resolver(&self) -> Arc<SingleCertAndKey> {
+        Arc::new(SingleCertAndKey::from(Arc::clone(&self.key)))
     }
 }
 
-impl Identity {
-    /// Returns the certificate's expiry in Unix seconds, or `None` if no CA in `roots` signed it.
-    pub(super) fn expires_at(&self, roots: &RootCertStore) -> Option<u64> {
-        // webpki has no accessor for the expiry, but reports it when verification at a distant time fails.
-        const FAR_FUTURE: Duration = Duration::from_secs(20_000_000_000);
-        let (own, intermediates) = self.chain.split_first()?;
-        let own = webpki::EndEntityCert::try_from(own).ok()?;
-        let checked = own.verify_for_usage(
-            provider().signature_verification_algorithms.all,
-            &roots.roots,
-            intermediates,
-            UnixTime::since_unix_epoch(FAR_FUTURE),
-            webpki::KeyUsage::client_auth(),
-            None,
-            None,
-        );
-        let webpki::Error::CertExpired { not_after, .. } = checked.err()? else { return None };
-        Some(not_after.as_secs())
-    }
+/// Returns whether `certificate` holds the public half of `key`.
+pub(super) fn certifies(certificate: &CertificateDer<'_>, key: &dyn SigningKey) -> bool {
+    let found = parse(certificate).ok().zip(key.public_key());
+    found.is_some_and(|(certificate, key)| certificate.public_key().raw == key.as_ref())
 }
 
-/// Checks that rustls can parse an end-entity certificate.
-fn check_certificate(file: &Path, certificate: &CertificateDer<'_>) -> Result<(), TlsError> {
-    match webpki::EndEntityCert::try_from(certificate) {
-        Ok(_) => Ok(()),
-        Err(webpki::Error::UnsupportedCertVersion) => Err(unusable(file, &UNSUPPORTED_VERSION)),
-        Err(error) => Err(unusable(file, &format!("cannot parse the certificate: {error}"))),
+/// Reads a key in PKCS #8, PKCS #1 or SEC 1 format.
+pub(super) fn private_key(file: &Path) -> Result<Arc<dyn SigningKey>, TlsError> {
+    let pem = without_bom(&fs::read(file).map_err(failed(file))?);
+    let text = String::from_utf8_lossy(&pem);
+    if text.contains("BEGIN ENCRYPTED PRIVATE KEY") || text.contains("Proc-Type: 4,ENCRYPTED") {
+        return Err(unusable(file, &ENCRYPTED_KEY));
     }
+    let missing = |_none| TlsError::Missing { file: file.to_owned(), what: "private key" };
+    let key = PrivateKeyDer::from_pem_slice(&pem).map_err(missing)?;
+    provider().key_provider.load_private_key(key).map_err(|_error| unusable(file, &UNSUPPORTED_KEY))
 }
 
-/// Reads the CA certificates in a file.
-pub(super) fn read_roots(ca: &Path) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(ca)? {
-        roots.add(certificate).map_err(|error| unusable(ca, &error))?;
-    }
-    Ok(Arc::new(roots))
+/// Removes byte-order marks. Concatenated files have one each.
+pub(super) fn without_bom(pem: &[u8]) -> Vec<u8> {
+    String::from_utf8_lossy(pem).replace(BOM, "").into_bytes()
 }
 
 pub(super) fn unusable(file: &Path, error: &dyn std::fmt::Display) -> TlsError {
     TlsError::Unusable { file: file.to_owned(), reason: error.to_string() }
 }
 
-fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    let pem = fs::read(file).map_err(failed(file))?;
+pub(super) fn certificates(file: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
+    let pem = without_bom(&fs::read(file).map_err(failed(file))?);
     let found: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(&pem).collect();
     let found = found.map_err(|error| unusable(file, &error))?;
     if found.is_empty() {
@@ -230,13 +234,21 @@ MC4CAQAwBQYDK2VwBCIEIBfoJKbhIkaXy8c7QW7WxFNTYbKVwcNKIUAZevsSIz8X
         let garbage = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
         for (cert, key, expected) in [
             (P521_CERT, P521_KEY, "own.key: the key is malformed or of an unsupported type"),
-            (V1_CERT, V1_KEY, "own.pem: only X.509 v3 certificates are supported: reissue"),
+            (V1_CERT, &key, "own.key does not belong to the certificate"),
+            (&cert, &key.replace("PRIVATE", "ENCRYPTED PRIVATE"), "own.key: the key is encrypted"),
             (garbage, &key, "own.pem: cannot parse the certificate"),
             (&cert, &other_key, "own.key does not belong to the certificate"),
         ] {
             let error = read(cert, key, 0o600).unwrap_err();
             assert!(error.contains(expected), "{error}");
         }
+    }
+
+    #[test]
+    fn files_from_windows_and_version_1_are_read() {
+        let saved = |pem: &str| format!("{BOM}{}", pem.replace('\n', "\r\n"));
+        let identity = read(&saved(V1_CERT).repeat(2), &saved(V1_KEY), 0o600).unwrap();
+        assert_eq!(identity.validities().len(), 2);
     }
 
     #[test]

@@ -1,34 +1,44 @@
 //! TLS encryption and mutual authentication.
 //!
-//! One CA signs all certificates of a cluster. A certificate identifies its holder by URI, such as `kv://node/3` or
-//! `kv://user/alice`. Nodes can therefore change addresses, and a client accepts any node that its CA has signed.
+//! A certificate may identify its holder by URI, such as `kv://node/3` or `kv://user/alice`. Such a node can change
+//! addresses, and a client accepts it at any. Every other certificate is identified by its hosts and its common name.
 //!
 //! * [`Identity`] loads a certificate and its key.
-//! * [`TlsServer`] accepts connections. A certificate is optional on the client port and required on the peer port.
+//! * [`Verifier`] holds the CAs, the [`Revocations`] and the allowed names for the other end.
+//! * [`TlsAcceptor`] accepts connections on one port, and [`TlsServer`] on both.
 //! * [`TlsConnector`] dials, and implements [`Connector`](crate::Connector).
 //!
-//! The crypto provider is passed explicitly, so there is no process-wide state. Nodes use only TLS 1.3 with each other;
-//! clients may also use 1.2.
+//! The crypto provider is passed explicitly, so there is no process-wide state. Sessions are never resumed.
 
 #[cfg(feature = "authority")]
 mod authority;
+mod certificate;
 mod connector;
 mod files;
+mod protocols;
+mod revocation;
+mod roots;
 mod server;
 mod verifier;
 
-use std::{fmt, io, str::FromStr, sync::Arc, time::Duration};
+use std::{fmt, io, str::FromStr, time::Duration};
 
 use raft_core::NodeId;
-use rustls::{CertificateError, crypto::CryptoProvider, pki_types::CertificateDer};
+use rustls::{CertificateError, crypto::CryptoProvider};
 
 #[cfg(feature = "authority")]
-pub use self::authority::Authority;
+pub use self::authority::{Authority, self_sign};
 pub use self::{
+    certificate::{Certificate, Validity, host_of},
     connector::TlsConnector,
     files::{Identity, TlsError},
-    server::TlsServer,
+    protocols::{Protocols, Version},
+    revocation::Revocations,
+    server::{TlsAcceptor, TlsServer},
+    verifier::Verifier,
 };
+
+const REVOKED: &str = "its certificate is revoked";
 
 /// The grace period during which nodes accept each other's expired certificates.
 pub const GRACE: Duration = Duration::from_secs(7 * 24 * 60 * 60);
@@ -46,7 +56,7 @@ impl fmt::Display for Holder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Node(id) => write!(f, "kv://node/{id}"),
-            Self::User(name) => write!(f, "kv://user/{name}"),
+            Self::User(name) => write!(f, "kv://user/{}", percent_encode(name)),
         }
     }
 }
@@ -58,57 +68,82 @@ impl FromStr for Holder {
         let (kind, name) = uri.strip_prefix("kv://").and_then(|it| it.split_once('/')).ok_or(())?;
         match kind {
             "node" => name.parse().ok().and_then(NodeId::new).map(Self::Node).ok_or(()),
-            "user" if !name.is_empty() => Ok(Self::User(name.to_owned())),
+            "user" if !name.is_empty() => percent_decode(name).map(Self::User).ok_or(()),
             _ => Err(()),
         }
     }
 }
 
-impl Holder {
-    /// Returns the first holder among the certificate's URIs, if any.
-    fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let certificate = webpki::EndEntityCert::try_from(certificate).ok()?;
-        certificate.valid_uri_names().find_map(|uri| uri.parse().ok())
+/// Escapes what is not safe in both a URI and a file name.
+fn percent_encode(name: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b".-_@+:".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    name.bytes().map(encode).collect()
+}
+
+fn percent_decode(text: &str) -> Option<String> {
+    let mut parts = text.split('%');
+    let mut bytes = parts.next()?.as_bytes().to_vec();
+    for part in parts {
+        let (digits, rest) = part.split_at_checked(2)?;
+        bytes.push(u8::from_str_radix(digits, 16).ok()?);
+        bytes.extend(rest.bytes());
     }
+    String::from_utf8(bytes).ok()
 }
 
 #[expect(deprecated, reason = "the one with post-quantum algorithms takes minutes to build")]
-fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+fn provider() -> CryptoProvider {
+    rustls::crypto::ring::default_provider()
+}
+
+fn is_disconnect(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::UnexpectedEof | io::ErrorKind::ConnectionReset)
 }
 
 /// Replaces a TLS handshake error with a readable explanation, if there is one.
 fn explain(error: io::Error) -> io::Error {
-    let Some(found) = error.get_ref().and_then(|it| it.downcast_ref::<rustls::Error>()) else {
-        let kind = error.kind();
-        let is_silent =
-            [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset].contains(&kind);
-        if !is_silent {
+    use rustls::{AlertDescription as Alert, Error};
+    let Some(found) = error.get_ref().and_then(|it| it.downcast_ref::<Error>()) else {
+        if !is_disconnect(&error) {
             return error;
         }
-        return io::Error::new(kind, "it does not answer TLS: perhaps it has no certificate");
+        return io::Error::new(
+            error.kind(),
+            "it does not answer TLS: perhaps it has no certificate",
+        );
     };
     #[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are clear enough")]
     let message = match found {
-        rustls::Error::InvalidCertificate(reason) => match reason {
-            CertificateError::Expired | CertificateError::ExpiredContext { .. } => {
-                "its certificate has expired".to_owned()
-            }
-            CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => {
-                "its certificate is not valid yet: do the clocks agree?".to_owned()
-            }
-            // A different CA with the same name shows up as a bad signature.
-            CertificateError::UnknownIssuer | CertificateError::BadSignature => {
-                "its certificate is signed by another authority".to_owned()
-            }
-            other => format!("its certificate is not accepted: {other}"),
-        },
-        rustls::Error::AlertReceived(alert) => format!("it refuses our certificate: {alert:?}"),
-        rustls::Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
-        rustls::Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
+        Error::InvalidCertificate(CertificateError::Revoked) => REVOKED.to_owned(),
+        Error::InvalidCertificate(reason) => format!("its certificate {}", describe(reason)),
+        Error::AlertReceived(Alert::ProtocolVersion | Alert::HandshakeFailure)
+        | Error::PeerIncompatible(_) => {
+            format!("it has no TLS version or cipher suite in common with us ({found})")
+        }
+        Error::AlertReceived(alert) => format!("it refuses our certificate: {alert:?}"),
+        Error::NoCertificatesPresented => "it shows no certificate".to_owned(),
+        Error::InvalidMessage(_) => "it does not speak TLS".to_owned(),
         other => other.to_string(),
     };
     io::Error::new(error.kind(), message)
+}
+
+/// Returns a predicate for the subject "the certificate".
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other messages are clear enough")]
+fn describe(error: &CertificateError) -> String {
+    match error {
+        CertificateError::Expired => "has expired".to_owned(),
+        CertificateError::NotValidYet => "is not valid yet: do the clocks agree?".to_owned(),
+        CertificateError::UnknownIssuer => "is signed by another authority".to_owned(),
+        CertificateError::InvalidPurpose => {
+            "lacks the extended key usage for its side of the connection".to_owned()
+        }
+        CertificateError::Other(reason) => reason.to_string(),
+        other => format!("is not accepted: {other}"),
+    }
 }
 
 #[cfg(test)]
@@ -129,7 +164,17 @@ mod tests {
         for text in ["kv://node/3", "kv://user/alice"] {
             assert_eq!(text.parse::<Holder>().unwrap().to_string(), text);
         }
-        for other in ["kv://node/0", "kv://node/x", "kv://user/", "kv://group/a", "https://a/b"] {
+        let odd = Holder::User("system:node/é 100%".to_owned());
+        assert_eq!(odd.to_string(), "kv://user/system:node%2F%C3%A9%20100%25");
+        assert_eq!(odd.to_string().parse(), Ok(odd));
+        for other in [
+            "kv://user/%4",
+            "kv://node/0",
+            "kv://node/x",
+            "kv://user/",
+            "kv://group/a",
+            "https://a/b",
+        ] {
             assert_eq!(other.parse::<Holder>(), Err(()), "{other}");
         }
     }

@@ -1,27 +1,76 @@
-//! [`TlsServer`]: the server side of TLS.
+//! [`TlsAcceptor`] and [`TlsServer`]: the server side of TLS.
 
 use std::{io, path::Path, sync::Arc, time::Duration};
 
-use rustls::{
-    ServerConfig,
-    server::WebPkiClientVerifier,
-    version::{TLS12, TLS13},
-};
+use rustls::{ServerConfig, server::NoServerSessionStorage};
 
 use super::{
-    Holder, Identity, TlsError, explain,
-    files::{read_roots, unusable},
-    provider,
-    verifier::GraceVerifier,
+    Certificate, Holder, Identity, Protocols, TlsError, Verifier, Version, explain,
+    files::unusable,
+    is_disconnect,
+    verifier::{ClientVerifier, established},
 };
 use crate::{Io, Port};
 
-/// A TLS acceptor for both ports of a node.
+/// The server side of TLS for one port.
+#[derive(Clone, Debug)]
+pub struct TlsAcceptor {
+    config: Arc<ServerConfig>,
+    verifier: Option<Verifier>,
+}
+
+impl TlsAcceptor {
+    /// Creates an acceptor that presents `identity`. With a `verifier` it requests a client certificate, without which
+    /// the handshake fails if `is_mandatory` is set.
+    ///
+    /// # Errors
+    /// Fails if `protocols` permits no handshake.
+    pub fn new(
+        identity: &Identity,
+        verifier: Option<&Verifier>,
+        is_mandatory: bool,
+        protocols: &Protocols,
+    ) -> Result<Self, TlsError> {
+        let (provider, versions) =
+            protocols.select().map_err(|it| unusable(identity.file(), &it))?;
+        let config = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(&versions)
+            .map_err(|error| unusable(identity.file(), &error))?;
+        let config = match verifier.cloned() {
+            Some(verifier) => config
+                .with_client_cert_verifier(Arc::new(ClientVerifier::new(verifier, is_mandatory))),
+            None => config.with_no_client_auth(),
+        };
+        let mut config = config.with_cert_resolver(identity.resolver());
+        // Native clients and peers do not use ALPN.
+        config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+        // A resumed session would skip the checks for expiry and revocation.
+        config.session_storage = Arc::new(NoServerSessionStorage {});
+        config.send_tls13_tickets = 0;
+        Ok(Self { config: Arc::new(config), verifier: verifier.cloned() })
+    }
+
+    /// Performs the TLS handshake. Also returns the client's verified certificate, if any.
+    ///
+    /// # Errors
+    /// Returns a readable description of a failed handshake.
+    pub async fn accept(&self, io: Io) -> io::Result<(Io, Option<Arc<Certificate>>)> {
+        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(&self.config));
+        let stream = acceptor.accept(io).await.map_err(|error| match is_disconnect(&error) {
+            true => io::Error::new(error.kind(), "it closed the connection"),
+            false => explain(error),
+        })?;
+        let chain = stream.get_ref().1.peer_certificates().map(<[_]>::to_vec);
+        established(Box::new(stream), chain, self.verifier.as_ref())
+    }
+}
+
+/// A TLS acceptor for both ports of a node that has one certificate and one CA.
 #[derive(Clone, Debug)]
 pub struct TlsServer {
-    clients: Arc<ServerConfig>,
-    peers: Arc<ServerConfig>,
-    /// The expiry of the node's certificate, in Unix seconds.
+    clients: TlsAcceptor,
+    peers: TlsAcceptor,
+    /// The earliest expiry in the chain of the node's certificate, in Unix seconds.
     pub expires_at: Option<u64>,
 }
 
@@ -32,32 +81,12 @@ impl TlsServer {
     /// # Errors
     /// Fails if the CA file or the identity is unusable.
     pub fn new(ca: &Path, identity: &Identity, grace: Duration) -> Result<Self, TlsError> {
-        let roots = read_roots(ca)?;
-        let server = |port| -> Result<Arc<ServerConfig>, TlsError> {
-            let verifier =
-                WebPkiClientVerifier::builder_with_provider(Arc::clone(&roots), provider());
-            let (verifier, versions) = match port {
-                // Whether a client needs a certificate is decided per request.
-                Port::Client => (verifier.allow_unauthenticated(), &[&TLS13, &TLS12][..]),
-                Port::Peer => (verifier, &[&TLS13][..]),
-            };
-            let verifier = verifier.build().map_err(|error| unusable(ca, &error))?;
-            let grace = if port == Port::Peer { grace } else { Duration::ZERO };
-            let verifier = Arc::new(GraceVerifier { verifier, grace });
-            let config = ServerConfig::builder_with_provider(provider())
-                .with_protocol_versions(versions)
-                .map_err(|error| unusable(ca, &error))?
-                .with_client_cert_verifier(verifier)
-                .with_single_cert(identity.chain.clone(), identity.key.clone_key());
-            let mut config = config.map_err(|error| unusable(ca, &error))?;
-            if port == Port::Client {
-                // Native clients do not use ALPN.
-                config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-            }
-            Ok(Arc::new(config))
-        };
-        let expires_at = identity.expires_at(&roots);
-        Ok(Self { clients: server(Port::Client)?, peers: server(Port::Peer)?, expires_at })
+        let (mut verifier, mut protocols) = (Verifier::new(ca)?, Protocols::default());
+        let path = verifier.path(identity.certificate()).unwrap_or_default();
+        let clients = TlsAcceptor::new(identity, Some(&verifier), false, &protocols)?;
+        (verifier.grace, protocols.min) = (grace, Version::Tls13);
+        let peers = TlsAcceptor::new(identity, Some(&verifier), true, &protocols)?;
+        Ok(Self { clients, peers, expires_at: path.iter().map(|it| it.not_after).min() })
     }
 
     /// Performs the TLS handshake. Also returns the holder of the client's certificate, if any.
@@ -65,14 +94,11 @@ impl TlsServer {
     /// # Errors
     /// Returns a readable description of a failed handshake.
     pub async fn accept(&self, io: Io, port: Port) -> io::Result<(Io, Option<Holder>)> {
-        let config = match port {
+        let acceptor = match port {
             Port::Client => &self.clients,
             Port::Peer => &self.peers,
         };
-        let acceptor = tokio_rustls::TlsAcceptor::from(Arc::clone(config));
-        let stream = acceptor.accept(io).await.map_err(explain)?;
-        let presented = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-        let holder = presented.and_then(Holder::of);
-        Ok((Box::new(stream), holder))
+        let (io, certificate) = acceptor.accept(io).await?;
+        Ok((io, certificate.and_then(|it| it.holder.clone())))
     }
 }

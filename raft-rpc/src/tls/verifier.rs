@@ -1,58 +1,168 @@
-//! Certificate verifiers. Between nodes they accept an expired certificate for a grace period, so that one missed
-//! renewal does not stop the cluster.
+//! [`Verifier`]: the rules for the certificate of the other end, and their adapters for rustls.
 
-use std::{sync::Arc, time::Duration};
+use std::{io, path::Path, sync::Arc, time::Duration};
 
 use rustls::{
-    CertificateError, DigitallySignedStruct, DistinguishedName, Error, RootCertStore,
-    SignatureScheme,
-    client::{
-        danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
-        verify_server_cert_signed_by_trust_anchor, verify_server_name,
-    },
-    crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature},
-    pki_types::{CertificateDer, ServerName, UnixTime},
-    server::{
-        ParsedCertificate,
-        danger::{ClientCertVerified, ClientCertVerifier},
-    },
+    CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme,
+    client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier},
+    crypto::{verify_tls12_signature, verify_tls13_signature, verify_tls13_signature_with_raw_key},
+    pki_types::{CertificateDer, ServerName, SubjectPublicKeyInfoDer, UnixTime},
+    server::danger::{ClientCertVerified, ClientCertVerifier},
 };
 
-use super::Holder;
+use super::{
+    Certificate, Holder, Revocations, TlsError, Validity,
+    certificate::parse,
+    provider,
+    roots::{Roots, Side, unix_time},
+};
+use crate::Io;
 
-/// A server verifier that accepts any node signed by the CA, and other certificates only if they match the host name.
-#[derive(Debug)]
-pub(super) struct NodeVerifier {
-    pub(super) roots: Arc<RootCertStore>,
-    pub(super) provider: Arc<CryptoProvider>,
-    /// The time for which an expired certificate is still accepted.
-    pub(super) grace: Duration,
+/// The CAs and the rules by which the certificate of the other end is accepted.
+#[derive(Clone, Debug)]
+pub struct Verifier {
+    roots: Arc<Roots>,
+    /// The time for which an expired certificate is still accepted, so that one missed renewal does not stop a cluster.
+    pub grace: Duration,
+    /// The certificates that are refused.
+    pub revocations: Option<Arc<Revocations>>,
+    /// Unless empty, a certificate must have one of these common names.
+    pub allowed_common_names: Vec<String>,
+    /// Unless empty, a certificate must be valid for one of these hosts.
+    pub allowed_hosts: Vec<String>,
 }
 
-/// Runs `check` at `now` and, if the certificate has expired, again at `now - grace`.
-fn verify_with_grace<T>(
-    now: UnixTime,
-    grace: Duration,
-    check: impl Fn(UnixTime) -> Result<T, Error>,
-) -> Result<T, Error> {
-    let expired = |error: &Error| {
-        matches!(
-            error,
-            Error::InvalidCertificate(
-                CertificateError::Expired | CertificateError::ExpiredContext { .. }
-            )
-        )
-    };
-    match check(now) {
-        Err(error) if expired(&error) && !grace.is_zero() => {
-            let then = Duration::from_secs(now.as_secs()).saturating_sub(grace);
-            check(UnixTime::since_unix_epoch(then))
+impl Verifier {
+    /// Creates a verifier that accepts any valid certificate of the CAs in the file `ca`.
+    ///
+    /// # Errors
+    /// Fails if the file is unreadable or holds no valid certificate.
+    pub fn new(ca: &Path) -> Result<Self, TlsError> {
+        Ok(Self {
+            roots: Arc::new(Roots::read(ca)?),
+            grace: Duration::ZERO,
+            revocations: None,
+            allowed_common_names: Vec::new(),
+            allowed_hosts: Vec::new(),
+        })
+    }
+
+    /// Returns the validities from `certificate` up to its CA, even if they have ended or not begun.
+    ///
+    /// # Errors
+    /// Returns the reason why none of the CAs vouches for the certificate.
+    pub fn path(&self, certificate: &Certificate) -> Result<Vec<Validity>, String> {
+        let side = if certificate.is_for_servers { Side::Server } else { Side::Client };
+        let verified = match self.roots.verify(certificate, side, UnixTime::now(), Duration::MAX) {
+            Err(webpki::Error::CertNotValidYet { not_before, .. }) => {
+                self.roots.verify_at(certificate, side, unix_time(not_before.as_secs()))
+            }
+            verified => verified,
+        };
+        verified.map_err(|error| super::describe(&translate(error)))
+    }
+
+    /// Returns the validity of the CA that expires last.
+    #[must_use]
+    pub fn validity(&self) -> Option<Validity> {
+        self.roots.last_to_expire()
+    }
+
+    /// Returns whether `certificate` or its chain is revoked.
+    #[must_use]
+    pub fn is_revoked(&self, certificate: &Certificate) -> bool {
+        self.revocations.as_ref().is_some_and(|lists| lists.contains(certificate.chain()))
+    }
+
+    /// Returns whether `certificate` has one of the allowed names.
+    #[must_use]
+    pub fn allows(&self, certificate: &Certificate) -> bool {
+        let (names, hosts) = (&self.allowed_common_names, &self.allowed_hosts);
+        (names.is_empty() || certificate.common_name.as_ref().is_some_and(|it| names.contains(it)))
+            && (hosts.is_empty() || hosts.iter().any(|host| certificate.fits(host)))
+    }
+
+    fn verify(
+        &self,
+        (leaf, intermediates): (&CertificateDer<'_>, &[CertificateDer<'_>]),
+        side: Side,
+        now: UnixTime,
+    ) -> Result<Certificate, CertificateError> {
+        let certificate = Certificate::new(&[std::slice::from_ref(leaf), intermediates].concat())?;
+        self.roots.verify(&certificate, side, now, self.grace).map_err(translate)?;
+        if self.is_revoked(&certificate) {
+            return Err(CertificateError::Revoked);
         }
-        checked => checked,
+        if !self.allows(&certificate) {
+            return Err(other(format!("is that of {certificate}, which is not an allowed name")));
+        }
+        Ok(certificate)
     }
 }
 
-impl ServerCertVerifier for NodeVerifier {
+/// Finishes a handshake: parses the certificate of the other end, and ties the connection to its revocation.
+pub(super) fn established(
+    io: Io,
+    chain: Option<Vec<CertificateDer<'static>>>,
+    verifier: Option<&Verifier>,
+) -> io::Result<(Io, Option<Arc<Certificate>>)> {
+    // An unverified certificate proves nothing.
+    let (Some(chain), Some(verifier)) = (chain, verifier) else { return Ok((io, None)) };
+    let certificate = Certificate::new(&chain);
+    let certificate = Arc::new(certificate.map_err(|error| io::Error::other(Error::from(error)))?);
+    let io = match &verifier.revocations {
+        Some(revocations) => revocations.guard(io, Arc::clone(&certificate)),
+        None => io,
+    };
+    Ok((io, Some(certificate)))
+}
+
+/// Returns an error whose text completes "its certificate".
+fn other(text: String) -> CertificateError {
+    CertificateError::Other(OtherError(Arc::new(io::Error::other(text))))
+}
+
+/// Converts an error so that rustls sends the matching alert.
+#[expect(clippy::wildcard_enum_match_arm, reason = "the other errors are rare, and are quoted")]
+fn translate(error: webpki::Error) -> CertificateError {
+    use webpki::Error;
+    let indirect = |kind: &str, fix: &str| {
+        other(format!(
+            "is {kind}, which is accepted only if a CA in the CA file has signed it directly, without SHA-1 or name \
+             constraints: reissue it {fix}"
+        ))
+    };
+    match error {
+        Error::CertExpired { .. } => CertificateError::Expired,
+        Error::CertNotValidYet { .. } => CertificateError::NotValidYet,
+        // A different CA with the same name shows up as a bad signature.
+        Error::UnknownIssuer
+        | Error::InvalidSignatureForPublicKey
+        | Error::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
+            CertificateError::UnknownIssuer
+        }
+        Error::RequiredEkuNotFoundContext(_) | Error::EmptyEkuExtension => {
+            CertificateError::InvalidPurpose
+        }
+        Error::UnsupportedCertVersion => indirect("of X.509 version 1", "with a subjectAltName"),
+        Error::CaUsedAsEndEntity => indirect("marked as a CA", "with CA:FALSE"),
+        Error::UnsupportedSignatureAlgorithmContext(_) => {
+            other("has an unsupported signature, such as SHA-1 or ECDSA P-521".to_owned())
+        }
+        error => other(format!("is not accepted: {error}")),
+    }
+}
+
+/// The rustls verifier of a dialler.
+#[derive(Debug)]
+pub(super) struct ServerVerifier {
+    /// Without one, the connection is encrypted but not authenticated.
+    pub(super) verifier: Option<Verifier>,
+    /// Whether a `kv://node` certificate is accepted at any address.
+    pub(super) accepts_any_node: bool,
+}
+
+impl ServerCertVerifier for ServerVerifier {
     fn verify_server_cert(
         &self,
         end_entity: &CertificateDer<'_>,
@@ -61,20 +171,12 @@ impl ServerCertVerifier for NodeVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
-        let certificate = ParsedCertificate::try_from(end_entity)?;
-        verify_with_grace(now, self.grace, |now| {
-            let algorithms = self.provider.signature_verification_algorithms.all;
-            let (certificate, roots) = (&certificate, &*self.roots);
-            verify_server_cert_signed_by_trust_anchor(
-                certificate,
-                roots,
-                intermediates,
-                now,
-                algorithms,
-            )
-        })?;
-        if !matches!(Holder::of(end_entity), Some(Holder::Node(_))) {
-            verify_server_name(&certificate, server_name)?;
+        let Some(verifier) = &self.verifier else { return Ok(ServerCertVerified::assertion()) };
+        let certificate = verifier.verify((end_entity, intermediates), Side::Server, now)?;
+        let is_node = self.accepts_any_node && matches!(certificate.holder, Some(Holder::Node(_)));
+        let host = server_name.to_str();
+        if !is_node && !certificate.fits(&host) {
+            return Err(other(format!("is that of {certificate}, and not valid for {host}")).into());
         }
         Ok(ServerCertVerified::assertion())
     }
@@ -85,8 +187,7 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls12_signature(message, cert, dss, algorithms)
+        verify_tls12(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -95,33 +196,37 @@ impl ServerCertVerifier for NodeVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        let algorithms = &self.provider.signature_verification_algorithms;
-        verify_tls13_signature(message, cert, dss, algorithms)
+        verify_tls13(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.provider.signature_verification_algorithms.supported_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
     }
 }
 
-/// A client verifier that adds a grace period for expired certificates to `verifier`.
+/// The rustls verifier of an acceptor.
 #[derive(Debug)]
-pub(super) struct GraceVerifier {
-    pub(super) verifier: Arc<dyn ClientCertVerifier>,
-    pub(super) grace: Duration,
+pub(super) struct ClientVerifier {
+    verifier: Verifier,
+    is_mandatory: bool,
+    subjects: Vec<DistinguishedName>,
 }
 
-impl ClientCertVerifier for GraceVerifier {
-    fn offer_client_auth(&self) -> bool {
-        self.verifier.offer_client_auth()
+impl ClientVerifier {
+    pub(super) fn new(verifier: Verifier, is_mandatory: bool) -> Self {
+        let roots = verifier.roots.certificates.iter().filter_map(|der| parse(der).ok());
+        let subjects = roots.map(|root| root.subject().as_raw().to_vec().into()).collect();
+        Self { verifier, is_mandatory, subjects }
     }
+}
 
+impl ClientCertVerifier for ClientVerifier {
     fn client_auth_mandatory(&self) -> bool {
-        self.verifier.client_auth_mandatory()
+        self.is_mandatory
     }
 
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.verifier.root_hint_subjects()
+        &self.subjects
     }
 
     fn verify_client_cert(
@@ -130,9 +235,8 @@ impl ClientCertVerifier for GraceVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        verify_with_grace(now, self.grace, |now| {
-            self.verifier.verify_client_cert(end_entity, intermediates, now)
-        })
+        self.verifier.verify((end_entity, intermediates), Side::Client, now)?;
+        Ok(ClientCertVerified::assertion())
     }
 
     fn verify_tls12_signature(
@@ -141,7 +245,7 @@ impl ClientCertVerifier for GraceVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls12_signature(message, cert, dss)
+        verify_tls12(message, cert, dss)
     }
 
     fn verify_tls13_signature(
@@ -150,10 +254,46 @@ impl ClientCertVerifier for GraceVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        self.verifier.verify_tls13_signature(message, cert, dss)
+        verify_tls13(message, cert, dss)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.verifier.supported_verify_schemes()
+        provider().signature_verification_algorithms.supported_schemes()
+    }
+}
+
+/// Returns the public key of an X.509 v1 certificate, which rustls cannot extract.
+fn key_of_version_1(cert: &CertificateDer<'_>) -> Option<SubjectPublicKeyInfoDer<'static>> {
+    let parsed = parse(cert).ok().filter(|parsed| parsed.version().0 == 0)?;
+    Some(parsed.public_key().raw.to_vec().into())
+}
+
+fn verify_tls12(
+    message: &[u8],
+    cert: &CertificateDer<'_>,
+    dss: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let supported = provider().signature_verification_algorithms;
+    let Some(key) = key_of_version_1(cert) else {
+        return verify_tls12_signature(message, cert, dss, &supported);
+    };
+    let key = webpki::RawPublicKeyEntity::try_from(&key).map_err(translate)?;
+    let for_scheme = supported.mapping.iter().filter(|(scheme, _)| *scheme == dss.scheme);
+    for_scheme
+        .flat_map(|(_scheme, algorithms)| *algorithms)
+        .any(|algorithm| key.verify_signature(*algorithm, message, dss.signature()).is_ok())
+        .then(HandshakeSignatureValid::assertion)
+        .ok_or(CertificateError::BadSignature.into())
+}
+
+fn verify_tls13(
+    message: &[u8],
+    cert: &CertificateDer<'_>,
+    dss: &DigitallySignedStruct,
+) -> Result<HandshakeSignatureValid, Error> {
+    let supported = provider().signature_verification_algorithms;
+    match key_of_version_1(cert) {
+        Some(key) => verify_tls13_signature_with_raw_key(message, &key, dss, &supported),
+        None => verify_tls13_signature(message, cert, dss, &supported),
     }
 }

@@ -7,7 +7,7 @@ use kv_state::{
     access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, SUPERUSER, UserId},
     command,
 };
-use raft_rpc::{AdminRequest, Redacted, WireError, tls::Holder};
+use raft_rpc::{AdminRequest, Redacted, WireError};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::base::read_request::ReadRequest;
@@ -29,15 +29,7 @@ pub(crate) enum Principal {
 }
 
 impl Principal {
-    /// Returns the principal that a certificate names.
-    pub(crate) fn of_certificate(holder: &Holder, access: &Access) -> Self {
-        match holder {
-            Holder::Node(_) => Self::Superuser,
-            Holder::User(name) => Self::named(name, access),
-        }
-    }
-
-    pub(super) fn named(name: &str, access: &Access) -> Self {
+    pub(crate) fn named(name: &str, access: &Access) -> Self {
         access.user(name).filter(|user| user.id != NOBODY).map_or(Self::Anonymous, |user| {
             Self::User {
                 id: user.id,

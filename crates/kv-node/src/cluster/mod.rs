@@ -14,7 +14,10 @@ use raft_core::NodeId;
 use raft_rpc::{AdminRequest, Hello, Levels, Purpose, Response};
 use tokio::sync::watch;
 
-use self::peers::{Cluster, Peer};
+use self::{
+    peers::{Cluster, Peer},
+    tls::Expected,
+};
 use crate::{base::local::LocalNode, handle::ConsensusHandle, telemetry::Telemetry};
 
 /// The latest [`Cluster`], and this node's side of a handshake.
@@ -56,6 +59,19 @@ impl ClusterHandle {
     /// Returns the feature levels that this node supports, and the one in force.
     pub(crate) fn levels(&self) -> Levels {
         level::told(self.local.newest_level, *self.consensus.level.borrow())
+    }
+
+    /// Returns what the membership demands of this node's certificates.
+    pub(crate) fn expected_of_certificate(&self) -> Expected {
+        let cluster = self.current();
+        let members = cluster.membership().nodes();
+        let own = members.get(&self.local.id);
+        Expected {
+            node: Some(self.local.id),
+            client_addr: own.map(|it| it.client_addr.clone()).filter(|it| !it.is_empty()),
+            peer_addr: own.map(|it| it.peer_addr.clone()),
+            has_peers: members.len() > 1,
+        }
     }
 
     /// Completes when the removal of `peer` is committed.

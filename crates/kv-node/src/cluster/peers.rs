@@ -86,6 +86,14 @@ impl Cluster {
         self.in_force.nodes().get(&id).map(|info| info.peer_addr.clone())
     }
 
+    /// Returns the peer addresses of `id` in the current and in the last committed membership.
+    pub(crate) fn addresses(&self, id: NodeId) -> Vec<String> {
+        let known = [&self.in_force, &self.committed].map(|it| it.nodes().get(&id));
+        let mut addresses: Vec<_> = known.iter().flatten().map(|it| it.peer_addr.clone()).collect();
+        addresses.dedup();
+        addresses
+    }
+
     /// Returns a refusal if the removal of `id` is committed.
     pub(crate) fn check_removed(&self, id: NodeId) -> Result<(), Refusal> {
         if self.committed.is_removed(id) {

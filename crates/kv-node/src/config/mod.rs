@@ -3,3 +3,4 @@
 pub mod listen;
 pub mod operations;
 pub mod server;
+pub mod tls;

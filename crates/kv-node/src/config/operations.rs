@@ -5,6 +5,8 @@ use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 use arc_swap::ArcSwap;
 use kv_state::level::Level;
 
+pub use super::tls::TlsConfig;
+
 use super::listen::ListenConfig;
 
 /// The settings of a running node, some of which can be reloaded.
@@ -53,37 +55,6 @@ pub struct OperationsConfig {
     pub first_level: u16,
     /// The data size above which writes are refused, in bytes. Zero disables the quota.
     pub quota_bytes: u64,
-}
-
-/// TLS settings. The files are in PEM format, and are reloaded when they change.
-#[derive(Clone, PartialEq, Eq, Debug)]
-#[non_exhaustive]
-pub struct TlsConfig {
-    /// The node's certificate for `kv://node/ID`, followed by any intermediate certificates.
-    pub cert: PathBuf,
-    /// The private key of the certificate.
-    pub key: PathBuf,
-    /// The CA that signs the certificates of all nodes and clients.
-    pub ca: PathBuf,
-    /// Refuse connections without TLS.
-    pub required: bool,
-    /// Refuse clients without a certificate.
-    pub client_cert: bool,
-    /// The time for which the expired certificate of another node is still accepted.
-    pub grace: Duration,
-}
-
-impl Default for TlsConfig {
-    fn default() -> Self {
-        Self {
-            cert: PathBuf::new(),
-            key: PathBuf::new(),
-            ca: PathBuf::new(),
-            required: false,
-            client_cert: false,
-            grace: raft_rpc::tls::GRACE,
-        }
-    }
 }
 
 impl Default for OperationsConfig {

@@ -31,7 +31,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         advice: monitor.telemetry.advice.load().to_vec(),
         settings: monitor.local.comparable.clone(),
         unix_ms: u64::try_from(unix.as_millis()).unwrap_or_default(),
-        has_certificate: monitor.local.settings.load().tls.is_some(),
+        has_certificate: monitor.tls.as_ref().is_some_and(|tls| tls.serves(raft_rpc::Port::Client)),
         plain_peers,
         plain_clients,
         has_disk_space: monitor.has_disk_space(),

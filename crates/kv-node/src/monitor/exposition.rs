@@ -287,7 +287,8 @@ impl Exposition {
         let alarms = alarms.map(|(name, is_active)| (vec![label("name", name)], is_active));
         families.gauge("kv_alarm", "1 while the alarm is active.", Each(alarms));
         if let Some(expires_at) = self.monitor.tls.as_ref().and_then(|tls| tls.expires_at()) {
-            let help = "Expiry of the node's certificate, as a Unix timestamp.";
+            let help =
+                "Earliest expiry among the node's certificates and their CAs, as a Unix timestamp.";
             families.gauge("kv_tls_expiry_timestamp_seconds", help, expires_at);
         }
         let level = status.applied.level.get();

@@ -183,7 +183,8 @@ impl Sampler {
             memory: last.memory,
             files: last.files,
             clock_changed,
-            certificate: self.monitor.tls.as_ref().and_then(|tls| tls.expires_at()).map(time_until),
+            certificate: (self.monitor.tls.as_ref())
+                .and_then(|tls| tls.problem(&self.monitor.cluster.expected_of_certificate())),
             has_leader: replica.leader.is_some(),
             peers_down: down.map(|peer| peer.id.get()).collect(),
             is_quarantined: replica.quarantine.is_some() || !replica.is_whole,
@@ -213,12 +214,6 @@ fn full_in(space: &VecDeque<(Duration, u64)>, reserve: u64) -> Option<Duration> 
     }
     let left = time.mul_f64(free.saturating_sub(reserve) as f64 / taken as f64);
     (left < DAY).then_some(left)
-}
-
-/// Returns the time until a Unix timestamp in seconds.
-fn time_until(then: u64) -> Duration {
-    let now = Duration::try_from(clock_gettime(ClockId::Realtime)).unwrap_or_default();
-    Duration::from_secs(then).saturating_sub(now)
 }
 
 fn offset(now: Micros) -> Duration {

@@ -9,7 +9,7 @@ use kv_replica::{PeerPins, PeerRefused};
 use raft_core::NodeId;
 use raft_rpc::{
     DELIVER_ANSWER_DELAY, Forward as _, FrameError, Hello, Io, Peer as _, Purpose, Refusal,
-    Refused, Snapshots as _, serve, serve_with_delay, server_transport,
+    Refused, Snapshots as _, serve, serve_with_delay, server_transport, tls::Certificate,
 };
 
 use self::{
@@ -17,7 +17,7 @@ use self::{
     services::{ForwardService, PeerService, overloaded_forward, overloaded_peer},
 };
 use crate::{
-    cluster::admission::check_peer,
+    cluster::{admission::check_peer, tls::Known},
     config::server::FrameLimits,
     driver::snapshots::{SNAPSHOT_REQUESTS_MAX, SnapshotServer},
     handle::work::Work,
@@ -51,6 +51,37 @@ impl PeerPort {
     #[must_use]
     pub fn hello(&self, purpose: Purpose) -> Hello {
         self.monitor.cluster.hello(purpose)
+    }
+
+    /// Checks that `certificate`, which was presented from the IP address `from`, belongs to the node in the handshake.
+    ///
+    /// # Errors
+    /// Returns the reason for refusing the connection.
+    pub async fn authenticate(
+        &self,
+        certificate: &Certificate,
+        theirs: &Hello,
+        from: &str,
+    ) -> Result<(), String> {
+        let Some(tls) = &self.monitor.tls else { return Ok(()) };
+        let mut address = theirs.address.clone().filter(|it| certificate.fits(it));
+        if let Some(node) = theirs.node {
+            let cluster = self.monitor.cluster.current();
+            let (registered, advertised) = (cluster.addresses(node), theirs.address.clone());
+            let known = if !registered.is_empty() {
+                Known::Member(registered)
+            } else if cluster.membership().nodes().is_empty() {
+                Known::Nothing { advertised }
+            } else if cluster.check_removed(node).is_err() {
+                // `admit` refuses it, and tells it that it was removed.
+                return Ok(());
+            } else {
+                let has_leader = self.monitor.consensus.role().leader.is_some();
+                Known::Stranger { advertised, has_leader }
+            };
+            address = tls.check_peer(certificate, node, known)?.or(address);
+        }
+        tls.check_source(certificate, address.as_deref(), from).await
     }
 
     /// Decides whether to accept a peer.

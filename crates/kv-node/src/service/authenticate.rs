@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use raft_rpc::{LoggedIn, Login, NAME_BYTES_MAX, WireError};
+use raft_rpc::{
+    LoggedIn, Login, NAME_BYTES_MAX, WireError,
+    tls::{Certificate, Holder},
+};
 
 use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
 use crate::auth::Principal;
@@ -13,14 +16,27 @@ impl Service {
     pub fn context(&self, conn: &Arc<ConnInfo>, protocol: Protocol) -> RequestContext {
         let principal = match &conn.transport {
             Transport::Local => Principal::Superuser,
-            Transport::Tls(Some(holder)) => {
-                Principal::of_certificate(holder, &self.auth.live.now())
-            }
+            Transport::Tls(Some(certificate)) => self.principal_of(certificate, protocol),
             Transport::Tls(None) | Transport::Loopback | Transport::Plaintext => {
                 Principal::Anonymous
             }
         };
         RequestContext { conn: Arc::clone(conn), protocol, principal }
+    }
+
+    /// Returns the principal that a client's certificate names.
+    fn principal_of(&self, certificate: &Certificate, protocol: Protocol) -> Principal {
+        let takes_common_name =
+            || self.monitor.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
+        match (&certificate.holder, &certificate.common_name) {
+            (Some(Holder::Node(id)), _) if self.view.is_member(*id) => Principal::Superuser,
+            (Some(Holder::User(name)), _) => Principal::named(name, &self.auth.live.now()),
+            // etcd never takes the common name as the user of its JSON gateway.
+            (None, Some(name)) if protocol != Protocol::Json && takes_common_name() => {
+                Principal::named(name, &self.auth.live.now())
+            }
+            (Some(Holder::Node(_)) | None, _) => Principal::Anonymous,
+        }
     }
 
     /// Authenticates a request that may carry credentials. They are ignored while authentication is disabled.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use raft_rpc::tls::Holder;
+use raft_rpc::tls::Certificate;
 
 use super::Service;
 use crate::{auth::Principal, telemetry::metrics::Counter};
@@ -12,8 +12,8 @@ use crate::{auth::Principal, telemetry::metrics::Counter};
 pub enum Transport {
     /// The admin socket, or a connection within the process. Its client can read the node's files anyway.
     Local,
-    /// TLS, with the holder of the client's certificate if there is one.
-    Tls(Option<Holder>),
+    /// TLS, with the client's verified certificate if there is one.
+    Tls(Option<Arc<Certificate>>),
     /// Plain text from the same machine.
     Loopback,
     /// Plain text over the network.

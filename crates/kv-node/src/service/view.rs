@@ -109,6 +109,25 @@ impl NodeView {
         self.0.auth.epoch.subscribe()
     }
 
+    /// Returns whether `node` is in the current membership.
+    #[must_use]
+    pub fn is_member(&self, node: NodeId) -> bool {
+        self.0.cluster.current().membership().nodes().contains_key(&node)
+    }
+
+    /// Completes when `node` has been a member, and no longer is.
+    pub async fn left(&self, node: NodeId) {
+        let mut cluster = self.0.cluster.subscribe();
+        for is_member in [true, false] {
+            // The sender lives as long as the view.
+            drop(
+                cluster
+                    .wait_for(|it| it.membership().nodes().contains_key(&node) == is_member)
+                    .await,
+            );
+        }
+    }
+
     /// Returns whether this node refuses connections without TLS.
     #[must_use]
     pub fn requires_tls(&self) -> bool {

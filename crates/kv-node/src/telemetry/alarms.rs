@@ -10,7 +10,7 @@
 //! | `memory` | the process uses 85 % of the memory of the machine or container | 80 % |
 //! | `files` | 80 % of the limit on open files is in use | 75 % |
 //! | `clock` | the time of day was changed by more than a second | 10 minutes later |
-//! | `certificate` | the node's certificate expires within 30 days | it was renewed |
+//! | `certificate` | a certificate or its CA expires soon, or is unusable | it was replaced |
 //! | `plain_text` | the cluster requires TLS, and the node has no certificate | it has one |
 //! | `diverged` | the node's data differs from the majority, or no majority agrees | the data agrees |
 //! | `address` | no peer has been able to connect to the node since it started | one connects |
@@ -26,7 +26,6 @@ use crate::telemetry::{divergence::Verdict, metrics::label_enum};
 
 const SECOND: Duration = Duration::from_secs(1);
 const MINUTE: Duration = Duration::from_secs(60);
-const DAY: Duration = Duration::from_secs(24 * 60 * 60);
 /// The time that a transient condition may last before it raises an alarm.
 const GRACE_PERIOD: Duration = Duration::from_secs(10);
 
@@ -67,8 +66,8 @@ pub(crate) struct Sample {
     pub(crate) files: Option<Utilization>,
     /// The size of a jump of the wall clock.
     pub(crate) clock_changed: Duration,
-    /// The remaining validity of the node's certificate; zero if it has expired.
-    pub(crate) certificate: Option<Duration>,
+    /// The problem with the node's certificates.
+    pub(crate) certificate: Option<String>,
     pub(crate) has_leader: bool,
     /// Members without a connection to this node.
     pub(crate) peers_down: Vec<u64>,
@@ -254,18 +253,9 @@ fn evaluate(kind: Kind, sample: &Sample) -> Finding {
             for_time: at_once,
         },
         Kind::Clock => Finding::Good { for_time: 10 * MINUTE },
-        Kind::Certificate => match sample.certificate {
-            Some(left) if left < 30 * DAY => Finding::Bad {
-                text: format!(
-                    "the certificate of this node {}: renew it with `kvctl tls node`",
-                    match left.as_secs() / DAY.as_secs() {
-                        0 if left.is_zero() => "has expired".to_owned(),
-                        days => format!("expires in {days} days"),
-                    }
-                ),
-                for_time: at_once,
-            },
-            Some(_) | None => Finding::Good { for_time: at_once },
+        Kind::Certificate => match sample.certificate.clone() {
+            Some(text) => Finding::Bad { text, for_time: at_once },
+            None => Finding::Good { for_time: at_once },
         },
         Kind::NoQuorum => after_grace_period(!sample.has_leader, || {
             "there is no leader, so nothing can be written: see which nodes are down, and whether they reach each other".to_owned()
@@ -448,7 +438,8 @@ mod tests {
 
     #[test]
     fn expiring_certificate_raises_alarm() {
-        let left = [40, 29, 0, 365].map(|days| Some(days * DAY));
+        let left =
+            [None, Some("expires"), Some("has expired"), None].map(|it| it.map(str::to_owned));
         let sample = left.map(|certificate| Sample { certificate, ..healthy() });
         assert_eq!(history((0..).zip(sample)), ["1 +certificate", "3 -certificate"]);
     }

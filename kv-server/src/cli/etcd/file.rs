@@ -134,8 +134,8 @@ fn scalar(event: Event) -> Option<Option<String>> {
 
 fn flag(section: Option<&str>, key: &str) -> Option<&'static Flag> {
     let name = match (section, key) {
-        (Some("client-transport-security"), "allowed-hostname") => {
-            "client-cert-allowed-hostname".to_owned()
+        (Some("client-transport-security"), "allowed-cn" | "allowed-hostname") => {
+            format!("client-cert-{key}")
         }
         (Some("peer-transport-security"), "allowed-cn" | "allowed-hostname") => {
             format!("peer-cert-{key}")

@@ -12,6 +12,7 @@ mod node;
 mod table;
 #[cfg(test)]
 mod tests;
+mod tls;
 mod translation;
 
 use std::{env, ffi::OsString, path::Path};
@@ -33,6 +34,7 @@ type Environment = [(OsString, OsString)];
 struct Plan {
     configured: Configured,
     log_outputs: String,
+    self_signed: Vec<tls::SelfSigned>,
     ignored: Vec<&'static str>,
     warnings: Vec<String>,
 }
@@ -60,7 +62,8 @@ pub(super) fn run(arguments: Vec<OsString>) -> exit::Code {
         }
     };
     let plan = plan(flags, &env::vars_os().collect::<Vec<_>>()).and_then(|plan| {
-        let outputs = LogOutputs::open(&plan.log_outputs);
+        let created = plan.self_signed.iter().try_for_each(tls::SelfSigned::create);
+        let outputs = created.and_then(|()| LogOutputs::open(&plan.log_outputs));
         Ok((outputs.map_err(|message| vec![ConfigError { origin: None, message }])?, plan))
     });
     match plan {
@@ -92,6 +95,8 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     node::translate(&mut to);
     node::translate_log(&mut to, variable(environment, "GODEBUG").unwrap_or_default());
     members::translate(&mut to);
+    let data_dir = node::data_dir(&mut to);
+    let self_signed = tls::translate(&mut to, Path::new(&data_dir));
     let log_outputs = to.text("log-outputs");
     let Translated { defaults, given, ignored, warnings, errors } = to.finish();
     if !errors.is_empty() {
@@ -100,7 +105,7 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     let mut variables = variables::read(environment.iter().cloned());
     variables.given.splice(..0, defaults);
     let configured = configure(None, variables, given, Missing::Refused)?;
-    Ok(Plan { configured, log_outputs, ignored, warnings })
+    Ok(Plan { configured, log_outputs, self_signed, ignored, warnings })
 }
 
 /// Returns the flags and variables, or the configuration file, which replaces both.

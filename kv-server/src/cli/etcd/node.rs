@@ -14,9 +14,14 @@ const REVISIONS_MIN: u64 = 1_000;
 const REVISIONS_MAX: u64 = 1_000_000_000_000;
 const YEAR: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 
-pub(super) fn translate(to: &mut Translation) {
+pub(super) fn data_dir(to: &mut Translation) -> String {
     let (name, dir) = (to.text("name"), to.text("data-dir"));
-    to.set("node.data-dir", if dir.is_empty() { format!("{name}.etcd") } else { dir }, "data-dir");
+    if dir.is_empty() { format!("{name}.etcd") } else { dir }
+}
+
+pub(super) fn translate(to: &mut Translation) {
+    let dir = data_dir(to);
+    to.set("node.data-dir", dir, "data-dir");
     to.copy("node.listen-client", "listen-client-urls");
     to.copy("node.listen-peer", "listen-peer-urls");
     to.copy("http.separate", "listen-client-http-urls");

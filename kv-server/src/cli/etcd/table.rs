@@ -105,6 +105,8 @@ pub(super) static FLAGS: &[Flag] = &[
     text("client-cert-file", ""),
     text("client-key-file", ""),
     text("client-crl-file", ""),
+    // etcd has this one only in its configuration file.
+    text("client-cert-allowed-cn", ""),
     text("client-cert-allowed-hostname", ""),
     switch("auto-tls", "false"),
     text("peer-cert-file", ""),

@@ -10,7 +10,7 @@ use kv_state::{
 
 use super::Setting;
 use crate::config::{
-    ListenAddress, LogFormat, cluster,
+    ListenAddress, LogFormat, cluster, tls,
     units::{parse_duration, parse_size, show_duration, show_size},
 };
 
@@ -146,6 +146,20 @@ macro_rules! tls_file {
             show: |draft| Some(draft.tls.$field.display().to_string()),
             check: |_draft| None,
         }
+    };
+}
+
+/// Defines a TLS setting that is a list of names.
+macro_rules! tls_list {
+    ($name:literal, $flag:literal, $variable:literal, $($field:ident).+, $help:literal) => {
+        Setting { name: $name, flag: $flag, variable: $variable, value_name: "LIST", help: $help,
+            set: |draft, text| {
+                let names = text.split(',').map(str::trim).filter(|name| !name.is_empty());
+                draft.tls.$($field).+ = names.map(str::to_owned).collect();
+                Ok(())
+            },
+            show: |draft| Some(draft.tls.$($field).+.join(",")),
+            check: |_draft| None }
     };
 }
 
@@ -333,13 +347,52 @@ pub static SETTINGS: &[Setting] = &[
     tls_file!("tls.key", "tls-key", "KV_TLS_KEY", key,
         "Private key of the certificate"),
     tls_file!("tls.ca", "tls-ca", "KV_TLS_CA", ca,
-        "Certificate of the CA that signs all node and client certificates"),
+        "Certificates of the CAs that sign node and client certificates"),
     switch!("tls.required", "tls-required", "KV_TLS_REQUIRED", tls.required,
         "Refuse connections without TLS; enable it once all nodes and clients use TLS"),
     switch!("tls.client-cert", "tls-client-cert", "KV_TLS_CLIENT_CERT", tls.client_cert,
-        "Refuse clients without a certificate"),
+        "Refuse clients without a certificate, and take its common name as the user"),
     duration!("tls.grace", "tls-grace", "KV_TLS_GRACE", tls.grace, Duration::ZERO..=Duration::MAX,
         "Grace period during which expired peer certificates are accepted"),
+    tls_file!("tls.crl", "tls-crl", "KV_TLS_CRL", crl,
+        "Revocation lists for the certificates of `tls.ca`, in PEM or DER format"),
+    tls_list!("tls.allowed-cn", "tls-allowed-cn", "KV_TLS_ALLOWED_CN", allowed_cn,
+        "Accept only client certificates with one of these common names"),
+    tls_list!("tls.allowed-hosts", "tls-allowed-hosts", "KV_TLS_ALLOWED_HOSTS", allowed_hosts,
+        "Accept only client certificates that are valid for one of these hosts"),
+    tls_file!("tls.peer-cert", "tls-peer-cert", "KV_TLS_PEER_CERT", peer_cert,
+        "Certificate for the peer port, instead of `tls.cert`"),
+    tls_file!("tls.peer-key", "tls-peer-key", "KV_TLS_PEER_KEY", peer_key,
+        "Private key of `tls.peer-cert`"),
+    tls_file!("tls.peer-client-cert", "tls-peer-client-cert", "KV_TLS_PEER_CLIENT_CERT", peer_client_cert,
+        "Certificate for dialling peers, instead of `tls.peer-cert`"),
+    tls_file!("tls.peer-client-key", "tls-peer-client-key", "KV_TLS_PEER_CLIENT_KEY", peer_client_key,
+        "Private key of `tls.peer-client-cert`"),
+    tls_file!("tls.peer-ca", "tls-peer-ca", "KV_TLS_PEER_CA", peer_ca,
+        "CA certificates for the peer port, instead of `tls.ca`"),
+    tls_file!("tls.peer-crl", "tls-peer-crl", "KV_TLS_PEER_CRL", peer_crl,
+        "Revocation lists for the peer port, instead of `tls.crl`"),
+    tls_list!("tls.peer-allowed-cn", "tls-peer-allowed-cn", "KV_TLS_PEER_ALLOWED_CN", peer_allowed_cn,
+        "Accept only peer certificates with one of these common names"),
+    tls_list!("tls.peer-allowed-hosts", "tls-peer-allowed-hosts", "KV_TLS_PEER_ALLOWED_HOSTS", peer_allowed_hosts,
+        "Accept only peer certificates that are valid for one of these hosts"),
+    Setting { name: "tls.peer-verify", flag: "tls-peer-verify", variable: "KV_TLS_PEER_VERIFY", value_name: "MODE",
+        help: "What a peer's certificate must prove: `host`, only its `ca`, or `none`",
+        set: |draft, text| { draft.tls.peer_verify = tls::parse_peer_verify(text)?; Ok(()) },
+        show: |draft| tls::show_peer_verify(draft.tls.peer_verify),
+        check: |_draft| None },
+    Setting { name: "tls.min-version", flag: "tls-min-version", variable: "KV_TLS_MIN_VERSION", value_name: "VERSION",
+        help: "Lowest TLS version: `TLS1.2` or `TLS1.3`",
+        set: |draft, text| { draft.tls.protocols.min = text.parse()?; Ok(()) },
+        show: |draft| Some(draft.tls.protocols.min.to_string()),
+        check: |_draft| None },
+    Setting { name: "tls.max-version", flag: "tls-max-version", variable: "KV_TLS_MAX_VERSION", value_name: "VERSION",
+        help: "Highest TLS version",
+        set: |draft, text| { draft.tls.protocols.max = text.parse()?; Ok(()) },
+        show: |draft| Some(draft.tls.protocols.max.to_string()),
+        check: |_draft| None },
+    tls_list!("tls.cipher-suites", "tls-cipher-suites", "KV_TLS_CIPHER_SUITES", protocols.cipher_suites,
+        "Permitted TLS 1.2 cipher suites, by their IANA names; by default, all that are supported"),
 
     Setting { name: "log.filter", flag: "log", variable: "KV_LOG", value_name: "FILTER",
         help: "Log filter, as in `RUST_LOG`: `info`, `kv_server=debug,tarpc=warn`",

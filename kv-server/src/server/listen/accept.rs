@@ -5,19 +5,18 @@ use std::{sync::Arc, time::Duration};
 use futures::StreamExt as _;
 use kv_node::{
     cluster::tls::NodeTls,
-    config::listen::Scheme,
     peer::PeerPort,
     service::{MemoryUse, Service, Transport},
     telemetry::{Telemetry, plaintext::Who},
 };
 use raft_rpc::{
-    FrameError, HandshakeError, Hello, Io, Kv as _, Port, Purpose, Refusal, Refused, handshake,
-    kv_transport_within, serve, tls::Holder,
+    FrameError, HandshakeError, Hello, Io, Kv as _, Port, Purpose, Refusal, handshake,
+    kv_transport_within, serve,
 };
 use tokio::{task::JoinSet, time::sleep};
 
 use crate::server::{
-    http::{self, HttpService, Protocols, Trust},
+    http::{self, HttpService, Protocols},
     listen::{
         error::ConnectionError,
         socket::{Incoming, Remote},
@@ -140,7 +139,9 @@ impl Acceptor {
         let permit = limit.acquire().await;
         drop(handshake_permit);
         let mut admitted = match permit {
-            Some(_) => check_trust(trust, port, &theirs, &remote.transport)
+            Some(_) => self
+                .check_trust(trust, port, &theirs, &remote)
+                .await
                 .and_then(|()| Ok(theirs.check_received(&ours, port)?)),
             None => Err(Refusal::Busy { limit: limit.max as u64 }.into()),
         };
@@ -174,9 +175,10 @@ impl Acceptor {
         if let Some(tls) =
             self.tls.as_ref().filter(|_| remote.may_start_tls() && NodeTls::begins(first))
         {
-            let holder;
-            (io, holder) = tls.accept(replay(first, io), port).await?;
-            remote.transport = Transport::Tls(holder);
+            let certificate;
+            (io, certificate) =
+                tls.accept(replay(first, io), port).await.map_err(ConnectionError::Tls)?;
+            remote.transport = Transport::Tls(certificate);
             first = handshake::first_bytes(&mut io).await?;
         }
         Ok((io, first))
@@ -199,29 +201,6 @@ impl Acceptor {
         Ok((io, Greeting::Native(Box::new(theirs), version)))
     }
 
-    pub(super) fn trust(&self, remote: &Remote, port: Port) -> Trust {
-        let wants_certificate =
-            port == Port::Client && self.tls.as_ref().is_some_and(|tls| tls.wants_client_cert());
-        match remote.transport {
-            Transport::Local | Transport::Tls(Some(_)) => Trust::Sufficient,
-            Transport::Loopback | Transport::Plaintext
-                if remote.scheme == Scheme::Tls || self.service.view().requires_tls() =>
-            {
-                Trust::NoTls
-            }
-            // As in etcd, an `http://` listener is exempt from client certificates.
-            Transport::Loopback | Transport::Plaintext if remote.scheme != Scheme::Unspecified => {
-                Trust::Sufficient
-            }
-            Transport::Loopback | Transport::Plaintext | Transport::Tls(None)
-                if wants_certificate =>
-            {
-                Trust::NoCertificate
-            }
-            Transport::Loopback | Transport::Plaintext | Transport::Tls(None) => Trust::Sufficient,
-        }
-    }
-
     async fn serve_native(
         &self,
         io: Io,
@@ -230,6 +209,7 @@ impl Acceptor {
         version: u16,
     ) -> Result<(), FrameError> {
         let (service, lacks_tls) = (&self.service, remote.lacks_tls());
+        let member_left = self.member_left(&remote.transport);
         let conn = service.connect(remote.address, remote.transport);
         let connection = NativeConnection::new(Arc::clone(service), conn);
         let (io, tracked) = limit.clients.track(io);
@@ -245,8 +225,18 @@ impl Acceptor {
         let memory = service.memory().share(MemoryUse::Bodies);
         let transport = kv_transport_within(io, version, self.client_frame_bytes, memory);
         let reject = |request: &_| connection.reject(request);
-        serve(transport, connection.clone().serve(), self.requests_per_connection, reject, stop)
-            .await
+        let served = serve(
+            transport,
+            connection.clone().serve(),
+            self.requests_per_connection,
+            reject,
+            stop,
+        );
+        tokio::select! {
+            biased;
+            () = member_left => Ok(()),
+            served = served => served,
+        }
     }
 
     /// Waits until a condition on users, roles or security settings holds.
@@ -266,57 +256,5 @@ impl Acceptor {
             let refused = self.telemetry.refusals.count();
             tracing::warn!(target: LOG_TARGET, from, %port, %reason, refused, "connection refused or closed");
         }
-    }
-}
-
-/// Checks that a connection is as secure as the settings require, and that a peer is the node that its certificate names. The CA
-/// may also have signed certificates for other purposes.
-fn check_trust(
-    trust: Trust,
-    port: Port,
-    theirs: &Hello,
-    transport: &Transport,
-) -> Result<(), Refused> {
-    if let Some(reason) = trust.refusal_reason() {
-        return Err(Refused { refusal: Refusal::TLS_REQUIRED, advice: Some(reason.to_owned()) });
-    }
-    let (Port::Peer, Transport::Tls(holder), Some(node)) = (port, transport, theirs.node) else {
-        return Ok(());
-    };
-    if *holder == Some(Holder::Node(node)) {
-        return Ok(());
-    }
-    let owner = holder.as_ref().map_or("nobody".to_owned(), ToString::to_string);
-    let reason = format!("its certificate is that of {owner}, but it says that it is node {node}");
-    Err(Refused { refusal: Refusal::TLS_REQUIRED, advice: Some(reason) })
-}
-
-#[cfg(test)]
-mod tests {
-    use raft_core::NodeId;
-    use raft_rpc::{ClusterId, StorageId};
-
-    use super::*;
-
-    #[test]
-    fn peer_id_must_match_certificate() {
-        let node = NodeId::new(3).unwrap();
-        let hello = Hello::of_node(node, ClusterId(1), 0, StorageId(3), Purpose::Raft);
-        let check = |presented: Option<Option<Holder>>| {
-            check_trust(
-                Trust::Sufficient,
-                Port::Peer,
-                &hello,
-                &presented.map_or(Transport::Plaintext, Transport::Tls),
-            )
-            .is_ok()
-        };
-        assert!(check(Some(Some(Holder::Node(node)))), "its own certificate");
-        assert!(!check(Some(Some(Holder::Node(NodeId::new(4).unwrap())))), "another node's");
-        assert!(!check(Some(Some(Holder::User("alice".to_owned())))), "a client's");
-        assert!(!check(Some(None)), "an unrelated certificate from the same CA");
-        assert!(check(None), "plaintext, while TLS is optional");
-        let refused = check_trust(Trust::NoTls, Port::Peer, &hello, &Transport::Plaintext);
-        assert_eq!(refused.unwrap_err().refusal, Refusal::TLS_REQUIRED);
     }
 }

@@ -28,6 +28,7 @@ impl Acceptor {
         client_limit: &ConnectionLimit,
         handshake_permit: HandshakePermit,
     ) -> Result<(), ConnectionError> {
+        let member_left = self.member_left(&remote.transport);
         let may_lose_trust = remote.lacks_tls() && trust == Trust::Sufficient;
         let plaintext_from = may_lose_trust.then(|| Arc::clone(&remote.address));
         let conn = self.service.connect(remote.address, remote.transport);
@@ -43,6 +44,7 @@ impl Acceptor {
             biased;
             // A graceful shutdown would let watches keep sending values in plaintext.
             () = self.wait_for_access(|| self.service.view().requires_tls()), if may_lose_trust => Ok(()),
+            () = member_left => Ok(()),
             // It can only make probes, so it must not keep a client's slot.
             () = sleep(HTTP_LIFETIME), if trust != Trust::Sufficient => Ok(()),
             served = served => served,

@@ -10,6 +10,8 @@ use raft_rpc::{FrameError, HandshakeError, Refusal, Refused};
 pub(crate) enum ConnectionError {
     #[error(transparent)]
     Socket(#[from] io::Error),
+    #[error("the TLS handshake failed: {0}")]
+    Tls(io::Error),
     #[error(transparent)]
     Handshake(#[from] HandshakeError),
     #[error(transparent)]
@@ -47,6 +49,7 @@ impl ConnectionError {
                 | HandshakeError::Purpose { .. }
                 | HandshakeError::Refused(_),
             )
+            | Self::Tls(_)
             | Self::Pins(_) => Some(reason),
             Self::Evicted => Some("silent"),
         }
@@ -68,6 +71,7 @@ impl ConnectionError {
                 "refused"
             }
             Self::Frame(_) | Self::Handshake(_) => "malformed",
+            Self::Tls(_) => "tls",
             Self::Pins(_) => "storage",
         }
     }

@@ -8,3 +8,4 @@ mod probe_port;
 pub(crate) mod socket;
 pub(crate) mod sockets;
 pub(crate) mod starting;
+mod trust;

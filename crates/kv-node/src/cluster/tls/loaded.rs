@@ -1,0 +1,226 @@
+//! [`Loaded`]: one version of a node's TLS files, and the checks of its own certificates.
+
+use std::{path::PathBuf, sync::Arc};
+
+use raft_core::NodeId;
+use raft_rpc::{
+    Port,
+    tls::{Holder, Identity, Revocations, TlsAcceptor, TlsConnector, TlsError, Validity, Verifier},
+};
+
+use super::peers::needs_host;
+use crate::config::tls::{PortConfig, TlsConfig};
+
+#[derive(Debug, Default)]
+pub(super) struct Loaded {
+    pub(super) clients: Option<TlsAcceptor>,
+    pub(super) peers: Option<TlsAcceptor>,
+    pub(super) dialler: Option<TlsConnector>,
+    /// The warnings about keys that all users can read.
+    pub(super) exposed: Vec<String>,
+    own: Vec<Own>,
+    /// Every certificate that the node depends on, with its description.
+    lifetimes: Vec<(String, Validity)>,
+}
+
+/// One use of a certificate of this node.
+#[derive(Debug)]
+struct Own {
+    usage: Usage,
+    identity: Identity,
+    verifier: Option<Verifier>,
+    /// The reason why the CA of its port does not vouch for it.
+    unsigned: Option<String>,
+    validities: Vec<Validity>,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Usage {
+    AcceptingClients,
+    AcceptingPeers,
+    DiallingPeers,
+}
+
+/// A reason why others may refuse a certificate of this node.
+#[derive(Debug)]
+pub(super) struct Flaw {
+    pub(super) usage: Usage,
+    pub(super) kind: FlawKind,
+    pub(super) text: String,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum FlawKind {
+    Holder,
+    Issuer,
+    KeyUsage,
+    Time,
+    Revoked,
+    NotAllowed,
+    Host,
+}
+
+/// What the certificates of this node must prove, as far as it is known.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Expected {
+    pub(crate) node: Option<NodeId>,
+    pub(crate) client_addr: Option<String>,
+    pub(crate) peer_addr: Option<String>,
+    pub(crate) has_peers: bool,
+}
+
+impl Loaded {
+    /// Reads the files. `revocations` are those of the client port and of the peer port.
+    pub(super) fn read(
+        config: &TlsConfig,
+        is_strict: bool,
+        [for_clients, for_peers]: [Option<Arc<Revocations>>; 2],
+    ) -> Result<Self, TlsError> {
+        let mut this = Self::default();
+        if let Some(port) = config.port(Port::Client, is_strict) {
+            let verifier = this.verifier(&port, for_clients)?;
+            let own = this.identity(Usage::AcceptingClients, &port, verifier.as_ref())?;
+            // etcd demands a certificate whenever it has a CA. Otherwise that is decided per request, to exempt probes.
+            let acceptor = TlsAcceptor::new(&own, verifier.as_ref(), is_strict, &port.protocols)?;
+            this.clients = Some(acceptor);
+        }
+        if let Some(port) = config.port(Port::Peer, is_strict) {
+            let verifier = this.verifier(&port, for_peers)?;
+            let own = this.identity(Usage::AcceptingPeers, &port, verifier.as_ref())?;
+            this.peers = Some(TlsAcceptor::new(&own, verifier.as_ref(), true, &port.protocols)?);
+            let own = this.identity(Usage::DiallingPeers, &port, verifier.as_ref())?;
+            this.dialler =
+                Some(TlsConnector::to_peers(&own, verifier.as_ref(), &config.protocols)?);
+        }
+        Ok(this)
+    }
+
+    fn verifier(
+        &mut self,
+        port: &PortConfig<'_>,
+        revocations: Option<Arc<Revocations>>,
+    ) -> Result<Option<Verifier>, TlsError> {
+        let Some(ca) = port.ca else { return Ok(None) };
+        let mut verifier = Verifier::new(ca)?;
+        (verifier.grace, verifier.revocations) = (port.grace, revocations);
+        verifier.allowed_common_names = port.allowed_cn.to_vec();
+        verifier.allowed_hosts = port.allowed_hosts.to_vec();
+        self.lifetimes
+            .extend(verifier.validity().map(|it| (format!("the CA in {}", ca.display()), it)));
+        Ok(Some(verifier))
+    }
+
+    fn identity(
+        &mut self,
+        usage: Usage,
+        port: &PortConfig<'_>,
+        verifier: Option<&Verifier>,
+    ) -> Result<Identity, TlsError> {
+        let (cert, key) =
+            port.dialling.filter(|_| usage == Usage::DiallingPeers).unwrap_or(port.identity);
+        let (identity, exposed) = Identity::read_any_mode(cert, key)?;
+        let exposed = exposed.map(|it| it.to_string()).filter(|it| !self.exposed.contains(it));
+        self.exposed.extend(exposed);
+        let ca = port.ca.map(PathBuf::from).unwrap_or_default();
+        let (validities, unsigned) = match verifier.map(|it| it.path(identity.certificate())) {
+            Some(Ok(path)) => (path, None),
+            Some(Err(reason)) => (
+                identity.validities(),
+                Some(format!("{reason} (checked against {})", ca.display())),
+            ),
+            None => (identity.validities(), None),
+        };
+        for (depth, validity) in validities.iter().enumerate() {
+            let what = match depth {
+                0 => format!("the certificate of this node in {}", cert.display()),
+                _ => format!("a CA in the chain of {}", cert.display()),
+            };
+            self.lifetimes.push((what, *validity));
+        }
+        let verifier = verifier.cloned();
+        self.own.push(Own { usage, identity: identity.clone(), verifier, unsigned, validities });
+        Ok(identity)
+    }
+
+    /// Returns the earliest expiry, in Unix seconds.
+    pub(super) fn expires_at(&self) -> Option<u64> {
+        self.lifetimes.iter().map(|(_what, validity)| validity.not_after).min()
+    }
+
+    /// Describes the certificate whose renewal is most urgent, if one is overdue at `now`.
+    pub(super) fn overdue(&self, now: u64) -> Option<String> {
+        let overdue = self.lifetimes.iter().filter(|(_what, it)| it.overdue_at() <= now);
+        let (what, validity) = overdue.min_by_key(|(_what, it)| it.not_after)?;
+        let when = match validity.not_after.saturating_sub(now) {
+            0 => "has expired".to_owned(),
+            left @ ..7_200 => format!("expires in {} minutes", left / 60),
+            left @ ..172_800 => format!("expires in {} hours", left / 3_600),
+            left => format!("expires in {} days", left / 86_400),
+        };
+        Some(format!("{what} {when}: renew it with `kvctl tls node` or your own CA"))
+    }
+
+    /// Returns whether the certificate for peers has a `kv://` URI.
+    pub(super) fn names_node(&self) -> bool {
+        self.own.iter().any(|it| it.usage == Usage::DiallingPeers && it.identity.holder.is_some())
+    }
+
+    pub(super) fn flaws(&self, config: &TlsConfig, expected: &Expected, now: u64) -> Vec<Flaw> {
+        self.own.iter().flat_map(|own| own.flaws(config, expected, now)).collect()
+    }
+}
+
+impl Own {
+    fn flaws(&self, config: &TlsConfig, expected: &Expected, now: u64) -> Vec<Flaw> {
+        let (usage, certificate) = (self.usage, self.identity.certificate());
+        let mut flaws = Vec::new();
+        let mut add = |kind, text: &str| {
+            let text = format!("{} {text}", self.identity.file().display());
+            flaws.push(Flaw { usage, kind, text });
+        };
+        match (&certificate.holder, expected.node.map(Holder::Node)) {
+            (Some(found), Some(own)) if *found != own => {
+                add(FlawKind::Holder, &format!("is the certificate of {found}, but this is {own}"));
+            }
+            (Some(found @ Holder::User(_)), None) => {
+                add(FlawKind::Holder, &format!("is the certificate of {found}, not of a node"));
+            }
+            (Some(_) | None, _) => {}
+        }
+        if usage != Usage::DiallingPeers && !certificate.is_for_servers {
+            add(FlawKind::KeyUsage, "lacks the extended key usage serverAuth");
+        }
+        if usage == Usage::DiallingPeers && self.verifier.is_some() && !certificate.is_for_clients {
+            add(FlawKind::KeyUsage, "lacks the extended key usage clientAuth, which peers need");
+        }
+        if let Some(reason) = &self.unsigned {
+            add(FlawKind::Issuer, reason);
+        }
+        if self.validities.iter().any(|it| it.not_after < now) {
+            add(FlawKind::Time, "has expired, or a CA in its chain has");
+        } else if self.validities.iter().any(|it| it.not_before > now) {
+            add(FlawKind::Time, "is not valid yet");
+        }
+        let for_peers = self.verifier.as_ref().filter(|_| usage != Usage::AcceptingClients);
+        if for_peers.is_some_and(|it| it.is_revoked(certificate)) {
+            add(FlawKind::Revoked, "is revoked");
+        }
+        if for_peers.is_some_and(|it| !it.allows(certificate)) {
+            add(FlawKind::NotAllowed, "has none of the names that are allowed for peers");
+        }
+        let address = match usage {
+            _ if certificate.holder.is_some() => None,
+            Usage::AcceptingClients => expected.client_addr.as_ref(),
+            Usage::AcceptingPeers => for_peers.and(expected.peer_addr.as_ref()),
+            Usage::DiallingPeers => {
+                expected.peer_addr.as_ref().filter(|_| needs_host(config, certificate))
+            }
+        };
+        if let Some(address) = address.filter(|address| !certificate.fits(address)) {
+            let text =
+                format!("is the certificate of {certificate}, but this node is at {address}");
+            add(FlawKind::Host, &text);
+        }
+        flaws
+    }
+}

@@ -1,0 +1,208 @@
+//! [`NodeTls`]: TLS for incoming and outgoing connections.
+
+mod connector;
+mod loaded;
+mod peers;
+mod reload;
+
+use std::{
+    io,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use arc_swap::ArcSwap;
+use parking_lot::Mutex;
+use raft_core::NodeId;
+use raft_rpc::{
+    Connector, Io, Port,
+    tls::{Certificate, Revocations},
+};
+use tokio::time::timeout;
+
+pub(crate) use self::{connector::PeerConnector, loaded::Expected, peers::Known};
+use self::{
+    loaded::{Flaw, FlawKind, Loaded, Usage},
+    reload::Watched,
+};
+use crate::config::{operations::LiveOperations, tls::TlsConfig};
+
+const LOG_TARGET: &str = "kv_server::server::tls";
+
+/// The timeout of a TLS handshake.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The certificates, keys, CAs and revocation lists of a node, reloaded when their files change.
+#[derive(Debug)]
+pub struct NodeTls {
+    config: TlsConfig,
+    is_strict: bool,
+    /// The source of the TLS requirements, which can be reloaded.
+    operations: LiveOperations,
+    now: ArcSwap<Loaded>,
+    /// For the client port and for the peer port.
+    revocations: [Option<Arc<Revocations>>; 2],
+    /// The two revocation lists, and all other files.
+    watched: [Mutex<Watched>; 3],
+    configured_peers: Mutex<Vec<String>>,
+}
+
+impl NodeTls {
+    /// Loads the TLS files of `node`, which is `None` while its id is unknown, and logs any [`warnings`](Self::warnings).
+    ///
+    /// # Errors
+    /// See [`NodeTls::load`].
+    pub fn new(
+        config: TlsConfig,
+        operations: LiveOperations,
+        node: impl Into<Option<NodeId>>,
+    ) -> io::Result<Arc<Self>> {
+        let this = Self::load(config, operations, node.into())?;
+        for warning in this.warnings() {
+            tracing::warn!(target: LOG_TARGET, "{warning}");
+        }
+        Ok(Arc::new(this))
+    }
+
+    /// Loads and checks the TLS files of `node`.
+    ///
+    /// # Errors
+    /// A file is unreadable or invalid, or a certificate belongs to another node, CA or usage.
+    pub fn load(
+        config: TlsConfig,
+        operations: LiveOperations,
+        node: Option<NodeId>,
+    ) -> io::Result<Self> {
+        let is_strict = operations.load().etcd_strict;
+        let lists = [Port::Client, Port::Peer].map(|port| config.port(port, is_strict)?.crl);
+        let watched =
+            [Watched::new(lists[0]), Watched::new(lists[1]), Watched::new(config.files())];
+        let [for_clients, for_peers] =
+            lists.map(|file| file.map(Revocations::read).transpose().map_err(io::Error::other));
+        let revocations = [for_clients?, for_peers?];
+        let loaded =
+            Loaded::read(&config, is_strict, revocations.clone()).map_err(io::Error::other)?;
+        let this = Self {
+            config,
+            is_strict,
+            operations,
+            now: ArcSwap::from_pointee(loaded),
+            revocations,
+            watched: watched.map(Mutex::new),
+            configured_peers: Mutex::default(),
+        };
+        let flaws = this.flaws(&Expected { node, ..Expected::default() });
+        match flaws.into_iter().find(|flaw| this.is_fatal(flaw)) {
+            Some(flaw) => Err(io::Error::other(flaw.text)),
+            None => Ok(this),
+        }
+    }
+
+    /// Returns the problems of the files that do not prevent a start.
+    #[must_use]
+    pub fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.now.load().exposed.clone();
+        for flaw in self.flaws(&Expected::default()) {
+            // The CA of clients need not be the one that signed the server's certificate.
+            let is_normal = (flaw.usage, flaw.kind) == (Usage::AcceptingClients, FlawKind::Issuer);
+            if !is_normal && !warnings.contains(&flaw.text) {
+                warnings.push(flaw.text);
+            }
+        }
+        warnings
+    }
+
+    fn flaws(&self, expected: &Expected) -> Vec<Flaw> {
+        self.now.load().flaws(&self.config, expected, unix_now())
+    }
+
+    /// Returns whether a flaw prevents a start. An expired certificate does not, because of the grace period.
+    fn is_fatal(&self, flaw: &Flaw) -> bool {
+        match flaw.kind {
+            FlawKind::Holder => true,
+            // etcd starts with any certificate that matches its key.
+            _ if self.is_strict => false,
+            FlawKind::Issuer => flaw.usage != Usage::AcceptingClients,
+            // A single node may have a certificate that was only meant for serving clients.
+            FlawKind::KeyUsage => {
+                flaw.usage != Usage::DiallingPeers
+                    || self.now.load().names_node()
+                    || !self.config.peer_cert.as_os_str().is_empty()
+            }
+            FlawKind::Time | FlawKind::Revoked | FlawKind::NotAllowed | FlawKind::Host => false,
+        }
+    }
+
+    /// Returns the text of the `certificate` alarm, if it is due.
+    pub(crate) fn problem(&self, expected: &Expected) -> Option<String> {
+        let rejected = || self.watched.iter().find_map(|it| it.lock().rejected.clone());
+        let rejected =
+            || Some(format!("{}: correct the files before the next restart", rejected()?));
+        let for_peers = || {
+            let mut flaws = self.flaws(expected).into_iter().filter(|_| expected.has_peers);
+            let flaw = flaws.find(|it| it.usage != Usage::AcceptingClients)?;
+            Some(format!(
+                "peers may refuse this node, because {}: replace the certificate",
+                flaw.text
+            ))
+        };
+        self.now.load().overdue(unix_now()).or_else(rejected).or_else(for_peers)
+    }
+
+    /// Returns whether this node's settings refuse connections without TLS.
+    pub(crate) fn is_required(&self) -> bool {
+        self.operations.load().tls.as_ref().is_some_and(|tls| tls.required)
+    }
+
+    /// Returns whether clients must present a certificate.
+    pub fn wants_client_cert(&self) -> bool {
+        self.operations.load().tls.as_ref().is_some_and(|tls| tls.client_cert)
+    }
+
+    /// Returns whether `port` speaks TLS.
+    #[must_use]
+    pub fn serves(&self, port: Port) -> bool {
+        self.config.serves(port, self.is_strict)
+    }
+
+    /// Returns the earliest expiry among the certificates and their CAs, in seconds since the Unix epoch.
+    pub(crate) fn expires_at(&self) -> Option<u64> {
+        self.now.load().expires_at()
+    }
+
+    /// Returns whether the first bytes of a connection start a TLS handshake.
+    pub const fn begins(first: [u8; 4]) -> bool {
+        matches!(first, [0x16, 3, ..])
+    }
+
+    /// Performs the server side of the handshake. Returns the stream, and the client's verified certificate.
+    ///
+    /// # Errors
+    /// The handshake failed or timed out.
+    pub async fn accept(&self, io: Io, port: Port) -> io::Result<(Io, Option<Arc<Certificate>>)> {
+        let loaded = self.now.load_full();
+        let acceptor = match port {
+            Port::Client => &loaded.clients,
+            Port::Peer => &loaded.peers,
+        };
+        let acceptor =
+            acceptor.as_ref().ok_or_else(|| io::Error::other("this port has no certificate"))?;
+        let late = |_late| io::Error::new(io::ErrorKind::TimedOut, "no TLS handshake in time");
+        timeout(HANDSHAKE_TIMEOUT, acceptor.accept(io)).await.map_err(late)?
+    }
+
+    /// Adds TLS to `connector`, for dialling peers before the node has started.
+    #[must_use]
+    pub fn over(self: &Arc<Self>, connector: Arc<dyn Connector>) -> Arc<dyn Connector> {
+        Arc::new(PeerConnector {
+            tls: Arc::clone(self),
+            connector,
+            access: None,
+            secured: Arc::default(),
+        })
+    }
+}
+
+fn unix_now() -> u64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs()
+}

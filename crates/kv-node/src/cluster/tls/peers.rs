@@ -1,0 +1,124 @@
+//! Decides whether the certificate of an incoming peer connection belongs to the node that it claims to be.
+//!
+//! The signature alone is not enough, because the same CA often signs the certificates of clients.
+
+use std::{net::IpAddr, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use raft_core::NodeId;
+use raft_rpc::tls::{Certificate, Holder, host_of};
+use tokio::{net::lookup_host, time::timeout};
+
+use super::NodeTls;
+use crate::config::tls::{PeerVerify, TlsConfig};
+
+const LOOKUP_TIMEOUT: Duration = Duration::from_secs(3);
+const LOOKUPS_AT_ONCE: usize = 8;
+
+/// What a node knows about the address of a peer that has connected.
+#[derive(Debug)]
+pub(crate) enum Known {
+    /// It is a member, with these addresses.
+    Member(Vec<String>),
+    /// This node has no membership yet.
+    Nothing { advertised: Option<String> },
+    /// It is not in this node's membership, which may be out of date.
+    Stranger { advertised: Option<String>, has_leader: bool },
+}
+
+/// Returns whether `certificate` has to be valid for the host of the peer that dials with it.
+pub(super) fn needs_host(config: &TlsConfig, certificate: &Certificate) -> bool {
+    // A certificate without hosts can identify a peer only by an allowed common name.
+    let is_named = !config.peer_allowed_cn.is_empty() && certificate.hosts.is_empty();
+    config.peer_verify == PeerVerify::Host && !is_named
+}
+
+impl NodeTls {
+    /// Returns whether a connection on the peer port may come from the node at `address`, which is `host:port` or a URL.
+    /// `certificate` is `None` if peers are not authenticated. A `kv://node` certificate is valid at any address.
+    #[must_use]
+    pub fn peer_may_be_at(&self, certificate: Option<&Certificate>, address: &str) -> bool {
+        certificate.is_none_or(|certificate| match &certificate.holder {
+            Some(holder) => matches!(holder, Holder::Node(_)),
+            None => !needs_host(&self.config, certificate) || certificate.fits(address),
+        })
+    }
+
+    /// Sets the peer addresses that a joining node was configured with, which it trusts until it knows the members.
+    pub fn expect_peers(&self, addresses: Vec<String>) {
+        *self.configured_peers.lock() = addresses;
+    }
+
+    /// Checks that `certificate` identifies `node`. Returns the address that it was checked against, if any.
+    pub(crate) fn check_peer(
+        &self,
+        certificate: &Certificate,
+        node: NodeId,
+        known: Known,
+    ) -> Result<Option<String>, String> {
+        let claim =
+            format!("its certificate is that of {certificate}, but it says that it is node {node}");
+        match &certificate.holder {
+            Some(holder) if *holder == Holder::Node(node) => return Ok(None),
+            Some(_) => return Err(claim),
+            None if !needs_host(&self.config, certificate) => return Ok(None),
+            None => {}
+        }
+        let mut addresses = self.configured_peers.lock().clone();
+        // The peer chooses this address itself, so the certificate must at least be a server's.
+        let if_server =
+            |advertised: Option<String>| advertised.filter(|_| certificate.is_for_servers);
+        match known {
+            Known::Member(registered) => addresses = registered,
+            Known::Nothing { advertised } if addresses.is_empty() => {
+                addresses.extend(if_server(advertised));
+            }
+            // The leader may have been added while this node was away.
+            Known::Stranger { advertised, has_leader: false } => {
+                addresses.extend(if_server(advertised))
+            }
+            Known::Stranger { has_leader: true, .. } => addresses.clear(),
+            Known::Nothing { .. } => {}
+        }
+        match addresses.iter().find(|address| certificate.fits(address)) {
+            Some(address) => Ok(Some(address.clone())),
+            None if addresses.is_empty() => Err(format!("{claim}, which is not a known member")),
+            None => Err(format!("{claim} at {}", addresses.join(" or "))),
+        }
+    }
+
+    /// Checks, if the node follows etcd, that a peer connects from a host in its certificate. `address` is the peer's own,
+    /// and stands in for wildcards.
+    pub(crate) async fn check_source(
+        &self,
+        certificate: &Certificate,
+        address: Option<&str>,
+        from: &str,
+    ) -> Result<(), String> {
+        let applies = self.is_strict && self.config.peer_verify == PeerVerify::Host;
+        // A Unix socket has no source address.
+        let Some(from) = from.parse::<IpAddr>().ok().filter(|_| applies) else { return Ok(()) };
+        if certificate.hosts.is_empty() || certificate.fits(&from.to_string()) {
+            return Ok(());
+        }
+        let names =
+            address.map(host_of).into_iter().chain(certificate.hosts.iter().map(String::as_str));
+        let names: Vec<String> =
+            names.filter(|name| !name.contains('*')).map(str::to_owned).collect();
+        let resolves = |name: String| async move {
+            let found = lookup_host((name, 0)).await;
+            found.is_ok_and(|mut found| found.any(|it| it.ip().to_canonical() == from))
+        };
+        let any = stream::iter(names)
+            .map(resolves)
+            .buffer_unordered(LOOKUPS_AT_ONCE)
+            .any(std::future::ready);
+        match timeout(LOOKUP_TIMEOUT, any).await {
+            Ok(true) => Ok(()),
+            Ok(false) | Err(_) => Err(format!(
+                "its certificate is that of {certificate}, but it connects from {from}: add that address, or set \
+                 --peer-skip-client-san-verification"
+            )),
+        }
+    }
+}

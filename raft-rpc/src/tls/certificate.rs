@@ -1,0 +1,142 @@
+//! [`Certificate`]: the names in a certificate, and [`Validity`]: its lifetime.
+
+use std::{fmt, net::IpAddr, time::Duration};
+
+use rustls::{
+    CertificateError,
+    pki_types::{CertificateDer, ServerName},
+};
+use x509_parser::{certificate::X509Certificate, extensions::GeneralName};
+
+use super::Holder;
+
+/// The end-entity certificate of a connection, with the chain that came with it.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Certificate {
+    /// Never empty.
+    chain: Vec<CertificateDer<'static>>,
+    /// The node or user in its `kv://` URI.
+    pub holder: Option<Holder>,
+    /// The common name of its subject.
+    pub common_name: Option<String>,
+    /// The DNS names and IP addresses among its subject alternative names.
+    pub hosts: Vec<String>,
+    /// Whether its extended key usage permits server authentication.
+    pub is_for_servers: bool,
+    /// Whether its extended key usage permits client authentication.
+    pub is_for_clients: bool,
+}
+
+impl Certificate {
+    /// Parses the first certificate of `chain`.
+    pub(super) fn new(chain: &[CertificateDer<'_>]) -> Result<Self, CertificateError> {
+        let parsed = parse(chain.first().ok_or(CertificateError::BadEncoding)?)?;
+        let malformed = |_error| CertificateError::BadEncoding;
+        let names = parsed.subject_alternative_name().map_err(malformed)?;
+        let (mut holder, mut hosts) = (None, Vec::new());
+        for name in names.iter().flat_map(|names| &names.value.general_names) {
+            if let GeneralName::URI(uri) = name {
+                holder = holder.or_else(|| uri.parse().ok());
+            } else if let GeneralName::DNSName(name) = name {
+                hosts.push((*name).to_owned());
+            } else if let GeneralName::IPAddress(bytes) = name {
+                let v4 = <[u8; 4]>::try_from(*bytes).map(IpAddr::from);
+                let address = v4.or_else(|_other| <[u8; 16]>::try_from(*bytes).map(IpAddr::from));
+                hosts.extend(address.map(|address| address.to_string()));
+            }
+        }
+        let usage = parsed.extended_key_usage().map_err(malformed)?.map(|usage| usage.value);
+        // Of several common names, etcd uses the last.
+        let common_name = parsed.subject().iter_common_name().last();
+        let common_name = common_name.and_then(|it| it.as_str().ok()).filter(|it| !it.is_empty());
+        Ok(Self {
+            chain: chain.iter().map(|it| it.clone().into_owned()).collect(),
+            holder,
+            common_name: common_name.map(str::to_owned),
+            hosts,
+            is_for_servers: usage.is_none_or(|usage| usage.server_auth),
+            is_for_clients: usage.is_none_or(|usage| usage.client_auth),
+        })
+    }
+
+    pub(super) fn chain(&self) -> &[CertificateDer<'static>] {
+        &self.chain
+    }
+
+    /// Returns whether the certificate is valid for the host of `address`, which is a host, `host:port` or a URL.
+    #[must_use]
+    pub fn fits(&self, address: &str) -> bool {
+        let leaf = self.chain.first().and_then(|leaf| webpki::EndEntityCert::try_from(leaf).ok());
+        let name = ServerName::try_from(host_of(address)).ok();
+        leaf.zip(name)
+            .is_some_and(|(leaf, name)| leaf.verify_is_valid_for_subject_name(&name).is_ok())
+    }
+}
+
+impl fmt::Display for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.holder, &self.common_name) {
+            (Some(holder), _) => return holder.fmt(f),
+            (None, Some(name)) => write!(f, "{name:?}")?,
+            (None, None) => f.write_str("an unnamed subject")?,
+        }
+        match self.hosts.is_empty() {
+            true => f.write_str(" (no hosts)"),
+            false => write!(f, " ({})", self.hosts.join(", ").escape_debug()),
+        }
+    }
+}
+
+impl fmt::Debug for Certificate {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Certificate({self})")
+    }
+}
+
+/// Returns the host of `address`, which is a host, `host:port` or a URL. An IPv6 address loses its brackets.
+#[must_use]
+pub fn host_of(address: &str) -> &str {
+    let address = address.split_once("://").map_or(address, |(_scheme, rest)| rest);
+    let address = address.split_once('/').map_or(address, |(authority, _path)| authority);
+    if address.parse::<IpAddr>().is_ok() {
+        return address;
+    }
+    match address.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
+        Some((host, _port)) => host,
+        None => address.rsplit_once(':').map_or(address, |(host, _port)| host),
+    }
+}
+
+/// The period in which a certificate is valid, in Unix seconds.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Validity {
+    /// The first valid second.
+    pub not_before: u64,
+    /// The last valid second.
+    pub not_after: u64,
+}
+
+impl Validity {
+    pub(super) fn of(certificate: &X509Certificate<'_>) -> Self {
+        let validity = certificate.validity();
+        let [not_before, not_after] = [validity.not_before, validity.not_after]
+            .map(|time| u64::try_from(time.timestamp()).unwrap_or_default());
+        Self { not_before, not_after }
+    }
+
+    /// Returns the time from which renewal is overdue: 30 days before the expiry, or the last quarter of a short
+    /// lifetime. Automatic renewal usually happens when a third is left.
+    #[must_use]
+    pub fn overdue_at(self) -> u64 {
+        const MONTH: Duration = Duration::from_secs(30 * 24 * 60 * 60);
+        let lifetime = self.not_after.saturating_sub(self.not_before);
+        self.not_after - MONTH.as_secs().min(lifetime / 4)
+    }
+}
+
+pub(super) fn parse<'a>(der: &'a [u8]) -> Result<X509Certificate<'a>, CertificateError> {
+    match x509_parser::parse_x509_certificate(der) {
+        Ok(([], parsed)) => Ok(parsed),
+        Ok(_) | Err(_) => Err(CertificateError::BadEncoding),
+    }
+}
