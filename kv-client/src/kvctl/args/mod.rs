@@ -30,7 +30,7 @@ pub(crate) use self::access::{
 pub(crate) use self::cluster::{Addresses, Bench, Members, Status, UpgradeStep, Workload};
 pub(crate) use self::coordination::{Lease, Lock, Locks, Watch};
 pub(crate) use self::files::{Export, FromEtcd, Import, Restore, Snapshot};
-pub(crate) use self::tls::Tls;
+pub(crate) use self::tls::{NodeName, Tls};
 
 /// The client addresses of a cluster started with `kv-server dev`.
 pub(crate) const DEFAULT_ENDPOINTS: &str =

@@ -3,22 +3,35 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use raft_rpc::NodeId;
+use raft_rpc::tls::host_of;
 
 #[derive(Subcommand, Debug)]
 pub(crate) enum Tls {
     /// Create a CA, and a certificate for each member of the cluster.
+    ///
+    /// With --cluster or --host, no node needs to be running.
     Init {
+        /// Members, as the nodes are given them: `ID=PEER/CLIENT,…` or `NAME=URL,…`.
+        #[arg(long, value_name = "LIST", value_delimiter = ',', value_parser = member)]
+        cluster: Vec<(NodeName, Vec<String>)>,
+        /// Host name, wildcard or IP address for one certificate that all nodes share, `node-shared.pem`; can be repeated.
+        #[arg(long = "host", value_name = "HOST", value_delimiter = ',', value_parser = host)]
+        hosts: Vec<String>,
         #[command(flatten)]
         directory: Directory,
     },
     /// Create a certificate for a node, or renew it.
     Node {
-        /// Node id.
-        #[arg(value_parser = clap::value_parser!(u64).range(1..))]
-        id: u64,
-        /// Host name or IP address that browsers and other tools connect to; can be repeated. kvctl needs none.
-        #[arg(long = "address", value_name = "HOST")]
+        /// Node id, or a name for a certificate that identifies nodes by their addresses.
+        #[arg(value_parser = node_name)]
+        id: NodeName,
+        /// Host name or IP address to add to those in the existing certificate; can be repeated.
+        #[arg(long = "address", value_name = "HOST", value_parser = host)]
         addresses: Vec<String>,
+        /// Drop the addresses of the existing certificate.
+        #[arg(long)]
+        replace: bool,
         #[command(flatten)]
         directory: Directory,
     },
@@ -43,4 +56,43 @@ pub(crate) struct Directory {
     /// Directory for the CA and all certificates.
     #[arg(long = "dir", value_name = "DIR", default_value = "certs")]
     pub(crate) path: PathBuf,
+}
+
+/// What a node's certificate is issued for.
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
+pub(crate) enum NodeName {
+    Id(NodeId),
+    /// The cluster assigns the id, so the certificate has only addresses.
+    Name(String),
+}
+
+fn node_name(text: &str) -> Result<NodeName, String> {
+    if !text.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Ok(NodeName::Name(text.to_owned()));
+    }
+    let id = text.parse().ok().and_then(NodeId::new);
+    id.map(NodeName::Id).ok_or_else(|| "expected a node id from 1, or a name".to_owned())
+}
+
+/// Parses a host, which may be part of an address or a URL.
+fn host(text: &str) -> Result<String, String> {
+    let host = host_of(text.trim());
+    let is_label = |label: &str| {
+        !label.is_empty()
+            && label.bytes().all(|it| it.is_ascii_alphanumeric() || b"-_".contains(&it))
+    };
+    let is_name = host.strip_prefix("*.").unwrap_or(host).split('.').all(is_label);
+    match is_name || host.parse::<std::net::IpAddr>().is_ok() {
+        true => Ok(host.to_owned()),
+        false => Err(format!("{text:?} has no host name or IP address")),
+    }
+}
+
+fn member(text: &str) -> Result<(NodeName, Vec<String>), String> {
+    let (name, addresses) = text.split_once('=').ok_or("expected ID=PEER/CLIENT or NAME=URL")?;
+    let name = name.trim();
+    if addresses.contains("://") {
+        return Ok((NodeName::Name(name.to_owned()), vec![host(addresses)?]));
+    }
+    Ok((node_name(name)?, addresses.split('/').map(host).collect::<Result<_, _>>()?))
 }

@@ -113,7 +113,13 @@ fn connector(global: &Global) -> Result<Option<Arc<dyn Connector>>, Failure> {
     }
     let unusable = |error: TlsError| Failure::usage(error.to_string(), "see `kvctl tls --help`");
     let identity = match (&global.tls_cert, &global.tls_key) {
-        (Some(cert), Some(key)) => Some(Identity::read(cert, key).map_err(unusable)?),
+        (Some(cert), Some(key)) => {
+            let (identity, exposed) = Identity::read_any_mode(cert, key).map_err(unusable)?;
+            if let Some(exposed) = exposed {
+                crate::kvctl::output::narrate(&format!("warning: {exposed}"));
+            }
+            Some(identity)
+        }
         (None, None) => None,
         _ => {
             let hint = "a certificate of this client also needs its key";

@@ -1,14 +1,15 @@
 //! `tls`: creates a CA and certificates, and makes TLS required. `raft_rpc::tls` describes the files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 
-use raft_rpc::NodeId;
-use raft_rpc::tls::{Authority, Holder, TlsError};
+use raft_rpc::tls::{Authority, Holder, TlsError, host_of};
+use raft_rpc::{NAME_BYTES_MAX, NodeId, is_valid_name};
 
 use super::overview::NEEDS_OPERATE;
 use super::{builder, client};
 use crate::NodeReport;
-use crate::kvctl::args::{Global, Tls};
+use crate::kvctl::args::{Global, NodeName, Tls};
 use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::{Output, escape};
@@ -65,25 +66,42 @@ async fn require(global: &Global) -> Result<(), Failure> {
 async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let made = match args {
-        Tls::Init { directory } => {
-            let status = client(global)?.cluster().status().await.map_err(Failure::Read)?;
+        Tls::Init { mut cluster, hosts: shared, directory } => {
+            if !shared.is_empty() {
+                cluster.push((NodeName::Name("shared".to_owned()), shared));
+            }
+            if cluster.is_empty() {
+                let status = client(global)?.cluster().status().await.map_err(Failure::Read)?;
+                let member =
+                    |it: &NodeReport| Some((NodeName::Id(NodeId::new(it.id?)?), hosts(it)));
+                cluster.extend(status.nodes.iter().filter_map(member));
+            }
+            let mut nodes: BTreeMap<NodeName, Vec<String>> = BTreeMap::new();
+            for (node, hosts) in cluster {
+                nodes.entry(node).or_default().extend(hosts);
+            }
             let authority = Authority::create(&directory.path).map_err(unusable)?;
             let mut made = vec![directory.path.join(Authority::CERTIFICATE)];
-            for node in &status.nodes {
-                let Some(id) = node.id.and_then(NodeId::new) else { continue };
-                made.extend(authority.sign(&Holder::Node(id), &hosts(node)).map_err(unusable)?);
+            for (node, hosts) in nodes {
+                made.extend(sign_node(&authority, &node, hosts)?);
             }
             made
         }
-        Tls::Node { id, addresses, directory } => {
-            let Some(id) = NodeId::new(id) else { return Ok(()) };
+        Tls::Node { id, mut addresses, replace, directory } => {
             let authority = Authority::open(&directory.path).map_err(unusable)?;
-            authority.sign(&Holder::Node(id), &addresses).map_err(unusable)?.into()
+            if !replace {
+                let existing = match &id {
+                    NodeName::Id(id) => authority.hosts_of(&id.to_string()),
+                    NodeName::Name(name) => authority.hosts_of(name),
+                };
+                let hint = "--replace ignores the existing certificate";
+                addresses.extend(existing.map_err(|it| Failure::usage(it.to_string(), hint))?);
+            }
+            sign_node(&authority, &id, addresses)?.into()
         }
         Tls::User { name, directory } => {
-            let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_.@".contains(c);
-            if name.is_empty() || name.starts_with('.') || !name.chars().all(is_plain) {
-                let hint = "letters, digits, and - _ . @";
+            if !is_valid_name(&name) {
+                let hint = format!("1 to {NAME_BYTES_MAX} bytes");
                 return Err(Failure::usage(format!("invalid user name {name:?}"), hint));
             }
             let authority = Authority::open(&directory.path).map_err(unusable)?;
@@ -97,15 +115,29 @@ async fn make(global: &Global, args: Tls) -> Result<(), Failure> {
     output.flush()
 }
 
-/// Returns the host names and IP addresses of a node.
-fn hosts(node: &NodeReport) -> Vec<String> {
-    let addresses = [Some(&node.client_addr), node.peer_addr.as_ref()];
-    let hosts = addresses.into_iter().flatten().filter_map(|address| address.rsplit_once(':'));
-    let mut hosts: Vec<String> =
-        hosts.map(|(host, _port)| host.trim_matches(['[', ']']).to_owned()).collect();
+fn sign_node(
+    authority: &Authority,
+    node: &NodeName,
+    mut hosts: Vec<String>,
+) -> Result<[PathBuf; 2], Failure> {
     hosts.sort();
     hosts.dedup();
-    hosts
+    match node {
+        NodeName::Id(id) => authority.sign(&Holder::Node(*id), &hosts).map_err(unusable),
+        NodeName::Name(name) if hosts.is_empty() => Err(Failure::usage(
+            format!("{name:?} is no node id, so it needs an address"),
+            "--address HOST",
+        )),
+        NodeName::Name(name) => authority.sign_hosts(name, &hosts).map_err(unusable),
+    }
+}
+
+/// Returns the host names and IP addresses of a node.
+fn hosts(node: &NodeReport) -> Vec<String> {
+    let addresses = [Some(&node.client_addr), node.peer_addr.as_ref()].into_iter().flatten();
+    let addresses =
+        addresses.filter(|it| !it.is_empty() && !it.starts_with(raft_rpc::UNIX_ADDRESS));
+    addresses.map(|address| host_of(address).to_owned()).collect()
 }
 
 fn unusable(error: TlsError) -> Failure {
