@@ -301,6 +301,7 @@ mod credentials;
 mod endpoints;
 mod error;
 mod health;
+mod import;
 mod incompatible;
 mod job;
 mod join;

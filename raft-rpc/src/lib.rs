@@ -75,7 +75,7 @@ pub use handshake::{
 pub use kv::*;
 pub use kv_types::{
     ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
-    BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, Check, Compare, CompareKeys, Condition,
+    BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, ChangeLog, Check, Compare, CompareKeys, Condition,
     Consistency, DESCRIPTION_TABLE, GetRequest, Growing, IMPORT_MARKER, Import, Inspection,
     KeyRange, KeyValue, LeaseStatus, Levels, LoggedIn, Login, MemberChange, MemberStatus,
     NESTING_MAX, NEWEST_VERSION, Nested, NodeDescription, NodeStatus, OLDEST_VERSION, OPERATOR,

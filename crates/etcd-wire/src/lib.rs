@@ -2,11 +2,13 @@
 //!
 //! * [`messages`]: the protobuf messages, with their JSON mapping; [`framed`] adds the gRPC prefix.
 //! * [`bolt`] reads and writes the files of `etcdctl snapshot`, and [`records`] the rows in them.
+//! * [`backend`] reads the history, leases and users of such a file.
 //! * [`auth`] converts users and roles to and from etcd's.
 
 #![deny(clippy::indexing_slicing)]
 
 pub mod auth;
+pub mod backend;
 pub mod bolt;
 mod frame;
 mod json;

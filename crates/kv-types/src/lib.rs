@@ -7,6 +7,7 @@
 
 mod access;
 mod admin;
+mod change_log;
 pub mod decode_budget;
 mod error;
 mod growing;
@@ -22,6 +23,7 @@ mod version;
 
 pub use access::*;
 pub use admin::*;
+pub use change_log::ChangeLog;
 pub use error::*;
 pub use growing::Growing;
 pub use inspection::*;

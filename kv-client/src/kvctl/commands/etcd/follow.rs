@@ -8,8 +8,8 @@ use raft_rpc::Change;
 use raft_rpc::etcd::messages::Event;
 use tokio::time::timeout;
 
-use super::copy::Copy;
 use super::source::Source;
+use crate::import::Copy;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::output::narrate;
 
@@ -84,7 +84,7 @@ async fn take(source: &mut Source, copy: &mut Copy, events: Vec<Event>) -> Resul
     for changes in revisions.into_values() {
         copy.add(changes.into_values().collect()).await?;
     }
-    copy.store(0).await
+    Ok(copy.store(0).await?)
 }
 
 /// Synchronizes the leases with etcd. Leases without keys do not appear in any event.
@@ -93,7 +93,7 @@ pub(super) async fn match_leases(source: &mut Source, copy: &Copy) -> Result<(),
     for id in &theirs {
         take_lease(source, copy, *id).await?;
     }
-    copy.drop_leases(&theirs).await
+    Ok(copy.drop_leases(&theirs).await?)
 }
 
 async fn take_lease(source: &mut Source, copy: &Copy, id: u64) -> Result<(), Failure> {

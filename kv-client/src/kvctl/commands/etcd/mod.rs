@@ -5,11 +5,9 @@
 //!      ─► watch from the next revision on ───────────────┴─► `Copy`: a command for each MiB ─► this cluster
 //! ```
 //!
-//! Every command specifies the revision that the store must be at. So a write by another client aborts the import
-//! instead of mixing two histories, and an interrupted import can resume. A [`Marker`] is set until the import is complete.
+//! A [`Marker`] is set until the import is complete.
 
 mod compare;
-mod copy;
 mod database;
 mod follow;
 mod marker;
@@ -19,19 +17,16 @@ use std::time::Duration;
 
 use raft_rpc::etcd::auth::Converted;
 
-use self::copy::Copy;
 use self::marker::Marker;
 use self::source::Source;
 use super::snapshot::{AccessRestore, Input, SavedAccess, warn_if_exposed};
 use super::{builder, connect};
+use crate::import::{Copy, FIRST_REVISION};
 use crate::kvctl::args::{Format, FromEtcd, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, counted, narrate};
 use crate::{Client, ErrorKind};
-
-/// The revision of a new store.
-const FIRST_REVISION: u64 = 1;
 
 pub(crate) async fn import(
     global: &Global,
@@ -62,7 +57,7 @@ async fn run(
         let input = Input::open(path.clone()).await?;
         let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
         let verified = database::verify(file, &input.name).await?;
-        let access = plan_access(global, kv, args, &verified.access).await?;
+        let access = plan_access(global, kv, args, &verified.backend.access).await?;
         database::copy(verified, &mut copy, marker).await?;
         marker.finish(access).await?;
         return Ok((copy.revision(), None));
@@ -84,7 +79,7 @@ async fn run(
     // A resumed import needs the database too: nothing else has the password hashes.
     let file = source.database(&args.temp.clone().unwrap_or_else(std::env::temp_dir)).await?;
     let verified = database::verify(file, "the database of the etcd").await?;
-    let access = plan_access(global, kv, args, &verified.access).await?;
+    let access = plan_access(global, kv, args, &verified.backend.access).await?;
     if resumes {
         marker.set().await?;
     } else {

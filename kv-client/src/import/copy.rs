@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use raft_rpc::{Change, Import, Response, WriteOperation};
 use tokio::task::AbortHandle;
 
-use crate::kvctl::failure::Failure;
+use super::ImportError;
 use crate::{Client, ErrorKind, KEY_BYTES_MAX};
 
 /// The approximate size of one import command.
@@ -25,7 +25,7 @@ const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 /// The copied leases and their TTLs. The import keeps them alive, because their owners are still connected to etcd.
 type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
 
-pub(super) struct Copy {
+pub(crate) struct Copy {
     kv: Client,
     /// The cluster's current revision.
     stored: u64,
@@ -62,63 +62,63 @@ async fn renew(kv: Client, leases: Leases) {
 }
 
 /// Returns the size of a change's key and value.
-pub(super) fn bytes(change: &Change) -> usize {
+pub(crate) fn bytes(change: &Change) -> usize {
     change.key.len() + change.now.as_ref().map_or(0, |now| now.value.len())
 }
 
 impl Copy {
     /// Starts a copy into a cluster that is at revision `stored`.
-    pub(super) fn new(kv: Client, stored: u64) -> Self {
+    pub(crate) fn new(kv: Client, stored: u64) -> Self {
         let leases = Leases::default();
         let renewing = tokio::spawn(renew(kv.clone(), Arc::clone(&leases))).abort_handle();
         Self { kv, stored, waiting: Vec::new(), bytes: 0, oldest: 1, leases, renewing }
     }
 
     /// Returns the last revision stored.
-    pub(super) const fn revision(&self) -> u64 {
+    pub(crate) const fn revision(&self) -> u64 {
         self.stored
     }
 
-    pub(super) const fn client(&self) -> &Client {
+    pub(crate) const fn client(&self) -> &Client {
         &self.kv
     }
 
-    pub(super) const fn set_oldest(&mut self, oldest: u64) {
+    pub(crate) const fn set_oldest(&mut self, oldest: u64) {
         self.oldest = oldest;
     }
 
-    pub(super) fn has_lease(&self, id: u64) -> bool {
+    pub(crate) fn has_lease(&self, id: u64) -> bool {
         self.leases.lock().contains_key(&id)
     }
 
     /// Takes over the leases that an interrupted import created.
-    pub(super) async fn adopt_leases(&self) -> Result<(), Failure> {
-        let found = self.kv.leases().await.map_err(Failure::Read)?;
+    pub(crate) async fn adopt_leases(&self) -> Result<(), ImportError> {
+        let found = self.kv.leases().await.map_err(ImportError::Read)?;
         let found = found.into_iter().map(|it| (it.lease, Duration::from_millis(it.ttl_ms)));
         self.leases.lock().extend(found);
         Ok(())
     }
 
-    pub(super) async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), Failure> {
+    pub(crate) async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
         match self.kv.lease(ttl).id(id).await {
             Ok(_lease) => {}
             // An earlier attempt succeeded, but its response was lost.
             Err(error) if error.kind() == ErrorKind::Refused => {}
-            Err(error) => return Err(Failure::Write(error)),
+            Err(error) => return Err(ImportError::Write(error)),
         }
         self.leases.lock().insert(id, ttl);
         Ok(())
     }
 
     /// Revokes the leases that no longer exist in etcd. They have no keys.
-    pub(super) async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), Failure> {
+    pub(crate) async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), ImportError> {
         let gone: Vec<u64> =
             self.leases.lock().keys().filter(|id| !left.contains(id)).copied().collect();
         for id in gone {
             self.leases.lock().remove(&id);
             match self.kv.revoke_lease(id).await {
                 Err(error) if error.kind() != ErrorKind::LeaseNotFound => {
-                    return Err(Failure::Write(error));
+                    return Err(ImportError::Write(error));
                 }
                 Ok(_) | Err(_) => {}
             }
@@ -127,7 +127,7 @@ impl Copy {
     }
 
     /// Buffers the changes of one revision, which are sorted by key.
-    pub(super) async fn add(&mut self, changes: Vec<Change>) -> Result<(), Failure> {
+    pub(crate) async fn add(&mut self, changes: Vec<Change>) -> Result<(), ImportError> {
         let more: usize = changes.iter().map(|change| bytes(change) + CHANGE_BYTES).sum();
         if self.bytes + more > BATCH_BYTES {
             self.store(0).await?;
@@ -138,7 +138,7 @@ impl Copy {
     }
 
     /// Writes the buffered changes, and advances the store to `revision` if that is later.
-    pub(super) async fn store(&mut self, revision: u64) -> Result<(), Failure> {
+    pub(crate) async fn store(&mut self, revision: u64) -> Result<(), ImportError> {
         let changes = std::mem::take(&mut self.waiting);
         self.bytes = 0;
         let last = changes.last().map_or(self.stored, |it| it.revision).max(revision);
@@ -153,19 +153,19 @@ impl Copy {
             return Ok(());
         }
         let revision = if let Response::Refused { revision, .. } = response { revision } else { 0 };
-        Err(Failure::refused(
+        Err(ImportError::refused(
             format!("somebody wrote to this cluster at revision {revision}"),
             "import into a new cluster again, and keep programs away from it until the end",
         ))
     }
 
     /// Fails if the changes of a revision are beyond the cluster's limits. Stores nothing, as no store is at revision 0.
-    pub(super) async fn check(&self, changes: Vec<Change>) -> Result<(), Failure> {
+    pub(crate) async fn check(&self, changes: Vec<Change>) -> Result<(), ImportError> {
         let Some(revision) = changes.last().map(|it| it.revision) else { return Ok(()) };
         self.send(Import { after: 0, changes, revision, oldest: 1 }).await.map(drop)
     }
 
-    async fn send(&self, import: Import) -> Result<Response, Failure> {
+    async fn send(&self, import: Import) -> Result<Response, ImportError> {
         let largest =
             import.changes.iter().max_by_key(|it| (it.key.len() > KEY_BYTES_MAX, bytes(it)));
         let largest = largest.map(|it| (it.revision, it.key.clone()));
@@ -175,9 +175,9 @@ impl Copy {
                 let cut = if key.len() > KEY_BYTES_SHOWN { "…" } else { "" };
                 key.truncate(KEY_BYTES_SHOWN);
                 let place = format!("revision {revision}, key {}{cut}", key.escape_ascii());
-                Failure::Line { place, error }
+                ImportError::Change { place, error }
             }
-            Some(_) | None => Failure::Write(error),
+            Some(_) | None => ImportError::Write(error),
         })
     }
 }

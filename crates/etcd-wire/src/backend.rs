@@ -1,0 +1,85 @@
+//! [`Backend`]: the history, leases and users in etcd's database.
+
+use std::{collections::BTreeMap, io, time::Duration};
+
+use bytes::Bytes;
+use kv_types::{Change, ChangeLog};
+
+use crate::{
+    auth::Converted,
+    bolt::Database,
+    records::{self, Lease},
+};
+
+/// The contents of etcd's database. The history stays on the disk.
+#[derive(Debug)]
+pub struct Backend {
+    database: Database,
+    oldest: u64,
+    leases: Vec<(u64, Duration)>,
+    /// The users and roles.
+    pub access: Converted,
+}
+
+impl Backend {
+    /// Reads everything except the history.
+    ///
+    /// # Errors
+    /// Fails if the database is damaged or cannot be read.
+    pub fn read(database: Database) -> io::Result<Self> {
+        let (mut oldest, mut leases) = (1, Vec::new());
+        if let Some(bucket) = database.bucket("meta")? {
+            database.each(&bucket, |name, value| {
+                // A compaction in progress has already left gaps in the history before it.
+                if let b"finishedCompactRev" | b"scheduledCompactRev" = name {
+                    oldest = records::revision(value)?.max(oldest);
+                }
+                Ok(())
+            })?;
+        }
+        if let Some(bucket) = database.bucket("lease")? {
+            database.each(&bucket, |_id, lease| {
+                let Lease { id, ttl } = Lease::read(lease)?;
+                leases.push((id.cast_unsigned(), Duration::from_secs(ttl.unsigned_abs())));
+                Ok(())
+            })?;
+        }
+        Ok(Self { oldest, leases, access: Converted::read(&database)?, database })
+    }
+}
+
+impl ChangeLog for Backend {
+    fn oldest(&self) -> u64 {
+        self.oldest
+    }
+
+    fn leases(&self) -> &[(u64, Duration)] {
+        &self.leases
+    }
+
+    /// Of several changes to one key in a revision, the last wins.
+    fn for_each_revision(
+        &self,
+        take: &mut dyn FnMut(Vec<Change>) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let Some(bucket) = self.database.bucket("key")? else { return Ok(()) };
+        let (mut revision, mut changes) = (0, BTreeMap::<Bytes, Change>::new());
+        let mut emit = |changes: &mut BTreeMap<Bytes, Change>| {
+            let changes: Vec<Change> = std::mem::take(changes).into_values().collect();
+            if changes.is_empty() {
+                return Ok(());
+            }
+            take(changes)
+        };
+        self.database.each(&bucket, |place, value| {
+            let change = records::change(place, value)?;
+            if change.revision != revision {
+                emit(&mut changes)?;
+                revision = change.revision;
+            }
+            changes.insert(change.key.clone(), change);
+            Ok(())
+        })?;
+        emit(&mut changes)
+    }
+}
