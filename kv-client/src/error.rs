@@ -199,6 +199,16 @@ impl fmt::Display for Effect {
 }
 
 impl Error {
+    /// Returns whether a reachable cluster, or the client itself, has rejected the request without any effect.
+    pub(crate) fn is_rejection(&self) -> bool {
+        use ErrorKind::{BadInput, Denied, LockLost, NoSpace, TooLarge, Unsupported};
+        self.effect() == Effect::None
+            && matches!(
+                self.kind(),
+                BadInput | Denied | LockLost | NoSpace | TooLarge | Unsupported
+            )
+    }
+
     /// Returns the kind of failure. [Example](Self)
     #[must_use]
     pub fn kind(&self) -> ErrorKind {

@@ -310,6 +310,7 @@ mod keys;
 pub mod kvctl;
 mod lease;
 mod lock;
+mod lock_kind;
 mod many;
 mod members;
 pub mod operation;

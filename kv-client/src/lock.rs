@@ -16,6 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::future::join;
 use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use raft_rpc::{Check, Compare, CompareKeys, KeyValue, Relation};
 use tokio::runtime::Handle;
@@ -24,17 +25,12 @@ use crate::client::Client;
 use crate::error::{Effect, Error, ErrorKind, Result};
 use crate::keys::{IntoBytes, check_key, prefix};
 use crate::lease::Lease;
+use crate::lock_kind::{Kind, Queue, conflict};
 use crate::transaction::{OperationResult, get, key, put};
 use crate::watch::{WatchEvent, retry_transient};
 
 /// The default time that a lock stays held after its holder disappears.
 const TTL: Duration = Duration::from_secs(10);
-
-/// The prefix of all keys of locks.
-const LOCKS: &str = "__lock/";
-
-/// The length of the suffix of a queue entry: the id of its lease, in hexadecimal.
-const LEASE_ID_DIGITS: usize = 16;
 
 /// A lock that may be acquired. Created by [`Client::lock`].
 ///
@@ -56,8 +52,11 @@ const LEASE_ID_DIGITS: usize = 16;
 pub struct Lock {
     client: Client,
     name: Bytes,
+    kind: Kind,
     ttl: Duration,
     value: Bytes,
+    /// Reports that the name is in use by the other kind of lock.
+    pub(crate) warn: fn(&str),
 }
 
 /// The holder of a lock. Created by [`Lock::holder`]. [Example](Lock::value)
@@ -70,9 +69,34 @@ pub struct Holder {
 }
 
 impl Client {
-    /// Returns a handle to the lock with this name. [Example](Lock)
+    /// Returns a handle to the lock with this name. It does not exclude etcd's clients, which take the
+    /// [`etcd_lock`](Self::etcd_lock). Acquiring either kind logs a warning if the name is in use by the other. [Example](Lock)
     pub fn lock(&self, name: impl IntoBytes) -> Lock {
-        Lock { client: self.clone(), name: name.into_bytes(), ttl: TTL, value: Bytes::new() }
+        Lock {
+            client: self.clone(),
+            name: name.into_bytes(),
+            kind: Kind::Native,
+            ttl: TTL,
+            value: Bytes::new(),
+            warn: |warning| tracing::warn!("{warning}"),
+        }
+    }
+
+    /// Returns a handle to the lock that `etcdctl lock` and etcd's client libraries take under this name. With a
+    /// [`value`](Lock::value), it takes part in their election of that name.
+    ///
+    /// As in etcd, every key that starts with the name and a slash counts as a holder or waiter, so store nothing else there.
+    ///
+    /// ```
+    /// # kv_server::testing::run(async |kv| {
+    /// let guard = kv.etcd_lock("nightly").acquire().await?;
+    /// // `etcdctl lock nightly` waits now.
+    /// kv.put("report", "done").fenced_by(&guard).await?;
+    /// guard.release().await?;
+    /// # Ok(()) });
+    /// ```
+    pub fn etcd_lock(&self, name: impl IntoBytes) -> Lock {
+        Lock { kind: Kind::Etcd, ..self.lock(name) }
     }
 }
 
@@ -119,14 +143,20 @@ impl Lock {
     /// Streams the current holder of the lock, then every new one. Ends after the first error. [Example](Self::value)
     pub fn watch_holder(&self) -> impl Stream<Item = Result<Option<Holder>>> + Send + use<> {
         let queue = self.queue();
-        let events = self.client.watch(prefix(&queue)).with_initial_state().resync().open();
+        let events = self.client.watch(prefix(&queue.prefix)).with_initial_state().resync().open();
         let mut observed = QueueView { queue, entries: BTreeMap::new(), reported: None };
         events.filter_map(move |event| ready(event.map(|event| observed.learn(event)).transpose()))
     }
 
-    /// Returns the common prefix of all keys in the queue.
-    fn queue(&self) -> Bytes {
-        [LOCKS.as_bytes(), &self.name, b"/"].concat().into()
+    fn queue(&self) -> Queue {
+        Queue::new(self.kind, &self.name)
+    }
+
+    /// Warns if the name is in use by the other kind of lock. Of two clients that call this after joining, one notices.
+    async fn warn_of_conflict(&self) {
+        if let Some(warning) = conflict(&self.client, self.kind, &self.name).await {
+            (self.warn)(&warning);
+        }
     }
 
     /// Acquires the lock, waiting until it is free. Clients acquire it in order of arrival. Dropping the future leaves the
@@ -167,10 +197,10 @@ impl Lock {
             stopped = &mut stop => return Ok(Err(stopped)),
         };
         let stopped = tokio::select! {
-            taken = guard.wait(&self, on_wait) => {
-                taken?;
-                return Ok(Ok(guard.taken()));
-            }
+            taken = guard.wait(&self, on_wait) => return match taken {
+                Ok(()) => Ok(Ok(guard.taken())),
+                Err(error) => Err(guard.abandon(error).await),
+            },
             stopped = &mut stop => stopped,
         };
         guard.release().await?;
@@ -183,19 +213,22 @@ impl Lock {
     /// Those of any write.
     pub async fn try_acquire(self) -> Result<Option<LockGuard>> {
         let mut guard = self.begin().await?;
-        guard.enqueue(&self.value).await?;
-        if guard.before(&self.queue()).await?.is_empty() {
-            return Ok(Some(guard.taken()));
+        let before = async {
+            guard.enqueue(&self.value).await?;
+            let queue = self.queue();
+            tokio::join!(guard.before(&queue), self.warn_of_conflict()).0
+        };
+        match before.await {
+            Ok(before) if before.is_empty() => Ok(Some(guard.taken())),
+            Ok(_before) => guard.release().await.map(|()| None),
+            Err(error) => Err(guard.abandon(error).await),
         }
-        guard.release().await?;
-        Ok(None)
     }
 
     /// Prepares a queue entry: grants a lease, and derives the key from it.
     async fn begin(&self) -> Result<LockGuard> {
         let lease = self.client.lease(self.ttl).keep_alive().await?;
-        let digits = format!("{:0LEASE_ID_DIGITS$x}", lease.id());
-        let entry: Bytes = [&*self.queue(), digits.as_bytes()].concat().into();
+        let entry = self.queue().entry(lease.id());
         Ok(LockGuard {
             client: self.client.clone(),
             name: self.name.clone(),
@@ -356,6 +389,15 @@ impl LockGuard {
         self
     }
 
+    /// Leaves the queue after `error`, and returns that. A program may exit on it, before a revocation in the background is sent.
+    async fn abandon(self, error: Error) -> Error {
+        if error.is_rejection() {
+            // If this fails too, the lease expires.
+            drop(self.release().await);
+        }
+        error
+    }
+
     /// Joins the queue.
     async fn enqueue(&mut self, value: &Bytes) -> Result<()> {
         check_key(&self.entry)?;
@@ -393,13 +435,13 @@ impl LockGuard {
             }
         };
         tokio::select! {
-            turn = turn => turn,
+            (turn, ()) = join(turn, lock.warn_of_conflict()) => turn,
             () = this.lease.lost() => Err(this.lost_error()),
         }
     }
 
     /// Returns the entries ahead of this one, the holder first.
-    async fn before(&self, queue: &Bytes) -> Result<Vec<KeyValue>> {
+    async fn before(&self, queue: &Queue) -> Result<Vec<KeyValue>> {
         let mut entries = entries(&self.client, queue).await?;
         if !entries.iter().any(|entry| entry.key == self.entry) {
             return Err(self.lost_error());
@@ -410,39 +452,12 @@ impl LockGuard {
 }
 
 /// Returns the entries of a queue, in order of arrival.
-async fn entries(client: &Client, queue: &Bytes) -> Result<Vec<KeyValue>> {
-    let mut entries: Vec<KeyValue> = client.range(prefix(queue)).stream().try_collect().await?;
-    entries.retain(|entry| is_entry(queue, &entry.key));
+async fn entries(client: &Client, queue: &Queue) -> Result<Vec<KeyValue>> {
+    let mut entries: Vec<KeyValue> =
+        client.range(prefix(&queue.prefix)).stream().try_collect().await?;
+    entries.retain(|entry| queue.contains(&entry.key));
     entries.sort_by_key(|entry| entry.create_revision);
     Ok(entries)
-}
-
-/// Returns whether a key belongs to this queue, rather than to that of a lock whose name has this one as a prefix.
-fn is_entry(queue: &Bytes, key: &Bytes) -> bool {
-    key.starts_with(queue) && key.len() == queue.len() + LEASE_ID_DIGITS
-}
-
-/// Returns the name of the lock that a key belongs to, if it is a queue entry.
-#[cfg(feature = "cli")]
-pub(crate) fn lock_of(key: &Bytes) -> Option<Bytes> {
-    let end = key.len().checked_sub(LEASE_ID_DIGITS)?;
-    let (queue, digits) = (key.slice(..end), key.slice(end..));
-    let name = queue.strip_prefix(LOCKS.as_bytes())?.strip_suffix(b"/")?;
-    digits.iter().all(u8::is_ascii_hexdigit).then(|| queue.slice_ref(name))
-}
-
-/// Returns the queues of all locks, each in order of arrival.
-#[cfg(feature = "cli")]
-pub(crate) async fn queues(client: &Client) -> Result<Vec<(Bytes, Vec<KeyValue>)>> {
-    let mut queues: BTreeMap<Bytes, Vec<KeyValue>> = BTreeMap::new();
-    let mut found = client.range(prefix(LOCKS)).stream();
-    while let Some(entry) = found.try_next().await? {
-        if let Some(name) = lock_of(&entry.key) {
-            queues.entry(name).or_default().push(entry);
-        }
-    }
-    queues.values_mut().for_each(|queue| queue.sort_by_key(|entry| entry.create_revision));
-    Ok(queues.into_iter().collect())
 }
 
 fn holder(first: &KeyValue) -> Holder {
@@ -451,7 +466,7 @@ fn holder(first: &KeyValue) -> Holder {
 
 /// A watcher's copy of a lock's queue.
 struct QueueView {
-    queue: Bytes,
+    queue: Queue,
     /// The entries, by create revision.
     entries: BTreeMap<u64, KeyValue>,
     reported: Option<Option<Holder>>,
@@ -472,7 +487,7 @@ impl QueueView {
         };
         for (key, now) in changes {
             self.entries.retain(|_, entry| entry.key != key);
-            if let Some(entry) = now.filter(|_| is_entry(&self.queue, &key)) {
+            if let Some(entry) = now.filter(|_| self.queue.contains(&key)) {
                 self.entries.insert(entry.create_revision, entry);
             }
         }
@@ -482,21 +497,5 @@ impl QueueView {
             self.reported = Some(first.clone());
             first
         })
-    }
-}
-
-#[cfg(all(test, feature = "cli"))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_lock_name_from_entry() {
-        let name = |key: &'static str| lock_of(&Bytes::from_static(key.as_bytes()));
-        assert_eq!(name("__lock/nightly/00000000000000af"), Some("nightly".into()));
-        assert_eq!(name("__lock/a/b/00000000000000af"), Some("a/b".into()));
-        assert_eq!(name("__lock//00000000000000af"), Some("".into()), "a name may be empty");
-        for other in ["__lock/nightly", "__lock/nightly/gone", "lock/a/00000000000000af", "a"] {
-            assert_eq!(name(other), None, "{other}");
-        }
     }
 }

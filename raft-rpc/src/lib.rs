@@ -76,16 +76,17 @@ pub use kv::*;
 pub use kv_types::{
     ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
     BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, ChangeLog, Check, Compare, CompareKeys, Condition,
-    Consistency, DESCRIPTION_TABLE, GetRequest, Growing, IMPORT_MARKER, Import, Inspection,
-    KeyRange, KeyValue, LeaseStatus, Levels, LoggedIn, Login, MemberChange, MemberStatus,
-    NESTING_MAX, NEWEST_VERSION, Nested, NodeDescription, NodeStatus, OLDEST_VERSION, OPERATOR,
-    OrderedOperation, OrderedRead, OrderedTransaction, PeerStatus, Permission, Projection, READER,
-    RESTORE_MARKER, ROOT, RangeRequest, Redacted, Relation, Request, Response, RestoreMode, Role,
-    RoleReport, Secret, SelfReport, SessionTag, Since, SnapshotAsk, SnapshotChunk,
-    SnapshotDescription, SnapshotPart, SnapshotRefusal, StorageState, TimedRequest, Transaction,
-    TransactionOperation, TransactionResult, UNNAMED_RELEASE, Update, UserBackup, UserReport,
-    ValueError, Versions, WatchRequest, WireError, WriteOperation, WriteRequest, bcrypt_cost,
-    first_release, is_valid_name, only,
+    Consistency, DESCRIPTION_TABLE, GetRequest, Growing, IMPORT_MARKER, Import,
+    Inspection, KeyRange, KeyValue, LeaseStatus, Levels, LoggedIn, Login,
+    MemberChange, MemberStatus, NATIVE_LOCKS, NESTING_MAX, NEWEST_VERSION, Nested, NodeDescription,
+    NodeStatus, OLDEST_VERSION, OPERATOR, OrderedOperation, OrderedRead, OrderedTransaction,
+    PeerStatus, Permission, Projection, READER, RESTORE_MARKER, ROOT, RangeRequest, Redacted,
+    Relation, Request, Response, RestoreMode, Role, RoleReport, Secret, SelfReport, SessionTag,
+    Since, SnapshotAsk, SnapshotChunk, SnapshotDescription, SnapshotPart, SnapshotRefusal,
+    StorageState, TimedRequest, Transaction, TransactionOperation, TransactionResult,
+    UNNAMED_RELEASE, Update, UserBackup, UserReport, ValueError, Versions, WatchRequest, WireError,
+    WriteOperation, WriteRequest, bcrypt_cost, first_release, is_valid_name, lock_queue, only,
+    other_lock_queue,
 };
 pub use kv_types::{LOCKED_HASH, NAME_BYTES_MAX, TokenId, show_name};
 pub use link::*;

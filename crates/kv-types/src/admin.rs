@@ -2,9 +2,10 @@
 //!
 //! Requesting a state that already holds is not an error, so a request can be retried after its response was lost.
 
+use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::{AccessBackup, AccessReport, Growing, Inspection, MemberStatus};
+use crate::{AccessBackup, AccessReport, Growing, Inspection, KeyValue, MemberStatus};
 
 /// An administrative request.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -50,6 +51,11 @@ pub enum AdminRequest {
     AnnounceMisaddressed {
         /// A description, a colon, and the remedy.
         problem: String,
+    },
+    /// Lists the keys of locks of both kinds, as far as the client may read them.
+    LockKeys {
+        /// If set, only looks for one key in this [queue](crate::lock_queue).
+        queue: Option<Bytes>,
     },
 }
 
@@ -131,6 +137,8 @@ pub enum AdminResponse {
     AccessBackup(AccessBackup),
     /// The status of a member.
     Inspected(Inspection),
+    /// The keys of locks.
+    LockKeys(Vec<KeyValue>),
 }
 
 /// A lease.

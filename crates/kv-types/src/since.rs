@@ -176,7 +176,7 @@ impl Since for AdminRequest {
             Self::RaiseLevel { .. } => 7,
             Self::Access => 8,
             Self::Inspect { .. } | Self::AnnounceMisaddressed { .. } => 9,
-            Self::AccessBackup => 9,
+            Self::AccessBackup | Self::LockKeys { .. } => 9,
         }
     }
 }
@@ -271,6 +271,7 @@ impl Since for AdminResponse {
             | Self::Leases(_) => 6,
             Self::LevelRaised { .. } => 7,
             Self::Inspected(inspection) => inspection.since(),
+            Self::LockKeys(_) => 9,
             Self::AccessBackup(backup) => backup.since(),
             Self::Access(report) => {
                 let roles = report.roles.iter();

@@ -262,11 +262,29 @@ impl Put {
     async fn run(self, condition: Condition) -> Result<Response> {
         check_key(&self.key)?;
         check_value(&self.value)?;
-        if self.keep_value || matches!(self.lifetime, Lifetime::Kept) {
-            return self.run_as_update(condition).await;
+        let is_update = self.keep_value || matches!(self.lifetime, Lifetime::Kept);
+        if is_update && self.lock.is_some() {
+            return Err(Error::bad_input(
+                "a write that keeps the value or the lease of a key cannot be fenced",
+                "read the key, and write both in a transaction that compares `LockGuard::held`",
+            ));
         }
-        if self.lock.is_some() || !matches!(self.lifetime, Lifetime::Never) {
-            return self.run_as_transaction(condition).await;
+        if is_update || self.lock.is_some() || !matches!(self.lifetime, Lifetime::Never) {
+            let (client, lease) = (self.client.clone(), self.new_lease().await?);
+            let owns_lease = matches!(self.lifetime, Lifetime::Ttl(_));
+            let response = match is_update {
+                true => self.run_as_update(condition, lease).await,
+                false => self.run_as_transaction(condition, lease).await,
+            };
+            let is_unwritten = match &response {
+                Ok(response) => matches!(response, Response::Refused { .. }),
+                Err(error) => error.is_rejection(),
+            };
+            if owns_lease && is_unwritten {
+                // If this fails too, the lease expires.
+                drop(client.revoke_lease(lease).await);
+            }
+            return response;
         }
         let operation = WriteOperation::Put {
             key: self.key,
@@ -287,15 +305,9 @@ impl Put {
     }
 
     /// Performs a write that keeps the value or the lease of the key.
-    async fn run_as_update(self, condition: Condition) -> Result<Response> {
-        if self.lock.is_some() {
-            return Err(Error::bad_input(
-                "a write that keeps the value or the lease of a key cannot be fenced",
-                "read the key, and write both in a transaction that compares `LockGuard::held`",
-            ));
-        }
+    async fn run_as_update(self, condition: Condition, lease: u64) -> Result<Response> {
         let update = Update {
-            lease: self.new_lease().await?,
+            lease,
             key: self.key,
             value: self.value,
             condition,
@@ -307,8 +319,7 @@ impl Put {
     }
 
     /// Performs the write as a transaction, and converts the response to that of a plain put.
-    async fn run_as_transaction(self, condition: Condition) -> Result<Response> {
-        let lease = self.new_lease().await?;
+    async fn run_as_transaction(self, condition: Condition, lease: u64) -> Result<Response> {
         let check = match condition {
             Condition::Always => None,
             Condition::Absent => Some(Check::Absent),

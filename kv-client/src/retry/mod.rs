@@ -179,7 +179,10 @@ pub(crate) async fn administer(
 ) -> Result<Response> {
     let lane = if matches!(request, AdminRequest::KeepAlive { .. }) {
         Lane::Renewal
-    } else if matches!(request, AdminRequest::Members | AdminRequest::AccessBackup) {
+    } else if matches!(
+        request,
+        AdminRequest::Members | AdminRequest::AccessBackup | AdminRequest::LockKeys { .. }
+    ) {
         Lane::Read
     } else {
         Lane::Write

@@ -175,6 +175,7 @@ impl Fake {
             AdminRequest::RaiseLevel { to } => {
                 return Ok(AdminResponse::LevelRaised { level: to });
             }
+            AdminRequest::LockKeys { .. } => return Ok(AdminResponse::LockKeys(Vec::new())),
             AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::KeepAlive { .. }

@@ -445,6 +445,7 @@ fn kv_requests() -> Vec<(&'static str, Request)> {
         ),
         ("access", Request::Admin(AdminRequest::Access)),
         ("access backup", Request::Admin(AdminRequest::AccessBackup)),
+        ("lock keys", Request::Admin(AdminRequest::LockKeys { queue: Some("nightly".into()) })),
         ("ordered transaction", write(WriteOperation::Ordered(ordered()))),
         ("grant lease as", write(WriteOperation::GrantLeaseAs { lease: 7, ttl_ms: 10_000 })),
         (
@@ -610,6 +611,7 @@ fn responses() -> Vec<(&'static str, Result<Response, WireError>)> {
             }),
         ),
         ("access", Ok(Response::Admin(AdminResponse::Access(Growing(access::report()))))),
+        ("lock keys", Ok(Response::Admin(AdminResponse::LockKeys(Vec::new())))),
         ("access backup", Ok(Response::Admin(AdminResponse::AccessBackup(access::backup())))),
         ("no space", Err(WireError::NoSpace { node: 2, free: 4_096, needed: 268_435_456 })),
     ]

@@ -16,6 +16,7 @@ mod etcd;
 mod etcd_backup;
 mod etcd_history;
 mod etcd_leader_lost;
+mod etcd_locks;
 mod fixture;
 mod founding_scenario;
 mod from_etcd;

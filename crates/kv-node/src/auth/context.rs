@@ -165,6 +165,8 @@ impl AuthContext {
             }
             ReadRequest::Members => self.check(Need::Something),
             ReadRequest::Access | ReadRequest::AccessBackup => self.check(Need::Admin),
+            // The response is filtered.
+            ReadRequest::LockKeys(_) => self.check(Need::Something),
             ReadRequest::Changes(request, _) => {
                 self.check_all(request.ranges.iter().map(|range| Need::Read(Keys::Range(range))))
             }
@@ -188,6 +190,7 @@ impl AuthContext {
             | AdminRequest::AnnounceMisaddressed { .. }
             | AdminRequest::RaiseLevel { .. } => self.check(Need::Operate),
             AdminRequest::Access | AdminRequest::AccessBackup => self.check(Need::Admin),
+            AdminRequest::LockKeys { .. } => self.check(Need::Something),
             AdminRequest::KeepAlive { leases } => {
                 let is_foreign =
                     |lease: &u64| ![NOBODY, self.user()].contains(&self.live.lease_owner(*lease));

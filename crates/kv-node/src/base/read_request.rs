@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kv_state::HistoryPin;
 use raft_rpc::{Consistency, GetRequest, OrderedTransaction, RangeRequest, WatchRequest};
 
@@ -20,6 +21,8 @@ pub(crate) enum ReadRequest {
     Access,
     /// Users and roles, including password hashes.
     AccessBackup,
+    /// The keys of all locks, or one key of a queue.
+    LockKeys(Option<Bytes>),
     /// Watch events, and the history that is pinned for them.
     Changes(WatchRequest, Option<HistoryPin>),
 }
@@ -31,6 +34,7 @@ impl ReadRequest {
             | Self::Range(RangeRequest { consistency, .. })
             | Self::Transaction(_, consistency) => *consistency,
             Self::Members | Self::Access | Self::AccessBackup => Consistency::Linearizable,
+            Self::LockKeys(_) => Consistency::Linearizable,
             // A watch request carries its own position.
             Self::Changes(..) => Consistency::Stale { max_age_ms: None },
         }

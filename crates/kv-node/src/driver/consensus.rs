@@ -310,7 +310,10 @@ impl ConsensusDriver {
             AdminRequest::Inspect { .. } | AdminRequest::AnnounceMisaddressed { .. } => {
                 return waiter.answer(Err(misdirected()));
             }
-            AdminRequest::Members | AdminRequest::Access | AdminRequest::AccessBackup => {
+            AdminRequest::Members
+            | AdminRequest::Access
+            | AdminRequest::AccessBackup
+            | AdminRequest::LockKeys { .. } => {
                 let reason = "this is read, and needs no leader".to_owned();
                 return waiter.answer(Err(WireError::BadInput { reason }));
             }

@@ -132,6 +132,7 @@ impl ReadGate {
             | ReadRequest::Members
             | ReadRequest::Access
             | ReadRequest::AccessBackup
+            | ReadRequest::LockKeys(_)
             | ReadRequest::Changes(..) => None,
         })
     }

@@ -92,6 +92,13 @@ impl Reader {
                 let backup = self.state.access().now().backup();
                 Ok(Response::Admin(AdminResponse::AccessBackup(backup)))
             }
+            ReadRequest::LockKeys(queue) => {
+                let keys = match queue {
+                    Some(queue) => Vec::from_iter(self.state.lock_key_in(queue)?),
+                    None => self.state.lock_keys(until)?,
+                };
+                Ok(Response::Admin(AdminResponse::LockKeys(keys)))
+            }
             // The current membership is at least as new as the applied state, because it takes effect when it is
             // appended.
             ReadRequest::Members => Ok(Response::Admin(AdminResponse::Members {

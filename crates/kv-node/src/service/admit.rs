@@ -17,7 +17,7 @@ use raft_rpc::{
     WriteRequest,
 };
 
-use super::{Op, Operation, RequestContext, Service, sessions::PooledTag};
+use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
 use crate::{
     auth::AuthContext, base::read_request::ReadRequest, handle::work::misdirected,
     monitor::inspection::is_diagnostic, telemetry::audit::Record,
@@ -97,6 +97,7 @@ impl Action {
             Request::Admin(AdminRequest::Members) => ReadRequest::Members,
             Request::Admin(AdminRequest::Access) => ReadRequest::Access,
             Request::Admin(AdminRequest::AccessBackup) => ReadRequest::AccessBackup,
+            Request::Admin(AdminRequest::LockKeys { queue }) => ReadRequest::LockKeys(queue),
             Request::Admin(request) => return Self::Admin(request),
         })
     }
@@ -168,6 +169,7 @@ impl Service {
         limits.check(node, &request)?;
         self.dispatcher.check_level(level::needed(&request))?;
 
+        let lock = joined_queue(&request);
         let action = Action::of(request, is_serializable);
         match &action {
             Action::Write { command, return_previous, .. } => {
@@ -175,6 +177,9 @@ impl Service {
             }
             Action::Read(request) => auth.check_read(request)?,
             Action::Admin(request) => Box::pin(self.check_admin(auth, request)).await?,
+        }
+        if let Some(queue) = lock {
+            self.lock_conflicts.check(&self.monitor.state, queue, self.view.settings().log_keys);
         }
         Ok(action)
     }

@@ -7,6 +7,7 @@ use std::{
 
 use kv_replica::pipeline::{Attempt, Decision};
 use kv_state::{
+    access::{Keys, Need},
     audit::AuditScope,
     command::{self, Origin},
     jobs::Answer,
@@ -107,6 +108,10 @@ impl<'a> Call<'a> {
             for ((_, pending), result) in self.open.iter().zip(&mut results) {
                 if let Some(Ok(Response::Admin(AdminResponse::Leases(leases)))) = result {
                     Box::pin(service.hide_leases(&pending.auth, leases)).await;
+                }
+                if let Some(Ok(Response::Admin(AdminResponse::LockKeys(keys)))) = result {
+                    let auth = service.auth.context(pending.ctx.principal.clone());
+                    keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
                 }
             }
             let retry = self.settle(&batch, results, retry_until);

@@ -16,6 +16,7 @@ mod call;
 mod context;
 mod inspect;
 mod leases;
+mod locks;
 mod record;
 mod sessions;
 pub(crate) mod token_key;
@@ -95,6 +96,7 @@ pub struct Service {
     etcd_limits: Limits,
     batcher: Batcher,
     sessions: Sessions,
+    lock_conflicts: locks::LockConflicts,
 }
 
 impl Service {
@@ -110,6 +112,7 @@ impl Service {
             etcd_limits: Limits { value_bytes: VALUE_BYTES_MAX, ..monitor.local.limits.clone() },
             batcher: Batcher::default(),
             sessions: Sessions::default(),
+            lock_conflicts: locks::LockConflicts::default(),
             monitor,
         }
     }

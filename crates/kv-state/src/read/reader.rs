@@ -335,7 +335,8 @@ pub fn answer_bytes(response: &Response) -> usize {
         | Response::Deleted { previous: item, .. }
         | Response::Refused { current: item, .. }
         | Response::Value { found: item, .. } => item.as_ref().map_or(0, of),
-        Response::Page { items, .. } => items.iter().map(of).sum(),
+        Response::Page { items, .. }
+        | Response::Admin(kv_types::AdminResponse::LockKeys(items)) => items.iter().map(of).sum(),
         Response::Changes { changes, .. } => changes
             .iter()
             .map(|change| {

@@ -74,6 +74,9 @@ pub(crate) struct Lock {
     /// Break a lock, as `kvctl locks break` does.
     #[arg(long = "break", value_name = "NAME", conflicts_with = "name")]
     pub(crate) broken: Option<OsString>,
+    /// Take the lock that `etcdctl lock` and etcd's libraries take, instead of the native one.
+    #[arg(long, conflicts_with = "list")]
+    pub(crate) etcd: bool,
     /// How long the lock stays held after its holder disappears.
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = duration)]
     pub(crate) ttl: Duration,
@@ -91,5 +94,8 @@ pub(crate) enum Locks {
     Break {
         /// Name of the lock.
         name: OsString,
+        /// Break the etcd lock of this name, instead of the native one.
+        #[arg(long)]
+        etcd: bool,
     },
 }

@@ -38,7 +38,7 @@ use crate::kvctl::lines::{self, Found, LINE_BYTES_MAX, Lines};
 use crate::kvctl::output::{Output, narrate};
 use crate::kvctl::progress::Progress;
 use crate::kvctl::text_file::{Other, looks_like_csv, other_format, strip_bom};
-use crate::lock::lock_of;
+use crate::lock_kind::native_lock_of;
 
 /// The number of lines to read ahead of the puts.
 const LINES_AHEAD: usize = 1024;
@@ -359,7 +359,7 @@ impl Reading {
 /// Returns whether to skip a key because, without its lease, it would never expire.
 pub(super) fn is_skipped(key: &Bytes, had_lease: bool, permanent: bool) -> bool {
     // Without a lease, an entry in the queue of a lock would block that lock for ever.
-    had_lease && !permanent || lock_of(key).is_some()
+    had_lease && !permanent || native_lock_of(key).is_some()
 }
 
 /// The contents of a line.

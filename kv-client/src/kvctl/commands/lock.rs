@@ -36,7 +36,7 @@ pub(crate) async fn lock(global: &Global, args: Lock) -> Result<(), Failure> {
         return locks::locks(global, None).await;
     }
     if let Some(name) = args.broken.clone() {
-        return locks::locks(global, Some(Locks::Break { name })).await;
+        return locks::locks(global, Some(Locks::Break { name, etcd: args.etcd })).await;
     }
     let Some(name) = args.name.clone() else {
         return Err(Failure::usage("no lock was named", "kvctl lock --help"));
@@ -84,7 +84,10 @@ async fn acquire(
 ) -> Result<LockGuard, Failure> {
     let name = super::bytes(name.to_owned());
     let shown = escape(&name);
-    let lock = client(global)?.lock(name).ttl(args.ttl).value(identify(args));
+    let kv = client(global)?;
+    let lock = if args.etcd { kv.etcd_lock(name) } else { kv.lock(name) };
+    let mut lock = lock.ttl(args.ttl).value(identify(args));
+    lock.warn = |warning| narrate(&format!("warning: {warning}"));
     let waits = Notify::new();
     let mut reported = None;
     let on_wait = |before: &[KeyValue]| {
@@ -262,6 +265,7 @@ mod tests {
             name: Some("nightly".into()),
             list: false,
             broken: None,
+            etcd: false,
             ttl: GRACE,
             wait: None,
             command: vec!["./backup.sh".into(), "--password=x".into()],

@@ -11,24 +11,39 @@ use crate::kvctl::ask;
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
 use crate::kvctl::output::{Output, cell, escape, narrate};
-use crate::lock::queues;
+use crate::lock_kind::{Kind, conflict, queues};
 use crate::{Client, ErrorKind};
 
 pub(crate) async fn locks(global: &Global, step: Option<Locks>) -> Result<(), Failure> {
     let kv = client(global)?;
     match step {
         None => list(global, &kv).await,
-        Some(Locks::Break { name }) => break_lock(global, &kv, name).await,
+        Some(Locks::Break { name, etcd }) => {
+            break_lock(global, &kv, if etcd { Kind::Etcd } else { Kind::Native }, name).await
+        }
     }
 }
 
 async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
-    let queues = queues(kv).await.map_err(Failure::Read)?;
+    let native = queues(kv, Kind::Native).await.map_err(Failure::Read)?;
+    let etcd = queues(kv, Kind::Etcd).await.unwrap_or_else(|error| {
+        narrate(&format!("warning: cannot list etcd locks: {error}"));
+        Vec::new()
+    });
+    for (name, _line) in &native {
+        if etcd.binary_search_by(|(other, _line)| other.cmp(name)).is_ok() {
+            narrate(&format!(
+                "warning: {} is in use as a native lock and as an etcd lock, which do not exclude each other",
+                escape(name)
+            ));
+        }
+    }
+    let queues = native.iter().map(|it| ("native", it)).chain(etcd.iter().map(|it| ("etcd", it)));
     let leases = kv.leases().await.map_err(Failure::Read)?;
     let left: BTreeMap<u64, u64> = leases.iter().map(|it| (it.lease, it.left_ms)).collect();
     let mut rows = Vec::new();
-    for (name, line) in &queues {
+    for (kind, (name, line)) in queues {
         for (ahead, entry) in line.iter().enumerate() {
             let state = if ahead == 0 { "held" } else { "waiting" };
             // An entry without a lease stays until the lock is broken.
@@ -42,13 +57,16 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
                         .with("lease", entry.lease)
                         .with("left_ms", left_ms)
                         .with_bytes("value", &entry.value)
+                        .with("kind", kind)
                         .to_line(),
                 )?,
                 Format::Plain | Format::Raw => output.line(&format!(
-                    "{}\t{state}\t{}\t{}",
+                    "{}\t{state}\t{}\t{}{}",
                     escape(name),
                     entry.create_revision,
-                    escape(&entry.value)
+                    escape(&entry.value),
+                    // Scripts read the value of a native lock as the rest of the line.
+                    if kind == "etcd" { "\tetcd" } else { "" }
                 ))?,
                 Format::Table => {
                     let left = left_ms.map_or_else(
@@ -57,13 +75,20 @@ async fn list(global: &Global, kv: &Client) -> Result<(), Failure> {
                     );
                     let (client, since) = client_and_time(&entry.value);
                     let since = since.unwrap_or_else(|| "-".to_owned());
-                    rows.push(vec![cell(name), state.to_owned(), client, since, left]);
+                    rows.push(vec![
+                        cell(name),
+                        kind.to_owned(),
+                        state.to_owned(),
+                        client,
+                        since,
+                        left,
+                    ]);
                 }
             }
         }
     }
     if output.format() == Format::Table {
-        output.table(&["lock", "state", "client", "requested at", "expires in"], rows)?;
+        output.table(&["lock", "kind", "state", "client", "requested at", "expires in"], rows)?;
     }
     output.flush()
 }
@@ -74,14 +99,22 @@ fn ceil_seconds(milliseconds: u64) -> Duration {
 }
 
 /// Breaks a lock, and prints the revision at which it was released.
-async fn break_lock(global: &Global, kv: &Client, name: OsString) -> Result<(), Failure> {
+async fn break_lock(
+    global: &Global,
+    kv: &Client,
+    kind: Kind,
+    name: OsString,
+) -> Result<(), Failure> {
     let mut output = Output::new(global.output)?;
     let name = super::bytes(name);
     let shown = escape(&name);
-    let queues = queues(kv).await.map_err(Failure::Read)?;
+    let queues = queues(kv, kind).await.map_err(Failure::Read)?;
     let line = queues.into_iter().find(|(lock, _line)| *lock == name);
     let Some(holder) = line.and_then(|(_lock, line)| line.into_iter().next()) else {
         narrate(&format!("lock {shown} is not held"));
+        if kind == Kind::Native && conflict(kv, kind, &name).await.is_some() {
+            narrate("an etcd lock has this name: pass --etcd to break that");
+        }
         return Err(Failure::No);
     };
     if !global.yes {

@@ -38,6 +38,7 @@ impl Record {
             AdminRequest::Members
             | AdminRequest::KeepAlive { .. }
             | AdminRequest::Leases
+            | AdminRequest::LockKeys { .. }
             | AdminRequest::Access
             | AdminRequest::Inspect { .. }
             | AdminRequest::AnnounceMisaddressed { .. } => return None,

@@ -1,0 +1,60 @@
+//! Warns when a name is in use as a native lock and as an etcd lock, which do not exclude each other.
+//!
+//! etcd's clients cannot notice this themselves. The check is a sample: it never delays a write, and only one runs at a time.
+
+use std::{
+    sync::Arc,
+    time::{Duration, Instant},
+};
+
+use kv_state::StateReader;
+use raft_rpc::{
+    NATIVE_LOCKS, OrderedOperation, Request, TransactionOperation, WriteOperation, WriteRequest,
+    lock_queue, other_lock_queue,
+};
+use tokio::sync::Mutex;
+
+const LOG_TARGET: &str = "kv_server::server::locks";
+
+/// The minimum time between warnings.
+const WARNING_INTERVAL: Duration = Duration::from_secs(60);
+
+/// The detector of conflicts between the kinds of lock. It holds the time of the last warning.
+#[derive(Debug, Default)]
+pub(super) struct LockConflicts(Arc<Mutex<Option<Instant>>>);
+
+/// Returns the queue of the lock that a request joins. Clients of both kinds do so with a transaction that starts with a put.
+pub(super) fn joined_queue(request: &Request) -> Option<Vec<u8>> {
+    let Request::Write(WriteRequest { operation, .. }) = request else { return None };
+    let (key, lease) = if let WriteOperation::Transaction(transaction) = operation
+        && let Some(TransactionOperation::Put { key, lease, .. }) = transaction.then.first()
+    {
+        (key, *lease)
+    } else if let WriteOperation::Ordered(transaction) = operation
+        && let Some(OrderedOperation::Put(put)) = transaction.then.first()
+    {
+        (&put.key, put.lease)
+    } else {
+        return None;
+    };
+    lock_queue(key, lease).map(<[u8]>::to_vec)
+}
+
+impl LockConflicts {
+    /// Looks in the background for a lock of the other kind than `queue`, with the same name.
+    pub(super) fn check(&self, state: &StateReader, queue: Vec<u8>, log_keys: bool) {
+        let Ok(mut warned_at) = Arc::clone(&self.0).try_lock_owned() else { return };
+        if warned_at.is_some_and(|at| at.elapsed() < WARNING_INTERVAL) {
+            return;
+        }
+        let state = state.clone();
+        drop(tokio::task::spawn_blocking(move || {
+            if let Ok(Some(_key)) = state.lock_key_in(&other_lock_queue(&queue)) {
+                *warned_at = Some(Instant::now());
+                let name = queue.strip_prefix(NATIVE_LOCKS.as_bytes()).unwrap_or(&queue);
+                let lock = log_keys.then(|| name.escape_ascii().to_string());
+                tracing::warn!(target: LOG_TARGET, lock, "a name is in use as a native lock and as an etcd lock, which do not exclude each other: use `kvctl lock --etcd` or `Client::etcd_lock`");
+            }
+        }));
+    }
+}

@@ -1,0 +1,67 @@
+//! Finds the keys of locks.
+
+use std::{ops::Bound, time::Instant};
+
+use bytes::Bytes;
+use kv_types::{KeyRange, KeyValue, WireError, lock_queue};
+use lsm_store::Error;
+
+use crate::{
+    model::{
+        lease::{KEY_PREFIX, attachment},
+        partitions::META,
+    },
+    read::{reader::StateReader, response_size},
+    txn::compare,
+};
+
+/// The name of a lock may also be the prefix of any amount of ordinary data, so a search ends after this many keys.
+const SEARCHED_KEYS_MAX: usize = 1_000;
+
+impl StateReader {
+    /// Returns the first key that it finds in the queue of a lock.
+    ///
+    /// # Errors
+    /// `Storage`.
+    pub fn lock_key_in(&self, queue: &[u8]) -> Result<Option<KeyValue>, WireError> {
+        let (view, _revision) = self.newest();
+        let (range, mut found, mut searched) = (KeyRange::prefix([queue, b"/"].concat()), None, 0);
+        let read = compare::rows(&view, &range, |key, row| {
+            if lock_queue(key, row.header.lease) == Some(queue) {
+                found = Some(row.key_value(Bytes::copy_from_slice(key)));
+            }
+            searched += 1;
+            found.is_none() && searched < SEARCHED_KEYS_MAX
+        });
+        read.map_err(|error| self.storage(&error))?;
+        Ok(found)
+    }
+
+    /// Returns the keys of all locks. Reads the index of leased keys instead of the whole store.
+    ///
+    /// # Errors
+    /// `Storage`, `Timeout` and `TooLarge`.
+    pub fn lock_keys(&self, deadline: Instant) -> Result<Vec<KeyValue>, WireError> {
+        let (view, _revision) = self.newest();
+        let failed = |error: Error| self.storage(&error);
+        let (first, end) = (attachment(0, b""), [KEY_PREFIX + 1]);
+        let mut iter =
+            view.iter(META, Bound::Included(&first), Bound::Excluded(&end)).map_err(failed)?;
+        let (mut found, mut bytes, mut step) = (Vec::new(), 0, 0);
+        let mut is_valid = iter.seek_to_first().map_err(failed)?;
+        while is_valid {
+            if let Some((lease, key)) = iter.key().get(1..).and_then(<[u8]>::split_first_chunk)
+                && lock_queue(key, u64::from_be_bytes(*lease)).is_some()
+                && let Some(row) = compare::row(&view, key).map_err(|it| self.storage(&it))?
+            {
+                bytes += response_size::item_bytes(key, &row.value);
+                response_size::check(self.node, bytes, false)?;
+                found.push(row.key_value(Bytes::copy_from_slice(key)));
+            }
+            step += 1;
+            self.check_deadline(Some(deadline), step)?;
+            is_valid = iter.next().map_err(failed)?;
+        }
+        Ok(found)
+    }
+}
