@@ -111,15 +111,15 @@ pub fn permissions(role: &RoleReport) -> Vec<messages::Permission> {
     converted.collect()
 }
 
-/// Returns whether etcd can verify the password of a user with the role `root`. If not, enabling authentication there
-/// would lock out every administrator.
+/// Returns whether etcd can verify the password of a user with the role `root`. If not, an administrator needs a client
+/// certificate there.
 #[must_use]
 pub fn root_can_log_in(backup: &AccessBackup) -> bool {
     let mut roots = backup.users.iter().filter(|user| user.roles.iter().any(|role| role == ROOT));
     roots.any(|user| bcrypt_cost(user.hash.expose()).is_some())
 }
 
-/// Returns etcd's auth buckets by name. Authentication is enabled in them only if [`root_can_log_in`].
+/// Returns etcd's auth buckets by name. Authentication stays enabled whether or not [`root_can_log_in`], since a restore must not open the store.
 ///
 /// # Errors
 /// Fails if the backup cannot be serialized.
@@ -143,7 +143,7 @@ pub fn buckets(backup: &AccessBackup) -> io::Result<BTreeMap<&'static str, Rows>
         (role.name.clone().into(), record.encode_to_vec())
     });
     let state = Rows::from([
-        (ENABLED_KEY.into(), vec![u8::from(backup.enabled && root_can_log_in(backup))]),
+        (ENABLED_KEY.into(), vec![u8::from(backup.enabled)]),
         (REVISION_KEY.into(), FIRST_AUTH_REVISION.into()),
         (NATIVE_KEY.into(), postcard::to_stdvec(backup).map_err(io::Error::other)?),
     ]);

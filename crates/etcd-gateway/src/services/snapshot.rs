@@ -52,8 +52,8 @@ async fn begin(
         .map(|it| records::lease(it.lease, signed(it.ttl_ms.div_ceil(1_000))));
     let leases: Vec<(Vec<u8>, Vec<u8>)> = leases.collect();
     if access.enabled && !auth::root_can_log_in(&access) {
-        tracing::warn!(target: LOG_TARGET, "an etcd restored from this snapshot starts with authentication disabled, because no root user has a bcrypt \
-             hash: set the passwords there, then run `etcdctl auth enable`"
+        tracing::warn!(target: LOG_TARGET, "no root user has a bcrypt hash, so an etcd restored from this snapshot accepts no administrator's password: \
+             to move to etcd, set the passwords again with `etcdctl user passwd` on a node with `etcd.strict`, and save another"
         );
     }
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
