@@ -336,6 +336,8 @@ pub use cluster::{Cluster, ClusterStatus, NodeReport};
 pub use consistency::Consistency;
 pub use credentials::Credentials;
 pub use error::{Effect, Error, ErrorKind, Result};
+#[doc(hidden)]
+pub use import::import_once;
 pub use join::join_command;
 pub use keys::{
     IntoBytes, KEY_BYTES_MAX, VALUE_BYTES_MAX, all, between, only, prefix, starting_at,

@@ -76,8 +76,8 @@ pub use kv::*;
 pub use kv_types::{
     ANONYMOUS, AccessBackup, AccessChange, AccessReport, AdminRequest, AdminResponse,
     BCRYPT_COST_MAX, CLIENT_FRAME_BYTES, Change, ChangeLog, Check, Compare, CompareKeys, Condition,
-    Consistency, DESCRIPTION_TABLE, GetRequest, Growing, IMPORT_MARKER, Import,
-    Inspection, KeyRange, KeyValue, LeaseStatus, Levels, LoggedIn, Login,
+    Consistency, DESCRIPTION_TABLE, EtcdImport, GetRequest, Growing, IMPORT_MARKER, Import,
+    ImportStage, Inspection, KeyRange, KeyValue, LEASE_HOLD, LeaseStatus, Levels, LoggedIn, Login,
     MemberChange, MemberStatus, NATIVE_LOCKS, NESTING_MAX, NEWEST_VERSION, Nested, NodeDescription,
     NodeStatus, OLDEST_VERSION, OPERATOR, OrderedOperation, OrderedRead, OrderedTransaction,
     PeerStatus, Permission, Projection, READER, RESTORE_MARKER, ROOT, RangeRequest, Redacted,

@@ -166,7 +166,7 @@ impl Converted {
     /// # Errors
     /// Fails if the database is damaged or cannot be read.
     pub fn read(database: &Database) -> io::Result<Self> {
-        let state = rows(database, STATE_BUCKET)?;
+        let state = database.rows(STATE_BUCKET)?;
         let mut converted = Self::default();
         let revision = state.get(REVISION_KEY);
         if let Some(native) = state.get(NATIVE_KEY)
@@ -175,8 +175,8 @@ impl Converted {
             converted.backup = postcard::from_bytes(native)
                 .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?;
         } else {
-            let names = converted.add_roles(&rows(database, ROLES_BUCKET)?)?;
-            for row in rows(database, USERS_BUCKET)?.values() {
+            let names = converted.add_roles(&database.rows(ROLES_BUCKET)?)?;
+            for row in database.rows(USERS_BUCKET)?.values() {
                 converted.add_user(User::decode(&**row)?, &names);
             }
         }
@@ -238,15 +238,4 @@ impl Converted {
         let roles = user.roles.into_iter().filter(|role| role_names.contains(role)).collect();
         self.backup.users.push(UserBackup { name, hash: Redacted::new(hash), roles });
     }
-}
-
-fn rows(database: &Database, bucket: &str) -> io::Result<Rows> {
-    let mut rows = Rows::new();
-    if let Some(bucket) = database.bucket(bucket)? {
-        database.each(&bucket, |key, value| {
-            rows.insert(key.to_vec(), value.to_vec());
-            Ok(())
-        })?;
-    }
-    Ok(rows)
 }

@@ -3,7 +3,8 @@
 use std::{collections::BTreeMap, io, time::Duration};
 
 use bytes::Bytes;
-use kv_types::{Change, ChangeLog};
+use kv_types::{Change, ChangeLog, LEASE_HOLD};
+use ring::digest::{Context, SHA256};
 
 use crate::{
     auth::Converted,
@@ -28,6 +29,13 @@ impl Backend {
     /// Fails if the database is damaged or cannot be read.
     pub fn read(database: Database) -> io::Result<Self> {
         let (mut oldest, mut leases) = (1, Vec::new());
+        // Any bbolt file would otherwise pass for an empty store.
+        if database.bucket("key")?.is_none() {
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "not a database of etcd: it has no keys bucket",
+            ));
+        }
         if let Some(bucket) = database.bucket("meta")? {
             database.each(&bucket, |name, value| {
                 // A compaction in progress has already left gaps in the history before it.
@@ -44,7 +52,30 @@ impl Backend {
                 Ok(())
             })?;
         }
+        // The snapshot was taken right after an import.
+        leases.retain(|(id, _ttl)| *id != LEASE_HOLD);
         Ok(Self { oldest, leases, access: Converted::read(&database)?, database })
+    }
+
+    /// Returns the revision, and a hash of everything that an import copies. Reads the whole history.
+    ///
+    /// Password hashes are left out, because each member of etcd 3.4 computes its own.
+    ///
+    /// # Errors
+    /// Fails if the database is damaged or cannot be read.
+    pub fn fingerprint(&self) -> io::Result<(u64, String)> {
+        let (mut digest, mut revision) = (Context::new(&SHA256), self.oldest);
+        let access = &self.access.backup;
+        let users: Vec<_> = access.users.iter().map(|it| (&it.name, &it.roles)).collect();
+        let rest = (self.oldest, &self.leases, access.enabled, users, &access.roles);
+        digest.update(&postcard::to_stdvec(&rest).map_err(io::Error::other)?);
+        self.for_each_revision(&mut |changes| {
+            revision = changes.iter().map(|it| it.revision).fold(revision, u64::max);
+            digest.update(&postcard::to_stdvec(&changes).map_err(io::Error::other)?);
+            Ok(())
+        })?;
+        let digest = digest.finish();
+        Ok((revision, digest.as_ref().iter().take(16).map(|byte| format!("{byte:02x}")).collect()))
     }
 }
 
@@ -72,6 +103,10 @@ impl ChangeLog for Backend {
             take(changes)
         };
         self.database.each(&bucket, |place, value| {
+            // `etcdutl snapshot restore --bump-revision` adds an empty record, at the compaction revision.
+            if value.is_empty() {
+                return Ok(());
+            }
             let change = records::change(place, value)?;
             if change.revision != revision {
                 emit(&mut changes)?;

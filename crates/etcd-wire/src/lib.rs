@@ -2,7 +2,7 @@
 //!
 //! * [`messages`]: the protobuf messages, with their JSON mapping; [`framed`] adds the gRPC prefix.
 //! * [`bolt`] reads and writes the files of `etcdctl snapshot`, and [`records`] the rows in them.
-//! * [`backend`] reads the history, leases and users of such a file.
+//! * [`backend`] reads the history, leases and users of such a file, and [`member`] a data directory.
 //! * [`auth`] converts users and roles to and from etcd's.
 
 #![deny(clippy::indexing_slicing)]
@@ -12,6 +12,7 @@ pub mod backend;
 pub mod bolt;
 mod frame;
 mod json;
+pub mod member;
 pub mod messages;
 pub mod records;
 

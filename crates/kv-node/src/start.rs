@@ -22,6 +22,7 @@ use tokio::{
 use crate::{
     auth::Auth,
     base::{
+        client_gate::ClientGate,
         clock::{Clock, entropy},
         inbox::Inbox,
         lifecycle::Lifecycle,
@@ -156,6 +157,9 @@ impl Node {
             now: clock.now(),
             audit: Audit::scope_of(settings.audit_file.as_deref(), settings.audit_writes),
         };
+        if settings.etcd_import.is_none() {
+            kv_replica::refuse_unfinished_import(&*env.vfs, &config.data_dir)?;
+        }
         let mut replica = kv_replica::open_with(
             Arc::clone(&env.vfs),
             &config.data_dir,
@@ -281,6 +285,7 @@ fn local_node(
         log_end: replica.report.last.index,
         vfs: Arc::clone(&env.vfs),
         data_dir: config.data_dir.clone(),
+        client_gate: ClientGate::new(&env.settings.load()),
         clock,
         lifecycle: Lifecycle::new(),
     }

@@ -52,7 +52,9 @@ pub use progress::Progress;
 pub use raft_log::{LogReader, LogWriter};
 pub use snapshot::{SnapshotReceiver, SnapshotSource};
 pub use startup::{
-    etcd_directory::refuse_etcd_directory,
+    etcd_directory::{
+        IMPORTED_FILE, IMPORTING_FILE, refuse_etcd_directory, refuse_unfinished_import,
+    },
     open::{LOG_DIR, OpenError, OpenOptions, Parts, StartReport, open, open_with},
     rebuild::{SetAside, condemn_store},
     recover::{RecoverError, Recovery, recover},

@@ -329,6 +329,9 @@ pub enum RestoreMode {
         /// The value that the marker must have.
         claim: String,
     },
+    /// Applies the backup only if users and roles have never been changed, and ends the [`LEASE_HOLD`](crate::LEASE_HOLD). A
+    /// delayed duplicate thus cannot undo later changes.
+    Once,
 }
 
 /// The users, roles and auth state of a cluster, with password hashes but without the token signing key.

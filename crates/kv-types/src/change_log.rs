@@ -1,8 +1,14 @@
-//! [`ChangeLog`]: the source of an [`Import`](crate::Import).
+//! The source and the progress of an [`Import`](crate::Import).
 
 use std::{io, time::Duration};
 
+use serde::{Deserialize, Serialize};
+
 use crate::Change;
+
+/// The id of a lease without keys that suspends the expiry of all others, so that imported leases outlive the import until their
+/// owners connect. Granting it requires the `admin` permission. The first write to a key that is not an import ends it.
+pub const LEASE_HOLD: u64 = 0xFFFF_FFFF_686F_6C64;
 
 /// The history and the leases of another store.
 pub trait ChangeLog: Send + Sync {
@@ -20,4 +26,26 @@ pub trait ChangeLog: Send + Sync {
         &self,
         take: &mut dyn FnMut(Vec<Change>) -> io::Result<()>,
     ) -> io::Result<()>;
+}
+
+/// The etcd database that a node was founded on.
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub struct EtcdImport {
+    /// The revision of the database.
+    pub revision: u64,
+    /// A hash of its history, leases, users and roles.
+    pub hash: String,
+    /// The progress of the import.
+    pub stage: ImportStage,
+}
+
+/// The progress of an [`EtcdImport`], as one node knows it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum ImportStage {
+    /// The node does not know yet whether all founders have this database.
+    Comparing,
+    /// All founders have it, and the leader imports it.
+    Agreed,
+    /// The import has ended.
+    Done,
 }

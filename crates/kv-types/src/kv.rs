@@ -504,6 +504,8 @@ pub struct NodeDescription {
     pub is_misaddressed: bool,
     /// Advice for when the registered client address fails; set if the node listens on a different one.
     pub client_addr_hint: Option<String>,
+    /// The etcd database that the node was founded on, if any.
+    pub etcd_import: Option<crate::EtcdImport>,
 }
 
 /// A member of the cluster.

@@ -200,9 +200,10 @@ impl Since for AccessChange {
             | Self::SetPermission { .. }
             | Self::ExtendTokens { .. } => 9,
             Self::Restore { backup, mode } => match mode {
-                RestoreMode::DryRun | RestoreMode::Apply | RestoreMode::Finish { .. } => {
-                    backup.since()
-                }
+                RestoreMode::DryRun
+                | RestoreMode::Apply
+                | RestoreMode::Finish { .. }
+                | RestoreMode::Once => backup.since(),
             },
         }
     }

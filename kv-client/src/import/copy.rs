@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use raft_rpc::{Change, Import, Response, WriteOperation};
+use raft_rpc::{Change, Import, LEASE_HOLD, Response, WriteOperation};
 use tokio::task::AbortHandle;
 
 use super::ImportError;
@@ -22,7 +22,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The maximum interval between renewals, so that each lease has nearly its full TTL when the import ends.
 const RENEWAL_INTERVAL_MAX: Duration = Duration::from_secs(10);
 
-/// The copied leases and their TTLs. The import keeps them alive, because their owners are still connected to etcd.
+/// How long leases are kept after an import, unless a client writes earlier.
+pub(crate) const HOLD_TTL: Duration = Duration::from_secs(60 * 60);
+
+/// The copied leases and their TTLs. Their owners are still connected to etcd, so the import keeps them alive: with the
+/// [`LEASE_HOLD`], which is among them, and with renewals, because a leader of release 0.3.0 ignores that.
 type Leases = Arc<Mutex<BTreeMap<u64, Duration>>>;
 
 pub(crate) struct Copy {
@@ -96,10 +100,23 @@ impl Copy {
         let found = self.kv.leases().await.map_err(ImportError::Read)?;
         let found = found.into_iter().map(|it| (it.lease, Duration::from_millis(it.ttl_ms)));
         self.leases.lock().extend(found);
-        Ok(())
+        if self.leases.lock().is_empty() { Ok(()) } else { self.hold_leases().await }
+    }
+
+    /// Suspends the expiry of leases for the full [`HOLD_TTL`].
+    pub(crate) async fn hold_leases(&self) -> Result<(), ImportError> {
+        self.grant(LEASE_HOLD, HOLD_TTL).await?;
+        self.kv.keep_alive(&[LEASE_HOLD]).await.map(drop).map_err(ImportError::Write)
     }
 
     pub(crate) async fn add_lease(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
+        if !self.has_lease(LEASE_HOLD) {
+            self.hold_leases().await?;
+        }
+        self.grant(id, ttl).await
+    }
+
+    async fn grant(&self, id: u64, ttl: Duration) -> Result<(), ImportError> {
         match self.kv.lease(ttl).id(id).await {
             Ok(_lease) => {}
             // An earlier attempt succeeded, but its response was lost.
@@ -112,8 +129,13 @@ impl Copy {
 
     /// Revokes the leases that no longer exist in etcd. They have no keys.
     pub(crate) async fn drop_leases(&self, left: &BTreeSet<u64>) -> Result<(), ImportError> {
-        let gone: Vec<u64> =
-            self.leases.lock().keys().filter(|id| !left.contains(id)).copied().collect();
+        let gone: Vec<u64> = self
+            .leases
+            .lock()
+            .keys()
+            .filter(|id| **id != LEASE_HOLD && !left.contains(id))
+            .copied()
+            .collect();
         for id in gone {
             self.leases.lock().remove(&id);
             match self.kv.revoke_lease(id).await {

@@ -6,6 +6,7 @@ use std::io;
 use std::sync::Arc;
 
 use futures::StreamExt as _;
+use futures::future::try_join_all;
 use raft_rpc::{Change, ChangeLog, KeyValue};
 use tokio::sync::mpsc;
 use tokio::task::spawn_blocking;
@@ -16,6 +17,8 @@ use crate::all;
 
 /// The number of revisions to read ahead.
 const READ_AHEAD: usize = 256;
+/// Concurrent grants share a write to the log.
+const GRANTS_IN_FLIGHT: usize = 64;
 
 /// Runs `read` on a thread that may block.
 async fn read<T: Send + 'static>(
@@ -115,8 +118,11 @@ impl Copy {
         log: &Arc<dyn ChangeLog>,
         mut progress: impl FnMut(u64),
     ) -> Result<(), ImportError> {
-        for (id, ttl) in log.leases() {
-            self.add_lease(*id, *ttl).await?;
+        if !log.leases().is_empty() {
+            self.hold_leases().await?;
+        }
+        for leases in log.leases().chunks(GRANTS_IN_FLIGHT) {
+            try_join_all(leases.iter().map(|(id, ttl)| self.add_lease(*id, *ttl))).await?;
         }
         self.set_oldest(log.oldest());
         let (stored, source) = (self.revision(), Arc::clone(log));

@@ -9,9 +9,14 @@ mod copy;
 mod history;
 
 use std::io;
+use std::sync::Arc;
+
+use raft_rpc::{AccessBackup, AccessChange, ChangeLog, RestoreMode, WriteOperation};
 
 pub(crate) use self::copy::Copy;
-use crate::{Effect, Error, ErrorKind};
+#[cfg(feature = "cli")]
+pub(crate) use self::copy::HOLD_TTL;
+use crate::{Client, Effect, Error, ErrorKind};
 
 /// The revision of a new store.
 pub(crate) const FIRST_REVISION: u64 = 1;
@@ -33,5 +38,48 @@ pub(crate) enum ImportError {
 impl ImportError {
     fn refused(message: String, hint: &str) -> Self {
         Self::Write(Error::new(ErrorKind::Refused, Effect::None, message, hint))
+    }
+}
+
+/// Imports a history, its leases and then `access` into a cluster that serves no other client. Resumes an interrupted import.
+///
+/// This is how `kv-server etcd` imports etcd's data directory, and not a stable interface. Concurrent and delayed calls are safe:
+/// each revision is imported once, and so are the users.
+///
+/// ```no_run
+/// # async fn run(kv: kv_client::Client, log: std::sync::Arc<dyn raft_rpc::ChangeLog>) -> kv_client::Result<()> {
+/// kv_client::import_once(&kv, log, Default::default()).await
+/// # }
+/// ```
+///
+/// # Errors
+/// Fails if the log cannot be read, if the cluster has another history, and with the errors of any write.
+pub async fn import_once(
+    kv: &Client,
+    log: Arc<dyn ChangeLog>,
+    access: AccessBackup,
+) -> Result<(), Error> {
+    let restore = |mode| {
+        let change = AccessChange::Restore { backup: access.clone(), mode };
+        kv.write(WriteOperation::Access(change), None)
+    };
+    restore(RestoreMode::DryRun).await?;
+    let mut copy = Copy::new(kv.clone(), kv.revision().await?);
+    copy.check_log(&log, "the database").await?;
+    copy.copy_log(&log, |_changes| ()).await?;
+    restore(RestoreMode::Once).await.map(drop)
+}
+
+impl From<ImportError> for Error {
+    fn from(error: ImportError) -> Self {
+        match error {
+            ImportError::Read(error) | ImportError::Write(error) => error,
+            ImportError::Change { place, error } => {
+                Self::new(error.kind(), error.effect(), format!("{place}: {error}"), error.hint())
+            }
+            ImportError::Source(error) => {
+                Self::bad_input(error.to_string(), "use another copy of the file")
+            }
+        }
     }
 }

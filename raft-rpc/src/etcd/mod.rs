@@ -2,4 +2,4 @@
 
 pub mod client;
 
-pub use etcd_wire::{PREFIX_BYTES, auth, backend, bolt, framed, messages, records};
+pub use etcd_wire::{PREFIX_BYTES, auth, backend, bolt, framed, member, messages, records};

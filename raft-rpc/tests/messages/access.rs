@@ -49,6 +49,7 @@ pub(super) fn changes() -> Vec<AccessChange> {
         AccessChange::InitTokenKey { token_key: Redacted::new(vec![1, 2, 3]) },
         restore(RestoreMode::DryRun),
         restore(RestoreMode::Apply),
+        restore(RestoreMode::Once),
         restore(RestoreMode::Finish { claim: "claim".to_owned() }),
         AccessChange::RotateTokenKey { token_key: Redacted::new(vec![1, 2, 3]) },
         AccessChange::SetPermission { role: role.clone(), range: keys(), read: true, write: false },

@@ -22,6 +22,11 @@ pub(super) fn description() -> NodeDescription {
         is_restoring: true,
         is_misaddressed: false,
         client_addr_hint: Some("moved".to_owned()),
+        etcd_import: Some(EtcdImport {
+            revision: 7,
+            hash: "af".to_owned(),
+            stage: ImportStage::Done,
+        }),
     }
 }
 

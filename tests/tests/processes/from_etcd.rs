@@ -197,6 +197,48 @@ async fn import_follows_slow_writer_and_copies_short_and_empty_leases() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn imported_leases_last_until_the_first_write() {
+    if require::program("etcd", "etcd-server").is_none() {
+        return;
+    }
+    let cluster = Cluster::started(programs!(), 1).await;
+    let (_etcd, old, channel) = start(cluster.root(), free_ports(2)).await;
+    grant(&channel, 77, 3).await;
+    put(&channel, "held", "yes".to_owned(), 77).await;
+    let owner = channel.clone();
+    let _renewals = tokio::spawn(async move {
+        let mut pace = tokio::time::interval(Duration::from_millis(300));
+        let (method, lease) = ("etcdserverpb.Lease/LeaseKeepAlive", LeaseRequest { id: 77 });
+        while owner.ask::<LeaseKeepAliveResponse>(method, &lease).await.is_ok() {
+            pace.tick().await;
+        }
+    });
+    let import = format!("kvctl import --from-etcd {old} --follow --idle 100ms");
+    assert_contains(&shell(&cluster, &import, 0), "leases do not expire until a client writes");
+
+    // The lease would have expired by the time that it has been seen to run low twice.
+    let kv = cluster.client().await;
+    for is_low in [true, false, true] {
+        let seen = wait_until(WAIT_LIMIT, async || {
+            let leases = kv.leases().await.unwrap();
+            let left_ms = leases.iter().find(|it| it.lease == 77).expect("it has expired").left_ms;
+            ((left_ms < 1_500) == is_low).then_some(()).ok_or(format!("{left_ms} ms left"))
+        });
+        seen.await.unwrap();
+    }
+    put(&channel, "later", "yes".to_owned(), 0).await;
+    assert_contains(&shell(&cluster, &import, 0), "equal at revision 3: 2 keys");
+
+    kv.put("switched", "yes").await.unwrap();
+    let expired = wait_until(WAIT_LIMIT, async || match kv.get("held").await {
+        Ok(None) => Ok(()),
+        other => Err(format!("{other:?}")),
+    });
+    expired.await.unwrap();
+    assert_contains(&shell(&cluster, &import, 4), "the expiry of a lease counts as a write");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn import_over_limits_writes_nothing() {
     if require::program("etcd", "etcd-server").is_none() {
         return;

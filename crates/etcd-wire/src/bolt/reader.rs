@@ -1,6 +1,6 @@
 //! Reads the buckets of a bbolt database in key order.
 
-use std::{fs::File, io, os::unix::fs::FileExt as _};
+use std::{collections::BTreeMap, fs::File, io, os::unix::fs::FileExt as _};
 
 use ring::digest::{Context, SHA256};
 
@@ -157,6 +157,18 @@ impl Database {
         mut each: impl FnMut(&[u8], &[u8]) -> io::Result<()>,
     ) -> io::Result<()> {
         self.elements(bucket, |_kind, key, value| each(key, value))
+    }
+
+    /// Returns the keys and values of a small bucket, or none if it does not exist.
+    pub(crate) fn rows(&self, bucket: &str) -> io::Result<BTreeMap<Vec<u8>, Vec<u8>>> {
+        let mut rows = BTreeMap::new();
+        if let Some(bucket) = self.bucket(bucket)? {
+            self.each(&bucket, |key, value| {
+                rows.insert(key.to_vec(), value.to_vec());
+                Ok(())
+            })?;
+        }
+        Ok(rows)
     }
 
     fn elements(

@@ -7,7 +7,7 @@ use lsm_store::vfs::Vfs;
 use raft_core::{LogIndex, NodeId};
 use raft_rpc::Hello;
 
-use super::{clock::Clock, lifecycle::Lifecycle};
+use super::{client_gate::ClientGate, clock::Clock, lifecycle::Lifecycle};
 use crate::config::operations::LiveOperations;
 
 /// The identity, settings and clock of this node, available to every layer.
@@ -30,6 +30,7 @@ pub(crate) struct LocalNode {
     pub(crate) log_end: LogIndex,
     pub(crate) vfs: Arc<dyn Vfs>,
     pub(crate) data_dir: PathBuf,
+    pub(crate) client_gate: ClientGate,
     pub(crate) clock: Clock,
     pub(crate) lifecycle: Arc<Lifecycle>,
 }

@@ -23,6 +23,12 @@ pub struct OperationsConfig {
     pub etcd: bool,
     /// Whether the node follows etcd where etcd's behavior conflicts with this store's own.
     pub etcd_strict: bool,
+    /// Whether the node starts with its client gate closed. Only `kv-server etcd` can open it again.
+    #[doc(hidden)]
+    pub holds_clients: bool,
+    /// The etcd database that `kv-server etcd` has found in the data directory.
+    #[doc(hidden)]
+    pub etcd_import: Option<raft_rpc::EtcdImport>,
     /// The maximum number of operations, and of comparisons, in an etcd transaction.
     pub etcd_operations: usize,
     /// The maximum size of an etcd write request, in bytes.
@@ -63,6 +69,8 @@ impl Default for OperationsConfig {
             http: true,
             etcd: true,
             etcd_strict: false,
+            holds_clients: false,
+            etcd_import: None,
             etcd_operations: 128,
             etcd_request_bytes: 1_536 << 10,
             etcd_progress: Duration::from_secs(10 * 60),

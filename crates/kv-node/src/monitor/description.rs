@@ -35,6 +35,7 @@ pub(crate) async fn describe(monitor: &Monitor) -> NodeDescription {
         plain_peers,
         plain_clients,
         has_disk_space: monitor.has_disk_space(),
+        etcd_import: monitor.local.client_gate.import(),
         is_diverged: verdict != Verdict::Fine,
         is_restoring,
         is_misaddressed: monitor.telemetry.addresses.problem().is_some(),

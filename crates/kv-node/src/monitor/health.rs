@@ -62,6 +62,9 @@ impl Health {
         if self.monitor.local.lifecycle.is_stopping() {
             return Err("stopping".to_owned());
         }
+        if let Some(activity) = self.monitor.local.client_gate.closed() {
+            return Err(activity);
+        }
         let mut last = self.last_read.lock().await;
         if let Some((at, verdict)) = &*last
             && at.elapsed() < READ_CACHE_TTL

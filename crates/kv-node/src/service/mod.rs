@@ -43,6 +43,7 @@ pub use self::{
 };
 pub use crate::{
     base::{
+        client_gate::ClientGate,
         clock::entropy,
         memory::{MemoryBudget, MemoryUse, overloaded},
     },

@@ -43,6 +43,12 @@ impl NodeView {
         self.0.local.settings.load()
     }
 
+    /// Returns the gate that listeners consult before they serve a client.
+    #[must_use]
+    pub fn client_gate(&self) -> &super::ClientGate {
+        &self.0.local.client_gate
+    }
+
     /// Returns the position of the applied state.
     #[must_use]
     pub fn applied(&self) -> Applied {

@@ -8,6 +8,8 @@
 //! elections thus cannot keep an abandoned lease alive. The leader extends the bound of a renewed lease through the
 //! log.
 //!
+//! While the lease [`LEASE_HOLD`] exists, the leader renews the others itself. When it ends, each gets its full TTL.
+//!
 //! Invariants
 //! 1. A renewal counts from its arrival, and the lease does not expire while the response is pending.
 //! 2. A response promises only time that every possible successor will honour ([`Lease::safe_bound_ms`]).
@@ -25,7 +27,7 @@ use kv_state::{
     lease::{bound_from, grant_index},
     level::Level,
 };
-use kv_types::LeaseStatus;
+use kv_types::{LEASE_HOLD, LeaseStatus};
 use raft_core::{LogIndex, Micros, Term};
 
 use crate::consensus::{
@@ -132,7 +134,11 @@ impl LeaseKeeper {
     pub(crate) fn learn(&mut self, now: Micros, news: LeaseNews) {
         match news {
             LeaseNews::Granted { lease, ttl_ms } => self.add(now, lease, ttl_ms),
-            LeaseNews::Ended { lease } => drop(self.leases.remove(&lease)),
+            LeaseNews::Ended { lease } => {
+                if self.leases.remove(&lease).is_some() && lease == LEASE_HOLD {
+                    self.leases.values_mut().for_each(|lease| lease.renewed_at = Some(now));
+                }
+            }
             LeaseNews::All(all) => {
                 self.leases.clear();
                 self.due.clear();
@@ -276,6 +282,9 @@ impl LeaseKeeper {
             && at <= view.now
         {
             self.due.pop_first();
+            if id != LEASE_HOLD && self.leases.contains_key(&LEASE_HOLD) {
+                self.renew(view, &[id]);
+            }
             let Some(lease) = self.leases.get(&id) else { continue };
             let expires_at = lease.expires_at(view.leadership);
             if expires_at > view.now {
@@ -363,6 +372,17 @@ mod tests {
         assert_eq!(keeper.take_expired(&at(14, &empty), APPLIED), [1], "the proposal was rejected");
         let logged = backlog_of(&command::end_leases(&[1]), 14_000);
         assert_eq!(keeper.promise(&at(14, &logged), 1, second(14)), Some(0));
+    }
+
+    #[test]
+    fn leases_get_a_full_ttl_after_the_hold() {
+        let (mut keeper, empty) = (leader(11_000), Backlog::default());
+        keeper.learn(second(10), LeaseNews::Granted { lease: LEASE_HOLD, ttl_ms: 30_000 });
+        assert_eq!(keeper.take_expired(&at(20, &empty), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(40, &empty), APPLIED), [LEASE_HOLD]);
+        keeper.learn(second(41), LeaseNews::Ended { lease: LEASE_HOLD });
+        assert_eq!(keeper.take_expired(&at(42, &empty), APPLIED), [0; 0]);
+        assert_eq!(keeper.take_expired(&at(43, &empty), APPLIED), [1]);
     }
 
     #[test]

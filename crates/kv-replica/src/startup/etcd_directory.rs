@@ -7,8 +7,32 @@ use lsm_store::vfs::Vfs;
 
 use crate::startup::open::OpenError;
 
-const HOW_TO_IMPORT: &str = "start the cluster on empty directories, then run `kvctl import --from-etcd-snapshot FILE` with a \
-    file from `etcdctl snapshot save`, or `kvctl import --from-etcd ADDRESS` against a running etcd";
+/// The file that `kv-server etcd` writes before it imports etcd's `member/`.
+pub const IMPORTING_FILE: &str = "IMPORTING";
+/// The file that replaces [`IMPORTING_FILE`] when the import has ended.
+pub const IMPORTED_FILE: &str = "IMPORTED";
+
+const LOG_TARGET: &str = "kv_server::replica::etcd_directory";
+
+const HOW_TO_IMPORT: &str = "start all members with `kv-server etcd`; or start the cluster on empty directories, then run \
+    `kvctl import --from-etcd-snapshot FILE` with a file from `etcdctl snapshot save`, or `kvctl import --from-etcd ADDRESS` \
+    against a running etcd";
+
+/// Checks that `dir` does not hold a part of an import, which only `kv-server etcd` keeps from clients.
+///
+/// # Errors
+/// Returns [`OpenError::Directory`] if it does.
+pub fn refuse_unfinished_import(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError> {
+    // Opening the directory reports I/O errors.
+    let holds = |name: &str| vfs.exists(&dir.join(name)).unwrap_or(false);
+    if !holds(IMPORTING_FILE) || holds(IMPORTED_FILE) {
+        return Ok(());
+    }
+    let reason = "the import of etcd's member/ has not ended: continue it with `kv-server etcd` on all members, or delete \
+        everything but member/ to start over";
+    let source = io::Error::new(io::ErrorKind::InvalidData, reason);
+    Err(OpenError::Directory { operation: "use", dir: dir.to_owned(), source })
+}
 
 /// Checks that `dir` is neither an etcd data directory nor its `member/` subdirectory.
 ///
@@ -26,8 +50,15 @@ pub fn refuse_etcd_directory(vfs: &dyn Vfs, dir: &Path) -> Result<(), OpenError>
     } else {
         return Ok(());
     };
+    if holds(IMPORTING_FILE) {
+        return Ok(());
+    }
+    if holds(IMPORTED_FILE) && holds(IDENTITY_FILE) {
+        tracing::warn!(target: LOG_TARGET, dir = %dir.display(), "etcd's {found} was imported earlier and is not read again: delete it once you no longer need it");
+        return Ok(());
+    }
     if holds(IDENTITY_FILE) {
-        tracing::warn!(target: "kv_server::replica::etcd_directory", dir = %dir.display(), "ignoring etcd's {found} in the data directory; to use its data, {HOW_TO_IMPORT}");
+        tracing::warn!(target: LOG_TARGET, dir = %dir.display(), "ignoring etcd's {found} in the data directory; to use its data, {HOW_TO_IMPORT}");
         return Ok(());
     }
     let reason = format!("it holds etcd's {found}, which has to be imported: {HOW_TO_IMPORT}");

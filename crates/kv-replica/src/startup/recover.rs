@@ -35,7 +35,7 @@ use crate::{
     config::{HistoryConfig, ReplicaConfig, StorageConfig},
     snapshot::{Received, SnapshotAnswer},
     startup::{
-        etcd_directory::refuse_etcd_directory,
+        etcd_directory::{refuse_etcd_directory, refuse_unfinished_import},
         open::{OpenError, Parts, open},
         rebuild::remove_tree,
     },
@@ -134,6 +134,7 @@ pub fn recover(
     if exists && !vfs.list(to).map_err(failed("list", to))?.iter().all(|path| is_ignorable(path)) {
         return Err(RecoverError::Exists { dir: to.to_owned() });
     }
+    refuse_unfinished_import(&**vfs, from)?;
     let Some(identity) = Identity::read(&**vfs, from, Level::NEWEST)? else {
         refuse_etcd_directory(&**vfs, from)?;
         return Err(RecoverError::Nothing { dir: from.to_owned() });

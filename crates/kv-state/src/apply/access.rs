@@ -51,6 +51,10 @@ impl Applier {
             match mode {
                 RestoreMode::DryRun => return Ok(accepted(self.state.revision)),
                 RestoreMode::Apply => {}
+                RestoreMode::Once if self.access.epoch() != 0 => {
+                    return Ok(rejected(Rejection::NotRestoring));
+                }
+                RestoreMode::Once => self.end_lease_hold(run, slots)?,
                 RestoreMode::Finish { claim } => {
                     let end = Some(successor(RESTORE_MARKER.as_bytes()));
                     let marker = KeyRange { start: RESTORE_MARKER.into(), end };

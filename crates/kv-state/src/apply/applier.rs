@@ -533,6 +533,9 @@ impl Applier {
                 None,
             ),
         };
+        if self.state.revision != previous_revision && !matches!(operation, Operation::Import(_)) {
+            self.end_lease_hold(run, slots)?;
+        }
         self.finish_audit(operation, &effect, previous_revision);
         if let (Some(tag), Some(reply)) = (*tag, effect.reply) {
             self.sessions.remember(tag, reply);

@@ -1,6 +1,6 @@
 //! Imports changes from another store, keeping their revisions.
 
-use kv_types::{Change, Import};
+use kv_types::{Change, Import, LEASE_HOLD};
 use lsm_store::{Op, Run, SequenceNumber};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
 
@@ -11,6 +11,7 @@ use crate::{
         writes::detached,
     },
     apply_error::ApplyError,
+    level::Level,
     model::{
         lease::attachment,
         partitions::{DATA, MetaRow, write_rows},
@@ -52,6 +53,18 @@ impl Applier {
             ..StateChange::default()
         };
         Ok(Effect::of(change, Some(Reply::Written { revision })))
+    }
+
+    /// Lets imported leases expire again.
+    pub(crate) fn end_lease_hold(
+        &mut self,
+        run: &mut Run,
+        slots: &mut Slots,
+    ) -> Result<(), ApplyError> {
+        if self.state.level >= Level::FOUR && self.leases.exists(LEASE_HOLD) {
+            self.end_lease(run, slots, LEASE_HOLD)?;
+        }
+        Ok(())
     }
 
     /// Imports the changes of one revision, and returns `hash` extended by the new rows.

@@ -201,6 +201,26 @@ fn a_restore_enables_authentication_only_together_with_releasing_its_claim() {
 }
 
 #[test]
+fn a_delayed_restore_does_not_undo_later_changes() {
+    let backup = Signed::enabled().applier.access.backup();
+    let once = WriteOperation::Access(AccessChange::Restore { backup, mode: RestoreMode::Once });
+    let mut store = Signed::new(&MemVfs::new(1));
+    store.write(None, once.clone()).unwrap();
+    let root = Some(Author { user: crate::access::SUPERUSER, epoch: store.epoch() });
+    store.write(root, WriteOperation::Access(AccessChange::Disable)).unwrap();
+    store.write(None, once).unwrap_err();
+    assert!(!store.applier.access.is_enabled());
+}
+
+#[test]
+fn only_an_administrator_may_suspend_the_expiry_of_leases() {
+    let mut store = Signed::enabled();
+    let hold = WriteOperation::GrantLeaseAs { lease: kv_types::LEASE_HOLD, ttl_ms: 500 };
+    assert!(is_denied(&store.write(Some(Author { user: CI, epoch: 0 }), hold.clone())));
+    store.write(Some(Author { user: 1, epoch: 0 }), hold).unwrap();
+}
+
+#[test]
 fn using_a_lease_requires_write_permission_on_its_keys_from_level_four() {
     let attach = |key: &'static str| Update { key: key.into(), lease: 7, ..Update::default() };
     let uses = [

@@ -129,6 +129,11 @@ impl Acceptor {
             () = handshake_permit.evicted() => return Err(ConnectionError::Evicted),
             greeted = self.greet(traffic.measure(io), &mut remote, &ours, port) => greeted?,
         };
+        if let Greeting::Http(first) = greeting {
+            let held = self.hold_http((first, io), &remote, &handshake_permit).await;
+            let Some(released) = held.continue_value() else { return Ok(()) };
+            io = released;
+        }
         let trust = self.trust(&remote, port);
         let (theirs, version) = match greeting {
             Greeting::Native(theirs, version) => (theirs, version),
@@ -145,6 +150,10 @@ impl Acceptor {
                 .and_then(|()| Ok(theirs.check_received(&ours, port)?)),
             None => Err(Refusal::Busy { limit: limit.max as u64 }.into()),
         };
+        if let Some(activity) = self.closed_to(&remote).filter(|_| port == Port::Client) {
+            let advice = Some(format!("is {activity}"));
+            admitted = admitted.and(Err(raft_rpc::Refused { refusal: Refusal::Stopping, advice }));
+        }
         if port == Port::Peer && admitted.is_ok() {
             admitted = self.peers.admit(&theirs).await.map_err(ConnectionError::Pins)?;
         }

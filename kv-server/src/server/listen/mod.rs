@@ -4,6 +4,7 @@ pub(crate) mod accept;
 pub(crate) mod accept_http;
 mod brief;
 mod error;
+mod held;
 mod probe_port;
 pub(crate) mod socket;
 pub(crate) mod sockets;

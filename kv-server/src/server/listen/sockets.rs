@@ -125,7 +125,7 @@ impl Server {
         let listener = runtime.block_on(self.in_process.listen(&self.client_addr.to_string()));
         let in_process = stream::unfold(listener, |mut listener| async {
             let io = listener.accept().await?;
-            Some((Ok((io, Remote::local("this process"))), listener))
+            Some((Ok((io, Remote::local(super::held::IN_PROCESS))), listener))
         });
         let in_process = in_process.chain(stream::pending()).boxed();
         self.acceptors.push(runtime.spawn(Arc::clone(acceptor).run(in_process, Port::Client)));

@@ -90,28 +90,7 @@ async fn serve(
         first = handshake::first_bytes(&mut io).await?;
     }
     if http::is_http(first) {
-        let request_seen = Notify::new();
-        let opened = async {
-            opened.await;
-            // Until its request has been read, a connection counts as idle and would be closed without a response.
-            drop(timeout(HEADER_TIMEOUT, request_seen.notified()).await);
-        };
-        let handler = |request: hyper::Request<_>| {
-            request_seen.notify_one();
-            let is_post = request.method() == Method::POST;
-            let refused = refuse_method(request.method()).filter(|_| !is_post);
-            std::future::ready(match (refused, request.uri().path()) {
-                (Some(refused), _) => refused,
-                (None, "/livez") => reply(StatusCode::OK, http::TEXT, "ok\n"),
-                (None, "/version") => version(),
-                (None, "/health") => etcd_health(&Err(progress.to_string())),
-                // etcd's clients treat this as an unavailable node and try another.
-                _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, format!("{progress}\n")),
-            })
-        };
-        let served = http_connection::serve(first, io, HttpOptions::for_probes(), opened, handler);
-        // A client that has disconnected needs no response.
-        drop(served.await);
+        serve_http((first, io), &|| progress.to_string(), opened).await;
         return Ok(());
     }
     // The node's identity is unknown until the data directory is open, but a refusal does not need it.
@@ -120,6 +99,36 @@ async fn serve(
     let refused = Refused { refusal: Refusal::Stopping, advice: Some(format!("is {progress}")) };
     let response = Hello { purpose: theirs.purpose, ..ours }.refusing(refused);
     handshake::answer(&mut io, &response).await
+}
+
+/// Responds to HTTP requests with the node's `activity`, until it has `opened`.
+pub(super) async fn serve_http(
+    (first, io): ([u8; 4], Io),
+    activity: &(dyn Fn() -> String + Sync),
+    opened: impl Future<Output = ()>,
+) {
+    let request_seen = Notify::new();
+    let opened = async {
+        opened.await;
+        // Until its request has been read, a connection counts as idle and would be closed without a response.
+        drop(timeout(HEADER_TIMEOUT, request_seen.notified()).await);
+    };
+    let handler = |request: hyper::Request<_>| {
+        request_seen.notify_one();
+        let is_post = request.method() == Method::POST;
+        let refused = refuse_method(request.method()).filter(|_| !is_post);
+        std::future::ready(match (refused, request.uri().path()) {
+            (Some(refused), _) => refused,
+            (None, "/livez") => reply(StatusCode::OK, http::TEXT, "ok\n"),
+            (None, "/version") => version(),
+            (None, "/health") => etcd_health(&Err(activity())),
+            // etcd's clients treat this as an unavailable node and try another.
+            _ => reply(StatusCode::SERVICE_UNAVAILABLE, http::TEXT, activity() + "\n"),
+        })
+    };
+    let served = http_connection::serve(first, io, HttpOptions::for_probes(), opened, handler);
+    // A client that has disconnected needs no response.
+    drop(served.await);
 }
 
 #[cfg(test)]

@@ -1,6 +1,8 @@
 //! The permissions that each operation requires.
 
-use kv_types::{AccessChange, CompareKeys, Condition, KeyRange, OrderedTransaction, Update};
+use kv_types::{
+    AccessChange, CompareKeys, Condition, KeyRange, LEASE_HOLD, OrderedTransaction, Update,
+};
 
 use crate::{
     command::{
@@ -102,6 +104,7 @@ pub fn needs(operation: &Operation) -> Vec<Need<'_>> {
         Operation::DeleteRange { range } => vec![Need::Write(Keys::Range(range))],
         Operation::Transaction(txn) => needs_of_txn(Txn::Snapshot(txn)),
         Operation::Ordered(txn) => needs_of_txn(Txn::Ordered(txn)),
+        Operation::GrantLeaseAs { lease: LEASE_HOLD, .. } => vec![Need::Admin],
         Operation::RegisterSession
         | Operation::GrantLease { .. }
         | Operation::GrantLeaseAs { .. }

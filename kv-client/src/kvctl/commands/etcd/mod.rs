@@ -15,13 +15,14 @@ mod source;
 
 use std::time::Duration;
 
+use raft_rpc::LEASE_HOLD;
 use raft_rpc::etcd::auth::Converted;
 
 use self::marker::Marker;
 use self::source::Source;
 use super::snapshot::{AccessRestore, Input, SavedAccess, warn_if_exposed};
 use super::{builder, connect};
-use crate::import::{Copy, FIRST_REVISION};
+use crate::import::{Copy, FIRST_REVISION, HOLD_TTL};
 use crate::kvctl::args::{Format, FromEtcd, Global};
 use crate::kvctl::failure::Failure;
 use crate::kvctl::json::Object;
@@ -38,8 +39,13 @@ pub(crate) async fn import(
     let kv = connect(settings).map_err(Failure::Write)?;
     let initial_revision = kv.revision().await.map_err(Failure::Read)?;
     let mut marker = Marker::find(&kv).await?;
-    let imported = run(global, &args, &kv, initial_revision, &mut marker).await;
+    let level = kv.cluster().report().await.level;
+    let mut copy = Copy::new(kv.clone(), initial_revision);
+    let imported = run(global, &args, &kv, &mut copy, &mut marker).await;
     let (revision, keys) = imported.inspect_err(|failure| marker.explain(failure))?;
+    if copy.has_lease(LEASE_HOLD) {
+        explain_leases(&kv, level).await;
+    }
     print_result(&mut output, revision, keys)
 }
 
@@ -48,17 +54,17 @@ async fn run(
     global: &Global,
     args: &FromEtcd,
     kv: &Client,
-    initial_revision: u64,
+    copy: &mut Copy,
     marker: &mut Marker,
 ) -> Result<(u64, Option<u64>), Failure> {
-    let mut copy = Copy::new(kv.clone(), initial_revision);
+    let initial_revision = copy.revision();
     if let Some(path) = &args.from_etcd_snapshot {
         check_new(initial_revision, marker)?;
         let input = Input::open(path.clone()).await?;
         let file = input.rewound().map_err(|error| Failure::io(&input.name, error))?;
         let verified = database::verify(file, &input.name).await?;
         let access = plan_access(global, kv, args, &verified.backend.access).await?;
-        database::copy(verified, &mut copy, marker).await?;
+        database::copy(verified, copy, marker).await?;
         marker.finish(access).await?;
         return Ok((copy.revision(), None));
     }
@@ -67,6 +73,7 @@ async fn run(
     let resumes = initial_revision != FIRST_REVISION
         && !marker.is_set()
         && args.follow
+        && source.revision().await? >= initial_revision
         && compare::compare(&mut source, kv, initial_revision).await?.is_ok();
     if resumes {
         narrate(&format!("going on after revision {initial_revision}"));
@@ -83,18 +90,18 @@ async fn run(
     if resumes {
         marker.set().await?;
     } else {
-        database::copy(verified, &mut copy, marker).await?;
+        database::copy(verified, copy, marker).await?;
     }
     if !args.follow {
         marker.finish(access).await?;
         return Ok((copy.revision(), None));
     }
     narrate(&format!("copied up to revision {}; following", copy.revision()));
-    follow::follow(&mut source, &mut copy, args.idle).await?;
+    follow::follow(&mut source, copy, args.idle).await?;
     let revision = copy.revision();
     match compare::compare(&mut source, kv, revision).await? {
         Ok(keys) => {
-            follow::match_leases(&mut source, &copy).await?;
+            follow::match_leases(&mut source, copy).await?;
             marker.finish(access).await?;
             Ok((revision, Some(keys)))
         }
@@ -103,6 +110,23 @@ async fn run(
             Err(Failure::Problem)
         }
     }
+}
+
+/// Announces when the imported leases start to expire.
+async fn explain_leases(kv: &Client, level: u16) {
+    /// The feature level at which a write ends the hold.
+    const HOLD_LEVEL: u16 = 4;
+    if level < HOLD_LEVEL {
+        // If this fails, the hold expires.
+        drop(kv.revoke_lease(LEASE_HOLD).await);
+        return narrate(
+            "warning: the imported leases expire unless their owners renew them here within their TTL",
+        );
+    }
+    narrate(&format!(
+        "leases do not expire until a client writes a key, or for {}; then each has its full TTL",
+        humantime::format_duration(HOLD_TTL)
+    ));
 }
 
 /// Checks that the users and roles can be imported, and warns of those that will not be.
@@ -142,7 +166,7 @@ fn check_new(revision: u64, marker: &Marker) -> Result<(), Failure> {
     }
     Err(Failure::refused(
         format!("this cluster is at revision {revision}, and is no copy of that etcd"),
-        "import into a new cluster, which nobody has written to",
+        "import into a new cluster, which nobody has written to; the expiry of a lease counts as a write",
     ))
 }
 

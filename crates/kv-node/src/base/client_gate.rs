@@ -1,0 +1,57 @@
+//! [`ClientGate`]: keeps clients off a node whose cluster may still have to import etcd's data.
+
+use parking_lot::Mutex;
+use raft_rpc::EtcdImport;
+use tokio::sync::watch;
+
+use crate::config::operations::OperationsConfig;
+
+/// Decides whether a node accepts clients. While it is closed, the node takes part in consensus, but is not ready.
+#[derive(Debug)]
+pub struct ClientGate {
+    /// The node's activity while the gate is closed, as a phrase that follows "is".
+    closed: watch::Sender<Option<String>>,
+    import: Mutex<Option<EtcdImport>>,
+}
+
+impl ClientGate {
+    pub(crate) fn new(settings: &OperationsConfig) -> Self {
+        let closed = settings.holds_clients.then(|| "starting".to_owned());
+        Self {
+            closed: watch::Sender::new(closed),
+            import: Mutex::new(settings.etcd_import.clone()),
+        }
+    }
+
+    /// Returns the node's activity if the gate is closed.
+    #[must_use]
+    pub fn closed(&self) -> Option<String> {
+        self.closed.borrow().clone()
+    }
+
+    /// Closes the gate to new connections. Returns whether `activity` differs from the previous one.
+    pub fn close(&self, activity: &str) -> bool {
+        self.closed.send_replace(Some(activity.to_owned())).as_deref() != Some(activity)
+    }
+
+    /// Opens the gate.
+    pub fn open(&self) {
+        self.closed.send_replace(None);
+    }
+
+    /// Waits until the gate is open.
+    pub async fn opened(&self) {
+        // The sender is borrowed, so it outlives the wait.
+        drop(self.closed.subscribe().wait_for(Option::is_none).await);
+    }
+
+    /// Returns the import that this node reports to its peers.
+    pub(crate) fn import(&self) -> Option<EtcdImport> {
+        self.import.lock().clone()
+    }
+
+    /// Sets the import that this node reports to its peers.
+    pub fn announce(&self, import: EtcdImport) {
+        *self.import.lock() = Some(import);
+    }
+}
