@@ -224,7 +224,9 @@ pub(crate) mod filters {
     const NAMES: &[&str] = &["NOPUT", "NODELETE"];
 
     pub(crate) fn serialize<S: Serializer>(list: &[i32], to: S) -> Result<S::Ok, S::Error> {
-        to.collect_seq(list)
+        let name = |number: &i32| write_name(NAMES, *number, serde_json::value::Serializer);
+        let names: Result<Vec<Value>, _> = list.iter().map(name).collect();
+        names.map_err(serde::ser::Error::custom)?.serialize(to)
     }
 
     pub(crate) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Vec<i32>, D::Error> {
