@@ -1,10 +1,12 @@
 //! Sends the same random requests to a real etcd and to this store, and compares the responses field by field.
+//! `cargo test` uses the etcd in `PATH`. This builds etcd 3.7, which is the reference, and uses that:
 //!
 //! ```text
-//! ETCD_SEEDS=100 cargo test -p kv-server --test node differential
+//! ETCD_SEEDS=100 tests/conformance/run differential
 //! ```
 
 mod json;
+mod keys_only;
 mod transcript;
 mod watches;
 
@@ -323,14 +325,18 @@ impl Side {
     /// Executes a request and formats the response, masking the fields that differ between any two clusters.
     pub(crate) async fn execute(&mut self, call: &Call) -> String {
         let text = match call.clone() {
-            Call::Range(it) => format!("{:?}", self.call::<RangeResponse>("KV/Range", &it).await),
+            Call::Range(it) => {
+                let response = self.call("KV/Range", &it).await;
+                format!("{:?}", response.map(|response| keys_only::mask_range(&it, response)))
+            }
             Call::Put(mut it) => {
                 it.lease = self.lease(it.lease);
                 format!("{:?}", self.call::<PutResponse>("KV/Put", &it).await)
             }
             Call::Txn(mut it) => {
                 self.with_leases(&mut it);
-                format!("{:?}", self.call::<TxnResponse>("KV/Txn", &it).await)
+                let response = self.call("KV/Txn", &it).await;
+                format!("{:?}", response.map(|response| keys_only::mask_txn(&it, response)))
             }
             Call::Delete(it) => {
                 format!("{:?}", self.call::<DeleteRangeResponse>("KV/DeleteRange", &it).await)

@@ -1,0 +1,129 @@
+// Package cluster runs three local nodes of kv-server or etcd with default settings.
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+	"go.uber.org/zap"
+
+	"conformance/internal/must"
+)
+
+// Size is the number of nodes.
+const Size = 3
+
+// Cluster is a set of node processes that share a temporary directory.
+type Cluster struct {
+	program, dir string
+	port         int
+	tls          *tls.Config
+	Nodes        [Size]*exec.Cmd
+}
+
+// New starts a cluster on loopback. A program named "etcd" gets etcd's flags.
+func New(program string, port int, mutualTLS bool) *Cluster {
+	c := &Cluster{program: program, port: port, dir: must.Get(os.MkdirTemp("", "cluster"))}
+	if mutualTLS {
+		c.issueCertificates()
+	}
+	for i := range Size {
+		c.Start(i)
+	}
+	for i := range Size {
+		c.WaitReady(i)
+	}
+	return c
+}
+
+// Endpoint returns the client address of node i.
+func (c *Cluster) Endpoint(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i) }
+
+func (c *Cluster) peer(i int) string { return fmt.Sprintf("127.0.0.1:%d", c.port+2*i+1) }
+func (c *Cluster) path(i int) string { return fmt.Sprintf("%s/n%d", c.dir, i+1) }
+
+// Start starts node i, on its existing data if it has run before.
+func (c *Cluster) Start(i int) {
+	var args, members []string
+	cert, key, ca := c.path(i)+".crt", c.path(i)+".key", c.dir+"/ca.crt"
+	if filepath.Base(c.program) == "etcd" {
+		scheme := "http://"
+		if c.tls != nil {
+			scheme = "https://"
+			for _, p := range []string{"--", "--peer-"} {
+				args = append(args, p+"cert-file", cert, p+"key-file", key, p+"trusted-ca-file", ca, p+"client-cert-auth")
+			}
+		}
+		for j := range Size {
+			members = append(members, fmt.Sprintf("n%d=%s%s", j, scheme, c.peer(j)))
+		}
+		args = append(args, "--name", fmt.Sprint("n", i), "--initial-cluster", strings.Join(members, ","),
+			"--listen-client-urls", scheme+c.Endpoint(i), "--advertise-client-urls", scheme+c.Endpoint(i),
+			"--listen-peer-urls", scheme+c.peer(i), "--initial-advertise-peer-urls", scheme+c.peer(i),
+			"--quota-backend-bytes", "8589934592", "--log-level", "error")
+	} else {
+		for j := range Size {
+			members = append(members, fmt.Sprintf("%d=%s/%s", j+1, c.peer(j), c.Endpoint(j)))
+		}
+		args = []string{"run", "--id", fmt.Sprint(i + 1), "--cluster", strings.Join(members, ","),
+			"--listen-client", c.Endpoint(i), "--listen-peer", c.peer(i)}
+		if c.tls != nil {
+			args = append(args, "--tls-cert", cert, "--tls-key", key, "--tls-ca", ca, "--tls-required", "--tls-client-cert")
+		}
+	}
+	cmd := exec.Command(c.program, append(args, "--data-dir", c.path(i))...)
+	log := must.Get(os.OpenFile(c.path(i)+".log", os.O_APPEND|os.O_CREATE|os.O_WRONLY, 0o600))
+	defer log.Close()
+	cmd.Stderr = log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	must.Do(cmd.Start())
+	c.Nodes[i] = cmd
+}
+
+// Client returns a new client of node i.
+func (c *Cluster) Client(i int) *clientv3.Client {
+	return must.Get(clientv3.New(clientv3.Config{Endpoints: []string{c.Endpoint(i)}, TLS: c.tls, Logger: zap.NewNop()}))
+}
+
+// WaitReady returns once node i serves a linearizable read.
+func (c *Cluster) WaitReady(i int) {
+	for end := time.Now().Add(2 * time.Minute); time.Now().Before(end); time.Sleep(10 * time.Millisecond) {
+		conn, err := net.Dial("tcp", c.Endpoint(i))
+		if err != nil {
+			continue
+		}
+		conn.Close()
+		client := c.Client(i)
+		ctx, cancel := context.WithTimeout(context.Background(), 200*time.Millisecond)
+		_, err = client.Get(ctx, "ready")
+		cancel()
+		client.Close()
+		if err == nil {
+			return
+		}
+	}
+	panic("node is not ready: see " + c.path(i) + ".log")
+}
+
+// Kill sends SIGKILL to node i and waits for it to exit.
+func (c *Cluster) Kill(i int) {
+	_ = c.Nodes[i].Process.Kill()
+	_ = c.Nodes[i].Wait()
+}
+
+// Close kills all nodes and removes their data.
+func (c *Cluster) Close() {
+	for i := range Size {
+		c.Kill(i)
+	}
+	os.RemoveAll(c.dir)
+}
