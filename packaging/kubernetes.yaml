@@ -1,0 +1,132 @@
+# Three or more nodes with mutual TLS, in any namespace. It needs the Secret kv-tls; see docs/containers.md.
+
+# Gives each pod a stable DNS name, which must resolve before the pod is ready: readiness needs a quorum.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kv-nodes
+  labels: {app.kubernetes.io/name: kv}
+spec:
+  clusterIP: None
+  publishNotReadyAddresses: true
+  selector: {app.kubernetes.io/name: kv}
+  ports:
+    - {name: client, port: 3331, targetPort: client}
+    - {name: peer, port: 4331, targetPort: peer}
+    - {name: metrics, port: 3332, targetPort: metrics}
+---
+# Sends clients to the nodes that are ready.
+apiVersion: v1
+kind: Service
+metadata:
+  name: kv
+  labels: {app.kubernetes.io/name: kv}
+spec:
+  selector: {app.kubernetes.io/name: kv}
+  ports:
+    - {name: client, port: 3331, targetPort: client}
+---
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: kv
+  labels: {app.kubernetes.io/name: kv}
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels: {app.kubernetes.io/name: kv}
+---
+apiVersion: apps/v1
+kind: StatefulSet
+metadata:
+  name: kv
+  labels: {app.kubernetes.io/name: kv}
+spec:
+  serviceName: kv-nodes
+  replicas: 3
+  # No pod becomes ready alone, so starting them in order would never finish.
+  podManagementPolicy: Parallel
+  minReadySeconds: 10
+  selector:
+    matchLabels: {app.kubernetes.io/name: kv}
+  template:
+    metadata:
+      labels: {app.kubernetes.io/name: kv}
+    spec:
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 65532
+        runAsGroup: 65532
+        fsGroup: 65532
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      affinity:
+        podAntiAffinity:
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - weight: 100
+              podAffinityTerm:
+                topologyKey: kubernetes.io/hostname
+                labelSelector:
+                  matchLabels: {app.kubernetes.io/name: kv}
+      containers:
+        - name: kv
+          image: kv-server:0.4.0
+          env:
+            - name: POD
+              valueFrom: {fieldRef: {fieldPath: metadata.name}}
+            - name: NAMESPACE
+              valueFrom: {fieldRef: {fieldPath: metadata.namespace}}
+            - {name: DOMAIN, value: "kv-nodes.$(NAMESPACE).svc"}
+            - {name: KVCTL_ENDPOINTS, value: "unix:/data/admin.sock"}
+          args:
+            # The first three pods bootstrap the cluster. Further pods join through them, so the list never changes.
+            - --peers=kv-0=https://kv-0.$(DOMAIN):4331,kv-1=https://kv-1.$(DOMAIN):4331,kv-2=https://kv-2.$(DOMAIN):4331
+            - --cluster-token=$(DOMAIN)
+            - --advertise-peer=https://$(POD).$(DOMAIN):4331
+            - --advertise-client=https://$(POD).$(DOMAIN):3331
+            - --http-listen=0.0.0.0:3332
+            - --tls-cert=/tls/tls.crt
+            - --tls-key=/tls/tls.key
+            - --tls-ca=/tls/ca.crt
+            - --tls-required
+            - --tls-client-cert
+            - --log-format=json
+          ports:
+            - {name: client, containerPort: 3331}
+            - {name: peer, containerPort: 4331}
+            - {name: metrics, containerPort: 3332}
+          startupProbe:
+            httpGet: {path: /livez, port: metrics}
+            periodSeconds: 2
+            failureThreshold: 300
+          livenessProbe:
+            httpGet: {path: /livez, port: metrics}
+            timeoutSeconds: 5
+            failureThreshold: 6
+          readinessProbe:
+            httpGet: {path: /readyz, port: metrics}
+            periodSeconds: 3
+            timeoutSeconds: 3
+          resources:
+            requests: {cpu: 250m, memory: 1Gi}
+            limits: {memory: 1Gi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: data, mountPath: /data}
+            - {name: tls, mountPath: /tls, readOnly: true}
+      volumes:
+        - name: tls
+          # A node rejects a key that everybody can read.
+          secret: {secretName: kv-tls, defaultMode: 0440}
+  volumeClaimTemplates:
+    - metadata:
+        name: data
+      spec:
+        accessModes: [ReadWriteOnce]
+        resources:
+          requests: {storage: 10Gi}
