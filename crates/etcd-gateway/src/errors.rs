@@ -6,6 +6,7 @@ use std::{
     sync::Arc,
 };
 
+use kv_node::auth::refusal;
 use kv_state::{is_response_lost, response_size::RESPONSE};
 use raft_rpc::{Response, WireError};
 use tonic::{Code, Status};
@@ -155,6 +156,9 @@ pub(crate) fn status_of(native: &WireError) -> Status {
         }
         WireError::LeaseNotFound { .. } => error(Code::NotFound, "requested lease not found"),
         WireError::Denied { .. } => error(Code::PermissionDenied, "permission denied"),
+        WireError::LoginRefused { reason, .. } if reason == refusal::STALE => {
+            bad_input("revision of auth store is old")
+        }
         WireError::LoginRefused { .. } => error(Code::Unauthenticated, "invalid auth token"),
         WireError::ChangeRefused { reason, .. } => error(Code::FailedPrecondition, reason),
         WireError::Unsupported { reason, advice, .. } => {

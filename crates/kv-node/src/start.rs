@@ -66,7 +66,10 @@ use crate::{
         reader::{LONG_READ_QUEUE, Reader},
         watchers::Watchers,
     },
-    service::{Service, token_key::maintain_token_key},
+    service::{
+        Service,
+        tokens::{extend_tokens, maintain_token_key},
+    },
     telemetry::{Telemetry, audit::Audit, metrics::MeteredConnector},
 };
 
@@ -305,7 +308,12 @@ fn assemble(
     let memory =
         Arc::new(MemoryBudget::new(node, env.settings.load().client_memory_bytes, memory_limit()));
     let telemetry = Arc::new(Telemetry::new(&local, audit, applied.index));
-    let auth = Arc::new(Auth::new(node, state.access().clone(), Arc::clone(&memory)));
+    let auth = Arc::new(Auth::new(
+        node,
+        state.access().clone(),
+        Arc::clone(&env.settings),
+        Arc::clone(&memory),
+    ));
     let consensus = Arc::new(ConsensusHandle::new(
         local.clock,
         local.limits.queue,
@@ -400,6 +408,7 @@ fn spawn_tasks(
         runtime.spawn(report_disk(Arc::clone(&monitor.capacity), Arc::clone(&monitor.dispatcher))),
     );
     drop(runtime.spawn(maintain_token_key(Arc::clone(service))));
+    drop(runtime.spawn(extend_tokens(Arc::clone(service))));
     if let Some(tls) = env.tls.clone() {
         let lifecycle = Arc::clone(&monitor.local.lifecycle);
         drop(runtime.spawn(tls.watch_files(Arc::clone(&monitor.cluster), lifecycle)));

@@ -58,9 +58,10 @@ async fn users_survive_a_round_trip_through_etcd() {
     shell(&cluster, &changes, 0);
 
     wipe(&mut cluster, &[]).await;
-    let output = shell(&cluster, "kvctl import --from-etcd-snapshot again.db", 0);
-    assert_contains(&output, r#"skipped user "anonymous""#);
-    assert_contains(&shell(&cluster, LIST_ACCESS, 0), "backup\tetcd-reader");
+    shell(&cluster, "kvctl import --from-etcd-snapshot again.db", 0);
+    // etcd's user of that name is an ordinary one, so the keys stay protected.
+    assert_contains(&shell(&cluster, LIST_ACCESS, 0), "anonymous\troot\tpassword");
+    assert_contains(&shell(&cluster, LIST_ACCESS, 0), "backup\treader");
     assert_protected(&cluster).await;
 
     wipe(&mut cluster, &[]).await;

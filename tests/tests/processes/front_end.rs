@@ -136,6 +136,7 @@ impl Rejection {
             ("invalid auth token", Self::Unauthenticated),
             ("too many failures", Self::Throttled),
             ("too large", Self::Invalid),
+            ("1 to 1024 bytes", Self::Invalid),
             ("1 to 64 letters", Self::Invalid),
             ("database space exceeded", Self::NoSpace),
         ];

@@ -13,6 +13,7 @@ mod diagnosis;
 mod divergence;
 mod doctor;
 mod etcd;
+mod etcd_auth;
 mod etcd_backup;
 mod etcd_history;
 mod etcd_leader_lost;

@@ -1,19 +1,27 @@
 //! etcd's Auth service, mapped onto the native users and roles.
+//!
+//! In strict mode, the built-in user and roles are invisible, and `root` is a role that clients add. Otherwise they appear
+//! as they do to native clients.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD as BASE64};
 use etcd_wire::{
     auth::{READ, READ_AND_WRITE, WRITE, keys, permissions},
     messages::{
         AuthStatusResponse, AuthenticateRequest, AuthenticateResponse, HeaderResponse, Nothing,
-        RoleAddRequest, RoleGrantRequest, RoleRequest, RoleResponse, RoleRevokeRequest,
-        RolesResponse, UserAddRequest, UserGrantRequest, UserPasswordRequest, UserRequest,
-        UserResponse, UserRevokeRequest, UsersResponse,
+        Permission as EtcdPermission, RoleAddRequest, RoleGrantRequest, RoleRequest, RoleResponse,
+        RoleRevokeRequest, RolesResponse, UserAddRequest, UserGrantRequest, UserPasswordRequest,
+        UserRequest, UserResponse, UserRevokeRequest, UsersResponse,
     },
 };
-use kv_state::access::Need;
+use kv_node::auth::refusal;
+use kv_state::{
+    access::{Need, Rules},
+    level::Level,
+};
 use raft_rpc::{
-    AccessChange, AccessReport, AdminRequest, AdminResponse, Login, Permission, READER, ROOT,
-    Request, Response, RoleReport, Secret, UserReport, WireError, WriteOperation, bcrypt_cost,
+    AccessChange, AccessReport, AdminRequest, AdminResponse, KeyRange, LOCKED_HASH, Login,
+    OPERATOR, Permission, READER, ROOT, Request, Response, RoleReport, Secret, UserReport,
+    WireError, WriteOperation, bcrypt_cost,
 };
 use tonic::{Code, Status};
 
@@ -23,30 +31,78 @@ use crate::{
     kv::write::write_result,
 };
 
-/// A hash that no password matches. Unlike a user created with `no_password`, its user can be given a password again.
-const LOCKED: &str = "!";
-
 fn refused(text: &str) -> Status {
     error(Code::FailedPrecondition, text)
 }
 
-fn user<'a>(report: &'a AccessReport, name: &str) -> GrpcResult<&'a UserReport> {
-    let found = report.users.iter().find(|it| it.name == name);
-    found.ok_or_else(|| refused("user name not found"))
+/// The users and roles as etcd's API shows them.
+struct Directory {
+    report: AccessReport,
+    /// True if the state machine applies etcd's rules to this client's changes.
+    is_strict: bool,
 }
 
-fn role<'a>(report: &'a AccessReport, name: &str) -> GrpcResult<&'a RoleReport> {
-    let found = report.roles.iter().find(|it| it.name == name);
-    found.ok_or_else(|| refused("role name not found"))
+impl Directory {
+    /// The anonymous user stays visible in strict mode if it has a role, because that opens keys.
+    fn users(&self) -> impl Iterator<Item = &UserReport> {
+        let is_hidden =
+            |it: &UserReport| self.is_strict && it.is_anonymous() && it.roles.is_empty();
+        self.report.users.iter().filter(move |it| !is_hidden(it))
+    }
+
+    fn user(&self, name: &str) -> GrpcResult<&UserReport> {
+        self.users().find(|it| it.name == name).ok_or_else(|| refused("user name not found"))
+    }
+
+    /// Returns a role that has been added.
+    fn role(&self, name: &str) -> GrpcResult<&RoleReport> {
+        let found = self.report.roles.iter().find(|it| it.name == name);
+        found.ok_or_else(|| refused("role name not found"))
+    }
+
+    /// Returns whether a role exists without having been added.
+    fn is_built_in(&self, role: &str) -> bool {
+        !self.is_strict
+            && (role == ROOT || [READER, OPERATOR].contains(&role) && self.role(role).is_err())
+    }
+
+    /// Rejects a change to the root user or role while authentication is enabled: it could lock out all administrators.
+    fn check_root(&self, name: &str) -> GrpcResult<()> {
+        if name == ROOT && self.report.enabled { Err(invalid_management()) } else { Ok(()) }
+    }
+}
+
+fn invalid_management() -> Status {
+    errors::bad_input("invalid auth management")
+}
+
+/// Translates the failure of a password login.
+fn login_status(error: &WireError) -> Status {
+    let WireError::LoginRefused { reason, retry_after_ms, .. } = error else {
+        return status_of(error);
+    };
+    match reason.as_str() {
+        _ if *retry_after_ms > 0 => Status::resource_exhausted(reason),
+        refusal::PLAINTEXT => {
+            Status::failed_precondition("passwords are not taken over a connection without TLS")
+        }
+        refusal::NO_PASSWORD => {
+            Status::unknown("auth: authentication failed, password was given for no password user")
+        }
+        refusal::VERIFY_ONLY => {
+            Status::unknown("auth: token signing attempted with verify-only key")
+        }
+        _ => errors::bad_input("authentication failed, invalid user ID or password"),
+    }
 }
 
 /// Returns the secret that a request sets. As in etcd, `password` takes precedence, and `hashed` is a bcrypt hash in base64.
-fn secret(password: String, hashed: &str) -> GrpcResult<Secret> {
+fn secret(password: &str, hashed: &str) -> GrpcResult<Secret> {
     if !password.is_empty() {
-        return Ok(Secret::Password(password));
+        return Ok(Secret::Password(password.to_owned()));
     }
     if hashed.is_empty() {
-        return Ok(Secret::Hash(LOCKED.to_owned()));
+        return Ok(Secret::Hash(LOCKED_HASH.to_owned()));
     }
     // The `base64` tool wraps its output, and its input often ends with a newline.
     let decoded = BASE64.decode(hashed.replace(['\r', '\n'], "")).unwrap_or_default();
@@ -57,41 +113,72 @@ fn secret(password: String, hashed: &str) -> GrpcResult<Secret> {
 }
 
 impl Caller {
-    async fn access(&self) -> GrpcResult<AccessReport> {
+    async fn is_level_four(&self) -> bool {
+        self.service().settled_level(self.timeout / 2).await >= Level::FOUR
+    }
+
+    async fn directory_of(&self, report: AccessReport) -> Directory {
+        let is_strict =
+            self.service().rules(&self.ctx) == Rules::Etcd && self.is_level_four().await;
+        Directory { report, is_strict }
+    }
+
+    /// Returns the users and roles to an administrator.
+    async fn directory(&self) -> GrpcResult<Directory> {
         match self.call(Request::Admin(AdminRequest::Access)).await? {
-            Response::Admin(AdminResponse::Access(report)) => Ok(report.into_inner()),
+            Response::Admin(AdminResponse::Access(report)) => {
+                Ok(self.directory_of(report.into_inner()).await)
+            }
             other => Err(mismatch(&other)),
         }
     }
 
     /// Returns the users and roles to an administrator, or to a user for whom `is_own` holds.
-    async fn access_for(&self, is_own: impl Fn(&UserReport) -> bool) -> GrpcResult<AccessReport> {
+    async fn directory_for(&self, is_own: impl Fn(&UserReport) -> bool) -> GrpcResult<Directory> {
         if let Some(name) = self.ctx.user() {
-            let report = self.as_node().access().await?;
-            if user(&report, name).is_ok_and(is_own) {
-                return Ok(report);
+            let directory = self.lookup(Need::Login).await?;
+            if directory.user(name).is_ok_and(is_own) {
+                return Ok(directory);
             }
         }
-        self.access().await
+        self.directory().await
     }
 
-    /// Returns the users and roles to check a change against. Unlike `access`, it does not count as a request of its own.
-    async fn lookup(&self, need: Need<'_>) -> GrpcResult<AccessReport> {
+    /// Like [`directory`](Self::directory), for any `need`, and without counting as a request of its own.
+    async fn lookup(&self, need: Need<'_>) -> GrpcResult<Directory> {
         self.barrier().await?;
         self.authorize(need)?;
-        Ok(self.view().access_report())
+        Ok(self.directory_of(self.view().access_report()).await)
     }
 
-    async fn change_access(&self, change: AccessChange) -> GrpcResult<HeaderResponse> {
-        let (revision, ..) = write_result(self.write(WriteOperation::Access(change)).await?)?;
+    /// Makes the changes that `plan` derives from the current users and roles, or returns its error.
+    async fn change_access(
+        &self,
+        need: Need<'_>,
+        plan: impl Fn(&Directory) -> GrpcResult<Vec<AccessChange>>,
+    ) -> GrpcResult<HeaderResponse> {
+        let changes = plan(&self.lookup(need).await?)?;
+        let mut revision = self.revision();
+        for change in changes {
+            match self.write(WriteOperation::Access(change)).await {
+                Ok(response) => revision = write_result(response)?.0,
+                // A concurrent change came first. Planning again yields the error in etcd's words.
+                Err(status) if status.code() == Code::FailedPrecondition => {
+                    plan(&self.lookup(need).await?)?;
+                    return Err(status);
+                }
+                Err(status) => return Err(status),
+            }
+        }
         Ok(HeaderResponse { header: self.header(revision) })
     }
 
     pub(crate) async fn auth_status(&self, _request: Nothing) -> GrpcResult<AuthStatusResponse> {
+        self.service().catch_up().await;
         Ok(AuthStatusResponse {
             header: self.header(self.revision()),
             enabled: self.view().is_auth_enabled(),
-            auth_revision: (*self.view().access_changes().borrow()).max(1),
+            auth_revision: self.view().auth_revision(),
         })
     }
 
@@ -99,6 +186,8 @@ impl Caller {
         &self,
         request: AuthenticateRequest,
     ) -> GrpcResult<AuthenticateResponse> {
+        // The password may just have been set through another node.
+        self.service().catch_up().await;
         if !self.view().is_auth_enabled() {
             return Err(refused("authentication is not enabled"));
         }
@@ -111,216 +200,260 @@ impl Caller {
                 header: self.header(self.revision()),
                 token: logged_in.token,
             }),
-            Err(WireError::LoginRefused { .. }) if !self.ctx.conn().is_secure() => {
-                Err(Status::failed_precondition(
-                    "passwords are not taken over a connection without TLS",
-                ))
-            }
-            Err(WireError::LoginRefused { retry_after_ms: 0, .. }) => {
-                Err(errors::bad_input("authentication failed, invalid user ID or password"))
-            }
-            Err(WireError::LoginRefused { reason, .. }) => Err(Status::resource_exhausted(reason)),
-            Err(error) => Err(status_of(&error)),
+            Err(error) => Err(login_status(&error)),
         }
     }
 
     pub(crate) async fn enable_auth(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Admin).await?;
-        let root = report.users.iter().find(|it| it.name == ROOT);
-        let root = root.ok_or_else(|| refused("root user does not exist"))?;
-        if !root.roles.iter().any(|it| it == ROOT) {
-            return Err(refused("root user does not have root role"));
-        }
-        self.change_access(AccessChange::Enable { token_key: Vec::new() }).await
+        self.change_access(Need::Admin, |directory| {
+            if directory.report.enabled {
+                return Ok(Vec::new());
+            }
+            let root = directory.user(ROOT).map_err(|_missing| refused("root user does not exist"))?;
+            if !root.roles.iter().any(|it| it == ROOT) {
+                return Err(refused("root user does not have root role"));
+            }
+            if !self.service().accepts_secrets(&self.ctx) {
+                return Err(refused(
+                    "enabling authentication would lock this client out, because passwords are not accepted without TLS: \
+                     connect with TLS, or set `auth.allow-plaintext` on all nodes",
+                ));
+            }
+            Ok(vec![AccessChange::Enable { token_key: Vec::new() }])
+        })
+        .await
     }
 
     pub(crate) async fn disable_auth(&self, _request: Nothing) -> GrpcResult<HeaderResponse> {
-        self.change_access(AccessChange::Disable).await
+        self.change_access(Need::Admin, |_directory| Ok(vec![AccessChange::Disable])).await
     }
 
     pub(crate) async fn add_user(&self, request: UserAddRequest) -> GrpcResult<HeaderResponse> {
-        if request.name.is_empty() {
-            return Err(errors::bad_input("user name is empty"));
-        }
-        if user(&self.lookup(Need::Admin).await?, &request.name).is_ok() {
-            return Err(refused("user name already exists"));
-        }
-        let secret = match request.options {
-            Some(options) if options.no_password => Secret::None,
-            Some(_) | None => secret(request.password, &request.hashed_password)?,
-        };
-        self.change_access(AccessChange::AddUser { user: request.name, secret }).await
+        self.change_access(Need::Admin, |directory| {
+            if request.name.is_empty() {
+                return Err(errors::bad_input("user name is empty"));
+            }
+            if directory.user(&request.name).is_ok() {
+                return Err(refused("user name already exists"));
+            }
+            let secret = match &request.options {
+                Some(options) if options.no_password => Secret::None,
+                Some(_) | None => secret(&request.password, &request.hashed_password)?,
+            };
+            Ok(vec![AccessChange::AddUser { user: request.name.clone(), secret }])
+        })
+        .await
     }
 
     pub(crate) async fn user(&self, request: UserRequest) -> GrpcResult<UserResponse> {
-        let report = self.access_for(|user| user.name == request.name).await?;
-        let roles = user(&report, &request.name)?.roles.clone();
+        let directory = self.directory_for(|user| user.name == request.name).await?;
+        let mut roles = directory.user(&request.name)?.roles.clone();
+        roles.sort_unstable();
         Ok(UserResponse { header: self.header(self.revision()), roles })
     }
 
     pub(crate) async fn users(&self, _request: Nothing) -> GrpcResult<UsersResponse> {
-        let users = self.access().await?.users.into_iter().map(|it| it.name).collect();
+        let users = self.directory().await?.users().map(|it| it.name.clone()).collect();
         Ok(UsersResponse { header: self.header(self.revision()), users })
     }
 
-    /// Rejects a change to the root user or role while authentication is enabled: it could lock out all administrators.
-    fn check_root(&self, name: &str) -> GrpcResult<()> {
-        match name == ROOT && self.view().is_auth_enabled() {
-            true => Err(errors::bad_input("invalid auth management")),
-            false => Ok(()),
-        }
-    }
-
     pub(crate) async fn remove_user(&self, request: UserRequest) -> GrpcResult<HeaderResponse> {
-        user(&self.lookup(Need::Admin).await?, &request.name)?;
-        self.check_root(&request.name)?;
-        self.change_access(AccessChange::RemoveUser { user: request.name }).await
+        self.change_access(Need::Admin, |directory| {
+            directory.user(&request.name)?;
+            directory.check_root(&request.name)?;
+            Ok(vec![AccessChange::RemoveUser { user: request.name.clone() }])
+        })
+        .await
     }
 
     pub(crate) async fn change_password(
         &self,
         request: UserPasswordRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Identity(&request.name)).await?;
-        let secret = match user(&report, &request.name)?.has_secret {
-            true => secret(request.password, &request.hashed_password)?,
-            // As in etcd, a user created with `no_password` stays without one.
-            false => Secret::None,
-        };
-        self.change_access(AccessChange::SetSecret { user: request.name, secret }).await
+        self.change_access(Need::Identity(&request.name), |directory| {
+            let secret = match directory.user(&request.name)?.has_secret {
+                true => secret(&request.password, &request.hashed_password)?,
+                // As in etcd, a user created with `no_password` stays without one.
+                false => Secret::None,
+            };
+            Ok(vec![AccessChange::SetSecret { user: request.name.clone(), secret }])
+        })
+        .await
     }
 
     pub(crate) async fn grant_role(&self, request: UserGrantRequest) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Admin).await?;
-        user(&report, &request.user)?;
-        if !is_built_in(&request.role) {
-            role(&report, &request.role)?;
-        }
         let UserGrantRequest { user, role } = request;
-        self.change_access(AccessChange::Grant { user, role }).await
+        self.change_access(Need::Admin, |directory| {
+            directory.user(&user)?;
+            if role != ROOT && !directory.is_built_in(&role) {
+                directory.role(&role)?;
+            }
+            Ok(vec![AccessChange::Grant { user: user.clone(), role: role.clone() }])
+        })
+        .await
     }
 
     pub(crate) async fn revoke_role(
         &self,
         request: UserRevokeRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Admin).await?;
-        if !user(&report, &request.name)?.roles.contains(&request.role) {
-            return Err(refused("role is not granted to the user"));
-        }
-        if request.role == ROOT {
-            self.check_root(&request.name)?;
-        }
         let UserRevokeRequest { name: user, role } = request;
-        self.change_access(AccessChange::Revoke { user, role }).await
+        self.change_access(Need::Admin, |directory| {
+            if !directory.user(&user)?.roles.contains(&role) {
+                return Err(refused("role is not granted to the user"));
+            }
+            if role == ROOT {
+                directory.check_root(&user)?;
+            }
+            Ok(vec![AccessChange::Revoke { user: user.clone(), role: role.clone() }])
+        })
+        .await
     }
 
     pub(crate) async fn add_role(&self, request: RoleAddRequest) -> GrpcResult<HeaderResponse> {
-        if request.name.is_empty() {
-            return Err(errors::bad_input("role name is empty"));
-        }
-        if request.name == ROOT {
-            // etcd's users must create the root role, but here it is built in.
-            self.access().await?;
-            return Ok(HeaderResponse { header: self.header(self.revision()) });
-        }
-        if is_built_in(&request.name)
-            || role(&self.lookup(Need::Admin).await?, &request.name).is_ok()
-        {
-            return Err(refused("role name already exists"));
-        }
-        self.change_access(AccessChange::AddRole { role: request.name }).await
+        self.change_access(Need::Admin, |directory| match &*request.name {
+            "" => Err(errors::bad_input("role name is empty")),
+            // etcd's users create this role as a matter of course.
+            ROOT if directory.is_built_in(ROOT) => Ok(Vec::new()),
+            role if directory.is_built_in(role) || directory.role(role).is_ok() => {
+                Err(refused("role name already exists"))
+            }
+            role => Ok(vec![AccessChange::AddRole { role: role.to_owned() }]),
+        })
+        .await
     }
 
     pub(crate) async fn role(&self, request: RoleRequest) -> GrpcResult<RoleResponse> {
-        let report = self.access_for(|user| user.roles.contains(&request.role)).await?;
-        let perm = match is_built_in(&request.role) {
+        let directory = self.directory_for(|user| user.roles.contains(&request.role)).await?;
+        let mut perm = match directory.is_built_in(&request.role) {
             true => Vec::new(),
-            false => permissions(role(&report, &request.role)?),
+            false => permissions(directory.role(&request.role)?),
         };
+        if request.role == ROOT {
+            perm = vec![EtcdPermission {
+                perm_type: READ_AND_WRITE,
+                key: "".into(),
+                range_end: "\0".into(),
+            }];
+        }
         Ok(RoleResponse { header: self.header(self.revision()), perm })
     }
 
     pub(crate) async fn roles(&self, _request: Nothing) -> GrpcResult<RolesResponse> {
-        let mut roles: Vec<String> =
-            self.access().await?.roles.into_iter().map(|it| it.name).collect();
-        roles.push(ROOT.to_owned());
+        let directory = self.directory().await?;
+        let mut roles = Vec::from_iter(directory.is_built_in(ROOT).then(|| ROOT.to_owned()));
+        roles.extend(directory.report.roles.into_iter().map(|it| it.name));
         roles.sort_unstable();
+        roles.dedup();
         Ok(RolesResponse { header: self.header(self.revision()), roles })
     }
 
     pub(crate) async fn remove_role(&self, request: RoleRequest) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Admin).await?;
-        if request.role != ROOT {
-            role(&report, &request.role)?;
-            return self.change_access(AccessChange::RemoveRole { role: request.role }).await;
-        }
-        self.check_root(ROOT)?;
-        // The built-in role cannot be deleted, so revoke it from all users instead.
-        for user in report.users.into_iter().filter(|it| it.roles.iter().any(|it| it == ROOT)) {
-            let revoke = AccessChange::Revoke { user: user.name, role: ROOT.to_owned() };
-            self.change_access(revoke).await?;
-        }
-        Ok(HeaderResponse { header: self.header(self.revision()) })
+        let role = request.role;
+        self.change_access(Need::Admin, |directory| {
+            directory.check_root(&role)?;
+            if role == ROOT && directory.is_built_in(ROOT) {
+                // The built-in role cannot be deleted, so revoke it from all users instead.
+                let holders = directory.users().filter(|it| it.roles.contains(&role));
+                let revoke = |it: &UserReport| AccessChange::Revoke {
+                    user: it.name.clone(),
+                    role: role.clone(),
+                };
+                return Ok(holders.map(revoke).collect());
+            }
+            directory.role(&role)?;
+            Ok(vec![AccessChange::RemoveRole { role: role.clone() }])
+        })
+        .await
     }
 
     pub(crate) async fn grant_permission(
         &self,
         request: RoleGrantRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Admin).await?;
-        let before = &role(&report, &request.name)?.permissions;
-        let perm = request.perm.ok_or_else(|| errors::bad_input("permission not given"))?;
-        let keys = keys(&perm.key, &perm.range_end);
-        let (read, write) = (Permission::Read(keys.clone()), Permission::Write(keys));
-        let (granted, other) = match perm.perm_type {
-            READ => (vec![read], Some(write)),
-            WRITE => (vec![write], Some(read)),
-            READ_AND_WRITE => (vec![read, write], None),
-            _ => return Err(errors::bad_input("permission not given")),
-        };
-        // A grant replaces the role's previous permission on the same keys.
-        if let Some(permission) = other.filter(|it| before.contains(it)) {
-            let role = request.name.clone();
-            self.change_access(AccessChange::Deny { role, permission }).await?;
-        }
-        let mut response = HeaderResponse::default();
-        for permission in granted {
-            let role = request.name.clone();
-            response = self.change_access(AccessChange::Allow { role, permission }).await?;
-        }
-        Ok(response)
+        let is_atomic = self.is_level_four().await;
+        self.change_access(Need::Admin, |directory| {
+            let not_given = || errors::bad_input("permission not given");
+            let perm = request.perm.as_ref().ok_or_else(not_given)?;
+            let range = keys(&perm.key, &perm.range_end);
+            if range.is_empty() || directory.is_strict && perm.key.is_empty() {
+                return Err(invalid_management());
+            }
+            let wanted = match perm.perm_type {
+                READ => (true, false),
+                WRITE => (false, true),
+                READ_AND_WRITE => (true, true),
+                _ => return Err(not_given()),
+            };
+            if request.name == ROOT && directory.is_built_in(ROOT) {
+                return Ok(Vec::new());
+            }
+            Ok(set_permission(directory.role(&request.name)?, range, wanted, is_atomic))
+        })
+        .await
     }
 
     pub(crate) async fn revoke_permission(
         &self,
         request: RoleRevokeRequest,
     ) -> GrpcResult<HeaderResponse> {
-        let report = self.lookup(Need::Admin).await?;
-        let role = role(&report, &request.role)?;
-        let keys = keys(&request.key, &request.range_end);
-        let permitted = [Permission::Read(keys.clone()), Permission::Write(keys)];
-        let permitted: Vec<Permission> =
-            permitted.into_iter().filter(|it| role.permissions.contains(it)).collect();
-        if permitted.is_empty() {
-            return Err(refused("permission is not granted to the role"));
-        }
-        let mut response = HeaderResponse::default();
-        for permission in permitted {
-            let role = request.role.clone();
-            response = self.change_access(AccessChange::Deny { role, permission }).await?;
-        }
-        Ok(response)
+        let is_atomic = self.is_level_four().await;
+        self.change_access(Need::Admin, |directory| {
+            let not_granted = || refused("permission is not granted to the role");
+            if request.role == ROOT && directory.is_built_in(ROOT) {
+                return Err(not_granted());
+            }
+            let (role, range) =
+                (directory.role(&request.role)?, keys(&request.key, &request.range_end));
+            let both = [Permission::Read(range.clone()), Permission::Write(range.clone())];
+            if !both.iter().any(|it| role.permissions.contains(it)) {
+                return Err(not_granted());
+            }
+            Ok(set_permission(role, range, (false, false), is_atomic))
+        })
+        .await
     }
 }
 
-fn is_built_in(role: &str) -> bool {
-    [ROOT, READER, raft_rpc::OPERATOR].contains(&role)
+/// Returns the changes that set what a role may do with a range. Below feature level 4, that is not atomic.
+fn set_permission(
+    role: &RoleReport,
+    range: KeyRange,
+    (read, write): (bool, bool),
+    is_atomic: bool,
+) -> Vec<AccessChange> {
+    if is_atomic {
+        return vec![AccessChange::SetPermission { role: role.name.clone(), range, read, write }];
+    }
+    let mut both = [(Permission::Read(range.clone()), read), (Permission::Write(range), write)];
+    // Denying first never permits more than the old or the new state does.
+    both.sort_by_key(|(_permission, is_wanted)| *is_wanted);
+    let changed =
+        both.into_iter().filter(|(it, is_wanted)| role.permissions.contains(it) != *is_wanted);
+    let change = |(permission, is_wanted)| match is_wanted {
+        true => AccessChange::Allow { role: role.name.clone(), permission },
+        false => AccessChange::Deny { role: role.name.clone(), permission },
+    };
+    changed.map(change).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn below_level_four_a_permission_is_denied_before_another_is_allowed() {
+        let (range, name) = (KeyRange::prefix("a"), || "r".to_owned());
+        let (read, write) = (Permission::Read(range.clone()), Permission::Write(range.clone()));
+        let role = RoleReport { name: name(), permissions: vec![write.clone()] };
+        assert_eq!(
+            set_permission(&role, range, (true, false), false),
+            [
+                AccessChange::Deny { role: name(), permission: write },
+                AccessChange::Allow { role: name(), permission: read }
+            ]
+        );
+    }
 
     #[test]
     fn permissions_round_trip() {

@@ -4,12 +4,13 @@ use std::{fmt, sync::Arc};
 
 use bytes::Bytes;
 use kv_state::{
-    access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, SUPERUSER, UserId},
+    access::{self, Access, Author, Keys, LiveAccess, NOBODY, Need, Rules, SUPERUSER, UserId},
     command,
 };
-use raft_rpc::{AdminRequest, Redacted, WireError};
+use raft_rpc::{AdminRequest, Redacted, TokenId, WireError};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::refusal;
 use crate::base::read_request::ReadRequest;
 
 /// The authenticated identity of a client.
@@ -21,11 +22,35 @@ pub(crate) enum Principal {
         /// Changes when the user is signed out or gets a new secret.
         generation: u32,
         name: Arc<str>,
-        /// A fingerprint of the signing key, after a login by token. Rotating the key ends such a login.
-        token_key: Option<Redacted<u64>>,
+        credential: Credential,
     },
+    /// The common name of a certificate, if no user has that name. etcd treats it as a user without roles.
+    Unregistered(Arc<str>),
     /// Another node, or a client that can read this node's files anyway.
     Superuser,
+}
+
+/// How a user has authenticated.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub(crate) enum Credential {
+    /// With a password, a key or a certificate.
+    Direct,
+    Token {
+        id: TokenId,
+        /// A fingerprint of the signing key. Rotating the key ends the login.
+        key: Redacted<u64>,
+    },
+    Jwt {
+        /// The auth revision at which it was issued.
+        revision: u64,
+    },
+}
+
+impl Credential {
+    /// Ties a token to the current signing key.
+    pub(super) fn token(id: TokenId, access: &Access) -> Self {
+        Self::Token { id, key: Redacted::new(xxh3_64(access.token_key())) }
+    }
 }
 
 impl Principal {
@@ -35,15 +60,15 @@ impl Principal {
                 id: user.id,
                 generation: user.generation,
                 name: name.into(),
-                token_key: None,
+                credential: Credential::Direct,
             }
         })
     }
 
-    /// Ties the login to the current token signing key.
-    pub(super) fn by_token(mut self, access: &Access) -> Self {
-        if let Self::User { token_key, .. } = &mut self {
-            *token_key = Some(Redacted::new(xxh3_64(access.token_key())));
+    /// Records how a user has authenticated.
+    pub(super) fn by(mut self, used: Credential) -> Self {
+        if let Self::User { credential, .. } = &mut self {
+            *credential = used;
         }
         self
     }
@@ -51,11 +76,13 @@ impl Principal {
     /// Returns the id of the user, or `None` if the login has ended.
     pub(crate) fn user(&self, access: &Access) -> Option<UserId> {
         match self {
-            Self::Anonymous => Some(NOBODY),
-            Self::User { id, generation, token_key, .. } => {
+            Self::Anonymous | Self::Unregistered(_) => Some(NOBODY),
+            Self::User { id, generation, credential, .. } => {
                 let (_name, user) = access.user_by_id(*id)?;
-                let has_key =
-                    token_key.as_ref().is_none_or(|it| *it.expose() == xxh3_64(access.token_key()));
+                let has_key = match credential {
+                    Credential::Token { key, .. } => *key.expose() == xxh3_64(access.token_key()),
+                    Credential::Direct | Credential::Jwt { .. } => true,
+                };
                 (user.generation == *generation && has_key).then_some(*id)
             }
             Self::Superuser => Some(SUPERUSER),
@@ -65,7 +92,7 @@ impl Principal {
     pub(crate) fn name(&self) -> &str {
         match self {
             Self::Anonymous => raft_rpc::ANONYMOUS,
-            Self::User { name, .. } => name,
+            Self::User { name, .. } | Self::Unregistered(name) => name,
             Self::Superuser => raft_rpc::ROOT,
         }
     }
@@ -84,11 +111,62 @@ pub(crate) struct AuthContext {
     live: LiveAccess,
     principal: Principal,
     access: Arc<Access>,
+    rules: Rules,
+    /// True for a watch that has been admitted before.
+    is_open_watch: bool,
 }
 
 impl AuthContext {
     pub(crate) fn new(node: u64, live: &LiveAccess, principal: Principal) -> Self {
-        Self { node, live: live.clone(), principal, access: live.now() }
+        Self {
+            node,
+            live: live.clone(),
+            principal,
+            access: live.now(),
+            rules: Rules::Native,
+            is_open_watch: false,
+        }
+    }
+
+    pub(super) fn under(self, rules: Rules) -> Self {
+        Self { rules, ..self }
+    }
+
+    /// Adapts the context to a watch that has been admitted. Its JWT does not go stale, and under etcd's rules it outlasts a
+    /// change of password. It still ends with its user or permission.
+    pub(crate) fn for_open_watch(self) -> Self {
+        Self { is_open_watch: true, ..self }
+    }
+
+    pub(crate) const fn rules(&self) -> Rules {
+        self.rules
+    }
+
+    /// Returns the id of the user, or `None` if the login has ended.
+    fn current_user(&self) -> Option<UserId> {
+        if let Principal::User { id, .. } = self.principal
+            && self.is_open_watch
+            && self.rules == Rules::Etcd
+        {
+            return self.access.user_by_id(id).map(|_user| id);
+        }
+        self.principal.user(&self.access)
+    }
+
+    fn user_has(&self, user: UserId, need: Need<'_>) -> bool {
+        matches!((&self.principal, need), (Principal::Unregistered(_), Need::Login))
+            || self.access.permits(user, need)
+    }
+
+    /// Returns whether the principal's JWT is too old for `need`. etcd checks this only for access to keys.
+    fn is_stale(&self, need: Need<'_>) -> bool {
+        let Principal::User { credential: Credential::Jwt { revision }, .. } = self.principal
+        else {
+            return false;
+        };
+        revision < self.access.revision()
+            && !self.is_open_watch
+            && (self.rules == Rules::Native || matches!(need, Need::Read(_) | Need::Write(_)))
     }
 
     /// Returns whether authentication is enabled.
@@ -113,10 +191,18 @@ impl AuthContext {
         }
     }
 
+    /// Like [`attribute`](Self::attribute), and attaches the rules if they can matter. Requires feature level 4.
+    pub(crate) fn attribute_with_rules(&self, command: Bytes, changes_access: bool) -> Bytes {
+        match self.access.epoch() {
+            0 if !changes_access => command,
+            epoch => command::sign_under(self.rules, &command, Author { user: self.user(), epoch }),
+        }
+    }
+
     /// Returns whether a permission is granted. This is cheaper than a [`check`](Self::check) that fails.
     pub(crate) fn permits(&self, need: Need<'_>) -> bool {
         !self.is_enabled()
-            || self.principal.user(&self.access).is_some_and(|user| self.access.permits(user, need))
+            || self.current_user().is_some_and(|user| self.user_has(user, need.under(self.rules)))
     }
 
     pub(crate) fn check(&self, need: Need<'_>) -> Result<(), WireError> {
@@ -131,12 +217,20 @@ impl AuthContext {
         if !access.is_enabled() {
             return Ok(());
         }
-        let Some(user) = self.principal.user(access) else {
+        let Some(user) = self.current_user() else {
             let reason = format!("the login of {} has ended", self.principal);
             return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
         };
-        let missing = needs.into_iter().find(|need| !access.permits(user, *need));
-        missing.map_or(Ok(()), |need| Err(access.denied(node, user, need)))
+        for need in needs.into_iter().map(|need| need.under(self.rules)) {
+            if self.is_stale(need) {
+                let reason = refusal::STALE.to_owned();
+                return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
+            }
+            if !self.user_has(user, need) {
+                return Err(access.denied(node, user, need));
+            }
+        }
+        Ok(())
     }
 
     /// Authorizes a command, except for its use of leases, which the state machine checks.
@@ -178,7 +272,7 @@ impl AuthContext {
         if self.live.epoch() == self.access.epoch() {
             return Ok(());
         }
-        Self::new(self.node, &self.live, self.principal.clone()).check_read(request)
+        Self { access: self.live.now(), ..self.clone() }.check_read(request)
     }
 
     pub(crate) fn check_admin(&self, request: &AdminRequest) -> Result<(), WireError> {

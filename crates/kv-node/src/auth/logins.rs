@@ -7,17 +7,28 @@ use std::{
     time::{Duration, Instant},
 };
 
-use kv_state::access::{Access, Need, SUPERUSER};
+use kv_state::{
+    access::{Access, Need, Rules, SUPERUSER},
+    level::Level,
+};
 use parking_lot::Mutex;
-use raft_rpc::{AccessChange, BCRYPT_COST_MAX, LoggedIn, Login, Secret, WireError, bcrypt_cost};
+use raft_rpc::{
+    AccessChange, BCRYPT_COST_MAX, LoggedIn, Login, Secret, TokenId, WireError, bcrypt_cost,
+};
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
-    Auth, AuthContext, Principal, secrets,
+    Auth, AuthContext, Principal,
+    context::Credential,
+    jwt, refusal, secrets,
     throttle::{Source, Throttle},
-    tokens::{self, LIFETIME, Token},
+    token_uses::millis,
+    tokens::{self, SKEW, Token},
 };
-use crate::base::memory::{MemoryBudget, MemoryUse, overloaded};
+use crate::{
+    base::memory::{MemoryBudget, MemoryUse, overloaded},
+    config::auth::TokenKind,
+};
 
 /// Each hash takes a whole core.
 const THREADS_MAX: usize = 2;
@@ -28,6 +39,7 @@ const MEMORY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a login waits for the leader to install a token signing key.
 const TOKEN_KEY_TIMEOUT: Duration = Duration::from_secs(2);
 const NODE_TOKEN_LIFETIME: Duration = Duration::from_secs(60);
+const ETCD_BCRYPT_COST: u32 = 10;
 
 /// The queue and threads for password hashes.
 #[derive(Debug)]
@@ -73,14 +85,16 @@ impl Passwords {
     }
 
     /// Checks the throttle, verifies and counts in one step, so that neither parallel nor cancelled attempts get past it.
-    fn verify(&self, source: Source, stored: &str, given: &str) -> Result<(), WireError> {
-        self.check_throttle(&source)?;
-        if secrets::verify(stored, given) {
-            self.throttle.lock().record_success(&source);
-            return Ok(());
+    /// Without a `source`, nothing is throttled.
+    fn verify(&self, source: Option<Source>, stored: &str, given: &str) -> Result<(), WireError> {
+        source.iter().try_for_each(|source| self.check_throttle(source))?;
+        let is_right = secrets::verify(stored, given);
+        match source {
+            Some(source) if is_right => self.throttle.lock().record_success(&source),
+            Some(source) => self.throttle.lock().record_failure(source, Instant::now()),
+            None => {}
         }
-        self.throttle.lock().record_failure(source, Instant::now());
-        Err(refused(self.node, "the user or the password is wrong"))
+        if is_right { Ok(()) } else { Err(refused(self.node, refusal::WRONG_PASSWORD)) }
     }
 }
 
@@ -89,79 +103,167 @@ fn refused(node: u64, reason: &str) -> WireError {
 }
 
 impl Auth {
-    /// Verifies the credentials of a client at `address`. `is_secure` is true for TLS and local connections.
-    pub(crate) async fn verify(
+    /// Verifies the password or key of a client at `address`.
+    pub(crate) async fn verify_secret(
         &self,
         login: Login,
         address: &Arc<str>,
-        is_secure: bool,
+        rules: Rules,
     ) -> Result<Principal, WireError> {
-        if !is_secure {
-            return Err(refused(
-                self.node,
-                "secrets are not taken over a connection without TLS: use --tls-ca",
-            ));
-        }
-        if !login.token.is_empty() {
-            return self.verify_token(&login.token);
-        }
-        let source = Source { user: login.user.clone(), address: Arc::clone(address) };
-        self.passwords.check_throttle(&source)?;
+        // etcd never delays the right password, and a throttle that lets it through would not slow down guessing.
+        let source = (rules == Rules::Native)
+            .then(|| Source { user: login.user.clone(), address: Arc::clone(address) });
+        source.iter().try_for_each(|source| self.passwords.check_throttle(source))?;
         let access = self.live.now();
+        let principal = Principal::named(&login.user, &access);
+        let mut stored =
+            access.user(&login.user).map(|user| user.secret.expose().clone()).unwrap_or_default();
+        if stored.is_empty() && rules == Rules::Etcd && principal != Principal::Anonymous {
+            return Err(refused(self.node, refusal::NO_PASSWORD));
+        }
         // An unknown user takes as long as one with a password.
-        let stored = access.user(&login.user).map(|user| user.secret.clone()).unwrap_or_default();
-        let (passwords, is_key) =
-            (Arc::clone(&self.passwords), secrets::is_key_hash(stored.expose()));
-        let verify = move || passwords.verify(source, stored.expose(), &login.secret);
+        if let Some(cost) = self.bcrypt_cost().filter(|_| stored.is_empty()) {
+            stored = secrets::decoy(cost);
+        }
+        let (passwords, is_key) = (Arc::clone(&self.passwords), secrets::is_key_hash(&stored));
+        let verify = move || passwords.verify(source, &stored, &login.secret);
         // A key takes microseconds, and need not queue behind passwords.
         if is_key { verify() } else { self.passwords.hash(verify).await? }?;
-        Ok(Principal::named(&login.user, &access))
-    }
-
-    fn verify_token(&self, text: &str) -> Result<Principal, WireError> {
-        let access = self.live.now();
-        let token = Token::read(text, access.token_key(), tokens::now());
-        let token = token.map_err(|reason| refused(self.node, reason))?;
-        if token.user == SUPERUSER {
-            return Ok(Principal::Superuser);
-        }
-        match access.user_by_id(token.user) {
-            Some((name, user)) if user.generation == token.generation => {
-                Ok(Principal::named(name, &access).by_token(&access))
+        // With these settings, a password opens nothing in etcd. No other protocol may get around that.
+        match &self.settings.load().auth.token {
+            TokenKind::None => Err(refused(self.node, refusal::NO_TOKENS)),
+            TokenKind::Jwt(jwt) if jwt.signing_key.is_none() => {
+                Err(refused(self.node, refusal::VERIFY_ONLY))
             }
-            Some(_) | None => Err(refused(self.node, "the login has ended")),
+            TokenKind::Simple | TokenKind::Jwt(_) => Ok(principal),
         }
     }
 
-    /// Issues a token for a principal. `presented` is returned again if it is valid for long enough. The token is empty if
-    /// there is no signing key.
+    /// Verifies a token, and extends it unless it is a JWT.
+    pub(crate) fn verify_token(&self, text: &str) -> Result<Principal, WireError> {
+        let (access, refused) = (self.live.now(), |reason| refused(self.node, reason));
+        if let TokenKind::Jwt(config) = &self.settings.load().auth.token
+            && !text.starts_with(tokens::PREFIX)
+        {
+            let claims = jwt::verify(config, text).map_err(refused)?;
+            let credential = Credential::Jwt { revision: claims.revision() };
+            let principal = Principal::named(&claims.username, &access).by(credential);
+            let is_known = principal != Principal::Anonymous;
+            return is_known
+                .then_some(principal)
+                .ok_or_else(|| refused("the user of the token does not exist"));
+        }
+        let token = Token::read(text, access.token_key()).map_err(refused)?;
+        if token.user == SUPERUSER {
+            let is_valid = tokens::now() <= token.expires + SKEW;
+            return is_valid
+                .then_some(Principal::Superuser)
+                .ok_or_else(|| refused(refusal::EXPIRED));
+        }
+        let user = access
+            .user_by_id(token.user)
+            .filter(|(_name, user)| user.generation == token.generation);
+        let (name, _user) = user.ok_or_else(|| refused("the login has ended"))?;
+        if !self.use_token(token.id()) {
+            return Err(refused(refusal::EXPIRED));
+        }
+        Ok(Principal::named(name, &access).by(Credential::token(token.id(), &access)))
+    }
+
+    /// Extends a token unless it has expired, and returns whether it is valid.
+    fn use_token(&self, token: TokenId) -> bool {
+        let ttl = self.settings.load().auth.token_ttl;
+        self.token_uses.record(token, self.live.token_expiry_ms(token), tokens::now(), ttl)
+    }
+
+    /// Extends the token that a stream was opened with, because the stream has received a request.
+    pub(crate) fn extend_token_of(&self, principal: &Principal) {
+        if let Principal::User { credential: Credential::Token { id, .. }, .. } = principal {
+            self.use_token(*id);
+        }
+    }
+
+    /// Waits for extensions that are not logged yet. Returns the current time in milliseconds, and a batch of them.
+    pub(crate) async fn next_extensions(&self) -> (u64, Vec<(TokenId, u64)>) {
+        loop {
+            let now = tokens::now();
+            let batch = self.token_uses.batch(now);
+            if !batch.is_empty() {
+                // Extensions must be kept during their grace period.
+                return (millis(now.saturating_sub(SKEW)), batch);
+            }
+            self.token_uses.added().await;
+        }
+    }
+
+    /// Notes that a batch of extensions has been applied.
+    pub(crate) fn confirm_extensions(&self, batch: &[(TokenId, u64)]) {
+        self.token_uses.confirm(batch, self.settings.load().auth.token_ttl);
+    }
+
+    /// Issues a token for a principal: a JWT if they are configured and the client `is_etcd`. `presented` is returned again
+    /// if it is valid for long enough. The token is empty if there is no signing key.
     pub(crate) async fn issue_token(
         &self,
         principal: &Principal,
         presented: String,
+        is_etcd: bool,
     ) -> Result<LoggedIn, WireError> {
-        let Principal::User { id, generation, name, .. } = principal else {
+        let Principal::User { id, generation, name, credential } = principal else {
             return Ok(LoggedIn::default());
         };
+        // A JWT must not be exchanged for a token that outlives it.
+        if let Credential::Jwt { .. } = credential {
+            return Ok(LoggedIn { user: name.to_string(), token: presented, expires_in_ms: 0 });
+        }
         // A rotation may be in progress.
         let mut epoch = self.epoch.subscribe();
         drop(
             timeout(TOKEN_KEY_TIMEOUT, epoch.wait_for(|_| !self.live.now().needs_token_key()))
                 .await,
         );
-        let (access, now) = (self.live.now(), tokens::now());
+        let (access, settings, now) = (self.live.now(), self.settings.load(), tokens::now());
         // Otherwise a token could be renewed across a rotation of its key.
         principal.user(&access).ok_or_else(|| refused(self.node, "the login has ended"))?;
-        let (token, expires) = match Token::read(&presented, access.token_key(), now) {
-            Ok(token) if token.expires > now + LIFETIME / 2 => (presented, token.expires),
-            Ok(_) | Err(_) => {
-                let token = Token { user: *id, generation: *generation, expires: now + LIFETIME };
-                (sign(&token, &access).unwrap_or_default(), token.expires)
-            }
+        let ttl = settings.auth.token_ttl;
+        let (token, expires) =
+            match (&settings.auth.token, Token::read(&presented, access.token_key())) {
+                (TokenKind::Jwt(config), _) if is_etcd => {
+                    let token = jwt::sign(config, name, access.revision(), now);
+                    (
+                        token.map_err(|reason| refused(self.node, reason))?,
+                        now.saturating_add(config.ttl),
+                    )
+                }
+                (_, Ok(token)) if token.expires > now + ttl / 2 => (presented, token.expires),
+                (_, Ok(_) | Err(_)) => {
+                    let token = Token { user: *id, generation: *generation, expires: now + ttl };
+                    (sign(&token, &access).unwrap_or_default(), token.expires)
+                }
+            };
+        Ok(LoggedIn {
+            user: name.to_string(),
+            token,
+            expires_in_ms: millis(expires.saturating_sub(now)),
+        })
+    }
+
+    /// Returns the cost of new bcrypt hashes, or `None` if passwords are hashed with argon2id.
+    fn bcrypt_cost(&self) -> Option<u32> {
+        let settings = self.settings.load();
+        let configured = u32::try_from(settings.auth.bcrypt_cost).ok().filter(|cost| *cost > 0);
+        configured.or(settings.etcd_strict.then_some(ETCD_BCRYPT_COST))
+    }
+
+    async fn hash_password(&self, password: String, level: Level) -> Result<String, WireError> {
+        // Nodes below level 4 cannot verify bcrypt.
+        let Some(cost) = self.bcrypt_cost().filter(|_| level >= Level::FOUR) else {
+            return self.passwords.hash(move || secrets::hash_password(&password)).await;
         };
-        let expires_in_ms =
-            u64::try_from(expires.saturating_sub(now).as_millis()).unwrap_or(u64::MAX);
-        Ok(LoggedIn { user: name.to_string(), token, expires_in_ms })
+        let hash = self.passwords.hash(move || secrets::hash_with_bcrypt(&password, cost)).await?;
+        hash.ok_or_else(|| WireError::BadInput {
+            reason: "bcrypt: password length exceeds 72 bytes".to_owned(),
+        })
     }
 
     /// Returns a token that authenticates this node to another one, if there is a signing key.
@@ -175,9 +277,14 @@ impl Auth {
         &self,
         auth: &AuthContext,
         change: &mut AccessChange,
+        level: Level,
     ) -> Result<(), WireError> {
         let (secret, need) = match change {
             AccessChange::AddUser { secret, .. } => (secret, Need::Admin),
+            // In etcd, users cannot change their own passwords. No other protocol may get around that.
+            AccessChange::SetSecret { secret, .. } if self.settings.load().etcd_strict => {
+                (secret, Need::Admin)
+            }
             AccessChange::SetSecret { user, secret } => (secret, Need::Identity(user)),
             AccessChange::Enable { token_key } => {
                 token_key.clone_from(secrets::new_token_key().expose());
@@ -205,9 +312,7 @@ impl Auth {
         // Checked early, so that an unauthorized client cannot make the node hash.
         auth.check(need)?;
         *secret = match std::mem::take(secret) {
-            Secret::Password(password) => {
-                Secret::Hash(self.passwords.hash(move || secrets::hash_password(&password)).await?)
-            }
+            Secret::Password(password) => Secret::Hash(self.hash_password(password, level).await?),
             Secret::Key(key) => Secret::Hash(secrets::hash_key(&key)),
             Secret::Hash(hash) if bcrypt_cost(&hash) > Some(BCRYPT_COST_MAX) => {
                 let reason = format!("the cost of a bcrypt hash must be at most {BCRYPT_COST_MAX}");

@@ -5,19 +5,22 @@
 //! check if that epoch is not the latest.
 
 mod context;
+mod jwt;
 mod logins;
+pub mod refusal;
 mod secrets;
 mod throttle;
+mod token_uses;
 mod tokens;
 mod user_pass;
 
 use std::sync::Arc;
 
-use kv_state::access::LiveAccess;
+use kv_state::access::{LiveAccess, Rules};
 use tokio::sync::watch;
 
-use self::logins::Passwords;
-use crate::base::memory::MemoryBudget;
+use self::{logins::Passwords, token_uses::TokenUses};
+use crate::{base::memory::MemoryBudget, config::operations::LiveOperations};
 
 pub(crate) use self::context::{AuthContext, Principal};
 pub use self::user_pass::UserPass;
@@ -29,18 +32,26 @@ pub(crate) struct Auth {
     pub(crate) live: LiveAccess,
     /// The log index of their last change.
     pub(crate) epoch: watch::Sender<u64>,
+    settings: LiveOperations,
     passwords: Arc<Passwords>,
+    token_uses: TokenUses,
 }
 
 impl Auth {
-    pub(crate) fn new(node: u64, live: LiveAccess, memory: Arc<MemoryBudget>) -> Self {
+    pub(crate) fn new(
+        node: u64,
+        live: LiveAccess,
+        settings: LiveOperations,
+        memory: Arc<MemoryBudget>,
+    ) -> Self {
         let epoch = watch::Sender::new(live.epoch());
-        Self { node, live, epoch, passwords: Arc::new(Passwords::new(node, memory)) }
+        let passwords = Arc::new(Passwords::new(node, memory));
+        Self { node, live, epoch, settings, passwords, token_uses: TokenUses::default() }
     }
 
     /// Takes a snapshot of a principal's permissions.
-    pub(crate) fn context(&self, principal: Principal) -> Arc<AuthContext> {
-        Arc::new(AuthContext::new(self.node, &self.live, principal))
+    pub(crate) fn context(&self, principal: Principal, rules: Rules) -> Arc<AuthContext> {
+        Arc::new(AuthContext::new(self.node, &self.live, principal).under(rules))
     }
 
     /// Announces the current epoch, and returns whether it is new.

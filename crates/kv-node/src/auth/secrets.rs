@@ -3,7 +3,7 @@
 //! ```text
 //! $argon2id$v=19$m=19456,t=2,p=1$SALT$HASH     a password: takes 19 MiB and two passes, so that guessing is slow
 //! $sha256$HASH                                 a random key, which nobody can guess
-//! $2a$COST$…                                   bcrypt, from etcd or its clients: verified here, never generated
+//! $2a$COST$…                                   a password that etcd can verify too: bcrypt
 //! ```
 //!
 //! SALT and HASH are in base64 without padding, as in the PHC string format.
@@ -32,6 +32,17 @@ pub(crate) fn hash_password(password: &str) -> String {
     let salt: [u8; 16] = random();
     let hash = argon2id(password, &salt);
     format!("{PASSWORD}{}${}", BASE64.encode(salt), BASE64.encode(hash))
+}
+
+/// Hashes a password as etcd does. Returns `None` if it is longer than 72 bytes, since bcrypt would ignore the rest.
+pub(crate) fn hash_with_bcrypt(password: &str, cost: u32) -> Option<String> {
+    let hash = (password.len() <= 72).then(|| bcrypt::hash_with_salt(password, cost, random()))?;
+    Some(hash.ok()?.format_for_version(bcrypt::Version::TwoA))
+}
+
+/// Returns a bcrypt hash that no password matches, so that checking an unknown user takes as long as a known one.
+pub(crate) fn decoy(cost: u32) -> String {
+    format!("$2a${cost:02}${}", ".".repeat(53))
 }
 
 pub(crate) fn hash_key(key: &str) -> String {
@@ -83,7 +94,9 @@ mod tests {
 
     #[test]
     fn hash_verifies_only_its_secret() {
-        for stored in [hash_password("hunter2"), hash_key("hunter2")] {
+        for stored in
+            [hash_password("hunter2"), hash_with_bcrypt("hunter2", 4).unwrap(), hash_key("hunter2")]
+        {
             assert!(!stored.contains("hunter2"), "{stored}");
             assert!(verify(&stored, "hunter2"), "{stored}");
             for other in ["", "hunter", "hunter22"] {
@@ -94,6 +107,13 @@ mod tests {
         for nothing in ["", PASSWORD, "$argon2id$v=19$m=19456,t=2,p=1$$", "$sha256$", "hunter2"] {
             assert!(!verify(nothing, "hunter2") && !verify(nothing, ""), "{nothing:?}");
         }
+    }
+
+    #[test]
+    fn bcrypt_never_truncates_a_new_password() {
+        assert!(hash_with_bcrypt(&"a".repeat(72), 4).unwrap().starts_with("$2a$04$"));
+        assert_eq!(hash_with_bcrypt(&"a".repeat(73), 4), None);
+        assert_eq!(bcrypt::verify("a", &decoy(4)).ok(), Some(false), "the decoy is well-formed");
     }
 
     #[test]

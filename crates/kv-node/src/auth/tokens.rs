@@ -4,21 +4,20 @@
 //! "kvt_" | base64url( user u32 | generation u32 | expiry in seconds since 1970 u64 | HMAC-SHA256 of these )
 //! ```
 //!
-//! The HMAC key is part of the replicated state, so nodes need not share sessions. A token is valid until it expires,
-//! its user is signed out, or the key is rotated.
+//! The HMAC key is part of the replicated state, so nodes need not share sessions. A token is valid until it has been
+//! unused for its TTL, its user is signed out, or the key is rotated.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD as BASE64};
 use kv_state::access::UserId;
+use raft_rpc::TokenId;
 use ring::hmac;
 
-/// How long a token is valid.
-pub(crate) const LIFETIME: Duration = Duration::from_secs(60 * 60);
 /// The tolerated clock skew between nodes.
-const SKEW: Duration = Duration::from_secs(60);
+pub(super) const SKEW: Duration = Duration::from_secs(60);
 
-const PREFIX: &str = "kvt_";
+pub(super) const PREFIX: &str = "kvt_";
 const CONTENT_BYTES: usize = 4 + 4 + 8;
 
 /// The claims of a token.
@@ -26,7 +25,7 @@ const CONTENT_BYTES: usize = 4 + 4 + 8;
 pub(crate) struct Token {
     pub(crate) user: UserId,
     pub(crate) generation: u32,
-    /// The expiry, as time since the Unix epoch.
+    /// The expiry unless it is extended, as time since the Unix epoch.
     pub(crate) expires: Duration,
 }
 
@@ -35,6 +34,10 @@ pub(crate) fn now() -> Duration {
 }
 
 impl Token {
+    pub(crate) const fn id(&self) -> TokenId {
+        TokenId { user: self.user, expires: self.expires.as_secs() }
+    }
+
     pub(crate) fn write(&self, key: &[u8]) -> String {
         let mut bytes = Vec::with_capacity(CONTENT_BYTES + 32);
         bytes.extend_from_slice(&self.user.to_le_bytes());
@@ -45,8 +48,8 @@ impl Token {
         format!("{PREFIX}{}", BASE64.encode(bytes))
     }
 
-    /// Parses a token, and verifies that it is valid at `now`.
-    pub(crate) fn read(text: &str, key: &[u8], now: Duration) -> Result<Self, &'static str> {
+    /// Parses a token, and verifies its signature.
+    pub(crate) fn read(text: &str, key: &[u8]) -> Result<Self, &'static str> {
         const FORGED: &str =
             "the token is invalid: it is from another cluster, or the signing key was rotated";
         let bytes = text.strip_prefix(PREFIX).and_then(|text| BASE64.decode(text).ok());
@@ -58,9 +61,6 @@ impl Token {
         let (generation, expires) = rest.split_first_chunk().ok_or(FORGED)?;
         let expires =
             Duration::from_secs(u64::from_le_bytes(expires.try_into().map_err(|_short| FORGED)?));
-        if expires + SKEW < now {
-            return Err("the login has expired");
-        }
         let (user, generation) = (u32::from_le_bytes(*user), u32::from_le_bytes(*generation));
         Ok(Self { user, generation, expires })
     }
@@ -71,21 +71,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rejects_expired_and_forged_tokens() {
+    fn rejects_forged_tokens() {
         let (key, hour) = ([7; 32], Duration::from_secs(3_600));
         let token = Token { user: 3, generation: 5, expires: hour };
         let text = token.write(&key);
-        assert_eq!(Token::read(&text, &key, hour), Ok(token));
-        assert_eq!(Token::read(&text, &key, hour + SKEW), Ok(token), "clocks differ a little");
-        let late = Token::read(&text, &key, hour + 2 * SKEW);
-        assert_eq!(late, Err("the login has expired"));
+        assert_eq!(Token::read(&text, &key), Ok(token));
         for forged in [
-            Token::read(&text, &[8; 32], hour),
-            Token::read(&text, &[], hour),
-            Token::read(&text[..text.len() - 2], &key, hour),
-            Token::read(&text.replacen("kvt_Aw", "kvt_BA", 1), &key, hour),
-            Token::read("", &key, hour),
-            Token::read("kvt_", &key, hour),
+            Token::read(&text, &[8; 32]),
+            Token::read(&text, &[]),
+            Token::read(&text[..text.len() - 2], &key),
+            Token::read(&text.replacen("kvt_Aw", "kvt_BA", 1), &key),
+            Token::read("", &key),
+            Token::read("kvt_", &key),
         ] {
             assert!(forged.is_err(), "{forged:?}");
         }

@@ -1,5 +1,7 @@
 //! The settings of a node.
 
+pub mod auth;
+mod jwt;
 pub mod listen;
 pub mod operations;
 pub mod server;

@@ -43,6 +43,8 @@ pub struct OperationsConfig {
     pub listen: ListenConfig,
     /// The TLS settings. Without them, connections are neither encrypted nor authenticated.
     pub tls: Option<TlsConfig>,
+    /// The settings for passwords and tokens.
+    pub auth: super::auth::AuthConfig,
     /// The threshold of the slow request log. Zero disables it.
     pub slow: Duration,
     /// Whether the slow request log includes keys.
@@ -78,6 +80,7 @@ impl Default for OperationsConfig {
             http_listen: None,
             listen: ListenConfig::default(),
             tls: None,
+            auth: super::auth::AuthConfig::default(),
             slow: Duration::from_millis(500),
             log_keys: true,
             open_metrics: false,

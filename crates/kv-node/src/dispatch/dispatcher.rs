@@ -198,7 +198,10 @@ impl Dispatcher {
 
     /// Makes one attempt at a read of this node's own.
     pub(crate) async fn read_internal(&self, request: ReadRequest, deadline: Instant) -> Answer {
-        let job = Job::Read(request, self.auth.context(Principal::Superuser));
+        let job = Job::Read(
+            request,
+            self.auth.context(Principal::Superuser, kv_state::access::Rules::Native),
+        );
         let batch = self.dispatch([job].into_iter(), deadline, None);
         let response = batch.wait_until(deadline).await.pop().flatten();
         response.unwrap_or(Err(WireError::Timeout { node: self.local.node() }))

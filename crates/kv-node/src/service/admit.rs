@@ -13,8 +13,8 @@ use kv_state::{
     level::{self, Level},
 };
 use raft_rpc::{
-    AdminRequest, Consistency, KeyRange, MemberChange, Request, WireError, WriteOperation,
-    WriteRequest,
+    AccessChange, AdminRequest, Consistency, KeyRange, MemberChange, Request, WireError,
+    WriteOperation, WriteRequest,
 };
 
 use super::{Op, Operation, RequestContext, Service, locks::joined_queue, sessions::PooledTag};
@@ -118,8 +118,8 @@ impl Service {
         let audit =
             if let Request::Admin(request) = &op.request { Record::admin(request) } else { None };
         match self.check(ctx, auth, op).await {
-            Ok(action) => {
-                let (ctx, auth, retries) = (ctx.clone(), Arc::clone(auth), Retries::default());
+            Ok((action, auth)) => {
+                let (ctx, retries) = (ctx.clone(), Retries::default());
                 Ok(Pending {
                     ctx,
                     auth,
@@ -139,12 +139,13 @@ impl Service {
         }
     }
 
+    /// Returns the action, and the permissions that authorized it.
     async fn check(
         &self,
         ctx: &RequestContext,
-        auth: &AuthContext,
+        auth: &Arc<AuthContext>,
         op: Op,
-    ) -> Result<Action, WireError> {
+    ) -> Result<(Action, Arc<AuthContext>), WireError> {
         let Op { mut request, timeout, is_serializable } = op;
         let (node, level) = (self.local.node(), level::needed(&request));
         if timeout.is_zero() {
@@ -162,7 +163,11 @@ impl Service {
         if let Request::Write(WriteRequest { operation: WriteOperation::Access(change), .. }) =
             &mut request
         {
-            Box::pin(self.auth.prepare(auth, change)).await?;
+            if !ctx.protocol.is_etcd() {
+                check_native_name(change)?;
+            }
+            let level = *self.dispatcher.consensus.level.borrow();
+            Box::pin(self.auth.prepare(auth, change, level)).await?;
         }
 
         let limits = if ctx.protocol.is_etcd() { &self.etcd_limits } else { &self.local.limits };
@@ -171,17 +176,29 @@ impl Service {
 
         let lock = joined_queue(&request);
         let action = Action::of(request, is_serializable);
-        match &action {
-            Action::Write { command, return_previous, .. } => {
-                auth.check_command(command, *return_previous)?
+        let auth = match self.check_action(auth, &action).await {
+            // etcd's clients rotate among the nodes, so a permission may just have been granted through another one.
+            Err(WireError::Denied { .. }) if ctx.protocol.is_etcd() => {
+                Box::pin(self.catch_up()).await;
+                let auth = self.auth_of(ctx);
+                self.check_action(&auth, &action).await.map(|()| auth)
             }
-            Action::Read(request) => auth.check_read(request)?,
-            Action::Admin(request) => Box::pin(self.check_admin(auth, request)).await?,
-        }
+            checked => checked.map(|()| Arc::clone(auth)),
+        }?;
         if let Some(queue) = lock {
             self.lock_conflicts.check(&self.monitor.state, queue, self.view.settings().log_keys);
         }
-        Ok(action)
+        Ok((action, auth))
+    }
+
+    async fn check_action(&self, auth: &AuthContext, action: &Action) -> Result<(), WireError> {
+        match action {
+            Action::Write { command, return_previous, .. } => {
+                auth.check_command(command, *return_previous)
+            }
+            Action::Read(request) => auth.check_read(request),
+            Action::Admin(request) => Box::pin(self.check_admin(auth, request)).await,
+        }
     }
 
     pub(super) async fn check_admin(
@@ -216,7 +233,21 @@ impl Service {
         operation: Operation,
         need: Need<'_>,
     ) -> Result<(), WireError> {
-        let checked = self.auth.context(ctx.principal.clone()).check(need);
+        let checked = self.auth_of(ctx).check(need);
         checked.inspect_err(|error| self.reject(ctx, operation, error))
     }
+}
+
+/// Restricts the names that native clients create, which scripts rely on. etcd clients and restores may use any.
+fn check_native_name(change: &AccessChange) -> Result<(), WireError> {
+    let (AccessChange::AddUser { user: name, .. } | AccessChange::AddRole { role: name }) = change
+    else {
+        return Ok(());
+    };
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b".-_@+:".contains(&byte);
+    if (1..=64).contains(&name.len()) && name.bytes().all(is_allowed) {
+        return Ok(());
+    }
+    let reason = "a name of a user or role has 1 to 64 letters, digits and characters of .-_@+";
+    Err(WireError::BadInput { reason: reason.to_owned() })
 }

@@ -1,14 +1,18 @@
 //! The first stage: from a connection and its credentials to a [`RequestContext`].
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
+use kv_state::{access::Rules, level::Level};
 use raft_rpc::{
     LoggedIn, Login, NAME_BYTES_MAX, WireError,
     tls::{Certificate, Holder},
 };
 
 use super::{ConnInfo, Protocol, RequestContext, Service, Transport};
-use crate::auth::Principal;
+use crate::auth::{AuthContext, Principal, refusal};
+
+/// How long a request waits for this node to apply the latest changes to users and roles.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Service {
     /// Returns the context that a connection has without credentials. A certificate is looked up again on each call.
@@ -33,7 +37,11 @@ impl Service {
             (Some(Holder::User(name)), _) => Principal::named(name, &self.auth.live.now()),
             // etcd never takes the common name as the user of its JSON gateway.
             (None, Some(name)) if protocol != Protocol::Json && takes_common_name() => {
-                Principal::named(name, &self.auth.live.now())
+                let principal = Principal::named(name, &self.auth.live.now());
+                if principal == Principal::Anonymous && self.rules_of(protocol) == Rules::Etcd {
+                    return Principal::Unregistered(name.as_str().into());
+                }
+                principal
             }
             (Some(Holder::Node(_)) | None, _) => Principal::Anonymous,
         }
@@ -72,7 +80,7 @@ impl Service {
     ) -> Result<(RequestContext, LoggedIn), WireError> {
         let presented = login.token.clone();
         let principal = self.verify(ctx, login).await?;
-        let logged_in = self.auth.issue_token(&principal, presented).await;
+        let logged_in = self.auth.issue_token(&principal, presented, ctx.protocol.is_etcd()).await;
         self.record_login(ctx, principal.name(), logged_in.as_ref().err());
         Ok((RequestContext { principal, ..ctx.clone() }, logged_in?))
     }
@@ -83,9 +91,68 @@ impl Service {
         let user = login.user[..login.user.ceil_char_boundary(NAME_BYTES_MAX + 1)].to_owned();
         login.user = user.clone();
         let mut attempt = LoginAttempt { service: self, ctx, user, is_decided: false };
-        let verified = self.auth.verify(login, &ctx.conn.address, ctx.conn.is_secure()).await;
+        let verified = self.check_credentials(ctx, login).await;
         attempt.is_decided = true;
         verified.inspect_err(|error| self.record_login(ctx, &attempt.user, Some(error)))
+    }
+
+    async fn check_credentials(
+        &self,
+        ctx: &RequestContext,
+        login: Login,
+    ) -> Result<Principal, WireError> {
+        if !self.accepts_secrets(ctx) {
+            let (node, reason) = (self.local.node(), refusal::PLAINTEXT.to_owned());
+            return Err(WireError::LoginRefused { node, reason, retry_after_ms: 0 });
+        }
+        if login.token.is_empty() {
+            return self.auth.verify_secret(login, &ctx.conn.address, self.rules(ctx)).await;
+        }
+        if let Ok(principal) = self.auth.verify_token(&login.token) {
+            return Ok(principal);
+        }
+        // Its user, key or extension may be newer than this node's state.
+        Box::pin(self.catch_up()).await;
+        self.auth.verify_token(&login.token)
+    }
+
+    /// Returns whether passwords and tokens are accepted over the connection of a context.
+    #[must_use]
+    pub fn accepts_secrets(&self, ctx: &RequestContext) -> bool {
+        let settings = self.view.settings();
+        ctx.conn.is_secure() || settings.auth.allow_plaintext || settings.etcd_strict
+    }
+
+    /// Waits briefly until this node has applied all acknowledged writes. Without a quorum, the local state has to do.
+    pub async fn catch_up(&self) {
+        if self.view.role().leader.is_some() {
+            drop(self.barrier(CATCH_UP_TIMEOUT).await);
+        }
+    }
+
+    /// Returns the feature level, after waiting for a new cluster to reach its first.
+    pub async fn settled_level(&self, timeout: Duration) -> Level {
+        self.dispatcher.wait_for_first_level(timeout).await;
+        *self.dispatcher.consensus.level.borrow()
+    }
+
+    /// Returns the rules that apply to the requests of a context.
+    #[must_use]
+    pub fn rules(&self, ctx: &RequestContext) -> Rules {
+        self.rules_of(ctx.protocol)
+    }
+
+    fn rules_of(&self, protocol: Protocol) -> Rules {
+        if protocol.is_etcd() && self.view.settings().etcd_strict {
+            Rules::Etcd
+        } else {
+            Rules::Native
+        }
+    }
+
+    /// Takes a snapshot of the permissions of a context.
+    pub(super) fn auth_of(&self, ctx: &RequestContext) -> Arc<AuthContext> {
+        self.auth.context(ctx.principal.clone(), self.rules(ctx))
     }
 
     /// Returns whether the login of a context has ended, so that its client must authenticate again.

@@ -7,7 +7,7 @@ use std::{
 
 use kv_replica::pipeline::{Attempt, Decision};
 use kv_state::{
-    access::{Keys, Need},
+    access::{Keys, Need, Rules},
     audit::AuditScope,
     command::{self, Origin},
     jobs::Answer,
@@ -106,11 +106,14 @@ impl<'a> Call<'a> {
             let batch = service.dispatcher.dispatch(jobs, deadline, redirect);
             let mut results = batch.wait_until(deadline).await;
             for ((_, pending), result) in self.open.iter().zip(&mut results) {
-                if let Some(Ok(Response::Admin(AdminResponse::Leases(leases)))) = result {
-                    Box::pin(service.hide_leases(&pending.auth, leases)).await;
+                if let Some(Ok(Response::Admin(AdminResponse::Leases(leases)))) = result
+                    && let Err(denied) =
+                        Box::pin(service.restrict_leases(&pending.auth, leases)).await
+                {
+                    *result = Some(Err(denied));
                 }
                 if let Some(Ok(Response::Admin(AdminResponse::LockKeys(keys)))) = result {
-                    let auth = service.auth.context(pending.ctx.principal.clone());
+                    let auth = service.auth_of(&pending.ctx);
                     keys.retain(|it| auth.permits(Need::Read(Keys::One(&it.key))));
                 }
             }
@@ -221,12 +224,15 @@ impl Service {
             Action::Read(request) => Job::Read(request.clone(), Arc::clone(&pending.auth)),
             Action::Admin(request) => Job::Admin(request.clone()),
             Action::Write { command, return_previous, changes_access } => {
-                let mut command = pending.auth.attribute(command.clone());
+                let has_level_four = || *self.dispatcher.consensus.level.borrow() >= Level::FOUR;
+                let mut command = match pending.auth.rules() {
+                    Rules::Etcd if has_level_four() => {
+                        pending.auth.attribute_with_rules(command.clone(), *changes_access)
+                    }
+                    Rules::Etcd | Rules::Native => pending.auth.attribute(command.clone()),
+                };
                 let needed = if *changes_access { AuditScope::Access } else { AuditScope::Writes };
-                if scope >= needed
-                    && pending.operation != Operation::Session
-                    && *self.dispatcher.consensus.level.borrow() >= Level::FOUR
-                {
+                if scope >= needed && pending.operation != Operation::Session && has_level_four() {
                     let (protocol, address) =
                         (pending.ctx.protocol.name(), &*pending.ctx.conn.address);
                     let origin = Origin {

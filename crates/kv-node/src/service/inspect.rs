@@ -6,7 +6,10 @@ use std::{
 };
 
 use kv_replica::pipeline::{Attempt, Decision, RequestKind, Retries};
-use kv_state::{StateReader, access::Need};
+use kv_state::{
+    StateReader,
+    access::{Need, Rules},
+};
 use raft_rpc::{AccessBackup, Inspection, NodeDescription, NodeStatus, WireError};
 use tokio::time::sleep;
 
@@ -55,7 +58,9 @@ impl Service {
     }
 
     fn disclose<T: Redact>(&self, ctx: &RequestContext, report: T) -> T {
-        match self.auth.context(ctx.principal.clone()).permits(Need::Operate) {
+        // etcd shows its status to every user.
+        let need = if self.rules(ctx) == Rules::Etcd { Need::Login } else { Need::Operate };
+        match self.auth_of(ctx).permits(need) {
             true => report,
             false => report.redact(),
         }
@@ -147,7 +152,7 @@ impl Service {
         action: &str,
         task: impl Future<Output = Result<(), WireError>>,
     ) -> Result<(), WireError> {
-        let checked = self.auth.context(ctx.principal.clone()).check(Need::Admin);
+        let checked = self.auth_of(ctx).check(Need::Admin);
         // Recorded when it starts, since the client may disconnect before it ends.
         self.record(
             ctx,

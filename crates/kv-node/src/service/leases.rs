@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use kv_state::access::{Keys, Need};
+use kv_state::access::{Keys, Need, Rules};
 use raft_rpc::{AdminRequest, AdminResponse, LeaseStatus, Request, Response, WireError};
 use tokio::{
     task::spawn_blocking,
@@ -29,8 +29,9 @@ impl Service {
         ctx: &RequestContext,
         lease: u64,
     ) -> Result<u64, WireError> {
-        let auth = self.auth.context(ctx.principal.clone());
+        let auth = self.auth_of(ctx);
         if auth.is_enabled() {
+            self.auth.extend_token_of(&ctx.principal);
             let checked =
                 self.check_admin(&auth, &AdminRequest::KeepAlive { leases: vec![lease] }).await;
             checked.inspect_err(|error| self.reject(ctx, Operation::Admin, error))?;
@@ -76,16 +77,25 @@ impl Service {
         timeout(KEYS_TIMEOUT, check).await.ok().and_then(Result::ok).unwrap_or(Ok(()))
     }
 
-    /// Removes from a listing the leases of others that hold a key which the principal may not read.
-    pub(super) async fn hide_leases(&self, auth: &Arc<AuthContext>, leases: &mut Vec<LeaseStatus>) {
+    /// Removes from a listing the leases of others that hold a key which the principal may not read. Under etcd's rules, any
+    /// lease with such a key denies the whole listing.
+    pub(super) async fn restrict_leases(
+        &self,
+        auth: &Arc<AuthContext>,
+        leases: &mut Vec<LeaseStatus>,
+    ) -> Result<(), WireError> {
         if auth.permits(Need::Operate) || auth.permits(Need::Read(Keys::Range(&ALL_KEYS))) {
-            return;
+            return Ok(());
         }
-        let (state, auth, mut all) =
+        let (state, viewer, mut all) =
             (self.monitor.state.clone(), Arc::clone(auth), std::mem::take(leases));
+        let count = all.len();
         let visible = spawn_blocking(move || {
+            let auth = viewer;
             let is_own = |lease| {
-                auth.user() != kv_state::NOBODY && state.access().lease_owner(lease) == auth.user()
+                auth.rules() == Rules::Native
+                    && auth.user() != kv_state::NOBODY
+                    && state.access().lease_owner(lease) == auth.user()
             };
             let may_read =
                 |keys: Vec<Bytes>| keys.iter().all(|key| auth.permits(Need::Read(Keys::One(key))));
@@ -93,6 +103,11 @@ impl Service {
             all
         });
         *leases = visible.await.unwrap_or_default();
+        match auth.rules() {
+            // The error must not name a hidden key.
+            Rules::Etcd if leases.len() < count => auth.check(Need::Read(Keys::Range(&ALL_KEYS))),
+            Rules::Etcd | Rules::Native => Ok(()),
+        }
     }
 
     /// Returns the keys that are attached to a lease.
@@ -110,10 +125,8 @@ impl Service {
         let keys = spawn_blocking(move || state.keys_of_lease(lease)).await;
         let keys =
             keys.map_err(|_cancelled| WireError::ShuttingDown { node: self.local.node() })??;
-        let checked = self
-            .auth
-            .context(ctx.principal.clone())
-            .check_all(keys.iter().map(|key| Need::Read(Keys::One(key))));
+        let checked =
+            self.auth_of(ctx).check_all(keys.iter().map(|key| Need::Read(Keys::One(key))));
         checked.inspect_err(|error| self.reject(ctx, Operation::Lease, error))?;
         Ok(keys)
     }

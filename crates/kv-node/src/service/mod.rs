@@ -19,7 +19,7 @@ mod leases;
 mod locks;
 mod record;
 mod sessions;
-pub(crate) mod token_key;
+pub(crate) mod tokens;
 mod view;
 mod watch;
 
@@ -134,7 +134,7 @@ impl Service {
             let inspection = Box::pin(self.inspect(ctx, node)).await;
             return vec![Ok(Response::Admin(AdminResponse::Inspected(inspection)))];
         }
-        let auth = self.auth.context(ctx.principal.clone());
+        let auth = self.auth_of(ctx);
         let mut call = Call::new(self, batch.len());
         for timed in batch {
             call.push(self.admit(ctx, &auth, timed.into()).await);
@@ -148,7 +148,7 @@ impl Service {
     /// The request was rejected, or has failed.
     pub async fn call(self: &Arc<Self>, ctx: &RequestContext, op: Op) -> Answer {
         let lane = batcher::lane(&op);
-        let pending = self.admit(ctx, &self.auth.context(ctx.principal.clone()), op).await?;
+        let pending = self.admit(ctx, &self.auth_of(ctx), op).await?;
         match lane {
             Some(lane) => self.submit(lane, pending).await,
             None => Box::pin(self.call_alone(pending)).await,

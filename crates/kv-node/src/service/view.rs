@@ -103,6 +103,12 @@ impl NodeView {
         self.0.auth.live.now().is_enabled()
     }
 
+    /// Returns the auth revision, which counts the changes to users and roles as etcd does.
+    #[must_use]
+    pub fn auth_revision(&self) -> u64 {
+        self.0.auth.live.now().revision()
+    }
+
     /// Returns the users and roles that this node has applied. Authorize a client before disclosing them.
     #[must_use]
     pub fn access_report(&self) -> raft_rpc::AccessReport {

@@ -30,15 +30,14 @@ impl Service {
         request: &WatchRequest,
         bytes: usize,
     ) -> Result<Reservation, WireError> {
+        self.auth.extend_token_of(&ctx.principal);
         let ranges = request
             .ranges
             .iter()
             .map(|it| RANGE_BYTES + it.start.len() + it.end.as_ref().map_or(0, |end| end.len()));
         Limits::check_watch(self.local.node(), request)
             .and_then(|()| {
-                self.auth
-                    .context(ctx.principal.clone())
-                    .check_read(&ReadRequest::Changes(request.clone(), None))
+                self.auth_of(ctx).check_read(&ReadRequest::Changes(request.clone(), None))
             })
             .and_then(|()| {
                 self.memory().try_reserve(MemoryUse::Streams, bytes + ranges.sum::<usize>())
@@ -89,7 +88,8 @@ impl Service {
         mut request: WatchRequest,
         interrupt: impl Future<Output = ()>,
     ) -> Result<(Response, Reservation), WireError> {
-        let (auth, watchers) = (self.auth.context(ctx.principal.clone()), &self.monitor.watchers);
+        let auth = Arc::new(Arc::unwrap_or_clone(self.auth_of(ctx)).for_open_watch());
+        let watchers = &self.monitor.watchers;
         let permission = ReadRequest::Changes(request.clone(), None);
         auth.check_read(&permission)?;
         let wait = Duration::from_millis(request.wait_ms.into());
