@@ -3,6 +3,7 @@
 //! This is only a translation: the result is a list of ordinary settings, and `run` starts the node from them. A flag
 //! that no translation reads is refused unless the table lists it as harmless, so no restriction is ever ignored.
 
+mod auth;
 mod file;
 mod flags;
 mod help;
@@ -95,6 +96,7 @@ fn plan(flags: Flags, environment: &Environment) -> Result<Plan, Vec<ConfigError
     node::translate(&mut to);
     node::translate_log(&mut to, variable(environment, "GODEBUG").unwrap_or_default());
     members::translate(&mut to);
+    auth::translate(&mut to);
     let data_dir = node::data_dir(&mut to);
     let self_signed = tls::translate(&mut to, Path::new(&data_dir));
     let log_outputs = to.text("log-outputs");

@@ -166,3 +166,16 @@ fn every_listed_flag_is_translated() {
         assert!(!error.contains("is not supported") && !error.contains("no setting"), "{error}");
     }
 }
+
+#[test]
+fn translates_tokens_and_passwords() {
+    let auth = |arguments| {
+        let auth = configs(arguments, &[]).1.auth;
+        (auth.token.to_string(), auth.token_ttl.as_secs(), auth.bcrypt_cost)
+    };
+    assert_eq!(auth(""), ("simple".to_owned(), 300, 10));
+    assert_eq!(auth("--auth-token-ttl 0 --bcrypt-cost 99"), auth(""));
+    assert_eq!(auth("--auth-token= --auth-token-ttl 7 --bcrypt-cost 4"), ("none".to_owned(), 7, 4));
+    assert_refused("--bcrypt-cost 15", &[], "at most 14");
+    assert_refused("--auth-token jwt,sign-method=ES512", &[], "unsupported sign-method");
+}
